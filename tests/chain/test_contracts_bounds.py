@@ -134,6 +134,14 @@ def test_numbers_in_any_order_each_once() -> None:
     world.started(number=71, price=MicroCyx(1), fee=MicroCyx(0))
 
 
+def test_a_buyer_objects_to_as_many_jurors_as_a_verdict_can_name() -> None:
+    world = World(14)
+    contract = world.seated()
+    early = [world.by_id[juror] for juror in contract.jury[:5]]
+    world.submit(world.buyer, ix.Object(contract.job, 1, world.verdict(contract, Kind.RIGHT, early).signatures))
+    assert world.contract().right == tuple(juror.node_id for juror in early)
+
+
 def test_a_bond_takes_the_last_of_the_balance_and_names_the_step_at_fault() -> None:
     world = World(14)
     contract = world.claimed(9, fault=True)
