@@ -7,8 +7,8 @@ takes follows from the pace of the slowest node that serves the model: so all of
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
 from statistics import median_low
 
 import trio
@@ -20,9 +20,10 @@ from ..protocol.limits.shared import MICRO
 from ..protocol.limits.trade import REFERENCE_MFLOP_PER_S, UNITS_MAX
 from ..protocol.messages.presence import Capability, ModelOffer
 from ..protocol.order import AnswerOrder, ConversationOrder
-from ..protocol.units import MicroCyx
+from ..protocol.units import MicroCyx, NodeId
 from ..scheduler.job.wish import Wish
 from ..scheduler.requester import BuyerService
+from ..scheduler.sale.sellers import ANYBODY, Sellers
 from .limits import TOKENS_READ_PER_S_ASSUMED
 from .text import plain
 
@@ -33,60 +34,75 @@ ID_DIGITS_MIN = 8
 CONVERSATION_S = 600.0
 """Of answering, that a conversation without a budget is bought for. What is not used is not paid."""
 BEGIN_S = 1.0  # for each answer to begin, on a node that has other things to do
+Offers = Mapping[NodeId, Capability]  # of live nodes
 
 
 @dataclass(frozen=True, slots=True)
 class Served:
-    """One model, and the nodes that serve it."""
+    """One model, the nodes that serve it, and who of them is asked."""
 
     name: str
     model: bytes
-    nodes: tuple[tuple[Capability, ModelOffer], ...]
+    nodes: Mapping[NodeId, ModelOffer]
+    sellers: Sellers = ANYBODY
+
+    @property
+    def offer(self) -> ModelOffer:
+        """Of any of them."""
+        return next(iter(self.nodes.values()))
 
     @property
     def context(self) -> int:
         """Tokens of prompt and answer together."""
-        return self.nodes[0][1].context_length
+        return self.offer.context_length
 
     @property
     def talks(self) -> int:
         """Conversations that all nodes together have side by side."""
-        return sum(offer.at_once for _, offer in self.nodes)
+        return sum(offer.at_once for offer in self.nodes.values())
 
     def cost(self, tokens: int) -> int:
         """Micro-CYX for weighed tokens, as the node in the middle asks."""
-        return median_low(offer.cost(tokens) for _, offer in self.nodes)
+        return median_low(offer.cost(tokens) for offer in self.nodes.values())
 
     @property
     def dimensions(self) -> int:
         """Of the vector that it makes of a text; 0: it answers in words. As the node in the middle says."""
-        return median_low(offer.dimensions for _, offer in self.nodes)
+        return median_low(offer.dimensions for offer in self.nodes.values())
 
     @property
     def judged(self) -> bool:
         """Whether a jury can judge its answers, as the node in the middle says."""
-        return median_low(offer.judged for _, offer in self.nodes)
+        return median_low(offer.judged for offer in self.nodes.values())
 
 
-async def find_model(service: BuyerService, name: str, *, nodes: int = 1, judged: bool = False) -> Served:
-    """The model of this name or id, once so many nodes serve it. LocalError when none does within FOUND_WITHIN_S, or it
-    does not answer in words, or in such that can be `judged`."""
-    exchange, offers = service.presence.exchange, list[Capability]()
+async def find_model(
+    service: BuyerService, name: str, *, nodes: int = 1, judged: bool = False, only: frozenset[NodeId] = frozenset()
+) -> Served:
+    """The model of this name or id, once so many nodes serve it, of `only` those if there are any. LocalError when none
+    does within FOUND_WITHIN_S, or it does not answer in words, or in such that can be `judged`."""
+    exchange = service.presence.exchange
+    offers: Offers = {}
     with trio.move_on_after(FOUND_WITHIN_S):
         while True:
             await exchange.survey()  # who sells nothing hears no gossip of nodes
-            offers = list(service.presence.alive().values())
+            offers = among(service.presence.alive(), only)
             found = named(name, offers)
             if found is not None and len(found.nodes) >= nodes:
-                return fitting(found, offers, judged=judged)
+                break
             await trio.sleep(LOOK_AGAIN_S)
     found = named(name, offers)
     if found is None:
         raise LocalError(f"nobody serves {plain(name)}", field="model", fix=served_instead(offers))
-    return fitting(found, offers, judged=judged)
+    return replace(fitting(found, offers, judged=judged), sellers=Sellers(only=only))
 
 
-def fitting(served: Served, offers: Iterable[Capability], *, vectors: bool = False, judged: bool = False) -> Served:
+def among(offers: Offers, only: frozenset[NodeId]) -> Offers:
+    """Of `only` those nodes, if there are any."""
+    return {node: offer for node, offer in offers.items() if node in only} if only else offers
+
+
+def fitting(served: Served, offers: Offers, *, vectors: bool = False, judged: bool = False) -> Served:
     """The same model, if it makes vectors, or answers in words, as it is asked to, and in such that can be `judged`.
     LocalError names those that do."""
     if vectors and not served.dimensions:
@@ -101,23 +117,26 @@ def fitting(served: Served, offers: Iterable[Capability], *, vectors: bool = Fal
     raise LocalError(f"{plain(served.name)} {problem}", field="model", fix=fix)
 
 
-def named(name: str, offers: Iterable[Capability]) -> Served | None:
-    """What live nodes mean by a name, or by the beginning of an id. LocalError when they mean different models."""
-    found = dict[bytes, list[tuple[Capability, ModelOffer]]]()
-    for offer in offers:
+def named(name: str, offers: Offers, meant: bytes = b"") -> Served | None:
+    """What live nodes mean by a name, or by the beginning of an id. LocalError when they mean different models, none of
+    which is the one that is `meant`."""
+    found = dict[bytes, dict[NodeId, ModelOffer]]()
+    for node, offer in offers.items():
         for one in offer.models:
             by_id = len(name) >= ID_DIGITS_MIN and one.model.hex().startswith(name.lower())
             if one.name == name or by_id:
-                found.setdefault(one.model, []).append((offer, one))
+                found.setdefault(one.model, {})[node] = one
+    if meant in found:
+        return Served(name, meant, found[meant])
     if len(found) > 1:
         ids = ", ".join(sorted(model.hex()[:16] for model in found)[:NAMES_SHOWN_MAX])
         raise LocalError(f"{plain(name)} is the name of {len(found)} models", field="model", fix=f"give an id: {ids}")
-    return next((Served(name, model, tuple(nodes)) for model, nodes in found.items()), None)
+    return next((Served(name, model, nodes) for model, nodes in found.items()), None)
 
 
-def served_instead(offers: Iterable[Capability], *, vectors: bool = False, judged: bool = False) -> str:
+def served_instead(offers: Offers, *, vectors: bool = False, judged: bool = False) -> str:
     """What live nodes serve, by name, that answers in words, or makes vectors, and can be `judged`."""
-    models = [one for offer in offers for one in offer.models if bool(one.dimensions) == vectors]
+    models = [one for offer in offers.values() for one in offer.models if bool(one.dimensions) == vectors]
     names = sorted({one.name for one in models if one.judged or not judged})
     if not names:
         return "serve one yourself: see cyxnode models add"
@@ -130,18 +149,19 @@ def wish_for(served: Served, task: InferTask, budget: MicroCyx) -> Wish:
     return Wish(
         order=AnswerOrder(model=served.model, task=task, secret=os.urandom(32)),
         blobs={},
-        work_mflop=max(work_mflop(task, offer) for _, offer in served.nodes),
+        work_mflop=max(work_mflop(task, offer) for offer in served.nodes.values()),
         state_bytes=4 * task.num_predict,
         budget=budget,
         memory_mb=1,
         model=served.name,
+        sellers=served.sellers,
     )
 
 
 def conversation_with(served: Served, budget: MicroCyx, longest: InferTask | None = None) -> Wish:
     """An order for a conversation of CONVERSATION_S of answers, and no less than two like `longest`; or of as many as
     `budget` buys if that is less. Both by what the node in the middle says of itself: one that lies moves nothing."""
-    pace = median_low(tokens_per_s(offer) for _, offer in served.nodes)
+    pace = median_low(tokens_per_s(offer) for offer in served.nodes.values())
     order, seconds = ConversationOrder(model=served.model, secret=os.urandom(32)), CONVERSATION_S
     pace *= PROMPT_TOKEN_UNITS if served.dimensions else GENERATED_TOKEN_UNITS
     if longest is not None:
@@ -156,6 +176,7 @@ def conversation_with(served: Served, budget: MicroCyx, longest: InferTask | Non
         budget=budget,
         memory_mb=1,
         model=served.name,
+        sellers=served.sellers,
         weighed_tokens=max(1, min(UNITS_MAX, int(seconds * pace))),
     )
 

@@ -23,6 +23,7 @@ from .batches.clerk import Clerk
 from .description import Endpoint, described
 from .dialects import anthropic, ollama, openai
 from .dialects.reply import Answer, written
+from .door.budgets import Budgets
 from .door.door import Door
 from .door.keys import Key, Keys
 from .door.orders import Orders
@@ -50,12 +51,12 @@ ANSWERING: dict[str, Answering] = {
     "/v1/completions": openai.complete,
     "/v1/responses": openai.respond,
     "/v1/messages": anthropic.message,
+}
+Finding = Callable[[Market, Answer, Request], Awaitable[ASGIApp]]
+"""The same where the model is looked up first: only some make vectors, and some clients ask for nothing else."""
+FINDING: dict[str, Finding] = {
     "/api/chat": ollama.chat,
     "/api/generate": ollama.generate,
-}
-Embedding = Callable[[Market, Answer, Request], Awaitable[ASGIApp]]
-"""The same for texts that are to become vectors, which only some models make."""
-EMBEDDING: dict[str, Embedding] = {
     "/v1/embeddings": openai.embed,
     "/api/embed": ollama.embed,
     "/api/embeddings": ollama.embed_one,
@@ -111,9 +112,13 @@ class Office:
 
     market: Market
     board: Switchboard
-    keys: Keys
+    budgets: Budgets
     desk: Desk
     answers: Answers = field(default_factory=Answers)
+
+    @property
+    def keys(self) -> Keys:
+        return self.budgets.keys
 
     async def answer(self, key: Key, asked: Asked, spoken: Spoken) -> Said:
         """As `Switchboard.answer`, and charged to a key. What others ask with theirs is read apart from it."""
@@ -124,8 +129,8 @@ class Office:
                 heard.append(trio.current_time())
             hear(text)
 
-        spoken.hear, spoken.buying = listen, partial(self.keys.buying, key)
-        spoken.charge = partial(self.keys.spend, key)
+        spoken.hear, spoken.buying = listen, partial(self.budgets.buying, key)
+        spoken.charge = partial(self.budgets.spend, key)
         said = await self.board.answer(replace(asked, task=altered(asked.task, salt=key.digest)), spoken)
         ended = trio.current_time()
         self.answers.add(key, asked.model, said, first_s=(heard or [ended])[0] - begun, took_s=ended - begun)
@@ -149,12 +154,11 @@ def gateway(office: Office, *, local: bool = True, open_door: bool = False) -> A
 
         return respond
 
-    orders, own = Orders(office.desk, office.keys), OwnNodes(office.desk)
+    orders, own = Orders(office.desk, office.budgets), OwnNodes(office.desk)
     tuner = Tuner(office.market, orders)
     routes = [Route(path, answering(endpoint), methods=["POST"]) for path, endpoint in ANSWERING.items()]
     routes += [
-        Route(path, answering(partial(endpoint, office.market)), methods=["POST"])
-        for path, endpoint in EMBEDDING.items()
+        Route(path, answering(partial(endpoint, office.market)), methods=["POST"]) for path, endpoint in FINDING.items()
     ]
     routes += [Route(path, partial(tell, office.market), methods=[how]) for (how, path), tell in TELLING.items()]
     routes += [Route(path, partial(office.work, work), methods=[how]) for (how, path), work in WORKING.items()]
@@ -162,7 +166,7 @@ def gateway(office: Office, *, local: bool = True, open_door: bool = False) -> A
     routes += [Route(path, partial(serve, tuner), methods=[how]) for (how, path), serve in TUNING.items()]
     routes.append(Route("/v1/jobs", partial(submit, office.market, orders), methods=["POST"]))
     routes.append(Route("/v1/answers", office.answers.show))
-    routes.append(Route("/v1/network", partial(network, office.market, own)))
+    routes.append(Route("/v1/network", partial(network, office.market, own, office.budgets)))
     routes.append(Route("/metrics", partial(metrics, office.answers, own)))
     routes.append(Route("/openapi.json", _describe))
     routes.append(Route("/", greet))
@@ -205,6 +209,6 @@ async def _unknown(request: Request, error: Exception) -> Response:
 async def _describe(_: Request) -> Response:
     tables: tuple[dict[tuple[str, str], Endpoint], ...] = (TELLING, WORKING, FILING, BATCHING, TUNING)
     endpoints: list[tuple[str, str, Endpoint]] = [("POST", path, endpoint) for path, endpoint in ANSWERING.items()]
-    endpoints += [("POST", path, endpoint) for path, endpoint in EMBEDDING.items()]
+    endpoints += [("POST", path, endpoint) for path, endpoint in FINDING.items()]
     endpoints += [(how, path, endpoint) for table in tables for (how, path), endpoint in table.items()]
-    return written(described([*endpoints, ("POST", "/v1/jobs", submit)]))
+    return written(described([*endpoints, ("POST", "/v1/jobs", submit)], FREE))

@@ -6,72 +6,88 @@ It follows from the code: what an endpoint does is its own first line, and what 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import Any
 
 import msgspec
 
-from .batches.serving import BatchFields, create_batch
+from .batches.serving import BATCH, create_batch
 from .dialects import anthropic, ollama, openai
-from .dialects.anthropic.messages import Dialogue, MessageFields
-from .dialects.ollama.answers import ChatFields as OllamaChatFields
-from .dialects.ollama.answers import GenerateFields
-from .dialects.ollama.embeddings import EmbeddingsFields, EmbedFields
-from .dialects.openai.chat import ChatFields
-from .dialects.openai.completions import CompletionFields
-from .dialects.openai.embeddings import EmbeddingFields
-from .dialects.openai.responses import ResponseFields
+from .dialects.anthropic.messages import COUNTED, MESSAGE
+from .dialects.fields import Body
+from .dialects.ollama.answers import CHAT as OLLAMA_CHAT
+from .dialects.ollama.answers import GENERATE, OPTIONS
+from .dialects.ollama.embeddings import EMBED, EMBED_ONE
+from .dialects.ollama.models import SHOW
+from .dialects.openai.chat import CHAT
+from .dialects.openai.completions import COMPLETION
+from .dialects.openai.embeddings import EMBEDDING
+from .dialects.openai.responses import RESPONSE
 from .files.files import UPLOADED
-from .files.serving import upload
-from .jobs.submitting import JobFields, submit
-from .tuning.serving import TuningFields, create_tuning
+from .files.serving import read_file, upload
+from .jobs.looking import cancel_job, watch_job
+from .jobs.submitting import JOB, submit
+from .tuning.serving import TUNING, create_tuning
 
 Endpoint = Callable[..., Any]
-_BODIES: dict[Endpoint, type[msgspec.Struct]] = {
-    openai.chat: ChatFields,
-    openai.complete: CompletionFields,
-    openai.respond: ResponseFields,
-    openai.embed: EmbeddingFields,
-    anthropic.message: MessageFields,
-    anthropic.count_tokens: Dialogue,
-    ollama.chat: OllamaChatFields,
-    ollama.generate: GenerateFields,
-    ollama.embed: EmbedFields,
-    ollama.embed_one: EmbeddingsFields,
-    create_batch: BatchFields,
-    create_tuning: TuningFields,
-    submit: JobFields,
+_BODIES: dict[Endpoint, Body[Any]] = {
+    openai.chat: CHAT,
+    openai.complete: COMPLETION,
+    openai.respond: RESPONSE,
+    openai.embed: EMBEDDING,
+    anthropic.message: MESSAGE,
+    anthropic.count_tokens: COUNTED,
+    ollama.chat: OLLAMA_CHAT,
+    ollama.generate: GENERATE,
+    ollama.embed: EMBED,
+    ollama.embed_one: EMBED_ONE,
+    ollama.show: SHOW,
+    create_batch: BATCH,
+    create_tuning: TUNING,
+    submit: JOB,
 }
+_JSON, _EVENTS, _LINES = "application/json", "text/event-stream", "application/x-ndjson"
+_KINDS: dict[Endpoint, tuple[str, ...]] = {
+    openai.chat: (_JSON, _EVENTS),
+    openai.complete: (_JSON, _EVENTS),
+    openai.respond: (_JSON, _EVENTS),
+    anthropic.message: (_JSON, _EVENTS),
+    ollama.chat: (_JSON, _LINES),
+    ollama.generate: (_JSON, _LINES),
+    watch_job: (_EVENTS,),
+    read_file: ("application/octet-stream",),
+    cancel_job: (),
+}
+"""Of answers that are not always JSON."""
 _SCHEMAS = "#/components/schemas/{name}"
 _FORM = {
     "type": "object",
     "properties": {"file": {"type": "string", "format": "binary"}, "purpose": {"enum": list(UPLOADED)}},
     "required": ["file", "purpose"],
 }
-_ANY: dict[str, Any] = {
-    "application/json": {},
-    "text/event-stream": {},
-    "application/x-ndjson": {},
-    "application/octet-stream": {},
-}
 
 
-def described(endpoints: Iterable[tuple[str, str, Endpoint]]) -> dict[str, Any]:
-    """Of methods, paths, and what they lead to."""
-    kinds = list(_BODIES.values())
-    references, schemas = msgspec.json.schema_components(kinds, ref_template=_SCHEMAS)
-    bodies = dict(zip(_BODIES, references, strict=True))
+def described(endpoints: Iterable[tuple[str, str, Endpoint]], free: Collection[str]) -> dict[str, Any]:
+    """Of methods, paths, and what they lead to. `free` are paths that need no key."""
+    told = [*_BODIES.values(), OPTIONS]
+    references, schemas = msgspec.json.schema_components([one.kind for one in told], ref_template=_SCHEMAS)
+    for body, reference in zip(told, references, strict=True):
+        _tell_all(schemas[reference["$ref"].rpartition("/")[2]], body)
+    bodies = dict(zip(_BODIES, references, strict=False))
     paths = dict[str, dict[str, Any]]()
     for method, path, endpoint in endpoints:
         path = path.replace(":path}", "}")
-        said = (endpoint.__doc__ or "").partition("\n")[0]
-        operation: dict[str, Any] = {"summary": said, "responses": {"2XX": {"description": "done", "content": _ANY}}}
-        operation["responses"] |= {"default": {"description": "refused", "content": {"application/json": {}}}}
+        said, kinds = (endpoint.__doc__ or "").partition("\n")[0], _KINDS.get(endpoint, (_JSON,))
+        done: dict[str, Any] = {"description": "done"} | ({"content": {kind: {} for kind in kinds}} if kinds else {})
+        refused = {"description": "refused", "content": {_JSON: {}}}
+        operation: dict[str, Any] = {"summary": said, "responses": {"2XX": done, "default": refused}}
+        if path in free:
+            operation["security"] = []
         if names := re.findall(r"\{(\w+)\}", path):
             common = {"in": "path", "required": True, "schema": {"type": "string"}}
             operation["parameters"] = [{"name": name, **common} for name in names]
         if endpoint in bodies:
-            operation["requestBody"] = _body("application/json", bodies[endpoint])
+            operation["requestBody"] = _body(_JSON, bodies[endpoint])
         elif endpoint is upload:
             operation["requestBody"] = _body("multipart/form-data", _FORM)
         paths.setdefault(path, {})[method.lower()] = operation
@@ -82,6 +98,16 @@ def described(endpoints: Iterable[tuple[str, str, Endpoint]]) -> dict[str, Any]:
         "components": {"schemas": schemas, "securitySchemes": {"key": {"type": "http", "scheme": "bearer"}}},
         "security": [{"key": []}],
     }
+
+
+def _tell_all(schema: dict[str, Any], body: Body[Any]) -> None:
+    """Of a body as it is read: whatever may be left out may be null, and what nobody knows is refused."""
+    told = schema["properties"]
+    for name in told.keys() - set(schema["required"]):
+        told[name] = {"anyOf": [told[name], {"type": "null"}]}
+    told |= {name: {"enum": [*values, None]} for name, values in body.neutral.items()}
+    told |= {name: {} for name in body.harmless}
+    schema["additionalProperties"] = False
 
 
 def _body(kind: str, schema: dict[str, Any]) -> dict[str, Any]:

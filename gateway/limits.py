@@ -19,6 +19,12 @@ NEXT_WORD_S = 30.0  # a worker that stops in mid-answer for so long is replaced
 assert NEXT_WORD_S < ANSWER_SILENT_S, "whoever asks would give up first"
 STOP_AGAIN_S = 0.5
 SCORED_SHARE = 8  # one of so many answers is scored by another node
+PACE_ANSWERS = 9  # last answers of a node by which its pace is known
+PACE_TOKENS_MIN = 16  # that an answer has to have to tell it
+PACE_KEPT_S = 3_600.0  # for which an answer counts for it
+PACES_MAX = 1_024  # nodes whose paces are kept, for each model that they have answered with
+FASTEST_ASKED = 64  # nodes that are put in order, where the fastest is to answer
+OFFERS_LISTED_MAX = 10  # of one model, the cheapest first, that the dashboard shows
 ANSWERS_LISTED_MAX = 200  # of the last answers, whose costs the dashboard shows
 OWN_NODES_MAX = 16  # identities beside the gateway's own whose earnings it shows
 OWN_NODES_S = 30.0  # for which what the chain says of them is kept
@@ -28,6 +34,7 @@ STOP_WORD_MAX_CHARS = 256
 GATEWAY_BODY_MAX_BYTES = 1024 * 1024  # of a request: its JSON may write a character in six bytes
 assert GATEWAY_BODY_MAX_BYTES > 4 * DIALOGUE_MAX_BYTES, "the longest dialogue would be refused unread"
 GATEWAY_BODY_WITHIN_S = 30.0  # in which the body of a request has to come
+ANSWER_TAKEN_S = 10.0  # in which a client has to take the next 64 KB of what it is sent
 GATEWAY_REQUESTS_MAX = 256  # that are answered at once
 FILE_MAX_BYTES = 128 * 1024 * 1024  # of one file that is uploaded
 FILE_WITHIN_S = 600.0  # in which it has to come

@@ -105,7 +105,7 @@ class PredictOrder(_Order, frozen=True, kw_only=True, tag="predict"):
 
 
 class AnswerOrder(_Order, frozen=True, kw_only=True, tag="answers"):
-    """Prompts for one model of text, judged like a training: a unit is an answer."""
+    """Prompts for one model of text, judged like a training, and paid by the tokens that came of them."""
 
     kind = "infer"
     model: Bytes32  # `model_id`: the pool is named after it, since who has the same file can judge
@@ -118,7 +118,7 @@ class AnswerOrder(_Order, frozen=True, kw_only=True, tag="answers"):
 
     @property
     def units(self) -> int:
-        """What is paid for and drawn: answers, numbered from 1."""
+        """What is drawn: answers, numbered from 1."""
         return len(self.task.prompts)
 
 

@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
+from typing import Literal
 
 import structlog
 import trio
@@ -164,26 +165,31 @@ class Node:
             memory_mb=self.juror.memory_mb, disk_mb=self.juror.office.data.store.room() // MICRO,
             mflop_per_s=self.shop.pace.mflop_per_s if trains else REFERENCE_MFLOP_PER_S,
             rate_micro_per_s=self.settings.rate_micro_per_s, region=self.settings.region, model=model,
-            away=self.away,
+            away=self.away, device=self._device,
         )  # fmt: skip
+
+    @property
+    def _device(self) -> Literal["cpu", "cuda"]:
+        return "cuda" if self.compute.description.get("device", "cpu").startswith("cuda") else "cpu"
 
     def _capability(self, sequence: int, now_ms: int) -> Capability:
         about = self.compute.description
         return Capability(
             sequence=sequence, sent_at_ms=now_ms, execution_class=self.compute.pools[0], version=__version__,
-            device="cuda" if about.get("device", "cpu").startswith("cuda") else "cpu",
+            device=self._device, free_at_ms=self.shop.free_at_ms,
             sandbox=about.get("sandbox", "none")[:64], memory_mb=self.juror.memory_mb, region=self.settings.region,
             rate_micro_per_s=self.settings.rate_micro_per_s, mflop_per_s=self.shop.pace.mflop_per_s,
             addresses=self.party.wire.transport.addresses(), models=self.compute.offers()[:MODELS_OFFERED_MAX],
         )  # fmt: skip
 
     async def tell_of_changes(self) -> None:
-        """Gossip our record at once when we can be dialled elsewhere, or offer other models or prices: nobody must wait
-        for CAPABILITY_INTERVAL_MS to reach a node whose relay has just given it a place, nor ask for what is gone."""
+        """Gossip our record at once when we can be dialled elsewhere, offer other models or prices, or begin or end
+        long work: nobody must wait for CAPABILITY_INTERVAL_MS to reach a node whose relay has just given it a place,
+        nor ask for what is gone."""
         told = None
         while True:
             addresses, pace = self.party.wire.transport.addresses(), f"{self.shop.pace.mflop_per_s:.1e}"
-            before, told = told, (addresses, self.compute.offers(), pace)
+            before, told = told, (addresses, self.compute.offers(), pace, self.shop.free_at_ms)
             if before not in (None, told):
                 self.attend()
                 await self.presence.announce_capability()

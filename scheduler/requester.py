@@ -23,6 +23,7 @@ from ..protocol.errors import LocalError
 from ..protocol.limits.job import PRICE_LOOK_S, PRICE_LOOKS, PRICES_APART, PRICES_RISE
 from ..protocol.limits.trade import IGNORED_S
 from ..protocol.messages.deal import Progress
+from ..protocol.messages.presence import Capability
 from ..protocol.order import ConversationOrder
 from ..protocol.units import JobId, MicroCyx, NodeId
 from .chronicle.facts import AnyFact, ending
@@ -41,6 +42,7 @@ from .purchase.result import Save
 from .sale.buyer import Unsold
 from .sale.buying import Buying
 from .sale.floor import Floor
+from .sale.sellers import Sellers
 from .wire.party import Party
 from .wire.supervision import plain_nursery, supervised
 
@@ -69,18 +71,16 @@ class BuyerService:
             return await run.run(await self.priced(wish), results)
 
     @asynccontextmanager
-    async def converse(self, wish: Wish, but: frozenset[NodeId] = frozenset()) -> AsyncIterator[Conversation]:
-        """A conversation with anybody `but` some, open while the context is. Raises the same, and LocalError when
-        nobody sells it."""
+    async def converse(self, wish: Wish) -> AsyncIterator[Conversation]:
+        """A conversation, open while the context is. Raises the same, and LocalError when nobody sells it."""
         order, office = wish.order, self.buyer.office
         assert isinstance(order, ConversationOrder)
         await self._end_overdue()
         with self.running(_keep_nothing) as run:
             wish = await self.priced(wish)
-            sellers = {node for node, offer in self.presence.alive().items() if wish.fits(offer)}
-            self.buying.ignored.spare(sellers, self.party.wire.clock.monotonic_ms())
+            self.buying.ignored.spare(self._sellers(wish), self.party.wire.clock.monotonic_ms())
             await run.place(wish)
-            sold = await run.sell(wish, but=but)
+            sold = await run.sell(wish)
             if isinstance(sold, Unsold):
                 raise LocalError(f"nobody took it: {sold.why}", field="model", fix="offer more, or try again later")
             conversation = open_conversation(office, sold.contract, order)
@@ -106,7 +106,7 @@ class BuyerService:
         with self.running(_keep_nothing) as run:
             wish = await self.priced(wish)
             await run.place(wish)
-            sold = await run.sell(wish, worker)
+            sold = await run.sell(replace(wish, sellers=Sellers(only=frozenset({worker}))))
             if isinstance(sold, Unsold):
                 return None
             purchase = self.buyer.follow(sold.contract, run.save, Decoy)
@@ -137,8 +137,18 @@ class BuyerService:
 
     def prices(self, wish: Wish) -> list[int]:
         """What live nodes that fit would ask, in micro-CYX."""
-        offers = [offer for offer in self.presence.alive().values() if wish.fits(offer)]
-        return [wish.price_at(offer) for offer in offers]
+        return [wish.price_at(offer) for offer in self._sellers(wish).values()]
+
+    def starts_in_s(self, wish: Wish) -> int | None:
+        """When the first node that fits should be free, as they say; None when there is none."""
+        now_ms = self.party.wire.clock.unix_ms()
+        free_at_ms = [offer.free_at_ms for offer in self._sellers(wish).values()]
+        return max(0, min(free_at_ms) - now_ms) // 1_000 if free_at_ms else None
+
+    def _sellers(self, wish: Wish) -> dict[NodeId, Capability]:
+        """Those that fit, and from whom it may be bought."""
+        alive = self.presence.alive().items()
+        return {node: offer for node, offer in alive if wish.sellers.admit(node) and wish.fits(offer)}
 
     async def priced(self, wish: Wish) -> Wish:
         """With the highest live price for a budget, if it has none. One node alone could name any, so that counts up to
@@ -154,7 +164,7 @@ class BuyerService:
                 highest = min(max(prices), PRICES_APART * median_low(prices))
                 return replace(wish, budget=MicroCyx(highest + highest // PRICES_RISE))
             await trio.sleep(PRICE_LOOK_S)
-        fix = "name the highest price that you would pay, or ask for less memory or another region"
+        fix = "name the highest price that you would pay, or ask for less memory, or another region or device"
         raise LocalError("no live node is known that fits, so there is no price to go by", field="budget", fix=fix)
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 
 from conversation_world import MODEL
@@ -11,6 +11,7 @@ from cyxnode.gateway.lines.market import Market
 from cyxnode.gateway.lines.spoken import Asked, Said, Spoken
 from cyxnode.gateway.lines.switchboard import Switchboard
 from cyxnode.protocol.inference import InferTask
+from cyxnode.protocol.ports.compute import Models
 from cyxnode.protocol.units import MicroCyx, NodeId
 from cyxnode.scheduler.wire.supervision import plain_nursery
 from talkers_world import Talkers, talkers
@@ -19,17 +20,21 @@ LONG = "Hello there"  # a prompt whose answer has 40 words
 
 
 @asynccontextmanager
-async def board(budget: int = 0, models: Sequence[ModelManifest] = ()) -> AsyncIterator[tuple[Switchboard, Talkers]]:
-    async with talkers(*models) as world, plain_nursery() as nursery:
+async def board(
+    budget: int = 0, models: Sequence[ModelManifest] = (), serve: Callable[[str], Models] | None = None
+) -> AsyncIterator[tuple[Switchboard, Talkers]]:
+    async with talkers(*models, serve=serve) as world, plain_nursery() as nursery:
         yield Switchboard(world.service, Market(world.service), nursery, MicroCyx(budget)), world
         nursery.cancel_scope.cancel()
 
 
-async def say(here: Switchboard, prompt: str, heard: list[str] | None = None, *stop: str, tokens: int = 20) -> Said:
+async def say(
+    here: Switchboard, prompt: str, heard: list[str] | None = None, *stop: str, tokens: int = 20, to: str = "sim"
+) -> Said:
     task = InferTask(prompts=(prompt,), num_predict=tokens, seed=1)
-    return await here.answer(Asked("sim", task, stop), Spoken(stop, (heard if heard is not None else []).append))
+    return await here.answer(Asked(to, task, stop), Spoken(stop, (heard if heard is not None else []).append))
 
 
 def workers(here: Switchboard) -> list[NodeId]:
     """Those with an open line, the first one first."""
-    return [line.talk.contract.worker for line in here._lines[model_id(MODEL)]._open]
+    return [line.worker for lines in here._pools[model_id(MODEL)]._lines.values() for line in lines._open]

@@ -11,6 +11,7 @@ from pathlib import Path
 from cyxnode.client.requester.desk import Desk
 from cyxnode.executor.text.model import ModelManifest
 from cyxnode.gateway.app import Office, gateway
+from cyxnode.gateway.door.budgets import Budgets
 from cyxnode.gateway.door.keys import Keys
 from cyxnode.gateway.lines.market import Market
 from cyxnode.gateway.lines.switchboard import Switchboard
@@ -30,10 +31,12 @@ class Gateway:
 
 
 @asynccontextmanager
-async def opened(folder: Path, *models: ModelManifest) -> AsyncIterator[Gateway]:
+async def opened(folder: Path, *models: ModelManifest, usd_per_cyx: float = 0.0) -> AsyncIterator[Gateway]:
     async with talkers(*models) as world, plain_nursery() as nursery:
-        market, keys, desk = Market(world.service), Keys(folder / "keys"), Desk(world.service, nursery, folder)
-        office = Office(market, Switchboard(world.service, market, nursery), keys, desk)
+        market, keys = Market(world.service, usd_per_cyx=usd_per_cyx), Keys(folder / "keys")
+        office = Office(
+            market, Switchboard(world.service, market, nursery), Budgets(keys), Desk(world.service, nursery, folder)
+        )
         url = await nursery.start(partial(serve_app, gateway(office), "127.0.0.1", 0))
         yield Gateway(url, keys.add("test"), office, world)
         nursery.cancel_scope.cancel()

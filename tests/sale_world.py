@@ -51,8 +51,8 @@ def announce(number: int = 1, **changes: object) -> Announce:
     fields: dict[str, object] = {
         "number": number, "repetition": 0, "sent_at_ms": 0, "kind": "train", "pool": POOL,
         "spec_hash": order_hash(ORDER), "units": UNITS, "work_mflop": WORK_MFLOP, "data_mb": 1,
-        "state_mb": 1, "judged_mb": 1, "memory_mb": 100, "region": "", "price_limit": 10 * CYX, "fee": FEE,
-        "worth_micro_per_s": 0, "addresses": (),
+        "state_mb": 1, "judged_mb": 1, "memory_mb": 100, "region": "", "device": "", "price_limit": 10 * CYX,
+        "fee": FEE, "worth_micro_per_s": 0, "addresses": (),
     }  # fmt: skip
     return Announce(**(fields | changes))  # type: ignore[arg-type]
 

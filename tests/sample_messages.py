@@ -28,7 +28,14 @@ OFFERED = ModelOffer(
     price=2_000, tokens_per_s_micro=260_000_000, warm=True, at_once=8,
 )  # fmt: skip
 CLAIM_FILE = deal.ClaimFile(
-    spec_hash=run(2), units=1_000, root=run(18), losses=bytes(8), result=CID, result_bytes=40_000, ended=""
+    spec_hash=run(2),
+    units=1_000,
+    charged=1_000,
+    root=run(18),
+    losses=bytes(8),
+    result=CID,
+    result_bytes=40_000,
+    ended="",
 )
 MESSAGES: tuple[Message, ...] = (
     Heartbeat(
@@ -51,8 +58,8 @@ MESSAGES: tuple[Message, ...] = (
     ),
     trade.Announce(
         number=7, repetition=0, sent_at_ms=NOW_MS, kind="train", pool=run(3), spec_hash=run(2), units=1_000,
-        work_mflop=9_000_000, data_mb=12, state_mb=2, judged_mb=3, memory_mb=900, region="", price_limit=5_000_000,
-        fee=76_000, worth_micro_per_s=0, addresses=(ADDRESS,),
+        work_mflop=9_000_000, data_mb=12, state_mb=2, judged_mb=3, memory_mb=900, region="", device="",
+        price_limit=5_000_000, fee=76_000, worth_micro_per_s=0, addresses=(ADDRESS,),
     ),
     trade.NoBid(job=JOB, reason=trade.Reason.BUSY, hint="one job is running"),
     trade.Bid(job=JOB, price=1_200_000, starts_in_ms=0, work_ms=90_000, done=40_000_000, failed=0),

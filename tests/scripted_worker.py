@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 from starlette.requests import Request
 
+from cyxnode.gateway.dialects import ollama
 from cyxnode.gateway.dialects.reply import Reply
 from cyxnode.gateway.lines.spoken import Asked, Said, Spoken
 from cyxnode.protocol.units import JobId, MicroCyx, NodeId
@@ -63,7 +64,8 @@ async def ask(endpoint: Callable[..., Any], worker: Worker, body: dict[str, Any]
         sent.append(message.get("body", b""))
 
     scope = {"type": "http", "method": "POST", "headers": [], "path": "/"}
-    reply = await endpoint(worker.answer, Request(scope, receive))
+    market = [None] if endpoint in (ollama.chat, ollama.generate) else []
+    reply = await endpoint(*market, worker.answer, Request(scope, receive))
     assert isinstance(reply, Reply)
     await reply(scope, stay, send)
     return b"".join(sent)

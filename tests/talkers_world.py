@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from functools import partial
@@ -51,6 +51,7 @@ class Talkers:
     peers: dict[str, Peer] = field(default_factory=dict)
     computes: dict[NodeId, ModelCompute] = field(default_factory=dict)
     scopes: dict[NodeId, trio.CancelScope] = field(default_factory=dict)
+    serve: Callable[[str], Models] | None = None  # what a node of that name has on its shelf, where they differ
 
     @property
     def service(self) -> BuyerService:
@@ -61,7 +62,7 @@ class Talkers:
         """Begin a life of a node, with what its last one left on its disk."""
         if name not in self.peers:
             self.peers[name] = self.world.new_peer(name, MACHINE, micro_cyx=STAKE)
-        peer, compute = self.peers[name], ModelCompute(serving(*self.models))
+        peer, compute = self.peers[name], ModelCompute(self.serve(name) if self.serve else serving(*self.models))
         self.computes[peer.node_id] = compute
         ports = self.world.ports(peer)
         with trio.CancelScope() as self.scopes[peer.node_id]:
@@ -85,10 +86,12 @@ class Talkers:
 
 
 @asynccontextmanager
-async def talkers(*models: ModelManifest, talks: bool = True) -> AsyncIterator[Talkers]:
+async def talkers(
+    *models: ModelManifest, talks: bool = True, serve: Callable[[str], Models] | None = None
+) -> AsyncIterator[Talkers]:
     async with open_world(PLAN) as world:
         buyer = world.new_peer("buyer", micro_cyx=BALANCE)
-        here = Talkers(world, buyer, models)
+        here = Talkers(world, buyer, models, serve=serve)
         for number in range(5):
             await world.nursery.start(partial(here.add, talks=talks), f"node{number}")
         await world.open_requester(buyer, lambda news: None)

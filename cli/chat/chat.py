@@ -13,10 +13,10 @@ import trio
 from ...client.text import plain_lines
 from ...protocol.errors import CyxError, LocalError, TransientError
 from ...protocol.limits.compute import PREDICT_MAX, TOP_K_MAX
-from ...protocol.units import MicroCyx, format_cyx
+from ...protocol.units import MicroCyx, NodeId, format_cyx
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import bundled, profile_options
-from ..submit.options import BuyerOptions
+from ..submit.options import BuyerOptions, node_option
 from ..submit.prices import parse_budget
 from ..submit.prompts import make_task, parse_model
 from .history import History
@@ -36,6 +36,7 @@ class ChatOptions(BuyerOptions):
     """What `cyxnode chat` is told."""
 
     model: str
+    node: frozenset[NodeId]
     system: str
     temperature: str
     top_k: int
@@ -66,6 +67,7 @@ class ChatOptions(BuyerOptions):
 @click.option(
     "--budget", default=None, help="CYX at most, for the whole conversation (default: ten minutes of answers)."
 )
+@node_option
 @click.option("--faucet", is_flag=True, help="Ask the local chain's faucet for tokens and fees.")
 @bundled("options", ChatOptions)
 def chat(options: ChatOptions) -> None:
@@ -73,7 +75,7 @@ def chat(options: ChatOptions) -> None:
     worker can read it; no juror judges the answers."""
     parse_model(options.model)
     options.task("?")  # says now what is wrong with the options
-    budget = MicroCyx(0) if options.budget is None else parse_budget(options.budget, field="budget")
+    budget = parse_budget(options.budget)
     trio.run(_Chat(options, budget).run)
 
 
@@ -95,7 +97,7 @@ class _Chat:
 
         opened, _ = self.options.join()
         async with opened(JobView(Console(stderr=True)).observe) as service, trio.open_nursery() as nursery:
-            served = await find_model(service, self.options.model)
+            served = await find_model(service, self.options.model, only=self.options.node)
             await nursery.start(self._hear_interrupts, service)
             history = History(self.options.system, served.context, self.options.num_predict)
             try:

@@ -14,11 +14,12 @@ import trio
 
 from ...protocol.callers import is_loopback
 from ...protocol.errors import LocalError
-from ...protocol.units import MicroCyx
+from ...protocol.limits.compute import CONTEXT_MAX
+from ...protocol.units import MicroCyx, NodeId
 from ..options.seeding import IN_HOME, seed_options
 from ..options.serving import listen_option, ready_options, run_until_told, say_ready
 from ..options.settings import bundled, profile_options
-from ..submit.options import BuyerOptions
+from ..submit.options import BuyerOptions, node_option
 from ..submit.prices import parse_budget
 from .keys import FOLDER, keys
 
@@ -38,11 +39,19 @@ class GatewayOptions(BuyerOptions):
     """What `cyxnode gateway` is told."""
 
     listen: tuple[str, int]
+    prefer: str
+    node: frozenset[NodeId]
+    daily_budget: MicroCyx
+    usd_per_cyx: float
     no_key: bool
     local: bool
     places: tuple[str, ...]
     as_json: bool
     until_stdin_closes: bool
+
+
+def _daily_budget(_: click.Context, __: click.Parameter, text: str | None) -> MicroCyx:
+    return parse_budget(text, field="daily_budget")
 
 
 @click.group("gateway", invoke_without_command=True)
@@ -60,6 +69,23 @@ class GatewayOptions(BuyerOptions):
 )
 @click.option("--no-key", is_flag=True, help="Let every program of this machine ask without a key.")
 @click.option("--budget", default=None, help="CYX at most for one contract (default: ten minutes of answers).")
+@click.option(
+    "--daily-budget", default=None, callback=_daily_budget, help="CYX that all keys may spend in a day (default: any)."
+)
+@click.option(
+    "--prefer",
+    type=click.Choice(["cheapest", "fastest"]),
+    default="cheapest",
+    show_default=True,
+    help="Who answers, unless the name of a model says it: MODEL:cheapest, MODEL:fastest, or MODEL:ID of a node.",
+)
+@node_option
+@click.option(
+    "--usd-per-cyx",
+    type=click.FloatRange(0, 1_000_000),
+    default=0,
+    help="Show prices in dollars, too, at this rate.",
+)
 @click.option("--faucet", is_flag=True, help="Ask the local chain's faucet for tokens and fees.")
 @ready_options
 @bundled("options", GatewayOptions)
@@ -72,7 +98,7 @@ def gateway(options: GatewayOptions) -> None:
         raise LocalError("is for programs of this machine", field="no_key", fix="listen on 127.0.0.1, or use keys")
     if options.places and not options.local:
         raise LocalError("is served by --local", field="from", fix="add --local, or see cyxnode models add")
-    budget = MicroCyx(0) if options.budget is None else parse_budget(options.budget, field="budget")
+    budget = parse_budget(options.budget)
     models = _local_models(options) if options.local else []
     run_until_told(partial(_serve, options, models, budget), until_stdin_closes=options.until_stdin_closes)
 
@@ -91,7 +117,8 @@ def _local_models(options: GatewayOptions) -> list[LocalModel]:
         if is_server(place):
             from ...executor.backends.server import models_at
 
-            models += [LocalModel(name, place) for name in trio.run(models_at, place)]
+            served = trio.run(models_at, place)
+            models += [LocalModel(name, place, min(context, CONTEXT_MAX)) for name, context in served.items()]
         else:
             models.append(LocalModel(name_of(place), gguf_file(place, kept, say)))
     return models
@@ -106,14 +133,18 @@ async def _serve(options: GatewayOptions, models: list[LocalModel], budget: Micr
     except ImportError as error:
         raise LocalError(f"needs {error.name}", field="gateway", fix="pip install 'cyxnode[gateway]'") from None
     from ...client.requester.desk import Desk
+    from ...gateway.door.budgets import Budgets
     from ...gateway.door.keys import Keys
     from ...gateway.lines.market import Market
     from ...gateway.lines.switchboard import Switchboard
     from ...scheduler.wire.supervision import plain_nursery
 
     async with _joined(options, models) as (service, folder), plain_nursery() as nursery:
-        market, kept = Market(service), Keys(folder / FOLDER)
-        office = Office(market, Switchboard(service, market, nursery, budget), kept, Desk(service, nursery, folder))
+        kept = Keys(folder / FOLDER)
+        market = Market(service, options.node, options.prefer == "fastest", options.usd_per_cyx)
+        budgets = Budgets(kept, options.daily_budget)
+        board = Switchboard(service, market, nursery, budget, partial(budgets.spend, budgets.whole))
+        office = Office(market, board, budgets, Desk(service, nursery, folder))
         app = gateway_app(office, local=is_loopback(options.listen[0]), open_door=options.no_key)
         url = await nursery.start(partial(serve_app, app, *options.listen))
         key = _session_key(kept)

@@ -9,6 +9,7 @@ import click
 
 from ...client.profile import identity_folder
 from ...client.text import plain
+from ...gateway.door.budgets import Budgets, Spent
 from ...gateway.door.keys import Key, Keys
 from ...gateway.limits import KEY_RATE_MAX
 from ...protocol.units import MicroCyx, format_cyx
@@ -37,13 +38,14 @@ def keys() -> None:
 @click.argument("key")
 @_placed
 @click.option("--budget", default=None, help="CYX that it may spend (default: all that the wallet holds).")
+@click.option("--daily-budget", default=None, help="CYX that it may spend in a day (default: any).")
 @click.option(
     "--per-minute", type=click.IntRange(1, KEY_RATE_MAX), default=None, help="Requests in a minute (default: any)."
 )
-def add(key: str, home: Path, name: str, budget: str | None, per_minute: int | None) -> None:
+def add(key: str, home: Path, name: str, budget: str | None, daily_budget: str | None, per_minute: int | None) -> None:
     """Make a key called KEY and print it. It is kept nowhere: whoever loses it makes another one."""
-    most = MicroCyx(0) if budget is None else parse_budget(budget, field="budget")
-    click.echo(keys_of(home, name).add(key, budget=most, per_minute=per_minute or 0))
+    most, per_day = parse_budget(budget), parse_budget(daily_budget, field="daily_budget")
+    click.echo(keys_of(home, name).add(key, budget=most, per_day=per_day, per_minute=per_minute or 0))
 
 
 @keys.command("list")
@@ -53,12 +55,13 @@ def list_keys(home: Path, name: str, as_json: bool) -> None:
     """All keys, and what they have spent."""
     kept = keys_of(home, name)
     for key in kept.all():
-        spent = kept.spent(key)
+        spent = Budgets(kept).spent(key)
         if as_json:
-            facts = {"budget_micro_cyx": key.budget_micro_cyx or None, "per_minute": key.per_minute or None}
-            click.echo(json.dumps({"name": key.name, "spent_micro_cyx": spent, **facts}))
+            bounds = ("budget_micro_cyx", "per_day_micro_cyx", "per_minute")
+            told = {"name": key.name, "spent_micro_cyx": spent.in_all, "spent_today_micro_cyx": spent.today}
+            click.echo(json.dumps({**told, **{name: getattr(key, name) or None for name in bounds}}))
         else:
-            click.echo(f"{plain(key.name):20} {format_cyx(spent)} CYX spent{_bounds(key)}")
+            click.echo(f"{plain(key.name):20} {format_cyx(MicroCyx(spent.in_all))} CYX spent{_bounds(key, spent)}")
 
 
 @keys.command("remove")
@@ -69,6 +72,9 @@ def remove(key: str, home: Path, name: str) -> None:
     keys_of(home, name).remove(key)
 
 
-def _bounds(key: Key) -> str:
+def _bounds(key: Key, spent: Spent) -> str:
     budget = f" of {format_cyx(MicroCyx(key.budget_micro_cyx))}" if key.budget_micro_cyx else ""
+    if key.per_day_micro_cyx:
+        today, most = (format_cyx(MicroCyx(amount)) for amount in (spent.today, key.per_day_micro_cyx))
+        budget += f", {today} of {most} today"
     return budget + (f", {key.per_minute} requests a minute" if key.per_minute else "")

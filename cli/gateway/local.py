@@ -20,10 +20,12 @@ NODES = 4  # one works, three could judge
 
 @dataclass(frozen=True, slots=True)
 class LocalModel:
-    """A GGUF file or the URL of a model server, and what the market calls the model there."""
+    """A GGUF file or the URL of a model server, and what the market calls the model there. `context`: how many tokens
+    that server reads and writes, 0 for as many as others would offer."""
 
     name: str
     place: str | Path
+    context: int = 0
 
 
 @asynccontextmanager
@@ -33,7 +35,7 @@ async def open_local(models: Iterable[LocalModel]) -> AsyncIterator[tuple[Profil
     try:
         for model in models:
             say(f"measuring how fast this machine answers with {model.name}")
-            await put_on_shelf(home, model.name, model.place)
+            await put_on_shelf(home, model.name, model.place, model.context)
         async with open_network(home, NODES, say) as network:
             yield Profile(home, "requester", None, network.rpc, None), SeedSources(network.bootstrap)
     finally:

@@ -4,6 +4,7 @@ key."""
 from __future__ import annotations
 
 import json
+import time
 from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
@@ -154,7 +155,7 @@ def nodes(home: Path, rpc: str, program: str | None, bootstrap: SeedSources, wai
 
 def node_facts(node: NodeId, said: Capability) -> dict[str, Any]:
     """For a program."""
-    names = "device", "memory_mb", "region", "sandbox", "rate_micro_per_s", "mflop_per_s", "version"
+    names = "device", "memory_mb", "region", "sandbox", "rate_micro_per_s", "mflop_per_s", "version", "free_at_ms"
     return {"node": base58(node), **{name: getattr(said, name) for name in names}, "models": len(said.models)}
 
 
@@ -162,11 +163,13 @@ def node_lines(found: list[tuple[NodeId, Capability]]) -> list[str]:
     """For a person, or why there are none."""
     if not found:
         return [NOBODY]
-    table = [("node", "CYX/s", "GFLOP/s", "device", "memory", "region", "sandbox", "models")]
+    table = [("node", "CYX/s", "GFLOP/s", "device", "memory", "region", "sandbox", "models", "free")]
     for node, said in found:
         price, speed, memory = format_cyx(MicroCyx(said.rate_micro_per_s)), said.mflop_per_s / 1_000, said.memory_mb
         about = said.device, f"{memory} MB", plain(said.region) or "-", plain(said.sandbox), str(len(said.models))
-        table.append((base58(node), price, f"{speed:.0f}", *about))
+        minutes = (said.free_at_ms / 1_000 - time.time()) / 60
+        free = f"in {minutes + 1:.0f} min" if minutes > 0 else "now"
+        table.append((base58(node), price, f"{speed:.0f}", *about, free))
     return aligned(table)
 
 

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING
 import click
 
 from ...protocol.limits.compute import PREDICT_MAX, TOP_K_MAX
-from ...protocol.units import MicroCyx
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import bundled, profile_options
 from .options import SubmitOptions
@@ -80,7 +79,7 @@ def submit_infer(options: InferOptions) -> int:
     """Ask a model on the network. Prompts and answers can be read by the worker and by seven jurors, and by as many
     again where somebody else has to go on."""
     model = parse_model(options.model)
-    budget = MicroCyx(0) if options.budget is None else parse_budget(options.budget, field="budget")
+    budget = parse_budget(options.budget)
     task = options.task()
 
     async def make_wish(service: BuyerService) -> Wish:

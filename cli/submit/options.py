@@ -9,15 +9,29 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+import click
+
 from ...client.profile import Profile, program_id
 from ...client.seeds import SeedSources, seeds
+from ...protocol.units import NodeId, parse_id
 from ..options.paying import send_policy
+from ..options.settings import Command
 
 if TYPE_CHECKING:
     from ...scheduler.job.wish import News
     from ...scheduler.requester import BuyerService
 
     Opened = Callable[[Callable[[News], None]], AbstractAsyncContextManager[BuyerService]]
+
+
+def node_option(command: Command) -> Command:
+    """--node, given to the command as a set of ids"""
+
+    def parse(_: click.Context, __: click.Parameter, ids: tuple[str, ...]) -> frozenset[NodeId]:
+        return frozenset(NodeId(parse_id(text, field="node")) for text in ids)
+
+    text = "Buy from this node and no other, or from these."
+    return click.option("--node", metavar="ID", multiple=True, callback=parse, help=text)(command)
 
 
 @dataclass(frozen=True, slots=True)

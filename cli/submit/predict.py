@@ -62,7 +62,7 @@ def submit_predict(job: Path, options: PredictOptions) -> int:
     from ...client.jobs.predictions import read_predictions
     from ...client.requester.results import writable
 
-    budget = None if options.budget is None else parse_budget(options.budget, field="budget")
+    budget = None if options.budget is None else parse_budget(options.budget)
     wish = read_predictions(job, options.weights, options.data, options.size, budget)
     if options.dry_run:
         from .capturing import try_here

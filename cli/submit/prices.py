@@ -21,8 +21,10 @@ ESTIMATE_WAIT_S = 5.0
 SETTLED_S = 0.5  # after the last newcomer, until the range is said
 
 
-def parse_budget(text: str, *, field: str) -> MicroCyx:
-    """The highest price that somebody would pay, in CYX."""
+def parse_budget(text: str | None, *, field: str = "budget") -> MicroCyx:
+    """The most that somebody would pay, in CYX; 0 if they did not say."""
+    if text is None:
+        return MicroCyx(0)
     budget = parse_cyx(text, field=field)
     if not budget:
         raise LocalError("is zero", field=field, fix="offer something")
@@ -41,17 +43,19 @@ async def live_prices(service: BuyerService, wish: Wish) -> tuple[int, int]:
     return (min(prices), max(prices)) if prices else (0, 0)
 
 
-def price_text(prices: tuple[int, int], wish: Wish) -> str:
-    """What nodes ask, for a person."""
+def price_text(prices: tuple[int, int], wish: Wish, starts_in_s: int | None) -> str:
+    """What nodes ask, and when one should be free, for a person."""
     if not prices[1]:
         return "no live node is known that fits: see cyxnode job explain, or ask for less"
     low, high = map(format_cyx, prices)
-    return f"live prices: {low} to {high} CYX, and up to {format_cyx(MicroCyx(JURORS_MIN * wish.fee))} for jurors"
+    starts = f"; all are busy, for {-(-starts_in_s // 60)} minutes or so" if starts_in_s else ""
+    fees = format_cyx(MicroCyx(JURORS_MIN * wish.fee))
+    return f"live prices: {low} to {high} CYX, and up to {fees} for jurors{starts}"
 
 
-def say_estimate(prices: tuple[int, int], wish: Wish, *, as_json: bool) -> None:
+def say_estimate(prices: tuple[int, int], wish: Wish, starts_in_s: int | None, *, as_json: bool) -> None:
     """For a program; a person has read it already."""
     if as_json:
         low, high = prices
         told = {"price_low_micro_cyx": low, "price_high_micro_cyx": high, "fees_micro_cyx": JURORS_MIN * wish.fee}
-        click.echo(json.dumps(told))
+        click.echo(json.dumps({**told, "starts_in_s": starts_in_s}))

@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, fields
 from pathlib import Path
 from types import ModuleType
-from typing import Any
+from typing import Any, Literal
 
 from ...protocol.errors import LocalError
 from ...protocol.units import MicroCyx, parse_cyx
@@ -22,16 +22,17 @@ from .order import Recipe
 
 _RECIPE = {field.name for field in fields(Recipe)}
 _JOB = {field.name for field in fields(Job)} - {"recipe"}
-_TERMS = {"budget", "second_is_worth", "memory_mb", "region", "patience"}
-KNOWN = _JOB | _RECIPE | _TERMS
+TERMS = {"budget", "second_is_worth", "memory_mb", "region", "required_device", "patience"}
+KNOWN = _JOB | _RECIPE | TERMS
+DEVICES = ("", "cpu", "cuda")
 _PLAIN = (int, float, str, bool)
 _OTHERWISE = {
     "lr": "learning_rate", "num_epochs": "epochs", "n_epochs": "epochs", "max_epochs": "epochs", "bs": "batch_size",
     "criterion": "loss", "loss_fn": "loss", "loss_function": "loss", "val_data": "validation", "opt": "optimizer",
 }  # fmt: skip
 """What other programs call the same settings."""
-_TEAM, _ANY = "say it in Python: cyxnode.train(…, nodes=4)", "leave it out: any node can do it, and prices decide"
-_ELSEWHERE = {"nodes": _TEAM, "replicas": _TEAM, "device": _ANY, "required_device": _ANY}
+_TEAM = "say it in Python: cyxnode.train(…, nodes=4)"
+_ELSEWHERE = {"nodes": _TEAM, "replicas": _TEAM, "device": "leave it out, or call it required_device"}
 """What no job file can say, and what to do about it."""
 
 
@@ -43,6 +44,7 @@ class Terms:
     second_is_worth: MicroCyx = MicroCyx(0)  # noqa: RUF009
     memory_mb: int = 0  # 0: reckoned
     region: str = ""
+    device: Literal["", "cpu", "cuda"] = ""
     patience: int | None = None  # epochs without a better held-out loss after which no more is bought
 
 
@@ -55,7 +57,7 @@ def read_job(path: Path) -> tuple[Job, Terms]:
     _look_for_misspelt(found, path)
     recipe = Recipe(**{name: found[name] for name in _RECIPE & found.keys()})
     job = Job(**{name: found[name] for name in _JOB & found.keys()}, recipe=recipe)
-    return job, terms_of({name: found[name] for name in _TERMS & found.keys()})
+    return job, terms_of({name: found[name] for name in TERMS & found.keys()})
 
 
 def terms_of(given: Mapping[str, Any]) -> Terms:
@@ -65,7 +67,11 @@ def terms_of(given: Mapping[str, Any]) -> Terms:
         raise LocalError(f"{memory!r} is not allowed", field="memory_mb", fix="a whole number of megabytes")
     if not isinstance(region, str) or len(region) > 64:
         raise LocalError(f"{region!r} is not allowed", field="region", fix="a short text, as nodes announce it")
-    return Terms(amount(given, "budget"), amount(given, "second_is_worth"), memory, region, given.get("patience"))
+    device = given.get("required_device", "")
+    if device not in DEVICES:
+        raise LocalError(f"{device!r} is not allowed", field="required_device", fix="cpu or cuda, or none for any")
+    amounts = amount(given, "budget"), amount(given, "second_is_worth")
+    return Terms(*amounts, memory, region, device, given.get("patience"))
 
 
 def amount(given: Mapping[str, Any], field: str) -> MicroCyx:

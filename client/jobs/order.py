@@ -102,6 +102,7 @@ def wish_of(
     worth_micro_per_s: int = 0,
     memory_mb: int = 0,
     region: str = "",
+    device: Literal["", "cpu", "cuda"] = "",
     patience: int | None = None,
 ) -> Wish:
     """What a buyer asks the market for. Checks the order as nodes do. `memory_mb` is reckoned when it is 0."""
@@ -121,6 +122,7 @@ def wish_of(
         budget=budget,
         memory_mb=memory_mb or max(MEMORY_LEAST_MB, -(-needed // MICRO)),
         region=region,
+        device=device,
         worth_micro_per_s=worth_micro_per_s,
         metrics=program.training.metrics,
         patience=None if patience is None else _whole("patience", patience, 1, EPOCHS_MAX),

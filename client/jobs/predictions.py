@@ -141,6 +141,7 @@ def wish_of_predictions(module: nn.Module, examples: Fed, batch_size: int, terms
         budget=terms.budget,
         memory_mb=terms.memory_mb or max(MEMORY_LEAST_MB, -(-needed // MICRO)),
         region=terms.region,
+        device=terms.device,
         worth_micro_per_s=terms.second_is_worth,
         metrics=(),
     )

@@ -24,11 +24,11 @@ def is_on_shelf(home: Path, model: str) -> bool:
     return any(one.record.manifest.name == model for one in read_shelf(shelf_folders(home, None))[0])
 
 
-async def put_on_shelf(home: Path, name: str, place: str | Path) -> None:
+async def put_on_shelf(home: Path, name: str, place: str | Path, context: int = 0) -> None:
     """`place` is a GGUF file, a folder of `transformers`, or the URL of a model server, which is tried first. In a
-    process of its own, since that loads torch."""
+    process of its own, since that loads torch. `context`: how many tokens it may have, 0 for as many as usual."""
     command = [sys.executable, "-m", "cyxnode.cli.main", "models", "add", name, "--from", str(place)]
-    command += ["--home", str(home)]
+    command += ["--home", str(home), *(["--context", str(context)] if context else [])]
     done = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False)
     if done.returncode:
         reason = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]

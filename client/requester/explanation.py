@@ -21,6 +21,7 @@ ADVICE = {
     "PRICE": "raise the budget",
     "MEMORY": "ask for less memory",
     "REGION": "ask for no region",
+    "DEVICE": "ask for no device",
     "STAKE": "wait: their stakes are bound by other jobs, or too small for this price",
     "DRAINING": "wait for other nodes: these are leaving, or rest",
     "MODEL": "see what is served: cyxnode market models",

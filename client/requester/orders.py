@@ -66,5 +66,6 @@ def wish_of_job(prepared: Prepared, terms: Terms) -> Wish:
         worth_micro_per_s=terms.second_is_worth,
         memory_mb=terms.memory_mb,
         region=terms.region,
+        device=terms.device,
         patience=terms.patience,
     )

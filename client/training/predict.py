@@ -21,7 +21,7 @@ from ...protocol.units import format_cyx
 from ...scheduler.job.wish import News, Wish
 from ..jobs.fitting import tensors_of
 from ..jobs.job import load_named
-from ..jobs.job_file import terms_of
+from ..jobs.job_file import TERMS, terms_of
 from ..jobs.predictions import BATCH, Fed, fed, wish_of_predictions
 from ..limits import EVALUATION_BATCH
 from ..requester.client import Client
@@ -39,6 +39,7 @@ class Buying(TypedDict, total=False):
     second_is_worth: str | float  # see `train`
     memory_mb: int
     region: str
+    required_device: str  # see `train`
 
 
 class Predictions:
@@ -99,7 +100,7 @@ def outputs(module: nn.Module, examples: Fed) -> Tensor:
 
 def wanted(module: nn.Module, examples: Fed, budget: str | float, more: Buying) -> Wish:
     """The order for the same. Raises LocalError for what no node would take."""
-    named: dict[str, Any] = {name: more[name] for name in ("second_is_worth", "memory_mb", "region") if name in more}
+    named: dict[str, Any] = {name: value for name, value in more.items() if name in TERMS}
     try:
         return wish_of_predictions(
             module, examples, more.get("batch_size", BATCH), terms_of({"budget": budget, **named})

@@ -109,6 +109,7 @@ class Team:
                 worth_micro_per_s=terms.second_is_worth,
                 memory_mb=terms.memory_mb,
                 region=terms.region,
+                device=terms.device,
             )
             for place, (cid, share) in enumerate(self._shares)
         ]

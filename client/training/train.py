@@ -18,7 +18,7 @@ from ...protocol.errors import LocalError
 from ...scheduler.job.wish import News
 from ..jobs.fitting import Step
 from ..jobs.job import Job, prepare
-from ..jobs.job_file import terms_of
+from ..jobs.job_file import TERMS, terms_of
 from ..jobs.metrics import Measure
 from ..jobs.order import Recipe
 from ..requester.client import Client
@@ -46,13 +46,14 @@ class More(TypedDict, total=False):
     """CYX that a second of waiting is worth: without it the cheapest node wins, however slow."""
     memory_mb: int
     region: str
+    required_device: Literal["cpu", "cuda"]
+    """Nodes that compute on anything else do not bid."""
     nodes: int
     """How many train at once, each on its share of the examples; after each round all begin anew with the mean of their
     weights."""
     rounds: int  # as many as there are epochs, unless it is given
 
 
-_TERMS = ("second_is_worth", "memory_mb", "region")
 _TEAM = ("nodes", "rounds")
 
 
@@ -85,8 +86,9 @@ def train(
 
     Raises LocalError for what cannot be trained as it is, and ExecutionFailed when nothing came of it.
     """
-    recipe = {name: value for name, value in more.items() if name not in (*_TERMS, *_TEAM)}
-    terms = terms_of({"budget": budget, "patience": patience, **{name: more[name] for name in _TERMS if name in more}})  # type: ignore[literal-required]
+    recipe = {name: value for name, value in more.items() if name not in (*TERMS, *_TEAM)}
+    named = {name: value for name, value in more.items() if name in TERMS}
+    terms = terms_of({"budget": budget, "patience": patience, **named})
     job = Job(
         model=module,
         data=data,

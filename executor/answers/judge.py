@@ -36,12 +36,14 @@ class AnswerJudge:
 
     async def judge(self, claim: ClaimFile, result: bytes, contract: Contract, show: Show) -> Finding:
         """What is to be said of the claim. Raises ExecutionFailed when this machine cannot judge it."""
-        if contract.fault or claim.units > len(self._task.prompts):
+        count, all_done = claim.units, claim.units == len(self._task.prompts)
+        if contract.fault or not 1 <= count <= len(self._task.prompts) or not (all_done or claim.ended):
             # whoever begins has read all prompts, and knows that they fit
-            return Finding(Kind.FALSE, claim.units, "the claim says what cannot be of an order of prompts")
-        drawn = tuple(islice(steps_drawn(contract), STEPS_CHECKED))
+            return Finding(Kind.FALSE, max(1, count), "the claim says what cannot be of an order of prompts")
+        # units are tokens, which tell where an answer lies by going round: a short one is drawn as often as a long one
+        drawn = tuple(islice(dict.fromkeys((unit - 1) % count + 1 for unit in steps_drawn(contract)), STEPS_CHECKED))
         if contract.state is State.OBJECTED:
-            unit = contract.step
+            unit = (contract.step - 1) % count + 1
             shown = await show(unit, (Part.WEIGHTS,))
             if shown is None:
                 return Finding(None, unit, f"answer {unit} was not shown")

@@ -112,7 +112,7 @@ class _Work:
 
     async def _answer(self, line: Line, places: trio.Semaphore) -> None:
         for delay_s in (*BATCH_AGAIN_S, None):
-            status, body = await ask(self.clerk.app, self.clerk.keys, self.key, line.url, bytes(line.body))
+            status, body = await ask(self.clerk.app, self.key, line.url, bytes(line.body))
             if status not in AGAIN or delay_s is None:
                 break
             await trio.sleep(delay_s)

@@ -4,18 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
-import msgspec
 import trio
 from starlette.types import ASGIApp
 
-from ..dialects.openai import error_body
-from ..door.keys import Key, Keys
+from ..door.keys import Key
 
 
-async def ask(app: ASGIApp, keys: Keys, key: Key, path: str, body: bytes) -> tuple[int, bytes]:
-    """Status and body of what comes back, for an answer that is not streamed. The key's budget holds here as well."""
-    if (spent := keys.refusal(key)) is not None:
-        return spent.status, msgspec.json.encode(error_body(spent))
+async def ask(app: ASGIApp, key: Key, path: str, body: bytes) -> tuple[int, bytes]:
+    """Status and body of what comes back, for an answer that is not streamed."""
     waiting, status, parts = [body], 500, list[bytes]()
 
     async def receive() -> dict[str, Any]:

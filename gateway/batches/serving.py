@@ -9,7 +9,7 @@ import trio
 from starlette.requests import Request
 from starlette.responses import Response
 
-from ..dialects.fields import read_fields
+from ..dialects.fields import Body
 from ..dialects.reply import written
 from ..door.keys import Key
 from ..files.cabinet import paged
@@ -25,10 +25,13 @@ class BatchFields(msgspec.Struct, kw_only=True):
     metadata: dict[str, str] | None = None
 
 
+BATCH = Body(BatchFields, {"completion_window": ("24h",)})
+
+
 async def create_batch(clerk: Clerk, request: Request) -> Response:
     """Answer the requests of a file."""
     key: Key = request.scope["key"]
-    asked = await read_fields(request, BatchFields, neutral={"completion_window": ("24h",)})
+    asked = await BATCH.read(request)
     files = clerk.files(key)
     file = files.records.get(asked.input_file_id)
     batch = await trio.to_thread.run_sync(partial(new_batch, files, file, asked.endpoint, asked.metadata))

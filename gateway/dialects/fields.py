@@ -8,7 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from contextlib import aclosing
-from typing import Any, TypeVar
+from dataclasses import dataclass, field
+from math import isfinite
+from typing import Any, Generic, TypeVar
 
 import msgspec
 import trio
@@ -22,21 +24,42 @@ T = TypeVar("T")
 Neutral = Mapping[str, Collection[Any]]  # by field, the values that change nothing
 
 
-async def read_fields(request: Request, kind: type[T], *, neutral: Neutral, harmless: Collection[str] = ()) -> T:
-    """The body of a request. Raises LocalError that names the field."""
-    fields = await read_object(request)
-    known = {field.encode_name for field in msgspec.structs.fields(kind)}  # type: ignore[arg-type]
-    read: dict[str, Any] = {}
-    for name, value in fields.items():
-        if value is None or name in harmless:
-            continue
-        if name in known:
-            read[name] = value
-        elif name not in neutral:
-            raise LocalError("is not known here", field=name[:64], fix="leave it out")
-        elif value not in neutral[name]:
-            raise LocalError("has no meaning on this network", field=name, fix="leave it out")
-    return converted(read, kind)
+@dataclass(frozen=True, slots=True)
+class Body(Generic[T]):
+    """All that a request may say: what `kind` carries through, what asks for nothing else than happens anyway, and what
+    is harmless with any value. `GET /openapi.json` tells the same."""
+
+    kind: type[T]
+    neutral: Neutral = field(default_factory=dict)
+    harmless: Collection[str] = ()
+
+    async def read(self, request: Request) -> T:
+        """Raises LocalError that names the field."""
+        return self.of(await read_object(request))
+
+    def of(self, fields: dict[str, Any], within: str = "") -> T:
+        """The same where it is a field of another object."""
+        known = {field.encode_name for field in msgspec.structs.fields(self.kind)}  # type: ignore[arg-type]
+        read: dict[str, Any] = {}
+        for name, value in fields.items():
+            if value is None or name in self.harmless:
+                continue
+            if name in known:
+                read[name] = value
+            elif name not in self.neutral:
+                raise LocalError("is not known here", field=_named(within, name[:64]), fix="leave it out")
+            elif not any(_same(value, one) for one in self.neutral[name]):
+                raise LocalError("has no meaning on this network", field=_named(within, name), fix="leave it out")
+        return converted(read, self.kind, within)
+
+
+def _named(within: str, name: str) -> str:
+    return ".".join(filter(None, [within, name]))
+
+
+def _same(one: object, other: object) -> bool:
+    """As JSON has it: 0 is not false."""
+    return one == other and isinstance(one, bool) is isinstance(other, bool)
 
 
 def converted(fields: dict[str, Any], kind: type[T], within: str = "") -> T:
@@ -45,8 +68,19 @@ def converted(fields: dict[str, Any], kind: type[T], within: str = "") -> T:
         return msgspec.convert(fields, kind)
     except msgspec.ValidationError as error:
         message, _, where = str(error).partition(" - at `$.")
-        field = ".".join(filter(None, [within, where.rstrip("`")[:64]])) or "body"
+        field = _named(within, where.rstrip("`")[:64]) or "body"
         raise LocalError(message[:200], field=field, fix="see docs/gateway.md") from None
+
+
+def _number(text: str) -> float:
+    """1.0 is a whole number in JSON, and programs whose language has one kind of number send it."""
+    number = float(text)
+    if not isfinite(number):
+        raise ValueError("a number is out of range")
+    return int(number) if number.is_integer() else number
+
+
+_JSON = msgspec.json.Decoder(float_hook=_number)
 
 
 async def read_object(request: Request) -> dict[str, Any]:
@@ -66,7 +100,7 @@ async def read_object(request: Request) -> dict[str, Any]:
         late = f"has not come in {GATEWAY_BODY_WITHIN_S:.0f} s"
         raise Refused(408, late, field="body", fix="send it again") from None
     try:
-        fields = msgspec.json.decode(b"".join(parts) or b"{}")
+        fields = _JSON.decode(b"".join(parts) or b"{}")
     except (ValueError, RecursionError) as error:
         raise LocalError(f"is no JSON: {error}"[:200], field="body", fix="send a JSON object") from None
     if not isinstance(fields, dict):

@@ -17,6 +17,7 @@ from starlette.types import Receive, Scope, Send
 
 from ...protocol.errors import CyxError
 from ...protocol.inference import Odds
+from ...protocol.limits.shared import MICRO
 from ...protocol.units import MicroCyx, base58, format_cyx
 from ...scheduler.wire.supervision import plain_nursery
 from ..lines.spoken import Asked, Said, Spoken
@@ -194,10 +195,13 @@ def written(content: object, *, status: int = 200, headers: dict[str, str] | Non
 
 def origin(*answers: Said) -> dict[str, str]:
     """What no dialect has a word for: who has answered, under which contract, and for how much."""
+    cost = sum(said.cost for said in answers)
+    usd = {"usd": f"{cost * answers[0].usd_per_cyx / MICRO:.9f}"} if answers[0].usd_per_cyx else {}
     return {
         "job": ", ".join(dict.fromkeys(base58(said.job) for said in answers)),
         "worker": ", ".join(dict.fromkeys(base58(said.worker) for said in answers)),
-        "cost": format_cyx(MicroCyx(sum(said.cost for said in answers))),
+        "cost": format_cyx(MicroCyx(cost)),
+        **usd,
     }
 
 

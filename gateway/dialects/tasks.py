@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Literal
+from typing import Annotated, Any, Literal
 
 import msgspec
+from msgspec import Meta
 
 from ...executor.text.json_form import json_form
 from ...executor.text.model import check_task
@@ -24,6 +25,8 @@ _CALLED = {
     "turns": "messages",
 }
 """What askers call the fields of a task."""
+Text = Annotated[str, Meta(extra_json_schema={"minLength": 1})]
+"""`task_of` and `checked` say better than a type what is wrong with an empty one; `/openapi.json` has it from here."""
 Content = str | list[dict[str, Any]] | None
 
 
@@ -34,6 +37,9 @@ class Message(msgspec.Struct, kw_only=True):
     content: Content = None
     images: list[str] | None = None
     tool_calls: list[ToolCall] | None = None
+
+
+Messages = Annotated[list[Message], Meta(extra_json_schema={"minItems": 1})]
 
 
 class Function(msgspec.Struct):
@@ -109,13 +115,15 @@ def task_of(
 
 
 def _joined(turns: Sequence[Turn]) -> list[Turn]:
-    """What one speaker said in a row is one turn: the templates of many models know no other dialogues."""
+    """What one speaker said in a row is one turn, and the system speaks first and never again: the templates of many
+    models know no other dialogues."""
     said = list[Turn]()
     for turn in turns:
-        if said and said[-1].role == turn.role:
-            said[-1] = Turn(turn.role, f"{said[-1].text}\n\n{turn.text}")
+        role = "user" if turn.role == "system" and said and said[-1].role != "system" else turn.role
+        if said and said[-1].role == role:
+            said[-1] = Turn(role, f"{said[-1].text}\n\n{turn.text}")
         else:
-            said.append(turn)
+            said.append(Turn(role, turn.text))
     return said
 
 

@@ -5,9 +5,10 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Annotated, Any
 
 import trio
+from msgspec import Meta
 from starlette.types import Receive, Scope, Send
 
 from ...client.asking import Served
@@ -21,6 +22,10 @@ from ..lines.spoken import Asked, Said, Spoken
 from .reply import Answer, notice_leaving, origin, written
 
 _PLACE = re.compile(r"(?s)task\.prompts\[(\d+)\]: (.*)")
+
+
+OneOrMore = str | Annotated[list[Any], Meta(extra_json_schema={"items": {"type": "string"}, "minItems": 1})]
+"""What requests have texts in. `texts_of` refuses what else clients send, and says what to do about it."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,4 @@
-"""What every request has to pass before anybody reads it: where it comes from, its key, and what that key has left."""
+"""What every request has to pass before anybody reads it: where it comes from, its key, and how often that one asks."""
 
 from __future__ import annotations
 
@@ -63,8 +63,6 @@ class Door:
         if key is None:
             what = "is none of this gateway" if given else "is missing"
             raise Refused(401, what, field="api_key", fix="make one with `cyxnode gateway keys add NAME`")
-        if (spent := self.keys.refusal(key)) is not None:
-            raise spent
         if key.per_minute and not self._in_time(key):
             raise Refused(429, f"{key.name} may ask {key.per_minute} times a minute", field="api_key", fix="wait")
         return key

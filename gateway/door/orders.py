@@ -11,7 +11,8 @@ from ...protocol.units import JobId, MicroCyx, format_cyx, parse_id
 from ...scheduler.job.wish import Wish
 from ...scheduler.wire.supervision import supervised
 from ..refusals import Refused
-from .keys import Key, Keys
+from .budgets import Budgets
+from .keys import Key
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,32 +20,34 @@ class Orders:
     """Of all keys."""
 
     desk: Desk
-    keys: Keys
+    budgets: Budgets
 
     async def place(self, key: Key, wish: Wish) -> str:
         """Order a job; returns its id once it is about to be announced. Raises Refused when it may cost too much."""
         wish = await self.desk.service.priced(wish)
         most = wish.budget + FEES_LAID * wish.fee
-        async with self.keys.buying(key, most):
-            if key.budget_micro_cyx and most > (left := self.keys.left(key)):
-                costs, has = format_cyx(MicroCyx(most)), format_cyx(MicroCyx(left))
+        async with self.budgets.buying(key, most):
+            if most > (left := self.budgets.left(key)):
+                costs, has = format_cyx(MicroCyx(most)), format_cyx(MicroCyx(int(left)))
                 text = f"may cost {costs} CYX with fees, and {key.name} has {has} left"
                 raise Refused(402, text, field="budget", fix="offer less for it, or use another key")
             name = await self.desk.submit(wish)
-            self.keys.owe(key, name, most)
-        self.keys.give(key, name)
+            self.budgets.owe(key, name, most)
+        self.budgets.keys.give(key, name)
         self._follow(key, name)
         return name
 
     def resume(self) -> None:
         """Follow all that have not ended."""
-        for key in self.keys.all():
-            for name in self.keys.owed(key):
-                self._follow(key, name)
+        owing = dict[str, Key]()
+        for key in self.budgets.whole, *self.budgets.keys.all():  # some jobs count for the whole gateway alone
+            owing |= dict.fromkeys(self.budgets.owed(key), key)
+        for name, key in owing.items():
+            self._follow(key, name)
 
     def _follow(self, key: Key, name: str) -> None:
         self.desk.nursery.start_soon(supervised, JobId(parse_id(name, field="job_id")), self._charge, key, name)
 
     async def _charge(self, key: Key, name: str) -> None:
         result = await self.desk.result(name)
-        self.keys.settle(key, name, MicroCyx(result.cost_micro_cyx))
+        self.budgets.settle(key, name, MicroCyx(result.cost_micro_cyx))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator
+from contextlib import aclosing
 from functools import partial
 
 import trio
@@ -25,9 +26,8 @@ async def upload(files: Files, request: Request) -> Response:
     """`file` and `purpose`, as a form."""
     try:
         with trio.fail_after(FILE_WITHIN_S):
-            form = await MultiPartParser(
-                request.headers, _bounded(request), max_files=1, max_fields=_FIELDS_MAX
-            ).parse()
+            async with aclosing(_bounded(request)) as parts:
+                form = await MultiPartParser(request.headers, parts, max_files=1, max_fields=_FIELDS_MAX).parse()
     except (MultiPartException, KeyError) as error:
         raise LocalError(f"is no form: {error}"[:200], field="body", fix="send file and purpose as a form") from None
     except ClientDisconnect:
@@ -48,11 +48,12 @@ async def upload(files: Files, request: Request) -> Response:
 
 async def _bounded(request: Request) -> AsyncGenerator[bytes, None]:
     size = 0
-    async for part in request.stream():
-        size += len(part)
-        if size > FILE_MAX_BYTES:
-            raise Refused(413, f"has more than {FILE_MAX_BYTES} bytes", field="file", fix="send it in parts")
-        yield part
+    async with aclosing(request.stream()) as stream:
+        async for part in stream:
+            size += len(part)
+            if size > FILE_MAX_BYTES:
+                raise Refused(413, f"has more than {FILE_MAX_BYTES} bytes", field="file", fix="send it in parts")
+            yield part
 
 
 async def list_files(files: Files, request: Request) -> Response:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from starlette.requests import Request
@@ -12,10 +12,10 @@ from ...client.asking import wish_for
 from ...protocol.errors import LocalError
 from ...protocol.inference import InferTask
 from ...protocol.units import MicroCyx, parse_cyx
-from ..dialects.fields import read_fields
+from ..dialects.fields import Body
 from ..dialects.law import LawFields, Temperature
 from ..dialects.reply import written
-from ..dialects.tasks import checked, form_of, tokens_of
+from ..dialects.tasks import Text, checked, form_of, tokens_of
 from ..door.orders import Orders
 from ..lines.market import Market
 
@@ -26,7 +26,7 @@ class JobFields(LawFields, kw_only=True):
     """What is ordered. `budget` is the most that it may cost, in CYX; without one the highest live price holds."""
 
     model: str
-    prompt: str | list[str]
+    prompt: Text | list[Text]
     type: str = "inference"
     system: str = ""
     max_tokens: int | None = None
@@ -36,9 +36,12 @@ class JobFields(LawFields, kw_only=True):
     budget: str | float | None = None
 
 
+JOB = Body(JobFields, harmless=HARMLESS)
+
+
 async def submit(market: Market, orders: Orders, request: Request) -> Response:
     """Order answers that a jury verifies. Returns once the job is about to be announced."""
-    asked = await read_fields(request, JobFields, neutral={}, harmless=HARMLESS)
+    asked = await JOB.read(request)
     if asked.type not in ("inference", "infer"):
         raise LocalError("is no kind that is ordered here", field="type", fix="inference; trainings by cyxnode submit")
     task = InferTask(
@@ -50,6 +53,7 @@ async def submit(market: Market, orders: Orders, request: Request) -> Response:
     )
     budget = MicroCyx(0) if asked.budget is None else parse_cyx(str(asked.budget), field="budget")
     wish = wish_for(await market.find(asked.model, vectors=False, judged=True), checked(task, "prompt"), budget)
-    name = await orders.place(request.scope["key"], wish)
-    now = datetime.now(UTC).isoformat()
-    return written({"job_id": name, "status": "pending", "submitted_at": now}, status=202)
+    name, now = await orders.place(request.scope["key"], wish), datetime.now(UTC)
+    starts = now + timedelta(seconds=market.service.starts_in_s(wish) or 0)
+    told = {"submitted_at": now.isoformat(), "estimated_start": starts.isoformat()}
+    return written({"job_id": name, "status": "pending", **told}, status=202)

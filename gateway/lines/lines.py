@@ -1,4 +1,4 @@
-"""The open contracts for one model. Each is a line to one worker, and carries one prompt at a time.
+"""Open contracts for one model. Each is a line to one worker, and carries one prompt at a time.
 
 One is bought when a prompt finds none free, and is kept for the next ones until it has been idle for LINE_IDLE_S, its
 units are used up, or its worker fails.
@@ -7,7 +7,7 @@ units are used up, or its worker fails.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Container, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from itertools import takewhile
@@ -20,6 +20,7 @@ from ...protocol.inference import InferTask, Turn
 from ...protocol.limits.conversation import PLACE_HELD_S
 from ...protocol.units import MicroCyx, NodeId
 from ...scheduler.conversation.buyer import Conversation
+from ...scheduler.sale.sellers import ANYBODY, Sellers
 from ..limits import LINE_IDLE_S, LINES_MAX, SOLD_OUT_S
 
 
@@ -28,12 +29,17 @@ class Line:
     """One contract. Who holds it sleeps in `scope`, which ends when the line is to be closed."""
 
     talk: Conversation
+    lines: Lines  # to which it belongs
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     free: bool = False
     held: bool = True  # its worker has kept a place for us, until the last prompt at least
     read: tuple[Turn, ...] = ()  # what its worker has read last
     charge: Callable[[MicroCyx], None] = lambda cost: None  # told what is signed for, by whoever has it
     _charged: int = 0  # Units
+
+    @property
+    def worker(self) -> NodeId:
+        return self.talk.contract.worker
 
     def take(self, dialogue: tuple[Turn, ...]) -> None:
         """A prompt has it now."""
@@ -61,7 +67,7 @@ class Line:
 
 @dataclass(slots=True)
 class Lines:
-    """Of one model. `failure` says why the last one could not be bought."""
+    """Of one model, for one choice of who answers. `failure` says why the last one could not be bought."""
 
     waiting: int = 0  # prompts that have none
     buying: int = 0  # that are on their way
@@ -83,22 +89,22 @@ class Lines:
 
     @property
     def workers(self) -> frozenset[NodeId]:
-        return frozenset(line.talk.contract.worker for line in self._open)
+        return frozenset(line.worker for line in self._open)
 
     @property
     def ready(self) -> bool:
         """Whether one is free."""
         return any(line.free for line in self._open)
 
-    def take(self, task: InferTask, but: Container[NodeId] = ()) -> Line | None:
-        """A free line whose contract covers the longest answer, to any worker `but` some: best to one that has read the
-        beginning of the dialogue just now, and need not do so again. Those that do not are closed."""
+    def take(self, task: InferTask, sellers: Sellers = ANYBODY) -> Line | None:
+        """A free line whose contract covers the longest answer: best to a worker that has read the beginning of the
+        dialogue just now, and need not do so again. Those that do not are closed."""
         dialogue, known = task.dialogue(0), dict[NodeId, int]()
         for line in self._open:
-            worker = line.talk.contract.worker
+            worker = line.worker
             known[worker] = max(known.get(worker, 0), _common(line.read, dialogue))
-        free = [one for one in self._open if one.free and one.talk.contract.worker not in but]
-        for line in sorted(free, key=lambda one: -known[one.talk.contract.worker]):
+        free = [one for one in self._open if one.free and sellers.admit(one.worker)]
+        for line in sorted(free, key=lambda one: (-known[one.worker], sellers.turn(one.worker))):
             if line.talk.tab.covers(task):
                 line.take(dialogue)
                 return line
@@ -108,7 +114,7 @@ class Lines:
     @contextmanager
     def joined(self, talk: Conversation) -> Iterator[Line]:
         """One more line, while the context is open."""
-        line = Line(talk)
+        line = Line(talk, self)
         self._open.append(line)
         line.put_back()
         self.buying, self.failure = self.buying - 1, None
@@ -116,14 +122,23 @@ class Lines:
         try:
             yield line
         finally:
-            self._open.remove(line)
-            self.alone, self.failure, self.ended_at = False, None, trio.current_time()
-            self._sold_out_until = -math.inf
-            self.tell()
+            line.lines._end(line)
+
+    def _end(self, line: Line) -> None:
+        self._open.remove(line)
+        self.alone, self.failure, self.ended_at = False, None, trio.current_time()
+        self._sold_out_until = -math.inf
+        self.tell()
+
+    def lend(self, line: Line, other: Lines) -> None:
+        """It belongs to `other` from now on."""
+        self._open.remove(line)
+        other._open.append(line)
+        line.lines = other
 
     def leave(self, worker: NodeId) -> None:
         """Close all lines to a worker, answers that are coming included."""
-        for line in [one for one in self._open if one.talk.contract.worker == worker]:
+        for line in [one for one in self._open if one.worker == worker]:
             line.hang_up()
 
     def failed(self, error: CyxError, but: frozenset[NodeId] = frozenset()) -> None:

@@ -1,23 +1,39 @@
-"""Which models live nodes serve. Who sells nothing hears no gossip, so nodes are asked when somebody wants to know."""
+"""Which models live nodes serve, and who of them is to answer.
+
+Who sells nothing hears no gossip, so nodes are asked when somebody wants to know.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from statistics import mode
 
-from ...client.asking import Served, fitting, named, served_instead
-from ...protocol.messages.presence import Capability
+from ...client.asking import Offers, Served, among, fitting, named, served_instead
+from ...protocol.errors import LocalError
+from ...protocol.messages.presence import ModelOffer
+from ...protocol.units import NodeId, parse_id
 from ...scheduler.requester import BuyerService
+from ...scheduler.sale.sellers import Sellers
+from ..limits import FASTEST_ASKED
 from ..refusals import Refused
+from .paces import Paces
 from .yardstick import Yardstick
+
+MEANT = b"gateway/model/"  # the model that a name meant when it was asked first
 
 
 @dataclass(frozen=True, slots=True)
 class Market:
-    """As one buyer sees it."""
+    """As one buyer sees it. `only` are those from whom it buys, if there are any. Who of them answers is the cheapest,
+    or the `fastest`, unless the name of a model says otherwise: after a colon it may have `cheapest`, `fastest`, or the
+    id of a node. `usd_per_cyx` is what the buyer says that a CYX is worth; 0: nothing is said in dollars."""
 
     service: BuyerService
+    only: frozenset[NodeId] = frozenset()
+    fastest: bool = False
+    usd_per_cyx: float = 0.0
     yardstick: Yardstick = field(default_factory=Yardstick)
+    paces: Paces = field(default_factory=Paces)
 
     async def look(self) -> None:
         """Ask who is there, unless that was a moment ago."""
@@ -30,13 +46,14 @@ class Market:
         return served(self._offers())
 
     async def find(self, name: str, *, vectors: bool | None = None, judged: bool = False) -> Served:
-        """The model of this name or id. Refused with the names that there are; LocalError for a name of several, and
-        for a model that answers in words where `vectors` are wanted, or the other way round, or cannot be `judged`."""
+        """The model of this name or id, and who is to answer. Refused with the names that there are; LocalError for a
+        name of several, and for a model that answers in words where `vectors` are wanted, or the other way round, or
+        cannot be `judged`."""
         plain = name.removesuffix(":latest")
-        found = named(plain, self._offers())
+        found = self._wanted(plain)
         if found is None:  # it may be new
             await self.service.presence.exchange.survey()
-            found = named(plain, self._offers())
+            found = self._wanted(plain)
         if found is None:
             raise Refused(
                 404,
@@ -46,15 +63,50 @@ class Market:
             )
         return found if vectors is None else fitting(found, self._offers(), vectors=vectors, judged=judged)
 
-    def _offers(self) -> list[Capability]:
-        return list(self.service.presence.alive().values())
+    def _wanted(self, name: str) -> Served | None:
+        offers = self._offers()
+        if (found := self._named(name, offers)) is not None:
+            return self._sold(found, fastest=self.fastest)
+        name, _, way = name.rpartition(":")
+        if way in ("cheapest", "fastest"):
+            found = self._named(name, offers)
+            return None if found is None else self._sold(found, fastest=way == "fastest")
+        node = _node(way)
+        found = named(name, {node: offers[node]}) if node in offers else None
+        return None if found is None else replace(found, sellers=Sellers(only=frozenset(found.nodes)))
+
+    def _named(self, name: str, offers: Offers) -> Served | None:
+        """As at the first time, also after a restart: who serves something else by the same name takes nobody in, and
+        keeps nobody from the model."""
+        journal, key = self.service.party.journal, MEANT + name.encode(errors="replace")
+        meant = journal.get(key)
+        found = named(name, offers, meant or b"")
+        if found is not None and meant is None:
+            journal.put(key, found.model)
+        return found
+
+    def _sold(self, found: Served, *, fastest: bool) -> Served:
+        first = self.paces.fastest(found)[:FASTEST_ASKED] if fastest else ()
+        return replace(found, sellers=Sellers(only=self.only, first=first))
+
+    def _offers(self) -> Offers:
+        return among(self.service.presence.alive(), self.only)
 
 
-def served(offers: Iterable[Capability]) -> tuple[Served, ...]:
+def served(offers: Offers) -> tuple[Served, ...]:
     """Models with their nodes, by name."""
-    found = dict[bytes, Served]()
-    for offer in offers:
+    found = dict[bytes, dict[NodeId, ModelOffer]]()
+    for node, offer in offers.items():
         for one in offer.models:
-            before = found[one.model].nodes if one.model in found else ()
-            found[one.model] = Served(one.name, one.model, (*before, (offer, one)))
-    return tuple(sorted(found.values(), key=lambda model: (model.name, model.model)))
+            found.setdefault(one.model, {})[node] = one
+    # by what most call it
+    models = [Served(mode(one.name for one in nodes.values()), model, nodes) for model, nodes in found.items()]
+    return tuple(sorted(models, key=lambda model: (model.name, model.model)))
+
+
+def _node(name: str) -> NodeId:
+    """Of that id, or nobody."""
+    try:
+        return NodeId(parse_id(name, field="model"))
+    except LocalError:
+        return NodeId(b"")

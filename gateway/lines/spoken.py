@@ -47,6 +47,7 @@ class Said:
     calls: tuple[Call, ...] = ()  # with which it ends
     vectors: tuple[bytes, ...] = ()
     """Of several texts: float32, little-endian. `ended` is 'length' when one of those was cut."""
+    usd_per_cyx: float = 0.0  # as `Market` has it
     logprobs: tuple[Odds, ...] = ()  # of all tokens, also of those that are not in the text any more
 
 

@@ -6,8 +6,9 @@ whoever reads the answer sees a pause at most.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 import msgspec
 import structlog
@@ -36,8 +37,11 @@ from ..limits import (
     STOP_AGAIN_S,
     WORKERS_TRIED_MAX,
 )
+from ..refusals import Refused
 from .lines import Line, Lines
 from .market import Market
+from .paces import Pace, pace_of
+from .pools import Pools
 from .spoken import Asked, Said, Spoken
 
 log = structlog.get_logger()
@@ -51,7 +55,8 @@ class Switchboard:
     market: Market
     nursery: trio.Nursery
     budget: MicroCyx = MicroCyx(0)  # noqa: RUF009 - an int
-    _lines: dict[bytes, Lines] = field(default_factory=dict)
+    charge: Callable[[MicroCyx], None] = lambda cost: None  # told what scoring costs
+    _pools: dict[bytes, Pools] = field(default_factory=dict)  # by model
 
     async def answer(self, asked: Asked, spoken: Spoken) -> Said:
         """The whole answer, which `spoken` has told piece by piece.
@@ -75,7 +80,7 @@ class Switchboard:
                 raise TransientError("nobody waits for this answer any more")
             fresh, before, line.charge = line.held and not line.talk.tab.number, spoken.tokens, spoken.charge
             try:
-                answer = await _ask(line, task, spoken)
+                answer, pace = await _ask(line, task, spoken)
                 line.bill()
             except LocalError:
                 self._put_back(served, line)
@@ -88,21 +93,25 @@ class Switchboard:
                 tried += blamed or not isinstance(error, Ended)
                 if blamed:
                     at_fault = isinstance(error, RemoteError)
-                    self.service.avoid(line.talk.contract.worker, IGNORED_S if at_fault else FAILED_S)
+                    self.service.avoid(line.worker, IGNORED_S if at_fault else FAILED_S)
             except BaseException:
                 line.hang_up()
                 raise
             else:
-                self._put_back(served, line)
+                slow = self.market.paces.learn(served, line.worker, pace)
+                if slow and served.sellers.first:  # others may be faster
+                    line.hang_up()
+                else:
+                    self._put_back(served, line)
                 spoken.finish()
                 if not served.dimensions:
                     self.market.yardstick.learn(served.model, task, answer.prompt_tokens)
                 if self.service.party.randomness.bytes(1)[0] % SCORED_SHARE == 0:
-                    worker = line.talk.contract.worker
+                    worker = line.worker
                     self.nursery.start_soon(
                         supervised, line.talk.contract.job, self._score, served, worker, task, answer
                     )
-                return _said(line, answer, spoken)
+                return _said(line, answer, spoken, self.market.usd_per_cyx)
         raise TransientError(f"{WORKERS_TRIED_MAX} workers have failed, the last one since {cause}")
 
     async def _score(self, served: Served, worker: NodeId, task: InferTask, answer: Answer) -> None:
@@ -112,19 +121,19 @@ class Switchboard:
             reply = answer.reply()
         except LocalError:  # it was stopped, or came in text alone
             return
-        lines, said = self._lines[served.model], dict[NodeId, str]()
+        lines, said = self._lines(served), dict[NodeId, str]()
         with trio.move_on_after(LINE_WAIT_S):
             while len(said) < 2:
-                line = lines.take(task, {worker, *said})
+                line = lines.take(task, replace(served.sellers, but=frozenset({worker, *said})))
                 if line is None and not said:
                     return  # only a suspicion is worth a contract
                 if line is None:
                     self._buy(lines, conversation_with(served, self.budget, task))
                     await lines.changed.wait()
                     continue
-                line.charge = lambda cost: None
+                line.charge = self.charge
                 try:
-                    said[line.talk.contract.worker] = false = await line.talk.judge(task, reply)
+                    said[line.worker] = false = await line.talk.judge(task, reply)
                     line.bill()
                 except CyxError as error:
                     log.info("not scored", job=base58(line.talk.contract.job), cause=str(error))
@@ -144,24 +153,29 @@ class Switchboard:
 
     def _put_back(self, served: Served, line: Line) -> None:
         line.put_back()
-        self._lines[served.model].tell()
+        self._pools[served.model].tell()
+
+    def _lines(self, served: Served) -> Lines:
+        return self._pools.setdefault(served.model, Pools()).of(served.sellers)
 
     async def _free_line(self, served: Served, task: InferTask) -> Line:
         """A line of our own. Another one is kept ready while there is a node for it, the first of them to another node:
         whoever has to replace a worker finds one that has loaded the model."""
-        lines, wish = self._lines.setdefault(served.model, Lines()), conversation_with(served, self.budget, task)
+        lines, wish = self._lines(served), conversation_with(served, self.budget, task)
         if wish.weighed_tokens < weighed_most(task):
             fix = "ask for a shorter one, or start the gateway with a higher --budget"
             raise LocalError("could cost more than one contract may", field="max_tokens", fix=fix)
         with trio.move_on_after(LINE_WAIT_S):
             lines.waiting += 1
             try:
-                while (line := lines.take(task)) is None:
+                while (line := self._pools[served.model].take(task, served)) is None:
+                    if not len(lines) + lines.buying:
+                        await self._see_who_is_free(wish)
                     self._buy(lines, wish)
                     await lines.changed.wait()
                     if lines.failure is not None and not len(lines) + lines.buying:
                         if trio.current_time() > lines.ended_at + SETTLED_WITHIN_S:
-                            raise TransientError(f"no worker could be had: {lines.failure}")
+                            raise _unsold(lines.failure)
                         await trio.sleep(BUY_AGAIN_S)  # those who have answered until now are about to be free again
             finally:
                 lines.waiting -= 1
@@ -172,18 +186,26 @@ class Switchboard:
             return line
         raise TransientError(f"all {len(lines)} workers have been busy for {LINE_WAIT_S:.0f} s")
 
+    async def _see_who_is_free(self, wish: Wish) -> None:
+        """Raises TransientError when all nodes say that they are busy for longer than a prompt waits."""
+        await self.market.look()
+        wait_s = self.service.starts_in_s(wish)
+        if wait_s is not None and wait_s > LINE_WAIT_S:
+            raise TransientError(f"all nodes that serve {wish.model} are busy, for {-(-wait_s // 60)} minutes or so")
+
     def _buy(self, lines: Lines, wish: Wish, but: frozenset[NodeId] = frozenset()) -> None:
         """One more line, in the background, unless there are enough, or as many on their way as prompts wait for."""
         if lines.buying >= max(1, min(lines.waiting, LINES_BOUGHT_AT_ONCE)) or len(lines) + lines.buying >= lines.most:
             return
         lines.buying, lines.failure = lines.buying + 1, None
-        self.nursery.start_soon(supervised, JobId(b""), self._hold, lines, wish, but)
+        wish = replace(wish, sellers=replace(wish.sellers, but=but))
+        self.nursery.start_soon(supervised, JobId(b""), self._hold, lines, wish)
 
-    async def _hold(self, lines: Lines, wish: Wish, but: frozenset[NodeId]) -> None:
+    async def _hold(self, lines: Lines, wish: Wish) -> None:
         """Buy a contract, and keep it while it is used."""
         line, failure = None, CyxError("no contract could be made")
         try:
-            async with self.service.converse(wish, but) as talk:
+            async with self.service.converse(wish) as talk:
                 with lines.joined(talk) as line, line.scope:
                     await trio.sleep_forever()
         except CyxError as error:
@@ -191,18 +213,28 @@ class Switchboard:
             failure = error
         finally:
             if line is None:
-                lines.failed(failure, but)
+                lines.failed(failure, wish.sellers.but)
             else:
                 line.bill()
 
 
-async def _ask(line: Line, task: InferTask, spoken: Spoken) -> Answer:
-    """The answer of one worker. Raises RemoteError when it stands still."""
-    before = spoken.tokens
+def _unsold(failure: CyxError) -> CyxError:
+    """Why there is no line. Money that is missing does not come by asking again."""
+    if isinstance(failure, LocalError) and failure.field == "budget":
+        return Refused(402, failure.message, field=failure.field, fix=failure.fix)
+    return TransientError(f"no worker could be had: {failure}")
+
+
+async def _ask(line: Line, task: InferTask, spoken: Spoken) -> tuple[Answer, Pace]:
+    """The answer of one worker, and how quickly it came. Raises RemoteError when it stands still."""
+    before, begun, first = spoken.tokens, trio.current_time(), list[float]()
     with trio.CancelScope(deadline=trio.current_time() + 2 * ANSWER_SILENT_S) as patience:
 
         def hear(text: str) -> None:
-            patience.deadline = trio.current_time() + NEXT_WORD_S
+            now = trio.current_time()
+            patience.deadline = now + NEXT_WORD_S
+            if not first:
+                first.append(now)
             spoken.tokens = before + line.talk.tokens if line.talk.tokens else spoken.tokens + 1
             spoken.take(text)
 
@@ -210,8 +242,8 @@ async def _ask(line: Line, task: InferTask, spoken: Spoken) -> Answer:
             nursery.start_soon(_stop, line, spoken.enough)
             answer = await line.talk.ask(task, hear, spoken.logprobs.extend)
             nursery.cancel_scope.cancel()
-        return answer
-    raise RemoteError(f"it has stood still for {NEXT_WORD_S:.0f} s", peer=line.talk.contract.worker)
+        return answer, pace_of(begun, next(iter(first), None), trio.current_time(), answer.generated_tokens)
+    raise RemoteError(f"it has stood still for {NEXT_WORD_S:.0f} s", peer=line.worker)
 
 
 async def _stop(line: Line, enough: trio.Event) -> None:
@@ -231,7 +263,7 @@ def _rest(task: InferTask, spoken: Spoken) -> InferTask:
     return msgspec.structs.replace(task, begun=task.begun + spoken.whole, num_predict=left)
 
 
-def _said(line: Line, answer: Answer, spoken: Spoken) -> Said:
+def _said(line: Line, answer: Answer, spoken: Spoken, usd_per_cyx: float) -> Said:
     contract, units = line.talk.contract, line.talk.tab.units
     return Said(
         text=spoken.told,
@@ -243,5 +275,6 @@ def _said(line: Line, answer: Answer, spoken: Spoken) -> Said:
         job=contract.job,
         worker=contract.worker,
         vectors=answer.vectors,
+        usd_per_cyx=usd_per_cyx,
         logprobs=tuple(spoken.logprobs),
     )

@@ -2,21 +2,26 @@
 
 from __future__ import annotations
 
+from heapq import nsmallest
+
 from starlette.requests import Request
 from starlette.responses import Response
 
 from ...client.asking import Served
 from ...protocol.limits.shared import MICRO
-from ...protocol.messages.presence import Capability
-from ...protocol.units import MicroCyx, base58, format_cyx
+from ...protocol.messages.presence import Capability, ModelOffer
+from ...protocol.units import MicroCyx, NodeId, base58, format_cyx
 from ..dialects.reply import written
+from ..door.budgets import Budgets
 from ..door.keys import Key
+from ..limits import OFFERS_LISTED_MAX
 from ..lines.market import Market
+from ..lines.paces import Pace, Paces
 from .own_nodes import OwnNodes
 
 
-async def network(market: Market, own: OwnNodes, request: Request) -> Response:
-    """As this buyer sees it now. Only who sees all hears of the owner's nodes."""
+async def network(market: Market, own: OwnNodes, budgets: Budgets, request: Request) -> Response:
+    """As this buyer sees it now. Only who sees all hears of the owner's nodes, and what the gateway has spent."""
     key: Key = request.scope["key"]
     desk = own.desk
     models, nodes = await market.models(), desk.service.presence.alive()
@@ -25,22 +30,37 @@ async def network(market: Market, own: OwnNodes, request: Request) -> Response:
         {
             "identity": base58(desk.service.party.me),
             "balance_cyx": format_cyx(MicroCyx(balance.micro_cyx)),
-            "models": [_price(served) for served in models],
+            "spent_today_micro_cyx": budgets.spent(budgets.whole if key.sees_all else key).today,
+            "usd_per_cyx": market.usd_per_cyx or None,
+            "models": [_model(served, market.paces) for served in models],
             "nodes": [{"id": base58(node), **_told(offer)} for node, offer in sorted(nodes.items())],
             "own_nodes": await own.told() if key.sees_all else [],
         }
     )
 
 
-def _price(served: Served) -> dict[str, object]:
-    """At the cheapest node, and the pace of the fastest."""
+def _model(served: Served, paces: Paces) -> dict[str, object]:
+    """At the cheapest node, and the pace of the fastest; then the cheapest nodes one by one."""
+    cheapest = nsmallest(OFFERS_LISTED_MAX, served.nodes.items(), key=lambda one: one[1].price)
     return {
         "name": served.name,
         "nodes": len(served.nodes),
         "context": served.context,
         "dimensions": served.dimensions,
-        "tokens_per_s": max(offer.tokens_per_s_micro for _, offer in served.nodes) / MICRO,
-        "cyx_per_1000_tokens": min(offer.price for _, offer in served.nodes) / MICRO,
+        "tokens_per_s": max(offer.tokens_per_s_micro for offer in served.nodes.values()) / MICRO,
+        "cyx_per_1000_tokens": min(offer.price for offer in served.nodes.values()) / MICRO,
+        "offers": [_offer(node, offer, paces.of(served.model, node)) for node, offer in cheapest],
+    }
+
+
+def _offer(node: NodeId, offer: ModelOffer, pace: Pace) -> dict[str, object]:
+    """Its pace as this gateway has measured it, in the middle of its last answers; before the first one, as the node
+    says, and nobody knows how long it takes to begin."""
+    return {
+        "node": base58(node),
+        "cyx_per_1000_tokens": offer.price / MICRO,
+        "tokens_per_s": pace.tokens_per_s or offer.tokens_per_s_micro / MICRO,
+        "first_ms": None if pace.first_s is None else round(1_000 * pace.first_s),
     }
 
 

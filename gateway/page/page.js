@@ -1,25 +1,26 @@
 // The dashboard: looks every few seconds, and puts what it gets into the page.
 
-import {call, cyx, element, fill, keepKey, keyIsKnown, money, short, when} from "./parts.js";
+import {call, cyx, element, fill, keepKey, keyIsKnown, money, setRate, short, usd, when} from "./parts.js";
 import {showJobs} from "./jobs.js";
 import {offerModels} from "./talk.js";
 
 const LOOK_MS = 5000;
+const NODE = /:(\w{8})\w{24,36}$/;  // of whom a model was asked
 const $ = (id) => document.getElementById(id);
 
-function showFigures(network, answers, jobs) {
+function showFigures(network, jobs) {
   const working = jobs.filter((job) => job.status === "running" || job.status === "pending").length;
   const figures = [
-    ["Wallet", `${money(network.balance_cyx)} CYX`],
-    ["Last answers", `${cyx(answers.reduce((sum, one) => sum + one.cost_micro_cyx, 0))} CYX`],
+    ["Wallet", `${money(network.balance_cyx)} CYX`, usd(network.balance_cyx)],
+    ["Spent today", `${cyx(network.spent_today_micro_cyx)} CYX`, usd(network.spent_today_micro_cyx / 1e6)],
     ["Open contracts", String(working)],
     ["Nodes online", String(network.nodes.length)],
   ];
   const earned = network.own_nodes.reduce((sum, node) => sum + node.earned_micro_cyx, 0);
-  if (network.own_nodes.length) figures.push(["Earned by your nodes", `${cyx(earned)} CYX`]);
-  $("figures").replaceChildren(...figures.map(([name, value]) => {
+  if (network.own_nodes.length) figures.push(["Earned by your nodes", `${cyx(earned)} CYX`, usd(earned / 1e6)]);
+  $("figures").replaceChildren(...figures.map(([name, value, dollars]) => {
     const card = document.createElement("div");
-    card.append(element("dt", name), element("dd", value));
+    card.append(element("dt", name), element("dd", value), ...(dollars ? [element("dd", dollars, "dim")] : []));
     return card;
   }));
 }
@@ -27,21 +28,29 @@ function showFigures(network, answers, jobs) {
 function showAnswers(answers) {
   fill($("answer-rows"),
     ["When", "Model", ["Node", "more"], ["Key", "more"], ["Read", "number more"], ["Written", "number"], ["First word", "number more"],
-      ["Tokens/s", "number more"], ["CYX", "number"]],
+      ["Tokens/s", "number more"], ["CYX", "number"], ...dollars()],
     answers.slice(0, 20).map((one) => [
-      when(one.at_ms), one.model, [short(one.worker), "more", one.worker], [one.key || "–", "more"],
+      when(one.at_ms), [one.model.replace(NODE, ":$1"), "", one.model], [short(one.worker), "more", one.worker], [one.key || "–", "more"],
       [String(one.prompt_tokens), "number more"], [String(one.generated_tokens), "number"],
-      [`${one.first_ms} ms`, "number more"], [pace(one), "number more"], [cyx(one.cost_micro_cyx), "number"]]),
+      [`${one.first_ms} ms`, "number more"], [pace(one), "number more"], [cyx(one.cost_micro_cyx), "number"],
+      ...dollars(one.cost_micro_cyx / 1e6)]),
     "Nobody has asked yet. The first answer takes a second or two longer: a contract is made for it.");
 }
 
+/** A cell more, if there is a rate; its head without an amount. */
+const dollars = (amount) => usd(0) ? [[amount === undefined ? "USD" : usd(amount), "number more"]] : [];
 const pace = (one) => one.ms > one.first_ms ? (one.generated_tokens * 1000 / (one.ms - one.first_ms)).toFixed(0) : "–";
 
 function showMarket(network) {
   fill($("model-rows"),
-    ["Model", ["Nodes", "number"], ["Context", "number more"], ["Tokens/s", "number"], ["CYX for 1,000 tokens", "number"]],
-    network.models.map((one) => [one.name, [String(one.nodes), "number"], [one.context.toLocaleString(), "number more"],
-      [one.tokens_per_s ? one.tokens_per_s.toFixed(0) : "–", "number"], [money(one.cyx_per_1000_tokens), "number"]]),
+    ["Model", "Node", ["Context", "number more"], ["First word", "number more"], ["Tokens/s", "number"],
+      ["CYX for 1,000 tokens", "number"], ...dollars()],
+    network.models.flatMap((model) => model.offers.map((one, index) => [
+      index ? "" : model.name, [short(one.node), "", `${model.name}:${one.node}`],
+      [index ? "" : model.context.toLocaleString(), "number more"],
+      [one.first_ms === null ? "–" : `${one.first_ms} ms`, "number more"],
+      [one.tokens_per_s ? one.tokens_per_s.toFixed(0) : "–", "number"], [money(one.cyx_per_1000_tokens), "number"],
+      ...dollars(one.cyx_per_1000_tokens)])),
     "Nobody serves a model yet: cyxnode models add makes a node of yours the first.");
   const own = new Map(network.own_nodes.map((node) => [node.id, node]));
   const others = network.nodes.filter((node) => !own.has(node.id));
@@ -60,7 +69,8 @@ async function look() {
   const [network, answers, jobs] = await Promise.all(
     ["v1/network", "v1/answers", "v1/jobs"].map((path) => call(path).then((reply) => reply.json())));
   offerModels(network.models.filter((one) => !one.dimensions).map((one) => one.name));
-  showFigures(network, answers.data, jobs.data);
+  setRate(network.usd_per_cyx);
+  showFigures(network, jobs.data);
   showAnswers(answers.data);
   showJobs($("job-rows"), jobs.data);
   showMarket(network);

@@ -55,6 +55,11 @@ export const short = (id) => id.slice(0, 8);
 export const money = (amount) => Number(amount).toLocaleString(undefined, {maximumSignificantDigits: 4});
 export const cyx = (micro) => (micro / 1e6).toFixed(6);
 
+let rate = null;
+/** Dollars for a CYX, or null where the gateway's owner has set none. */
+export function setRate(other) { rate = other; }
+export const usd = (amount) => rate === null ? "" : `$${money(amount * rate)}`;
+
 export function when(ms) {
   const date = new Date(ms);
   const today = date.toDateString() === new Date().toDateString();

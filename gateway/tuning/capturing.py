@@ -17,6 +17,7 @@ from ...protocol.errors import LocalError
 from ...protocol.order import decode_order, encode_order
 from ...protocol.units import MicroCyx
 from ...scheduler.job.wish import Wish
+from ...scheduler.sale.sellers import Sellers
 
 EPOCHS, BATCH, LEARNING_RATE = 3, 4, 2e-4
 RANK, ALPHA = 8, 16
@@ -56,7 +57,7 @@ class _Terms(msgspec.Struct, frozen=True, kw_only=True):
     metrics: tuple[str, ...]
 
 
-def take_wish(folder: Path, budget: MicroCyx) -> Wish:
+def take_wish(folder: Path, budget: MicroCyx, sellers: Sellers) -> Wish:
     """What the process has left. The blobs are not needed there any more."""
     terms = msgspec.msgpack.decode((folder / _TERMS).read_bytes(), type=_Terms)
     blobs = dict[str, bytes]()
@@ -72,6 +73,7 @@ def take_wish(folder: Path, budget: MicroCyx) -> Wish:
         memory_mb=terms.memory_mb,
         metrics=terms.metrics,
         budget=budget,
+        sellers=sellers,
     )
 
 

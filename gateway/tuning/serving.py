@@ -13,7 +13,7 @@ from starlette.responses import Response
 
 from ...protocol.errors import LocalError
 from ...protocol.units import parse_cyx
-from ..dialects.fields import read_fields
+from ..dialects.fields import Body
 from ..dialects.reply import written
 from ..door.keys import Key
 from ..files.cabinet import paged
@@ -51,10 +51,13 @@ class TuningFields(msgspec.Struct, kw_only=True):
     budget: str | float = 0
 
 
+TUNING = Body(TuningFields, NEUTRAL)
+
+
 async def create_tuning(tuner: Tuner, request: Request) -> Response:
     """Begin one."""
     key: Key = request.scope["key"]
-    asked = await read_fields(request, TuningFields, neutral=NEUTRAL)
+    asked = await TUNING.read(request)
     files = Files(tuner.keys.folder_of(key))
     for field, name in (("training_file", asked.training_file), ("validation_file", asked.validation_file)):
         if name is not None and files.records.get(name).purpose != "fine-tune":

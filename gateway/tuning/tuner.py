@@ -25,6 +25,7 @@ from ...client.requester.result import Result
 from ...protocol.errors import CyxError, ExecutionFailed, LocalError
 from ...protocol.units import JobId, parse_cyx
 from ...scheduler.job.wish import Measured, News
+from ...scheduler.sale.sellers import Sellers
 from ...scheduler.wire.supervision import supervised
 from ..door.keys import Key, Keys
 from ..door.orders import Orders
@@ -54,7 +55,7 @@ class Tuner:
 
     @property
     def keys(self) -> Keys:
-        return self.orders.keys
+        return self.orders.budgets.keys
 
     def jobs(self, key: Key) -> Cabinet[Tuning]:
         """Of one key."""
@@ -110,7 +111,8 @@ class Tuner:
         self._tell(key, job, Event(created_at=int(time.time()), message="reading model and files"))
         async with self._memory:
             await _capture(_wanted(job, Files(self.keys.folder_of(key))), folder)
-            contract = await self.orders.place(key, take_wish(folder, parse_cyx(job.budget, field="budget")))
+            budget, sellers = parse_cyx(job.budget, field="budget"), Sellers(only=self.market.only)
+            contract = await self.orders.place(key, take_wish(folder, budget, sellers))
         return self._change(key, job, contract=contract, status="queued")
 
     async def _follow(self, key: Key, job: Tuning, folder: Path) -> None:

@@ -19,7 +19,7 @@ from ..errors import RemoteError
 from ..limits import trade as limits
 from ..limits.shared import GOSSIP_MESSAGE_MAX_BYTES, MICRO, SLOT_MS
 from ..messages.trade import Announce, Award, Bid
-from ..units import JobId, MicroCyx, NodeId
+from ..units import JobId, JobKind, MicroCyx, NodeId
 
 TRUST_HALF_MICRO_CYX = 1_000 * MICRO  # of paid work at which a record without a failure counts one half
 MB = 1_000_000
@@ -93,7 +93,8 @@ def trial_ms(announce: Announce, bid: Bid) -> int:
 def terms_of(announce: Announce, bid: Bid, slot: int) -> Terms:
     """What the buyer signs when it awards `bid` in `slot`. A conversation is sold in the pool of its model, and never
     judged. Its contract names the largest Roll, whose jurors sign no such claim: a model's own may be empty, and then a
-    worker could fill it with friends who do."""
+    worker could fill it with friends who do. Answers are paid by their weighed tokens, like those of a conversation."""
+    units = min(max(1, announce.tokens), limits.UNITS_MAX) if announce.kind == "infer" else announce.units
     holds_slots = max(limits.AWARD_HOLDS_SLOTS, trial_ms(announce, bid) // SLOT_MS)
     return Terms(
         number=announce.number,
@@ -101,11 +102,16 @@ def terms_of(announce: Announce, bid: Bid, slot: int) -> Terms:
         spec_hash=announce.spec_hash,
         price=MicroCyx(bid.price),
         fee=MicroCyx(announce.fee),
-        units=announce.units,
+        units=units,
         memory_mb=announce.memory_mb,
         slots=min(limits.SLOTS_MAX, 2 * bid.work_ms // SLOT_MS + GRACE_SLOTS),
         last_slot=slot + bid.starts_in_ms // SLOT_MS + holds_slots,
     )
+
+
+def units_text(kind: JobKind, units: int, terms: Terms) -> str:
+    """How much of a contract was done. Answers may come to fewer tokens than there was room for."""
+    return f"{units} of {'at most ' if kind == 'infer' else ''}{terms.units} units"
 
 
 @dataclass(frozen=True, slots=True)

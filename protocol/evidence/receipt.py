@@ -27,7 +27,7 @@ from ..limits.deal import CLAIM_MAX_BYTES
 from ..limits.shared import MICRO
 from ..messages.deal import AcceptAnswer, ClaimFile, Opinion
 from ..units import MicroCyx, NodeId, base58, parse_id
-from .ranking import AwardAudit, audit
+from .ranking import AwardAudit, audit, units_text
 
 VERSION = 2
 RECEIPT_MAX_BYTES = 4 * 1024 * 1024
@@ -79,11 +79,11 @@ def settled(network: Network, evidence: Evidence, *, draw: int, fault: bool) -> 
     if evidence.file:
         claim = _named("evidence.file", codec.decode, evidence.file, ClaimFile, max_bytes=CLAIM_MAX_BYTES)
         digest = sha256(evidence.file).digest()
-        if claim.spec_hash != award.terms.spec_hash or claim.units > award.terms.units:
+        if claim.spec_hash != award.terms.spec_hash or claim.charged > award.terms.units:
             raise RemoteError("evidence.file: a claim for another order")
     contract = Contract(
         job=award.job, requester=award.requester, worker=award.worker, terms=award.terms, state=State.WORKING, since=0,
-        units=claim.units if claim is not None else 0, fault=fault, digest=digest, draw=draw, noted_slot=0,
+        units=claim.charged if claim is not None else 0, fault=fault, digest=digest, draw=draw, noted_slot=0,
         roll_length=0, seed=NO_DIGEST, step=0, bond=MicroCyx(0), jury=(), right=(), decided=(),
     )  # fmt: skip
     return Settled(network, evidence, award, _ended(network, evidence, contract), claim)
@@ -236,15 +236,20 @@ def _verify(receipt: dict[str, Any]) -> list[str]:
     lines = [
         f"the buyer's signature and {len(FIELDS)} field digests",
         f"job id follows from buyer and job number {contract.terms.number}: {receipt['job']}",
-        f"award recomputed from {len(award.ranking)} signed bids: {award.fault or 'the best that was left'}",
+        f"award recomputed from {len(award.ranking)} signed bids: {award.fault or _which(award.place)}",
     ]
     if found.claim is not None:
         lines.append("the claim's file is the one that was signed for")
     if jurors:
         lines.append(f"{len(jurors)} jurors signed {'RIGHT' if contract.right else contract.state.name}")
     if contract.state is State.PAID:
-        lines.append(f"the buyer accepted {contract.units} of {contract.terms.units} units")
+        lines.append(f"the buyer accepted {units_text(found.award.announce.kind, contract.units, contract.terms)}")
     return [*lines, "payments: worker, jurors, treasury and what came back add up"]
+
+
+def _which(place: int) -> str:
+    """A buyer may pass over better bids: their nodes have declined, or it wants another one."""
+    return f"number {place + 1}, after better ones were passed over" if place else "the best"
 
 
 def _check_digests(receipt: dict[str, Any]) -> None:

@@ -16,7 +16,15 @@ from msgspec import Meta
 from ..envelope import codec
 from ..errors import RemoteError
 from ..inference import Generated, StopReason
-from ..limits.compute import ANSWERS_MAX_BYTES, CONTEXT_MAX, PREDICT_MAX, PROMPTS_MAX
+from ..limits.compute import (
+    ANSWERS_MAX_BYTES,
+    CONTEXT_MAX,
+    GENERATED_TOKEN_UNITS,
+    PREDICT_MAX,
+    PROMPT_TOKEN_UNITS,
+    PROMPTS_MAX,
+)
+from ..order import AnswerOrder, AnyOrder
 from ..tree import Tree, leaf_hash, single
 
 
@@ -65,6 +73,17 @@ def read_reply(data: bytes) -> Reply:
 def open_replies(data: bytes) -> tuple[Reply, ...]:
     """The delivered file, for who knows that it was judged. Raises RemoteError."""
     return codec.decode(data, Replies, max_bytes=ANSWERS_MAX_BYTES).replies
+
+
+def charged(order: AnyOrder, units: int, result: bytes) -> int:
+    """What `units` of an order and their `result` come to in the contract's own: as many; for answers, the tokens that
+    were read and written, weighed as in conversations. Raises RemoteError."""
+    if not isinstance(order, AnswerOrder):
+        return units
+    return sum(
+        reply.prompt_tokens * PROMPT_TOKEN_UNITS + len(reply.tokens) // 4 * GENERATED_TOKEN_UNITS
+        for reply in open_replies(result)
+    )
 
 
 def read_replies(data: bytes, root: bytes, units: int) -> tuple[Reply, ...]:

@@ -57,4 +57,5 @@ JUDGING_PATIENCE = 10
 IGNORED_S = 600.0  # for which a node ignores a buyer whose order was not as announced, or whose awards came to nothing
 EMPTY_AWARDS_MAX = 2  # awards that came to nothing, until whoever lost time by them ignores the other side
 IGNORED_MAX = 1_024
+LONG_WORK_MS = 60_000  # of which a node tells everybody when it should end
 JOBS_HEARD_MAX = 1_024  # of a pool, that a node remembers to have answered

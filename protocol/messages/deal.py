@@ -71,6 +71,7 @@ class ClaimFile(Message, frozen=True):
 
     spec_hash: Bytes32
     units: Leaf
+    charged: Leaf  # of the contract, as the chain has it: as many units; for answers, their weighed tokens
     root: Bytes32  # Merkle root of all leaves (`tree.Tree`), from the first state to the last unit
     losses: Annotated[bytes, Meta(max_length=4 * LOSSES_MAX)]  # float32, little-endian, at evenly spread leaves
     result: CidText  # weights, outputs, or answers

@@ -81,6 +81,7 @@ class Capability(Message, frozen=True):
     version: Word
     addresses: Addresses
     models: Annotated[tuple[ModelOffer, ...], Meta(max_length=MODELS_OFFERED_MAX)] = ()
+    free_at_ms: Millis = 0  # when it should be done with the long work that it is at; 0: it is at none
 
 
 class PeersRequest(Message, frozen=True):

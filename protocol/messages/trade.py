@@ -7,7 +7,7 @@ busy says so when it is awarded.
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import Annotated
+from typing import Annotated, Literal
 
 from msgspec import Meta
 
@@ -36,6 +36,7 @@ class Announce(Message, frozen=True):
     judged_mb: Count  # of the data: what a juror fetches beside it, at most
     memory_mb: Count
     region: Word
+    device: Literal["", "cpu", "cuda"]  # on which it has to be computed; empty: on any
     price_limit: Amount
     fee: Amount  # of one juror
     worth_micro_per_s: Amount  # what a second is worth to the buyer: 0 to take the cheapest, however slow
@@ -60,6 +61,7 @@ class Reason(IntEnum):
     SLOW = 12  # spec or data did not come at the speed that is asked
     ORDER = 13  # it is not what was announced, or cannot be computed or judged
     CHAIN = 14
+    DEVICE = 15
 
 
 class NoBid(JobMessage, frozen=True):

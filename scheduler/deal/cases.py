@@ -137,11 +137,14 @@ class Cases:
         return Claimed(job=signed.message.job, file=case.file)
 
 
-def claim_of(file: bytes, digest: bytes) -> ClaimFile:
+def claim_of(file: bytes, contract: Contract) -> ClaimFile:
     """The claim that the chain has the digest of. Raises RemoteError."""
-    if sha256(file).digest() != digest:
+    if sha256(file).digest() != contract.digest:
         raise RemoteError("the file is not the one that was claimed on the chain")
-    return codec.decode(file, ClaimFile, max_bytes=CLAIM_MAX_BYTES)
+    claim = codec.decode(file, ClaimFile, max_bytes=CLAIM_MAX_BYTES)
+    if claim.charged != contract.units:
+        raise RemoteError(f"the file charges {claim.charged} units, and {contract.units} were claimed on the chain")
+    return claim
 
 
 # states -------------------------------------------------------------------------------------------------------------

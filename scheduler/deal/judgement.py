@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Literal
 
@@ -18,10 +19,12 @@ from ...protocol.contract.accounts import Contract, State
 from ...protocol.contract.money import judging_most_s
 from ...protocol.contract.statements import Kind, verdict_message
 from ...protocol.errors import CyxError, PeerUnreachable, Refusal, RemoteError, TransientError
+from ...protocol.evidence.replies import charged
 from ...protocol.latest import Latest
 from ...protocol.limits.deal import CHAIN_AGAIN_S, LAST_SHARE, SHOW_TRIES, SHOWN_AGAIN_LEAVES
 from ...protocol.limits.shared import SLOT_MS, STATE_MAX_BYTES, TEXT_MAX_CHARS
 from ...protocol.messages.deal import ClaimFile, Opinion, ShowRequest
+from ...protocol.order import decode_order
 from ...protocol.ports.compute import Compute, Finding, Order
 from ...protocol.tree import Part, ShownState
 from ...protocol.units import JobId, NodeId, base58
@@ -94,6 +97,9 @@ class Judgement:
 
     async def _judge(self, order: Order, result: bytes) -> Finding:
         claim, contract = self.claim, self.contract
+        with suppress(RemoteError):  # a result that cannot be read is condemned below
+            if claim.charged != charged(decode_order(order.encoded), claim.units, result):
+                return Finding(Kind.FALSE, claim.charged, "something else is charged than was done")
         finding = await self.compute.judge(order, claim, result, contract, self._show)
         while finding.kind is Kind.RIGHT and (open_units := {*self.accused.values()} - self.cleared):
             # the question that an objection asks, before anybody has objected

@@ -154,7 +154,7 @@ class Juror:
         tired = any(one.unpaid for (job, _), one in self.judgements.items() if job == contract.job)
         if contract.terms.fee < JUROR_COST_MICRO or (tired and contract.state is not State.OBJECTED):
             raise Refusal("the fee does not pay for a look at this claim")
-        claim = claim_of(file, contract.digest)
+        claim = claim_of(file, contract)
         if sum(not one.done.is_set() for one in self.judgements.values()) >= limits.JUDGEMENTS_OPEN_MAX:
             raise Refusal("too many claims wait for us: ask others")
         accused = self._accused.setdefault(draw, {})

@@ -18,7 +18,7 @@ from ...protocol.limits.shared import SLOT_MS, STATE_MAX_BYTES
 from ...protocol.messages.deal import Progress
 from ...protocol.messages.trade import Announce
 from ...protocol.order import encode_order, order_hash
-from ...protocol.units import JobId, NodeId
+from ...protocol.units import JobId
 from ..chronicle.chronicle import Chronicle
 from ..chronicle.facts import AnyFact, Bound, Kept, Named, Sent, ending
 from ..chronicle.phases import ALL_DONE, JobPhase
@@ -123,10 +123,8 @@ class JobRun:
             self._learnt = True
             self.buying.party.nursery.start_soon(supervised, job, self._stop_early)
 
-    async def sell(
-        self, wish: Wish, named: NodeId | None = None, but: frozenset[NodeId] = frozenset()
-    ) -> Sold | Unsold:
-        """Under a number of its own: each counts once. To whoever bids best `but` some, unless somebody is named."""
+    async def sell(self, wish: Wish) -> Sold | Unsold:
+        """Under a number of its own: each counts once."""
         party, data = self.buying.party, self.buyer.office.data
         number = await self.buying.next_number()
         encoded, job = encode_order(wish.order), job_id(party.me, number)
@@ -135,10 +133,10 @@ class JobRun:
             number=number, repetition=0, sent_at_ms=0, kind=wish.kind, pool=wish.pool, spec_hash=order_hash(encoded),
             units=wish.units, work_mflop=wish.work_mflop, data_mb=in_mb(sum(map(len, wish.blobs.values()))),
             state_mb=in_mb(wish.state_bytes), judged_mb=in_mb(wish.judged_bytes), memory_mb=wish.memory_mb,
-            region=wish.region, price_limit=wish.budget, fee=wish.fee, worth_micro_per_s=wish.worth_micro_per_s,
-            addresses=(), tokens=wish.tokens,
+            region=wish.region, device=wish.device, price_limit=wish.budget, fee=wish.fee,
+            worth_micro_per_s=wish.worth_micro_per_s, addresses=(), tokens=wish.tokens,
         )  # fmt: skip
-        self._sale = Sale(self.buying, announce, encoded, self.record.tell, named, but)
+        self._sale = Sale(self.buying, announce, encoded, self.record.tell, wish.sellers)
         until_ms = self.record.clock.unix_ms() + round(1_000 * ORDER_KEPT_S)
         for cid in wish.blobs:
             data.grant(cid, self._sale.admitted, job=job, until_ms=until_ms)

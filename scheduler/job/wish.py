@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import Any, Literal
 
 from msgspec.structs import replace as altered
 
@@ -16,6 +16,7 @@ from ...protocol.messages.presence import Capability
 from ...protocol.order import AnswerOrder, AnyOrder, ConversationOrder, PredictOrder, ProgramOrder, TrainOrder
 from ...protocol.units import JobKind, MicroCyx
 from ..chronicle.phases import JobPhase
+from ..sale.sellers import ANYBODY, Sellers
 
 
 def in_mb(size: int) -> int:
@@ -35,11 +36,13 @@ class Wish:
     budget: MicroCyx = MicroCyx(0)  # noqa: RUF009
     memory_mb: int = 1_024
     region: str = ""
+    device: Literal["", "cpu", "cuda"] = ""  # on which it has to be computed; empty: on any
     worth_micro_per_s: int = 0  # what a second is worth to the user: 0 takes the cheapest, however slow
     model: str = ""  # of an order for answers or a conversation: as the user calls it
     metrics: tuple[str, ...] = ("loss",)  # of a training: what each of its batches is measured by, the loss first
     patience: int | None = None  # epochs without a better held-out loss after which no more of a training is bought
     weighed_tokens: int = 0  # that a conversation may come to
+    sellers: Sellers = ANYBODY
 
     @property
     def kind(self) -> JobKind:
@@ -83,7 +86,8 @@ class Wish:
             able = offer.execution_class == FLOAT32
         else:
             able = any(served.model == order.model for served in offer.models)
-        return able and offer.memory_mb >= self.memory_mb and self.region in ("", offer.region)
+        placed = self.region in ("", offer.region) and self.device in ("", offer.device)
+        return able and placed and offer.memory_mb >= self.memory_mb
 
     def price_at(self, offer: Capability) -> int:
         """What a node that fits would ask, in micro-CYX."""

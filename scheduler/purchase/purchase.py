@@ -20,6 +20,7 @@ from ...protocol.contract.money import due
 from ...protocol.contract.statements import Kind, verdict_message
 from ...protocol.envelope.envelope import Signed
 from ...protocol.errors import CyxError, LocalError, Refusal
+from ...protocol.evidence.ranking import units_text
 from ...protocol.limits.deal import CARRIED_WITHIN_S, CONTRACT_READ_S, LAST_SHARE, RESULTS_KEPT_S, SIGNATURE_AGAIN_S
 from ...protocol.messages.deal import AcceptAnswer, AcceptRequest
 from ...protocol.order import ProgramOrder, decode_order
@@ -92,7 +93,8 @@ class Purchase:
         """How it stands now, and its jurors."""
         if contract != self.contract:
             if contract.state is State.CLAIMED:
-                self.office.reached(self.job, "claimed", f"{contract.units} of {contract.terms.units} units")
+                kind = decode_order(self.cases.of(self.job).order).kind
+                self.office.reached(self.job, "claimed", units_text(kind, contract.units, contract.terms))
                 if contract.jury:
                     self.office.reached(self.job, "seated", ", ".join(base58(juror)[:8] for juror in contract.jury))
             elif contract.state is State.CARRIED:
@@ -128,7 +130,7 @@ class Purchase:
 
     async def _lose_patience(self, contract: Contract) -> None:
         """Wait for the jurors of an unfinished work only for so long."""
-        if self.result.leaves_rest(contract, contract.units):
+        if self.result.leaves_rest(contract):
             await trio.sleep(CARRIED_WITHIN_S)
             self._go_on(f"no jurors have carried its {contract.units} units")
 
@@ -148,8 +150,8 @@ class Purchase:
         claim, result = self.cases.of(self.job).claim, self.result.fetched
         if self.outcome is not None or claim is None or result is None:
             return
-        if self.result.leaves_rest(self.contract, claim.units):
-            return self._go_on(f"{claim.units} of {self.contract.terms.units} units are done: {claim.ended}")
+        if self.result.leaves_rest(self.contract):
+            return self._go_on(f"{claim.charged} of {self.contract.terms.units} units are done: {claim.ended}")
         self._conclude(Delivered(claim, result))
 
     def _go_on(self, cause: str) -> None:

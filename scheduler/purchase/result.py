@@ -17,7 +17,7 @@ from ...protocol.contract.accounts import Contract
 from ...protocol.errors import CyxError, Refusal, RemoteError, TransientError
 from ...protocol.limits.shared import STATE_MAX_BYTES
 from ...protocol.messages.deal import Claimed, ClaimFile, ClaimRequest, ShowRequest
-from ...protocol.order import ProgramOrder, TrainOrder, decode_order
+from ...protocol.order import AnswerOrder, ProgramOrder, TrainOrder, decode_order
 from ...protocol.tree import STATE
 from ...protocol.units import NodeId
 from ..chronicle.facts import Kept
@@ -82,9 +82,15 @@ class Result:
         self.cases.put(contract.job, replace(case, file=claimed.file, until_ms=until_ms))
         return claim
 
-    def leaves_rest(self, contract: Contract, units: int) -> bool:
-        """Whether somebody should go on after so many."""
-        return units < contract.terms.units and not contract.fault and not self.cases.of(contract.job).cancelled
+    def leaves_rest(self, contract: Contract) -> bool:
+        """Whether somebody should go on. Nobody knows beforehand how long answers are: jurors see whether all are there
+        that the claim says."""
+        case = self.cases.of(contract.job)
+        if isinstance(decode_order(case.order), AnswerOrder):
+            unfinished = case.claim is not None and bool(case.claim.ended)
+        else:
+            unfinished = contract.units < contract.terms.units
+        return unfinished and not contract.fault and not case.cancelled
 
     async def get(self, contract: Contract, *, wanted: bool, shown: bool) -> None:
         """Fetch and save it; if somebody else does the work by now, it is not `wanted`. Of an unfinished work the last
@@ -92,7 +98,7 @@ class Result:
         when a disk is full."""
         self.ready = False  # a buyer that has cancelled meanwhile wants what was a part as its result
         claim = await self.claim(contract)
-        rest = self.leaves_rest(contract, claim.units)
+        rest = self.leaves_rest(contract)
         if self.fetched is None:
             most = min(claim.result_bytes, STATE_MAX_BYTES)
             result = await self.office.data.fetch(claim.result, sources(contract), job=contract.job, most_bytes=most)
@@ -127,7 +133,7 @@ class Result:
 
 
 def _checked(file: bytes, contract: Contract) -> ClaimFile:
-    claim = claim_of(file, contract.digest)
+    claim = claim_of(file, contract)
     if claim.spec_hash != contract.terms.spec_hash:
         raise RemoteError("the claim is for another order", peer=contract.worker)
     return claim

@@ -19,6 +19,7 @@ from ...protocol.evidence.ranking import cost, counts, rank, terms_of
 from ...protocol.limits import trade as limits
 from ...protocol.messages.trade import Announce, Bid
 from ...protocol.units import JobId, NodeId
+from .sellers import ANYBODY, Sellers
 
 READ_PATIENCE_MS, LOOK_AGAIN_MS = int(1_000 * limits.SILENT_WINNER_S), int(1_000 * limits.LOOK_AGAIN_S)
 
@@ -42,23 +43,23 @@ class Bidders:
 
     job: JobId
     announce: Announce
-    named: NodeId | None = None  # who is to win, whatever others bid
+    sellers: Sellers = ANYBODY  # who may win, whatever others bid
     bids: dict[NodeId, Bidder] = field(default_factory=dict)
     ranking: list[Bidder] = field(default_factory=list)  # the best first
     reading: set[NodeId] = field(default_factory=set)  # whose purses we have asked for
 
     def add(self, bid: Signed[Bid]) -> bool:
-        """Whether it counts. The first one of each node does, as long as there is room: those against whom the chain
-        speaks make it."""
+        """Whether it counts. The first one of each node does, as long as there is room: those that cannot win make
+        it."""
         said = bid.message
         in_time = said.starts_in_ms <= 1_000 * limits.STARTS_IN_MAX_S
         if said.job != self.job or not counts(self.announce, said) or not in_time or bid.sender in self.bids:
             return False
         if len(self.bids) >= limits.BIDS_HEARD_MAX:
-            doubted = next((node for node, one in self.bids.items() if one.against and not one.due_ms), None)
-            if doubted is None:
+            hopeless = (node for node, one in self.bids.items() if not one.due_ms and self._is_hopeless(one))
+            if (leaving := next(hopeless, None)) is None:
                 return False
-            self.remove(doubted)
+            self.remove(leaving)
         self.bids[bid.sender] = bidder = Bidder(bid)
         insort(self.ranking, bidder, key=lambda one: rank(self.job, self.announce, one.bid))
         return True
@@ -67,8 +68,17 @@ class Bidders:
         if (gone := self.bids.pop(node, None)) is not None:
             self.ranking.remove(gone)
 
+    def _is_hopeless(self, one: Bidder) -> bool:
+        return bool(one.against) or not self.sellers.admit(one.bid.sender)
+
     def _may_win(self, one: Bidder) -> bool:
-        return not one.due_ms and self.named in (None, one.bid.sender)
+        return not one.due_ms and self.sellers.admit(one.bid.sender)
+
+    def _in_turn(self) -> list[Bidder]:
+        """As they are to win."""
+        if not self.sellers.first:
+            return self.ranking
+        return sorted(self.ranking, key=lambda one: self.sellers.turn(one.bid.sender))
 
     @property
     def hopeful(self) -> bool:
@@ -78,9 +88,9 @@ class Bidders:
     def best(self, now_ms: int) -> int | None:
         """The place of the best bid that holds. A better one whose purse is still being read for the first time is
         waited for, though not longer than for a silent winner."""
-        for place, one in enumerate(self.ranking):
+        for one in self._in_turn():
             if self._may_win(one) and one.against == "":
-                return place
+                return self.ranking.index(one)
             if self._may_win(one) and one.against is None and now_ms < one.looked_ms + READ_PATIENCE_MS:
                 return None
         return None
@@ -88,7 +98,7 @@ class Bidders:
     def to_read(self, now_ms: int) -> list[NodeId]:
         """Whose purse to read now, a few at a time: those who were never looked at, the best first; and if nobody else
         is left, the doubted again. What was against them stays so until then."""
-        waiting = [one for one in self.ranking if not one.due_ms and one.bid.sender not in self.reading]
+        waiting = [one for one in self._in_turn() if not one.due_ms and one.bid.sender not in self.reading]
         chosen = [one for one in waiting if one.against is None]
         if not chosen and not self.hopeful:
             due = (one for one in waiting if one.looked_ms + LOOK_AGAIN_MS <= now_ms)

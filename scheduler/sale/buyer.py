@@ -219,7 +219,9 @@ class Buyer:
         ranking, first = self.bidders.ranking, max(0, place + 1 - limits.BIDS_COUNTED_MAX)
         bid, counted = ranking[place].bid, tuple(one.bid for one in ranking[first : first + limits.BIDS_COUNTED_MAX])
         terms = terms_of(self.bidders.announce, bid.message, self.slot)
-        which = "the best" if not place else f"number {place + 1}, and the best that is left,"
+        sellers = self.bidders.sellers
+        left = "chosen by its buyer" if sellers.only or sellers.first else "the best that is left"
+        which = f"number {place + 1}, and {left}," if place else "the best"
         said = f"{format_cyx(terms.price)} CYX for {bid.message.work_ms / 1_000:.0f} s of work"
         why = f"{which} of {len(ranking)} bids: {said}" if len(ranking) > 1 else f"the only bid: {said}"
         return PublishAward(bid.sender, place - first, terms, counted, why)
@@ -236,7 +238,9 @@ class Buyer:
 
     def _end(self, why: str) -> None:
         """With the reasons of all who said something, were passed over, or did not count."""
-        doubted = {node: one.against for node, one in self.bidders.bids.items() if one.against and not one.due_ms}
+        bids, sellers = self.bidders.bids, self.bidders.sellers
+        doubted = {node: one.against for node, one in bids.items() if one.against and not one.due_ms}
+        doubted |= {node: "not to be bought from" for node in bids if not sellers.admit(node)}
         counted = Counter({**self.reasons, **doubted}.values()).most_common()
         reasons = ", ".join(f"{count} {reason}" for reason, count in counted)
         self.outcome = Unsold(f"{why} ({reasons})" if reasons else why)

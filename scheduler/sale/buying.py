@@ -35,6 +35,7 @@ from .bidders import Bidders
 from .buyer import Buyer, PublishAnnounce, PublishAward, ReadPurse, Sold, Unsold, first_asked
 from .floor import Floor
 from .ignored import Ignored
+from .sellers import ANYBODY, Sellers
 
 NUMBER_KEY = b"sale/number"
 log = structlog.get_logger()
@@ -87,15 +88,13 @@ class Buying:
 
 @dataclass(slots=True)
 class Sale:
-    """One job that looks for a worker. Of `announce` the repetition, date and addresses are filled in here. Only
-    `named` is awarded it, if somebody is."""
+    """One job that looks for a worker. Of `announce` the repetition, date and addresses are filled in here."""
 
     buying: Buying
     announce: Announce
     order: bytes
     tell: Callable[[AnyFact], None]
-    named: NodeId | None = None
-    but: frozenset[NodeId] = frozenset()  # whose bids do not count
+    sellers: Sellers = ANYBODY
     admitted: set[NodeId] = field(default_factory=set)  # who has shown an award, and may have order and data
     started: dict[NodeId, str] = field(default_factory=dict)  # who says so, and by which transaction
     told: trio.Event = field(default_factory=trio.Event)  # set when somebody says so
@@ -118,7 +117,7 @@ class Sale:
         """Until somebody has started, or nobody can any more. The purse covers the job."""
         pool, ignored = self.announce.pool, self.buying.ignored
         slot, roll = await self.party.ledger.slot(), await self.party.ledger.roll(pool)
-        first, bidders = first_asked(self.job, roll, slot), Bidders(self.job, self.announce, self.named)
+        first, bidders = first_asked(self.job, roll, slot), Bidders(self.job, self.announce, self.sellers)
         buyer = self._buyer = Buyer(bidders, slot, self._now_ms(), asked=first - {self.party.me})
         self.buying.sales[self.job] = self
         try:
@@ -199,7 +198,7 @@ class Sale:
         start = partial(nursery.start_soon, supervised, self.job)
         while True:
             self._changed, buyer.cancelled = trio.Event(), self._cancelled
-            buyer.ignored = self.but | self.buying.ignored.nodes(self._now_ms())
+            buyer.ignored = self.buying.ignored.nodes(self._now_ms())
             for effect in buyer.go_on(self._now_ms()):
                 match effect:
                     case PublishAnnounce(repetition):

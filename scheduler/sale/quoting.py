@@ -31,6 +31,7 @@ class Offer:
     rate_micro_per_s: int
     model: ModelOffer | None = None  # whose pool it is
     away: str = ""  # why nothing is, for now
+    device: str = "cpu"
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +45,7 @@ class Situation:
     judges_least: int
     busy: bool
     ignored_s: int  # for which we leave this buyer alone
+    free_in_s: int = 0  # when what keeps us busy should end, if that is long
 
 
 class Unfit(CyxError):
@@ -78,12 +80,14 @@ def _against(announce: Announce, offer: Offer, now: Situation, price: int, work_
     least = fee_least(announce.state_mb, announce.judged_mb, announce.work_mflop, announce.units, announce.kind)
     both, memory_mb = price + FEES_LAID * announce.fee, announce.memory_mb
     stake = 0 if now.own is None else now.own.free_stake
+    for_minutes = f", for {-(-now.free_in_s // 60)} minutes or so" if now.free_in_s else ""
     checks = (
         (bool(offer.away), Reason.DRAINING, offer.away),
         (now.ignored_s > 0, Reason.ORDER, f"earlier orders came to nothing here; ask again in {now.ignored_s} s"),
-        (now.busy, Reason.BUSY, "another job is running"),
+        (now.busy, Reason.BUSY, f"another job is running{for_minutes}"),
         (announce.kind not in offer.kinds, Reason.MODEL, f"no {announce.kind} jobs here"),
         (announce.region not in ("", offer.region), Reason.REGION, f"this node is in {offer.region or 'no region'}"),
+        (announce.device not in ("", offer.device), Reason.DEVICE, f"this node computes on {offer.device}"),
         (memory_mb + announce.data_mb > offer.memory_mb, Reason.MEMORY, f"{offer.memory_mb} MB for work and data"),
         (max(1, announce.data_mb + 2 * announce.state_mb) > offer.disk_mb, Reason.DISK, f"{offer.disk_mb} MB are free"),
         (announce.fee < least, Reason.FEE, f"a juror needs {format_cyx(least)} CYX for such data and units"),

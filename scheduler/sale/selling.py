@@ -142,7 +142,7 @@ class Selling:
                 contract = await self._bind(award)
                 if award.announce.kind != "converse":  # whose buyer may still leave without paying
                     self.shop.ignored.went_well(award.requester)
-                    self.shop.work = award.announce, self.shop.now_ms()
+                    self.shop.begin(award.announce, award.bid.work_ms)
                 return await supervised(award.job, self.engage, contract, order, session)
         raise Unfit(Reason.SLOW, f"the first steps take more than {most_s:.0f} s here: the machine may be busy")
 

@@ -109,6 +109,7 @@ class Shop:
     holders: dict[JobId, int] = field(default_factory=dict)
     """Jobs that are tried or worked at, each with how many there may be while it is one of them."""
     work: tuple[Announce, int] | None = None  # what we have bound ourselves to was announced so, and began then
+    free_at_ms: int = 0  # when that should end, Unix time, if it takes LONG_WORK_MS
     heard: Latest[JobId, _Heard] = field(default_factory=lambda: Latest(limits.JOBS_HEARD_MAX))
     refused: str = ""  # why we did not bid for the latest job; empty when we did
     _answering: set[JobId] = field(default_factory=set)
@@ -138,7 +139,13 @@ class Shop:
         if self.holders.pop(job, None) and self.work is not None:
             announce, began_ms = self.work
             self.pace.show(announce, units, self.now_ms() - began_ms)
-            self.work = None
+            self.work, self.free_at_ms = None, 0
+
+    def begin(self, announce: Announce, work_ms: int) -> None:
+        """We are bound to do this, which should take so long."""
+        self.work = announce, self.now_ms()
+        if work_ms >= limits.LONG_WORK_MS and announce.kind != "converse":  # whose end its buyer decides
+            self.free_at_ms = self.party.wire.clock.unix_ms() + work_ms
 
     def now_ms(self) -> int:
         return self.party.wire.clock.monotonic_ms()
@@ -206,7 +213,8 @@ class Shop:
             if able >= self.judges_least:
                 break
         own, ignored_s = await self._purse(self.party.me), self.ignored.left_s(buyer, self.now_ms())
-        situation = Situation(purse, own, able, self.judges_least, busy, ignored_s)
+        free_in_s = max(0, self.free_at_ms - self.party.wire.clock.unix_ms()) // 1_000
+        situation = Situation(purse, own, able, self.judges_least, busy, ignored_s, free_in_s)
         return quote(job, announce, self.offer(announce.pool), situation)
 
     async def _purse(self, owner: NodeId) -> Purse | None:

@@ -22,6 +22,7 @@ from ...protocol.contract.statements import NO_DIGEST, Kind, verdict_message
 from ...protocol.envelope import codec
 from ...protocol.envelope.identity import verify
 from ...protocol.errors import CyxError, ExecutionFailed, LocalError
+from ...protocol.evidence.replies import charged
 from ...protocol.limits.deal import CLAIM_MARGIN_SLOTS, SIGNATURE_AGAIN_S, SIGNATURE_S
 from ...protocol.limits.shared import TEXT_MAX_CHARS
 from ...protocol.messages.deal import AcceptAnswer, AcceptRequest, Claimed, ClaimFile
@@ -115,7 +116,7 @@ class Work:
             claim = await self._write(contract, done)
         case = self.cases.of(self.job)
         digest = sha256(case.file).digest()
-        await self.office.insist(self.job, Claim(self.job, claim.units, case.fault, digest))
+        await self.office.insist(self.job, Claim(self.job, claim.charged, case.fault, digest))
 
     async def _compute(self, contract: Contract) -> WorkDone | None:
         """Until all is done, somebody stops us, or the deadline is near. None when nothing can be computed here."""
@@ -142,11 +143,12 @@ class Work:
     async def _write(self, contract: Contract, done: WorkDone) -> ClaimFile:
         """The claim is on disk before the chain has its digest."""
         result = await self.office.data.store.put(done.result, until_ms=self.office.kept_until_ms())
-        claim = ClaimFile(
-            spec_hash=contract.terms.spec_hash, units=done.units, root=done.root, losses=done.losses, result=result,
-            result_bytes=len(done.result), ended=done.ended[:TEXT_MAX_CHARS],
-        )  # fmt: skip
         case = self.cases.of(self.job)
+        claim = ClaimFile(
+            spec_hash=contract.terms.spec_hash, units=done.units,
+            charged=charged(decode_order(case.order), done.units, done.result), root=done.root, losses=done.losses,
+            result=result, result_bytes=len(done.result), ended=done.ended[:TEXT_MAX_CHARS],
+        )  # fmt: skip
         until_ms = self.office.kept_until_ms()
         self.cases.put(self.job, replace(case, file=codec.encode(claim), fault=done.fault, until_ms=until_ms))
         self.cases.grant(self.job, result)

@@ -21,7 +21,7 @@ from ...protocol.limits.deal import ALIVE_INTERVAL_S, MOMENTS_MAX, PROGRESS_LEAS
 from ...protocol.limits.shared import MICRO, STATUS_DIGEST_INTERVAL_MS
 from ...protocol.messages.deal import ClaimFile, Moment, Progress
 from ...protocol.messages.fields import COUNT_MAX
-from ...protocol.order import AnyOrder
+from ...protocol.order import AnyOrder, ConversationOrder
 from ...protocol.ports.compute import BatchDone, Compute, Order, WorkDone, WorkSession
 from ...protocol.tree import Part, ShownState
 from ...protocol.units import base58
@@ -60,7 +60,7 @@ class Workshop:
             return await session.work(reports.emit)
 
         try:
-            return await self._try(compute, again=lambda: 2 * reports.reached() < reports.contract.terms.units)
+            return await self._try(compute, again=lambda: 2 * reports.reached() < reports.units)
         except ExecutionFailed as error:
             if not (known := reports.reached()):
                 raise
@@ -145,8 +145,14 @@ class Reports:
     _ended: list[Moment] = field(default_factory=list)  # ends of epochs that the buyer has not heard of
     _news: trio.Event = field(default_factory=trio.Event)
 
+    @property
+    def units(self) -> int:
+        """Of the order: steps, batches or answers."""
+        assert not isinstance(self.order, ConversationOrder)
+        return self.order.units
+
     async def emit(self, event: BatchDone) -> None:
-        units, step = self.order.before + self.contract.terms.units, _told(event.step)
+        units, step = self.order.before + self.units, _told(event.step)
         now = self._now = Moment(
             progress_ppm=MICRO * min(step, units) // units, step=step, epoch=_told(event.epoch),
             batch_micro=event.metrics_micro, validation_micro=event.validation_micro or (),

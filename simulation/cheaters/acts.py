@@ -100,8 +100,8 @@ async def announce_without_money(world: World, peer: Peer) -> None:
         announce = Announce(
             number=number, repetition=0, sent_at_ms=peer.clock.unix_ms(), kind="train", pool=POOL,
             spec_hash=order_hash(encode_order(wish.order)), units=wish.units, work_mflop=wish.work_mflop,
-            data_mb=1, state_mb=1, judged_mb=0, memory_mb=1, region="", price_limit=100 * MICRO, fee=wish.fee,
-            worth_micro_per_s=0, addresses=(),
+            data_mb=1, state_mb=1, judged_mb=0, memory_mb=1, region="", device="", price_limit=100 * MICRO,
+            fee=wish.fee, worth_micro_per_s=0, addresses=(),
         )  # fmt: skip
         await _gossip(world, peer, announce, other_key(peer, number))
 

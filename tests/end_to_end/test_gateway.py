@@ -22,6 +22,7 @@ from patience import HANG_S
 from small_model import EMBEDDER, small_gguf
 
 pytestmark = pytest.mark.slow
+PICTURES = Path(__file__).parents[2] / "build" / "dashboard"
 FRANCE = "What is the capital of France?"
 
 
@@ -225,6 +226,7 @@ CONTRAST = """() => {
 @pytest.mark.parametrize("scheme", ["light", "dark"])
 @pytest.mark.parametrize("width", [360, 1_280])
 def test_the_dashboard_can_be_read(gateway: dict[str, Any], browser: Any, scheme: str, width: int) -> None:
+    """Also by whoever runs this: each leaves a picture in PICTURES."""
     page = browser.new_page(color_scheme=scheme, viewport={"width": width, "height": 800})
     page.set_default_timeout(HANG_S * 1_000)
     page.goto(f"{gateway['url']}/#{gateway['key']}")
@@ -232,6 +234,7 @@ def test_the_dashboard_can_be_read(gateway: dict[str, Any], browser: Any, scheme
     assert page.evaluate("document.documentElement.scrollWidth") <= width
     assert page.evaluate(CONTRAST) >= 4.5
     assert gateway["key"] not in page.url
+    page.screenshot(path=PICTURES / f"{scheme}-{width}.png", full_page=True)
 
 
 @pytest.mark.long

@@ -31,7 +31,7 @@ pytestmark = pytest.mark.slow
 def claimed(order: Order, done: WorkDone) -> tuple[ClaimFile, Contract]:
     """What a worker says on the chain, and the contract with jurors drawn."""
     claim = ClaimFile(
-        spec_hash=order_hash(order.encoded), units=done.units, root=done.root, losses=done.losses,
+        spec_hash=order_hash(order.encoded), units=done.units, charged=done.units, root=done.root, losses=done.losses,
         result=cid_of(done.result), result_bytes=len(done.result), ended=done.ended,
     )  # fmt: skip
     terms = Terms(1, bytes(32), claim.spec_hash, MicroCyx(1), MicroCyx(1), 24, 1, 1, 1)

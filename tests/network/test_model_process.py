@@ -31,16 +31,18 @@ SHORT, LONG = ask("What is the capital of France?", num_predict=8), ask("Tell me
 
 async def test_only_who_waits_for_an_answer_notices_that_its_process_died() -> None:
     model = await LlamaInference().load(small_model(256))
-    answers = list[Generated]()
+    answers, killed = list[Generated](), list[psutil.Process]()
 
     async def answer(task: InferTask = SHORT) -> None:
         async with model.session(task) as session:
             answers.extend(await session.generate(Heard()))
 
     async def kill(_: TokensGenerated) -> None:
-        nursery.start_soon(answer)
-        await trio.testing.wait_all_tasks_blocked()
-        only_worker().kill()
+        if not killed:  # what it had said before its death comes, too
+            nursery.start_soon(answer)
+            await trio.testing.wait_all_tasks_blocked()
+            killed.append(only_worker())
+            killed[0].kill()
 
     async with trio.open_nursery() as nursery:
         await answer()

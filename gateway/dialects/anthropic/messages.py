@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
-from typing import Any, Literal
+from typing import Annotated, Any, Literal
 
 import msgspec
+from msgspec import Meta
 from starlette.requests import Request
 from starlette.responses import Response
 
 from ....protocol.inference import InferTask, Turn
 from ...lines.market import Market
 from ...lines.spoken import Asked
-from ..fields import read_fields
+from ..fields import Body
 from ..law import Law, LawFields, Share, Temperature
 from ..reply import Answer, Reply, Voice, written
-from ..tasks import Content, Message, form_of, stop_words, task_of, text_of, turn_of
+from ..tasks import Content, Message, Messages, form_of, stop_words, task_of, text_of, turn_of
 from ..tools import Tool, Tools, call_text, result_text, tools_of
 from .message_script import MessageScript
 
@@ -68,7 +69,7 @@ class Dialogue(msgspec.Struct, kw_only=True):
     """What a model would read. A last message of the assistant is how the answer begins."""
 
     model: str
-    messages: list[Message]
+    messages: Messages
     system: Content = None
     output_config: OutputConfig = OutputConfig()
     tools: list[InputTool] = []
@@ -97,7 +98,7 @@ class Dialogue(msgspec.Struct, kw_only=True):
 class MessageFields(Dialogue, kw_only=True):
     """What is carried through."""
 
-    max_tokens: int
+    max_tokens: Annotated[int, Meta(ge=1)]
     temperature: Temperature | None = None
     top_p: Share | None = None
     top_k: int | None = None
@@ -105,9 +106,13 @@ class MessageFields(Dialogue, kw_only=True):
     stream: bool = False
 
 
+COUNTED = Body(Dialogue, NEUTRAL, HARMLESS)
+MESSAGE = Body(MessageFields, NEUTRAL, HARMLESS)
+
+
 async def message(answer: Answer, request: Request) -> Reply:
     """Answer the last message."""
-    asked = await read_fields(request, MessageFields, neutral=NEUTRAL, harmless=HARMLESS)
+    asked = await MESSAGE.read(request)
     law = LawFields(temperature=asked.temperature, top_p=asked.top_p, top_k=asked.top_k).law
     task = asked.task(asked.max_tokens, law)
     prompt = Asked(asked.model, task, stop_words(asked.stop_sequences, "stop_sequences"))
@@ -116,7 +121,7 @@ async def message(answer: Answer, request: Request) -> Reply:
 
 async def count_tokens(market: Market, request: Request) -> Response:
     """An estimate. Nodes alone have the tokenizer: it follows from what they have counted so far."""
-    asked = await read_fields(request, Dialogue, neutral=NEUTRAL, harmless=HARMLESS)
+    asked = await COUNTED.read(request)
     served = await market.find(asked.model)
     return written({"input_tokens": market.yardstick.measure(served.model, asked.task(1, LawFields().law))})
 

@@ -6,16 +6,18 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
+from msgspec import Meta
 from starlette.requests import Request
 from starlette.types import ASGIApp
 
-from ....protocol.errors import CyxError, LocalError
+from ....protocol.errors import CyxError
 from ....protocol.inference import InferTask, Odds
+from ...lines.market import Market
 from ...lines.spoken import Asked, Said
-from ..fields import converted, read_fields
+from ..fields import Body
 from ..law import LawFields
 from ..logprobs import beside, entries, wanted
 from ..reply import Answer, Reply, Voice, written
@@ -64,6 +66,10 @@ class FunctionTool(msgspec.Struct):
     function: Tool
 
 
+Given = Annotated[dict[str, Any], Meta(extra_json_schema={"$ref": "#/components/schemas/Options"})]
+"""What OPTIONS reads."""
+
+
 class ChatFields(msgspec.Struct, kw_only=True):
     """What is carried through."""
 
@@ -73,7 +79,7 @@ class ChatFields(msgspec.Struct, kw_only=True):
     messages: list[Message] = []
     tools: list[FunctionTool] = []
     format: str | dict[str, Any] = ""
-    options: dict[str, Any] = {}
+    options: Given = {}
     stream: bool = True
 
 
@@ -87,7 +93,7 @@ class GenerateFields(msgspec.Struct, kw_only=True):
     system: str = ""
     raw: bool = False
     format: str | dict[str, Any] = ""
-    options: dict[str, Any] = {}
+    options: Given = {}
     stream: bool = True
 
 
@@ -104,13 +110,19 @@ class Options(LawFields, kw_only=True):
         return self.num_predict if self.num_predict > 0 else None
 
 
-async def chat(answer: Answer, request: Request) -> ASGIApp:
+CHAT = Body(ChatFields, NEUTRAL, HARMLESS)
+GENERATE = Body(GenerateFields, NEUTRAL, HARMLESS)
+OPTIONS = Body(Options, _OPTIONS_NEUTRAL, _OPTIONS_HARMLESS)
+
+
+async def chat(market: Market, answer: Answer, request: Request) -> ASGIApp:
     """Answer the last message."""
-    asked = await read_fields(request, ChatFields, neutral=NEUTRAL, harmless=HARMLESS)
+    asked = await CHAT.read(request)
+    options = OPTIONS.of(asked.options, "options")
     script = LineScript(asked.model, lambda text: {"message": {"role": "assistant", "content": text}})
     if not asked.messages:
+        await market.find(asked.model)
         return script.loaded()
-    options = _options(asked.options)
     turns = [turn_of(message, f"messages[{index}]") for index, message in enumerate(asked.messages)]
     tools = tools_of([tool.function for tool in asked.tools], "auto", answer=_form(asked.format))
     odds = wanted(asked.logprobs, asked.top_logprobs)
@@ -118,13 +130,14 @@ async def chat(answer: Answer, request: Request) -> ASGIApp:
     return Reply(answer, [_voice(asked.model, task, options, script)], asked.stream, tools)
 
 
-async def generate(answer: Answer, request: Request) -> ASGIApp:
+async def generate(market: Market, answer: Answer, request: Request) -> ASGIApp:
     """Answer one prompt."""
-    asked = await read_fields(request, GenerateFields, neutral=NEUTRAL, harmless=HARMLESS)
+    asked = await GENERATE.read(request)
+    options = OPTIONS.of(asked.options, "options")
     script = LineScript(asked.model, lambda text: {"response": text})
     if not asked.prompt:
+        await market.find(asked.model)
         return script.loaded()
-    options = _options(asked.options)
     task = InferTask(
         prompts=(asked.prompt,),
         system=asked.system,
@@ -144,18 +157,6 @@ def _voice(model: str, task: InferTask, options: Options, script: LineScript) ->
 def _form(wished: str | dict[str, Any]) -> str:
     """Ollama's clients send a schema as it is."""
     return form_of({"type": "json_schema", "schema": wished} if isinstance(wished, dict) else wished, "format")
-
-
-def _options(given: dict[str, Any]) -> Options:
-    read = dict[str, Any]()
-    for name, value in given.items():
-        if value is None or name in _OPTIONS_HARMLESS:
-            continue
-        if name in Options.__struct_fields__:
-            read[name] = value
-        elif value not in _OPTIONS_NEUTRAL.get(name, ()):
-            raise LocalError("has no meaning on this network", field=f"options.{name[:64]}", fix="leave it out")
-    return converted(read, Options, "options")
 
 
 def _weighed(logprobs: Sequence[Odds]) -> dict[str, object]:

@@ -5,15 +5,14 @@ from __future__ import annotations
 import struct
 import time
 from collections.abc import Sequence
-from typing import Any
 
 import msgspec
 from starlette.requests import Request
 
 from ...lines.market import Market
-from ..fields import read_fields
+from ..fields import Body
 from ..reply import Answer
-from ..vectors import Vectors, fits, texts_of
+from ..vectors import OneOrMore, Vectors, fits, texts_of
 
 HARMLESS = frozenset({"keep_alive", "options"})  # they steer the machine that computes, or how words are chosen
 
@@ -22,7 +21,7 @@ class EmbedFields(msgspec.Struct, kw_only=True):
     """What is carried through. `truncate`: of a text that is too long only the beginning is read."""
 
     model: str
-    input: str | list[Any]
+    input: OneOrMore
     truncate: bool = True
     dimensions: int | None = None
 
@@ -34,9 +33,13 @@ class EmbeddingsFields(msgspec.Struct, kw_only=True):
     prompt: str
 
 
+EMBED = Body(EmbedFields, harmless=HARMLESS)
+EMBED_ONE = Body(EmbeddingsFields, harmless=HARMLESS)
+
+
 async def embed(market: Market, answer: Answer, request: Request) -> Vectors:
     """Turn texts into vectors."""
-    asked, began_ns = await read_fields(request, EmbedFields, neutral={}, harmless=HARMLESS), time.monotonic_ns()
+    asked, began_ns = await EMBED.read(request), time.monotonic_ns()
     texts, model = texts_of(asked.input, "input", cut=asked.truncate), await market.find(asked.model, vectors=True)
     fits(model, asked.dimensions)
 
@@ -50,7 +53,7 @@ async def embed(market: Market, answer: Answer, request: Request) -> Vectors:
 
 async def embed_one(market: Market, answer: Answer, request: Request) -> Vectors:
     """Turn one text into a vector."""
-    asked = await read_fields(request, EmbeddingsFields, neutral={}, harmless=HARMLESS)
+    asked = await EMBED_ONE.read(request)
     texts, model = texts_of(asked.prompt, "prompt"), await market.find(asked.model, vectors=True)
     return Vectors(answer, asked.model, model, texts, lambda vectors, _: {"embedding": _numbers(*vectors)})
 

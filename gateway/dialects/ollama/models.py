@@ -4,16 +4,27 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 
+import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
 from ....client.asking import Served
 from ....protocol.errors import LocalError
 from ...lines.market import Market
-from ..fields import read_object
+from ..fields import Body
 from ..reply import written
 
 VERSION = "0.12.0"  # of Ollama, whose API this is
+
+
+class ShowFields(msgspec.Struct):
+    """Older clients call the model `name`."""
+
+    model: str = ""
+    name: str = ""
+
+
+SHOW = Body(ShowFields, harmless={"options", "system", "template", "verbose"})
 
 
 async def version(_: Market, __: Request) -> Response:
@@ -28,18 +39,17 @@ async def tags(market: Market, _: Request) -> Response:
 
 async def running(market: Market, _: Request) -> Response:
     """Those that some node has loaded."""
-    warm = [served for served in await market.models() if any(offer.warm for _, offer in served.nodes)]
+    warm = [served for served in await market.models() if any(offer.warm for offer in served.nodes.values())]
     return written({"models": [_card(served) | {"size_vram": 0, "expires_at": _now()} for served in warm]})
 
 
 async def show(market: Market, request: Request) -> Response:
     """One of them."""
-    fields = await read_object(request)
-    name = fields.get("model") or fields.get("name")
-    if not isinstance(name, str):
+    asked = await SHOW.read(request)
+    if not (name := asked.model or asked.name):
         raise LocalError("is missing", field="model", fix="name one")
     served = await market.find(name)
-    card, kind = _card(served), served.nodes[0][1].kind
+    card, kind = _card(served), served.offer.kind
     about = {"general.architecture": kind, f"{kind}.context_length": served.context}
     return written(
         {
@@ -52,7 +62,7 @@ async def show(market: Market, request: Request) -> Response:
 
 def _card(served: Served) -> dict[str, object]:
     """Sizes are not known here."""
-    offer = served.nodes[0][1]
+    offer = served.offer
     details: dict[str, object] = {
         "parent_model": "",
         "format": offer.kind,

@@ -15,11 +15,11 @@ from starlette.requests import Request
 from ....protocol.errors import CyxError
 from ....protocol.inference import Odds
 from ...lines.spoken import Asked, Call, Said
-from ..fields import read_fields
+from ..fields import Body
 from ..law import LawFields
 from ..logprobs import beside, entries, wanted
 from ..reply import Answer, Reply, Voice, event, origin
-from ..tasks import Message, form_of, stop_words, task_of, turn_of
+from ..tasks import Messages, form_of, stop_words, task_of, turn_of
 from ..tools import Tool, tools_of
 from .choices import Stream, finish_reason, joined, several, usage_of
 from .errors import error_body
@@ -85,7 +85,7 @@ class ChatFields(LawFields, kw_only=True):
     """What is carried through."""
 
     model: str
-    messages: list[Message]
+    messages: Messages
     max_tokens: int | None = None
     max_completion_tokens: int | None = None
     response_format: dict[str, Any] | None = None
@@ -100,9 +100,12 @@ class ChatFields(LawFields, kw_only=True):
     stream_options: StreamOptions = StreamOptions()
 
 
+CHAT = Body(ChatFields, NEUTRAL, HARMLESS)
+
+
 async def chat(answer: Answer, request: Request) -> Reply:
     """Answer the last message, once or several times."""
-    asked = await read_fields(request, ChatFields, neutral=NEUTRAL, harmless=HARMLESS)
+    asked = await CHAT.read(request)
     turns = [turn_of(message, f"messages[{index}]") for index, message in enumerate(asked.messages)]
     match asked.tool_choice:
         case ChosenTool(function=chosen):

@@ -14,11 +14,11 @@ from ....protocol.errors import CyxError, LocalError
 from ....protocol.inference import InferTask, Odds
 from ...limits import CHOICES_MAX
 from ...lines.spoken import Asked, Said
-from ..fields import read_fields
+from ..fields import Body
 from ..law import LawFields
 from ..logprobs import beside, entries, wanted
 from ..reply import Answer, Reply, Voice, event
-from ..tasks import checked, stop_words, tokens_of
+from ..tasks import Text, checked, stop_words, tokens_of
 from .chat import StreamOptions
 from .choices import Stream, finish_reason, joined, several, usage_of
 from .errors import error_body
@@ -35,7 +35,7 @@ class CompletionFields(LawFields, kw_only=True):
     tokens are told at each place."""
 
     model: str
-    prompt: str | list[str]
+    prompt: Text | list[Text]
     max_tokens: int = 16
     n: int = 1
     echo: bool = False
@@ -45,9 +45,12 @@ class CompletionFields(LawFields, kw_only=True):
     stream_options: StreamOptions = StreamOptions()
 
 
+COMPLETION = Body(CompletionFields, NEUTRAL, harmless={"user"})
+
+
 async def complete(answer: Answer, request: Request) -> Reply:
     """Continue each text, once or several times."""
-    asked = await read_fields(request, CompletionFields, neutral=NEUTRAL, harmless={"user"})
+    asked = await COMPLETION.read(request)
     prompts = [asked.prompt] if isinstance(asked.prompt, str) else asked.prompt
     count = len(prompts) * asked.n
     if not 1 <= count <= CHOICES_MAX:

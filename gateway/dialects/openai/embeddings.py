@@ -6,29 +6,32 @@ import struct
 from base64 import b64encode
 from collections.abc import Sequence
 from functools import partial
-from typing import Any, Literal
+from typing import Literal
 
 import msgspec
 from starlette.requests import Request
 
 from ...lines.market import Market
-from ..fields import read_fields
+from ..fields import Body
 from ..reply import Answer
-from ..vectors import Vectors, fits, texts_of
+from ..vectors import OneOrMore, Vectors, fits, texts_of
 
 
 class EmbeddingFields(msgspec.Struct, kw_only=True):
     """What is carried through. `dimensions` may only be those that the model has."""
 
     model: str
-    input: str | list[Any]
+    input: OneOrMore
     encoding_format: Literal["float", "base64"] = "float"
     dimensions: int | None = None
 
 
+EMBEDDING = Body(EmbeddingFields, harmless={"user"})
+
+
 async def embed(market: Market, answer: Answer, request: Request) -> Vectors:
     """Turn texts into vectors."""
-    asked = await read_fields(request, EmbeddingFields, neutral={}, harmless={"user"})
+    asked = await EMBEDDING.read(request)
     texts, model = texts_of(asked.input, "input"), await market.find(asked.model, vectors=True)
     fits(model, asked.dimensions)
     return Vectors(answer, asked.model, model, texts, partial(_written, asked))

@@ -8,25 +8,30 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from ....client.asking import Served
+from ....protocol.limits.compute import GENERATED_TOKEN_UNITS, PROMPT_TOKEN_UNITS
+from ....protocol.limits.shared import MICRO
 from ...lines.market import Market
 from ..reply import written
 
 
 async def list_models(market: Market, _: Request) -> Response:
     """All that live nodes serve."""
-    cards = [_card(served) for served in await market.models()]
+    cards = [_card(served, market.usd_per_cyx) for served in await market.models()]
     ends = {"first_id": cards[0]["id"], "last_id": cards[-1]["id"]} if cards else {"first_id": None, "last_id": None}
     return written({"object": "list", "data": cards, "has_more": False, **ends})
 
 
 async def show_model(market: Market, request: Request) -> Response:
     """One of them."""
-    return written(_card(await market.find(request.path_params["name"])))
+    return written(_card(await market.find(request.path_params["name"]), market.usd_per_cyx))
 
 
-def _card(served: Served) -> dict[str, object]:
-    """`context_window` and `nodes` are fields of nobody else."""
+def _card(served: Served, usd_per_cyx: float) -> dict[str, object]:
+    """`context_window` and `nodes` are fields of nobody else; `pricing`, in dollars a token, is one of OpenRouter's."""
     now = datetime.now(UTC)
+    read, wrote = (served.cost(units * MICRO) / MICRO**2 for units in (PROMPT_TOKEN_UNITS, GENERATED_TOKEN_UNITS))
+    prices = {"prompt": read, "completion": 0 if served.dimensions else wrote}
+    pricing = {name: f"{cyx * usd_per_cyx:.12f}" for name, cyx in prices.items()}
     return {
         "id": served.name,
         "object": "model",
@@ -37,4 +42,5 @@ def _card(served: Served) -> dict[str, object]:
         "created_at": now.isoformat(),
         "context_window": served.context,
         "nodes": len(served.nodes),
+        **({"pricing": pricing} if usd_per_cyx else {}),
     }

@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
-from typing import Any, Literal
+from typing import Annotated, Any, Literal
 
 import msgspec
+from msgspec import Meta
 from starlette.requests import Request
 
 from ....protocol.errors import LocalError
 from ....protocol.inference import Turn
 from ...lines.spoken import Asked
-from ..fields import read_fields
+from ..fields import Body
 from ..law import LawFields, Share, Temperature
 from ..logprobs import wanted
 from ..reply import Answer, Reply, Voice
-from ..tasks import Content, Message, form_of, task_of, text_of, turn_of
+from ..tasks import Content, Message, Text, form_of, task_of, text_of, turn_of
 from ..tools import Tool, call_text, result_text, tools_of
 from .response_script import ResponseScript
 
@@ -71,6 +72,28 @@ class ChosenTool(msgspec.Struct):
     name: str
 
 
+FunctionOrOther = Annotated[
+    dict[str, Any],
+    Meta(
+        extra_json_schema={
+            "anyOf": [
+                {
+                    "properties": {
+                        "type": {"const": "function"},
+                        "name": {"type": "string"},
+                        "description": {"type": "string"},
+                        "parameters": {"type": ["object", "null"]},
+                    },
+                    "required": ["name"],
+                },
+                {"properties": {"type": {"not": {"const": "function"}}}, "required": ["type"]},
+            ]
+        }
+    ),
+]
+"""See `_functions`."""
+
+
 class TextOptions(msgspec.Struct, frozen=True):
     """Of the answer. How wordy it is, is a hint that a model may ignore."""
 
@@ -82,18 +105,21 @@ class ResponseFields(msgspec.Struct, kw_only=True):
     """What is carried through. Of all that `include` may name, only LOGPROBS is there."""
 
     model: str
-    input: str | list[Item]
+    input: Text | list[Item]
     instructions: str = ""
     max_output_tokens: int | None = None
     temperature: Temperature | None = None
     top_p: Share | None = None
     text: TextOptions = TextOptions()
-    tools: list[dict[str, Any]] = []
+    tools: list[FunctionOrOther] = []
     tool_choice: str | ChosenTool = "auto"
     parallel_tool_calls: bool = True
     include: list[str] = []
     top_logprobs: int | None = None
     stream: bool = False
+
+
+RESPONSE = Body(ResponseFields, NEUTRAL, HARMLESS)
 
 
 def _functions(tools: list[dict[str, Any]]) -> list[Tool]:
@@ -109,7 +135,7 @@ def _functions(tools: list[dict[str, Any]]) -> list[Tool]:
 
 async def respond(answer: Answer, request: Request) -> Reply:
     """Answer the last message."""
-    asked = await read_fields(request, ResponseFields, neutral=NEUTRAL, harmless=HARMLESS)
+    asked = await RESPONSE.read(request)
     items = [Item(content=asked.input)] if isinstance(asked.input, str) else asked.input
     said = [Turn("system", asked.instructions)] if asked.instructions else []
     said += [item.turn(f"input[{index}]") for index, item in enumerate(items) if item.type != "reasoning"]

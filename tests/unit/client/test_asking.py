@@ -7,18 +7,23 @@ from typing import Any
 import msgspec
 import pytest
 
-from cyxnode.client.asking import NAMES_SHOWN_MAX, fitting, named, served_instead, wish_for
+from cyxnode.client.asking import NAMES_SHOWN_MAX, Offers, fitting, named, served_instead, wish_for
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.limits.compute import TOKENS_PER_S_ASSUMED
 from cyxnode.protocol.limits.shared import MICRO
 from cyxnode.protocol.limits.trade import REFERENCE_MFLOP_PER_S
 from cyxnode.protocol.messages.presence import Capability, ModelOffer
-from cyxnode.protocol.units import MicroCyx
+from cyxnode.protocol.units import MicroCyx, NodeId
 from sample_messages import MESSAGES
 
 CAPABILITY = next(message for message in MESSAGES if isinstance(message, Capability))
 TASK = InferTask(prompts=("Hello", "You"), num_predict=100)
+
+
+def nodes(*offers: Capability) -> Offers:
+    """All of them, under ids of their own."""
+    return {NodeId(bytes([number]) * 32): offer for number, offer in enumerate(offers)}
 
 
 def node(*models: ModelOffer, mflop_per_s: int = 1_000) -> Capability:
@@ -34,7 +39,7 @@ def offer(name: str = "tiny", model: int = 1, **changes: Any) -> ModelOffer:
 
 
 def test_a_model_is_found_by_its_name_and_by_its_id() -> None:
-    offers = [node(offer(), offer("other", 2)), node(offer("renamed")), node()]
+    offers = nodes(node(offer(), offer("other", 2)), node(offer("renamed")), node())
     by_name, by_id = named("tiny", offers), named("01" * 4, offers)
     assert by_name is not None and by_id is not None
     assert (by_name.model, len(by_name.nodes)) == (bytes([1]) * 32, 1)
@@ -44,18 +49,18 @@ def test_a_model_is_found_by_its_name_and_by_its_id() -> None:
 
 def test_a_name_of_two_models_is_refused_with_their_ids() -> None:
     with pytest.raises(LocalError, match="2 models") as error:
-        named("tiny", [node(offer()), node(offer(model=2))])
+        named("tiny", nodes(node(offer()), node(offer(model=2))))
     assert "01" * 8 in error.value.fix and "02" * 8 in error.value.fix
 
 
 def test_a_node_that_lies_about_a_model_keeps_nobody_from_it() -> None:
-    served = named("tiny", [node(offer(dimensions=8, kind="server")), node(offer()), node(offer())])
+    served = named("tiny", nodes(node(offer(dimensions=8, kind="server")), node(offer()), node(offer())))
     assert served and served.judged and not served.dimensions
 
 
 def test_what_a_model_cannot_do_is_said_with_those_that_can() -> None:
-    offers = [node(offer("server", 1, kind="server"), offer("words", 2), offer("vectors", 3, dimensions=8))]
-    server, words, vectors = (named(one.name, offers) for one in offers[0].models)
+    offers = nodes(node(offer("server", 1, kind="server"), offer("words", 2), offer("vectors", 3, dimensions=8)))
+    server, words, vectors = (named(name, offers) for name in ("server", "words", "vectors"))
     assert server and words and vectors
     assert fitting(server, offers) is server and fitting(vectors, offers, vectors=True) is vectors
     for served, wanted, problem, fix in (
@@ -69,8 +74,8 @@ def test_what_a_model_cannot_do_is_said_with_those_that_can() -> None:
 
 
 def test_who_asks_in_vain_hears_what_is_served() -> None:
-    assert "cyxnode models add" in served_instead([node()])
-    text = served_instead([node(offer(f"model{number}")) for number in range(NAMES_SHOWN_MAX + 2)])
+    assert "cyxnode models add" in served_instead(nodes(node()))
+    text = served_instead(nodes(*(node(offer(f"model{number}")) for number in range(NAMES_SHOWN_MAX + 2))))
     assert "model0, model1" in text and text.endswith("and 2 more") and "model9" not in text
 
 
@@ -78,11 +83,11 @@ def test_the_slowest_node_decides_how_much_work_it_is() -> None:
     fast, slow = node(offer(tokens_per_s_micro=50 * MICRO)), node(offer(tokens_per_s_micro=10 * MICRO))
     unmeasured = node(offer())
     work = []
-    for nodes in ((fast,), (fast, slow), (fast, slow, unmeasured)):
-        served = named("tiny", nodes)
+    for alive in ((fast,), (fast, slow), (fast, slow, unmeasured)):
+        served = named("tiny", nodes(*alive))
         assert served is not None
         wish = wish_for(served, TASK, MicroCyx(0))
-        assert all(wish.fits(one) for one in nodes) and not wish.fits(node(offer(model=2)))
+        assert all(wish.fits(one) for one in alive) and not wish.fits(node(offer(model=2)))
         work.append(wish.work_mflop)
     assert work == sorted(set(work))
     seconds = 2 * (1 + (100 + 5 / 4) / TOKENS_PER_S_ASSUMED)

@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from cyxnode.gateway.app import Office
+from cyxnode.gateway.door.budgets import Budgets
 from cyxnode.gateway.door.keys import Keys
 from cyxnode.gateway.lines.spoken import Asked, Said, Spoken
 from cyxnode.protocol.inference import InferTask
@@ -25,7 +26,7 @@ class Board:
 
 async def test_no_key_can_find_out_by_the_clock_what_others_have_asked(tmp_path: Path) -> None:
     keys, nobody, board = Keys(tmp_path), Any, Board()
-    office = Office(nobody, board, keys, nobody)  # type: ignore[arg-type]
+    office = Office(nobody, board, Budgets(keys), nobody)  # type: ignore[arg-type]
     for name in "laptop", "phone":
         keys.add(name)
     for key in keys.all() * 2:

@@ -9,7 +9,8 @@ import trio
 from starlette.applications import Starlette
 from starlette.requests import Request
 from starlette.responses import PlainTextResponse
-from starlette.routing import Route
+from starlette.routing import Mount, Route
+from starlette.types import Receive, Scope, Send
 
 from cyxnode.gateway.server import serve_app
 from cyxnode.protocol.errors import LocalError
@@ -32,6 +33,45 @@ async def test_who_hangs_up_after_an_answer_leaves_nothing_behind(nursery: trio.
         while trio.lowlevel.current_statistics().tasks_living > tasks:  # noqa: ASYNC110 -- they are the library's
             await trio.sleep(0.01)
     nursery.cancel_scope.cancel()
+
+
+class _Listening:
+    """An application that stops all that it does when it hears that the client has left."""
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        async def leave() -> None:
+            while (await receive())["type"] != "http.disconnect":
+                pass
+            nursery.cancel_scope.cancel()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(leave)
+            await send({"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"4")]})
+            await send({"type": "http.response.body", "body": b"well"})
+
+
+async def test_a_connection_is_closed_with_its_answer_where_the_client_wants_that(nursery: trio.Nursery) -> None:
+    url = await nursery.start(serve_app, Starlette(routes=[Mount("/", _Listening())]), "127.0.0.1", 0)
+    async with await trio.open_tcp_stream("127.0.0.1", int(url.rpartition(":")[2])) as client:
+        await client.send_all(b"GET / HTTP/1.1\r\nhost: here\r\nconnection: close\r\n\r\n")
+        with trio.fail_after(20):
+            assert b"".join([part async for part in client]).endswith(b"well")
+    nursery.cancel_scope.cancel()
+
+
+async def test_who_takes_no_answer_keeps_nobody_from_stopping(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("cyxnode.gateway.server.ANSWER_TAKEN_S", 0.1)
+
+    async def much(_: Request) -> PlainTextResponse:
+        return PlainTextResponse("x" * 2**26)
+
+    async with trio.open_nursery() as nursery:
+        url = await nursery.start(serve_app, Starlette(routes=[Route("/", much)]), "127.0.0.1", 0)
+        client = await trio.open_tcp_stream("127.0.0.1", int(url.rpartition(":")[2]))
+        await client.send_all(b"GET / HTTP/1.1\r\nhost: here\r\n\r\n")
+        assert await client.receive_some(1)
+        nursery.cancel_scope.cancel()
+    await client.aclose()
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # Hypercorn closes no socket then

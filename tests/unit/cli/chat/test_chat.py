@@ -22,7 +22,7 @@ from cyxnode.protocol.limits.compute import FRAMING_TOKENS_MAX, PROMPT_MAX_BYTES
 from cyxnode.protocol.limits.conversation import PLACE_HELD_S
 from cyxnode.protocol.limits.shared import MICRO
 from cyxnode.protocol.messages.presence import Capability, ModelOffer
-from cyxnode.protocol.units import JobId, MicroCyx
+from cyxnode.protocol.units import JobId, MicroCyx, NodeId
 from sample_messages import MESSAGES
 from talkers_world import talkers
 
@@ -68,8 +68,7 @@ async def test_a_line_that_is_no_prompt_is_refused(line: bytes) -> None:
 def served(*prices: int) -> Served:
     """By nodes that ask this for 1,000 tokens."""
     offers = [msgspec.structs.replace(OFFER, price=price) for price in prices]
-    nodes = tuple((msgspec.structs.replace(CAPABILITY, models=(offer,)), offer) for offer in offers)
-    return Served("tiny", bytes(32), nodes)
+    return Served("tiny", bytes(32), {NodeId(bytes([number])): offer for number, offer in enumerate(offers)})
 
 
 def test_a_budget_limits_the_whole_conversation() -> None:
@@ -77,7 +76,8 @@ def test_a_budget_limits_the_whole_conversation() -> None:
     whole = conversation_with(honest, MicroCyx(0))
     assert whole.work_mflop == CONVERSATION_S * 5_000 and whole.weighed_tokens == CONVERSATION_S * 20 * 4
     part = conversation_with(honest, MicroCyx(MICRO))
-    assert part.price_at(honest.nodes[0][0]) <= MICRO == part.budget and part.weighed_tokens == 1_000 * 4
+    assert part.price_at(msgspec.structs.replace(CAPABILITY, models=(honest.offer,))) <= MICRO == part.budget
+    assert part.weighed_tokens == 1_000 * 4
     for liar in (0, 2**40):
         assert conversation_with(served(MICRO, MICRO, liar), MicroCyx(MICRO)).weighed_tokens == part.weighed_tokens
 
@@ -116,7 +116,7 @@ async def test_a_chat_goes_on_with_another_worker_when_its_place_was_taken(
             worker = next(node for node in here.nodes.values() if node.party.me == chat.talks[0].contract.worker)
             assert worker.shop.take(JobId(b"of somebody else"), "train", b"")
 
-        law = {"system": "", "temperature": "0", "top_k": 40, "num_predict": 20, "seed": 0}
+        law = {"node": frozenset(), "system": "", "temperature": "0", "top_k": 40, "num_predict": 20, "seed": 0}
         options = ChatOptions(model="sim", profile=None, bootstrap=None, budget=None, faucet=False, **law)  # type: ignore[arg-type]
         chat = _Chat(options, MicroCyx(0), Hesitant(somebody_pays))  # type: ignore[arg-type]
         served = await find_model(here.service, "sim", nodes=5)
@@ -125,3 +125,14 @@ async def test_a_chat_goes_on_with_another_worker_when_its_place_was_taken(
             pass
         first, second = (talk.contract.worker for talk in chat.talks)
         assert first != second and [talk.tab.number for talk in chat.talks] == [1, 1] and len(history.turns) == 4
+
+
+@pytest.mark.slow
+async def test_a_chat_is_with_the_node_that_was_named(autojump_clock: MockClock) -> None:
+    async with talkers() as here:
+        only = frozenset({here.peers["node3"].node_id})
+        served = await find_model(here.service, "sim", only=only)
+        async with here.service.converse(conversation_with(served, MicroCyx(0))) as talk:
+            assert {talk.contract.worker} == only == served.nodes.keys()
+        with pytest.raises(LocalError, match="nobody serves sim"):
+            await find_model(here.service, "sim", only=frozenset({here.buyer.node_id}))

@@ -185,8 +185,8 @@ def test_offers_of_one_model_and_class_are_one_row() -> None:
 def test_nodes_are_listed_with_what_they_ask() -> None:
     found = [(NodeId(bytes([at]) * 32), capability(*[offer()] * at)) for at in (1, 2)]
     heading, first, second = node_lines(found)
-    assert heading.split()[:2] == ["node", "CYX/s"] and len(heading.split()) == 8
-    assert first.split()[:2] == [base58(found[0][0]), "0.000001"] and second.split()[-1] == "2"
+    assert heading.split()[:2] == ["node", "CYX/s"] and len(heading.split()) == 9
+    assert first.split()[:2] == [base58(found[0][0]), "0.000001"] and second.split()[-2:] == ["2", "now"]
     assert node_facts(*found[1])["models"] == 2
     assert node_lines([]) == [NOBODY]
 

@@ -19,12 +19,22 @@ JOB = "from torch import nn\nmodel, data = nn.Linear(4, 1), None\n"
         ("lr = 0.1", "call it learning_rate"),
         ("criterion = nn.L1Loss()", "loss"),
         ("nodes = 2", "Python"),
+        ("device = 'cpu'", "call it required_device"),
     ],
 )
 def test_a_setting_under_another_name(tmp_path: Path, line: str, meant: str) -> None:
     job = tmp_path / "job.py"
     job.write_text(JOB + line)
     with pytest.raises(LocalError, match=f"{line.split()[0]}: means nothing here .fix: .*{meant}"):
+        read_job(job)
+
+
+def test_a_device_can_be_required(tmp_path: Path) -> None:
+    job = tmp_path / "job.py"
+    job.write_text(JOB + "required_device = 'cuda'")
+    assert read_job(job)[1].device == "cuda"
+    job.write_text(JOB + "required_device = 'gpu'")
+    with pytest.raises(LocalError, match=r"required_device: 'gpu' is not allowed .fix: cpu or cuda"):
         read_job(job)
 
 

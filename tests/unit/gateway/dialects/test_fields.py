@@ -10,7 +10,7 @@ import trio
 from starlette.requests import Request
 from trio.testing import MockClock
 
-from cyxnode.gateway.dialects.fields import read_fields
+from cyxnode.gateway.dialects.fields import Body
 from cyxnode.gateway.limits import GATEWAY_BODY_MAX_BYTES
 from cyxnode.gateway.refusals import Refused
 from cyxnode.protocol.errors import LocalError
@@ -29,17 +29,21 @@ async def read(*parts: bytes, pause_s: float = 0) -> Wish:
         return {"type": "http.request", "body": waiting.pop(0), "more_body": bool(waiting)}
 
     request = Request({"type": "http", "method": "POST", "headers": []}, receive)
-    return await read_fields(request, Wish, neutral={"n": (1,)}, harmless={"user"})
+    return await Body(Wish, {"n": (1,)}, {"user"}).read(request)
 
 
 async def test_what_is_known_is_read() -> None:
     assert await read(b'{"model": "a", "n": 1,', b' "user": "x", "count": null}') == Wish("a")
+    assert await read(b'{"model": "a", "n": 1.0, "count": 2e1}') == Wish("a", 20)
 
 
 @pytest.mark.parametrize(
     ("body", "field"),
     [
         (b'{"model": "a", "n": 2}', "n"),
+        (b'{"model": "a", "n": true}', "n"),
+        (b'{"model": "a", "count": 1.5}', "count"),
+        (b'{"model": "a", "count": 1e999}', "body"),
         (b'{"model": "a", "colour": 1}', "colour"),
         (b'{"model": "a", "count": "x"}', "count"),
         (b"{}", "body"),

@@ -56,6 +56,10 @@ async def test_dialogues_end_as_they_please(endpoint: Any) -> None:
     await ask(endpoint, worker, CHAT | {"messages": [system, HELLO, HELLO, {"role": "assistant", "content": "We"}]})
     assert said(worker) == [("system", "Be kind."), ("user", "Hello\n\nHello")]
     assert worker.asked is not None and worker.asked.task.begun == "We"
+    reply = {"role": "assistant", "content": "Hi."}
+    await ask(endpoint, worker, CHAT | {"messages": [system, HELLO, system, reply, HELLO, system]})
+    both = ("user", "Hello\n\nBe kind.")
+    assert said(worker) == [("system", "Be kind."), both, ("assistant", "Hi."), both]
     with pytest.raises(LocalError, match="messages"):
         await ask(endpoint, worker, CHAT | {"messages": [{"role": "assistant", "content": "We"}]})
 

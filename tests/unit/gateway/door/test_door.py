@@ -1,4 +1,4 @@
-"""Who passes the door: callers of this machine, with a key that is good, has money left, and does not ask too often."""
+"""Who passes the door: callers of this machine, with a key that is good, and does not ask too often."""
 
 from __future__ import annotations
 
@@ -13,9 +13,7 @@ from trio.testing import MockClock
 from cyxnode.gateway.app import refusal
 from cyxnode.gateway.door.door import NOBODY, Door
 from cyxnode.gateway.door.keys import Keys
-from cyxnode.gateway.refusals import Refused
 from cyxnode.protocol.errors import LocalError
-from cyxnode.protocol.units import MicroCyx
 
 HOST = {"host": "127.0.0.1:8321"}
 
@@ -76,52 +74,6 @@ async def test_without_keys_every_program_of_this_machine_is_nobody(tmp_path: Pa
     assert await room.ask({"origin": "https://example.org"}) == 403
 
 
-async def test_a_budget_ends(tmp_path: Path) -> None:
-    room = Room(tmp_path)
-    headers = {"x-api-key": room.keys.add("laptop", budget=MicroCyx(100))}
-    (key,) = room.keys.all()
-    room.keys.spend(key, MicroCyx(99))
-    assert await room.ask(headers) == 200
-    room.keys.spend(key, MicroCyx(1))
-    assert await room.ask(headers) == 402
-    assert Keys(tmp_path).spent(key) == 100
-
-
-async def test_answers_at_the_same_time_spend_no_more_than_one_after_the_other(
-    tmp_path: Path, autojump_clock: MockClock
-) -> None:
-    keys, refused = Keys(tmp_path), list[Refused]()
-    key = keys.opened(keys.add("laptop", budget=MicroCyx(100)))
-    assert key is not None
-
-    async def answer() -> None:
-        try:
-            async with keys.buying(key, 60):
-                await trio.sleep(1)
-                keys.spend(key, MicroCyx(30))
-        except Refused as error:
-            refused.append(error)
-
-    async with trio.open_nursery() as nursery:
-        for _ in range(8):
-            nursery.start_soon(answer)
-    assert keys.spent(key) == 120, "what begins within the budget is finished, and nothing else"
-    assert [error.status for error in refused] == [402] * 4
-
-
-async def test_what_a_job_may_cost_is_owed_until_it_has_ended(tmp_path: Path) -> None:
-    keys = Keys(tmp_path)
-    key = keys.opened(keys.add("laptop", budget=MicroCyx(100)))
-    assert key is not None
-    keys.owe(key, "job", 100)
-    with pytest.raises(Refused, match="nothing left"):
-        async with Keys(tmp_path).buying(key, 1):
-            raise AssertionError("a restart has forgotten it")
-    for _ in range(2):
-        keys.settle(key, "job", MicroCyx(40))
-    assert (keys.spent(key), keys.left(key)) == (40, 60)
-
-
 async def test_a_rate_is_kept(tmp_path: Path, autojump_clock: MockClock) -> None:
     room = Room(tmp_path)
     headers = {"x-api-key": room.keys.add("laptop", per_minute=3)}
@@ -156,15 +108,3 @@ def test_names_are_told_apart(tmp_path: Path) -> None:
             keys.add(name)
     with pytest.raises(LocalError, match="there are: laptop"):
         keys.remove("phone")
-
-
-def test_a_key_that_is_removed_spends_nothing_more(tmp_path: Path) -> None:
-    keys = Keys(tmp_path)
-    key = keys.opened(keys.add("laptop", budget=MicroCyx(5)))
-    assert key is not None and keys.refusal(key) is None
-    keys.spend(key, MicroCyx(5))
-    assert (spent := keys.refusal(key)) is not None and spent.status == 402
-    keys.folder_of(key).mkdir()
-    keys.remove("laptop")
-    assert (gone := keys.refusal(key)) is not None and gone.status == 401
-    assert not list(tmp_path.iterdir())

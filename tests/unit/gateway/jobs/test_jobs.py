@@ -34,7 +34,7 @@ async def test_a_job_is_followed_to_its_receipt(tmp_path: Path, autojump_clock: 
             assert listed["job_id"] == placed["job_id"]
             await trio.sleep(1)
             (key,) = here.office.keys.all()
-            assert here.office.keys.spent(key) == done["cost_micro_cyx"] > 0
+            assert here.office.budgets.spent(key).in_all == done["cost_micro_cyx"] > 0
 
 
 async def test_what_is_wrong_is_said_at_once(tmp_path: Path, autojump_clock: MockClock) -> None:
@@ -78,7 +78,7 @@ async def test_a_budget_covers_all_that_a_job_may_cost(tmp_path: Path, autojump_
         assert (await client.post("/v1/jobs", json=order)).status_code == 402
         await client.get(f"/v1/jobs/{placed.json()['job_id']}/events")
         await trio.sleep(1)
-        assert 0 < keys.spent(key) < 1_000_000 and not keys.owed(key)
+        assert 0 < here.office.budgets.spent(key).in_all < 1_000_000 and not here.office.budgets.owed(key)
         assert (await client.post("/v1/jobs", json=order)).status_code == 202
 
 

@@ -20,6 +20,7 @@ from cyxnode.gateway.refusals import Refused
 from cyxnode.protocol.contract.statements import model_pool
 from cyxnode.protocol.errors import LocalError, TransientError
 from cyxnode.protocol.inference import InferTask, Turn
+from cyxnode.protocol.units import JobId
 from cyxnode.scheduler.conversation.buyer import Conversation
 from cyxnode.simulation.world.world import BALANCE
 from gateway_lines import LONG, board, say
@@ -71,6 +72,26 @@ async def test_money_for_one_contract_answers_prompts_at_once_one_after_another(
     async with board(budget=BALANCE * 2 // 3) as (here, _), trio.open_nursery() as nursery:
         for prompt in "abcd":
             nursery.start_soon(say, here, prompt)
+
+
+async def test_who_has_too_little_money_hears_it_at_once(autojump_clock: MockClock) -> None:
+    async with board(budget=2 * BALANCE) as (here, _):
+        begun = trio.current_time()
+        with pytest.raises(Refused, match="purse and wallet hold") as refused:
+            await say(here, "a")
+        assert refused.value.status == 402 and trio.current_time() < begun + 5
+
+
+async def test_nobody_waits_for_nodes_that_are_busy_for_long(autojump_clock: MockClock) -> None:
+    async with board() as (here, world):
+        for node in world.nodes.values():
+            assert node.shop.take(JobId(b"of somebody else"), "train", b"")
+            node.shop.free_at_ms = world.buyer.clock.unix_ms() + 1_800_000
+        await trio.sleep(60)
+        begun = trio.current_time()
+        with pytest.raises(TransientError, match="all nodes that serve sim are busy, for 29 minutes or so"):
+            await say(here, "a")
+        assert trio.current_time() < begun + 5
 
 
 async def test_a_dialogue_goes_on_with_whoever_has_read_it(autojump_clock: MockClock) -> None:

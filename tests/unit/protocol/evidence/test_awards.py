@@ -17,7 +17,7 @@ BUYER, *SELLERS = (KeyPair(bytes([number]) * 32) for number in range(1, 5))
 JOB = job_id(BUYER.node_id, 3)
 ANNOUNCE = Announce(
     number=3, repetition=0, sent_at_ms=0, kind="train", pool=pool_id("float32"), spec_hash=bytes(32), units=10,
-    work_mflop=1, data_mb=1, state_mb=1, judged_mb=1, memory_mb=1, region="", price_limit=100, fee=5,
+    work_mflop=1, data_mb=1, state_mb=1, judged_mb=1, memory_mb=1, region="", device="", price_limit=100, fee=5,
     worth_micro_per_s=0, addresses=("x",),
 )  # fmt: skip
 BIDS = tuple(

@@ -31,7 +31,14 @@ ORDER, JOB = b"order", JobId(b"J" * 32)
 STATES = states(ORDER, 10)
 TREE = Tree([leaf_hash(hashes_of(weights)) for weights in STATES])
 CLAIM = ClaimFile(
-    spec_hash=bytes(32), units=10, root=TREE.root, losses=b"", result="b" + "a" * 40, result_bytes=1, ended=""
+    spec_hash=bytes(32),
+    units=10,
+    charged=10,
+    root=TREE.root,
+    losses=b"",
+    result="b" + "a" * 40,
+    result_bytes=1,
+    ended="",
 )
 ASKED = ShowRequest(job=JOB, leaf=4, parts=("w",))
 

@@ -87,8 +87,19 @@ async def test_a_long_training_is_bought_in_stages(autojump_clock: MockClock, mo
         await world.open_requester(buyer, heard.append)
         await trio.sleep(5)
         assert buyer.service is not None
-        began_s, long = trio.current_time(), wish(24_000)  # 20 minutes of work
-        result = await buyer.service.submit(long)
+        began_s, long, free_at_ms = trio.current_time(), wish(24_000), set[int]()  # 20 minutes of work
+
+        async def look() -> None:
+            await trio.sleep(100)
+            assert buyer.service is not None
+            await buyer.service.presence.exchange.survey()
+            free_at_ms.update(offer.free_at_ms for offer in buyer.service.presence.alive().values())
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(look)
+            result = await buyer.service.submit(long)
+        free, busy = sorted(free_at_ms)
+        assert free == 0 and busy > buyer.clock.unix_ms() - 600_000, "one node says until when it works"
         assert result.phase is JobPhase.SETTLED and result.receipt is not None
         assert trio.current_time() - began_s < 1_300, "no step was done twice"
         (told,) = read_chronicles(buyer.journal, 9)

@@ -24,7 +24,7 @@ class Nodes:
         return True
 
     def alive(self) -> dict[NodeId, Any]:
-        able = {"execution_class": FLOAT32, "memory_mb": 64_000, "region": "", "mflop_per_s": 5_000}
+        able = {"execution_class": FLOAT32, "memory_mb": 64_000, "region": "", "device": "cpu", "mflop_per_s": 5_000}
         return {
             NodeId(bytes([at]) * 32): SimpleNamespace(**able, rate_micro_per_s=rate)
             for at, rate in enumerate(self.rates)

@@ -28,7 +28,7 @@ async def test_what_was_not_paid_is_not_taken(autojump_clock: MockClock) -> None
         worker, false = world.actors["worker"], b"weights that nobody has trained"
         result = await worker.office.data.store.put(false, until_ms=0)  # type: ignore[arg-type]
         claim = ClaimFile(
-            spec_hash=contract.terms.spec_hash, units=20, root=bytes(32), losses=b"", result=result,
+            spec_hash=contract.terms.spec_hash, units=20, charged=20, root=bytes(32), losses=b"", result=result,
             result_bytes=len(false), ended="",
         )  # fmt: skip
         case = Case(requester=contract.requester, worker=worker.me, until_ms=2**50, file=codec.encode(claim))

@@ -19,6 +19,7 @@ from cyxnode.protocol.units import JobId, MicroCyx, NodeId
 from cyxnode.scheduler.chronicle.facts import Declined
 from cyxnode.scheduler.sale.bidders import Bidders
 from cyxnode.scheduler.sale.buyer import Buyer, Effect, PublishAnnounce, PublishAward, ReadPurse, Unsold
+from cyxnode.scheduler.sale.sellers import ANYBODY, Sellers
 from sale_world import announce
 
 ME = NodeId(b"B" * 32)
@@ -52,12 +53,12 @@ def purse(number: int, *, done: int = 0, failed: int = 0, stake: int = 100 * CYX
 class Play:
     """A sale, told what a test says, with purses that are read at once unless they are held back."""
 
-    def __init__(self, *ignored: int, asked: tuple[int, ...] = (), named: NodeId | None = None) -> None:
+    def __init__(self, *ignored: int, asked: tuple[int, ...] = (), sellers: Sellers = ANYBODY) -> None:
         self.effects: list[Effect] = []
         self.purses: dict[int, Purse | None] = {}
         self.now_ms, self.held = 0, False
         nodes = (frozenset(map(node, some)) for some in (ignored, asked))
-        self.state = Buyer(Bidders(JOB, announce(), named), 1_000, 0, *nodes)
+        self.state = Buyer(Bidders(JOB, announce(), sellers), 1_000, 0, *nodes)
         self.tell()
 
     def tell(self, change: Callable[..., None] = lambda: None, *about: object) -> None:
@@ -150,7 +151,7 @@ def test_the_best_bid_of_the_window_wins_whoever_came_first() -> None:
 
 
 def test_who_is_named_wins_whatever_others_bid_and_nobody_in_its_place() -> None:
-    play = Play(named=node(2))
+    play = Play(sellers=Sellers(only=frozenset({node(2)})))
     play.bid(bid(1, 100))
     play.until(2_000)
     assert not play.awarded() and len(play.of(PublishAnnounce)) > 1
@@ -159,6 +160,30 @@ def test_who_is_named_wins_whatever_others_bid_and_nobody_in_its_place() -> None
     assert play.awarded() == [2]
     award = next(one for one in play.effects if isinstance(one, PublishAward))
     assert (award.turn, len(award.bids)) == (2, 3), "from outside, two were passed over"
+
+
+def test_whoever_is_wanted_first_wins_if_it_bids_and_the_best_of_the_others_comes_next() -> None:
+    play = Play(sellers=Sellers(first=(node(5), node(3))))
+    play.bid(bid(1, 100), bid(2, 105), bid(3, 120))
+    play.until(310)
+    for number in 3, 1, 2:
+        assert play.awarded()[-1] == number
+        play.refuse(number)
+    assert play.of(PublishAward)[0].why.startswith("number 3, and chosen by its buyer, of 3 bids")
+
+
+def test_who_may_not_win_is_named_when_nobody_else_bids() -> None:
+    play = Play(sellers=Sellers(but=frozenset({node(1)})))
+    play.bid(bid(1, 100))
+    play.until(100_000)
+    assert play.state.outcome == Unsold("no bid holds (1 not to be bought from)")
+
+
+def test_who_may_not_win_takes_no_room_from_who_may() -> None:
+    play = Play(sellers=Sellers(only=frozenset({node(BIDS_HEARD_MAX + 1)})))
+    play.bid(*(bid(number, 100) for number in range(1, BIDS_HEARD_MAX + 2)))
+    play.until(310)
+    assert play.awarded() == [BIDS_HEARD_MAX + 1]
 
 
 def test_the_next_is_awarded_at_once_when_the_winner_declines() -> None:

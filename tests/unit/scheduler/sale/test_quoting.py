@@ -41,6 +41,12 @@ def test_a_bid_follows_from_rate_and_speed_and_says_the_record() -> None:
     assert said == Bid(job=JOB, price=CYX, starts_in_ms=0, work_ms=100_000, done=7, failed=3)
 
 
+def test_who_is_busy_for_long_says_for_how_long() -> None:
+    for free_in_s, said in ((0, "running"), (61, "running, for 2 minutes or so")):
+        refused = quote(JOB, announce(), OFFER, replace(NOW, busy=True, free_in_s=free_in_s))
+        assert isinstance(refused, NoBid) and refused.hint.endswith(said)
+
+
 def test_text_costs_what_its_model_says() -> None:
     """However long it takes, and whatever a buyer says of its tokens where it pays for units."""
     offer = replace(OFFER, kinds=frozenset({"infer", "converse"}), model=altered(OFFERED, price=CYX))
@@ -57,6 +63,7 @@ def test_text_costs_what_its_model_says() -> None:
         (Reason.BUSY, {}, {}, {"busy": True}),
         (Reason.MODEL, {"kind": "infer"}, {}, {}),
         (Reason.REGION, {"region": "us"}, {}, {}),
+        (Reason.DEVICE, {"device": "cuda"}, {}, {}),
         (Reason.MEMORY, {"memory_mb": 7_999, "data_mb": 2}, {}, {}),
         (Reason.DISK, {"state_mb": 25_000, "fee": 900 * CYX}, {}, {}),
         (Reason.DISK, {"kind": "infer", "data_mb": 0, "state_mb": 0}, {"kinds": {"infer"}, "disk_mb": 0}, {}),
