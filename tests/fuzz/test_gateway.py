@@ -1,0 +1,98 @@
+"""Schemathesis reads the gateway's `/openapi.json` and sends what that allows, and what it forbids.
+
+It runs as a process of its own, and the market behind the gateway in virtual time, which stands still between two
+requests: however slow either is, the same happens.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from queue import SimpleQueue
+from socketserver import StreamRequestHandler, ThreadingTCPServer
+from threading import Thread
+
+import httpx
+import pytest
+import trio
+from trio.testing import MockClock
+
+from conversation_world import EMBEDDER, MODEL
+from gateway_world import Gateway, opened
+
+pytestmark = pytest.mark.slow
+CONFIG = Path(__file__).parent / "gateway.toml"
+ANSWERED_S = 3_600  # of virtual time
+Inbox = SimpleQueue[tuple[bytes, SimpleQueue[bytes]] | None]
+"""Requests, each with a queue for its response; None is the end."""
+
+
+@contextmanager
+def relayed(inbox: Inbox) -> Iterator[str]:
+    """The URL of a port whose requests go to `inbox`, one for each connection."""
+
+    class Relay(StreamRequestHandler):
+        def handle(self) -> None:
+            head = list(iter(self.rfile.readline, b"\r\n"))
+            sizes = [int(line[15:]) for line in head if line.lower().startswith(b"content-length:")]
+            head = [line for line in head if not line.lower().startswith(b"connection:")]
+            body = self.rfile.read(sum(sizes))
+            inbox.put((b"".join([*head, b"connection: close\r\n\r\n", body]), reply := SimpleQueue[bytes]()))
+            self.wfile.write(reply.get())
+
+    with ThreadingTCPServer(("127.0.0.1", 0), Relay) as server:
+        server.daemon_threads = True
+        Thread(target=server.serve_forever, daemon=True).start()
+        yield f"http://127.0.0.1:{server.server_address[1]}"
+        server.shutdown()
+
+
+@contextmanager
+def schemathesis(url: str, told: dict[str, str], inbox: Inbox, said: Path) -> Iterator[subprocess.Popen[bytes]]:
+    """It writes what it finds to `said`. Its end is the last thing in `inbox`."""
+    command = [sys.executable, "-m", "schemathesis.cli", "--config-file", str(CONFIG), "--no-color"]
+    command += ["run", f"{url}/openapi.json"]
+    around = os.environ | told | {"HYPOTHESIS_STORAGE_DIRECTORY": str(said.parent)}
+    with (
+        said.open("wb") as log,
+        subprocess.Popen(command, cwd=CONFIG.parent, env=around, stdout=log, stderr=log) as process,
+    ):
+        Thread(target=lambda: (process.wait(), inbox.put(None)), daemon=True).start()
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+async def ordered(here: Gateway) -> dict[str, str]:
+    """What gateway.toml wants to know: the key, and something of each kind that it has ordered."""
+    line = {"custom_id": "1", "method": "POST", "url": "/v1/completions", "body": {"model": "sim", "prompt": "Well"}}
+    async with httpx.AsyncClient(base_url=here.url, headers={"x-api-key": here.key}, timeout=3_600) as client:
+        file = await client.post("/v1/files", data={"purpose": "batch"}, files={"file": json.dumps(line)})
+        batch = {"input_file_id": file.json()["id"], "endpoint": "/v1/completions"}
+        job = await client.post("/v1/jobs", json={"model": "sim", "prompt": "Well", "max_tokens": 9})
+        return {
+            "GATEWAY_KEY": here.key,
+            "GATEWAY_FILE": file.json()["id"],
+            "GATEWAY_BATCH": (await client.post("/v1/batches", json=batch)).json()["id"],
+            "GATEWAY_JOB": job.json()["job_id"],
+        }
+
+
+async def test_the_gateway_does_what_its_description_says(tmp_path: Path, autojump_clock: MockClock) -> None:
+    inbox, said = Inbox(), tmp_path / "said.txt"
+    async with opened(tmp_path, MODEL, EMBEDDER) as here:
+        port, told = int(here.url.rpartition(":")[2]), await ordered(here)
+        with relayed(inbox) as url, schemathesis(url, told, inbox, said) as process:
+            while (asked := inbox.get()) is not None:  # everything waits here, and so does the clock
+                request, reply = asked
+                with trio.fail_after(ANSWERED_S):
+                    async with await trio.open_tcp_stream("127.0.0.1", port) as stream:
+                        await stream.send_all(request)
+                        reply.put(b"".join([part async for part in stream]))
+    assert process.returncode == 0, said.read_text()
