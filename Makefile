@@ -116,4 +116,4 @@ clean:
 	find . -path ./$(VENV) -prune -o -name __pycache__ -type d -exec rm -rf {} +
 
 distclean: clean
-	rm -rf $(VENV) tests/network/js/node_modules
+	rm -rf $(VENV) tests/network/js/node_modules tests/end_to_end/coding_tools/node_modules

@@ -23,12 +23,15 @@ def node_with(folder: Path, untried: str) -> str:
         pytest.skip(f"SKIPPED, NOT PASSED: node and npm are not installed, so {untried}")
     version = subprocess.run([found, "--version"], capture_output=True, text=True, check=True).stdout.strip()
     if int(version.lstrip("v").split(".")[0]) < NODE_MAJOR_MIN:
-        pytest.skip(f"SKIPPED, NOT PASSED: node {version} is older than v{NODE_MAJOR_MIN}, which kit needs")
+        pytest.skip(f"SKIPPED, NOT PASSED: node {version} is older than v{NODE_MAJOR_MIN}, so {untried}")
     lock, installed = folder / "package-lock.json", folder / "node_modules" / ".installed-lock.json"
     if not installed.exists() or installed.read_bytes() != lock.read_bytes():
-        ran = subprocess.run([npm, "ci"], cwd=folder, capture_output=True, text=True, timeout=INSTALL_LIMIT_S)
-        if ran.returncode:
-            pytest.skip(f"SKIPPED, NOT PASSED: npm ci failed: {ran.stderr.strip()[-300:]}")
+        try:
+            subprocess.run([npm, "ci"], cwd=folder, capture_output=True, text=True, timeout=INSTALL_LIMIT_S, check=True)
+        except subprocess.CalledProcessError as failed:
+            pytest.skip(f"SKIPPED, NOT PASSED: npm ci failed: {failed.stderr.strip()[-300:]}")
+        except subprocess.TimeoutExpired:
+            pytest.skip(f"SKIPPED, NOT PASSED: npm ci took longer than {INSTALL_LIMIT_S} s, so {untried}")
         shutil.copyfile(lock, installed)
     return found
 

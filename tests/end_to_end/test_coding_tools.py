@@ -1,0 +1,139 @@
+"""Claude Code, Codex and opencode as real processes, each with the lines of docs/gateway.md, on a local network.
+
+The model behind it is scripted: their own instructions are longer than what the small models of other tests can read.
+It calls a tool of theirs, reads what that has brought, and says it. They need Node and npm, and are installed once from
+the lock file into a folder that git ignores (900 MB). Whatever they would look up elsewhere is refused at once.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import httpx
+import pytest
+
+from commands import left_over, ready_line, started, until
+from model_server import CONTEXT, MODEL, Turns, model_server
+from node_packages import assert_no_registry, node_with
+from patience import HANG_S
+
+PACKAGES = Path(__file__).parent / "coding_tools"
+MODULES = PACKAGES / "node_modules"
+QUESTION, WORD = "What is in word.txt?", "pomegranate"
+SHELLS = ("Bash", "bash", "exec_command", "shell", "shell_command")  # what the tools call it
+NOWHERE = "http://127.0.0.1:9"
+
+pytestmark = pytest.mark.long
+
+
+def answer(turns: Turns) -> str:
+    """Look into the file; then say what was found."""
+    _, called, found = turns[-1]["content"].rpartition("<tool_response>")
+    if called:
+        return f"It says {found.partition('</tool_response>')[0].split()[-1]}."
+    lines = [line for line in turns[0]["content"].splitlines() if line.startswith('{"type":"function"')]
+    for function in (json.loads(line)["function"] for line in lines):
+        if function["name"] in SHELLS:
+            asked = function["parameters"]
+            told = dict.fromkeys(asked.get("required", ()), "Look into the file")
+            told["cmd" if "cmd" in asked["properties"] else "command"] = "cat word.txt"
+            return f"<tool_call>\n{json.dumps({'name': function['name'], 'arguments': told})}\n</tool_call>"
+    return "Well."  # a title, or whether the model is there
+
+
+@pytest.fixture(scope="module")
+def node() -> str:
+    """Path of a Node that has the tools."""
+    return node_with(PACKAGES, "no coding tool was tried")
+
+
+@pytest.fixture(scope="module")
+def gateway(node: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]]:
+    """Its ready line."""
+    home = tmp_path_factory.mktemp("gateway")
+    with model_server(answer) as url:
+        command = ("gateway", "--local", "--from", url, "--json", "--until-stdin-closes", "--listen", "127.0.0.1:0")
+        with started(home, *command, log=home / "gateway.log") as process:
+            yield ready_line(process)
+            assert process.stdin is not None
+            process.stdin.close()
+            process.wait(timeout=HANG_S)
+        until(lambda: not left_over(home), "all ended")
+
+
+def said(folder: Path, command: list[str], **settings: str) -> str:
+    """What a tool prints that is asked QUESTION in a folder of its own, which is its home as well."""
+    (folder / "word.txt").write_text(WORD)
+    around = {"PATH": os.environ["PATH"], "HOME": str(folder), "NO_PROXY": "127.0.0.1"}
+    around |= {"HTTP_PROXY": NOWHERE, "HTTPS_PROXY": NOWHERE, **settings}
+    ran = subprocess.run(
+        [*command, QUESTION],
+        cwd=folder, env=around, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=HANG_S,
+    )  # fmt: skip
+    assert ran.returncode == 0, ran.stdout + ran.stderr
+    return ran.stdout
+
+
+def program(pattern: str) -> str:
+    """That of this machine: each system has a package of its own. Of opencode those for Linux are locked."""
+    found = sorted(MODULES.glob(pattern))
+    if not found:
+        pytest.skip(f"SKIPPED, NOT PASSED: there is no {pattern} for this system")
+    return str(found[0])
+
+
+def test_a_model_has_the_context_that_its_server_names(gateway: dict[str, Any]) -> None:
+    told = httpx.get(f"{gateway['url']}/v1/models/{MODEL}", headers={"x-api-key": gateway["key"]}, timeout=HANG_S)
+    assert told.json()["context_window"] == CONTEXT
+
+
+def test_claude_code(gateway: dict[str, Any], tmp_path: Path) -> None:
+    command = [program("@anthropic-ai/claude-code-*/claude"), "--model", MODEL, "--allowedTools=Bash", "--print"]
+    settings = {
+        "ANTHROPIC_BASE_URL": gateway["url"],
+        "ANTHROPIC_API_KEY": gateway["key"],
+        "CLAUDE_CODE_MAX_CONTEXT_TOKENS": str(CONTEXT),
+        "CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC": "1",
+    }
+    assert f"It says {WORD}." in said(tmp_path, command, **settings)
+
+
+def test_codex(gateway: dict[str, Any], node: str, tmp_path: Path) -> None:
+    provider = f'{{name="cyxnode",base_url="{gateway["url"]}/v1",env_key="OPENAI_API_KEY",wire_api="responses"}}'
+    settings = {
+        "model_provider": "cyx",
+        "model_context_window": CONTEXT,
+        "model_providers.cyx": provider,
+        "analytics.enabled": "false",
+        "check_for_update_on_startup": "false",
+    }
+    command = [node, str(MODULES / "@openai/codex/bin/codex.js"), "exec", "--model", MODEL, "--skip-git-repo-check"]
+    command += ["--sandbox", "danger-full-access"]  # its own needs rights that a container may lack
+    command += [word for name, value in settings.items() for word in ("-c", f"{name}={value}")]
+    assert f"It says {WORD}." in said(tmp_path, command, OPENAI_API_KEY=gateway["key"])
+
+
+def test_opencode(gateway: dict[str, Any], tmp_path: Path) -> None:
+    provider = {
+        "npm": "@ai-sdk/openai-compatible",
+        "options": {"baseURL": f"{gateway['url']}/v1", "apiKey": "{env:OPENAI_API_KEY}"},
+        "models": {MODEL: {"limit": {"context": CONTEXT, "output": 4_096}}},
+    }
+    (tmp_path / "opencode.json").write_text(json.dumps({"provider": {"cyx": provider}}))
+    settings = {
+        "OPENAI_API_KEY": gateway["key"],
+        "OPENCODE_DISABLE_AUTOUPDATE": "1",
+        "OPENCODE_DISABLE_MODELS_FETCH": "1",
+        "OPENCODE_PURE": "1",
+    }
+    command = [program("opencode-*/bin/opencode"), "run", "--model", f"cyx/{MODEL}"]
+    assert f"It says {WORD}." in said(tmp_path, command, **settings)
+
+
+def test_the_lock_file_names_no_registry() -> None:
+    assert_no_registry(PACKAGES)
