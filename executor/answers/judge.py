@@ -7,15 +7,16 @@ that let it pass is at fault if it lies beyond ten times that.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from bisect import bisect_left
+from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager
-from itertools import islice
+from itertools import accumulate, islice
 
 from ...protocol.contract.accounts import Contract, State
 from ...protocol.contract.draw import steps_drawn
 from ...protocol.contract.statements import Kind
 from ...protocol.errors import RemoteError
-from ...protocol.evidence.replies import claimed_of, read_replies, read_reply
+from ...protocol.evidence.replies import Reply, claimed_of, read_replies, read_reply
 from ...protocol.inference import InferTask
 from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import STEPS_CHECKED
@@ -37,8 +38,9 @@ class AnswerJudge:
     async def judge(self, claim: ClaimFile, result: bytes, contract: Contract, show: Show) -> Finding:
         """What is to be said of the claim. Raises ExecutionFailed when this machine cannot judge it."""
         count, all_done = claim.units, claim.units == len(self._task.prompts)
-        if contract.fault or not 1 <= count <= len(self._task.prompts) or not (all_done or claim.ended):
-            # whoever begins has read all prompts, and knows that they fit
+        # whoever begins has read all prompts, and knows that they fit: the order's only fault is room that is left over
+        excused = all_done and contract.units < contract.terms.units
+        if contract.fault != excused or not 1 <= count <= len(self._task.prompts) or not (all_done or claim.ended):
             return Finding(Kind.FALSE, max(1, count), "the claim says what cannot be of an order of prompts")
         # units are tokens, which tell where an answer lies by going round: a short one is drawn as often as a long one
         drawn = tuple(islice(dict.fromkeys((unit - 1) % count + 1 for unit in steps_drawn(contract)), STEPS_CHECKED))
@@ -53,7 +55,7 @@ class AnswerJudge:
         except RemoteError as error:
             return Finding(Kind.FALSE, claim.units, str(error))
         async with self._open(self._task) as session:
-            for unit in drawn:
+            for unit in dict.fromkeys((*drawn, *_charging(replies, contract))):
                 check = await session.check(claimed_of(replies[unit - 1], unit - 1))
                 if not check.ok:
                     return Finding(Kind.FALSE, unit, check.reason)
@@ -71,3 +73,10 @@ class AnswerJudge:
             return Finding(Kind.RIGHT, 0, "")
         plain = overlooked and check.excess_ppm > _OVERLOOKED_PPM
         return Finding(Kind.OVERLOOKED if plain else Kind.FALSE, unit, check.reason)
+
+
+def _charging(replies: Sequence[Reply], contract: Contract) -> list[int]:
+    """The answers in which the drawn tokens lie, 1-based. Else one of many could charge the whole price, and be drawn
+    as seldom as any other."""
+    ends = list(accumulate(reply.weighed for reply in replies[:-1]))
+    return [bisect_left(ends, token) + 1 for token in islice(steps_drawn(contract), STEPS_CHECKED)]

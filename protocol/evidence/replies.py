@@ -15,7 +15,7 @@ from msgspec import Meta
 
 from ..envelope import codec
 from ..errors import RemoteError
-from ..inference import Generated, StopReason
+from ..inference import Generated, StopReason, weighed_most
 from ..limits.compute import (
     ANSWERS_MAX_BYTES,
     CONTEXT_MAX,
@@ -39,6 +39,11 @@ class Reply(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
     def __post_init__(self) -> None:
         if len(self.tokens) % 4:
             raise ValueError("tokens are not whole")
+
+    @property
+    def weighed(self) -> int:
+        """Tokens that it says were read and written, as conversations weigh them."""
+        return self.prompt_tokens * PROMPT_TOKEN_UNITS + len(self.tokens) // 4 * GENERATED_TOKEN_UNITS
 
 
 class Replies(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -76,14 +81,11 @@ def open_replies(data: bytes) -> tuple[Reply, ...]:
 
 
 def charged(order: AnyOrder, units: int, result: bytes) -> int:
-    """What `units` of an order and their `result` come to in the contract's own: as many; for answers, the tokens that
-    were read and written, weighed as in conversations. Raises RemoteError."""
+    """What `units` of an order and their `result` come to in the contract's own: as many; for answers, their weighed
+    tokens, as far as the order has left room for them. Raises RemoteError."""
     if not isinstance(order, AnswerOrder):
         return units
-    return sum(
-        reply.prompt_tokens * PROMPT_TOKEN_UNITS + len(reply.tokens) // 4 * GENERATED_TOKEN_UNITS
-        for reply in open_replies(result)
-    )
+    return min(sum(reply.weighed for reply in open_replies(result)), weighed_most(order.task))
 
 
 def read_replies(data: bytes, root: bytes, units: int) -> tuple[Reply, ...]:

@@ -17,7 +17,7 @@ from ...protocol.contract.accounts import Contract
 from ...protocol.errors import CyxError, Refusal, RemoteError, TransientError
 from ...protocol.limits.shared import STATE_MAX_BYTES
 from ...protocol.messages.deal import Claimed, ClaimFile, ClaimRequest, ShowRequest
-from ...protocol.order import AnswerOrder, ProgramOrder, TrainOrder, decode_order
+from ...protocol.order import ProgramOrder, TrainOrder, decode_order
 from ...protocol.tree import STATE
 from ...protocol.units import NodeId
 from ..chronicle.facts import Kept
@@ -83,14 +83,9 @@ class Result:
         return claim
 
     def leaves_rest(self, contract: Contract) -> bool:
-        """Whether somebody should go on. Nobody knows beforehand how long answers are: jurors see whether all are there
-        that the claim says."""
-        case = self.cases.of(contract.job)
-        if isinstance(decode_order(case.order), AnswerOrder):
-            unfinished = case.claim is not None and bool(case.claim.ended)
-        else:
-            unfinished = contract.units < contract.terms.units
-        return unfinished and not contract.fault and not case.cancelled
+        """Whether somebody should go on."""
+        unfinished = contract.units < contract.terms.units and not contract.fault
+        return unfinished and not self.cases.of(contract.job).cancelled
 
     async def get(self, contract: Contract, *, wanted: bool, shown: bool) -> None:
         """Fetch and save it; if somebody else does the work by now, it is not `wanted`. Of an unfinished work the last

@@ -26,7 +26,7 @@ from ...protocol.evidence.replies import charged
 from ...protocol.limits.deal import CLAIM_MARGIN_SLOTS, SIGNATURE_AGAIN_S, SIGNATURE_S
 from ...protocol.limits.shared import TEXT_MAX_CHARS
 from ...protocol.messages.deal import AcceptAnswer, AcceptRequest, Claimed, ClaimFile
-from ...protocol.order import decode_order
+from ...protocol.order import AnswerOrder, decode_order
 from ...protocol.ports.compute import WorkDone
 from ...protocol.tree import Part, ShownState
 from ...protocol.units import JobId, base58
@@ -144,13 +144,17 @@ class Work:
         """The claim is on disk before the chain has its digest."""
         result = await self.office.data.store.put(done.result, until_ms=self.office.kept_until_ms())
         case = self.cases.of(self.job)
+        order = decode_order(case.order)
         claim = ClaimFile(
-            spec_hash=contract.terms.spec_hash, units=done.units,
-            charged=charged(decode_order(case.order), done.units, done.result), root=done.root, losses=done.losses,
-            result=result, result_bytes=len(done.result), ended=done.ended[:TEXT_MAX_CHARS],
+            spec_hash=contract.terms.spec_hash, units=done.units, charged=charged(order, done.units, done.result),
+            root=done.root, losses=done.losses, result=result, result_bytes=len(done.result),
+            ended=done.ended[:TEXT_MAX_CHARS],
         )  # fmt: skip
+        # room that whole answers leave over is the order's doing; else the program would note it as our failure
+        whole = isinstance(order, AnswerOrder) and done.units == order.units
+        fault = done.fault or (whole and claim.charged < contract.terms.units)
         until_ms = self.office.kept_until_ms()
-        self.cases.put(self.job, replace(case, file=codec.encode(claim), fault=done.fault, until_ms=until_ms))
+        self.cases.put(self.job, replace(case, file=codec.encode(claim), fault=fault, until_ms=until_ms))
         self.cases.grant(self.job, result)
         return claim
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import struct
 from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import asynccontextmanager, nullcontext
+from dataclasses import replace
 from typing import Any
 
 import msgspec
@@ -19,9 +20,9 @@ from cyxnode.protocol.contract.accounts import State
 from cyxnode.protocol.contract.statements import Kind, model_pool
 from cyxnode.protocol.envelope.codec import encode
 from cyxnode.protocol.errors import ExecutionFailed, LocalError, RemoteError
-from cyxnode.protocol.evidence.replies import Replies, Reply, read_replies, tree_of
-from cyxnode.protocol.inference import InferTask
-from cyxnode.protocol.order import ConversationOrder, encode_order
+from cyxnode.protocol.evidence.replies import Replies, Reply, charged, read_replies, tree_of
+from cyxnode.protocol.inference import InferTask, weighed_most
+from cyxnode.protocol.order import ConversationOrder, decode_order, encode_order
 from cyxnode.protocol.ports.compute import BatchDone, Finding, Models, Order, WorkDone
 from cyxnode.protocol.tree import Part, PartHashes, ShownState
 from inference_models import Heard, ask, random_model
@@ -117,6 +118,36 @@ async def test_a_shortened_or_invented_answer_is_false(
 ) -> None:
     found = await judged(models, forged(await worked(models), lie))
     assert (found.kind, found.unit, bool(found.reason)) == (Kind.FALSE, 2, True)
+
+
+async def test_one_answer_of_many_that_charges_for_all_is_found(autojump_clock: trio.testing.MockClock) -> None:
+    models = SimulatedModels([(our_model().manifest, 4)])
+    order = answer_order(our_id(), ask(*map(str, range(64)), num_predict=4))
+    honest = await worked(models, order)
+    for index in range(0, 64, 8):
+        replies = list(read_replies(honest.result, honest.root, 64))
+        replies[index] = msgspec.structs.replace(replies[index], prompt_tokens=7_000)
+        done = WorkDone(64, tree_of(replies).root, b"", encode(Replies(replies=tuple(replies))), False, "")
+        found = await judged(models, done, order)
+        assert (found.kind, found.unit) == (Kind.FALSE, index + 1)
+
+
+def test_no_more_is_charged_than_a_contract_has_room_for() -> None:
+    """A tokenizer may make several tokens of a byte; the program would refuse the claim."""
+    result = encode(Replies(replies=(Reply(text="", tokens=bytes(4), prompt_tokens=7_000, stop_reason="end"),)))
+    assert charged(decode_order(our_order().encoded), 1, result) == weighed_most(TASK)
+
+
+@pytest.mark.parametrize(("answers", "fault"), [(3, True), (3, False), (2, True), (2, False)])
+async def test_the_rest_of_the_price_is_excused_when_all_is_answered_and_only_then(answers: int, fault: bool) -> None:
+    compute = AnswerCompute(TorchModels(our_model()))
+    async with compute.work(our_order()) as session:
+        done = await session.repeat(answers)
+    claim = claim_of(our_order(), done)
+    contract = claimed(our_order(), claim)
+    contract = replace(contract, fault=fault, terms=replace(contract.terms, units=weighed_most(TASK)))
+    found = await compute.judge(our_order(), claim, done.result, contract, nothing_shown)
+    assert found.kind is (Kind.RIGHT if fault == (answers == 3) else Kind.FALSE)
 
 
 async def test_another_model_under_the_same_name_is_found() -> None:

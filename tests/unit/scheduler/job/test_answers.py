@@ -10,10 +10,12 @@ from cyxnode.client.asking import find_model, wish_for
 from cyxnode.protocol.evidence.receipt import verify_receipt
 from cyxnode.protocol.evidence.replies import charged, open_replies
 from cyxnode.protocol.inference import InferTask, weighed_most
+from cyxnode.protocol.limits.shared import SLOT_MS
 from cyxnode.protocol.order import AnyOrder
 from cyxnode.protocol.units import MicroCyx
 from cyxnode.scheduler.chronicle.phases import JobPhase
 from cyxnode.scheduler.job.wish import JobResult
+from cyxnode.scheduler.workshop.work import Work
 from talkers_world import Talkers, talkers
 
 pytestmark = pytest.mark.slow
@@ -53,3 +55,18 @@ async def test_who_charges_for_more_loses_its_stake(autojump_clock: MockClock, m
         gains = sorted([await here.gain(node) for node in here.nodes.values()])
     assert done.phase is JobPhase.SETTLED and len(cheats) == 2
     assert gains[0] < 0 <= gains[1] and gains[2] > 0, "one has lost, and others have worked or judged"
+
+
+async def test_a_buyer_that_never_signs_for_short_answers_spoils_no_record(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def unsigned(*_: object) -> None:
+        await trio.lowlevel.checkpoint()
+
+    monkeypatch.setattr(Work, "_ask_signature", unsigned)
+    async with talkers() as here:
+        await bought(here)
+        await trio.sleep(here.service.buyer.office.config.waits.verdict * SLOT_MS / 1_000 + 60)
+        purses = [await node.party.ledger.purse(node.party.me) for node in here.nodes.values()]
+    (worker,) = (purse for purse in purses if purse is not None and purse.done)
+    assert worker.failed == 0
