@@ -49,10 +49,11 @@ class Line:
 
     def bill(self) -> None:
         """Charge whoever had it last. An answer that was broken off is signed for when the line is closed."""
-        cost, self._charged = self._price(self.talk.tab.units) - self._price(self._charged), self.talk.tab.units
+        cost, self._charged = self.price(self.talk.tab.units) - self.price(self._charged), self.talk.tab.units
         self.charge(MicroCyx(cost))
 
-    def _price(self, units: int) -> int:
+    def price(self, units: int) -> int:
+        """Micro-CYX for weighed tokens."""
         return earned(self.talk.contract.terms, units)
 
     def put_back(self) -> None:
@@ -98,13 +99,14 @@ class Lines:
 
     def take(self, task: InferTask, sellers: Sellers = ANYBODY) -> Line | None:
         """A free line whose contract covers the longest answer: best to a worker that has read the beginning of the
-        dialogue just now, and need not do so again. Those that do not are closed."""
+        dialogue just now, and need not do so again; else to whose turn it is, or the cheapest. Those that do not
+        cover it are closed."""
         dialogue, known = task.dialogue(0), dict[NodeId, int]()
         for line in self._open:
             worker = line.worker
             known[worker] = max(known.get(worker, 0), _common(line.read, dialogue))
         free = [one for one in self._open if one.free and sellers.admit(one.worker)]
-        for line in sorted(free, key=lambda one: (-known[one.worker], sellers.turn(one.worker))):
+        for line in sorted(free, key=lambda one: (-known[one.worker], sellers.turn(one.worker), one.price(1_000))):
             if line.talk.tab.covers(task):
                 line.take(dialogue)
                 return line

@@ -81,7 +81,7 @@ class Market:
         journal, key = self.service.party.journal, MEANT + name.encode(errors="replace")
         meant = journal.get(key)
         found = named(name, offers, meant or b"")
-        if found is not None and meant is None:
+        if found is not None and meant is None and any(one.name == name for one in found.nodes.values()):
             journal.put(key, found.model)
         return found
 

@@ -20,6 +20,7 @@ from cyxnode.protocol.limits.shared import MICRO
 from cyxnode.protocol.ports.compute import Models
 from cyxnode.protocol.units import NodeId, base58
 from gateway_lines import LONG, board, say
+from simulated_models import SimulatedModels
 
 pytestmark = pytest.mark.slow
 
@@ -30,6 +31,21 @@ def shelf(name: str) -> Models:
     if name == "node1":
         models._speed_micro = 1_000 * MICRO
     return models
+
+
+async def test_the_cheapest_answers_again_when_its_contract_is_renewed(autojump_clock: MockClock) -> None:
+    def priced(name: str) -> Models:
+        return SimulatedModels([(MODEL, 100_000 if name == "node2" else 400_000)], seconds_per_token=0.05)
+
+    async with board(serve=priced) as (here, world):
+        cheapest, served = world.peers["node2"].node_id, await here.market.find("sim")
+        assert (await say(here, "a")).worker == cheapest
+        await trio.sleep(10)
+        here._lines(served).leave(cheapest)  # as when its units are used up
+        await trio.sleep(10)
+        assert (await say(here, "b")).worker != cheapest, "the one that stood by"
+        await trio.sleep(10)
+        assert (await say(here, "c")).worker == cheapest
 
 
 async def test_a_node_that_is_named_answers_and_nobody_else(autojump_clock: MockClock) -> None:
@@ -74,6 +90,8 @@ async def test_a_name_means_what_it_meant_when_it_was_first_asked(autojump_clock
     async with board() as (here, world):
         await say(here, "a")
         assert world.service.party.journal.get(MEANT + b"sim") == model_id(MODEL)
+        await here.market.find(model_id(MODEL).hex().upper())
+        assert len(list(world.service.party.journal.items(MEANT))) == 1, "an id can be spelt in millions of ways"
 
 
 async def test_a_gateway_buys_from_none_but_those_that_it_is_told(autojump_clock: MockClock) -> None:
