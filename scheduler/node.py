@@ -127,7 +127,7 @@ class Node:
     async def _engage(self, contract: Contract, order: Order, session: WorkSession) -> None:
         """Do what we have bound ourselves to."""
         self.party.counts["jobs_started"] += 1
-        talk, ignored = decode_order(order.encoded), self.shop.ignored
+        talk, ignored = decode_order(order.encoded), self.shop.ignored["converse"]
         if isinstance(talk, ConversationOrder):
             assert self.talker is not None, "a conversation was sold without models"
             if await self.talker.serve(contract, talk, self.shop):

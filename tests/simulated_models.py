@@ -44,6 +44,9 @@ class SimulatedInferenceSession:
             raise LocalError("is asked of another kind of model", field="task.dimensions", fix="ask another one")
         self._task, self._pace = task, seconds_per_token
         self._context = model.manifest.context_length
+        for index in range(0 if task.dimensions else len(task.prompts)):
+            if self._prompt_tokens(index) >= self._context:
+                raise LocalError("leaves no room for an answer", field=f"task.prompts[{index}]", fix="say less")
         # what is as it would be anyway says nothing: a field that a later version adds changes no answer
         plain = InferTask(prompts=task.prompts, logprobs=task.logprobs)
         names = set(task.__struct_fields__) - {"salt"}

@@ -82,16 +82,16 @@ class Selling:
         party.nursery.start_soon(supervised, job, self._take, audited)
 
     async def _take(self, award: AwardAudit) -> None:
-        shop, buyer = self.shop, award.requester
+        shop, buyer, ignored = self.shop, award.requester, self.shop.ignored[award.announce.kind]
         try:
             if not shop.take(award.job, award.announce.kind, award.announce.pool):
                 raise Unfit(Reason.BUSY, "another job came first")
             await self._try(award)
         except Unfit as why:
             if why.blamed:
-                shop.ignored.at_fault(buyer, shop.now_ms())
+                ignored.at_fault(buyer, shop.now_ms())
             elif why.reason not in OURS:
-                shop.ignored.came_to_nothing(buyer, shop.now_ms())
+                ignored.came_to_nothing(buyer, shop.now_ms())
             log.info("award left", job=base58(award.job), peer=base58(buyer), cause=str(why), blamed=why.blamed)
             said = NoBid(job=award.job, reason=why.reason, hint=why.hint)
             await shop.party.wire.publish(trade_topic(award.announce.pool), said)
@@ -133,7 +133,9 @@ class Selling:
                 if award.announce.pool not in self.shop.compute.pools:
                     raise Unfit(Reason.DRAINING, "the model is not served here any more")
                 if against := objection(award.announce, attempt):
-                    raise Unfit(Reason.ORDER, against, blamed=True)
+                    # whether a prompt fits a model nobody knows who lacks its tokenizer
+                    mistaken = award.announce.kind == "infer" and bool(attempt.objection)
+                    raise Unfit(Reason.ORDER, against, blamed=not mistaken)
                 self.shop.pace.show(award.announce, 1, attempt.unit_ms, attempt.work_mflop)
                 if against := too_slow(award.announce, award.bid, attempt):
                     raise Unfit(Reason.SLOW, against)
@@ -141,7 +143,7 @@ class Selling:
                     raise Unfit(Reason.DRAINING, away)
                 contract = await self._bind(award)
                 if award.announce.kind != "converse":  # whose buyer may still leave without paying
-                    self.shop.ignored.went_well(award.requester)
+                    self.shop.ignored[award.announce.kind].went_well(award.requester)
                     self.shop.begin(award.announce, award.bid.work_ms)
                 return await supervised(award.job, self.engage, contract, order, session)
         raise Unfit(Reason.SLOW, f"the first steps take more than {most_s:.0f} s here: the machine may be busy")

@@ -11,6 +11,7 @@ tag says, so what jobs show is believed within bounds and for an hour: nobody pr
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
@@ -29,7 +30,7 @@ from ...protocol.limits.conversation import TALKS_MAX
 from ...protocol.messages.trade import Announce, Bid, NoBid, Reason
 from ...protocol.ports.compute import Compute
 from ...protocol.ports.machine import Clock, Journal
-from ...protocol.units import JobId, NodeId, base58
+from ...protocol.units import JobId, JobKind, NodeId, base58
 from ..wire.party import Party
 from ..wire.supervision import supervised
 from .ignored import Ignored
@@ -104,7 +105,8 @@ class Shop:
     offer: Callable[[bytes], Offer]
     pace: Pace
     judges_least: int
-    ignored: Ignored = field(default_factory=Ignored)
+    ignored: defaultdict[JobKind, Ignored] = field(default_factory=lambda: defaultdict(Ignored))
+    """For each kind apart: behind a gateway's key are many people, and one bad job must not end all their talks."""
     """Buyers whose orders were not what they announced, or whose awards came to nothing."""
     holders: dict[JobId, int] = field(default_factory=dict)
     """Jobs that are tried or worked at, each with how many there may be while it is one of them."""
@@ -212,7 +214,7 @@ class Shop:
             able = judges(roll, slot, announce.memory_mb, buyer, self.party.me)
             if able >= self.judges_least:
                 break
-        own, ignored_s = await self._purse(self.party.me), self.ignored.left_s(buyer, self.now_ms())
+        own, ignored_s = await self._purse(self.party.me), self.ignored[announce.kind].left_s(buyer, self.now_ms())
         free_in_s = max(0, self.free_at_ms - self.party.wire.clock.unix_ms()) // 1_000
         situation = Situation(purse, own, able, self.judges_least, busy, ignored_s, free_in_s)
         return quote(job, announce, self.offer(announce.pool), situation)

@@ -120,7 +120,7 @@ async def test_an_order_that_is_not_what_was_announced_costs_its_buyer_ten_minut
         outcome = await one.run()
         assert isinstance(outcome, Unsold) and not seller.engaged and not made.chain.program.contracts
         assert [one.hint[:12] for _, one in news if isinstance(one, Declined)] == ["it declined:"]
-        ignored_s = seller.shop.ignored.left_s(buying.party.me, seller.shop.now_ms())
+        ignored_s = seller.shop.ignored["train"].left_s(buying.party.me, seller.shop.now_ms())
         assert IGNORED_S - 300 < ignored_s <= IGNORED_S
         compute.attempt, seller.selling.data = honest, ModelData()
         refused = await sale(buying, announce(2))[0].run()
@@ -142,9 +142,9 @@ async def test_a_buyer_that_awards_twice_gets_one_worker_and_the_other_remembers
         assert len(made.chain.program.contracts) == 1
         assert [one.message.reason for one in heard if isinstance(one.message, NoBid)] == [Reason.CHAIN]
         loser = next(seller for seller in sellers if not seller.engaged)
-        assert not loser.shop.busy and not loser.shop.ignored.nodes(0)
-        loser.shop.ignored.came_to_nothing(buyer.me, 0)  # the second time
-        assert loser.shop.ignored.nodes(0) == {buyer.me}
+        assert not loser.shop.busy and not loser.shop.ignored["train"].nodes(0)
+        loser.shop.ignored["train"].came_to_nothing(buyer.me, 0)  # the second time
+        assert loser.shop.ignored["train"].nodes(0) == {buyer.me}
 
 
 async def test_who_is_awarded_under_other_conditions_than_it_bid_for_declines_before_it_works(
@@ -156,7 +156,7 @@ async def test_who_is_awarded_under_other_conditions_than_it_bid_for_declines_be
         for number, reason in enumerate((Reason.PRICE, Reason.PURSE, None), start=1):
             heard, job = await hear(made, 20), job_id(buyer.me, number)
             buying.sales[job] = for_sale()
-            seller.shop.offer, seller.shop.ignored = offer, Ignored()
+            seller.shop.offer, seller.shop.ignored["train"] = offer, Ignored()
             said = announce(number, addresses=buyer.wire.transport.addresses(), sent_at_ms=now_ms(buyer))
             raw = await shout(buyer, buyer.wire.key, said)
             await trio.sleep(2)

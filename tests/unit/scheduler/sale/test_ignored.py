@@ -64,7 +64,7 @@ async def test_who_wants_to_talk_is_not_ignored_when_our_own_model_fails(
         seller.compute.fails = why
         for number in range(1, EMPTY_AWARDS_MAX + 1):
             assert await declined(buyer, number) == [f"it declined: DRAINING, {why}"]
-        assert not seller.shop.ignored.nodes(seller.shop.now_ms())
+        assert not seller.shop.ignored["converse"].nodes(seller.shop.now_ms())
 
 
 async def test_nor_when_our_model_has_gone_since_we_bid(autojump_clock: MockClock) -> None:
@@ -78,7 +78,7 @@ async def test_nor_when_our_model_has_gone_since_we_bid(autojump_clock: MockCloc
         seller.compute.attempt = Attempt(900, 0, 0, "the model is not served just now")
         nursery.start_soon(withdraw)
         assert await declined(buyer, 1)
-        assert not seller.shop.ignored.nodes(seller.shop.now_ms())
+        assert not seller.shop.ignored["converse"].nodes(seller.shop.now_ms())
 
 
 @asynccontextmanager
