@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
 from functools import partial
+from typing import Any
 
 import trio
 from msgspec.structs import replace as altered
@@ -16,6 +17,7 @@ from starlette.responses import Response
 from starlette.routing import Match, Route
 from starlette.types import ASGIApp
 
+from ..client.cache import Cache
 from ..client.requester.desk import Desk
 from ..protocol.errors import CyxError
 from .batches import serving as batches
@@ -167,7 +169,6 @@ def gateway(office: Office, *, local: bool = True, open_door: bool = False) -> A
     routes.append(Route("/v1/jobs", partial(submit, office.market, orders), methods=["POST"]))
     routes.append(Route("/v1/answers", office.answers.show))
     routes.append(Route("/v1/network", partial(network, office.market, own, office.budgets)))
-    routes.append(Route("/metrics", partial(metrics, office.answers, own)))
     routes.append(Route("/openapi.json", _describe))
     routes.append(Route("/", greet))
     routes += [Route(path, part) for path in FILES]
@@ -179,6 +180,9 @@ def gateway(office: Office, *, local: bool = True, open_door: bool = False) -> A
     tuner.resume()
     orders.resume()
     door = Door(app, office.keys, refusal, FREE, local=local, open=open_door)
+    caches: dict[str, Cache[Any, Any]]
+    caches = {"job": office.desk.statuses, "node": own.kept, "session": door.sessions, "metrics": office.desk.metrics}
+    app.routes.append(Route("/metrics", partial(metrics, office.answers, caches)))
     # pages that this machine serves may read what they get; `Door` refuses all others
     return CORSMiddleware(door, allow_origin_regex=OWN_PAGES, allow_methods=["*"], allow_headers=["*"])
 

@@ -49,6 +49,7 @@ assert BATCH_SIDE_BY_SIDE < LINES_MAX, "nobody else would be answered meanwhile"
 BATCH_AGAIN_S = (1.0, 10.0, 60.0)  # after which a request of a batch is sent again that the network could not answer
 BATCH_WINDOW_S = 86_400  # a batch that takes longer ends with what is there
 KEYS_MAX = 256
+SESSION_KEPT_S = 3_600.0  # for which a key that is still there is not read again
 KEY_JOBS_MAX = 10_000  # of its last jobs that a key sees
 KEY_RATE_MAX = 100_000  # requests in a minute
 CHOICES_MAX = 32  # answers that one request may ask for: to one prompt, or to several

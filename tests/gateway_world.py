@@ -8,6 +8,8 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
+import httpx
+
 from cyxnode.client.requester.desk import Desk
 from cyxnode.executor.text.model import ModelManifest
 from cyxnode.gateway.app import Office, gateway
@@ -28,6 +30,9 @@ class Gateway:
     key: str
     office: Office
     world: Talkers
+
+    def client(self, key: str = "") -> httpx.AsyncClient:
+        return httpx.AsyncClient(base_url=self.url, headers={"x-api-key": key or self.key}, timeout=3_600)
 
 
 @asynccontextmanager

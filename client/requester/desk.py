@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
@@ -12,14 +13,15 @@ import trio
 
 from ...protocol.errors import LocalError
 from ...protocol.units import format_cyx, format_sol
-from ...scheduler.chronicle.chronicle import Chronicle
+from ...scheduler.chronicle.chronicle import Chronicle, numbers_kept, numbers_named, read_chronicle
 from ...scheduler.job.run import JobRun
-from ...scheduler.job.wish import JobResult, News, Wish
+from ...scheduler.job.wish import JobResult, Measured, News, Wish
 from ...scheduler.requester import BuyerService
 from ...scheduler.wire.supervision import plain_nursery
 from ..account import Account
+from ..cache import Cache
 from ..compose import Place, open_client
-from ..limits import FOLLOWED_MAX
+from ..limits import FOLLOWED_MAX, JOBS_LISTED_MAX, STATUS_KEPT_S
 from ..profile import program_id
 from ..seeds import seeds
 from .book import Book
@@ -42,12 +44,15 @@ class Balance:
 
 @dataclass(slots=True)
 class Desk:
-    """`jobs` are those of this life of the process."""
+    """`jobs` are those of this life of the process. By their numbers, `statuses` are kept of jobs that have ended,
+    and `metrics` are the latest that a worker has told."""
 
     service: BuyerService
     nursery: trio.Nursery
     folder: Path
     jobs: list[Followed] = field(default_factory=list)
+    statuses: Cache[int, JobSummary] = field(default_factory=lambda: Cache(JOBS_LISTED_MAX, STATUS_KEPT_S))
+    metrics: Cache[int, Measured] = field(default_factory=lambda: Cache(JOBS_LISTED_MAX, math.inf))
 
     async def submit(self, wish: Wish) -> str:
         """Place an order; returns the job's id when it is about to be announced. Raises what keeps it from that."""
@@ -65,11 +70,28 @@ class Desk:
 
     async def summaries(self, limit: int) -> tuple[JobSummary, ...]:
         """The newest first."""
-        await trio.lowlevel.checkpoint()
-        return tuple(summarise(told, running=self._is_running(told)) for told in self._book.latest(limit))
+        found = [await self._summary(number) for number in numbers_kept(self.service.party.journal)[:limit]]
+        return tuple(one for one in found if one is not None)
+
+    async def summary(self, name: str) -> JobSummary | None:
+        """Of the one job that has, or had, an id which begins with `name`."""
+        numbers = set(numbers_named(self.service.party.journal, name).values())
+        return await self._summary(numbers.pop()) if len(numbers) == 1 else None
+
+    async def _summary(self, number: int) -> JobSummary | None:
+        if (kept := self.statuses.get(number)) is not None:
+            return kept
+        await trio.lowlevel.checkpoint()  # a long list holds up nothing else
+        if (told := read_chronicle(self.service.party.journal, number)) is None:
+            return None
+        running = self._is_running(told)
+        summary = summarise(told, running=running)
+        if told.ended and not running:  # of any other job it would tell the next step late
+            self.statuses.put(number, summary)
+        return summary
 
     async def news(self, name: str, heard: int) -> tuple[int, list[News]]:
-        """See `Followed.news`. Of a job that had ended before this life there are none."""
+        """See `Followed.news`. Of a job that had ended before this life, and of a conversation, there are none."""
         job = self._found(name)
         return await job.news(heard) if job is not None else (heard, [])
 
@@ -84,8 +106,8 @@ class Desk:
         job = self._found(name)
         if job is not None:
             await job.finished()
-        told = self._book.find(name)
-        return read_result(told, self._book.results(told))
+        told = self.book.find(name)
+        return read_result(told, self.book.results(told))
 
     async def balance(self) -> Balance:
         """As the chain has it."""
@@ -99,13 +121,14 @@ class Desk:
         return self.folder / "results"
 
     @property
-    def _book(self) -> Book:
+    def book(self) -> Book:
+        """All jobs, as the journal has them."""
         return Book(self.folder, self.service.party.journal, os.getpid())
 
     def _found(self, name: str) -> Followed | None:
-        """A job of this life, or an earlier one that is taken up again; None when that had ended. LocalError when there
-        is no such job."""
-        told = self._book.find(name)
+        """A job of this life, or an earlier one that is taken up again; None when that had ended, and for a
+        conversation, which is led by whoever talks. LocalError when there is no such job."""
+        told = self.book.find(name)
         for job in self.jobs:
             if (
                 job.run is not None
@@ -113,7 +136,7 @@ class Desk:
                 and (told.ended or job.failure is None)
             ):
                 return job
-        if told.ended:
+        if told.ended or (told.placed is not None and told.placed.kind == "converse"):
             return None
         if told.job is None:
             raise LocalError("was never announced", field="job", fix="submit it again")
@@ -132,9 +155,15 @@ class Desk:
 
     async def _lead(self, job: Followed, work: Callable[[JobRun], Awaitable[JobResult]]) -> None:
         """Bring a job to its end, whatever that is: whoever asks for it is told."""
+
+        def hear(news: News) -> None:
+            if isinstance(news, Measured) and job.run is not None:
+                self.metrics.put(job.run.record.told.number, news)
+            job.hear(news)
+
         failure: Exception | None = LocalError("was left", field="job", fix="ask for its result: it is taken up again")
         try:
-            with job.scope, self.service.running(saver(self.results), job.hear) as job.run:
+            with job.scope, self.service.running(saver(self.results), hear) as job.run:
                 save_result(await work(job.run), self.results)
                 failure = None
         except Exception as error:

@@ -20,9 +20,11 @@ PARTS = (("purse", "submitted"), ("sale", "named"), ("work", "started"), ("judgi
 @dataclass(frozen=True, slots=True)
 class JobSummary:
     """As `cyxnode job list --json` prints it. `left` says that its `submit` ended before it did. `completed_in_ms` is
-    None before the end; `result` is empty unless a claim is known here."""
+    None before the end; `result` is empty unless a claim is known here. A job gets another id whenever another
+    worker goes on with it; `earlier_ids` still name it."""
 
     job_id: str
+    earlier_ids: tuple[str, ...]
     number: int
     kind: str
     what: str
@@ -50,6 +52,7 @@ def summarise(told: Chronicle, *, running: bool) -> JobSummary:
     left = not told.ended and not running
     return JobSummary(
         job_id=told.name,
+        earlier_ids=tuple(base58(named.job) for named in told.jobs[:-1]),
         number=told.number,
         kind=placed.kind if placed is not None else "",
         what=placed.what if placed is not None else "its order cannot be read",

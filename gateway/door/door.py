@@ -9,10 +9,11 @@ import trio
 from starlette.datastructures import Headers
 from starlette.types import ASGIApp, Receive, Scope, Send
 
+from ...client.cache import Cache
 from ...protocol.callers import why_not
-from ..limits import GATEWAY_REQUESTS_MAX
+from ..limits import GATEWAY_REQUESTS_MAX, KEYS_MAX, SESSION_KEPT_S
 from ..refusals import Refused
-from .keys import Key, Keys
+from .keys import Key, Keys, digest_of
 
 NOBODY = Key(name="", digest="", sees_all=True)  # who needs no key: any program of this machine
 Refuse = Callable[[str, Refused], ASGIApp]  # how a refusal is written down for a path
@@ -32,6 +33,7 @@ class Door:
     free: Collection[str] = ()
     local: bool = True
     open: bool = False
+    sessions: Cache[str, Key] = field(default_factory=lambda: Cache(KEYS_MAX, SESSION_KEPT_S))  # by digest
     _rates: dict[str, tuple[float, float]] = field(default_factory=dict)
     """By key: requests that it may still make, and as of when."""
     _inside: int = 0
@@ -59,12 +61,20 @@ class Door:
         if self.open or path in self.free:
             return NOBODY
         given = headers.get("authorization", "").removeprefix("Bearer ").strip() or headers.get("x-api-key", "")
-        key = self.keys.opened(given) if given else None
+        key = self._opened(given) if given else None
         if key is None:
             what = "is none of this gateway" if given else "is missing"
             raise Refused(401, what, field="api_key", fix="make one with `cyxnode gateway keys add NAME`")
         if key.per_minute and not self._in_time(key):
             raise Refused(429, f"{key.name} may ask {key.per_minute} times a minute", field="api_key", fix="wait")
+        return key
+
+    def _opened(self, given: str) -> Key | None:
+        """A key never changes, but it may be removed at any time."""
+        if (key := self.sessions.get(digest_of(given))) is not None:
+            return key if self.keys.has(key) else None
+        if (key := self.keys.opened(given)) is not None:
+            self.sessions.put(key.digest, key)
         return key
 
     def _in_time(self, key: Key) -> bool:

@@ -61,7 +61,7 @@ class Keys:
         key = PREFIX + secrets.token_urlsafe(32)
         made = Key(
             name=name,
-            digest=_digest(key),
+            digest=digest_of(key),
             budget_micro_cyx=budget,
             per_day_micro_cyx=per_day,
             per_minute=per_minute,
@@ -87,7 +87,7 @@ class Keys:
 
     def opened(self, key: str) -> Key | None:
         """What a caller's key is, if it is one."""
-        return self._read(self.folder / f"{_digest(key)}.json")
+        return self._read(self.folder / f"{digest_of(key)}.json")
 
     def owners(self) -> tuple[Key, ...]:
         """Each whose files there may be, once."""
@@ -131,5 +131,6 @@ class Keys:
             raise LocalError(f"{self.folder}: {error.strerror}", field="home", fix="choose a writable --home") from None
 
 
-def _digest(key: str) -> str:
+def digest_of(key: str) -> str:
+    """All that is kept of a key."""
     return sha256(key.encode(errors="replace")).hexdigest()

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict, dataclass
+from collections.abc import Iterable
+from dataclasses import dataclass
 from datetime import UTC, datetime
 
+import msgspec
 import trio
 from starlette.requests import Request
 from starlette.responses import Response
@@ -31,15 +33,17 @@ class Counter:
 
     async def summaries(self) -> list[JobSummary]:
         """The newest first."""
-        found = await self.desk.summaries(JOBS_LISTED_MAX)
-        own = set() if self.key.sees_all else set(self.keys.jobs(self.key))
-        return [one for one in found if self.key.sees_all or one.job_id in own]
+        return self._seen(await self.desk.summaries(JOBS_LISTED_MAX))
+
+    def _seen(self, found: Iterable[JobSummary]) -> list[JobSummary]:
+        own = set(self.keys.jobs(self.key))
+        return [one for one in found if self.key.sees_all or not own.isdisjoint((one.job_id, *one.earlier_ids))]
 
     async def find(self, request: Request) -> JobSummary:
         """The one that a path names by its id, or the beginning of it."""
         name = request.path_params["name"]
-        found = next((one for one in await self.summaries() if one.job_id.startswith(name)), None)
-        if found is None:
+        found = await self.desk.summary(name)
+        if found is None or not self._seen([found]):
             raise Refused(404, f"there is no job {name[:64]}", field="job_id", fix="see GET /v1/jobs")
         return found
 
@@ -52,7 +56,7 @@ async def list_jobs(counter: Counter, _: Request) -> Response:
 async def show_job(counter: Counter, request: Request) -> Response:
     """How it stands, and what it has brought."""
     one = await counter.find(request)
-    card = _card(one)
+    card = _card(one) | {"metrics": counter.desk.metrics.get(one.number)}
     if one.status == JobPhase.SETTLED.value:
         result = await counter.desk.result(one.job_id)
         card["result"] = [dict(answer) for answer in result.answers] or one.result
@@ -62,7 +66,10 @@ async def show_job(counter: Counter, request: Request) -> Response:
 
 async def show_receipt(counter: Counter, request: Request) -> Response:
     """What anybody can check with `cyxnode receipt verify`."""
-    result = await counter.desk.result((await counter.find(request)).job_id)
+    one = await counter.find(request)
+    if one.kind == "converse":
+        raise Refused(404, "is a conversation: each answer has a receipt", field="job_id", fix="see GET /v1/answers")
+    result = await counter.desk.result(one.job_id)
     if result.receipt is None:
         raise Refused(404, f"{result.job} has no receipt: {result.reason or result.status}", field="job_id")
     return written(dict(result.receipt))
@@ -70,7 +77,10 @@ async def show_receipt(counter: Counter, request: Request) -> Response:
 
 async def cancel_job(counter: Counter, request: Request) -> Response:
     """Buy no more of it. What is done is paid."""
-    await counter.desk.cancel((await counter.find(request)).job_id)
+    one = await counter.find(request)
+    if one.kind == "converse":
+        raise Refused(400, "is a conversation, which costs what is asked", field="job_id", fix="ask no more: it ends")
+    await counter.desk.cancel(one.job_id)
     return Response(status_code=204)
 
 
@@ -78,6 +88,9 @@ async def watch_job(counter: Counter, request: Request) -> _Watched:
     """Server-sent events, from the first that is still kept to the end of the job."""
     name = (await counter.find(request)).job_id
     heard, news = await counter.desk.news(name, 0)
+    if not news:  # nobody here follows it: its course until now
+        told = counter.desk.book.find(name)
+        news = [Stage(stage, at_ms, told.details.get(stage, "")) for stage, at_ms in told.stages.items()]
     return _Watched(counter.desk, name, heard, news)
 
 
@@ -120,7 +133,12 @@ def _card(one: JobSummary) -> dict[str, object]:
     status = "pending" if one.worker == "" else "running"
     if one.status in {phase.value for phase in FINAL}:
         status = "completed" if one.status == JobPhase.SETTLED.value else "failed"
-    return {**asdict(one), "phase": one.status, "status": status, "completed_at": _time(one.completed_at_ms)}
+    return {
+        **msgspec.to_builtins(one),
+        "phase": one.status,
+        "status": status,
+        "completed_at": _time(one.completed_at_ms),
+    }
 
 
 def _time(unix_ms: int | None) -> str | None:

@@ -42,7 +42,8 @@ async function follow(place, id) {
   try {
     const cancel = element("button", "Cancel: what is done is paid", "quiet");
     cancel.addEventListener("click", () => call(`v1/jobs/${id}`, {method: "DELETE"}).catch((error) => cancel.after(element("p", error.message, "bad"))));
-    if (["pending", "running"].includes((await (await call(`v1/jobs/${id}`)).json()).status)) ends.append(cancel);
+    const job = await (await call(`v1/jobs/${id}`)).json();
+    if (job.kind !== "converse" && ["pending", "running"].includes(job.status)) ends.append(cancel);
     const measured = [];
     for await (const [name, told] of eventsOf(await call(`v1/jobs/${id}/events`))) {
       if (name === "progress") chart.replaceChildren(...curve(measured, told));

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from typing import Any
+
 from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 
+from ...client.cache import Cache
 from ..door.keys import Key
 from ..refusals import Refused
 from .answers import Answers
-from .own_nodes import OwnNodes
 
 
-async def metrics(answers: Answers, own: OwnNodes, request: Request) -> Response:
+async def metrics(answers: Answers, caches: Mapping[str, Cache[Any, Any]], request: Request) -> Response:
     """For who sees all."""
     key: Key = request.scope["key"]
     if not key.sees_all:
@@ -20,9 +23,9 @@ async def metrics(answers: Answers, own: OwnNodes, request: Request) -> Response
         "answers_total": answers.count,
         "generated_tokens_total": answers.tokens,
         "spent_micro_cyx_total": answers.cost_micro_cyx,
-        "node_cache_hits_total": own.hits,
-        "node_cache_misses_total": own.misses,
     }
+    for name, cache in caches.items():
+        figures |= {f"{name}_cache_hits_total": cache.hits, f"{name}_cache_misses_total": cache.misses}
     told = {f"cyxnode_gateway_{name}": value for name, value in figures.items()}
     lines = (f"# TYPE {name} counter\n{name} {value}\n" for name, value in told.items())
     return PlainTextResponse("".join(lines), media_type="text/plain; version=0.0.4")

@@ -5,11 +5,9 @@ Reading it takes a call to the chain for each node, and a dashboard asks every f
 
 from __future__ import annotations
 
-import math
 from dataclasses import dataclass, field
 
-import trio
-
+from ...client.cache import Cache
 from ...client.profile import load_key
 from ...client.requester.desk import Desk
 from ...protocol.errors import LocalError
@@ -19,23 +17,16 @@ from ..limits import OWN_NODES_MAX, OWN_NODES_S
 
 @dataclass(slots=True)
 class OwnNodes:
-    """Identities beside the gateway's own that have a stake. `hits` and `misses` count how often they were kept."""
+    """Identities beside the gateway's own that have a stake."""
 
     desk: Desk
-    hits: int = 0
-    misses: int = 0
-    _kept: list[dict[str, object]] = field(default_factory=list)
-    _until: float = -math.inf
+    kept: Cache[None, list[dict[str, object]]] = field(default_factory=lambda: Cache(1, OWN_NODES_S))
 
     async def told(self) -> list[dict[str, object]]:
         """By name."""
-        if trio.current_time() < self._until:
-            self.hits += 1
-            return self._kept
-        self.misses += 1
-        self._kept = await self._read()
-        self._until = trio.current_time() + OWN_NODES_S
-        return self._kept
+        if (found := self.kept.get(None)) is None:
+            self.kept.put(None, found := await self._read())
+        return found
 
     async def _read(self) -> list[dict[str, object]]:
         found = []

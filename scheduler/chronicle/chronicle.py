@@ -9,14 +9,15 @@ written over and holds the newest progress, all others are appended.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import islice
 
 from ...protocol.envelope import codec
-from ...protocol.errors import RemoteError
+from ...protocol.errors import LocalError, RemoteError
 from ...protocol.limits.job import CHRONICLE_NOTES_MAX, CHRONICLE_RECORD_MAX_BYTES, CHRONICLES_MAX
 from ...protocol.ports.machine import Journal
-from ...protocol.units import JobId, base58
+from ...protocol.units import JobId, base58, parse_id
 from .facts import AnyFact, Bound, Declined, Kept, Named, Paid, Placed, Record, Sent, Troubled, Worked, stage_of
 from .phases import ALL_DONE, FINAL, JobPhase, phase_after
 
@@ -158,6 +159,12 @@ def last_number(journal: Journal) -> int:
     return _number(journal.get(LAST))
 
 
+def numbers_kept(journal: Journal) -> range:
+    """Of all chronicles that are not emptied, newest first."""
+    last = last_number(journal)
+    return range(last, max(0, last - CHRONICLES_MAX), -1)
+
+
 def read_chronicle(journal: Journal, number: int) -> Chronicle | None:
     """One chronicle; None when there is none, or when it was emptied. Damaged records are counted and passed over."""
     chronicle, found = Chronicle(journal, number), False
@@ -174,8 +181,7 @@ def read_chronicle(journal: Journal, number: int) -> Chronicle | None:
 
 def read_chronicles(journal: Journal, limit: int) -> Iterator[Chronicle]:
     """Up to `limit` chronicles, newest first."""
-    last = last_number(journal)
-    found = (read_chronicle(journal, number) for number in range(last, max(0, last - CHRONICLES_MAX), -1))
+    found = (read_chronicle(journal, number) for number in numbers_kept(journal))
     return islice((told for told in found if told is not None), limit)
 
 
@@ -185,6 +191,9 @@ def numbers_named(journal: Journal, prefix: str) -> dict[str, int]:
         digits = prefix.removeprefix(DRAFT)
         number = int(digits) if digits.isascii() and digits.isdigit() and len(digits) < 2 * NUMBER_BYTES else 0
         return {prefix: number} if 0 < number <= last_number(journal) else {}
+    with suppress(LocalError):  # a whole id needs no search
+        if value := journal.get(BY_ID + parse_id(prefix, field="job_id")):
+            return {prefix: _number(value)}
     named = ((base58(key.removeprefix(BY_ID)), value) for key, value in journal.items(BY_ID))
     return {name: _number(value) for name, value in named if name.startswith(prefix)}
 

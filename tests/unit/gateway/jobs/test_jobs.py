@@ -10,10 +10,11 @@ import trio
 from trio.testing import MockClock
 
 from cyxnode.protocol.evidence.receipt import verify_receipt
-from cyxnode.protocol.units import MicroCyx
+from cyxnode.protocol.units import MicroCyx, NodeId
 from gateway_world import opened
 
 pytestmark = pytest.mark.slow
+ASKED = {"model": "sim", "prompt": "Well", "max_tokens": 9}
 
 
 async def test_a_job_is_followed_to_its_receipt(tmp_path: Path, autojump_clock: MockClock) -> None:
@@ -80,6 +81,69 @@ async def test_a_budget_covers_all_that_a_job_may_cost(tmp_path: Path, autojump_
         await trio.sleep(1)
         assert 0 < here.office.budgets.spent(key).in_all < 1_000_000 and not here.office.budgets.owed(key)
         assert (await client.post("/v1/jobs", json=order)).status_code == 202
+
+
+async def test_jobs_that_no_node_can_do_keep_nobody_from_answers(tmp_path: Path, autojump_clock: MockClock) -> None:
+    async with opened(tmp_path) as here, here.client() as client:
+
+        async def status(prompt: str) -> str:
+            job = (await client.post("/v1/jobs", json=ASKED | {"prompt": prompt})).json()["job_id"]
+            await client.get(f"/v1/jobs/{job}/events")
+            return str((await client.get(f"/v1/jobs/{job}")).json()["status"])
+
+        long = "a " * 12_000
+        assert [await status(prompt) for prompt in (long, "Well")] == ["failed", "completed"], "one mistake is forgiven"
+        for _ in range(2):
+            await client.post("/v1/jobs", json=ASKED | {"prompt": long})
+            await trio.sleep(20)
+        assert await status("Well") == "failed"
+        assert (await client.post("/v1/completions", json=ASKED)).status_code == 200
+
+
+async def test_a_look_at_an_open_conversation_does_not_end_it(tmp_path: Path, autojump_clock: MockClock) -> None:
+    async with opened(tmp_path) as here, here.client(here.office.keys.add("owner", sees_all=True)) as client:
+        job = "/v1/jobs/" + (await client.post("/v1/completions", json=ASKED)).headers["x-cyxnode-job"]
+        news = (await client.get(f"{job}/events")).text
+        assert (await client.get(job)).json()["status"] == "running"
+        assert '"name":"started"' in news
+        assert "each answer" in (await client.get(f"{job}/receipt")).text
+        assert (await client.delete(job)).status_code == 400
+
+
+async def test_a_job_keeps_its_id_when_another_worker_goes_on(tmp_path: Path, autojump_clock: MockClock) -> None:
+    async with opened(tmp_path) as here, here.client() as client:
+        order = ASKED | {"prompt": 60 * ["Hello there"], "max_tokens": 40}
+        first = (await client.post("/v1/jobs", json=order)).json()["job_id"]
+        (run,), heard = here.world.service.runs, 0
+        while run.record.told.bound is None:
+            heard, _ = await here.office.desk.news(first, heard)
+        here.world.kill(NodeId(run.record.told.bound.worker))
+        await here.office.desk.result(first)
+        done = (await client.get(f"/v1/jobs/{first}")).json()
+        assert done.get("status") == "completed" and done["earlier_ids"] == [first]
+        assert [one["job_id"] for one in (await client.get("/v1/jobs")).json()["data"]] == [done["job_id"]]
+        assert verify_receipt((await client.get(f"/v1/jobs/{done['receipt_id']}/receipt")).json())
+
+
+async def test_what_is_asked_again_is_kept_for_a_while(tmp_path: Path, autojump_clock: MockClock) -> None:
+    async with opened(tmp_path) as here, here.client(here.office.keys.add("owner", sees_all=True)) as client:
+        job = "/v1/jobs/" + (await client.post("/v1/jobs", json=ASKED)).json()["job_id"]
+        await client.get(f"{job}/events")
+
+        async def misses(after_s: float) -> list[int]:
+            await trio.sleep(after_s)
+            assert (await client.get(job)).json()["metrics"]["share"] == 1
+            await client.get("/v1/network")
+            told = dict(line.split()[:2] for line in (await client.get("/metrics")).text.splitlines())
+            names = "node", "job", "session", "metrics"
+            return [int(told[f"cyxnode_gateway_{name}_cache_misses_total"]) for name in names]
+
+        assert await misses(0) == await misses(20) == [1, 2, 1, 0]
+        assert await misses(20) == [2, 2, 1, 0]
+        assert await misses(21) == [2, 3, 1, 0]
+        assert await misses(3_600) == [3, 4, 2, 0]
+        here.office.keys.remove("owner")
+        assert (await client.get(job)).status_code == 401
 
 
 async def test_all_that_is_served_is_described(tmp_path: Path, autojump_clock: MockClock) -> None:
