@@ -32,6 +32,7 @@ from .door.orders import Orders
 from .files import serving as files
 from .files.files import Files
 from .jobs import looking
+from .jobs.receipts import keep_receipt, show_answer_receipt
 from .jobs.submitting import submit
 from .lines.market import Market
 from .lines.spoken import Asked, Said, Spoken
@@ -80,6 +81,7 @@ WORKING: dict[tuple[str, str], Working] = {
     ("DELETE", "/v1/jobs/{name}"): looking.cancel_job,
     ("GET", "/v1/jobs/{name}/events"): looking.watch_job,
     ("GET", "/v1/jobs/{name}/receipt"): looking.show_receipt,
+    ("GET", "/v1/answers/{name}/receipt"): show_answer_receipt,
 }
 Filing = Callable[[Files, Request], Awaitable[Response]]  # an endpoint for the files of a key
 FILING: dict[tuple[str, str], Filing] = {
@@ -135,6 +137,7 @@ class Office:
         spoken.charge = partial(self.budgets.spend, key)
         said = await self.board.answer(replace(asked, task=altered(asked.task, salt=key.digest)), spoken)
         ended = trio.current_time()
+        keep_receipt(self.desk.service.party, key, said)
         self.answers.add(key, asked.model, said, first_s=(heard or [ended])[0] - begun, took_s=ended - begun)
         return said
 

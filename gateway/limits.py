@@ -26,6 +26,7 @@ PACES_MAX = 1_024  # nodes whose paces are kept, for each model that they have a
 FASTEST_ASKED = 64  # nodes that are put in order, where the fastest is to answer
 OFFERS_LISTED_MAX = 10  # of one model, the cheapest first, that the dashboard shows
 ANSWERS_LISTED_MAX = 200  # of the last answers, whose costs the dashboard shows
+RECEIPTS_MAX = 100_000  # of the last answers, whose receipts can be had: 0.5 KB of the journal each
 OWN_NODES_MAX = 16  # identities beside the gateway's own whose earnings it shows
 OWN_NODES_S = 30.0  # for which what the chain says of them is kept
 ANSWER_TOKENS = 1_024  # that an answer may have unless its asker says otherwise

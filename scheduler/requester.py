@@ -24,9 +24,9 @@ from ..protocol.limits.job import PRICE_LOOK_S, PRICE_LOOKS, PRICES_APART, PRICE
 from ..protocol.limits.trade import IGNORED_S
 from ..protocol.messages.deal import Progress
 from ..protocol.messages.presence import Capability
-from ..protocol.order import ConversationOrder
+from ..protocol.order import ConversationOrder, encode_order
 from ..protocol.units import JobId, MicroCyx, NodeId
-from .chronicle.facts import AnyFact, ending
+from .chronicle.facts import AnyFact, Kept, ending
 from .conversation.buyer import Conversation, open_conversation
 from .deal.cases import Cases
 from .job.purse import Funds
@@ -83,6 +83,7 @@ class BuyerService:
             sold = await run.sell(wish)
             if isinstance(sold, Unsold):
                 raise LocalError(f"nobody took it: {sold.why}", field="model", fix="offer more, or try again later")
+            run.record.tell(Kept("order", encode_order(order)))  # for the receipts of its answers
             conversation = open_conversation(office, sold.contract, order)
             try:
                 yield conversation

@@ -85,7 +85,8 @@ MESSAGES: tuple[Message, ...] = (
     conversation.Stop(job=JOB, number=3),
     conversation.Piece(job=JOB, number=3, sequence=0, text="Be", tokens=bytes(4)),
     conversation.Answered(
-        job=JOB, number=3, outcome="end", prompt_tokens=9, generated_tokens=4, units=125, excess_ppm=0, reason=""
+        job=JOB, number=3, outcome="end", prompt_tokens=9, generated_tokens=4, units=125, excess_ppm=0, reason="",
+        digest=bytes(range(32)),
     ),
 )  # fmt: skip
 """One of each kind that travels in an envelope."""

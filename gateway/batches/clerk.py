@@ -112,12 +112,12 @@ class _Work:
 
     async def _answer(self, line: Line, places: trio.Semaphore) -> None:
         for delay_s in (*BATCH_AGAIN_S, None):
-            status, body = await ask(self.clerk.app, self.key, line.url, bytes(line.body))
+            status, body, receipt = await ask(self.clerk.app, self.key, line.url, bytes(line.body))
             if status not in AGAIN or delay_s is None:
                 break
             await trio.sleep(delay_s)
         name = f"batch_req_{secrets.token_hex(12)}"
-        response = {"status_code": status, "request_id": name, "body": msgspec.Raw(body)}
+        response = {"status_code": status, "request_id": receipt or name, "body": msgspec.Raw(body)}
         answer = {"id": name, "custom_id": line.custom_id, "response": response, "error": None}
         well = status == 200
         with self._path("answers" if well else "errors").open("ab") as file:

@@ -10,9 +10,9 @@ from starlette.types import ASGIApp
 from ..door.keys import Key
 
 
-async def ask(app: ASGIApp, key: Key, path: str, body: bytes) -> tuple[int, bytes]:
-    """Status and body of what comes back, for an answer that is not streamed."""
-    waiting, status, parts = [body], 500, list[bytes]()
+async def ask(app: ASGIApp, key: Key, path: str, body: bytes) -> tuple[int, bytes, str]:
+    """Status, body and the ids of its receipts, for an answer that is not streamed."""
+    waiting, status, parts, headers = [body], 500, list[bytes](), dict[bytes, bytes]()
 
     async def receive() -> dict[str, Any]:
         if not waiting:
@@ -22,6 +22,7 @@ async def ask(app: ASGIApp, key: Key, path: str, body: bytes) -> tuple[int, byte
     async def send(message: Any) -> None:
         nonlocal status
         status = message.get("status", status)
+        headers.update(message.get("headers", ()))
         parts.append(message.get("body", b""))
 
     scope: dict[str, Any] = {
@@ -29,4 +30,4 @@ async def ask(app: ASGIApp, key: Key, path: str, body: bytes) -> tuple[int, byte
         "query_string": b"", "headers": [], "client": None, "server": None, "key": key,
     }  # fmt: skip
     await app(scope, receive, send)
-    return status, b"".join(parts)
+    return status, b"".join(parts), headers.get(b"x-cyxnode-receipt", b"").decode()

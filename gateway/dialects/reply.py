@@ -20,7 +20,7 @@ from ...protocol.inference import Odds
 from ...protocol.limits.shared import MICRO
 from ...protocol.units import MicroCyx, base58, format_cyx
 from ...scheduler.wire.supervision import plain_nursery
-from ..lines.spoken import Asked, Said, Spoken
+from ..lines.spoken import Asked, Said, Spoken, receipt_id
 from .logprobs import Margin
 from .tools import Tools
 
@@ -58,6 +58,7 @@ class _Page:
     tools: Tools
     silent: bool
     enough: trio.Event = field(default_factory=trio.Event)
+    receipt: str = field(default_factory=receipt_id)
     said: Said | None = None
     error: CyxError | None = None
     logprobs: list[Odds] = field(default_factory=list)
@@ -137,8 +138,9 @@ class Reply:
             nursery.cancel_scope.cancel()
 
     async def _write(self, asked: Asked, page: _Page) -> None:
+        spoken = Spoken(asked.stop, page.write, page.enough, page.receipt, logprobs=page.logprobs)
         try:
-            page.finish(await self.answer(asked, Spoken(asked.stop, page.write, page.enough, logprobs=page.logprobs)))
+            page.finish(await self.answer(asked, spoken))
         except CyxError as error:
             page.fail(error)
 
@@ -155,6 +157,7 @@ class Reply:
     async def _stream(self, pages: Sequence[_Page], send: Send) -> None:
         text = await pages[0].read()
         headers = [(b"content-type", self.voices[0].script.media_type.encode()), (b"cache-control", b"no-store")]
+        headers.append((b"x-cyxnode-receipt", ", ".join(page.receipt for page in pages).encode()))
         await send({"type": "http.response.start", "status": 200, "headers": headers})
         async with plain_nursery() as nursery:
             for voice, page in zip(self.voices, pages, strict=True):
@@ -194,13 +197,14 @@ def written(content: object, *, status: int = 200, headers: dict[str, str] | Non
 
 
 def origin(*answers: Said) -> dict[str, str]:
-    """What no dialect has a word for: who has answered, under which contract, and for how much."""
+    """What no dialect has a word for: who has answered, under which contract, for how much, and what proves it."""
     cost = sum(said.cost for said in answers)
     usd = {"usd": f"{cost * answers[0].usd_per_cyx / MICRO:.9f}"} if answers[0].usd_per_cyx else {}
     return {
         "job": ", ".join(dict.fromkeys(base58(said.job) for said in answers)),
         "worker": ", ".join(dict.fromkeys(base58(said.worker) for said in answers)),
         "cost": format_cyx(MicroCyx(cost)),
+        "receipt": ", ".join(said.receipt for said in answers),
         **usd,
     }
 

@@ -49,6 +49,13 @@ class Said:
     """Of several texts: float32, little-endian. `ended` is 'length' when one of those was cut."""
     usd_per_cyx: float = 0.0  # as `Market` has it
     logprobs: tuple[Odds, ...] = ()  # of all tokens, also of those that are not in the text any more
+    receipt: str = ""  # as `Spoken` has it
+    signed: bytes = b""  # the worker's Answered, in its envelope
+
+
+def receipt_id() -> str:
+    """A new one."""
+    return f"ans_{secrets.token_hex(12)}"
 
 
 @dataclass(slots=True)
@@ -58,6 +65,7 @@ class Spoken:
     stop: tuple[str, ...]
     hear: Callable[[str], None]
     enough: trio.Event = field(default_factory=trio.Event)
+    receipt: str = field(default_factory=receipt_id)  # known beforehand: a stream names it before it has ended
     told: str = ""
     word: str = ""  # the stop word that came
     _held: str = ""

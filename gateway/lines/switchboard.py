@@ -277,4 +277,6 @@ def _said(line: Line, answer: Answer, spoken: Spoken, usd_per_cyx: float) -> Sai
         vectors=answer.vectors,
         usd_per_cyx=usd_per_cyx,
         logprobs=tuple(spoken.logprobs),
+        receipt=spoken.receipt,
+        signed=answer.signed,
     )

@@ -25,6 +25,7 @@ class Answered(msgspec.Struct, frozen=True, kw_only=True):
     model: str
     worker: str
     job_id: str
+    receipt_id: str
     prompt_tokens: int
     generated_tokens: int
     cost_micro_cyx: int
@@ -53,6 +54,7 @@ class Answers:
                 model=model,
                 worker=base58(said.worker),
                 job_id=base58(said.job),
+                receipt_id=said.receipt,
                 prompt_tokens=said.prompt_tokens,
                 generated_tokens=said.generated_tokens,
                 cost_micro_cyx=said.cost,

@@ -1,6 +1,6 @@
 // Jobs, and what opens under each: its course, its curve while it works, its answers, its receipt.
 
-import {call, cyx, element, eventsOf, short, when} from "./parts.js";
+import {call, cyx, element, eventsOf, saver, short, when} from "./parts.js";
 import {curve} from "./curve.js";
 
 const SHOWN_MAX = 50;
@@ -67,18 +67,6 @@ async function result(id) {
   if (job.reason) parts.push(element("p", job.reason, "bad"));
   if (job.worker) parts.push(element("p", `Node ${short(job.worker)}${job.verified_by.length ? `, found right by ${job.verified_by.map(short).join(", ")}` : ""}`));
   if (Array.isArray(job.result)) parts.push(...job.result.flatMap((one, index) => [element("h3", `Answer ${index + 1}`), element("pre", one.text.trimStart())]));
-  if (job.receipt_id) {
-    const button = element("button", "Save the receipt", "quiet");
-    button.addEventListener("click", () => save(id));
-    parts.push(element("p"), button);
-  }
+  if (job.receipt_id) parts.push(element("p"), saver("Save the receipt", `v1/jobs/${id}/receipt`, `${id}.receipt.json`));
   return parts;
-}
-
-async function save(id) {
-  const link = document.createElement("a");
-  link.href = URL.createObjectURL(await (await call(`v1/jobs/${id}/receipt`)).blob());
-  link.download = `${id}.receipt.json`;
-  link.click();
-  URL.revokeObjectURL(link.href);
 }

@@ -1,6 +1,6 @@
 // The dashboard: looks every few seconds, and puts what it gets into the page.
 
-import {call, cyx, element, fill, keepKey, keyIsKnown, money, setRate, short, usd, when} from "./parts.js";
+import {call, cyx, element, fill, keepKey, keyIsKnown, money, saver, setRate, short, usd, when} from "./parts.js";
 import {showJobs} from "./jobs.js";
 import {offerModels} from "./talk.js";
 
@@ -28,12 +28,13 @@ function showFigures(network, jobs) {
 function showAnswers(answers) {
   fill($("answer-rows"),
     ["When", "Model", ["Node", "more"], ["Key", "more"], ["Read", "number more"], ["Written", "number"], ["First word", "number more"],
-      ["Tokens/s", "number more"], ["CYX", "number"], ...dollars()],
+      ["Tokens/s", "number more"], ["CYX", "number"], ...dollars(), "Receipt"],
     answers.slice(0, 20).map((one) => [
       when(one.at_ms), [one.model.replace(NODE, ":$1"), "", one.model], [short(one.worker), "more", one.worker], [one.key || "–", "more"],
       [String(one.prompt_tokens), "number more"], [String(one.generated_tokens), "number"],
       [`${one.first_ms} ms`, "number more"], [pace(one), "number more"], [cyx(one.cost_micro_cyx), "number"],
-      ...dollars(one.cost_micro_cyx / 1e6)]),
+      ...dollars(one.cost_micro_cyx / 1e6),
+      saver("Save", `v1/answers/${one.receipt_id}/receipt`, `${one.receipt_id}.receipt.json`)]),
     "Nobody has asked yet. The first answer takes a second or two longer: a contract is made for it.");
 }
 

@@ -34,21 +34,39 @@ export async function* eventsOf(reply) {
 
 export function element(tag, text = "", kind = "", title = "") {
   const made = document.createElement(tag);
-  made.textContent = text;  // never as markup: strangers write some of it
+  if (text !== "") made.append(text);  // never as markup: strangers write some of it
   if (kind) made.className = kind;
   if (title) made.title = title;
   return made;
 }
 
-/** A table. Cells are texts, or [text, class, title]. */
+/** A button that saves what the gateway has at a path. */
+export function saver(text, path, name) {
+  const button = element("button", text, "quiet");
+  button.id = name;
+  button.addEventListener("click", async () => {
+    try {
+      const link = Object.assign(element("a"), {href: URL.createObjectURL(await (await call(path)).blob()), download: name});
+      link.click();
+      URL.revokeObjectURL(link.href);
+    } catch (error) {
+      button.after(element("p", error.message, "bad"));
+    }
+  });
+  return button;
+}
+
+/** A table. Cells are texts or elements, or [one of those, class, title]. What had the focus has it again. */
 export function fill(table, heads, rows, nothing) {
   const line = (tag, cells) => {
     const row = document.createElement("tr");
     row.append(...cells.map((cell) => element(tag, ...[cell].flat())));
     return row;
   };
+  const focused = table.contains(document.activeElement) ? document.activeElement.id : "";
   if (rows.length) table.replaceChildren(line("th", heads), ...rows.map((row) => line("td", row)));
   else table.replaceChildren(line("td", [[nothing, "dim"]]));
+  if (focused) document.getElementById(focused)?.focus({preventScroll: true});
 }
 
 export const short = (id) => id.slice(0, 8);

@@ -34,6 +34,8 @@ async def check_on_chain(receipt: dict[str, Any], ledger: LedgerClient, rpc: His
     contract, program = found.contract, Pubkey.from_bytes(network.program)
     past = await _instructions(rpc, network.program, bytes(contract_address(program, contract.job)))
     _one(past, START, "start")
+    if found.evidence.answered and await ledger.contract(contract.job) is not None:
+        return [f"chain: contract {receipt['job']} was started and is open: its worker is paid when it ends"]
     finish = _one(past, FINISH, "finish")
     paid = finish.accounts[JURORS_FROM:]
     for juror in contract.right or contract.decided:

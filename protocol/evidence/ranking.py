@@ -111,7 +111,7 @@ def terms_of(announce: Announce, bid: Bid, slot: int) -> Terms:
 
 def units_text(kind: JobKind, units: int, terms: Terms) -> str:
     """How much of a contract was done. Answers may come to fewer tokens than there was room for."""
-    return f"{units} of {'at most ' if kind == 'infer' else ''}{terms.units} units"
+    return f"{units} of {'at most ' if kind in ('infer', 'converse') else ''}{terms.units} units"
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,6 +4,9 @@ Its readable fields follow from signed evidence: the award with all bids that it
 jurors and buyer signed. `verify_receipt` recomputes each from the evidence. What nobody else signs (timeline,
 transactions) is covered by the buyer's signature over a digest per field, so one flipped bit is found and the field
 named. That the jurors were drawn by lot only the chain can tell: `cyxnode receipt verify --rpc` asks it.
+
+An answer in a conversation has no claim and no jurors. Its receipt is that of the contract if it had ended there, and
+its result is what the worker has signed of this one answer.
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ from math import isfinite
 from typing import Any
 
 from ..contract.accounts import Contract, State
-from ..contract.money import laid, payments
+from ..contract.money import earned, laid, payments
 from ..contract.statements import NO_DIGEST, Kind, verdict_message
 from ..envelope import codec
 from ..envelope.codec import read_json
@@ -25,7 +28,9 @@ from ..envelope.identity import KeyPair, verify
 from ..errors import CyxError, LocalError, RemoteError
 from ..limits.deal import CLAIM_MAX_BYTES
 from ..limits.shared import MICRO
+from ..messages.conversation import Answered
 from ..messages.deal import AcceptAnswer, ClaimFile, Opinion
+from ..order import ConversationOrder, decode_order, order_hash
 from ..units import MicroCyx, NodeId, base58, parse_id
 from .ranking import AwardAudit, audit, units_text
 
@@ -47,6 +52,8 @@ class Evidence:
     file: bytes = b""
     opinions: tuple[bytes, ...] = ()  # of the jurors who decided
     acceptance: bytes = b""  # the buyer's AcceptAnswer
+    order: bytes = b""  # of a conversation, encoded
+    answered: bytes = b""  # its worker's Answered
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,6 +145,7 @@ def derived(found: Settled) -> dict[str, Any]:
             "file": evidence.file.hex(),
             "opinions": [raw.hex() for raw in evidence.opinions],
             "acceptance": evidence.acceptance.hex(),
+            **({"order": evidence.order.hex(), "answered": evidence.answered.hex()} if evidence.answered else {}),
         },
         "job": base58(contract.job),
         "requester": base58(contract.requester),
@@ -153,15 +161,41 @@ def derived(found: Settled) -> dict[str, Any]:
         },
         "units": {"paid": contract.units, "all": contract.terms.units},
         "verified_by": [base58(node) for node in contract.right or contract.decided],
-        "result": {
-            "uri": f"ipfs://{claim.result}",
-            "bytes": claim.result_bytes,
-            "claim_sha256": contract.digest.hex(),
-            "merkle_root": claim.root.hex(),
-        }
-        if claim
-        else {},
+        "result": _answer(found) if evidence.answered else _claimed(found),
         "metrics": _metrics(claim.losses) if claim else {},
+    }
+
+
+def _claimed(found: Settled) -> dict[str, Any]:
+    if (claim := found.claim) is None:
+        return {}
+    return {
+        "uri": f"ipfs://{claim.result}",
+        "bytes": claim.result_bytes,
+        "claim_sha256": found.contract.digest.hex(),
+        "merkle_root": claim.root.hex(),
+    }
+
+
+def _answer(found: Settled) -> dict[str, Any]:
+    """RemoteError names the evidence that does not hold."""
+    contract, evidence = found.contract, found.evidence
+    order = _named("evidence.order", decode_order, evidence.order)
+    if not isinstance(order, ConversationOrder) or order_hash(evidence.order) != contract.terms.spec_hash:
+        raise RemoteError("evidence.order: not the conversation that was awarded")
+    signed = _named("evidence.answered", open_as, evidence.answered, found.network.genesis, Answered)
+    said = signed.message
+    before = said.units - order.units_of(said.prompt_tokens, said.generated_tokens)
+    if (signed.sender, said.job, said.units) != (contract.worker, contract.job, contract.units) or before < 0:
+        raise RemoteError("evidence.answered: not the worker's answer that the buyer has accepted")
+    return {
+        "answer": said.number,
+        "model": order.model.hex(),
+        "sha256": said.digest.hex(),
+        "prompt_tokens": said.prompt_tokens,
+        "generated_tokens": said.generated_tokens,
+        "outcome": said.outcome,
+        "cost_micro_cyx": earned(contract.terms, said.units) - earned(contract.terms, before),
     }
 
 
@@ -221,7 +255,8 @@ def open_receipt(receipt: dict[str, Any]) -> Settled:
     if {name: type(value) for name, value in draw.items()} != {"draw": int, "fault": bool} or not 0 <= draw["draw"] < 7:
         raise LocalError("is none that the program makes", field="receipt.draw")
     award, file, acceptance = (bytes.fromhex(said[name]) for name in ("award", "file", "acceptance"))
-    evidence = Evidence(award, file, tuple(bytes.fromhex(raw) for raw in said["opinions"]), acceptance)
+    order, answered = (bytes.fromhex(said.get(name, "")) for name in ("order", "answered"))
+    evidence = Evidence(award, file, tuple(map(bytes.fromhex, said["opinions"])), acceptance, order, answered)
     return settled(Network(genesis, program, NodeId(treasury)), evidence, **draw)
 
 
@@ -240,6 +275,8 @@ def _verify(receipt: dict[str, Any]) -> list[str]:
     ]
     if found.claim is not None:
         lines.append("the claim's file is the one that was signed for")
+    if found.evidence.answered:
+        lines.append(f"the worker signed answer {receipt['result']['answer']}, its hash and its tokens; no jury saw it")
     if jurors:
         lines.append(f"{len(jurors)} jurors signed {'RIGHT' if contract.right else contract.state.name}")
     if contract.state is State.PAID:

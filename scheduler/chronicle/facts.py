@@ -79,7 +79,7 @@ class Declined(Fact, frozen=True, tag="declined"):
 class Kept(Fact, frozen=True, tag="kept"):
     """A signed envelope, as evidence; the newest of its kind counts, and of opinions the newest of each juror."""
 
-    what: Literal["award", "claim", "opinion"]
+    what: Literal["award", "claim", "opinion", "order"]
     raw: Annotated[bytes, Meta(max_length=CHRONICLE_RECORD_MAX_BYTES)]
     by: Annotated[bytes, Meta(max_length=ID_BYTES)] = b""  # the juror whose opinion it is
 

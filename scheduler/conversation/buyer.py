@@ -16,7 +16,7 @@ import trio
 from ...protocol.contract.accounts import Contract
 from ...protocol.contract.statements import Kind, verdict_message
 from ...protocol.envelope import codec
-from ...protocol.envelope.envelope import open_any
+from ...protocol.envelope.envelope import Signed, open_any
 from ...protocol.errors import LocalError, PeerUnreachable, RemoteError, TransientError
 from ...protocol.evidence.replies import Reply
 from ...protocol.inference import InferTask
@@ -120,11 +120,12 @@ class Conversation:
             if stop:
                 await self._send(stream, Stop(job=prompt.job, number=prompt.number))
             while True:
-                message = await self._next(stream)
-                match message:
+                signed = await self._next(stream)
+                match message := signed.message:
                     case Piece(number=prompt.number):
                         heard.take(message)
                     case Answered(number=prompt.number):
+                        heard.signed = signed.raw
                         return message
                     case _:
                         raise RemoteError(f"the worker sent {type(message).__name__} out of turn", peer=stream.peer)
@@ -170,7 +171,7 @@ class Conversation:
     async def _send(self, stream: Stream, message: msgspec.Struct) -> None:
         await stream.send(self.office.party.wire.seal(message))
 
-    async def _next(self, stream: Stream) -> object:
+    async def _next(self, stream: Stream) -> Signed[msgspec.Struct]:
         with trio.move_on_after(ANSWER_SILENT_S):
             frame = await stream.receive()
             if frame is None:
@@ -178,7 +179,7 @@ class Conversation:
             signed = open_any(frame, self.office.party.wire.genesis, max_bytes=FRAME_MAX_BYTES)
             if signed.sender != self.contract.worker:
                 raise RemoteError("a piece is signed by somebody else", peer=self.contract.worker)
-            return signed.message
+            return signed
         raise TransientError(f"the worker has been silent for {ANSWER_SILENT_S:.0f} s")
 
     async def _drop(self) -> None:

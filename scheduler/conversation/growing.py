@@ -18,7 +18,7 @@ from ...protocol.limits.shared import TEXT_MAX_CHARS
 from ...protocol.messages.conversation import Answered, Outcome, Piece, Prompt
 from ...protocol.ports.compute import InferenceSession, Models
 from ...protocol.ports.transport import Stream
-from .tab import FREE, Tab
+from .tab import FREE, Tab, digest_of
 
 
 @dataclass(slots=True)
@@ -64,10 +64,11 @@ class Growing:
         """Say how it ended, and what it counts for."""
         if outcome in FREE:
             self._read = self._written = 0
+        digest = digest_of("".join(one.text for one in self.pieces), (one.vector for one in self.pieces))
         self.answered = Answered(
             job=self.prompt.job, number=self.prompt.number, outcome=outcome, prompt_tokens=self._read,
             generated_tokens=self._written, units=self.tab.total(self._read, self._written), excess_ppm=excess_ppm,
-            reason=reason[:TEXT_MAX_CHARS],
+            digest=digest, reason=reason[:TEXT_MAX_CHARS],
         )  # fmt: skip
         self._ended.set()
         self._tell()

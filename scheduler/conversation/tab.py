@@ -7,8 +7,9 @@ that may stay unpaid, and the buyer has signed for nothing that did not come.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
+from hashlib import sha256
 
 from ...protocol.errors import LocalError, RemoteError
 from ...protocol.evidence.replies import Reply
@@ -62,6 +63,7 @@ class Answer:
         self._told, self._weighed = "", 0
         self.outcome: Outcome = "failed"  # until it has ended
         self.prompt_tokens = self.generated_tokens = self.units = 0
+        self.signed = b""  # the worker's Answered in its envelope, once that has come
         self.again()
 
     def again(self) -> None:
@@ -120,6 +122,11 @@ class Answer:
             self._weigh(new)
 
 
+def digest_of(text: str, vectors: Iterable[bytes]) -> bytes:
+    """Of an answer, as `Answered` has it."""
+    return sha256(text.encode() + b"".join(vectors)).digest()
+
+
 def overcharged(tab: Tab, prompt: Prompt, heard: Answer, answered: Answered) -> str:
     """Why the buyer must not sign for an answer, or ''. A model server that has nothing to say counts the end of its
     answer, and tells no token."""
@@ -137,4 +144,6 @@ def overcharged(tab: Tab, prompt: Prompt, heard: Answer, answered: Answered) -> 
         return f"{vectors} vectors came for {len(prompt.task.prompts)} texts"
     if written > len(heard.text.encode()) + SILENT_TOKENS_MAX:
         return f"{written} tokens are charged for {len(heard.text.encode())} bytes of text"
+    if (answered.job, answered.digest) != (prompt.job, digest_of(heard.text, heard.vectors)):
+        return "the worker has signed for another answer than came"
     return ""

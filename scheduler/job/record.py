@@ -14,9 +14,10 @@ from ...protocol.contract.accounts import Contract
 from ...protocol.contract.statements import Kind, verdict_message
 from ...protocol.envelope.envelope import open_as
 from ...protocol.errors import LocalError
-from ...protocol.evidence.receipt import VERSION, Evidence, Network, derived, settled, sign_receipt
+from ...protocol.evidence.receipt import VERSION, Evidence, Network, Settled, derived, settled, sign_receipt
 from ...protocol.limits.job import PROGRESS_KEPT_MS
 from ...protocol.limits.shared import MICRO
+from ...protocol.messages.conversation import Answered
 from ...protocol.messages.deal import AcceptAnswer, Moment, Opinion, Progress
 from ...protocol.ports.machine import Clock, Journal
 from ..chronicle.chronicle import Chronicle, begin_chronicle
@@ -132,20 +133,43 @@ class JobRecord:
 def build_receipt(told: Chronicle, office: Office, contract: Contract, *, accepted: bool) -> dict[str, Any]:
     """Of a job that has ended with `contract`, as it stood last. Raises RemoteError when the evidence does not prove
     it: then nothing could be verified."""
-    network, wire, kept = Network(*office.network, office.config.treasury), office.party.wire, told.evidence
-    evidence = Evidence(kept.get("award", b""), kept.get("claim", b""), _deciding(told, wire, contract))
-    if accepted:
-        message = verdict_message(*office.network, contract, Kind.RIGHT)
-        signed = AcceptAnswer(job=contract.job, units=contract.units, signature=wire.key.sign(message))
-        evidence = replace(evidence, acceptance=wire.seal(signed))
+    kept, opinions = told.evidence, _deciding(told, office.party.wire, contract)
+    acceptance = _acceptance(office, contract) if accepted else b""
+    evidence = Evidence(kept.get("award", b""), kept.get("claim", b""), opinions, acceptance)
+    found = settled(_network(office), evidence, draw=contract.draw, fault=contract.fault)
+    return _receipt(told, office, found, told.ended_at_ms)
+
+
+def answer_receipt(told: Chronicle, office: Office, answered: bytes, at_ms: int) -> dict[str, Any]:
+    """Of an answer in a conversation, by its worker's `Answered`, which we have signed for at this Unix time. It is the
+    same whenever it is made. Raises the same."""
+    network, kept = _network(office), told.evidence
+    evidence = Evidence(kept.get("award", b""), order=kept.get("order", b""), answered=answered)
+    units = open_as(answered, network.genesis, Answered).message.units
+    contract = replace(settled(network, evidence, draw=0, fault=False).contract, units=units)
+    found = settled(network, replace(evidence, acceptance=_acceptance(office, contract)), draw=0, fault=False)
+    until_then = {name: ms for name, ms in told.stages.items() if ms <= at_ms}
+    return _receipt(replace(told, stages=until_then), office, found, at_ms)
+
+
+def _network(office: Office) -> Network:
+    return Network(*office.network, office.config.treasury)
+
+
+def _acceptance(office: Office, contract: Contract) -> bytes:
+    wire, message = office.party.wire, verdict_message(*office.network, contract, Kind.RIGHT)
+    return wire.seal(AcceptAnswer(job=contract.job, units=contract.units, signature=wire.key.sign(message)))
+
+
+def _receipt(told: Chronicle, office: Office, found: Settled, ended_ms: int) -> dict[str, Any]:
     receipt = {
         "version": VERSION,
         "transactions": dict(told.transactions),
         "timeline_ms": {name: at_ms - told.placed_at_ms for name, at_ms in told.stages.items()},
-        "completed_in_ms": told.ended_at_ms - told.placed_at_ms,
-        **derived(settled(network, evidence, draw=contract.draw, fault=contract.fault)),
+        "completed_in_ms": ended_ms - told.placed_at_ms,
+        **derived(found),
     }
-    return sign_receipt(receipt, wire.key)
+    return sign_receipt(receipt, office.party.wire.key)
 
 
 def _deciding(told: Chronicle, wire: Wire, contract: Contract) -> tuple[bytes, ...]:

@@ -18,6 +18,7 @@ import psutil
 import pytest
 
 from commands import descendants, left_over, ready_line, started, until
+from cyxnode.protocol.evidence.receipt import verify_receipt
 from patience import HANG_S
 from small_model import EMBEDDER, small_gguf
 
@@ -194,7 +195,10 @@ def test_the_dashboard_is_used_by_keyboard(gateway: dict[str, Any], browser: Any
     page.keyboard.type(FRANCE)
     page.keyboard.press("Enter")
     page.wait_for_selector("#talk small:has-text('CYX')")
-    page.wait_for_selector("#answer-rows td:has-text('smollm2')")
+    page.focus("#answer-rows tr:has-text('smollm2') button")
+    with page.expect_download() as receipt:
+        page.keyboard.press("Enter")
+    assert verify_receipt(json.loads(receipt.value.path().read_text()))
     order = {"model": "smollm2", "prompt": FRANCE, "max_tokens": 8}
     httpx.post(f"{gateway['url']}/v1/jobs", json=order, headers={"x-api-key": gateway["key"]}).raise_for_status()
     page.focus("summary:has-text('1 prompt to')")

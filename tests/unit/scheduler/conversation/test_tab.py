@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from hashlib import sha256
+
 import pytest
 
 from cyxnode.protocol.errors import RemoteError
@@ -21,9 +23,21 @@ def test_a_model_server_with_nothing_to_say_is_paid_for_the_end(written: int, fi
     prompt = Prompt(job=bytes(32), number=1, task=ask("Hello"), reply=b"")
     said = Answered(
         job=bytes(32), number=1, outcome="end", prompt_tokens=5, generated_tokens=written,
-        units=TAB.total(5, written), excess_ppm=0, reason="",
+        units=TAB.total(5, written), digest=sha256().digest(), excess_ppm=0, reason="",
     )  # fmt: skip
     assert (overcharged(TAB, prompt, Answer(prompt.task), said) == "") == fine
+
+
+@pytest.mark.parametrize(("job", "text"), [(bytes(32), b"No"), (b"j" * 32, b"Yes")])
+def test_no_answer_is_paid_that_its_receipt_would_not_prove(job: bytes, text: bytes) -> None:
+    prompt = Prompt(job=bytes(32), number=1, task=ask("Hello"), reply=b"")
+    heard = Answer(prompt.task)
+    heard.take(Piece(job=bytes(32), number=1, sequence=0, text="Yes", tokens=bytes(4)))
+    said = Answered(
+        job=job, number=1, outcome="end", prompt_tokens=5, generated_tokens=1, units=TAB.total(5, 1),
+        digest=sha256(text).digest(), excess_ppm=0, reason="",
+    )  # fmt: skip
+    assert "another answer" in overcharged(TAB, prompt, heard, said)
 
 
 @pytest.mark.parametrize(("text", "tokens"), [("a" * PIECE_MAX_CHARS, b""), ("", bytes(4 * PREDICT_MAX))])

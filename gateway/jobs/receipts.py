@@ -1,0 +1,64 @@
+"""`GET /v1/answers/ID/receipt`: who wrote an answer, with which model, and for how much, for anybody to check.
+
+Few are ever asked for. So the journal keeps no more of an answer than its worker's signed last message, which has none
+of its words, and the receipt is made of that and the contract's chronicle when somebody wants it.
+"""
+
+from __future__ import annotations
+
+import msgspec
+import structlog
+from starlette.requests import Request
+from starlette.responses import Response
+
+from ...protocol.errors import LocalError
+from ...protocol.units import base58
+from ...scheduler.job.record import answer_receipt
+from ...scheduler.wire.party import Party
+from ..dialects.reply import written
+from ..door.keys import Key
+from ..limits import RECEIPTS_MAX
+from ..lines.spoken import Said
+from ..refusals import Refused
+from .looking import Counter
+
+BY_ID, BY_PLACE, NEXT = b"gateway/answer/", b"gateway/answer-place/", b"gateway/answers"
+log = structlog.get_logger()
+
+
+class _Stub(msgspec.Struct, frozen=True, array_like=True):
+    """What is kept of a receipt."""
+
+    key: str  # the digest of who asked
+    job: bytes
+    at_ms: int
+    signed: bytes
+
+
+def keep_receipt(party: Party, key: Key, said: Said) -> None:
+    """In the place of the one that is RECEIPTS_MAX older. A full disk withholds no answer that is paid for."""
+    journal, name = party.journal, BY_ID + said.receipt.encode()
+    place = journal.get(NEXT) or b"0"
+    try:
+        if old := journal.get(BY_PLACE + place):
+            journal.note(old, b"")
+        journal.note(BY_PLACE + place, name)
+        journal.note(name, msgspec.msgpack.encode(_Stub(key.digest, said.job, party.wire.clock.unix_ms(), said.signed)))
+        journal.note(NEXT, b"%d" % ((int(place) + 1) % RECEIPTS_MAX))
+    except LocalError as error:
+        log.warning("receipt not kept", job=base58(said.job), cause=str(error))
+
+
+async def show_answer_receipt(counter: Counter, request: Request) -> Response:
+    """Of one answer: what anybody can check with `cyxnode receipt verify`."""
+    name, key, service = request.path_params["name"], counter.key, counter.desk.service
+    kept = service.party.journal.get(BY_ID + name.encode(errors="replace"))
+    stub = msgspec.msgpack.decode(kept, type=_Stub) if kept else None
+    if stub is None or not (key.sees_all or key.digest == stub.key):
+        fix = f"take the header x-cyxnode-receipt of an answer that has ended, one of the last {RECEIPTS_MAX}"
+        raise Refused(404, f"there is no answer {name[:64]}", field="receipt_id", fix=fix)
+    try:
+        told = counter.desk.book.find(base58(stub.job))
+    except LocalError:
+        raise Refused(404, "its contract is not kept any more", field="receipt_id", fix="fetch it sooner") from None
+    return written(answer_receipt(told, service.buyer.office, stub.signed, stub.at_ms))
