@@ -80,6 +80,7 @@ WORKING: dict[tuple[str, str], Working] = {
     ("GET", "/v1/jobs/{name}"): looking.show_job,
     ("DELETE", "/v1/jobs/{name}"): looking.cancel_job,
     ("GET", "/v1/jobs/{name}/events"): looking.watch_job,
+    ("GET", "/v1/jobs/{name}/result"): looking.fetch_result,
     ("GET", "/v1/jobs/{name}/receipt"): looking.show_receipt,
     ("GET", "/v1/answers/{name}/receipt"): show_answer_receipt,
 }

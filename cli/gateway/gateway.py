@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
@@ -98,6 +99,8 @@ def gateway(options: GatewayOptions) -> None:
         raise LocalError("is for programs of this machine", field="no_key", fix="listen on 127.0.0.1, or use keys")
     if options.places and not options.local:
         raise LocalError("is served by --local", field="from", fix="add --local, or see cyxnode models add")
+    if math.isnan(options.usd_per_cyx):
+        raise LocalError("is no number", field="usd_per_cyx", fix="say what one CYX is worth, as 0.05")
     budget = parse_budget(options.budget)
     models = _local_models(options) if options.local else []
     run_until_told(partial(_serve, options, models, budget), until_stdin_closes=options.until_stdin_closes)

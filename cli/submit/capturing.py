@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+from pathlib import Path
 
 import click
 
+from ...client.requester.packed import write_packed
 from ...client.text import size_text
 from ...executor.device.determinism import choose_device, configure_environment, pin_torch
 from ...executor.worker.programs import open_work
@@ -15,8 +17,9 @@ from ...protocol.ports.compute import Order
 from ...scheduler.job.wish import Wish
 
 
-def try_here(wish: Wish, *, as_json: bool) -> int:
-    """Do what a node does before it binds itself, and say what it found. Raises LocalError where it would decline."""
+def try_here(wish: Wish, *, as_json: bool, pack: Path | None = None) -> int:
+    """Do what a node does before it binds itself, and say what it found. Raises LocalError where it would decline.
+    A training that works is written to `pack`."""
     order = wish.order
     assert isinstance(order, ProgramOrder)
     units, unit = ("steps", "step") if wish.kind == "train" else ("batches", "batch")
@@ -31,6 +34,8 @@ def try_here(wish: Wish, *, as_json: bool) -> int:
             break
     if found.objection:
         raise LocalError(found.objection, field="job", fix="look at the first batch, and at the recipe")
+    if pack is not None:
+        write_packed(wish, pack)
     facts = {
         units: wish.units,
         f"{unit}_ms": found.unit_ms,
@@ -47,6 +52,6 @@ def try_here(wish: Wish, *, as_json: bool) -> int:
     click.echo(
         f"it works: {wish.units} {units} take {wish.units * found.unit_ms / 1000:.1f} s on this machine\n"
         f"a node would get {size_text(facts['data_bytes'])} of model and data, and tell {told}\n"
-        "Nothing was sent"
+        f"Nothing was sent{f'; {pack} holds all of it' if pack else ''}"
     )
     return 0

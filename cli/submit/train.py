@@ -33,6 +33,7 @@ class TrainOptions(SubmitOptions):
     """What `cyxnode submit train` is told."""
 
     dry_run: bool
+    pack: Path | None
     show: bool
     picture: Path | None
 
@@ -48,6 +49,11 @@ class TrainOptions(SubmitOptions):
 )
 @click.option("--estimate", is_flag=True, help="Print the live price range and stop.")
 @click.option("--dry-run", is_flag=True, help="Check the whole order and try its first step here, without a network.")
+@click.option(
+    "--pack",
+    type=click.Path(path_type=Path, dir_okay=False),
+    help="The same, then write model, data and recipe into this file, which a gateway takes.",
+)
 @click.option("--show", is_flag=True, help="Print what was captured of the model, layer by layer, and stop.")
 @click.option("--picture", type=click.Path(path_type=Path, dir_okay=False), help="Draw the same into an SVG, and stop.")
 @click.option("--faucet", is_flag=True, help="Ask the local chain's faucet for tokens and fees.")
@@ -59,17 +65,17 @@ def submit_train(job: Path, options: TrainOptions) -> int:
     somebody else has to go on."""
     from ...client.requester.orders import read_order
 
-    if job.is_file() and not (options.dry_run or options.show or options.picture):
+    if job.is_file() and not (options.dry_run or options.pack or options.show or options.picture):
         options.client()  # a wrong key is told before the model is captured, which takes a while
     wish, prepared = read_order(job, options.budget)
     if options.show or options.picture is not None:
         from .showing import show
 
         return show(prepared, job.name, options.picture, as_json=options.as_json)
-    if options.dry_run:
+    if options.dry_run or options.pack:
         from .capturing import try_here
 
-        return try_here(wish, as_json=options.as_json)
+        return try_here(wish, as_json=options.as_json, pack=options.pack)
 
     async def make_wish(_: BuyerService) -> Wish:
         await trio.lowlevel.checkpoint()

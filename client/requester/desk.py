@@ -101,12 +101,16 @@ class Desk:
         if job is not None and job.run is not None and not job.ended:
             await job.run.cancel()
 
-    async def result(self, name: str) -> Result:
-        """Wait for the end of a job, and for what it brings. Raises why nobody could follow it to its end."""
+    async def ended(self, name: str) -> Chronicle:
+        """Wait for the end of a job, and for its files. Raises why nobody could follow it to its end."""
         job = self._found(name)
         if job is not None:
             await job.finished()
-        told = self.book.find(name)
+        return self.book.find(name)
+
+    async def result(self, name: str) -> Result:
+        """The same, with what it brings."""
+        told = await self.ended(name)
         return read_result(told, self.book.results(told))
 
     async def balance(self) -> Balance:

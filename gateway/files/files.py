@@ -18,8 +18,8 @@ from ..limits import FILES_MAX_BYTES
 from .cabinet import Cabinet
 
 _ADDING = Lock()  # each file is counted before the next one comes, whichever thread brings it
-Purpose = Literal["batch", "fine-tune", "batch_output", "fine-tune-results"]
-UPLOADED = get_args(Purpose)[:2]
+Purpose = Literal["batch", "fine-tune", "training", "batch_output", "fine-tune-results"]
+UPLOADED = get_args(Purpose)[:3]
 
 
 class File(msgspec.Struct, frozen=True, kw_only=True):

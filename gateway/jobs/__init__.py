@@ -1,1 +1,1 @@
-"""Jobs over HTTP: prompts whose answers a jury verifies, and whatever this identity has ordered."""
+"""Jobs over HTTP: prompts and trainings that a jury verifies, whatever this identity has ordered, and receipts."""

@@ -5,14 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from pathlib import Path
 
 import msgspec
 import trio
 from starlette.requests import Request
-from starlette.responses import Response
+from starlette.responses import FileResponse, Response
 from starlette.types import Receive, Scope, Send
 
 from ...client.limits import JOBS_LISTED_MAX
+from ...client.requester.book import RESULTS
 from ...client.requester.desk import Desk
 from ...client.requester.summary import JobSummary
 from ...scheduler.chronicle.phases import FINAL, JobPhase
@@ -58,10 +60,21 @@ async def show_job(counter: Counter, request: Request) -> Response:
     one = await counter.find(request)
     card = _card(one) | {"metrics": counter.desk.metrics.get(one.number)}
     if one.status == JobPhase.SETTLED.value:
-        result = await counter.desk.result(one.job_id)
-        card["result"] = [dict(answer) for answer in result.answers] or one.result
-        card["receipt_id"] = one.job_id if result.receipt is not None else None
+        files = counter.desk.book.results(await counter.desk.ended(one.job_id))
+        card["receipt_id"] = one.job_id if "receipt" in files else None
+        if "answers" in files:
+            card["result"] = (await counter.desk.result(one.job_id)).answers
     return written(card)
+
+
+async def fetch_result(counter: Counter, request: Request) -> Response:
+    """The weights of a training or its predictions as safetensors, answers as JSON; waits for the end of the job."""
+    name, book = (await counter.find(request)).job_id, counter.desk.book
+    told = await counter.desk.ended(name)
+    path = next((path for what, path in book.results(told).items() if what in RESULTS), None)
+    if path is None:
+        raise Refused(404, f"{name} has brought nothing: {told.shortcoming or told.phase.value}", field="job_id")
+    return FileResponse(path, media_type="application/octet-stream", filename=Path(path).name)
 
 
 async def show_receipt(counter: Counter, request: Request) -> Response:

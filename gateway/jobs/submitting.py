@@ -1,22 +1,29 @@
-"""`POST /v1/jobs`: prompts for one model, sold as a job. Its answers come when jurors have found them right."""
+"""`POST /v1/jobs`: prompts for one model, or a packed training. Its result comes when jurors have found it right."""
 
 from __future__ import annotations
 
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
-from typing import Any
+from typing import Any, Literal
 
+import msgspec
+import trio
 from starlette.requests import Request
 from starlette.responses import Response
 
 from ...client.asking import wish_for
+from ...client.requester.packed import read_packed
 from ...protocol.errors import LocalError
 from ...protocol.inference import InferTask
 from ...protocol.units import MicroCyx, parse_cyx
-from ..dialects.fields import Body
+from ...scheduler.job.wish import Wish
+from ...scheduler.sale.sellers import Sellers
+from ..dialects.fields import Body, read_object
 from ..dialects.law import LawFields, Temperature
 from ..dialects.reply import written
 from ..dialects.tasks import Text, checked, form_of, tokens_of
 from ..door.orders import Orders
+from ..files.files import Files
 from ..lines.market import Market
 
 HARMLESS = frozenset(["client_key", "metadata", "timestamp"])
@@ -36,14 +43,39 @@ class JobFields(LawFields, kw_only=True):
     budget: str | float | None = None
 
 
+class TrainingFields(msgspec.Struct, kw_only=True):
+    """`file` is the id of what `cyxnode submit train --pack` has written. `budget`, in CYX, replaces its own."""
+
+    type: Literal["training"]
+    file: str
+    budget: str | float | None = None
+
+
 JOB = Body(JobFields, harmless=HARMLESS)
+TRAINING = Body(TrainingFields, harmless=HARMLESS)
 
 
 async def submit(market: Market, orders: Orders, request: Request) -> Response:
-    """Order answers that a jury verifies. Returns once the job is about to be announced."""
-    asked = await JOB.read(request)
+    """Order answers or a training, which a jury verifies. Returns once the job is about to be announced."""
+    key, fields = request.scope["key"], await read_object(request)
+    if fields.get("type") == "training":
+        wish = await _training(market, Files(orders.budgets.keys.folder_of(key)), TRAINING.of(fields))
+    else:
+        wish = await _answers(market, JOB.of(fields))
+    name, now = await orders.place(key, wish), datetime.now(UTC)
+    starts = now + timedelta(seconds=market.service.starts_in_s(wish) or 0)
+    told = {"submitted_at": now.isoformat(), "estimated_start": starts.isoformat()}
+    return written({"job_id": name, "status": "pending", **told}, status=202)
+
+
+async def _training(market: Market, files: Files, asked: TrainingFields) -> Wish:
+    wish = await trio.to_thread.run_sync(read_packed, files.path(files.records.get(asked.file)))
+    return replace(wish, budget=_budget(asked.budget) or wish.budget, sellers=Sellers(only=market.only))
+
+
+async def _answers(market: Market, asked: JobFields) -> Wish:
     if asked.type not in ("inference", "infer"):
-        raise LocalError("is no kind that is ordered here", field="type", fix="inference; trainings by cyxnode submit")
+        raise LocalError("is no kind that is ordered here", field="type", fix="inference or training")
     task = InferTask(
         prompts=(asked.prompt,) if isinstance(asked.prompt, str) else tuple(asked.prompt),
         system=asked.system,
@@ -51,9 +83,9 @@ async def submit(market: Market, orders: Orders, request: Request) -> Response:
         num_predict=tokens_of(asked.max_tokens),
         **asked.law,
     )
-    budget = MicroCyx(0) if asked.budget is None else parse_cyx(str(asked.budget), field="budget")
-    wish = wish_for(await market.find(asked.model, vectors=False, judged=True), checked(task, "prompt"), budget)
-    name, now = await orders.place(request.scope["key"], wish), datetime.now(UTC)
-    starts = now + timedelta(seconds=market.service.starts_in_s(wish) or 0)
-    told = {"submitted_at": now.isoformat(), "estimated_start": starts.isoformat()}
-    return written({"job_id": name, "status": "pending", **told}, status=202)
+    served = await market.find(asked.model, vectors=False, judged=True)
+    return wish_for(served, checked(task, "prompt"), _budget(asked.budget))
+
+
+def _budget(said: str | float | None) -> MicroCyx:
+    return MicroCyx(0) if said is None else parse_cyx(str(said), field="budget")

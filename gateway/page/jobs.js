@@ -68,5 +68,6 @@ async function result(id) {
   if (job.worker) parts.push(element("p", `Node ${short(job.worker)}${job.verified_by.length ? `, found right by ${job.verified_by.map(short).join(", ")}` : ""}`));
   if (Array.isArray(job.result)) parts.push(...job.result.flatMap((one, index) => [element("h3", `Answer ${index + 1}`), element("pre", one.text.trimStart())]));
   if (job.receipt_id) parts.push(element("p"), saver("Save the receipt", `v1/jobs/${id}/receipt`, `${id}.receipt.json`));
+  if (job.receipt_id && job.kind === "train") parts.push(" ", saver("Save the weights", `v1/jobs/${id}/result`, `${id}.safetensors`));
   return parts;
 }

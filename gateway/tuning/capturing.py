@@ -1,8 +1,8 @@
 """`python -m cyxnode.gateway.tuning.capturing FOLDER`: make an order of a model and a file of conversations.
 
 A process of its own, so that the gateway holds neither torch nor the model. It gets a Wanted on its standard input and
-leaves in FOLDER what is sent: the terms, a file for each blob, and the adapter's configuration. What is wrong with the
-model or the data comes back on its standard output.
+leaves in FOLDER the packed training and the adapter's configuration. What is wrong with the model or the data comes
+back on its standard output.
 """
 
 from __future__ import annotations
@@ -13,17 +13,14 @@ from typing import Any
 
 import msgspec
 
+from ...client.requester.packed import write_packed
 from ...protocol.errors import LocalError
-from ...protocol.order import decode_order, encode_order
-from ...protocol.units import MicroCyx
-from ...scheduler.job.wish import Wish
-from ...scheduler.sale.sellers import Sellers
 
 EPOCHS, BATCH, LEARNING_RATE = 3, 4, 2e-4
 RANK, ALPHA = 8, 16
 PROJECTIONS = ("q_proj", "v_proj", "o_proj", "up_proj", "down_proj")
 """Layers of most language models that an adapter changes; others have all their linear ones changed."""
-_TERMS = "terms.msgpack"
+PACKED = "training.order"
 
 
 class Wanted(msgspec.Struct, frozen=True, kw_only=True):
@@ -44,37 +41,6 @@ class Refusal(msgspec.Struct, frozen=True):
     message: str
     field: str
     fix: str
-
-
-class _Terms(msgspec.Struct, frozen=True, kw_only=True):
-    """A wish without its blobs."""
-
-    order: bytes
-    work_mflop: int
-    state_bytes: int
-    judged_bytes: int
-    memory_mb: int
-    metrics: tuple[str, ...]
-
-
-def take_wish(folder: Path, budget: MicroCyx, sellers: Sellers) -> Wish:
-    """What the process has left. The blobs are not needed there any more."""
-    terms = msgspec.msgpack.decode((folder / _TERMS).read_bytes(), type=_Terms)
-    blobs = dict[str, bytes]()
-    for path in folder.glob("*.blob"):
-        blobs[path.stem] = path.read_bytes()
-        path.unlink()
-    return Wish(
-        order=decode_order(terms.order),
-        blobs=blobs,
-        work_mflop=terms.work_mflop,
-        state_bytes=terms.state_bytes,
-        judged_bytes=terms.judged_bytes,
-        memory_mb=terms.memory_mb,
-        metrics=terms.metrics,
-        budget=budget,
-        sellers=sellers,
-    )
 
 
 def main(folder: Path) -> int:
@@ -104,18 +70,7 @@ def _capture(wanted: Wanted, folder: Path) -> None:
         batch_size=wanted.batch_size,
         recipe=recipe,
     )
-    wish = captured(job, Terms())
-    for cid, blob in wish.blobs.items():
-        (folder / f"{cid}.blob").write_bytes(blob)
-    terms = _Terms(
-        order=encode_order(wish.order),
-        work_mflop=wish.work_mflop,
-        state_bytes=wish.state_bytes,
-        judged_bytes=wish.judged_bytes,
-        memory_mb=wish.memory_mb,
-        metrics=wish.metrics,
-    )
-    (folder / _TERMS).write_bytes(msgspec.msgpack.encode(terms))
+    write_packed(captured(job, Terms()), folder / PACKED)
 
 
 def _named(link: Path, file: str) -> Path:

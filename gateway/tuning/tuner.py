@@ -5,6 +5,7 @@ A gateway that begins anew takes up those that have not ended.
 
 from __future__ import annotations
 
+import dataclasses
 import shutil
 import sys
 import time
@@ -21,6 +22,7 @@ from msgspec.structs import replace
 
 from ...client.local.shelf import is_on_shelf, name_of, put_on_shelf
 from ...client.requester.desk import Desk
+from ...client.requester.packed import read_packed
 from ...client.requester.result import Result
 from ...protocol.errors import CyxError, ExecutionFailed, LocalError
 from ...protocol.units import JobId, parse_cyx
@@ -33,7 +35,7 @@ from ..files.cabinet import Cabinet
 from ..files.files import Files
 from ..limits import EVENTS_MAX
 from ..lines.market import Market
-from .capturing import BATCH, EPOCHS, LEARNING_RATE, Refusal, Wanted, take_wish
+from .capturing import BATCH, EPOCHS, LEARNING_RATE, PACKED, Refusal, Wanted
 from .tuning import ENDED, Event, Hyperparameters, Tuning
 
 CONFIG, WEIGHTS = "adapter_config.json", "adapter_model.safetensors"
@@ -112,7 +114,8 @@ class Tuner:
         async with self._memory:
             await _capture(_wanted(job, Files(self.keys.folder_of(key))), folder)
             budget, sellers = parse_cyx(job.budget, field="budget"), Sellers(only=self.market.only)
-            contract = await self.orders.place(key, take_wish(folder, budget, sellers))
+            wish = await trio.to_thread.run_sync(read_packed, folder / PACKED)
+            contract = await self.orders.place(key, dataclasses.replace(wish, budget=budget, sellers=sellers))
         return self._change(key, job, contract=contract, status="queued")
 
     async def _follow(self, key: Key, job: Tuning, folder: Path) -> None:

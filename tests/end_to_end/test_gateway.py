@@ -17,7 +17,8 @@ import httpx
 import psutil
 import pytest
 
-from commands import descendants, left_over, ready_line, started, until
+from commands import cyxnode, descendants, job_file, left_over, ready_line, started, until
+from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.evidence.receipt import verify_receipt
 from patience import HANG_S
 from small_model import EMBEDDER, small_gguf
@@ -162,6 +163,22 @@ def test_a_model_is_fine_tuned_by_openais_client(gateway: dict[str, Any], tmp_pa
         asked: Any = [{"role": "user", "content": "Say 3"}]
         said = client.chat.completions.create(model=done.fine_tuned_model, messages=asked, max_tokens=4)
         assert said.usage is not None and said.usage.completion_tokens > 0
+
+
+def test_any_module_is_trained_by_the_jobs_api(gateway: dict[str, Any], tmp_path: Path) -> None:
+    packed = cyxnode(tmp_path, "submit", "train", str(job_file(tmp_path)), "--pack", str(tmp_path / "order"))
+    assert packed.returncode == 0, packed.stderr
+    with httpx.Client(base_url=gateway["url"], headers={"x-api-key": gateway["key"]}, timeout=HANG_S) as client:
+        file = client.post("/v1/files", data={"purpose": "training"}, files={"file": (tmp_path / "order").read_bytes()})
+        placed = client.post("/v1/jobs", json={"type": "training", "file": file.json()["id"], "budget": 4})
+        job = f"/v1/jobs/{placed.json()['job_id']}"
+        assert "event: progress" in client.get(f"{job}/events").text
+        done = client.get(job).json()
+        assert (done["status"], done["budget_micro_cyx"]) == ("completed", 4_000_000)
+        assert done["metrics"]["validation"]["accuracy"] > 0.5
+        receipt = client.get(f"{job}/receipt").json()
+        assert "3 jurors signed RIGHT" in verify_receipt(receipt)
+        assert receipt["result"]["uri"] == f"ipfs://{cid_of(client.get(f'{job}/result').content)}"
 
 
 @pytest.fixture

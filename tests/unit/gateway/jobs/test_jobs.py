@@ -42,8 +42,13 @@ async def test_what_is_wrong_is_said_at_once(tmp_path: Path, autojump_clock: Moc
     async with opened(tmp_path) as here, httpx.AsyncClient(base_url=here.url, timeout=3_600) as client:
         client.headers["x-api-key"] = here.key
         assert (await client.get("/v1/jobs/unknown")).status_code == 404
-        refused = await client.post("/v1/jobs", json={"type": "training", "model": "sim", "prompt": "Well"})
+        refused = await client.post("/v1/jobs", json={"type": "mining", "model": "sim", "prompt": "Well"})
         assert refused.status_code == 400 and refused.json()["error"]["param"] == "type"
+        file = await client.post("/v1/files", data={"purpose": "training"}, files={"file": "import os"})
+        order = {"type": "training", "file": file.json()["id"]}
+        assert "--pack" in (await client.post("/v1/jobs", json=order)).json()["error"]["message"]
+        other = {"x-api-key": here.office.keys.add("other")}
+        assert (await client.post("/v1/jobs", json=order, headers=other)).status_code == 404
         assert (await client.get("/v1/network")).json()["nodes"]
         page = await client.get("/", headers={"accept": "text/html"})
         assert "<title>cyxnode</title>" in page.text and "default-src 'none'" in page.headers[POLICY]
@@ -61,7 +66,7 @@ async def test_a_key_sees_its_own_jobs_alone(tmp_path: Path, autojump_clock: Moc
         for key, seen in ((mine, [job]), (other, []), (owner, [job])):
             client.headers["x-api-key"] = key
             assert [one["job_id"] for one in (await client.get("/v1/jobs")).json()["data"]] == seen
-            for path in ("", "/events", "/receipt"):
+            for path in ("", "/events", "/result", "/receipt"):
                 assert (await client.get(f"/v1/jobs/{job}{path}")).status_code == (200 if seen else 404)
         assert (await client.delete(f"/v1/jobs/{job}", headers={"x-api-key": other})).status_code == 404
 
@@ -154,8 +159,9 @@ async def test_all_that_is_served_is_described(tmp_path: Path, autojump_clock: M
             for method, operation in operations.items():
                 assert operation["summary"], path
                 for body in operation.get("requestBody", {}).get("content", {}).values():
-                    name = body["schema"].get("$ref", "").rpartition("/")[2]
-                    assert name in told["components"]["schemas"] or body["schema"]["properties"], (method, path)
+                    for schema in body["schema"].get("anyOf", [body["schema"]]):
+                        name = schema.get("$ref", "").rpartition("/")[2]
+                        assert name in told["components"]["schemas"] or schema["properties"], (method, path)
 
 
 POLICY = "content-security-policy"

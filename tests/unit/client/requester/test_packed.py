@@ -1,0 +1,57 @@
+"""A packed training comes back as it was, or is refused with a reason."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from cyxnode.client.requester.packed import read_packed, write_packed
+from cyxnode.protocol.envelope.cid import cid_of
+from cyxnode.protocol.errors import LocalError
+from cyxnode.protocol.order import ConversationOrder, TrainOrder
+from cyxnode.protocol.units import MicroCyx
+from cyxnode.scheduler.job.wish import Wish
+
+ORDER = TrainOrder(
+    program=cid_of(b"program"), train=cid_of(b"data"), first_state=cid_of(b"state"), optimizer="sgd",
+    learning_rate_nano=1, epochs=1, steps=9, seed=0, secret=bytes(32),
+)  # fmt: skip
+WISH = Wish(
+    order=ORDER, blobs={cid_of(blob): blob for blob in (b"state", b"program", b"data")}, work_mflop=1, state_bytes=2,
+    judged_bytes=3, budget=MicroCyx(4), memory_mb=5, region="eu", device="cuda", worth_micro_per_s=6,
+    metrics=("loss", "accuracy"), patience=7,
+)  # fmt: skip
+
+
+@pytest.mark.parametrize("wish", [WISH, replace(WISH, patience=None)])
+def test_it_comes_back_and_outlives_its_file(wish: Wish, tmp_path: Path) -> None:
+    write_packed(wish, path := tmp_path / "order")
+    found = read_packed(path)
+    path.unlink()
+    assert found == wish
+
+
+def test_what_is_cut_short_or_damaged_is_refused(tmp_path: Path) -> None:
+    write_packed(WISH, path := tmp_path / "order")
+    whole = path.read_bytes()
+    for number, data in enumerate([*(whole[:size] for size in range(len(whole))), whole + b"!", whole[:-1] + b"!"]):
+        (path := tmp_path / str(number)).write_bytes(data)
+        with pytest.raises(LocalError, match="is no packed training"):
+            read_packed(path)
+
+
+@pytest.mark.parametrize(
+    "wish",
+    [
+        replace(WISH, order=ConversationOrder(model=bytes(32), secret=bytes(32))),
+        replace(WISH, budget=MicroCyx(-1)),
+        replace(WISH, work_mflop=-1),
+        replace(WISH, region=65 * "a"),
+    ],
+)
+def test_so_is_what_no_announce_of_a_training_could_say(wish: Wish, tmp_path: Path) -> None:
+    write_packed(wish, path := tmp_path / "order")
+    with pytest.raises(LocalError, match="is no packed training"):
+        read_packed(path)
