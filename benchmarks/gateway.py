@@ -73,7 +73,8 @@ async def unknown(client: httpx.AsyncClient) -> float:
 
 
 async def measure(client: httpx.AsyncClient, gateway: psutil.Process, repetitions: int, streams: int) -> dict[str, Any]:
-    """In turns; the least times, which other work on the machine has slowed least."""
+    """In turns. To the first token the least times, which other work on the machine has slowed least; of the pace the
+    median of all pairs, since whole answers differ by a tenth on a shared machine, the fastest ones too."""
     files = small_model(4_096)
     loaded, pairs = await LlamaInference().load(files), list[tuple[Times, Times]]()
     await streamed(client, 0, SHORT)  # buys the contract
@@ -86,6 +87,8 @@ async def measure(client: httpx.AsyncClient, gateway: psutil.Process, repetition
     worked_s = _worked_s(gateway) - worked_s
     await loaded.free()
     bare, bought = (tuple(map(min, zip(*times, strict=True))) for times in zip(*pairs, strict=True))
+    shares = sorted(own[1] / through[1] for own, through in pairs)
+    outside = max(0, int(repetitions / 2 - 0.98 * repetitions**0.5) - 1)  # of the median's 95 % interval, on each side
     strange, ends = [await unknown(client) for _ in range(repetitions)], list[Times | None]()
 
     async def one(number: int) -> None:
@@ -97,7 +100,11 @@ async def measure(client: httpx.AsyncClient, gateway: psutil.Process, repetition
     return {
         "first_token_alone_ms": 1_000 * bare[0],
         "first_token_added_ms": 1_000 * (bought[0] - bare[0]),
-        "throughput_share": bare[1] / bought[1],
+        "throughput_share": median(shares),
+        "throughput_share_low": shares[outside],
+        "throughput_share_high": shares[-1 - outside],
+        "throughput_share_fastest": bare[1] / bought[1],
+        "repetitions": repetitions,
         "cpu_ms_per_token": 1_000 * worked_s / (repetitions * TOKENS),
         "unknown_model_ms": 1_000 * median(strange),
         "streams": streams,
@@ -121,7 +128,7 @@ async def with_client(ready: dict[str, Any], gateway: psutil.Process, repetition
 def main() -> int:
     """1 when a target is missed."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--repetitions", type=int, default=11)
+    parser.add_argument("--repetitions", type=int, default=51)
     parser.add_argument("--streams", type=int, default=200)
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
