@@ -7,7 +7,7 @@ TOKEN_UNITS_MAX = 10_000  # units that one token may count for
 assert TOKEN_UNITS_MAX * 100_000 < UNITS_MAX, "a contract would not hold a conversation of 100,000 tokens"
 PIECE_MAX_CHARS = 4_096
 PIECES_MAX = 2 * PREDICT_MAX  # of one answer. A token that comes alone with much text makes several.
-PIECES_APART_S = 0.04  # between two of them: a fast model writes several tokens in that time
+PIECES_APART_S = 0.08  # between two of them: a fast model writes several tokens in that time
 REPLY_MAX_BYTES = 64 * 1024  # of an answer that is sent to be judged
 SILENT_TOKENS_MAX = 8  # tokens that may add no byte to the text: those that steer, and a character cut off
 SIGNED_WITHIN_S = 60.0  # after an answer has ended, its buyer signs, or comes back to do so
