@@ -24,6 +24,7 @@ sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
 
 from commands import ready_line, started
 from cyxnode.executor.backends.llama import LlamaInference, LlamaModel
+from cyxnode.gateway.limits import SOUGHT_AGAIN_S
 from cyxnode.protocol.inference import InferTask, TokensGenerated
 from small_model import small_gguf, small_model
 
@@ -63,8 +64,9 @@ async def streamed(client: httpx.AsyncClient, number: int, tokens: int) -> Times
     return None
 
 
-async def unknown(client: httpx.AsyncClient) -> float:
+async def unknown(client: httpx.AsyncClient, after_s: float = 0) -> float:
     """Seconds until somebody hears that there is no such model, and which there are."""
+    await trio.sleep(after_s)
     began = time.perf_counter()
     said = [{"role": "user", "content": "Hello"}]
     reply = await client.post("/v1/chat/completions", json={"model": "gpt-9", "messages": said})
@@ -89,6 +91,7 @@ async def measure(client: httpx.AsyncClient, gateway: psutil.Process, repetition
     bare, bought = (tuple(map(min, zip(*times, strict=True))) for times in zip(*pairs, strict=True))
     shares = sorted(own[1] / through[1] for own, through in pairs)
     outside = max(0, int(repetitions / 2 - 0.98 * repetitions**0.5) - 1)  # of the median's 95 % interval, on each side
+    sought = [await unknown(client, SOUGHT_AGAIN_S) for _ in range(11)]  # nodes are asked for each of these
     strange, ends = [await unknown(client) for _ in range(repetitions)], list[Times | None]()
 
     async def one(number: int) -> None:
@@ -106,7 +109,8 @@ async def measure(client: httpx.AsyncClient, gateway: psutil.Process, repetition
         "throughput_share_fastest": bare[1] / bought[1],
         "repetitions": repetitions,
         "cpu_ms_per_token": 1_000 * worked_s / (repetitions * TOKENS),
-        "unknown_model_ms": 1_000 * median(strange),
+        "unknown_model_ms": 1_000 * median(sought),
+        "unknown_model_in_a_row_ms": 1_000 * median(strange),
         "streams": streams,
         "streams_lost": ends.count(None),
     }

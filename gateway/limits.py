@@ -23,6 +23,7 @@ PACE_ANSWERS = 9  # last answers of a node by which its pace is known
 PACE_TOKENS_MIN = 16  # that an answer has to have to tell it
 PACE_KEPT_S = 3_600.0  # for which an answer counts for it
 PACES_MAX = 1_024  # nodes whose paces are kept, for each model that they have answered with
+SOUGHT_AGAIN_S = 1.0  # between two searches for models that nobody is known to serve
 FASTEST_ASKED = 64  # nodes that are put in order, where the fastest is to answer
 OFFERS_LISTED_MAX = 10  # of one model, the cheapest first, that the dashboard shows
 ANSWERS_LISTED_MAX = 200  # of the last answers, whose costs the dashboard shows

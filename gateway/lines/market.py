@@ -8,13 +8,16 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 from statistics import mode
 
+import trio
+
 from ...client.asking import Offers, Served, among, fitting, named, served_instead
+from ...client.cache import Cache
 from ...protocol.errors import LocalError
 from ...protocol.messages.presence import ModelOffer
 from ...protocol.units import NodeId, parse_id
 from ...scheduler.requester import BuyerService
 from ...scheduler.sale.sellers import Sellers
-from ..limits import FASTEST_ASKED
+from ..limits import FASTEST_ASKED, SOUGHT_AGAIN_S
 from ..refusals import Refused
 from .paces import Paces
 from .yardstick import Yardstick
@@ -34,6 +37,8 @@ class Market:
     usd_per_cyx: float = 0.0
     yardstick: Yardstick = field(default_factory=Yardstick)
     paces: Paces = field(default_factory=Paces)
+    _seeking: trio.Lock = field(default_factory=trio.Lock)
+    _sought: Cache[None, bool] = field(default_factory=lambda: Cache(1, SOUGHT_AGAIN_S))
 
     async def look(self) -> None:
         """Ask who is there, unless that was a moment ago."""
@@ -52,7 +57,7 @@ class Market:
         plain = name.removesuffix(":latest")
         found = self._wanted(plain)
         if found is None:  # it may be new
-            await self.service.presence.exchange.survey()
+            await self._seek()
             found = self._wanted(plain)
         if found is None:
             raise Refused(
@@ -62,6 +67,13 @@ class Market:
                 fix=served_instead(self._offers(), vectors=bool(vectors)),
             )
         return found if vectors is None else fitting(found, self._offers(), vectors=vectors, judged=judged)
+
+    async def _seek(self) -> None:
+        """Ask who is there, once for all who want to know just now: nodes slow down whoever asks without a pause."""
+        async with self._seeking:
+            if not self._sought.get(None):
+                await self.service.presence.exchange.survey()
+                self._sought.put(None, True)
 
     def _wanted(self, name: str) -> Served | None:
         offers = self._offers()

@@ -11,7 +11,7 @@ from trio.testing import MockClock
 from conversation_world import CHEAPER as OTHER
 from conversation_world import MODEL, serving
 from cyxnode.executor.text.model import model_id
-from cyxnode.gateway.limits import PACE_KEPT_S, PACES_MAX
+from cyxnode.gateway.limits import PACE_KEPT_S, PACES_MAX, SOUGHT_AGAIN_S
 from cyxnode.gateway.lines.market import MEANT
 from cyxnode.gateway.lines.paces import Pace, Paces, pace_of
 from cyxnode.gateway.refusals import Refused
@@ -92,6 +92,29 @@ async def test_a_name_means_what_it_meant_when_it_was_first_asked(autojump_clock
         assert world.service.party.journal.get(MEANT + b"sim") == model_id(MODEL)
         await here.market.find(model_id(MODEL).hex().upper())
         assert len(list(world.service.party.journal.items(MEANT))) == 1, "an id can be spelt in millions of ways"
+
+
+async def test_unknown_names_do_not_have_nodes_asked_again_and_again(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    surveys = list[float]()
+
+    async def survey(_: object) -> None:
+        surveys.append(trio.current_time())
+        await trio.sleep(0.1)
+
+    async def refused(name: str) -> None:
+        with pytest.raises(Refused):
+            await here.market.find(name)
+
+    async with board() as (here, world):
+        monkeypatch.setattr(type(world.service.presence.exchange), "survey", survey)
+        for expected in 1, 2:
+            async with trio.open_nursery() as nursery:
+                for name in "abcdef":
+                    nursery.start_soon(refused, name)
+            assert len(surveys) == expected
+            await trio.sleep(SOUGHT_AGAIN_S)
 
 
 async def test_a_gateway_buys_from_none_but_those_that_it_is_told(autojump_clock: MockClock) -> None:
