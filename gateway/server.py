@@ -12,8 +12,9 @@ from ..postponed import postponed
 from ..protocol.errors import LocalError, first_error
 from .limits import ANSWER_TAKEN_S
 
-# hardly anybody speaks HTTP/2 without TLS, and it would take 2 MB
-with postponed(("h2.events", "httpcore2._async.http2", "httpcore2._sync.http2", "hypercorn.protocol.h2")):
+# hardly anybody speaks HTTP/2 without TLS, no WebSocket is served, and they would take 2.5 MB
+_HTTP2 = "h2.events", "httpcore2._async.http2", "httpcore2._sync.http2", "hypercorn.protocol.h2"
+with postponed((*_HTTP2, "hypercorn.protocol.ws_stream")):
     import httpcore2  # noqa: F401 -- that of the chain's client
     import hypercorn.trio.run
     from hypercorn.config import Config
