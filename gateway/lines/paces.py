@@ -10,6 +10,7 @@ from typing import NamedTuple
 import trio
 
 from ...client.asking import Served, tokens_per_s
+from ...protocol.latest import Latest
 from ...protocol.units import NodeId
 from ..limits import PACE_ANSWERS, PACE_KEPT_S, PACE_TOKENS_MIN, PACES_MAX
 
@@ -25,16 +26,14 @@ class Pace(NamedTuple):
 class Paces:
     """Of the last answers of each node with each model, and when they came."""
 
-    _heard: dict[tuple[bytes, NodeId], deque[tuple[float, Pace]]] = field(default_factory=dict)
+    _heard: Latest[tuple[bytes, NodeId], deque[tuple[float, Pace]]] = field(default_factory=lambda: Latest(PACES_MAX))
 
     def learn(self, served: Served, node: NodeId, pace: Pace) -> bool:
         """One more answer. Whether the node turns out to be less than half as fast as it was thought to be."""
         before, key = self._believed(served, node), (served.model, node)
-        kept = self._heard.pop(key, None) or deque(maxlen=PACE_ANSWERS)
+        kept = self._heard.get(key) or deque(maxlen=PACE_ANSWERS)
         kept.append((trio.current_time(), pace))
         self._heard[key] = kept  # the last one to be forgotten
-        while len(self._heard) > PACES_MAX:
-            del self._heard[next(iter(self._heard))]
         return 2 * self._believed(served, node) < before
 
     def of(self, model: bytes, node: NodeId) -> Pace:
