@@ -23,6 +23,7 @@ class Kind(IntEnum):
     RIGHT = 2
     FALSE = 3
     OVERLOOKED = 4
+    INCONCLUSIVE = 5  # a unit lies just beyond its tolerance: the claim is neither paid nor slashed
 
 
 def job_id(requester: NodeId, number: int) -> JobId:

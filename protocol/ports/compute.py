@@ -70,10 +70,11 @@ class WorkDone:
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """What a juror found: nothing against the claim, a false unit, or that it was not shown what it asked for."""
+    """What a juror found: nothing against the claim, a false unit, a unit just beyond its tolerance (INCONCLUSIVE), or
+    that it was not shown what it asked for."""
 
-    kind: Kind | None  # RIGHT, FALSE or OVERLOOKED; None: not shown, so nothing is signed
-    unit: Leaf  # the false one; 0 when there is none
+    kind: Kind | None  # RIGHT, FALSE, OVERLOOKED or INCONCLUSIVE; None: not shown, so nothing is signed
+    unit: Leaf  # the false or inconclusive one; 0 when there is none
     reason: str
 
 
