@@ -12,7 +12,7 @@ from hashlib import sha256
 from typing import Annotated, ClassVar, Literal
 
 import msgspec
-from msgspec import Meta
+from msgspec import UNSET, Meta, UnsetType
 from msgspec.structs import replace
 
 from .errors import RemoteError
@@ -26,7 +26,7 @@ from .limits.compute import (
 )
 from .limits.conversation import TOKEN_UNITS_MAX
 from .limits.shared import SPEC_MAX_BYTES
-from .units import Bytes32, CidText, JobKind
+from .units import Bytes32, CidText, JobKind, Precision
 
 TokenUnits = Annotated[int, Meta(ge=1, le=TOKEN_UNITS_MAX)]
 
@@ -46,6 +46,11 @@ class _Order(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag_field=
     def before(self) -> int:
         """Units that were done before this order, which goes on there."""
         return getattr(self, "first_step", 0) + getattr(self, "first_batch", 0)
+
+    @property
+    def precision(self) -> Precision:
+        """The arithmetic of a training or of predictions. An order that names none is float32."""
+        return "bf16" if getattr(self, "mixed_precision", UNSET) == "bf16" else "float32"
 
 
 class TrainOrder(_Order, frozen=True, kw_only=True, tag="train"):
@@ -71,6 +76,7 @@ class TrainOrder(_Order, frozen=True, kw_only=True, tag="train"):
     first_state: CidText  # the state that they led to. At step 0 its moments are zero, and left out.
     seed: Annotated[int, Meta(ge=0, le=2**53)]
     secret: Bytes32
+    mixed_precision: Literal["bf16"] | UnsetType = UNSET  # absent for float32; read it as `precision`
 
     def __post_init__(self) -> None:
         if self.first_step >= self.steps:
@@ -93,6 +99,7 @@ class PredictOrder(_Order, frozen=True, kw_only=True, tag="predict"):
     first_batch: Annotated[int, Meta(ge=0, lt=STEPS_MAX)] = 0  # batches that are done already
     first_outputs: CidText | None = None  # what they gave: the result begins with it
     secret: Bytes32
+    mixed_precision: Literal["bf16"] | UnsetType = UNSET  # absent for float32; read it as `precision`
 
     def __post_init__(self) -> None:
         if self.first_batch >= self.batches:
@@ -147,6 +154,11 @@ KINDS: dict[type[AnyOrder], Literal["train", "predict", "infer", "converse"]]
 KINDS = {TrainOrder: "train", PredictOrder: "predict", AnswerOrder: "infer", ConversationOrder: "converse"}
 """As an announce names them."""
 _DECODER = msgspec.msgpack.Decoder(AnyOrder)
+
+
+def mixed_precision_of(precision: Precision) -> Literal["bf16"] | UnsetType:
+    """The value of an order's `mixed_precision`. A float32 order leaves it out, so each order has one encoding."""
+    return UNSET if precision == "float32" else precision
 
 
 def as_judged(order: AnyOrder) -> AnyOrder:

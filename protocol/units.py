@@ -21,6 +21,7 @@ CidText = Annotated[str, Meta(max_length=128, pattern=r"^b[a-z2-7]{20,120}\Z")]
 MicroCyx = NewType("MicroCyx", int)
 Lamports = NewType("Lamports", int)
 JobKind = Literal["train", "predict", "infer", "converse"]
+Precision = Literal["float32", "bf16"]  # of a training or of predictions: see `protocol/precision.py`
 
 _ALPHABET = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"
 

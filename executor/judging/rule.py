@@ -51,10 +51,11 @@ class Finding:
     excess: float
     reason: str = ""
     unclear: bool = False  # rounding decides about this step: nobody can judge it
+    inconclusive: bool = False  # in the grey zone just beyond a bf16 limit: not paid, and not slashed
 
     @property
     def false(self) -> bool:
-        return not self.unclear and self.excess > 1
+        return not self.unclear and not self.inconclusive and self.excess > 1
 
 
 def judge_step(

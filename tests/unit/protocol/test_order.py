@@ -75,6 +75,8 @@ def test_an_order_travels_and_has_one_name() -> None:
         ("first_step", 100),
         ("seed", -1),
         ("secret", b"short"),
+        ("mixed_precision", "float32"),
+        ("mixed_precision", None),
         ("unknown", 1),
     ],
 )
@@ -91,6 +93,13 @@ TALK = ConversationOrder(model=b"m" * 32, secret=b"s" * 32)
 @pytest.mark.parametrize("sent", [order(), USE, ASKED, TALK])
 def test_the_bytes_say_what_kind_of_order_it_is(sent: AnyOrder) -> None:
     assert decode_order(encode_order(sent)) == sent
+
+
+@pytest.mark.parametrize("plain", [order(), USE])
+def test_only_a_bf16_order_names_its_precision(plain: TrainOrder | PredictOrder) -> None:
+    mixed = decode_order(encode_order(replace(plain, mixed_precision="bf16")))
+    assert (plain.precision, mixed.precision) == ("float32", "bf16")
+    assert b"precision" not in encode_order(plain)
 
 
 def test_a_conversation_weighs_its_tokens() -> None:
