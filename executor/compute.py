@@ -10,6 +10,7 @@ from ..protocol.messages.deal import ClaimFile
 from ..protocol.messages.presence import ModelOffer
 from ..protocol.order import ProgramOrder, decode_order
 from ..protocol.ports.compute import Finding, Models, Order, Show, WorkSession
+from ..protocol.slots import DeviceSlot
 from .answers.compute import AnswerCompute
 from .worker.runner import ProcessRunner
 
@@ -25,6 +26,10 @@ class NodeCompute:
     def pools(self) -> tuple[bytes, ...]:
         """Trainings first."""
         return (FLOAT32, *(self._answers.pools if self._answers is not None else ()))
+
+    @property
+    def slots(self) -> tuple[DeviceSlot, ...]:
+        return (self._runner.slot,)
 
     @property
     def description(self) -> dict[str, str]:

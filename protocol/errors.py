@@ -82,6 +82,11 @@ class ExecutionFailed(CyxError):
     exit_code = 6
 
 
+class DeviceFailed(ExecutionFailed):
+    """This node's hardware or its libraries failed: a driver error, no memory, a missing kernel. It says nothing about
+    the order or about a claim, so nobody is blamed or slashed for it."""
+
+
 class OrderAtFault(ExecutionFailed):
     """A step of an order cannot be done on any machine: a label that does not exist, numbers that are not finite."""
 

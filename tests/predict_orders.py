@@ -24,6 +24,7 @@ from cyxnode.protocol.messages.deal import ClaimFile
 from cyxnode.protocol.messages.presence import ModelOffer
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import Attempt, BatchDone, Finding, Order, Show, WorkDone
+from cyxnode.protocol.slots import cpu_slot
 from cyxnode.protocol.tree import Part, ShownState
 from cyxnode.scheduler.job.wish import Wish
 from training_orders import CPU, result_of, small_module
@@ -105,6 +106,7 @@ class PredictCompute:
     quits: int = 0
     judged: int = 0
     pools = (FLOAT32,)
+    slots = (cpu_slot(64_000),)
 
     @property
     def description(self) -> dict[str, str]:

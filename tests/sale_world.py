@@ -26,6 +26,7 @@ from cyxnode.protocol.messages.trade import Announce
 from cyxnode.protocol.order import encode_order, order_hash
 from cyxnode.protocol.ports.compute import Attempt, Order, WorkSession
 from cyxnode.protocol.ports.ledger import Ledger
+from cyxnode.protocol.slots import DeviceSlot, cpu_slot
 from cyxnode.protocol.units import JobId, NodeId
 from cyxnode.scheduler.chronicle.facts import AnyFact
 from cyxnode.scheduler.sale.buying import Buying, Sale
@@ -77,6 +78,7 @@ class ModelCompute:
 
     attempt: Attempt = field(default_factory=lambda: Attempt(900, 900_000, 100_000, ""))
     pools: tuple[bytes, ...] = (POOL,)
+    slots: tuple[DeviceSlot, ...] = (cpu_slot(8_000),)
     opened: int = 0
     fails: CyxError | None = None
 

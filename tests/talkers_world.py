@@ -15,6 +15,7 @@ from cyxnode.executor.answers.compute import AnswerCompute
 from cyxnode.executor.text.model import ModelManifest
 from cyxnode.protocol.messages.presence import ModelOffer
 from cyxnode.protocol.ports.compute import Models
+from cyxnode.protocol.slots import cpu_slot
 from cyxnode.protocol.units import NodeId
 from cyxnode.scheduler.job.wish import Wish
 from cyxnode.scheduler.node import Node, open_node
@@ -27,6 +28,8 @@ WISH = Wish(order=ORDER, blobs={}, work_mflop=300_000, state_bytes=0, memory_mb=
 
 class ModelCompute(AnswerCompute):
     """A node that serves models and trains nothing."""
+
+    slots = (cpu_slot(1_000),)
 
     def __init__(self, models: Models) -> None:
         super().__init__(models)

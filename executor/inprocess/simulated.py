@@ -27,6 +27,7 @@ from ...protocol.messages.deal import ClaimFile
 from ...protocol.messages.presence import ModelOffer
 from ...protocol.order import TrainOrder
 from ...protocol.ports.compute import Attempt, BatchDone, Finding, Order, Show, WorkDone
+from ...protocol.slots import DeviceSlot, cpu_slot
 from ...protocol.tree import STATE, Part, PartHashes, ShownState, Tree, leaf_hash, part_hash
 from ..data.mapped import bytes_of
 
@@ -246,6 +247,11 @@ class SimulatedCompute:
     judged_s: float = 0.0
 
     pools = (POOL,)
+
+    @property
+    def slots(self) -> tuple[DeviceSlot, ...]:
+        """See the port."""
+        return (cpu_slot(self.memory_mb),)
 
     @property
     def description(self) -> dict[str, str]:

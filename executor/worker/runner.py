@@ -22,10 +22,12 @@ from ...protocol.messages.deal import ClaimFile
 from ...protocol.order import PredictOrder, decode_order
 from ...protocol.ports.compute import Finding, Order, Show
 from ...protocol.ports.machine import BlobFile
+from ...protocol.slots import DeviceSlot
 from ..device.class_digest import class_digest
 from ..device.determinism import USUAL, Arithmetic, DeviceChoice
 from ..limits import WORKER_MEMORY_MAX_BYTES, WORKER_SILENCE_MAX_S, WORKER_START_MAX_S, WORKER_TIME_MAX_S, WORKERS_MAX
 from ..text.model import ModelFiles, check_manifest, check_task
+from .capacity import SlotCapacity
 from .conversation import Conversation
 from .files import opened
 from .inference import ProcessInferenceSession
@@ -66,6 +68,12 @@ class ProcessRunner:
             "memory_mb": str(settings.memory_bytes >> 20),
         }
         self._places = Places(WORKERS_MAX)
+        self.capacity = SlotCapacity(ready.device, self._class)
+
+    @property
+    def slot(self) -> DeviceSlot:
+        """This node's hardware, with the memory that is free right now."""
+        return self.capacity.slot()
 
     @property
     def execution_class(self) -> bytes:

@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from ...protocol.errors import CyxError, ExecutionFailed, LocalError, RemoteError
+from ...protocol.errors import CyxError, DeviceFailed, ExecutionFailed, LocalError, RemoteError
 from ...protocol.inference import Generated, InferenceCheck, InferTask, TokensGenerated
 from ...protocol.limits.compute import ANSWERS_MAX_BYTES
 from ...protocol.ports.compute import Attempt, BatchDone, Finding, WorkDone
@@ -134,7 +134,7 @@ class Alive:
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """The command failed. `kind` says whose fault it is: local, remote or execution."""
+    """The command failed. `kind` says whose fault it is: local, remote, device or execution."""
 
     kind: str
     message: str
@@ -197,6 +197,8 @@ def to_failure(error: CyxError) -> Failure:
     """How an error travels to the node."""
     if isinstance(error, LocalError):
         return Failure("local", error.message, error.field, error.fix)
+    if isinstance(error, DeviceFailed):
+        return Failure("device", str(error))
     return Failure("remote" if isinstance(error, RemoteError) else "execution", str(error))
 
 
@@ -204,4 +206,6 @@ def from_failure(failure: Failure) -> CyxError:
     """The error as the node raises it."""
     if failure.kind == "local":
         return LocalError(failure.message, field=failure.field, fix=failure.fix)
+    if failure.kind == "device":
+        return DeviceFailed(failure.message)
     return RemoteError(failure.message) if failure.kind == "remote" else ExecutionFailed(failure.message)

@@ -19,6 +19,7 @@ from ..inference import Generated, InferenceCheck, InferTask, TokensGenerated
 from ..limits.deal import LOSSES_MAX
 from ..messages.deal import ClaimFile, Leaf, Metrics
 from ..messages.presence import ModelOffer
+from ..slots import DeviceSlot
 from ..tree import Part, ShownState
 from ..units import Bytes32
 from .machine import Blob
@@ -106,6 +107,10 @@ class Compute(Protocol):
 
     @property
     def pools(self) -> tuple[bytes, ...]: ...
+    @property
+    def slots(self) -> tuple[DeviceSlot, ...]:
+        """The hardware for trainings and predictions, as it is right now. A node has one slot."""
+
     @property
     def description(self) -> dict[str, str]:
         """`device`, `memory_mb`, `sandbox`, and what else an operator may want to know."""
