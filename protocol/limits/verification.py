@@ -1,0 +1,27 @@
+"""Verification of large training jobs: slices of states, the worker's checkpoints, and how long jurors wait."""
+
+from .shared import FRAME_MAX_BYTES
+
+# slices
+SLICED_FROM_BYTES = 64 * 10**6  # a larger state is judged on a sample of slices
+SLICE_BYTES = 4_096  # four BLAKE3 chunks, 1,024 weights
+SLICE_SHARE = 64  # one slice in so many is sampled
+SLICES_SAMPLED_MAX = 16_384  # by that share; each tensor gets a few slices besides
+SLICES_MAX = 57_344  # in one request
+assert 4 * SLICES_MAX + 4_096 < FRAME_MAX_BYTES, "a request for slices would fit no frame"
+SLICED_STATES_JUDGED = 3  # what a juror downloads of a sliced job, in states, unless it searches or rejects
+# the worker's disk
+CHECKPOINTS_MAX = 192
+"""A worker keeps between half as many and this many. Opening four random steps then replays 1 to 2 % of the job."""
+CHECKPOINTS_MIN = 14  # a node whose disk holds fewer, besides REBUILT_KEPT, declines a job of more steps than that
+REBUILT_KEPT = 10  # states that were rebuilt for one juror and are kept for the others
+# transfers
+PIECE_BYTES = 8 * 1024**2  # of a state or a result, in memory at a time
+IN_MEMORY_MAX_BYTES = 1024**2  # a larger part of a state is received into a file
+KEEPALIVE_INTERVAL_S = 10.0  # between two empty frames, which say that a state is still being rebuilt
+OPENINGS_PER_HOUR = 96  # states that one peer may have a worker open; an honest juror needs 85 at most
+# a juror's patience, for all states of one claim together
+WAITING_LEAST_S = 600.0
+WAITING_MICRO_PER_S = 200  # of the fee that buys one more second: the fee for a megabyte buys ten
+WAITING_MOST_S = 3 * 3_600.0
+PASSED_ON_S = 600.0  # for which a juror still gives other jurors the states that it has verified
