@@ -45,6 +45,9 @@ SLOWEST = 10  # times that a bid may take longer than the work would there; and 
 SLOWEST_LEAST_MS = 60_000
 PACE_WRONG_MOST = 4  # times that jobs may show a machine to be faster or slower than it has measured
 PACE_SHOWN_S = 3_600.0  # for which that is believed
+# pools
+LARGE_UNIT_MFLOP = 60 * REFERENCE_MFLOP_PER_S  # a job whose steps take a CPU core over a minute goes to a large pool
+LARGE_POOL_MIN_MFLOP_PER_S = 50 * REFERENCE_MFLOP_PER_S  # about 4 TFLOP/s in large matrix products
 # what judging costs a juror
 JUROR_COST_MICRO = 50_000  # to come at all; and JUROR_COST_MICRO_PER_MB for all that it fetches
 JUROR_COST_MICRO_PER_MB = 2_000
