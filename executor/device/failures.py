@@ -1,22 +1,60 @@
-"""How failures inside torch get their name: ExecutionFailed, in one line."""
+"""Whose failure an exception from torch is: this node's (DeviceFailed) or the order's (OrderAtFault).
+
+A juror rejects a claim whose step "nobody can do", so a wrong OrderAtFault slashes an honest worker, while a wrong
+DeviceFailed costs one verdict. Hence only a CPU can establish that an order is at fault. A GPU reports an order's bad
+index as a device-side assert, some calls later, which looks like any other broken kernel and leaves the process unable
+to use the GPU. Whoever needs to know repeats the step on the CPU.
+"""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import TYPE_CHECKING
 
-from ...protocol.errors import ExecutionFailed
+from ...protocol.errors import DeviceFailed, ExecutionFailed, OrderAtFault
+
+if TYPE_CHECKING:
+    import torch
+
+_OUT_OF_MEMORY = re.compile(r"allocate|out of memory|bad_alloc|ALLOC_FAILED")
+_LIBRARY = re.compile(
+    r"\b(CUDA|HIP|NCCL|NVRTC|NVML|cuDNN|cuFFT)\b|\b(CUDA|CUBLAS|CUDNN|CUFFT|CUSOLVER|CUSPARSE|NVRTC)_[A-Z]|NVIDIA driver"
+    r"|deterministic implementation|could not (create|execute) a primitive$|Resource temporarily unavailable"
+)
+"""Messages of drivers and libraries. oneDNN cannot "create a primitive" when it has no memory for its code."""
+_DEVICE_ERRORS = ("OutOfMemoryError", "AcceleratorError", "CudaError", "DeferredCudaCallError", "DistError")
+"""Classes of torch, by name: the node's own process never imports it."""
+
+
+def device_failure(error: BaseException) -> DeviceFailed | None:
+    """The error as a failure of the machine, if its type or its message shows that it is one."""
+    cause, classes = _cause(error), {kind.__name__ for kind in type(error).__mro__}
+    if classes & {"MemoryError", "OutOfMemoryError"} or _OUT_OF_MEMORY.search(cause):
+        return DeviceFailed(f"out of memory: {cause}" if cause else "out of memory")
+    if classes.intersection(_DEVICE_ERRORS) or _LIBRARY.search(cause):
+        return DeviceFailed(f"the device failed: {cause}")
+    return None
+
+
+def at_fault(error: Exception, what: str, device: torch.device) -> OrderAtFault | DeviceFailed:
+    """The error to raise because torch refused to compute `what` on `device`."""
+    if (failure := device_failure(error)) is not None:
+        return failure
+    if device.type != "cpu":
+        return DeviceFailed(f"{what} failed on {device}: {_cause(error)}")
+    return OrderAtFault(f"{what} cannot be computed: {_cause(error)}")
 
 
 @contextmanager
 def failures_named() -> Iterator[None]:
-    """torch reports what goes wrong in a computation, lack of memory first of all, as RuntimeError."""
+    """Turns what torch raises anywhere else into one line. A GPU may report a failure at any later call."""
     try:
         yield
-    except MemoryError:
-        raise ExecutionFailed("out of memory") from None
-    except RuntimeError as error:
-        cause = str(error).partition("\n")[0][:200]
-        if "allocate" in cause or "out of memory" in cause:
-            raise ExecutionFailed(f"out of memory: {cause}") from None
-        raise ExecutionFailed(f"the computation failed: {cause}") from None
+    except (MemoryError, RuntimeError) as error:
+        raise device_failure(error) or ExecutionFailed(f"the computation failed: {_cause(error)}") from None
+
+
+def _cause(error: BaseException) -> str:
+    return str(error).partition("\n")[0][:200]
