@@ -51,7 +51,7 @@ def _compare(shown: Tensor, own: Tensor, noise: Tensor | None) -> Finding:
     """`noise`: see `_noise`."""
     mine = _numbers(own)
     apart = (_numbers(shown) - mine).abs_().masked_fill_(~_alike(shown, own), math.inf)
-    each, beyond, allowed = _lengths(apart), apart, torch.zeros(len(own), dtype=torch.float64)
+    each, beyond, allowed = _lengths(apart), apart, mine.new_zeros(len(own))
     if noise is not None:
         beyond, allowed = (apart - ROUNDING_ALLOWED * noise).clamp_(min=0), ROUNDING_OF_ONE * _lengths(noise)
     whole = float(_excess(beyond.norm(), WHOLE_MAX * mine.norm()))

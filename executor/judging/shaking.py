@@ -38,8 +38,7 @@ class Noise:
     """Factors that are nearly 1, for one repetition after another."""
 
     def __init__(self, seed: int) -> None:
-        self._seed, self._places = seed, random.Random(seed)
-        self._sources: dict[torch.device, torch.Generator] = {}
+        self._places, self._source = random.Random(seed), torch.Generator().manual_seed(seed)
         self._drawn: dict[tuple[torch.device, torch.dtype], Tensor] = {}
 
     def like(self, value: Tensor) -> Tensor:
@@ -61,10 +60,9 @@ class Noise:
         return self._drawn[kind][at : at + count]
 
     def _draw(self, count: int, like: Tensor) -> Tensor:
-        if like.device not in self._sources:
-            self._sources[like.device] = torch.Generator(like.device).manual_seed(self._seed)
-        noise = torch.randn(count, generator=self._sources[like.device], dtype=like.dtype, device=like.device)
-        return noise.mul_(MOVED).add_(1)
+        # on the CPU, so that a seed means the same on every device
+        noise = torch.randn(count, generator=self._source, dtype=like.dtype)
+        return noise.mul_(MOVED).add_(1).to(like.device)
 
 
 class Shaken(TorchDispatchMode):  # type: ignore[no-untyped-call]
@@ -143,12 +141,14 @@ def _counts(named: Mapping[str, Any] | None) -> bool:
     return isinstance(kind, torch.dtype) and not kind.is_floating_point and not kind.is_complex
 
 
-def rounding(attempt: Callable[[], State], found: State, seed: int) -> Generator[None, None, State | None]:
+def rounding(
+    attempt: Callable[[], State], found: State, seed: int, repetitions: int = REPETITIONS
+) -> Generator[None, None, State | None]:
     """The largest change under shaking of each number that `attempt` has `found`; None if some repetition cannot be
     computed."""
     noise = {name: torch.zeros_like(value) for name, value in found.items()}
     shaken = Shaken(Noise(seed))
-    for _ in range(REPETITIONS):
+    for _ in range(repetitions):
         yield
         try:
             with shaken:
