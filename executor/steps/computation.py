@@ -10,7 +10,7 @@ import math
 import operator
 from collections.abc import Generator, Mapping
 from copy import copy
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import numpy as np
 import torch
@@ -23,6 +23,7 @@ from ...protocol.tree import Part
 from ..data.shuffle import permutation
 from ..data.tensors import write_tensors
 from ..limits import METRIC_MICRO_MAX
+from ..program.check import Program
 from ..program.draws import Draws
 from ..program.edges import Edges, Sides, Watched
 from .layout import Layout, array_of, is_finite, place, take
@@ -48,7 +49,8 @@ class Computation:
         program = checked.program
         self.metrics = program.training.metrics
         """Names of what each batch is measured by, the loss first."""
-        self._model = Model(program, {name: place(array, device) for name, array in checked.fixed.items()}, device)
+        self._fixed = {name: place(array, device) for name, array in checked.fixed.items()}
+        self._model = Model(program, self._fixed, device)
         self._evaluated = program.evaluation.rows
         self._batch_size = program.training.rows
         self._per_epoch = len(checked.train) // (self._batch_size * self.order.accumulation)
@@ -58,6 +60,14 @@ class Computation:
         self._recipe = Recipe(self.order)
         self._epoch, self._shuffled = -1, np.empty(0, np.int64)
         self._sides: Sides | None = None
+
+    def with_program(self, program: Program) -> Computation:
+        """The same order with a transformed graph, which must have the same held tensors and inputs. Fixed tensors,
+        first state, layout and data are shared, and so are the sides from `taking`."""
+        other = copy(self)
+        other.checked = replace(self.checked, program=program)
+        other._model = Model(program, self._fixed, self._device)
+        return other
 
     def epoch_of(self, step: int) -> int:
         """The epoch (0-based) that `step` belongs to."""
