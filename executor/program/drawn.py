@@ -14,20 +14,20 @@ import torch
 from torch import Tensor
 from torch.nn import functional
 
-from .draws import Draws
+from .draws import CPU, Draws
 
 _ALPHA = 1.7580993408473766
 """What SELU tends to for very negative numbers, with its sign changed: alpha dropout sets units to that."""
 
 
 def _mask(draws: Draws, x: Tensor, shape: Sequence[int], dropped: float) -> Tensor:
-    return draws.mask(shape, dropped).to(x.device, x.dtype)
+    return draws.mask(shape, dropped, x.device).to(x.dtype)
 
 
 def _dropout(draws: Draws, x: Tensor, p: float, train: bool) -> Tensor:
     if not train or p == 0:
         return x
-    return x * _mask(draws, x, x.shape, p) if p < 1 else torch.zeros_like(x)
+    return draws.dropout(x, p) if p < 1 else torch.zeros_like(x)
 
 
 def _dropout_(draws: Draws, x: Tensor, p: float, train: bool) -> Tensor:
@@ -52,67 +52,67 @@ def _alpha_dropout(draws: Draws, x: Tensor, p: float, train: bool) -> Tensor:
 
 
 def _rand(draws: Draws, size: Sequence[int], *, dtype: Any = None, device: Any = None) -> Tensor:
-    return draws.share(size).to(device, dtype or torch.float32)
+    return draws.share(size, device or CPU).to(dtype or torch.float32)
 
 
 def _randn(draws: Draws, size: Sequence[int], *, dtype: Any = None, device: Any = None) -> Tensor:
-    return draws.normal(size).to(device, dtype or torch.float32)
+    return draws.normal(size, device or CPU).to(dtype or torch.float32)
 
 
 def _rand_like(draws: Draws, x: Tensor, **options: Any) -> Tensor:
-    return draws.share(x.shape).to(x.device, options.get("dtype") or x.dtype)
+    return draws.share(x.shape, x.device).to(options.get("dtype") or x.dtype)
 
 
 def _randn_like(draws: Draws, x: Tensor, **options: Any) -> Tensor:
-    return draws.normal(x.shape).to(x.device, options.get("dtype") or x.dtype)
+    return draws.normal(x.shape, x.device).to(options.get("dtype") or x.dtype)
 
 
 def _randint(
     draws: Draws, low: int, high: int, size: Sequence[int], *, dtype: Any = None, device: Any = None
 ) -> Tensor:
-    return draws.integers(low, high, size).to(device, dtype or torch.int64)
+    return draws.integers(low, high, size, device or CPU).to(dtype or torch.int64)
 
 
 def _randint_like(draws: Draws, x: Tensor, low: int, high: int, **options: Any) -> Tensor:
-    return draws.integers(low, high, x.shape).to(x.device, options.get("dtype") or x.dtype)
+    return draws.integers(low, high, x.shape, x.device).to(options.get("dtype") or x.dtype)
 
 
 def _randperm(draws: Draws, n: int, *, dtype: Any = None, device: Any = None) -> Tensor:
-    return draws.permutation(n).to(device, dtype or torch.int64)
+    return draws.permutation(n, device or CPU).to(dtype or torch.int64)
 
 
 def _bernoulli(draws: Draws, p: Tensor) -> Tensor:
-    return (draws.share(p.shape).to(p.device) < p).to(p.dtype)
+    return (draws.share(p.shape, p.device) < p).to(p.dtype)
 
 
 def _bernoulli_(draws: Draws, x: Tensor, p: Tensor | float = 0.5) -> Tensor:
-    return x.copy_(draws.share(x.shape).to(x.device) < p)
+    return x.copy_(draws.share(x.shape, x.device) < p)
 
 
 def _normal(draws: Draws, mean: Tensor | float, spread: Tensor | float = 1.0) -> Tensor:
     both = mean + spread
     assert isinstance(both, Tensor)
-    return mean + spread * draws.normal(both.shape).to(both.device, both.dtype)
+    return mean + spread * draws.normal(both.shape, both.device).to(both.dtype)
 
 
 def _normal_(draws: Draws, x: Tensor, mean: float = 0.0, spread: float = 1.0) -> Tensor:
-    return x.copy_(mean + spread * draws.normal(x.shape))
+    return x.copy_(mean + spread * draws.normal(x.shape, x.device))
 
 
 def _uniform_(draws: Draws, x: Tensor, low: float = 0.0, high: float = 1.0) -> Tensor:
-    return x.copy_(low + (high - low) * draws.share(x.shape))
+    return x.copy_(low + (high - low) * draws.share(x.shape, x.device))
 
 
 def _multinomial(draws: Draws, weights: Tensor, count: int, replacement: bool = False) -> Tensor:
     """Whoever comes first of those that wait for exponential times, each as fast as its weight."""
     shape = (*weights.shape[:-1], count, weights.shape[-1]) if replacement else weights.shape
     speeds = weights.unsqueeze(-2) if replacement else weights
-    first = speeds / -torch.log1p(-draws.share(shape)).to(weights.device, weights.dtype).clamp(max=-1e-9)
+    first = speeds / -torch.log1p(-draws.share(shape, weights.device)).to(weights.dtype).clamp(max=-1e-9)
     return first.argmax(-1) if replacement else first.topk(count).indices
 
 
 def _exponential_(draws: Draws, x: Tensor, rate: float = 1.0) -> Tensor:
-    return x.copy_(-torch.log1p(-draws.share(x.shape)) / rate)
+    return x.copy_(-torch.log1p(-draws.share(x.shape, x.device)) / rate)
 
 
 def _in_place(function: Callable[..., Tensor]) -> Callable[..., Tensor]:
@@ -125,7 +125,7 @@ def _rrelu(
 ) -> Tensor:
     if not training:
         return functional.leaky_relu(x, (lower + upper) / 2)
-    slopes = lower + (upper - lower) * draws.share(x.shape).to(x.device, x.dtype)
+    slopes = lower + (upper - lower) * draws.share(x.shape, x.device).to(x.dtype)
     return torch.where(x < 0, x * slopes, x)
 
 

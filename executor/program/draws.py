@@ -1,65 +1,58 @@
-"""All random numbers of a training, equal on every make of machine.
+"""All random numbers of a training job, equal on every kind of hardware.
 
-They come from the Philox4x64-10 counter generator, whose raw stream numpy keeps stable, and reach floating point only
-by operations that are exact, or rounded once: no logarithm, no sine, and nothing of torch's generators, which differ
-between processors and graphics cards. A key names the place (a step, the first weights); within it, calls follow one
-another. Each begins at a fresh word of the stream, so a mask depends on its place in the graph alone.
+They come from `kernels.philox`, never from torch's generators, which differ between CPUs and GPUs. A key names the
+place (a step, an evaluation batch); within it, calls follow one another, so a mask depends only on its place in the
+graph. A device with kernels generates its numbers itself; any other gets a copy from the host.
 """
 
 from __future__ import annotations
 
-import math
 import struct
 from collections.abc import Sequence
 from functools import cached_property
 from hashlib import sha256
 from typing import Literal
 
-import numpy as np
 import torch
-from numpy.typing import NDArray
 from torch import Tensor
 
-_SUMMED = 12  # uniform 16-bit numbers in a normal one: their sum has a standard deviation of 2^16, but for 10^-10 of it
+from ..kernels.philox import PhiloxStream
+from ..kernels.registry import kernels_for
+
+CPU = torch.device("cpu")
 
 
 class Draws:
-    """The stream of one place in a training."""
+    """The random stream of one place in a training job. `PhiloxStream` defines the distributions."""
 
     def __init__(self, place: Literal["step", "evaluation"], *numbers: int) -> None:
         self._name = b"cyx/draws/" + place.encode() + struct.pack(f"<{len(numbers)}Q", *numbers)
 
     @cached_property
-    def _stream(self) -> np.random.Philox:
-        """Made for whoever draws at all: many programs do not."""
-        return np.random.Philox(key=int.from_bytes(sha256(self._name).digest()[:16], "little"))
+    def _stream(self) -> PhiloxStream:
+        """Made at the first draw: many graphs have none."""
+        return PhiloxStream(int.from_bytes(sha256(self._name).digest()[:16], "little"))
 
-    def _words(self, count: int, kind: Literal["<u2", "<u4"]) -> NDArray[np.unsignedinteger]:
-        needed = -(-count * np.dtype(kind).itemsize // 8)
-        return self._stream.random_raw(needed).astype("<u8", copy=False).view(kind)[:count]
+    def share(self, shape: Sequence[int], device: torch.device = CPU) -> Tensor:
+        """Uniform float32 from 0 to 1, without 1."""
+        return self._stream.uniform(shape, kernels_for(device)).to(device)
 
-    def share(self, shape: Sequence[int]) -> Tensor:
-        """Multiples of 2^-24 from 0 to 1, without 1."""
-        words = (self._words(math.prod(shape), "<u4") >> 8).astype(np.float32)
-        return torch.from_numpy(words * np.float32(2.0**-24)).reshape(tuple(shape))
+    def integers(self, low: int, high: int, shape: Sequence[int], device: torch.device = CPU) -> Tensor:
+        """Uniform int64 from `low` to `high`, without `high`."""
+        return self._stream.integers(low, high, shape, kernels_for(device)).to(device)
 
-    def integers(self, low: int, high: int, shape: Sequence[int]) -> Tensor:
-        """Whole numbers from `low` to `high`, without `high`; of int64. 2^-32 of the span is the largest bias."""
-        words = self._stream.random_raw(math.prod(shape)) % np.uint64(high - low)
-        return torch.from_numpy(words.astype(np.int64) + low).reshape(tuple(shape))
+    def permutation(self, count: int, device: torch.device = CPU) -> Tensor:
+        """The numbers from 0 to `count`, without it, in random order; int64."""
+        return self._stream.permutation(count, kernels_for(device)).to(device)
 
-    def permutation(self, count: int) -> Tensor:
-        """The numbers from 0 to `count`, without it, in some order; of int64."""
-        return torch.from_numpy(np.argsort(self._stream.random_raw(count), kind="stable"))
+    def normal(self, shape: Sequence[int], device: torch.device = CPU) -> Tensor:
+        """float32 with mean 0 and standard deviation 1."""
+        return self._stream.normal(shape, kernels_for(device)).to(device)
 
-    def normal(self, shape: Sequence[int]) -> Tensor:
-        """Sums of uniform numbers: mean 0, standard deviation 1, none beyond 6."""
-        words = self._words(_SUMMED * math.prod(shape), "<u2").reshape(-1, _SUMMED)
-        centred = words.sum(axis=1, dtype=np.int32) - _SUMMED * 0xFFFF // 2
-        return torch.from_numpy(centred.astype(np.float32) * np.float32(2.0**-16)).reshape(tuple(shape))
+    def mask(self, shape: Sequence[int], dropped: float, device: torch.device = CPU) -> Tensor:
+        """A dropout mask of float32: 0 with probability `dropped`, else the factor that preserves the mean."""
+        return self._stream.mask(shape, dropped, kernels_for(device)).to(device)
 
-    def mask(self, shape: Sequence[int], dropped: float) -> Tensor:
-        """For a dropout: 0 for a share `dropped` (a multiple of 2^-16), else what keeps the mean as it was."""
-        limit = round(dropped * 65_536)
-        kept = self._words(math.prod(shape), "<u2") >= limit
-        return torch.from_numpy(kept.astype(np.float32) * np.float32(65_536 / (65_536 - limit))).reshape(tuple(shape))
+    def dropout(self, x: Tensor, dropped: float) -> Tensor:
+        """`x` times the `mask` of its shape."""
+        return self._stream.dropout(x, dropped, kernels_for(x.device))

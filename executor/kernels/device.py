@@ -1,0 +1,151 @@
+"""The kernels as operations on tensors. None waits for the device or copies anything to or from it.
+
+The structs and constants repeat those of `kernels.cu`.
+"""
+
+from __future__ import annotations
+
+import ctypes
+from collections.abc import Sequence
+from ctypes import c_double, c_uint64, c_void_p
+from enum import IntEnum
+
+import torch
+from torch import Tensor
+
+from .launcher import THREADS, Launcher
+
+DIGEST_BYTES, CHUNK_BYTES, SUBTREE_BYTES = 32, 1024, 4096
+_BLOCK_CHUNKS = THREADS["blake3_chunks"]
+_INPUTS_MAX = 8
+_PHILOX_BLOCK_WORDS = 4 * THREADS["philox"] - 4
+
+
+class Distribution(IntEnum):
+    """What the Philox kernel makes of its words; `philox.py` defines the numbers."""
+
+    INTEGERS, UNIFORM, NORMAL, MASK, DROPOUT_FLOAT32, DROPOUT_BFLOAT16 = range(6)
+
+    def words(self, count: int) -> int:
+        """How many 64-bit words of the stream `count` numbers use up."""
+        return -(-count * _BITS.get(self, 16) // 64)
+
+
+_BITS = {Distribution.INTEGERS: 64, Distribution.UNIFORM: 32, Distribution.NORMAL: 192}
+
+
+class _HashInput(ctypes.Structure):
+    _fields_ = (
+        ("data", c_void_p),
+        ("bytes", c_uint64),
+        ("first_block", c_uint64),
+        ("values", c_void_p),
+        ("digest", c_void_p),
+    )
+
+
+class _HashArguments(ctypes.Structure):
+    _fields_ = (("inputs", _HashInput * _INPUTS_MAX), ("count", c_uint64), ("subtree_chunks", c_uint64))
+
+
+class _PhiloxArguments(ctypes.Structure):
+    _fields_ = (
+        ("key", c_uint64 * 2),
+        ("position", c_uint64),
+        ("count", c_uint64),
+        ("distribution", c_uint64),
+        ("out", c_void_p),
+        ("source", c_void_p),
+        ("low", c_uint64),
+        ("span", c_uint64),
+        ("scale", c_double),
+    )
+
+
+class DeviceKernels:
+    """BLAKE3 and Philox on one device, in the order of torch's current stream. Launches raise KernelError."""
+
+    def __init__(self, device: torch.device, launcher: Launcher) -> None:
+        self.device, self._launcher = device, launcher
+
+    def blake3(self, tensors: Sequence[Tensor], out: Tensor | None = None) -> Tensor:
+        """The digest of each tensor's bytes, as uint8 [len(tensors), 32], written to `out` if that is given.
+
+        Up to eight tensors take two launches together, or one if none exceeds 128 KiB."""
+        shape = len(tensors), DIGEST_BYTES
+        if out is None:
+            out = torch.empty(shape, dtype=torch.uint8, device=self.device)
+        digests = self._address(out)
+        if out.shape != shape or out.dtype != torch.uint8 or digests % 4:
+            raise ValueError(f"out must be uint8 {list(shape)} at a multiple of 4 bytes")
+        for first in range(0, len(tensors), _INPUTS_MAX):
+            group = [tensor.contiguous() for tensor in tensors[first : first + _INPUTS_MAX]]
+            self._hash(group, digests + first * DIGEST_BYTES)
+        return out
+
+    def _hash(self, tensors: list[Tensor], digests: int) -> None:
+        blocks = [_pieces(tensor, _BLOCK_CHUNKS * CHUNK_BYTES) for tensor in tensors]
+        # torch's allocator reuses this memory only for work that is queued later on the same stream
+        scratch = torch.empty((sum(blocks), DIGEST_BYTES), dtype=torch.uint8, device=self.device)
+        arguments, values, first = (
+            _HashArguments(count=len(tensors), subtree_chunks=_BLOCK_CHUNKS),
+            self._address(scratch),
+            0,
+        )
+        for at, tensor in enumerate(tensors):
+            places = values + first * DIGEST_BYTES, digests + at * DIGEST_BYTES
+            arguments.inputs[at] = _HashInput(self._address(tensor), tensor.nbytes, first, *places)
+            first += blocks[at]
+        self._launcher.launch("blake3_chunks", first, arguments)
+        if max(blocks) > 1:
+            self._launcher.launch("blake3_merge", len(tensors), arguments)
+
+    def subtree_values(self, tensor: Tensor) -> Tensor:
+        """The non-root chaining value of each aligned 4 KiB of a tensor's bytes, as uint32 [n, 8], in one launch. The
+        last one covers what is left; an empty tensor has one, that of the empty chunk."""
+        tensor = tensor.contiguous()
+        out = torch.empty((_pieces(tensor, SUBTREE_BYTES), 8), dtype=torch.uint32, device=self.device)
+        arguments = _HashArguments(count=1, subtree_chunks=SUBTREE_BYTES // CHUNK_BYTES)
+        arguments.inputs[0] = _HashInput(self._address(tensor), tensor.nbytes, 0, self._address(out), None)
+        self._launcher.launch("blake3_chunks", _pieces(tensor, _BLOCK_CHUNKS * CHUNK_BYTES), arguments)
+        return out
+
+    def philox(
+        self,
+        key: int,
+        position: int,
+        distribution: Distribution,
+        shape: Sequence[int],
+        *,
+        low: int = 0,
+        span: int = 0,
+        scale: float = 0.0,
+        source: Tensor | None = None,
+    ) -> Tensor:
+        """Numbers from the stream of a 128-bit key, from word `position` on, in one launch. The keywords are those of
+        `PhiloxArguments`; `source` is what a dropout multiplies."""
+        dtype = _DTYPES.get(distribution, torch.float32)
+        out = torch.empty(tuple(shape), dtype=dtype, device=self.device)
+        arguments = _PhiloxArguments(
+            (key % 2**64, key >> 64), position, out.numel(), distribution, self._address(out), None, low, span, scale
+        )
+        if distribution >= Distribution.DROPOUT_FLOAT32:
+            if source is None or source.shape != out.shape or source.dtype != dtype:
+                raise ValueError(f"a dropout needs a source of {dtype} {list(out.shape)}")
+            arguments.source = self._address(source)
+        if out.numel():
+            self._launcher.launch("philox", -(-distribution.words(out.numel()) // _PHILOX_BLOCK_WORDS), arguments)
+        return out
+
+    def _address(self, tensor: Tensor) -> int:
+        """A kernel would follow a pointer into another device's memory without complaint."""
+        if tensor.device != self.device or not tensor.is_contiguous():
+            raise ValueError(f"the kernels need a contiguous tensor on {self.device}; this one is on {tensor.device}")
+        return self._launcher.address(tensor)
+
+
+_DTYPES = {Distribution.INTEGERS: torch.int64, Distribution.DROPOUT_BFLOAT16: torch.bfloat16}
+
+
+def _pieces(tensor: Tensor, size: int) -> int:
+    return max(1, -(-tensor.nbytes // size))

@@ -1,0 +1,44 @@
+"""Compares a device's kernels with `blake3` and numpy. A wrong digest or mask would cost a worker its stake."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import numpy as np
+import torch
+from blake3 import blake3
+from torch import Tensor
+
+from .device import DeviceKernels
+from .launcher import KernelError
+from .philox import PhiloxStream
+
+_KEY = 0xFEDCBA9876543210_8123456789ABCDEF
+_RANGES = ((0, 0), (0, 1), (0, 1024), (3, 1025), (0, 5000), (0, 131_072), (4, 131_073), (0, 700_001))
+"""Offset and length in bytes: empty, partial and whole chunks, unaligned, one block of the grid, and several."""
+_NUMBERS = 9_001  # several blocks of the grid, and it leaves the stream between two counters
+
+
+def self_test(kernels: DeviceKernels) -> None:
+    """Raises KernelError that names the first result that differs. Waits for the device."""
+    data = np.random.Philox(key=_KEY).random_raw(max(map(sum, _RANGES)) // 8 + 1).view(np.uint8)
+    placed = torch.from_numpy(data).to(kernels.device)
+    digests = kernels.blake3([placed[first : first + size] for first, size in _RANGES]).cpu().numpy()
+    for (first, size), digest in zip(_RANGES, digests, strict=True):
+        if digest.tobytes() != blake3(data[first : first + size].tobytes()).digest():
+            raise KernelError(f"the BLAKE3 kernel gives a wrong digest for {size} bytes")
+    for (name, found), (_, expected) in zip(_samples(kernels), _samples(None), strict=True):
+        if not torch.equal(found.cpu(), expected):
+            raise KernelError(f"the Philox kernel differs from numpy in {name}")
+
+
+def _samples(kernels: DeviceKernels | None) -> Iterator[tuple[str, Tensor]]:
+    stream, shape = PhiloxStream(_KEY), (_NUMBERS,)
+    yield "uniform numbers", stream.uniform(shape, kernels)
+    yield "integers", stream.integers(-5, 2**40, shape, kernels)
+    yield "a permutation", stream.permutation(_NUMBERS, kernels)
+    yield "a mask", stream.mask(shape, 0.1, kernels)
+    normal = stream.normal(shape, kernels)
+    yield "normal numbers", normal
+    for dtype in (torch.float32, torch.bfloat16):
+        yield f"a dropout of {dtype}", stream.dropout(normal.to(dtype), 0.1, kernels)
