@@ -35,6 +35,13 @@ class ChainBegunAnew(LocalError):
         )
 
 
+class DamagedRecord(LocalError):
+    """A stored record cannot be read. Code that needs its content fails; it never assumes a default."""
+
+    def __init__(self, what: str, cause: object, *, fix: str = "restore it from a backup") -> None:
+        super().__init__(f"{what} cannot be read: {str(cause)[:200]}", field="data dir", fix=fix)
+
+
 class RemoteError(CyxError):
     """A peer broke the protocol. `peer` is its 32-byte id, or empty when it is not known. The text may be the peer's:
     it moves no cursor, wherever it is shown."""
@@ -50,6 +57,15 @@ class RemoteError(CyxError):
 
 class Refusal(RemoteError):
     """A peer, or the chain, answered no. A request handler raises it to send the text to the asker."""
+
+
+class VersionMismatch(Refusal):
+    """A peer speaks another protocol version. It has done nothing wrong and is not penalised."""
+
+    def __init__(self, theirs: int, ours: int, *, peer: bytes = b"") -> None:
+        self.theirs = theirs
+        text = f"a message of protocol version {theirs} reached a node of protocol version {ours}"
+        super().__init__(f"{text}: update cyxnode on the side that has version {min(theirs, ours)}", peer=peer)
 
 
 class TransientError(CyxError):

@@ -139,8 +139,7 @@ def trace(job_id: str, home: Path, name: str, as_json: bool) -> None:
 def audit(job_id: str, home: Path, name: str, as_json: bool) -> None:
     """Recompute an award from its signed bids: of a job of this buyer, or of a receipt file."""
     from ...client.requester.book import open_book
-    from ...protocol.evidence.ranking import audit as audited
-    from ...protocol.evidence.receipt import load_receipt, open_receipt, verify_receipt
+    from ...protocol.evidence.receipt import NEWEST, load_receipt, open_receipt, verify_receipt
     from .receipt import read_receipt
     from .text import audit_json, show_audit, wide_console
 
@@ -154,7 +153,8 @@ def audit(job_id: str, home: Path, name: str, as_json: bool) -> None:
         if "award" not in told.evidence:
             text = f"the journal has no award of this job, which is {told.phase.value}"
             raise LocalError(text, field="job_id", fix=f"cyxnode job explain {told.name}")
-        one = audited(told.evidence["award"], told.jobs[-1].genesis, told.jobs[-1].program)
+        award, named = told.evidence["award"], told.jobs[-1]
+        one = NEWEST.rules_of(award).audit(award, named.genesis, named.program)
     if as_json:
         click.echo(json.dumps(audit_json(one)))
     else:

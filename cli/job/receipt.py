@@ -12,7 +12,7 @@ import trio
 
 from ...client.text import plain
 from ...protocol.errors import LocalError
-from ...protocol.evidence.receipt import RECEIPT_MAX_BYTES, load_receipt, verify_receipt
+from ...protocol.evidence.receipt import RECEIPT_MAX_BYTES, guarantee_of, load_receipt, open_receipt, verify_receipt
 from ...protocol.units import format_cyx
 
 
@@ -42,10 +42,13 @@ def verify(file: Path, rpc: str | None, program: str | None, as_json: bool) -> N
     checked = verify_receipt(loaded)
     if rpc is not None:
         checked += trio.run(_compare, loaded, rpc, program)
+    found = open_receipt(loaded)
+    precision, guarantee = found.precision, guarantee_of(found)
     if as_json:
-        click.echo(json.dumps({"valid": True, "checked": checked}))
+        click.echo(json.dumps({"valid": True, "checked": checked, "precision": precision, "guarantee": guarantee}))
     else:
         click.echo("\n".join(f"ok  {line}" for line in checked))
+        click.echo(f"precision {precision}: {guarantee}")
         click.echo("the receipt holds")
 
 
@@ -71,6 +74,7 @@ def show(file: Path) -> None:
 def _readable(fields: dict[str, Any]) -> Iterator[str]:
     for name in ("job", "status", "reason", "requester", "worker", "completed_in_ms", "units"):
         yield f"{name:16} {fields[name]}"
+    yield f"{'precision':16} {fields.get('precision', 'float32')}"
     yield f"{'price':16} {format_cyx(int(fields['price_micro_cyx']))} CYX"
     for name in ("paid", "result", "metrics", "transactions", "timeline_ms"):
         yield from (f"{name + '.' + inner:32} {value}" for inner, value in fields[name].items())

@@ -11,7 +11,7 @@ from ...client.requester.book import RESULTS
 from ...client.requester.explanation import Explanation
 from ...client.requester.summary import ID_SHOWN, JobSummary, Part, Stay
 from ...client.text import plain, unmarked, utc_text
-from ...protocol.evidence.ranking import AwardAudit, cost
+from ...protocol.evidence.frozen.protocol1 import AuditedAward
 from ...protocol.units import base58, format_cyx
 from ...scheduler.chronicle.chronicle import Chronicle
 
@@ -183,7 +183,7 @@ def trace_json(told: Chronicle, steps: list[Stay], way: list[Part]) -> dict[str,
     }
 
 
-def show_audit(console: Console, one: AwardAudit) -> None:
+def show_audit(console: Console, one: AuditedAward) -> None:
     """The ranking, and what the winner gets."""
     table = Table(box=None, padding=(0, 2, 0, 0))
     for heading in ("", "bidder", "price (CYX)", "seconds", "earned", "failed", "counts as (CYX)"):
@@ -197,14 +197,14 @@ def show_audit(console: Console, one: AwardAudit) -> None:
             f"{(said.starts_in_ms + said.work_ms) / 1000:.1f}",
             format_cyx(said.done),
             format_cyx(said.failed),
-            format_cyx(cost(one.announce, said)),
+            format_cyx(one.rules.cost(one.announce, said)),
         )
     console.print(table)
     for line in audit_lines(one):
         console.print(line, highlight=False, soft_wrap=True, markup=False)
 
 
-def audit_lines(one: AwardAudit) -> list[str]:
+def audit_lines(one: AuditedAward) -> list[str]:
     """What follows from the ranking."""
     passed = f", after {one.place} better ones were passed over" if one.place else ""
     worth = one.announce.worth_micro_per_s
@@ -219,7 +219,7 @@ def audit_lines(one: AwardAudit) -> list[str]:
     ]
 
 
-def audit_json(one: AwardAudit) -> dict[str, Any]:
+def audit_json(one: AuditedAward) -> dict[str, Any]:
     """The same for a program."""
     return {
         "job_id": base58(one.job),
@@ -235,7 +235,7 @@ def audit_json(one: AwardAudit) -> dict[str, Any]:
                 "work_ms": bid.message.work_ms,
                 "done_micro_cyx": bid.message.done,
                 "failed_micro_cyx": bid.message.failed,
-                "counts_as_micro_cyx": cost(one.announce, bid.message),
+                "counts_as_micro_cyx": one.rules.cost(one.announce, bid.message),
             }
             for bid in one.ranking
         ],

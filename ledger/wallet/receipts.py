@@ -11,7 +11,7 @@ from solders.pubkey import Pubkey
 
 from ...protocol.errors import LocalError
 from ...protocol.evidence.receipt import open_receipt
-from ...protocol.units import base58
+from ...protocol.units import JobId, base58
 from ..client.ledger import LedgerClient
 from ..client.past_transaction import PastInstruction, decode_transaction
 from ..client.rpc import HistoryRpc
@@ -34,7 +34,7 @@ async def check_on_chain(receipt: dict[str, Any], ledger: LedgerClient, rpc: His
     contract, program = found.contract, Pubkey.from_bytes(network.program)
     past = await _instructions(rpc, network.program, bytes(contract_address(program, contract.job)))
     _one(past, START, "start")
-    if found.evidence.answered and await ledger.contract(contract.job) is not None:
+    if found.evidence.answered and await ledger.contract(JobId(contract.job)) is not None:
         return [f"chain: contract {receipt['job']} was started and is open: its worker is paid when it ends"]
     finish = _one(past, FINISH, "finish")
     paid = finish.accounts[JURORS_FROM:]

@@ -13,13 +13,17 @@ from typing import Annotated, Generic, TypeVar
 import msgspec
 from msgspec import Meta
 
-from ..errors import RemoteError
+from .. import stored
+from ..errors import RemoteError, VersionMismatch
 from ..limits.shared import RESPONSE_MAX_BYTES
 from ..messages import conversation, deal, presence, trade
 from ..messages.fields import Message, Sig
 from ..units import Bytes32, NodeId
 from . import codec
 from .identity import KeyPair, verify
+
+PROTOCOL_VERSION = 2
+"""Raised when a signed message differs from the last release's (docs/versions.md)."""
 
 M = TypeVar("M", bound=msgspec.Struct)
 M_co = TypeVar("M_co", bound=msgspec.Struct, covariant=True)
@@ -36,9 +40,10 @@ KINDS: dict[str, type[Message]] = {kind.__name__: kind for kind in (
 
 
 class Envelope(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What travels: `body` is the canonical encoding of a message of `kind`."""
+    """What travels: `body` is the canonical encoding of a message of `kind`. These five fields and the bytes that the
+    signature covers are the same in every protocol version, so nodes can always tell each other's version."""
 
-    version: Annotated[int, Meta(ge=1, le=1)]
+    version: Annotated[int, Meta(ge=1, le=65_535)]
     kind: Annotated[str, Meta(max_length=32)]
     sender: Bytes32
     body: bytes
@@ -65,29 +70,44 @@ def kind_of(message: msgspec.Struct) -> str:
     return name
 
 
-def envelope_message(genesis: bytes, kind: str, body: bytes) -> bytes:
-    """The bytes that the signature covers: bound to one network and one kind."""
+def envelope_message(genesis: bytes, kind: str, body: bytes, version: int = PROTOCOL_VERSION) -> bytes:
+    """The bytes that the signature covers: bound to one protocol version, one network and one kind."""
     name = kind.encode()
-    return b"cyx/1/" + genesis + bytes([len(name)]) + name + body
+    return b"cyx/%d/" % version + genesis + bytes([len(name)]) + name + body
 
 
 def seal(key: KeyPair, genesis: bytes, message: msgspec.Struct) -> bytes:
     """Sign `message` for the network named by `genesis` (32 bytes)."""
     kind, body = kind_of(message), codec.encode(message)
-    return codec.encode(Envelope(1, kind, key.node_id, body, key.sign(envelope_message(genesis, kind, body))))
+    signature = key.sign(envelope_message(genesis, kind, body))
+    return codec.encode(Envelope(PROTOCOL_VERSION, kind, key.node_id, body, signature))
 
 
 def open_any(data: bytes, genesis: bytes, *, max_bytes: int = RESPONSE_MAX_BYTES) -> Signed[msgspec.Struct]:
-    """Open an envelope of any known kind. RemoteError when anything about it is wrong."""
+    """Open an envelope of any known kind. RemoteError when anything about it is wrong; VersionMismatch when it is
+    correctly signed under another protocol version."""
     envelope = codec.decode(data, Envelope, max_bytes=max_bytes)
+    if envelope.version != PROTOCOL_VERSION:
+        _check_signature(envelope, genesis)
+        raise VersionMismatch(envelope.version, PROTOCOL_VERSION, peer=envelope.sender)
     kind = KINDS.get(envelope.kind)
     if kind is None:
         raise RemoteError(f"unknown kind {envelope.kind!r}", peer=envelope.sender)
     message = codec.decode(envelope.body, kind, max_bytes=max_bytes)
-    signed = envelope_message(genesis, envelope.kind, envelope.body)
+    _check_signature(envelope, genesis)
+    return Signed(NodeId(envelope.sender), message, data)
+
+
+def _check_signature(envelope: Envelope, genesis: bytes) -> None:
+    signed = envelope_message(genesis, envelope.kind, envelope.body, envelope.version)
     if not verify(envelope.sender, signed, envelope.signature):
         raise RemoteError(f"{envelope.kind}: the signature is wrong, or for another network", peer=envelope.sender)
-    return Signed(NodeId(envelope.sender), message, data)
+
+
+def seal_again(key: KeyPair, genesis: bytes, stored_envelope: bytes, kind: type[M]) -> bytes:
+    """An envelope of ours from the journal, under today's protocol version. Fields added since take their defaults."""
+    what = f"a stored {kind.__name__}"
+    return seal(key, genesis, stored.decode(stored.decode(stored_envelope, Envelope, what).body, kind, what))
 
 
 def open_as(data: bytes, genesis: bytes, kind: type[M], *, max_bytes: int = RESPONSE_MAX_BYTES) -> Signed[M]:

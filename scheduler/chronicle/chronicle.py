@@ -13,9 +13,9 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import islice
 
-from ...protocol.envelope import codec
-from ...protocol.errors import LocalError, RemoteError
-from ...protocol.limits.job import CHRONICLE_NOTES_MAX, CHRONICLE_RECORD_MAX_BYTES, CHRONICLES_MAX
+from ...protocol import stored
+from ...protocol.errors import DamagedRecord, LocalError
+from ...protocol.limits.job import CHRONICLE_NOTES_MAX, CHRONICLES_MAX
 from ...protocol.ports.machine import Journal
 from ...protocol.units import JobId, base58, parse_id
 from .facts import AnyFact, Bound, Declined, Kept, Named, Paid, Placed, Record, Sent, Troubled, Worked, stage_of
@@ -104,7 +104,7 @@ class Chronicle:
             self.journal.note(BY_ID + fact.job, self.number.to_bytes(NUMBER_BYTES, "big"))
         place = 0 if isinstance(fact, Worked) else self.place + 1
         write = self.journal.put if self.needs(fact) else self.journal.note
-        write(_prefix(self.number) + place.to_bytes(PLACE_BYTES, "big"), codec.encode(Record(at_ms, fact)))
+        write(_prefix(self.number) + place.to_bytes(PLACE_BYTES, "big"), stored.encode(Record(at_ms, fact)))
 
     def add(self, at_ms: int, fact: AnyFact, place: int | None = None) -> None:
         self.place = max(self.place, place if place is not None else self.place + (not isinstance(fact, Worked)))
@@ -171,9 +171,9 @@ def read_chronicle(journal: Journal, number: int) -> Chronicle | None:
     for key, value in journal.items(_prefix(number)):
         found, place = True, int.from_bytes(key[-PLACE_BYTES:], "big")
         try:
-            record = codec.decode(value, Record, max_bytes=CHRONICLE_RECORD_MAX_BYTES)
+            record = stored.decode(value, Record, "a record of a job")
             chronicle.add(record.at_ms, record.fact, place)
-        except RemoteError:
+        except DamagedRecord:
             chronicle.damaged += 1
             chronicle.place = max(chronicle.place, place)
     return chronicle if found else None

@@ -23,7 +23,7 @@ REFUNDED = "refunded"  # everything came back to the buyer
 CONDEMNED = "condemned"  # as REFUNDED, and the worker has lost its stake
 
 
-class Fact(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag_field="fact"):
+class Fact(msgspec.Struct, frozen=True, tag_field="fact"):
     """Root of all that a chronicle can hold."""
 
 
@@ -109,7 +109,7 @@ class Worked(Fact, frozen=True, kw_only=True, tag="worked"):
 AnyFact = Placed | Named | Bound | Reached | Troubled | Declined | Kept | Sent | Paid | Worked
 
 
-class Record(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class Record(msgspec.Struct, frozen=True):
     """One record: when (Unix ms), and what."""
 
     at_ms: Millis

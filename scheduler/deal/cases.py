@@ -15,6 +15,7 @@ from hashlib import sha256
 import msgspec
 import trio
 
+from ...protocol import stored
 from ...protocol.contract.accounts import Contract
 from ...protocol.envelope import codec
 from ...protocol.envelope.envelope import Signed
@@ -26,21 +27,20 @@ from ...protocol.messages.deal import Claimed, ClaimFile, ClaimRequest, OrderAns
 from ...protocol.order import decode_order
 from ...protocol.ports.transport import Stream
 from ...protocol.tree import STATE, Part, PartHashes, ShownState, check_proof, leaf_hash, part_hash
-from ...protocol.units import JobId, NodeId
+from ...protocol.units import JobId, NodeId, base58
 from ..data.places import Places
 from ..wire.protocols import CLAIM_FILE, JUDGED_ORDER
 from ..wire.wire import NOT_YET, Wire, next_frame, send_frame
 from .office import Office
 
 PREFIX = b"case/"
-RECORD_MAX_BYTES = limits.SPEC_MAX_BYTES + CLAIM_MAX_BYTES + 65_536
 ABSENT = -1
 Find = Callable[[int, Part], Awaitable[ShownState | None]]  # a part of the state at a leaf; None for what is not shown
 May = Callable[[NodeId, JobId], Awaitable[Find | None]]
 """What shows somebody the states of a job; None for who may not see them."""
 
 
-class Case(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class Case(msgspec.Struct, frozen=True, kw_only=True):
     requester: bytes
     worker: bytes
     until_ms: int  # when it may be forgotten
@@ -83,11 +83,12 @@ class Cases:
 
     def get(self, job: JobId) -> Case | None:
         value = self.office.party.journal.get(PREFIX + job)
-        return codec.decode(value, Case, max_bytes=RECORD_MAX_BYTES) if value else None
+        return _read_case(job, value) if value else None
 
     def items(self) -> Iterator[tuple[JobId, Case]]:
         for key, value in self.office.party.journal.items(PREFIX):
-            yield JobId(key.removeprefix(PREFIX)), codec.decode(value, Case, max_bytes=RECORD_MAX_BYTES)
+            job = JobId(key.removeprefix(PREFIX))
+            yield job, _read_case(job, value)
 
     def of(self, job: JobId) -> Case:
         """The case of a contract that is being dealt with."""
@@ -108,7 +109,7 @@ class Cases:
 
     def put(self, job: JobId, case: Case) -> None:
         """On disk when this returns. LocalError when the disk is full."""
-        self.office.party.journal.put(PREFIX + job, codec.encode(case))
+        self.office.party.journal.put(PREFIX + job, stored.encode(case))
 
     def grant(self, job: JobId, *cids: str) -> None:
         """Let parties and jurors of a job fetch these blobs of ours."""
@@ -135,6 +136,10 @@ class Cases:
         if case is None or case.requester != signed.sender or not case.file:
             raise Refusal("no claim of this buyer's job is kept here", peer=signed.sender)
         return Claimed(job=signed.message.job, file=case.file)
+
+
+def _read_case(job: JobId, value: bytes) -> Case:
+    return stored.decode(value, Case, f"the journal's record of contract {base58(job)}")
 
 
 def claim_of(file: bytes, contract: Contract) -> ClaimFile:

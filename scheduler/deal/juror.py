@@ -17,13 +17,13 @@ from ...protocol.contract.accounts import Contract, Place, State
 from ...protocol.contract.draw import can_seat, jury
 from ...protocol.contract.instructions import CheckIn, Seat
 from ...protocol.contract.statements import Kind
-from ...protocol.envelope.envelope import Signed
+from ...protocol.envelope.envelope import Signed, seal_again
 from ...protocol.errors import CyxError, Refusal, RemoteError
 from ...protocol.latest import Latest
 from ...protocol.limits import deal as limits
 from ...protocol.limits.shared import REQUEST_TIMEOUT_S, SLOT_MS
 from ...protocol.limits.trade import JUROR_COST_MICRO
-from ...protocol.messages.deal import Accusation, Looking, Summons
+from ...protocol.messages.deal import Accusation, Looking, Opinion, Summons
 from ...protocol.ports.compute import Compute
 from ...protocol.ports.transport import Stream
 from ...protocol.tree import Part, ShownState
@@ -124,7 +124,9 @@ class Juror:
         if signed.sender not in (contract.worker, contract.requester):
             raise RemoteError("only a party may summon a juror", peer=stream.peer)
         kept = self.office.party.journal.get(signed_key(contract))
-        if not kept:
+        if kept:  # perhaps by the release before this one
+            kept = seal_again(wire.key, wire.genesis, kept, Opinion)
+        else:
             judgement = self._judge(contract, asked.file)
             while not judgement.done.is_set():
                 await stream.send(wire.seal(Looking(job=contract.job)))

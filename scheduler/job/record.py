@@ -11,14 +11,14 @@ from typing import Any
 import structlog
 
 from ...protocol.contract.accounts import Contract
-from ...protocol.contract.statements import Kind, verdict_message
-from ...protocol.envelope.envelope import open_as
+from ...protocol.contract.statements import Kind
 from ...protocol.errors import LocalError
-from ...protocol.evidence.receipt import VERSION, Evidence, Network, Settled, derived, settled, sign_receipt
+from ...protocol.evidence.frozen.protocol1 import Answered, Opinion
+from ...protocol.evidence.frozen.receipt2 import Evidence, Network, Settled
+from ...protocol.evidence.receipt import NEWEST, format_for
 from ...protocol.limits.job import PROGRESS_KEPT_MS
 from ...protocol.limits.shared import MICRO
-from ...protocol.messages.conversation import Answered
-from ...protocol.messages.deal import AcceptAnswer, Moment, Opinion, Progress
+from ...protocol.messages.deal import Moment, Progress
 from ...protocol.ports.machine import Clock, Journal
 from ..chronicle.chronicle import Chronicle, begin_chronicle
 from ..chronicle.facts import AnyFact, Placed, Reached, Troubled, Worked, clipped, stage_of
@@ -134,9 +134,11 @@ def build_receipt(told: Chronicle, office: Office, contract: Contract, *, accept
     """Of a job that has ended with `contract`, as it stood last. Raises RemoteError when the evidence does not prove
     it: then nothing could be verified."""
     kept, opinions = told.evidence, _deciding(told, office.party.wire, contract)
-    acceptance = _acceptance(office, contract) if accepted else b""
-    evidence = Evidence(kept.get("award", b""), kept.get("claim", b""), opinions, acceptance)
-    found = settled(_network(office), evidence, draw=contract.draw, fault=contract.fault)
+    evidence = Evidence(kept.get("award", b""), kept.get("claim", b""), opinions)
+    writer = format_for(evidence)
+    found = writer.settle(_network(office), evidence, draw=contract.draw, fault=contract.fault)
+    if accepted:
+        found = writer.accept(found, office.party.wire.key, contract.units)
     return _receipt(told, office, found, told.ended_at_ms)
 
 
@@ -145,9 +147,9 @@ def answer_receipt(told: Chronicle, office: Office, answered: bytes, at_ms: int)
     same whenever it is made. Raises the same."""
     network, kept = _network(office), told.evidence
     evidence = Evidence(kept.get("award", b""), order=kept.get("order", b""), answered=answered)
-    units = open_as(answered, network.genesis, Answered).message.units
-    contract = replace(settled(network, evidence, draw=0, fault=False).contract, units=units)
-    found = settled(network, replace(evidence, acceptance=_acceptance(office, contract)), draw=0, fault=False)
+    writer = format_for(evidence)
+    units = writer.open_envelope(answered, network.genesis, Answered).message.units
+    found = writer.accept(writer.settle(network, evidence, draw=0, fault=False), office.party.wire.key, units)
     until_then = {name: ms for name, ms in told.stages.items() if ms <= at_ms}
     return _receipt(replace(told, stages=until_then), office, found, at_ms)
 
@@ -156,27 +158,23 @@ def _network(office: Office) -> Network:
     return Network(*office.network, office.config.treasury)
 
 
-def _acceptance(office: Office, contract: Contract) -> bytes:
-    wire, message = office.party.wire, verdict_message(*office.network, contract, Kind.RIGHT)
-    return wire.seal(AcceptAnswer(job=contract.job, units=contract.units, signature=wire.key.sign(message)))
-
-
 def _receipt(told: Chronicle, office: Office, found: Settled, ended_ms: int) -> dict[str, Any]:
+    writer = format_for(found.evidence)
     receipt = {
-        "version": VERSION,
+        "version": writer.version,
         "transactions": dict(told.transactions),
         "timeline_ms": {name: at_ms - told.placed_at_ms for name, at_ms in told.stages.items()},
         "completed_in_ms": ended_ms - told.placed_at_ms,
-        **derived(found),
+        **writer.derive(found),
     }
-    return sign_receipt(receipt, office.party.wire.key)
+    return writer.sign(receipt, office.party.wire.key)
 
 
 def _deciding(told: Chronicle, wire: Wire, contract: Contract) -> tuple[bytes, ...]:
     """Opinions of jurors of the last draw who found the claim right."""
     jurors, found = contract.right or contract.jury, []
     for juror, raw in sorted(told.opinions.items()):
-        opinion = open_as(raw, wire.genesis, Opinion).message
+        opinion = NEWEST.open_envelope(raw, wire.genesis, Opinion).message
         if juror in jurors and opinion.kind == Kind.RIGHT.value and opinion.draw == contract.draw:
             found.append(raw)
     return tuple(found)

@@ -6,19 +6,15 @@ from dataclasses import replace
 from hashlib import sha256
 from typing import Any
 
+from msgspec import structs
+
 from cyxnode.protocol.contract.statements import Kind, award_message, job_id, verdict_message
 from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.envelope.envelope import open_as, seal
 from cyxnode.protocol.envelope.identity import KeyPair
+from cyxnode.protocol.evidence.frozen.receipt2 import Evidence, Network
 from cyxnode.protocol.evidence.ranking import terms_of
-from cyxnode.protocol.evidence.receipt import (
-    VERSION,
-    Evidence,
-    Network,
-    derived,
-    settled,
-    sign_receipt,
-)
+from cyxnode.protocol.evidence.receipt import NEWEST, sign_receipt
 from cyxnode.protocol.messages.deal import AcceptAnswer, ClaimFile, Opinion
 from cyxnode.protocol.messages.trade import Announce, Award, Bid
 from cyxnode.protocol.units import NodeId
@@ -32,7 +28,8 @@ WHERE = (NETWORK.genesis, NETWORK.program)
 def _award() -> bytes:
     announce = next(one for one in MESSAGES if isinstance(one, Announce))
     job = job_id(KEY.node_id, announce.number)
-    bid = seal(WORKER, GENESIS, Bid(job=job, price=1_000_000, starts_in_ms=0, work_ms=1_000, done=0, failed=0))
+    offer = next(one for one in MESSAGES if isinstance(one, Bid))
+    bid = seal(WORKER, GENESIS, structs.replace(offer, job=job, price=1_000_000, work_ms=1_000, done=0))
     terms = terms_of(announce, open_as(bid, GENESIS, Bid).message, 500)
     award = Award(
         job=job, announce=seal(KEY, GENESIS, announce), worker=WORKER.node_id, turn=0,
@@ -45,7 +42,7 @@ def _award() -> bytes:
 def evidence(claim: ClaimFile) -> Evidence:
     """What the parties signed."""
     claimed = Evidence(_award(), codec.encode(claim))
-    contract = settled(NETWORK, claimed, draw=1, fault=False).contract
+    contract = NEWEST.settle(NETWORK, claimed, draw=1, fault=False).contract
     assert contract.digest == sha256(claimed.file).digest()
     message = verdict_message(*WHERE, contract, Kind.RIGHT)
     opinions = tuple(
@@ -60,10 +57,10 @@ def receipt(claim: ClaimFile = CLAIM_FILE, **changes: Any) -> dict[str, Any]:
     """As the buyer signs it, or one in which the buyer lies."""
     proofs = evidence(claim)
     honest = {
-        "version": VERSION,
+        "version": NEWEST.version,
         "transactions": {"started": "5" * 88},
         "timeline_ms": {"submitted": 0, "completed": 9_000},
         "completed_in_ms": 9_000,
-        **derived(settled(NETWORK, proofs, draw=1, fault=False)),
+        **NEWEST.derive(NEWEST.settle(NETWORK, proofs, draw=1, fault=False)),
     }
     return sign_receipt({**honest, **changes}, KEY)

@@ -12,7 +12,15 @@ from hypothesis import strategies as st
 
 from cyxnode.p2p.gossip.rates import weight
 from cyxnode.protocol.envelope import codec
-from cyxnode.protocol.envelope.envelope import KINDS, Envelope, envelope_message, kind_of, open_any, seal
+from cyxnode.protocol.envelope.envelope import (
+    KINDS,
+    PROTOCOL_VERSION,
+    Envelope,
+    envelope_message,
+    kind_of,
+    open_any,
+    seal,
+)
 from cyxnode.protocol.envelope.gossip import TRADE_KINDS, bundles, check_gossip, pack, unpack
 from cyxnode.protocol.errors import RemoteError
 from cyxnode.protocol.limits.shared import GOSSIP_MESSAGE_MAX_BYTES, GOSSIP_RECORDS_MAX, RESPONSE_MAX_BYTES
@@ -109,7 +117,7 @@ def test_signed_nonsense_never_opens_as_another_value(kind: str, value: object) 
     name = kind.encode()[:255].decode(errors="ignore")
     signature = KEY.sign(envelope_message(GENESIS, name, body))
     try:
-        opened = open_any(codec.encode(Envelope(1, name, KEY.node_id, body, signature)), GENESIS)
+        opened = open_any(codec.encode(Envelope(PROTOCOL_VERSION, name, KEY.node_id, body, signature)), GENESIS)
     except RemoteError:
         return
     assert kind_of(opened.message) == name

@@ -9,10 +9,10 @@ const [address, topic, genesisHex, records] = process.argv.slice(2)
 const ED25519_SPKI = Buffer.from('302a300506032b6570032100', 'hex')
 
 function open (data) {
-  // section 3: an envelope is signed over "cyx/1/", genesis, the length of kind, kind and body
+  // section 3: an envelope is signed over "cyx/VERSION/", genesis, the length of kind, kind and body
   const { version, kind, sender, body, signature } = decode(data)
   const signed = Buffer.concat([
-    Buffer.from('cyx/1/'), Buffer.from(genesisHex, 'hex'), Buffer.from([kind.length]), Buffer.from(kind), body
+    Buffer.from(`cyx/${version}/`), Buffer.from(genesisHex, 'hex'), Buffer.from([kind.length]), Buffer.from(kind), body
   ])
   const key = createPublicKey({ key: Buffer.concat([ED25519_SPKI, sender]), format: 'der', type: 'spki' })
   return {

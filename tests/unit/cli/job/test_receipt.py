@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 
 from commands import in_process
-from cyxnode.protocol.evidence.receipt import FIELDS, VERSION
+from cyxnode.protocol.evidence.receipt import NEWEST
 
 FORGED: dict[str, Any] = {
-    **dict.fromkeys((*FIELDS, "digests", "signature"), ""),
+    **dict.fromkeys((*NEWEST.fields, "digests", "signature"), ""),
     **{name: {} for name in ("paid", "result", "metrics", "transactions", "timeline_ms")},
-    "version": VERSION,
+    "version": NEWEST.version,
     "price_micro_cyx": 5,
     "verified_by": [],
 }

@@ -8,6 +8,7 @@ import pytest
 
 from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.envelope.envelope import (
+    PROTOCOL_VERSION,
     Envelope,
     envelope_message,
     kind_of,
@@ -81,7 +82,7 @@ def test_every_flipped_bit_is_noticed() -> None:
     ("fields", "why"),
     [
         ({"version": 0}, "version"),
-        ({"version": 2}, "version"),
+        ({"version": 1}, "the signature is wrong"),
         ({"kind": "x" * 33}, "kind"),
         ({"kind": "Nonsense"}, "unknown kind 'Nonsense'"),
         ({"kind": "ClaimFile"}, "unknown kind 'ClaimFile'"),
@@ -100,7 +101,7 @@ def test_a_broken_envelope_is_named(fields: dict[str, object], why: str) -> None
 def test_a_validly_signed_invalid_message_is_refused() -> None:
     body = msgpack.packb({"job": JOB, "units": -1, "signature": run(1, 64)})
     signature = KEY.sign(envelope_message(GENESIS, "AcceptAnswer", body))
-    sealed = codec.encode(Envelope(1, "AcceptAnswer", KEY.node_id, body, signature))
+    sealed = codec.encode(Envelope(PROTOCOL_VERSION, "AcceptAnswer", KEY.node_id, body, signature))
     refused(sealed, r"AcceptAnswer: .*\$\.units")
 
 

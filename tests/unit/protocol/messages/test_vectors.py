@@ -1,37 +1,54 @@
 """The bytes of every message, frozen, sealed in an envelope and alone: a changed byte is a fork of the network.
 
-A failure lists the kinds whose bytes changed, with the new bytes beside the frozen ones. `vectors/messages.json` is
-changed by hand, and only when the protocol's version changes with it.
+A failure lists the kinds whose bytes changed. `python scripts/write_vectors.py` rewrites the vectors of a protocol
+version that is not released yet; those of a released version are pinned by their hash (docs/versions.md).
 """
 
 from __future__ import annotations
 
 import json
-from pathlib import Path
+from hashlib import sha256
 
 import pytest
 
 from cyxnode.protocol.envelope import codec
-from cyxnode.protocol.envelope.envelope import KINDS, kind_of, open_as, seal
-from cyxnode.protocol.envelope.gossip import PRESENCE_KINDS, check_gossip, pack
+from cyxnode.protocol.envelope.envelope import KINDS, PROTOCOL_VERSION, kind_of, open_as, seal_again
+from cyxnode.protocol.envelope.gossip import PRESENCE_KINDS, check_gossip
+from cyxnode.protocol.evidence.receipt import load_receipt, verify_receipt
 from cyxnode.protocol.limits.shared import RESPONSE_MAX_BYTES
+from cyxnode.protocol.messages.deal import ClaimFile, Opinion
 from cyxnode.protocol.messages.fields import Message
 from cyxnode.protocol.ports.transport import GossipVerdict
+from protocol_vectors import PRESENCE, current_vectors, recorded_vectors, released_vectors, vectors_path
 from sample_messages import GENESIS, INNER, KEY, MESSAGES, NOW_MS
 
-PRESENCE = ("Capability", "Heartbeat")
-VECTORS = Path(__file__).parents[3] / "vectors" / "messages.json"
-
-
-def current() -> dict[str, str]:
-    bodies = {f"body.{type(message).__name__}": codec.encode(message).hex() for message in (*MESSAGES, *INNER)}
-    sealed = {f"envelope.{kind_of(message)}": seal(KEY, GENESIS, message).hex() for message in MESSAGES}
-    gossip = {"gossip.two records": pack([bytes.fromhex(sealed[f"envelope.{kind}"]) for kind in PRESENCE]).hex()}
-    return bodies | sealed | gossip
+VECTORS = vectors_path(PROTOCOL_VERSION)
 
 
 def test_no_byte_of_any_message_has_changed() -> None:
-    assert current() == json.loads(VECTORS.read_text())
+    released = PROTOCOL_VERSION in released_vectors()
+    fix = f"{'raise PROTOCOL_VERSION, then ' if released else ''}run python scripts/write_vectors.py"
+    assert current_vectors() == recorded_vectors(PROTOCOL_VERSION), fix
+
+
+def test_the_vectors_of_released_versions_are_never_rewritten() -> None:
+    pinned = released_vectors()
+    assert 1 in pinned
+    assert {version: sha256(vectors_path(version).read_bytes()).hexdigest() for version in pinned} == pinned
+
+
+@pytest.mark.parametrize("version", range(1, PROTOCOL_VERSION + 1))
+def test_what_an_open_contract_has_stored_is_still_read(version: int) -> None:
+    """The chain holds the hash of a claim file, and a juror's journal holds the opinion that it signed."""
+    vectors = recorded_vectors(version)
+    claim = codec.decode(bytes.fromhex(vectors["body.ClaimFile"]), ClaimFile, max_bytes=RESPONSE_MAX_BYTES)
+    opinion = open_as(seal_again(KEY, GENESIS, bytes.fromhex(vectors["envelope.Opinion"]), Opinion), GENESIS, Opinion)
+    assert (claim.charged, opinion.message.draw, opinion.message.kind) == (1_000, 1, 2)
+
+
+@pytest.mark.parametrize("version", range(2, PROTOCOL_VERSION + 1))
+def test_the_recorded_receipt_of_each_version_verifies(version: int) -> None:
+    assert "3 jurors signed RIGHT" in verify_receipt(load_receipt(recorded_vectors(version)["receipt"].encode()))
 
 
 def test_every_kind_is_frozen() -> None:

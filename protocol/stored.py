@@ -1,0 +1,35 @@
+"""The tolerant codec of stored records, and the check of a store's format version (docs/versions.md).
+
+A record is a MessagePack map. A field that is missing takes its default and a field that is unknown is skipped, so a
+field with a default can be added without a migration. Any other change raises the format version of its store. Signed
+messages use the strict `envelope.codec` instead.
+"""
+
+from __future__ import annotations
+
+from typing import TypeVar
+
+import msgspec
+
+from .errors import DamagedRecord, LocalError
+
+T = TypeVar("T")
+
+
+def encode(record: msgspec.Struct) -> bytes:
+    return msgspec.msgpack.encode(record)
+
+
+def decode(data: bytes, kind: type[T], what: str) -> T:
+    """Read a record that this program wrote earlier. `what` names it in the DamagedRecord error."""
+    try:
+        return msgspec.msgpack.decode(data, type=kind)
+    except (msgspec.MsgspecError, ValueError, RecursionError) as error:
+        raise DamagedRecord(what, error) from None
+
+
+def refuse_newer(what: str, found: int, supported: int, *, field: str) -> None:
+    """Raise LocalError if a later release wrote `what`. Call it before anything is written there."""
+    if found > supported:
+        text = f"{what} has format version {found}, and this cyxnode reads up to version {supported}"
+        raise LocalError(f"{text}; it was left unchanged", field=field, fix="update cyxnode")
