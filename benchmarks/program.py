@@ -139,6 +139,10 @@ async def _contracts(play: Play) -> None:
     seated = await play.seat()
     await play.send("judge, 5 signatures", play.buyer, play.verdict(seated, Kind.OVERLOOKED))
     await play.send("finish, 3 fined and 5 paid", play.buyer, ix.Finish(seated.job))
+    seated = await play.seated()
+    doubting, right = (play.verdict(seated, kind).signatures for kind in (Kind.INCONCLUSIVE, Kind.RIGHT))
+    split = ix.JudgeInconclusive(seated.job, doubting[:1], right[1:])
+    await play.send("judge_inconclusive, 3 signatures", play.worker, split)
 
 
 async def measure() -> dict[str, Any]:

@@ -24,6 +24,7 @@ ACCOUNTS: dict[str, list[str]] = {
     "accept": ["worker sw", "contract w", "config", "instructions_sysvar"],
     "object": ["requester sw", "contract w", "purse w", "roll"],
     "finish": ["contract w", "config", "requester_purse w", "worker_purse w", "treasury_purse w"],
+    "judge_inconclusive": ["worker sw", "contract w", "config", "instructions_sysvar"],
 }  # fmt: skip
 
 MORE: dict[str, tuple[str, bool]] = {

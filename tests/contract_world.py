@@ -181,6 +181,14 @@ class World(Cluster):
         message = self.message(contract, kind)
         return ix.Judge(contract.job, kind, tuple((signer.node_id, signer.sign(message)) for signer in signers))
 
+    def inconclusive(self, contract: Contract, doubting: int, right: int = 0) -> ix.JudgeInconclusive:
+        """The last `doubting` jurors sign INCONCLUSIVE, and the first `right` ones RIGHT."""
+        jurors = [self.by_id[juror] for juror in contract.jury]
+        inconclusive = self.verdict(contract, Kind.INCONCLUSIVE, jurors[::-1][:doubting]).signatures
+        return ix.JudgeInconclusive(
+            contract.job, inconclusive, self.verdict(contract, Kind.RIGHT, jurors[:right]).signatures
+        )
+
     def acceptance(self, contract: Contract, units: int = 10, buyer: KeyPair | None = None) -> ix.Accept:
         message = self.message(contract, Kind.RIGHT, units)
         return ix.Accept(contract.job, units, (buyer or self.buyer).sign(message))

@@ -69,6 +69,8 @@ def _after(contract: Contract, data: bytes, signers: tuple[NodeId, ...]) -> Cont
         case ours.JUDGE:
             ended = {Kind.RIGHT: State.UPHELD, Kind.FALSE: State.FALSE, Kind.OVERLOOKED: State.OVERLOOKED}
             return replace(contract, state=ended[Kind(data[1])], decided=signers)
+        case ours.JUDGE_INCONCLUSIVE:
+            return replace(contract, state=State.DISMISSED if objected else State.INCONCLUSIVE, decided=signers)
         case ours.ACCEPT:
             return replace(contract, state=State.PAID, units=_UNITS.unpack(data)[1])
         case ours.OBJECT:

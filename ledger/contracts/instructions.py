@@ -32,7 +32,8 @@ from ..runtime.precompile import Statement, ed25519
 from .layout import config_address, contract_address, purse_address, roll_address, vault_address
 
 (INITIALISE, DEPOSIT, WITHDRAW, STAKE, CHECK_IN, START, CLAIM, SEAT, REDRAW, JUDGE, ACCEPT, OBJECT, FINISH) = range(13)
-CONTRACT_AT = {START: 1, CLAIM: 1, SEAT: 0, REDRAW: 1, JUDGE: 0, ACCEPT: 1, OBJECT: 1, FINISH: 0}
+JUDGE_INCONCLUSIVE = 13
+CONTRACT_AT = {START: 1, CLAIM: 1, SEAT: 0, REDRAW: 1, JUDGE: 0, ACCEPT: 1, OBJECT: 1, FINISH: 0, JUDGE_INCONCLUSIVE: 1}
 """Place of the contract among an instruction's accounts."""
 NEW_PLACE = 2**32 - 1  # as the number of a place on a Roll: one more at its end
 
@@ -69,6 +70,8 @@ class Encoder:
                 return [self._claim(wish)]
             case wishes.Judge():
                 return self._judge(wish)
+            case wishes.JudgeInconclusive():
+                return self._judge_inconclusive(wish)
             case wishes.Accept():
                 return self._accept(wish)
             case wishes.Seat():
@@ -161,6 +164,16 @@ class Encoder:
         else:
             self.contracts[wish.job] = replace(contract, decided=signers_drawn)
         return [signed, self._make(bytes([JUDGE, wish.kind]), *accounts)]
+
+    def _judge_inconclusive(self, wish: wishes.JudgeInconclusive) -> list[Instruction]:
+        contract, statements = self.contracts[wish.job], list[Statement]()
+        for kind, signatures in (Kind.INCONCLUSIVE, wish.inconclusive), (Kind.RIGHT, wish.right):
+            message = verdict_message(self.config.genesis, bytes(self.program), contract, kind)
+            statements += [Statement(juror, signature, message) for juror, signature in signatures]
+        accounts = (self._signs(), self._contract(wish.job), self._config(), meta(INSTRUCTIONS_SYSVAR))
+        signers = {statement.signer for statement in statements}
+        self.contracts[wish.job] = replace(contract, decided=tuple(one for one in contract.jury if one in signers))
+        return [ed25519(statements), self._make(bytes([JUDGE_INCONCLUSIVE]), *accounts)]
 
     def _accept(self, wish: wishes.Accept) -> list[Instruction]:
         contract, data = self.contracts[wish.job], pack("<B3xI", ACCEPT, wish.units)

@@ -1,10 +1,12 @@
 /* The program of cyxnode: purses, Rolls and contracts, and the only judge of who is paid. One translation unit; read in
  * this order, all in contracts/: layout.h (accounts, instructions), errors.h, checks.h, then purse.h and roll.h, and the
- * files of a contract's life: start.h -> claim.h -> verdict.h -> finish.h, with signatures.h.
+ * files of a contract's life: start.h -> claim.h -> verdict.h -> finish.h, with signatures.h and
+ * inconclusive.h.
  * Underneath: sol.h (runtime), invoke.h (addresses, calls).
  */
 #include "contracts/claim.h"
 #include "contracts/finish.h"
+#include "contracts/inconclusive.h"
 #include "contracts/purse.h"
 #include "contracts/roll.h"
 #include "contracts/start.h"
@@ -28,6 +30,7 @@ u64 entrypoint(u8 *input) {
     case ACCEPT: return accept(in);
     case OBJECT: return object(in);
     case FINISH: return finish(in);
+    case JUDGE_INCONCLUSIVE: return judge_inconclusive(in);
     default: return E_INSTRUCTION_UNKNOWN;
   }
 }

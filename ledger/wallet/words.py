@@ -189,6 +189,10 @@ def _judge(view: View, past: PastTransaction, one: PastInstruction) -> str:
     return f"jurors found {view.job(one.account(0))} {kind}"
 
 
+def _judge_inconclusive(view: View, past: PastTransaction, one: PastInstruction) -> str:
+    return f"jurors found {view.job(one.account(1))} INCONCLUSIVE: no stake is slashed"
+
+
 def _accept(view: View, past: PastTransaction, one: PastInstruction) -> str:
     return f"the buyer accepted {view.job(one.account(1))}"
 
@@ -212,6 +216,7 @@ _OURS: dict[int, Callable[[View, PastTransaction, PastInstruction], str]] = {
     ours.SEAT: _seat,
     ours.REDRAW: _seat,
     ours.JUDGE: _judge,
+    ours.JUDGE_INCONCLUSIVE: _judge_inconclusive,
     ours.ACCEPT: _accept,
     ours.OBJECT: _object,
     ours.FINISH: _finish,

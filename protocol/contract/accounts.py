@@ -25,6 +25,8 @@ class State(IntEnum):
     FALSE = 7  # judge: FALSE, before or after one
     OVERLOOKED = 8  # judge: OVERLOOKED, after one
     GIVEN_UP = 9  # claim of nothing
+    INCONCLUSIVE = 10  # judge_inconclusive, before an objection: the worker is neither paid nor slashed
+    DISMISSED = 11  # judge_inconclusive, after one: the worker is paid, and the bond pays only the jurors
 
 
 @dataclass(frozen=True, slots=True)

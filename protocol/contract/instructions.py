@@ -89,6 +89,16 @@ class Judge:
 
 
 @dataclass(frozen=True, slots=True)
+class JudgeInconclusive:
+    """The signer, who is the worker, shows that jurors found its claim neither right nor false. Together the signatures
+    are as many as RIGHT takes; at least one is `inconclusive`."""
+
+    job: JobId
+    inconclusive: Signatures
+    right: Signatures = ()
+
+
+@dataclass(frozen=True, slots=True)
 class Accept:
     """The signer shows that the buyer accepts `units` of its work."""
 
@@ -114,4 +124,7 @@ class Finish:
     job: JobId
 
 
-Instruction = Deposit | Withdraw | Stake | CheckIn | Start | Claim | Seat | Redraw | Judge | Accept | Object | Finish
+Instruction = (
+    Deposit | Withdraw | Stake | CheckIn | Start | Claim | Seat | Redraw | Judge | JudgeInconclusive | Accept | Object
+    | Finish
+)  # fmt: skip

@@ -19,7 +19,7 @@ from .accounts import Contract, State, Terms, Waits
 FEES_LAID = 5  # fees of a juror that each side lays down beside the price, and the buyer once more with an objection
 FINE_FEES = 200  # fees that a juror is fined who overlooked a false step
 BOND_SHARE = 5  # an objection costs a fifth of the price, and FEES_LAID fees
-PAYING = (State.CARRIED, State.OBJECTED, State.PAID, State.UPHELD)
+PAYING = (State.CARRIED, State.OBJECTED, State.PAID, State.UPHELD, State.DISMISSED)
 
 
 def laid(terms: Terms) -> MicroCyx:
@@ -47,8 +47,12 @@ def due(contract: Contract, waits: Waits) -> int:
 
 def payments(contract: Contract, treasury: NodeId) -> Counter[NodeId]:
     """Who is paid what when a contract that pays is finished now; the rest returns to the buyer. Without jurors the
-    tenth goes to the treasury; if jurors were drawn and none signed, three of their fees as well."""
+    tenth goes to the treasury; if jurors were drawn and none signed, three of their fees as well. After an inconclusive
+    verdict the buyer pays the jurors who signed it."""
     paid: Counter[NodeId] = Counter()
+    if contract.state in (State.INCONCLUSIVE, State.DISMISSED):
+        for juror in contract.decided:
+            paid[juror] += contract.terms.fee
     if contract.state not in PAYING:
         return paid
     whole, fee = earned(contract.terms, contract.units), contract.terms.fee

@@ -57,6 +57,7 @@ STEPS: dict[str, tuple[Callable[[World], Step], list[int]]] = {
     "claim": (_wish("worker", lambda world: ix.Claim(world.started().job, 1, False, bytes(32))), [0, 220, 180]),
     "judge": (_wish("worker", _verdict(Kind.RIGHT)), [220, 121, 260]),
     "judge again": (_wish("worker", _verdict(Kind.FALSE)), [220, 121, 260]),
+    "judge_inconclusive": (_wish("worker", lambda world: world.inconclusive(world.seated(), 3)), [0, 220, 121, 260]),
     "accept": (_wish("worker", lambda world: world.acceptance(world.started())), [0, 220, 121, 260]),
     "object": (_wish("buyer", lambda world: ix.Object(world.carried().job, 1)), [0, 220, 161, 180]),
     "object early": (_wish("buyer", _early), [0, 220, 161, 180, 121, 260]),

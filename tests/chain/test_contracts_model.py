@@ -12,7 +12,7 @@ from contract_model.twins import play
 
 TURNS, PARTS, GAMES_OF_A_PART = 400, 4, 50
 """80,000 moves: 10,000 sequences of eight. A game outlives a sequence: its contracts are there for the next."""
-MOVES = 11  # kinds of instructions that the games send
+MOVES = 12  # kinds of instructions that the games send
 LEAST_ACCEPTED, CODES_SEEN = 10, 14  # of each kind, and different refusals, in one part
 
 

@@ -50,6 +50,10 @@ class Play(Twins):
         signers = [self.key_of(juror) for juror in self.world.find(contract.job).jury[-count:]]  # type: ignore[union-attr]
         self.execute(self.buyer, [self.world.verdict(contract, kind, signers)])
 
+    def inconclusive(self, doubting: int, right: int = 0) -> None:
+        self.world.by_id |= {key.node_id: key for key in self.keys}
+        self.execute(self.worker, [self.world.inconclusive(self.contract, doubting, right)])
+
     def redraw(self) -> None:
         self.program.now += 4_500
         self.execute(self.worker, [ix.Redraw(self.contract.job)])
@@ -110,6 +114,8 @@ ENDS: dict[str, Callable[[Play], None]] = {
     "upheld": _judged_again(Kind.RIGHT),
     "false after all": _judged_again(Kind.FALSE),
     "overlooked": _judged_again(Kind.OVERLOOKED),
+    "inconclusive": _then(Play.claim, Play.seat, lambda play: play.inconclusive(1, 2), Play.finish),
+    "objection dismissed": _then(_carried, Play.object, Play.seat, lambda play: play.inconclusive(3, 2), Play.finish),
 }
 
 

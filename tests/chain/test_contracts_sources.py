@@ -67,7 +67,7 @@ def test_numbers_agree_with_the_protocol() -> None:
     assert [c[state.name] for state in State] == list(State)
     assert [c[f"SAYS_{kind.name}"] for kind in Kind] == list(Kind)
     for name in ("INITIALISE", "DEPOSIT", "WITHDRAW", "STAKE", "CHECK_IN", "START", "CLAIM", "SEAT", "REDRAW", "JUDGE",
-                 "ACCEPT", "OBJECT", "FINISH"):  # fmt: skip
+                 "ACCEPT", "OBJECT", "FINISH", "JUDGE_INCONCLUSIVE"):  # fmt: skip
         assert c[name] == getattr(instructions, name), name
     for module, names in (
         (draw, ("JURORS_MAX", "JURORS_MIN")), (money, ("FEES_LAID", "FINE_FEES", "BOND_SHARE")),
@@ -131,7 +131,7 @@ def test_decoders_refuse_foreign_bytes(kind: str) -> None:
     spoilt = {
         "roll": [(4, 6), (4, 8)],
         # state, fault, jurors, how many carried, who decided, units of the terms, units
-        "contract": [(2, 0), (2, 10), (3, 2), (5, 8), (6, 6), (7, 0x80), (192, 0), (212, 0), (212, 11)],
+        "contract": [(2, 0), (2, 12), (3, 2), (5, 8), (6, 6), (7, 0x80), (192, 0), (212, 0), (212, 11)],
     }
     for at, value in spoilt.get(kind, []):
         with pytest.raises(RemoteError):

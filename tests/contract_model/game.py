@@ -27,6 +27,7 @@ class Game:
         self.awards: list[tuple[KeyPair, ix.Start]] = []
         self.vault = 900 * CYX * len(self.keys)
         self.once: list[object] = []
+        self.juries_split = seed % 2 == 0  # in the other games more claims live to be carried and objected to
         for key in self.keys:
             checks = [ix.CheckIn(pool, 1) for pool in POOLS]
             self.execute(key, [ix.Deposit(MicroCyx(900 * CYX), Lamports(0)), ix.Stake(300 * CYX), *checks])
@@ -71,7 +72,18 @@ class Game:
         few = tuple((juror.node_id, juror.sign(message)) for juror in jurors[: dice.choice((1, 2, 6))])
         moves += [ix.Object(job, 1)] * 3 + [ix.Object(job, 1, few), ix.Redraw(job), ix.Finish(job)]
         moves += [ix.Accept(job, dice.choice((1, units)), self.key_of(contract.requester).sign(accepted))]
+        if self.juries_split:
+            moves += [self.split(contract, jurors)] * 2
         return sender, dice.choice(moves)
+
+    def split(self, contract: Contract, jurors: Sequence[KeyPair]) -> ix.JudgeInconclusive:
+        """Some of these jurors sign INCONCLUSIVE, or none, and the others RIGHT."""
+        doubting, network = self.dice.randrange(len(jurors) + 1), (self.program.config.genesis, self.program.program)
+        signed = [
+            tuple((juror.node_id, juror.sign(verdict_message(*network, contract, kind))) for juror in some)
+            for kind, some in ((Kind.INCONCLUSIVE, jurors[:doubting]), (Kind.RIGHT, jurors[doubting:]))
+        ]
+        return ix.JudgeInconclusive(contract.job, *signed)
 
     def turn(self) -> str:
         """One move; returns what it was, or nothing if it was refused."""

@@ -14,7 +14,7 @@ from hashlib import sha256
 from cyxnode.protocol.contract import instructions as ix
 from cyxnode.protocol.contract.accounts import Config, Contract, Place, Purse, Roll, State, Terms
 from cyxnode.protocol.contract.draw import jury, needed
-from cyxnode.protocol.contract.money import BOND_SHARE, FEES_LAID, FINE_FEES, laid, payments
+from cyxnode.protocol.contract.money import BOND_SHARE, FEES_LAID, FINE_FEES, PAYING, laid, payments
 from cyxnode.protocol.contract.statements import NO_DIGEST, Kind, award_message, job_id, verdict_message
 from cyxnode.protocol.envelope.identity import verify
 from cyxnode.protocol.limits.trade import SLOTS_MAX
@@ -94,6 +94,8 @@ class Program:
                 self.redraw(signer, one.job)
             case ix.Judge():
                 self.judge(one)
+            case ix.JudgeInconclusive():
+                self.judge_inconclusive(signer, one)
             case ix.Accept():
                 self.accept(signer, one)
             case ix.Object():
@@ -203,9 +205,8 @@ class Program:
 
     def judge(self, one: ix.Judge) -> None:
         contract = self._contract(one.job, State.CLAIMED, State.OBJECTED)
-        need(
-            one.kind is not Kind.AWARD and (contract.state is State.OBJECTED or one.kind is not Kind.OVERLOOKED), "kind"
-        )
+        need(one.kind in (Kind.RIGHT, Kind.FALSE, Kind.OVERLOOKED), "kind")
+        need(contract.state is State.OBJECTED or one.kind is not Kind.OVERLOOKED, "kind")
         signers = tuple(signer for signer, _ in one.signatures)
         need(len(set(signers)) == len(signers) and set(signers) <= set(contract.jury), "jurors")
         need(len(signers) == needed(len(contract.jury), contract.draw, right=one.kind is Kind.RIGHT), "number")
@@ -216,6 +217,18 @@ class Program:
         else:
             ends = {Kind.RIGHT: State.UPHELD, Kind.FALSE: State.FALSE, Kind.OVERLOOKED: State.OVERLOOKED}
             self.contracts[one.job] = replace(contract, state=ends[one.kind], decided=signers)
+
+    def judge_inconclusive(self, signer: NodeId, one: ix.JudgeInconclusive) -> None:
+        contract = self._contract(one.job, State.CLAIMED, State.OBJECTED)
+        need(signer == contract.worker and one.inconclusive, "inconclusive")
+        signers = tuple(juror for juror, _ in (*one.inconclusive, *one.right))
+        need(len(set(signers)) == len(signers) and set(signers) <= set(contract.jury), "jurors")
+        need(len(signers) == needed(len(contract.jury), contract.draw, right=True), "number")
+        for kind, signatures in (Kind.INCONCLUSIVE, one.inconclusive), (Kind.RIGHT, one.right):
+            message = verdict_message(self.config.genesis, self.program, contract, kind)
+            need(all(verify(juror, message, signature) for juror, signature in signatures), "signature")
+        state = State.INCONCLUSIVE if contract.state is State.CLAIMED else State.DISMISSED
+        self.contracts[one.job] = replace(contract, state=state, decided=signers)
 
     def accept(self, signer: NodeId, one: ix.Accept) -> None:
         contract = self._contract(one.job, State.WORKING, State.CLAIMED, State.CARRIED)
@@ -257,7 +270,7 @@ class Program:
         worker, left = self.purses[contract.worker], both + contract.bond
         worker.at_risk -= both
         paid = payments(contract, self.config.treasury)
-        if paid:
+        if contract.state in PAYING:
             earned = terms.price * contract.units // terms.units
             worker.done += earned
             worker.failed += 0 if contract.state is State.PAID or contract.fault else terms.price - earned

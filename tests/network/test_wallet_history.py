@@ -45,8 +45,8 @@ class Town:
     async def history(self, address: bytes, **page: Any) -> list[Entry]:
         return await read_history(self.rpc, address, LOCAL_MINT, LOCAL_PROGRAM_ID, **{"limit": 50, **page})
 
-    async def ended_job(self) -> Contract:
-        """A job that seven jurors were drawn for, three found right, and that was paid."""
+    async def ended_job(self, kind: Kind = Kind.RIGHT) -> Contract:
+        """A job that seven jurors were drawn for, and that ended with this verdict of three of them."""
         ledgers = [await open_ledger(self.rpc, key, stake=300 * CYX, pools=(POOL,)) for key in KEYS]
         buyer, worker, *_ = ledgers
         terms = Terms(
@@ -60,9 +60,10 @@ class Town:
         await worker.submit(ix.Seat(job))
         contract = await buyer.contract(job)
         assert contract is not None
-        message = verdict_message(genesis, LOCAL_PROGRAM_ID, contract, Kind.RIGHT)
+        message = verdict_message(genesis, LOCAL_PROGRAM_ID, contract, kind)
         signed = tuple((juror, BY_ID[juror].sign(message)) for juror in contract.jury[:3])
-        await worker.submit(ix.Judge(job, Kind.RIGHT, signed), ix.Accept(job, 10, BUYER.sign(message)), ix.Finish(job))
+        paid = ix.Judge(job, kind, signed), ix.Accept(job, 10, BUYER.sign(message))
+        await worker.submit(*(paid if kind is Kind.RIGHT else [ix.JudgeInconclusive(job, signed)]), ix.Finish(job))
         return contract
 
 
@@ -110,6 +111,11 @@ async def test_each_party_reads_what_became_of_a_job(town: Town) -> None:
         assert all(not entry.error and entry.unix_s for entry in entries)
         assert sum(entry.lamports for entry in entries) == (await town.reader.wallet(key)).lamports
     assert bought[0].fee == 0 < worked[0].fee
+
+
+async def test_an_inconclusive_verdict_is_named(town: Town) -> None:
+    name = f"job {base58((await town.ended_job(Kind.INCONCLUSIVE)).job)}"
+    assert told(await town.history(WORKER.node_id))[-2] == f"jurors found {name} INCONCLUSIVE: no stake is slashed"
 
 
 async def test_purse_and_wallet_are_told_apart(town: Town) -> None:

@@ -48,12 +48,13 @@ NOINLINE void pay_work(Ending *e) {
 }
 
 /* The buyer gets all back. The worker's stake goes to the treasury if jurors found the claim false or never carried it;
- * so do the fines of those who overlooked what was shown to them. */
+ * so do the fines of those who overlooked what was shown to them. After an inconclusive verdict the worker keeps its
+ * stake, and the jurors are paid from the buyer's fees. */
 NOINLINE void refund(Ending *e) {
   const Contract *k = e->k;
   u64 laid_down = e->rest, fine = FINE_FEES * k->terms.fee;
   grow(&e->worker->failed, k->terms.price);
-  if (k->state == WORKING || k->state == GIVEN_UP || is_zero(&k->seed)) return;
+  if (k->state == WORKING || k->state == GIVEN_UP || k->state == INCONCLUSIVE || is_zero(&k->seed)) return;
   take(e, e->worker, laid(&k->terms));
   for (int i = 0; i < k->carried && k->state == OVERLOOKED; i++) {
     u64 most = e->right[i]->stake - e->right[i]->at_risk;
@@ -62,7 +63,7 @@ NOINLINE void refund(Ending *e) {
   pay(e, e->treasury, e->rest - laid_down - e->deciders * k->terms.fee);
 }
 
-INLINE int pays(const Contract *k) { return k->state >= CARRIED && k->state <= UPHELD; }
+INLINE int pays(const Contract *k) { return (k->state >= CARRIED && k->state <= UPHELD) || k->state == DISMISSED; }
 
 /* First slot in which it may be finished. */
 INLINE u64 due(const Contract *k, const Config *c) {

@@ -12,18 +12,22 @@ INLINE u64 needed(const Contract *k, u8 kind) {
   return k->jurors > JURORS_MIN + 2 ? k->jurors - 2 : JURORS_MIN;
 }
 
+/* Signature `i` is of a juror who has no bit in `signed_by` yet, and gets one. */
+NOINLINE u64 read_juror(const Contract *k, u64 i, u8 *signed_by) {
+  const Key *signer;
+  u64 juror = 0;
+  TRY(read_signer(i, &signer));
+  while (juror < k->jurors && !same(&k->jury[juror], signer)) juror++;
+  REQUIRE(juror < k->jurors, E_SIGNER_STRANGER);
+  REQUIRE(!(*signed_by >> juror & 1), E_SIGNER_TWICE);
+  *signed_by |= 1UL << juror;
+  return 0;
+}
+
 /* Each signature is of another juror; `out` gets a bit for each. */
 NOINLINE u64 read_jurors(const Contract *k, u8 *out) {
-  const Key *signer;
-  u64 signed_by = 0;
-  for (u64 i = 0; i < WORK->statements; i++) {
-    u64 juror = 0;
-    TRY(read_signer(i, &signer));
-    while (juror < k->jurors && !same(&k->jury[juror], signer)) juror++;
-    REQUIRE(juror < k->jurors, E_SIGNER_STRANGER);
-    REQUIRE(!(signed_by >> juror & 1), E_SIGNER_TWICE);
-    signed_by |= 1UL << juror;
-  }
+  u8 signed_by = 0;
+  for (u64 i = 0; i < WORK->statements; i++) TRY(read_juror(k, i, &signed_by));
   *out = signed_by;
   return 0;
 }

@@ -137,6 +137,20 @@ async def test_the_end_of_a_contract_is_remembered(town: Town) -> None:
     assert ended is not None and (ended.state, any(ended.digest)) == (State.GIVEN_UP, False)
 
 
+async def test_an_inconclusive_end_is_remembered(town: Town) -> None:
+    contract = await town.start()
+    await town.worker.submit(ix.Claim(contract.job, 10, False, b"d" * 32))
+    town.pass_slot()
+    await town.buyer.submit(ix.Seat(contract.job))
+    seated = await town.contract()
+    kinds = zip(seated.jury, (Kind.RIGHT, Kind.INCONCLUSIVE, Kind.INCONCLUSIVE), strict=False)
+    right, *doubting = [(juror, BY_ID[juror].sign(await town.message(seated, kind))) for juror, kind in kinds]
+    await town.worker.submit(ix.JudgeInconclusive(contract.job, tuple(doubting), (right,)), ix.Finish(contract.job))
+    ended = await town.buyer.ended(contract)
+    assert ended is not None and ended.state is State.INCONCLUSIVE
+    assert payments(ended, (await town.buyer.config()).treasury) == dict.fromkeys(seated.jury[:3], seated.terms.fee)
+
+
 async def test_money_goes_in_and_out(town: Town) -> None:
     me = BUYER.node_id
     await town.buyer.submit(ix.Withdraw(MicroCyx(30 * CYX), Lamports(SOL // 2)))
