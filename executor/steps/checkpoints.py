@@ -1,39 +1,172 @@
-"""The states that a worker remembers, in a bounded number of bytes: the first, the last, and some evenly between.
+"""A worker's checkpoints: whole states in the slots of one scratch file.
 
-Each is kept as it is, so nobody may change it. When there is no room left, every second one goes.
+They are evenly spaced, at multiples of a power of two. When the file is full the spacing doubles and every second
+checkpoint goes, so a job that is stopped early has them as evenly as one that runs to its end. A juror can tell from
+the number of steps alone where they are likely to lie. The last state and states rebuilt for jurors are kept too.
 """
 
 from __future__ import annotations
 
-from .model import State
+import errno
+import mmap
+import os
+import tempfile
+import threading
+import time
+import weakref
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from dataclasses import dataclass
+
+from ...protocol.errors import ExecutionFailed
+from ...protocol.limits.deal import STAGE_S
+from ...protocol.limits.verification import CHECKPOINTS_MAX, REBUILT_KEPT
+
+Pieces = Iterable[bytes | memoryview]
+CPU_INTERVAL_S_PER_GB, GPU_INTERVAL_S_PER_GB = 32.0, 4.0
+"""Least time between two checkpoints, for each GB of state. On a CPU writing takes time from the steps, and this keeps
+it below 2 %; a GPU goes on meanwhile, and the disk only has to keep up."""
+_SLOTS_MIN = 2  # the last state, and one that is rebuilt
+_FULL = errno.ENOSPC, errno.EDQUOT, errno.EFBIG
+
+
+@dataclass(frozen=True, slots=True)
+class Scratch:
+    """An open file that nobody else uses, and how large it may grow. Without a descriptor a temporary file serves."""
+
+    bytes_max: int
+    descriptor: int | None = None
 
 
 class Checkpoints:
-    """At least the first and the last state, however little room there is."""
+    """The stored states of a job of `units` steps from `first_step` on. The first state is the order's, and not here.
 
-    def __init__(self, step: int, state: State, *, state_bytes: int, bytes_max: int) -> None:
-        self._first, self._kept = step, {step: state}
-        self._room = max(1, bytes_max // state_bytes - 1)
-        self._spacing = 1
+    `due` and `write` may be called from different threads; all else comes after the last `write`.
+    """
 
-    def holds(self, step: int) -> bool:
-        """Whether the state after `step` steps is remembered."""
-        return step in self._kept
+    def __init__(
+        self,
+        scratch: Scratch,
+        *,
+        first_step: int,
+        units: int,
+        state_bytes: int,
+        on_cpu: bool = True,
+        clock: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self._file = scratch.descriptor if scratch.descriptor is not None else self._temporary()
+        self._first, self._units, self._state_bytes = first_step, units, state_bytes
+        self._stride = max(1, -(-state_bytes // mmap.ALLOCATIONGRANULARITY)) * mmap.ALLOCATIONGRANULARITY
+        self._slots = max(_SLOTS_MIN, min(scratch.bytes_max // self._stride, CHECKPOINTS_MAX + 1 + REBUILT_KEPT))
+        self._interval_s = state_bytes / 1e9 * (CPU_INTERVAL_S_PER_GB if on_cpu else GPU_INTERVAL_S_PER_GB)
+        self._clock, self._began_s = clock, clock()
+        self._spacing, self._settled = 1, False
+        self._kept: dict[int, int] = {}
+        """Slots by step."""
+        self._rebuilt: dict[int, int] = {}
+        """The same of rebuilt states, the least recently used one first."""
+        self._lock = threading.Lock()
 
-    def end(self, step: int, state: State) -> None:
-        """Remember the last one."""
-        self._kept[step] = state
+    def _temporary(self) -> int:
+        with tempfile.TemporaryFile() as file:
+            descriptor = os.dup(file.fileno())
+        weakref.finalize(self, os.close, descriptor)
+        return descriptor
 
-    def keep(self, step: int, state: State) -> None:
-        """Remember the state after `step` steps, for as long as there is room."""
-        if (step - self._first) % self._spacing:
-            return
-        self._kept[step] = state
-        while len(self._kept) > self._room:
+    @property
+    def _capacity(self) -> int:
+        """Checkpoints that leave room for the last state and for rebuilt ones."""
+        return self._slots - 1 - min(REBUILT_KEPT, self._slots // 2)
+
+    def due(self, step: int) -> bool:
+        """Whether the state after `step` steps should be written. Ask once for each step, in order."""
+        done = step - self._first
+        if done % self._spacing or not self._capacity:
+            return False
+        if not self._settled:
+            # a buyer has long work claimed after STAGE_S: plan for that much, and write nothing that would go again
+            elapsed_s = max(1e-9, self._clock() - self._began_s)
+            expected = min(self._units, STAGE_S * done / elapsed_s)
+            if elapsed_s < self._interval_s or expected > self._capacity * self._spacing:
+                self._spacing *= 2
+                return False
+            self._settled = True
+        return True
+
+    def write(self, step: int, pieces: Pieces) -> None:
+        """Store a checkpoint that is `due`: the bytes of the state's parts, in order. A full disk makes them fewer."""
+        with self._lock:
+            self._thin(self._capacity - 1)
+            if (step - self._first) % self._spacing or not self._capacity:
+                return
+            slot = self._free_slot()
+            if self._store(slot, pieces):
+                self._kept[step] = slot
+            else:
+                self._slots = max(_SLOTS_MIN, slot)
+                self._thin(self._capacity)
+
+    def end(self, step: int, pieces: Callable[[], Pieces]) -> None:
+        """Store the last state. Raises ExecutionFailed when the disk has no room even for that."""
+        with self._lock:
+            if step not in self._kept:
+                self._kept[step] = self._force(pieces)
+
+    def add_rebuilt(self, step: int, pieces: Callable[[], Pieces]) -> None:
+        """Store a state that was rebuilt, if need be in the place of the one that was not used for longest."""
+        self._rebuilt[step] = self._force(pieces)
+
+    def nearest(self, step: int) -> int | None:
+        """The latest stored state that is not later than `step`."""
+        return max((at for at in (*self._kept, *self._rebuilt) if at <= step), default=None)
+
+    def read(self, step: int) -> memoryview:
+        """The bytes of a stored state, mapped from the file. They hold until another state is stored."""
+        if step in self._rebuilt:
+            self._rebuilt[step] = self._rebuilt.pop(step)
+        offset = (self._kept | self._rebuilt)[step] * self._stride
+        try:
+            return memoryview(mmap.mmap(self._file, self._state_bytes, access=mmap.ACCESS_READ, offset=offset))
+        except OSError as error:
+            raise ExecutionFailed(f"a checkpoint cannot be read: {error}") from None
+
+    def _thin(self, most: int) -> None:
+        while len(self._kept) > max(0, most):
             self._spacing *= 2
-            self._kept = {at: kept for at, kept in self._kept.items() if (at - self._first) % self._spacing == 0}
+            self._kept = {at: slot for at, slot in self._kept.items() if (at - self._first) % self._spacing == 0}
 
-    def before(self, step: int) -> tuple[int, State]:
-        """The latest state that is not later than `step`."""
-        nearest = max(at for at in self._kept if at <= step)
-        return nearest, self._kept[nearest]
+    def _free_slot(self) -> int:
+        """The lowest one, so that space which the disk has given once is used again."""
+        used = {*self._kept.values(), *self._rebuilt.values()}
+        return next(slot for slot in range(len(used) + 1) if slot not in used)
+
+    def _force(self, pieces: Callable[[], Pieces]) -> int:
+        """The slot to which a state was written, whatever had to go for it."""
+        while True:
+            slot = self._free_slot()
+            if slot < self._slots and self._store(slot, pieces()):
+                return slot
+            self._slots = min(self._slots, slot)
+            stored = self._rebuilt or self._kept
+            if not stored:
+                raise ExecutionFailed(f"the disk has no room for a checkpoint of {self._state_bytes / 1e6:.0f} MB")
+            del stored[next(iter(stored))]
+
+    def _store(self, slot: int, pieces: Pieces) -> bool:
+        """False when the disk is full."""
+        start = offset = slot * self._stride
+        try:
+            for piece in pieces:
+                rest = memoryview(piece)
+                while rest:
+                    written = os.pwrite(self._file, rest, offset)
+                    rest, offset = rest[written:], offset + written
+        except OSError as error:
+            if error.errno not in _FULL:
+                raise ExecutionFailed(f"a checkpoint cannot be written: {error}") from None
+            if slot > max((*self._kept.values(), *self._rebuilt.values()), default=-1):
+                with suppress(OSError):
+                    os.ftruncate(self._file, start)  # the node needs what is left for the result
+            return False
+        assert offset - start == self._state_bytes, "these are not the bytes of a state"
+        return True

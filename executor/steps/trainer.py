@@ -12,29 +12,26 @@ import struct
 import time
 from collections.abc import Collection, Generator
 
-from ...protocol.errors import CyxError, OrderAtFault, RemoteError
+from ...protocol.errors import CyxError, OrderAtFault
 from ...protocol.limits.shared import PROGRESS_INTERVAL_MS
-from ...protocol.tree import STATE, Part, PartHashes, ShownState, Tree, leaf_hash
-from .checkpoints import Checkpoints
+from ...protocol.tree import Part, ShownState, leaf_hash
+from .checkpoints import Checkpoints, Scratch
 from .computation import Attempt, Computation, to_micro
 from .events import EpochDone, Event, Leaves, Outcome, Progress
 from .model import State
+from .replay import Replay, pieces_of, rebuild
 
 LAST_LOOK_S = 20.0  # for held-out examples, once it was told to stop: its deadline may be a minute away
 
 
 class Trainer:
-    """One order at work, with room for `bytes_max` bytes of states."""
+    """One order at work, with room for `bytes_max` bytes of checkpoints in `file`, or in a temporary one."""
 
-    def __init__(self, computation: Computation, *, bytes_max: int) -> None:
+    def __init__(self, computation: Computation, *, bytes_max: int, file: int | None = None) -> None:
         self._computation, self._order = computation, computation.order
-        size = computation.layout.state_bytes
-        first = self._order.first_step, computation.first
-        self._checkpoints = Checkpoints(*first, state_bytes=size, bytes_max=bytes_max)
-        self._remade = first
-        self._hashed = -1, PartHashes(b"", b"", b"", b"")
+        self._scratch = Scratch(bytes_max, file)
         self._leaves: list[bytes] = []
-        self._tree: Tree | None = None
+        self.replay: Replay | None = None
         self._stopped = ""
         self._looks_until_s = math.inf
         self._figures: tuple[int, tuple[int, ...]] = -1, ()
@@ -50,27 +47,32 @@ class Trainer:
         end = order.steps if units is None else order.first_step + units
         step, state = order.first_step, compute.first
         pace, told = Pace(), _Untold()
-        fault = False
+        fault, layout = False, compute.layout
+        on_cpu = next(iter(state.values())).device.type == "cpu"
+        checkpoints = Checkpoints(
+            self._scratch, first_step=step, units=end - step, state_bytes=layout.state_bytes, on_cpu=on_cpu
+        )
         told.add(self._add_leaf(state))
         while step < end and not self._stopped:
             try:
                 attempt = compute.attempt(state, step)
-                state = compute.update(state, attempt.tensors, step, spend=not self._checkpoints.holds(step))
+                state = compute.update(state, attempt.tensors, step, spend=step > order.first_step)
             except OrderAtFault as error:
                 self._stopped, fault = str(error), True
-                state = yield from self._make(step)
+                state = yield from rebuild(compute, checkpoints, step)
                 break
             told.losses.append(attempt.metrics[0])
             step += 1
-            self._checkpoints.keep(step, state)
+            if checkpoints.due(step):
+                checkpoints.write(step, pieces_of(layout, state))
             told.add(self._add_leaf(state))
             yield from self._tell(step, state, attempt, pace, told)
-        self._checkpoints.end(step, state)
+        checkpoints.end(step, lambda: pieces_of(layout, state))
         yield told.flush()
         figures = yield from self._evaluate(step, state)
-        self._tree = Tree(self._leaves)
+        self.replay = Replay(compute, checkpoints, self._leaves)
         weights = compute.deliver(state)
-        return Outcome(len(self._leaves) - 1, step, self._tree.root, weights, figures, self._stopped, fault)
+        return Outcome(len(self._leaves) - 1, step, self.replay.root, weights, figures, self._stopped, fault)
 
     def _add_leaf(self, state: State) -> bytes:
         self._leaves.append(leaf_hash(self._computation.layout.hashes(state)))
@@ -106,43 +108,10 @@ class Trainer:
             yield
         return self._figures[1]
 
-    def show(self, step: int, parts: Collection[Part]) -> Generator[None, None, ShownState]:
-        """Some parts of the state after `step` steps, made again from the nearest one that is remembered.
-
-        Only after `train`. Yields between steps. Whoever asks for neighbours in their order has each but the first for
-        one step's work. Raises RemoteError for a state that never was.
-        """
-        assert self._tree is not None, "nothing is shown before all is done"
-        if not 0 <= step - self._order.first_step < len(self._leaves):
-            raise RemoteError(f"there is no state after step {step}")
-        told = {Part.SIDES: (yield from self._sides(step))} if Part.SIDES in parts else {}
-        state = yield from self._make(step)
-        layout = self._computation.layout
-        if self._hashed[0] != step:  # whoever asks for one part mostly wants the others next
-            self._hashed = step, layout.hashes(state)
-        proof = self._tree.proof(step - self._order.first_step)
-        told |= {part: layout.write(state, part) for part in parts if part in STATE}
-        return ShownState(told, self._hashed[1], proof)
-
-    def _sides(self, step: int) -> Generator[None, None, bytes]:
-        """How numbers near an edge fell in the step that led there."""
-        if step == self._order.first_step:
-            return b""
-        before = yield from self._make(step - 1)
-        return self._computation.sides(before, step - 1)
-
-    def _make(self, step: int) -> Generator[None, None, State]:
-        at, state = self._checkpoints.before(step)
-        if at < self._remade[0] <= step:
-            at, state = self._remade
-        remembered = at
-        while at < step:
-            gradient = self._computation.gradient(state, at)
-            state = self._computation.update(state, gradient, at, spend=at > remembered)
-            at += 1
-            yield
-        self._remade = at, state
-        return state
+    def show(self, step: int, parts: Collection[Part], slices: bytes = b"") -> Generator[None, None, ShownState]:
+        """See `Replay.show`. Only after `train`."""
+        assert self.replay is not None, "nothing is shown before all is done"
+        return self.replay.show(step, parts, slices)
 
 
 class _Untold:

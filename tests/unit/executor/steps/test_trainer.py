@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import dataclasses
-import itertools
 from typing import Any
 
 import numpy as np
@@ -15,14 +14,13 @@ from torch.nn import functional
 from cyxnode.executor.data.columns import Columns
 from cyxnode.executor.data.tensors import read_tensors
 from cyxnode.executor.steps import trainer
-from cyxnode.executor.steps.checkpoints import Checkpoints
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.events import EpochDone, Leaves, Progress
 from cyxnode.executor.steps.layout import Layout, is_finite
 from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.steps.trainer import Trainer
 from cyxnode.protocol.errors import RemoteError
-from cyxnode.protocol.tree import Part
+from cyxnode.protocol.tree import STATE, Part
 from training_orders import (
     CPU,
     HELD_OUT,
@@ -54,7 +52,7 @@ def test_every_state_is_made_again_and_proven(room: int) -> None:
 def test_a_training_goes_on_elsewhere_to_the_same_end() -> None:
     whole = small_order()
     trainer, _, outcome = finished(whole)
-    saved = Computation(whole, CPU).layout.save(trainer._checkpoints.before(10)[1])
+    saved = b"".join(result_of(trainer.show(10, STATE)).parts.values())
     _, _, resumed = finished(small_order(saved, first_step=10))
     assert resumed.weights == outcome.weights
     assert (resumed.units, resumed.step) == (14, 24)
@@ -123,20 +121,6 @@ def test_it_stops_when_told_to() -> None:
             break
     outcome = result_of(work)
     assert (outcome.reason, outcome.step, outcome.units, outcome.fault) == ("the deadline is near", 8, 8, False)
-
-
-def test_checkpoints_stay_within_their_room_and_spread() -> None:
-    state: dict[str, torch.Tensor] = {}
-    kept = Checkpoints(100, state, state_bytes=10, bytes_max=100)
-    for step in range(101, 1_101):
-        kept.keep(step, state)
-        assert len(kept._kept) <= 9
-    places = sorted(kept._kept)
-    assert places[0] == 100
-    assert len({after - before for before, after in itertools.pairwise(places)}) == 1
-    kept.end(1_100, state)
-    assert kept.before(1_100)[0] == 1_100
-    assert 100 <= kept.before(1_099)[0] < 1_100
 
 
 class Chance(nn.Module):

@@ -1,0 +1,124 @@
+"""Opens any state of a finished job for jurors: from a checkpoint, or replayed from the nearest one before it.
+
+A replayed state is stored, so the other jurors get it at no further cost. No state stays in the device's memory.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Generator, Iterator, Sequence
+from typing import Any
+
+from blake3 import blake3
+
+from ...protocol.errors import ExecutionFailed, RemoteError
+from ...protocol.evidence.slices import open_slices
+from ...protocol.latest import Latest
+from ...protocol.limits.verification import PIECE_BYTES, REBUILT_KEPT
+from ...protocol.tree import STATE, Part, PartHashes, ShownState, Tree, leaf_hash, part_hash
+from .checkpoints import Checkpoints
+from .computation import Computation
+from .layout import Layout
+from .model import State
+
+_OPENINGS_KEPT, _OPENINGS_KEPT_BYTES = 64, 512 * 1024**2  # of slices and of activation masks
+
+
+def pieces_of(layout: Layout, state: State) -> Iterator[bytes]:
+    """The bytes of a state as a checkpoint holds them. One part at a time leaves the device."""
+    for part in STATE:
+        yield layout.write(state, part)
+
+
+def rebuild(computation: Computation, checkpoints: Checkpoints, step: int) -> Generator[None, None, State]:
+    """The state after `step` steps, on the device, from the nearest stored one. Yields between steps."""
+    layout, start = computation.layout, checkpoints.nearest(step)
+    if start is None:
+        at, state = computation.order.first_step, computation.first
+    else:
+        stored = _split(computation, checkpoints.read(start))
+        at, state = start, {name: one for part in STATE for name, one in layout.read(part, stored.pop(part)).items()}
+    owned = start is not None
+    while at < step:
+        state = computation.update(state, computation.gradient(state, at), at, spend=owned)
+        at, owned = at + 1, True
+        yield
+    return state
+
+
+def _split(computation: Computation, data: memoryview) -> dict[Part, memoryview]:
+    program, parts = computation.checked.program, {}
+    trained = program.bytes_of("trained")
+    sizes = trained, trained, 0 if computation.order.optimizer == "sgd" else trained, program.bytes_of("written")
+    for part, size in zip(STATE, sizes, strict=True):
+        parts[part], data = data[:size], data[size:]
+    return parts
+
+
+class Replay:
+    """The states behind `leaves`, of which `checkpoints` holds some."""
+
+    def __init__(self, computation: Computation, checkpoints: Checkpoints, leaves: Sequence[bytes]) -> None:
+        self._computation, self._checkpoints, self._leaves = computation, checkpoints, leaves
+        self._first, self._tree = computation.order.first_step, Tree(leaves)
+        self._hashes: Latest[int, PartHashes] = Latest(4 * REBUILT_KEPT)
+        self._openings: Latest[tuple[int, Part, bytes], bytes] = Latest(_OPENINGS_KEPT)
+        self.replayed = 0
+        """Steps that were computed again."""
+
+    @property
+    def root(self) -> bytes:
+        """The Merkle root over all leaves."""
+        return self._tree.root
+
+    def show(self, step: int, parts: Collection[Part], slices: bytes = b"") -> Generator[None, None, ShownState]:
+        """Some parts of the state after `step` steps, whole or as an opening of `slices`. Yields between steps.
+
+        A large whole part is a view of the scratch file, and holds until the next call. Raises RemoteError for a state
+        or slices that do not exist, and ExecutionFailed when the state does not come out as it was claimed.
+        """
+        if not 0 <= step - self._first < len(self._leaves):
+            raise RemoteError(f"there is no state after step {step}")
+        shown: dict[Part, Any] = {}
+        if Part.SIDES in parts:
+            shown[Part.SIDES] = yield from self._opening(step, Part.SIDES, b"")
+        hashes = self._hashes.get(step) or (yield from self._check(step))
+        for part in (part for part in parts if part in STATE):
+            if slices:
+                shown[part] = yield from self._opening(step, part, slices)
+            else:
+                view = (yield from self._stored(step))[part]
+                shown[part] = view if len(view) > PIECE_BYTES else bytes(view)
+        return ShownState(shown, hashes, self._tree.proof(step - self._first))
+
+    def _check(self, step: int) -> Generator[None, None, PartHashes]:
+        stored = yield from self._stored(step)
+        hashes = PartHashes(*(part_hash(stored[part], blake3.AUTO) for part in STATE))
+        if leaf_hash(hashes) != self._leaves[step - self._first]:
+            raise ExecutionFailed(f"the state after step {step} does not come out as it did during the work")
+        self._hashes[step] = hashes
+        return hashes
+
+    def _opening(self, step: int, part: Part, slices: bytes) -> Generator[None, None, bytes]:
+        opening = self._openings.get((step, part, slices))
+        if opening is None:
+            if part in STATE:
+                opening = yield from open_slices((yield from self._stored(step))[part], slices)
+            elif step == self._first:
+                opening = b""
+            else:
+                opening = self._computation.sides((yield from self._state(step - 1)), step - 1)
+            self._openings[step, part, slices] = opening
+            while len(self._openings) > 1 and sum(map(len, self._openings.values())) > _OPENINGS_KEPT_BYTES:
+                self._openings.popitem(last=False)
+        return opening
+
+    def _stored(self, step: int) -> Generator[None, None, dict[Part, memoryview]]:
+        """The parts of a state in the scratch file, where it is put if it is not there."""
+        if self._checkpoints.nearest(step) != step:
+            state = yield from self._state(step)
+            self._checkpoints.add_rebuilt(step, lambda: pieces_of(self._computation.layout, state))
+        return _split(self._computation, self._checkpoints.read(step))
+
+    def _state(self, step: int) -> Generator[None, None, State]:
+        self.replayed += step - (self._checkpoints.nearest(step) or self._first)
+        return (yield from rebuild(self._computation, self._checkpoints, step))

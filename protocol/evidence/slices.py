@@ -1,0 +1,103 @@
+"""Slices of one part of a state, with a proof against the part's ordinary BLAKE3 hash.
+
+A request is the indices of the slices: ascending, as little-endian uint32. The answer, an opening, is the size of the
+whole part (little-endian uint64), the slices back to back, and the chaining values of the siblings that are needed to
+reach the root: level by level from the slices up, each level from left to right.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Generator, Iterable
+
+import numpy as np
+from blake3 import blake3
+
+from ..errors import RemoteError
+from ..limits.verification import PIECE_BYTES, SLICE_BYTES, SLICES_MAX
+from .subtrees import Indices, Words, parents, slice_values
+
+_SIZE = struct.Struct("<Q")
+_VALUE_BYTES = 32
+
+
+def slices_in(size: int) -> int:
+    """How many slices a part of `size` bytes has."""
+    return -(-size // SLICE_BYTES)
+
+
+def encode_slices(indices: Iterable[int]) -> bytes:
+    """The request for these slices."""
+    return np.array(sorted(set(indices)), "<u4").tobytes()
+
+
+def decode_slices(request: bytes, size: int) -> Indices:
+    """The slices that a request names of a part of `size` bytes. An empty part has none. Raises RemoteError."""
+    if not request or len(request) % 4 or len(request) > 4 * SLICES_MAX:
+        raise RemoteError(f"a request for slices cannot have {len(request)} bytes")
+    indices = np.frombuffer(request, "<u4").astype(np.int64)
+    if not size:
+        return indices[:0]
+    if (np.diff(indices) <= 0).any() or indices[-1] >= slices_in(size):
+        raise RemoteError(f"the slices are not in ascending order, or not all among {slices_in(size)}")
+    return indices
+
+
+def open_slices(part: bytes | memoryview, request: bytes) -> Generator[None, None, bytes]:
+    """The opening of the requested slices. It takes one pass over the part, and yields between pieces of it."""
+    view, indices = memoryview(part), decode_slices(request, len(part))
+    chosen = [view[index * SLICE_BYTES : (index + 1) * SLICE_BYTES] for index in indices.tolist()]
+    siblings = []
+    if len(indices) < slices_in(len(view)):
+        pieces = []
+        for start in range(0, len(view), PIECE_BYTES):
+            piece = view[start : start + PIECE_BYTES]
+            pieces.append(slice_values(piece, start // SLICE_BYTES + np.arange(slices_in(len(piece)))))
+            yield
+        level = np.concatenate(pieces)
+        while len(level) > 1:
+            siblings.append(level[_siblings(indices, len(level))].astype("<u4").tobytes())
+            level, indices = parents(level), np.unique(indices // 2)
+    return b"".join([_SIZE.pack(len(view)), *chosen, *siblings])
+
+
+def check_slices(opening: bytes | memoryview, request: bytes, part_hash: bytes) -> tuple[int, memoryview]:
+    """The size of the part and the requested slices back to back, if the opening proves them. Raises RemoteError."""
+    if len(opening) < _SIZE.size:
+        raise RemoteError("the opening is truncated")
+    (size,) = _SIZE.unpack_from(opening)
+    if slices_in(size) > 2**32:
+        raise RemoteError(f"no part has {size} bytes")
+    indices, count = decode_slices(request, size), slices_in(size)
+    length = len(indices) * SLICE_BYTES - (-size % SLICE_BYTES if count - 1 in indices[-1:] else 0)
+    data, proof = memoryview(opening)[_SIZE.size :][:length], memoryview(opening)[_SIZE.size + length :]
+    if len(data) < length or len(proof) % _VALUE_BYTES:
+        raise RemoteError("the opening is truncated")
+    if len(indices) == count and not proof:
+        root = blake3(data).digest()
+    elif count > 1:
+        root = _root(slice_values(data, indices), indices, count, np.frombuffer(proof, "<u4").reshape(-1, 8))
+    else:
+        raise RemoteError("the proof of the slices is too long")
+    if root != part_hash:
+        raise RemoteError("the slices are not those that were claimed")
+    return size, data
+
+
+def _root(values: Words, indices: Indices, count: int, proof: Words) -> bytes:
+    while count > 1:
+        needed = _siblings(indices, count)
+        if len(proof) < len(needed):
+            raise RemoteError("the proof of the slices is too short")
+        values = np.concatenate([values, proof[: len(needed)]])[np.argsort(np.concatenate([indices, needed]))]
+        values, proof = parents(values, root=count == 2), proof[len(needed) :]
+        indices, count = np.unique(indices // 2), (count + 1) // 2
+    if len(proof):
+        raise RemoteError("the proof of the slices is too long")
+    return values.astype("<u4").tobytes()
+
+
+def _siblings(known: Indices, count: int) -> Indices:
+    """The nodes of a level of `count` that a verifier lacks to compute the parents of the `known` ones."""
+    others = np.setdiff1d(known ^ 1, known)
+    return others[others < count]

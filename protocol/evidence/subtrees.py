@@ -1,0 +1,104 @@
+"""Chaining values of BLAKE3's inner tree, computed with numpy for many nodes at a time.
+
+The `blake3` package gives the root alone, and a proof for a slice needs the nodes below it. Arrays of chaining values
+are uint32 with one row of eight words for each node. Source: the BLAKE3 specification, sections 2.1 to 2.5.
+"""
+
+from __future__ import annotations
+
+import numpy as np
+from numpy.typing import NDArray
+
+from ..limits.verification import SLICE_BYTES
+
+Words = NDArray[np.uint32]
+Indices = NDArray[np.int64]
+
+_CHUNK_BYTES, _BLOCK_BYTES = 1_024, 64
+_CHUNKS_PER_SLICE = SLICE_BYTES // _CHUNK_BYTES
+_CHUNK_START, _CHUNK_END, _PARENT, _ROOT = 1, 2, 4, 8
+_BATCH_SLICES = 1_024  # the working set stays in a CPU's second-level cache
+_IV = np.array(
+    [0x6A09E667, 0xBB67AE85, 0x3C6EF372, 0xA54FF53A, 0x510E527F, 0x9B05688C, 0x1F83D9AB, 0x5BE0CD19], np.uint32
+)[:, None]
+_PERMUTATION = [2, 6, 3, 10, 7, 0, 4, 13, 1, 11, 12, 5, 9, 14, 15, 8]
+_BY_ONE, _BY_TWO, _BY_THREE = ([(row + by) % 4 for row in range(4)] for by in (1, 2, 3))
+
+
+def slice_values(data: bytes | memoryview, indices: Indices) -> Words:
+    """Chaining values of the slices that lie back to back in `data` and have these indices in their input.
+
+    Only the last slice may be short. The input must have more than one slice, since none of these values is a root.
+    """
+    view, whole = memoryview(data), len(data) // SLICE_BYTES
+    values = np.empty((len(indices), 8), np.uint32)
+    for first in range(0, whole, _BATCH_SLICES):
+        end = min(whole, first + _BATCH_SLICES)
+        counters = (indices[first:end, None] * _CHUNKS_PER_SLICE + np.arange(_CHUNKS_PER_SLICE)).reshape(-1)
+        nodes = _chunks(view[first * SLICE_BYTES : end * SLICE_BYTES], counters)
+        while len(nodes) > end - first:
+            nodes = parents(nodes)
+        values[first:end] = nodes
+    if tail := view[whole * SLICE_BYTES :]:
+        starts = range(0, len(tail), _CHUNK_BYTES)
+        counters = indices[-1:] * _CHUNKS_PER_SLICE
+        nodes = np.concatenate([_chunks(tail[at : at + _CHUNK_BYTES], counters + at // _CHUNK_BYTES) for at in starts])
+        while len(nodes) > 1:
+            nodes = parents(nodes)
+        values[whole] = nodes[0]
+    return values
+
+
+def parents(nodes: Words, *, root: bool = False) -> Words:
+    """The level above: neighbours are joined, and a last node without a sibling is carried up unchanged."""
+    pairs = len(nodes) // 2
+    message = np.ascontiguousarray(nodes[: 2 * pairs].reshape(pairs, 16).T)
+    flags = _PARENT | (_ROOT if root else 0)
+    joined = _compress(np.repeat(_IV, pairs, axis=1), message, np.zeros(pairs, np.int64), _BLOCK_BYTES, flags)
+    return np.concatenate([joined.T, nodes[2 * pairs :]])
+
+
+def _chunks(data: memoryview, counters: Indices) -> Words:
+    """Chaining values of whole chunks, or of a single short one."""
+    size = len(data) // len(counters)
+    padded = bytes(data) + bytes(-size % _BLOCK_BYTES) if size % _BLOCK_BYTES else data
+    blocks = np.frombuffer(padded, "<u4").reshape(len(counters), -1, 16)
+    values = np.repeat(_IV, len(counters), axis=1)
+    for number, start in enumerate(range(0, size, _BLOCK_BYTES)):
+        flags = (0 if start else _CHUNK_START) | (_CHUNK_END if start + _BLOCK_BYTES >= size else 0)
+        message = np.ascontiguousarray(blocks[:, number].T)
+        values = _compress(values, message, counters, min(_BLOCK_BYTES, size - start), flags)
+    return values.T
+
+
+def _compress(values: Words, message: Words, counters: Indices, length: int, flags: int) -> Words:
+    """The compression function, with one column for each input: 8 rows of `values` and 16 of `message`."""
+    a, b, c = values[:4].copy(), values[4:].copy(), np.repeat(_IV[:4], len(counters), axis=1)
+    d = np.empty_like(a)
+    d[0], d[1], d[2], d[3] = counters & 0xFFFFFFFF, counters >> 32, length, flags
+    order, spare = list(range(16)), np.empty_like(a)
+    for _ in range(7):
+        _mix(a, b, c, d, message[order[0:8:2]], message[order[1:8:2]], spare)
+        b, c, d = b[_BY_ONE], c[_BY_TWO], d[_BY_THREE]
+        _mix(a, b, c, d, message[order[8::2]], message[order[9::2]], spare)
+        b, c, d = b[_BY_THREE], c[_BY_TWO], d[_BY_ONE]
+        order = [order[place] for place in _PERMUTATION]
+    return np.concatenate([a ^ c, b ^ d])
+
+
+def _mix(a: Words, b: Words, c: Words, d: Words, x: Words, y: Words, spare: Words) -> None:
+    """Four quarter rounds side by side, in place."""
+    for word, first, second in (x, 16, 12), (y, 8, 7):
+        a += b
+        a += word
+        d ^= a
+        _rotate_right(d, first, spare)
+        c += d
+        b ^= c
+        _rotate_right(b, second, spare)
+
+
+def _rotate_right(words: Words, bits: int, spare: Words) -> None:
+    np.left_shift(words, 32 - bits, out=spare)
+    words >>= bits
+    words |= spare

@@ -1,0 +1,91 @@
+"""Checkpoints in virtual time: how they are spaced, and what a full disk does."""
+
+import errno
+import itertools
+import os
+
+import pytest
+
+from cyxnode.executor.steps import checkpoints as module
+from cyxnode.executor.steps.checkpoints import Checkpoints, Scratch
+from cyxnode.protocol.errors import ExecutionFailed
+from cyxnode.protocol.limits.verification import CHECKPOINTS_MAX, REBUILT_KEPT
+
+SIZE = 4_096
+
+
+def state(step):
+    return [step.to_bytes(8, "little") * (SIZE // 16)] * 2
+
+
+def work(units, *, done=None, step_s=1.0, slots=1_000, first=100):
+    """The checkpoints after `done` of `units` steps, and how many were written."""
+    now, written, done = [0.0], 0, done or units
+    kept = Checkpoints(Scratch(slots * SIZE), first_step=first, units=units, state_bytes=SIZE, clock=lambda: now[0])
+    for step in range(first + 1, first + done + 1):
+        now[0] += step_s
+        if kept.due(step):
+            kept.write(step, state(step))
+            written += 1
+    kept.end(first + done, lambda: state(first + done))
+    return kept, written
+
+
+def stored(kept, steps):
+    return [step for step in steps if kept.nearest(step) == step]
+
+
+@pytest.mark.parametrize(
+    ("units", "done", "step_s"),
+    [(1_800, 1_800, 1.0), (10_588, 10_588, 0.17), (200_000, 10_000, 0.18), (20_000, 20_000, 1.0)],
+)
+def test_four_random_steps_replay_less_than_three_per_cent(units, done, step_s):
+    kept, written = work(units, done=done, step_s=step_s)
+    steps = range(100, 100 + done, 7)
+    replayed = 4 * (1 + sum(step - (kept.nearest(step) or 100) for step in steps) / len(steps))
+    assert replayed / done < 0.03
+    assert written <= CHECKPOINTS_MAX * (1 if done * step_s <= 1_800 else 3)
+
+
+def test_checkpoints_stay_within_their_room_evenly_spaced_and_intact():
+    kept, _ = work(4_000, slots=30)
+    places = stored(kept, range(100, 4_100))
+    assert 9 <= len(places) <= 30 - 1 - REBUILT_KEPT
+    assert len({after - before for before, after in itertools.pairwise([100, *places])}) == 1
+    for step in range(101, 101 + 50):
+        kept.add_rebuilt(step, lambda step=step: state(step))
+    assert os.fstat(kept._file).st_size <= 30 * SIZE
+    for step in [*places, 4_100, *range(151 - REBUILT_KEPT, 151)]:
+        assert kept.read(step) == b"".join(state(step))
+
+
+def test_a_large_state_is_not_written_at_every_step(monkeypatch):
+    monkeypatch.setattr(module, "CPU_INTERVAL_S_PER_GB", 30 / (SIZE / 1e9))
+    kept, _ = work(100)
+    assert stored(kept, range(100, 201)) == [132, 164, 196, 200]
+
+
+def disk_of(slots, monkeypatch):
+    pwrite = os.pwrite
+
+    def limited(file, data, offset):
+        if offset + len(data) > slots * SIZE:
+            raise OSError(errno.ENOSPC, "No space left on device")
+        return pwrite(file, data, offset)
+
+    monkeypatch.setattr(module.os, "pwrite", limited)
+
+
+def test_a_disk_that_fills_up_costs_checkpoints_and_not_the_job(monkeypatch):
+    disk_of(12, monkeypatch)
+    kept, _ = work(1_001)
+    kept.add_rebuilt(105, lambda: state(105))
+    places = stored(kept, range(100, 1_102))
+    assert {105, 1_101} < set(places)
+    assert all(kept.read(step) == b"".join(state(step)) for step in places)
+
+
+def test_a_disk_without_room_for_the_last_state_is_the_nodes_failure(monkeypatch):
+    disk_of(0, monkeypatch)
+    with pytest.raises(ExecutionFailed, match="the disk has no room"):
+        work(10)
