@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from ..protocol.limits.data import HUB_FILES_MAX
 from ..protocol.limits.shared import STATE_MAX_BYTES
 
 # tensors and data
@@ -17,12 +18,13 @@ MANIFEST_MAX_BYTES = 64 * 1024**2
 DATASETS_SHELVED_MAX = 1_024
 DATASET_NAME_MAX_CHARS = 96
 METRIC_MICRO_MAX = 10**15
-TENSORS_MAX = 16_384
-TENSOR_NAME_MAX_CHARS = 160
+TENSORS_MAX = 20_000  # in one safetensors blob
+TENSOR_NAME_MAX_CHARS = 256
+WEIGHTS_HEADER_MAX_BYTES = 8 * 1024**2  # enough for that many tensors with such names
 # the worker process
 WORKER_FRAME_MAX_BYTES = STATE_MAX_BYTES + 1024**2
 WORKER_REPORT_MAX_BYTES = 1024**2  # of all that a worker says beside results
-ORDER_BLOBS_MAX = 8  # files that a worker is handed for one task
+ORDER_BLOBS_MAX = 8 + HUB_FILES_MAX  # files that a worker is handed for one task
 WORKER_READ_BYTES = 1024**2
 WORKER_STDERR_TAIL_BYTES = 600
 WORKER_MEMORY_MAX_BYTES = 8 * 1024**3
@@ -79,16 +81,17 @@ FORM_BLANKS_MAX = 24  # blanks in a row: a model that writes nothing else would 
 FORM_DIGITS_MAX = 16
 # programs: trainings as lists of operations, from strangers
 PROGRAM_MAX_BYTES = 64 * 1024**2
-HELD_MAX = 20_000  # tensors of a model
+HELD_MAX = TENSORS_MAX  # tensors of a model
 NODES_MAX = 50_000  # operations of one graph
 INPUTS_MAX = 64
 OUTPUTS_MAX = 64
-NAME_MAX_CHARS = 256
+NAME_MAX_CHARS = TENSOR_NAME_MAX_CHARS
 LIST_MAX = 4_096  # items of an argument, and results of an operation
 RANK_MAX = 8
 SIDE_MAX = 1 << 31
-ELEMENTS_MAX = 1 << 31  # of one tensor, views included
-ACTIVATION_MAX_BYTES = 16 * 1024**3  # that one pass makes. Less stays in memory; the worker's limit has the last word.
-OPERATIONS_MAX = 1 << 50  # multiplications and additions of one pass
+# Sanity bounds against hostile numbers. What a job may really need is limited by the device slot that bids for it.
+ELEMENTS_MAX = 1 << 39  # of one tensor, views included
+ACTIVATION_MAX_BYTES = 1 << 46  # of all results of one pass together
+OPERATIONS_MAX = 1 << 56  # multiplications and additions of one pass
 REPLACED_MAX = 16  # further draws, for steps that rounding decides
 STATES_KEPT_BYTES = 1024**3  # of a training, in its worker: any other state is made again from the nearest one

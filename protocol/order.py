@@ -16,6 +16,7 @@ from msgspec import UNSET, Meta, UnsetType
 from msgspec.structs import replace
 
 from .errors import RemoteError
+from .hub import HubFile, HubFiles
 from .inference import InferTask, prompt_tokens_most
 from .limits.compute import (
     ACCUMULATION_MAX,
@@ -38,9 +39,19 @@ class _Order(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag_field=
 
     @property
     def blobs(self) -> tuple[str, ...]:
-        """CIDs of all that has to be fetched, each once."""
+        """CIDs of all that the buyer uploads, each once."""
         fields = ("program", "fixed", "train", "validation", "data", "first_state", "first_outputs")
         return tuple(dict.fromkeys(cid for name in fields if (cid := getattr(self, name, None)) is not None))
+
+    @property
+    def hub_files(self) -> tuple[HubFile, ...]:
+        """Files with frozen weights that nodes fetch from a model hub."""
+        return getattr(self, "hub", None) or ()
+
+    @property
+    def hub_bytes(self) -> int:
+        """Their size together."""
+        return sum(file.size for file in self.hub_files)
 
     @property
     def before(self) -> int:
@@ -77,6 +88,7 @@ class TrainOrder(_Order, frozen=True, kw_only=True, tag="train"):
     seed: Annotated[int, Meta(ge=0, le=2**53)]
     secret: Bytes32
     mixed_precision: Literal["bf16"] | UnsetType = UNSET  # absent for float32; read it as `precision`
+    hub: HubFiles | UnsetType = UNSET  # absent if all frozen weights are in `fixed`; read it as `hub_files`
 
     def __post_init__(self) -> None:
         if self.first_step >= self.steps:
@@ -100,6 +112,7 @@ class PredictOrder(_Order, frozen=True, kw_only=True, tag="predict"):
     first_outputs: CidText | None = None  # what they gave: the result begins with it
     secret: Bytes32
     mixed_precision: Literal["bf16"] | UnsetType = UNSET  # absent for float32; read it as `precision`
+    hub: HubFiles | UnsetType = UNSET  # absent if all frozen weights are in `fixed`; read it as `hub_files`
 
     def __post_init__(self) -> None:
         if self.first_batch >= self.batches:

@@ -13,9 +13,9 @@ from torch import Tensor, nn
 
 from ...executor.capture.untouched import untouched
 from ...executor.data.tensors import Array, BadTensors, read_tensors
-from ...executor.steps.layout import place
+from ...executor.steps.frozen import shared_tensor
 from ...protocol.errors import LocalError
-from ...protocol.limits.shared import STATE_MAX_BYTES
+from ..files import read_or_map
 
 
 @contextmanager
@@ -23,7 +23,7 @@ def weighing(model: nn.Module, weights: Mapping[str, Array]) -> Iterator[None]:
     """While the context is open the model has these weights, by the names of its `state_dict()`."""
     own = model.state_dict()
     kept = {name: own[name].clone() for name in weights if name in own}
-    model.load_state_dict({name: place(weights[name], torch.device("cpu")) for name in kept}, strict=False)
+    model.load_state_dict({name: shared_tensor(weights[name]) for name in kept}, strict=False)
     try:
         yield
     finally:
@@ -33,9 +33,7 @@ def weighing(model: nn.Module, weights: Mapping[str, Array]) -> Iterator[None]:
 def load_weights(model: nn.Module, path: Path) -> None:
     """Give a model what a job has delivered. Raises LocalError when it does not fit."""
     try:
-        if path.stat().st_size > STATE_MAX_BYTES:
-            raise LocalError(f"has more than {STATE_MAX_BYTES} bytes", field="weights", fix="take a smaller model")
-        trained = {name: place(array, torch.device("cpu")) for name, array in read_tensors(path.read_bytes()).items()}
+        trained = {name: shared_tensor(array) for name, array in read_tensors(read_or_map(path)).items()}
         missing = model.load_state_dict(trained, strict=False)
     except OSError as error:
         raise LocalError(f"{path}: {error.strerror}", field="weights", fix="correct the path") from None

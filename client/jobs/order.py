@@ -6,17 +6,18 @@ Everything that a node would refuse is refused here first, in the user's own wor
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Literal, TypeVar
 
 from ...executor.capture.capture import Captured
 from ...executor.data.columns import Columns, blob
-from ...executor.data.tensors import Array, write_tensors
+from ...executor.data.scratch import joined, spread
+from ...executor.data.tensors import Array
 from ...executor.program.check import read_program
 from ...executor.program.document import Document
 from ...executor.steps.layout import array_of
-from ...executor.steps.order import check_order, judged_bytes, state_bytes, work_mflop
+from ...executor.steps.order import check_order, judged_bytes, memory_bytes, state_bytes, work_mflop
 from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import LocalError
 from ...protocol.limits.compute import ACCUMULATION_MAX, LEARNING_RATE_NANO_MAX, STEPS_MAX
@@ -55,10 +56,10 @@ def order_of(
     program, named = read_program(captured.document), {name: array_of(one) for name, one in captured.tensors.items()}
     state = state_of(program.document, named)
     held_still = program.document.names("fixed")
-    fixed = write_tensors({name: named[name] for name in held_still}) if held_still else None
+    fixed = spread({name: named[name] for name in held_still}) if held_still else None
     parts = (captured.document, state, fixed, blob(train), blob(validation) if validation is not None else None)
-    blobs = {cid_of(part): part for part in parts if part is not None}
-    document, first, held, trained, tested = (None if part is None else cid_of(part) for part in parts)
+    cids, blobs = named_blobs(parts)
+    document, first, held, trained, tested = cids
     assert document is not None and first is not None and trained is not None
     rows = program.training.rows * _whole("accumulation", recipe.accumulation, 1, ACCUMULATION_MAX)
     steps = _whole("epochs", recipe.epochs, 1, EPOCHS_MAX) * (train.rows // rows)
@@ -89,9 +90,20 @@ def order_of(
     return order, blobs
 
 
-def state_of(document: Document, named: Mapping[str, Array]) -> bytes:
+def named_blobs(parts: Sequence[bytes | memoryview | None]) -> tuple[list[str | None], dict[str, bytes | memoryview]]:
+    """The CID of each part that exists, and those parts by their CIDs. Each is hashed once."""
+    cids = [None if part is None else cid_of(part) for part in parts]
+    return cids, {cid: part for cid, part in zip(cids, parts, strict=True) if cid is not None and part is not None}
+
+
+def announced_memory_mb(needed_bytes: int, requested_mb: int) -> int:
+    """What nodes must have free. A user may ask for more than the order needs; nodes would refuse less."""
+    return max(requested_mb or MEMORY_LEAST_MB, -(-needed_bytes // MICRO))
+
+
+def state_of(document: Document, named: Mapping[str, Array]) -> memoryview:
     """What a training begins with, from its tensors by name: without moments, which are zero."""
-    return b"".join(named[name].tobytes() for name in (*document.names("trained"), *document.names("written")))
+    return joined([named[name] for name in (*document.names("trained"), *document.names("written"))])
 
 
 def wish_of(
@@ -105,14 +117,11 @@ def wish_of(
     device: Literal["", "cpu", "cuda"] = "",
     patience: int | None = None,
 ) -> Wish:
-    """What a buyer asks the market for. Checks the order as nodes do. `memory_mb` is reckoned when it is 0."""
+    """What a buyer asks the market for. Checks the order as nodes do. `memory_mb` is a lower bound."""
     if patience is not None and order.validation is None:
         raise LocalError("needs held-out examples", field="patience", fix="give validation = 0.2, or no patience")
     checked = check_order(order, blobs)
     program, state = checked.program, state_bytes(checked.program, order.optimizer)
-    # states before and after a step, the gradient, and what a step computes; examples stay on the disk
-    held = sum(len(blob) for cid, blob in blobs.items() if cid not in (order.train, order.validation))
-    needed = held + 4 * state + program.training.activation_bytes
     return Wish(
         order=order,
         blobs=blobs,
@@ -120,7 +129,7 @@ def wish_of(
         state_bytes=state,
         judged_bytes=judged_bytes(checked),
         budget=budget,
-        memory_mb=memory_mb or max(MEMORY_LEAST_MB, -(-needed // MICRO)),
+        memory_mb=announced_memory_mb(memory_bytes(checked), memory_mb),
         region=region,
         device=device,
         worth_micro_per_s=worth_micro_per_s,

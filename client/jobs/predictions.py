@@ -16,14 +16,11 @@ from torch import Tensor, nn
 
 from ...executor.capture.use import capture_use
 from ...executor.data.columns import Columns, blob
+from ...executor.data.scratch import spread
 from ...executor.data.targets import inputs_like
-from ...executor.data.tensors import write_tensors
-from ...executor.program.peak import peak_bytes
 from ...executor.steps.layout import array_of
 from ...executor.steps.predictions import OUTPUTS, check_predictions
-from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import LocalError
-from ...protocol.limits.shared import MICRO
 from ...protocol.order import PredictOrder
 from ...protocol.units import MicroCyx
 from ...scheduler.job.wish import Wish
@@ -31,7 +28,7 @@ from .fitting import tensors_of
 from .job import load_named
 from .job_file import Terms, read_job
 from .module import load_weights, main_output, output_of, seen_by, takes
-from .order import MEMORY_LEAST_MB
+from .order import announced_memory_mb, named_blobs
 
 BATCH = 32
 NOTHING_LEARNT: Mapping[str, tuple[str, ...]] = {}
@@ -122,16 +119,11 @@ def wish_of_predictions(module: nn.Module, examples: Fed, batch_size: int, terms
     rows = min(batch_size, columns.rows)
     captured = capture_use(module, tensors_of(columns, slice(rows)), examples.use, OUTPUTS)
     held = {name: array_of(one) for name, one in captured.tensors.items()}
-    parts = captured.document, write_tensors(held) if held else None, blob(columns)
-    program, fixed, data = (None if part is None else cid_of(part) for part in parts)
+    (program, fixed, data), blobs = named_blobs((captured.document, spread(held) if held else None, blob(columns)))
     assert program is not None and data is not None
     batches = -(-columns.rows // rows)
     order = PredictOrder(program=program, fixed=fixed, data=data, batches=batches, secret=os.urandom(32))
-    blobs = {cid_of(part): part for part in parts if part is not None}
     checked = check_predictions(order, blobs)
-    # examples stay on the disk; the result is there twice when it is written, and operations need room inside, too
-    weights = sum(map(len, blobs.values())) - len(blobs[data])
-    needed = weights + 2 * checked.result_bytes + 2 * peak_bytes(checked.document, checked.used.graph)
     return Wish(
         order=order,
         blobs=blobs,
@@ -139,7 +131,7 @@ def wish_of_predictions(module: nn.Module, examples: Fed, batch_size: int, terms
         state_bytes=checked.result_bytes,
         judged_bytes=checked.judged_bytes,
         budget=terms.budget,
-        memory_mb=terms.memory_mb or max(MEMORY_LEAST_MB, -(-needed // MICRO)),
+        memory_mb=announced_memory_mb(checked.memory_bytes, terms.memory_mb),
         region=terms.region,
         device=terms.device,
         worth_micro_per_s=terms.second_is_worth,

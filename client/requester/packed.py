@@ -17,7 +17,7 @@ from msgspec import Meta
 from ...protocol.envelope import codec
 from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import LocalError, RemoteError
-from ...protocol.limits.shared import STATE_MAX_BYTES
+from ...protocol.limits.data import STORED_MAX_BYTES
 from ...protocol.messages.fields import Amount, Count, Millis, Word
 from ...protocol.order import TrainOrder, decode_order, encode_order
 from ...scheduler.job.wish import Wish
@@ -30,7 +30,7 @@ class _Terms(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """As a `Wish` has them, within what an announce can say."""
 
     work_mflop: Millis
-    state_bytes: Annotated[int, Meta(ge=0, le=STATE_MAX_BYTES)]
+    state_bytes: Annotated[int, Meta(ge=0, le=STORED_MAX_BYTES)]
     judged_bytes: Annotated[int, Meta(ge=0, le=2**50)]
     budget: Amount
     memory_mb: Count

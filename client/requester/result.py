@@ -10,6 +10,7 @@ from typing import Any
 
 from ...protocol.errors import LocalError
 from ...scheduler.chronicle.chronicle import Chronicle
+from ..files import read_or_map
 from ..text import plain
 
 
@@ -21,11 +22,11 @@ class Result:
     status: str
     reason: str
     cost_micro_cyx: int  # what the buyer has paid in all
-    weights: bytes | None  # of a training: safetensors
+    weights: bytes | memoryview | None  # of a training: safetensors; above 512 MiB a memory map of its file
     answers: tuple[Mapping[str, Any], ...]
     """To prompts, in their order: text, prompt_tokens, tokens_generated, stop_reason."""
     receipt: Mapping[str, Any] | None  # what anybody can check with `cyxnode receipt verify`
-    outputs: bytes | None = None
+    outputs: bytes | memoryview | None = None
     """Of predictions: safetensors with one tensor, `outputs`, which has a row for each example."""
 
     @property
@@ -37,7 +38,7 @@ class Result:
 def read_result(told: Chronicle, files: Mapping[str, str]) -> Result:
     """`files` are paths by what they are. LocalError when one of them cannot be read."""
     try:
-        blobs = {what: Path(files[what]).read_bytes() for what in ("weights", "outputs") if what in files}
+        blobs = {what: read_or_map(Path(files[what])) for what in ("weights", "outputs") if what in files}
         answers = json.loads(Path(files["answers"]).read_bytes())["answers"] if "answers" in files else ()
         receipt = json.loads(Path(files["receipt"]).read_bytes()) if "receipt" in files else None
     except (OSError, ValueError) as error:

@@ -21,7 +21,7 @@ from ..limits import EVALUATION_BATCH
 from .predict import outputs
 
 
-def measured_whole(prepared: Prepared, weights: bytes) -> dict[str, float]:
+def measured_whole(prepared: Prepared, weights: bytes | memoryview) -> dict[str, float]:
     """By name; `weights` are what came back. Empty when nothing was held out, and with a warning when the module fails:
     a result that is paid is not lost for its metrics."""
     if prepared.held_out is None or not prepared.whole_metrics:
@@ -33,7 +33,7 @@ def measured_whole(prepared: Prepared, weights: bytes) -> dict[str, float]:
         return {}
 
 
-def _measured(prepared: Prepared, held_out: Columns, weights: bytes) -> dict[str, float]:
+def _measured(prepared: Prepared, held_out: Columns, weights: bytes | memoryview) -> dict[str, float]:
     found, module = dict[str, float](), prepared.model
     with weighing(module, read_tensors(weights)):
         if PERPLEXITY in prepared.whole_metrics:

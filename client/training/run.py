@@ -9,12 +9,11 @@ from os import PathLike
 from pathlib import Path
 from typing import Any, TypeVar, Unpack, overload
 
-import torch
 from torch import Tensor, nn
 
 from ...executor.data.columns import Columns
 from ...executor.data.tensors import read_tensors
-from ...executor.steps.layout import place
+from ...executor.steps.frozen import shared_tensor
 from ...protocol.units import format_cyx
 from ..jobs.job import load_named
 from ..jobs.module import weighing
@@ -65,13 +64,13 @@ class Run:
         return {name: value.detach().clone() for name, value in self._tensors().items()}
 
     def _tensors(self) -> dict[str, Tensor]:
-        """What was not trained is the module's own, and no copy: it may be most of a large model."""
+        """No copies: what was trained is a read-only view of the result, all else is the module's own."""
         first_names: dict[int, str] = {}
         found = {}
         for name, sent in self._sent.items():
             first = first_names.setdefault(id(sent), name)  # tied weights are one tensor with several names
             array = self._trained.get(first)
-            found[name] = sent.detach() if array is None else place(array, torch.device("cpu"))
+            found[name] = sent.detach() if array is None else shared_tensor(array)
         return found
 
     def load_into(self, module: Module) -> Module:

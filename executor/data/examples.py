@@ -16,6 +16,7 @@ from numpy.typing import NDArray
 
 from ...protocol.envelope.cid import CHUNK_BYTES
 from ...protocol.errors import LocalError
+from ...protocol.limits.compute import TENSOR_HEADER_MAX_BYTES
 from ..limits import DATASET_MAX_BYTES, EXAMPLES_MAX
 from ..program.document import Document, Graph, Input
 from ..program.ranges import Range, input_ranges
@@ -109,7 +110,7 @@ def read_examples(
     if len(blob) > DATASET_MAX_BYTES:
         _refuse(field, f"has {len(blob)} bytes", f"at most {DATASET_MAX_BYTES}")
     try:
-        columns = read_tensors(blob)
+        columns = read_tensors(blob, TENSOR_HEADER_MAX_BYTES)
     except BadTensors as error:
         _refuse(field, str(error), "import the dataset again")
     _check_form(columns, graph, field)

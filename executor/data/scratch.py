@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import os
 import tempfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
 import numpy as np
@@ -49,12 +49,17 @@ def taken(array: Array, rows: Array) -> Array:
 def spread(tensors: Mapping[str, Array]) -> memoryview:
     """What `write_tensors` gives, of any size."""
     head, names = head_of(layout_of(tensors))
-    found = scratch(len(head) + sum(array.nbytes for array in tensors.values()))
+    return joined([tensors[name] for name in names], head)
+
+
+def joined(arrays: Sequence[Array], head: bytes = b"") -> memoryview:
+    """`head`, then the numbers of the arrays one after another. A large result lies on the disk."""
+    found = scratch(len(head) + sum(array.nbytes for array in arrays))
     found[: len(head)] = np.frombuffer(head, np.uint8)
     at = len(head)
-    for name in names:
-        for piece in in_pieces(tensors[name]):
-            data = np.frombuffer(bytes_of_array(tensors[name][piece]), np.uint8)
+    for array in map(np.atleast_1d, arrays):
+        for piece in in_pieces(array):
+            data = np.frombuffer(bytes_of_array(array[piece]), np.uint8)
             found[at : at + len(data)] = data
             at += len(data)
     return found.data

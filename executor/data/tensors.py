@@ -17,8 +17,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from ...protocol.envelope.codec import read_json
-from ...protocol.limits.compute import TENSOR_HEADER_MAX_BYTES
-from ..limits import TENSOR_NAME_MAX_CHARS, TENSORS_MAX
+from ..limits import TENSOR_NAME_MAX_CHARS, TENSORS_MAX, WEIGHTS_HEADER_MAX_BYTES
 
 Array = NDArray[Any]
 Layout = dict[str, tuple[str, tuple[int, ...]]]  # name -> (type, a key of TYPES, and shape)
@@ -59,9 +58,9 @@ def countable(array: Array) -> Array:
     return (array.view("<u2").astype(np.uint32) << 16).view(np.float32) if array.dtype == BFLOAT16 else array
 
 
-def read_tensors(blob: bytes | memoryview | mmap) -> dict[str, Array]:
+def read_tensors(blob: bytes | memoryview | mmap, header_max_bytes: int = WEIGHTS_HEADER_MAX_BYTES) -> dict[str, Array]:
     """Views into `blob`, by name. Raises BadTensors on anything unusual."""
-    header, base = _header(blob)
+    header, base = _header(blob, header_max_bytes)
     tensors: dict[str, Array] = {}
     spans: list[tuple[int, int]] = []
     for name, entry in header.items():
@@ -82,11 +81,11 @@ def read_tensors(blob: bytes | memoryview | mmap) -> dict[str, Array]:
     return tensors
 
 
-def _header(blob: bytes | memoryview | mmap) -> tuple[dict[str, Any], int]:
+def _header(blob: bytes | memoryview | mmap, max_bytes: int) -> tuple[dict[str, Any], int]:
     if len(blob) < 8:
         raise BadTensors("is shorter than a header")
     (length,) = struct.unpack_from("<Q", blob)
-    if length > min(TENSOR_HEADER_MAX_BYTES, len(blob) - 8):
+    if length > min(max_bytes, len(blob) - 8):
         raise BadTensors(f"has a header of {length} bytes")
     try:
         header = read_json(bytes(blob[8 : 8 + length]))
@@ -136,7 +135,7 @@ def head_of(layout: Layout) -> tuple[bytes, list[str]]:
         header[name] = entry
         offset += size
     text = json.dumps(header, separators=(",", ":")).encode()
-    if len(text) > TENSOR_HEADER_MAX_BYTES:
+    if len(text) > WEIGHTS_HEADER_MAX_BYTES:
         raise BadTensors(f"has a header of {len(text)} bytes")
     text += b" " * (-len(text) % 8)
     return struct.pack("<Q", len(text)) + text, names

@@ -80,7 +80,7 @@ class PredictionWork:
                 raise ExecutionFailed(f"jurors would condemn what this device computes: {finding.reason}")
         clear = yield from outputs_can_be_judged(lambda: judge.outputs(batch), found, seed=0)
         against = "" if clear else "rounding decides about its first batch, so no juror could judge it"
-        return Attempt(max(1, round(1_000 * took_s)), size, mflop, against, needed)
+        return Attempt(max(1, round(1_000 * took_s)), size, mflop, against, needed, memory_bytes=checked.memory_bytes)
 
     def work(self) -> Generator[BatchDone | None, None, WorkDone]:
         """Until the last batch, until one fails, or until `stop`."""

@@ -9,13 +9,15 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from ...protocol.errors import LocalError
-from ...protocol.limits.shared import MICRO, STATE_MAX_BYTES
+from ...protocol.limits.data import STORED_MAX_BYTES
+from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import UNITS_COMPUTED
 from ...protocol.order import ProgramOrder, TrainOrder
 from ..data.examples import Bring, Examples, read_examples
-from ..data.tensors import Array, BadTensors, layout_of, read_tensors
+from ..data.tensors import Array
 from ..program.check import Pass, Program, read_program
-from ..program.document import Document
+from ..program.peak import peak_bytes, training_peak_bytes
+from .frozen import FrozenWeights, read_frozen
 
 NODE_MFLOP = 0.25
 """What an operation of a step takes, there and back, beside its arithmetic: as long as so much of that would."""
@@ -25,6 +27,8 @@ LARGE_FLOP, LARGE_QUICKER = 16_000_000, 16
 """What an operation has beyond so many is done so many times as fast: large products keep a whole processor busy. By
 the speed that a machine had measured, steps of eleven models, from tables to transformers, took between a third and
 twice of what was reckoned."""
+STATES_IN_MEMORY = 3  # a juror's: the two that a step lies between, and the one that it computes
+GRADIENTS_IN_MEMORY = 2  # the sum so far and that of the next batch, or a juror's own and the worker's
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,15 +37,30 @@ class CheckedOrder:
 
     order: TrainOrder
     program: Program
-    fixed: Mapping[str, Array]
+    frozen: FrozenWeights
     train: Examples
     validation: Examples | None
     first_state: bytes | memoryview  # as `Layout.save` wrote it
+
+    @property
+    def fixed(self) -> Mapping[str, Array]:
+        """The frozen tensors that the buyer has uploaded."""
+        return self.frozen.uploaded
 
 
 def state_bytes(program: Program, optimizer: str) -> int:
     """Size of one state, moments included."""
     return program.bytes_of("trained") * (2 if optimizer == "sgd" else 3) + program.bytes_of("written")
+
+
+def memory_bytes(checked: CheckedOrder) -> int:
+    """The peak memory of the device that trains or judges it. Data stays on the disk, and is not counted."""
+    program, document = checked.program, checked.program.document
+    activations = training_peak_bytes(document, program.training.graph)
+    if checked.validation is not None:
+        activations = max(activations, peak_bytes(document, program.evaluation.graph))
+    states = STATES_IN_MEMORY * state_bytes(program, checked.order.optimizer)
+    return checked.frozen.memory_bytes + states + GRADIENTS_IN_MEMORY * program.bytes_of("trained") + activations
 
 
 def steps_of(order: TrainOrder, program: Program, examples: int) -> int:
@@ -78,7 +97,7 @@ def held_out_batches(checked: CheckedOrder) -> int:
 def judged_bytes(checked: CheckedOrder) -> int:
     """What a juror fetches of the data at most: each example from another place."""
     rows = UNITS_COMPUTED * checked.program.training.rows * checked.order.accumulation
-    return sum(one.nbytes for one in checked.fixed.values()) + checked.train.fetched_bytes(rows, 1)
+    return checked.frozen.fetched_bytes + checked.train.fetched_bytes(rows, 1)
 
 
 def check_blobs(order: ProgramOrder, blobs: Mapping[str, bytes | memoryview]) -> None:
@@ -93,9 +112,11 @@ def check_order(order: TrainOrder, blobs: Mapping[str, bytes | memoryview], brin
     `Examples`, for training data that is not all here."""
     check_blobs(order, blobs)
     program = read_program(blobs[order.program])
-    if state_bytes(program, order.optimizer) > STATE_MAX_BYTES:
-        most = f"at most {STATE_MAX_BYTES >> 20} MiB with its moments: train fewer weights, or some of them (LoRA)"
-        raise LocalError("the state of the model is too large", field="model", fix=most)
+    if (size := state_bytes(program, order.optimizer)) > STORED_MAX_BYTES:
+        message = (
+            f"weights and optimizer state take {size >> 30} GiB, and a checkpoint may have {STORED_MAX_BYTES >> 30}"
+        )
+        raise LocalError(message, field="model", fix="train fewer weights, or an adapter (LoRA)")
     document = program.document
     train = read_examples(blobs[order.train], document, program.training.graph, part="train", bring=bring)
     held_out = None
@@ -107,19 +128,4 @@ def check_order(order: TrainOrder, blobs: Mapping[str, bytes | memoryview], brin
         raise LocalError(f"has {len(train)} examples, and a step takes {need}", field="data", fix="take fewer a step")
     if order.steps != steps:
         raise LocalError(f"is {order.steps}, and this dataset gives {steps}", field="steps", fix=f"set it to {steps}")
-    fixed = read_fixed(document, b"" if order.fixed is None else blobs[order.fixed])
-    return CheckedOrder(order, program, fixed, train, held_out, blobs[order.first_state])
-
-
-def read_fixed(document: Document, blob: bytes | memoryview) -> Mapping[str, Array]:
-    """The tensors that no step changes. Raises LocalError when they are others than those of the program."""
-    wanted = {held.name: (held.dtype, held.shape) for held in document.tensors if held.kind == "fixed"}
-    try:
-        found = read_tensors(blob) if blob else {}
-        layout = layout_of(found)
-    except BadTensors as error:
-        raise LocalError(str(error), field="fixed", fix="capture the module again") from None
-    if layout != wanted:
-        odd = sorted(set(layout.items()) ^ set(wanted.items()))[0][0]
-        raise LocalError(f"does not fit the program: see {odd[:60]!a}", field="fixed", fix="capture the module again")
-    return found
+    return CheckedOrder(order, program, read_frozen(order, document, blobs), train, held_out, blobs[order.first_state])

@@ -13,7 +13,7 @@ import torch
 from torch import Tensor
 
 from ...protocol.errors import LocalError, RemoteError
-from ...protocol.limits.shared import STATE_MAX_BYTES
+from ...protocol.limits.data import STORED_MAX_BYTES
 from ...protocol.limits.trade import UNITS_COMPUTED
 from ...protocol.order import PredictOrder
 from ...protocol.tree import Tree, leaf_hash, single
@@ -23,9 +23,11 @@ from ..program.calls import Calls
 from ..program.check import Pass, form_bytes, read_model
 from ..program.document import Document, Form
 from ..program.draws import Draws
-from .layout import place, take
+from ..program.peak import peak_bytes
+from .frozen import FrozenWeights, read_frozen
+from .layout import take
 from .model import REFUSALS, at_fault
-from .order import check_blobs, pass_mflop, read_fixed
+from .order import check_blobs, pass_mflop
 
 OUTPUTS = "outputs"  # what a program calls them, and the result's one tensor
 _HALF = ("bfloat16", "float16")
@@ -39,7 +41,7 @@ class CheckedPredictions:
     order: PredictOrder
     document: Document
     used: Pass
-    fixed: Mapping[str, Array]
+    frozen: FrozenWeights
     data: Examples
 
     @property
@@ -56,8 +58,12 @@ class CheckedPredictions:
     @property
     def judged_bytes(self) -> int:
         """What a juror fetches of the data at most."""
-        weights = sum(one.nbytes for one in self.fixed.values())
-        return weights + self.data.fetched_bytes(UNITS_COMPUTED, self.used.rows)
+        return self.frozen.fetched_bytes + self.data.fetched_bytes(UNITS_COMPUTED, self.used.rows)
+
+    @property
+    def memory_bytes(self) -> int:
+        """The peak: the result exists twice while it is written, and operations need scratch memory."""
+        return self.frozen.memory_bytes + 2 * self.result_bytes + 2 * peak_bytes(self.document, self.used.graph)
 
     @property
     def work_mflop(self) -> int:
@@ -102,11 +108,10 @@ def check_predictions(
         raise LocalError(
             f"is {order.batches}, and this data gives {batches}", field="batches", fix=f"set it to {batches}"
         )
-    fixed = read_fixed(document, b"" if order.fixed is None else blobs[order.fixed])
-    checked = CheckedPredictions(order, document, used, fixed, data)
-    if checked.result_bytes > STATE_MAX_BYTES:
-        fitting = len(data) * STATE_MAX_BYTES // checked.result_bytes
-        fix = f"at most {STATE_MAX_BYTES >> 20} MiB: give {fitting} examples at a time, or smaller outputs"
+    checked = CheckedPredictions(order, document, used, read_frozen(order, document, blobs), data)
+    if checked.result_bytes > STORED_MAX_BYTES:
+        fitting = len(data) * STORED_MAX_BYTES // checked.result_bytes
+        fix = f"at most {STORED_MAX_BYTES >> 20} MiB: give {fitting} examples at a time, or smaller outputs"
         raise LocalError(f"gives {checked.result_bytes >> 20} MiB for {len(data)} examples", field="model", fix=fix)
     return checked
 
@@ -131,7 +136,7 @@ class Predictions:
 
     def __init__(self, checked: CheckedPredictions, device: torch.device) -> None:
         self.checked, self._device = checked, device
-        self._fixed = {name: place(array, device) for name, array in checked.fixed.items()}
+        self._fixed = checked.frozen.on(device)
         self._calls = Calls(checked.document, checked.used.graph, device)
 
     @torch.no_grad()

@@ -24,7 +24,7 @@ from ..limits import STATES_KEPT_BYTES
 from ..steps import events
 from ..steps.computation import Computation
 from ..steps.model import State
-from ..steps.order import check_order, held_out_batches, judged_bytes, work_mflop
+from ..steps.order import check_order, held_out_batches, judged_bytes, memory_bytes, work_mflop
 from ..steps.trainer import Trainer
 from .fitness import PROCESSOR, check_arithmetic, room_for, tried
 
@@ -76,7 +76,8 @@ class TrainingWork:
                 yield from check_arithmetic(compute, after)
             clear = yield from can_be_judged(compute, step, compute.first, seed=0)
         against = "" if clear else "rounding decides about its first step, so no juror could judge it"
-        return Attempt(max(1, round(1_000 * took_s)), compute.layout.state_bytes, mflop, against, needed)
+        unit_ms, memory = max(1, round(1_000 * took_s)), memory_bytes(compute.checked)
+        return Attempt(unit_ms, compute.layout.state_bytes, mflop, against, needed, memory_bytes=memory)
 
     def work(self) -> Generator[BatchDone | None, None, WorkDone]:
         """Until the last unit, until one fails, or until `stop`."""

@@ -43,6 +43,7 @@ class Attempt:
     objection: str  # why not to take the order: it fails, or machines would disagree about it; else empty
     judged_bytes: int = 0  # of the data: what a juror fetches at most
     tokens: int = 0  # weighed, of the longest answers
+    memory_bytes: int = 0  # the peak that follows from the order; 0 if it is unknown
 
 
 @dataclass(frozen=True, slots=True)

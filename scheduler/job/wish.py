@@ -49,6 +49,16 @@ class Wish:
         return self.order.kind
 
     @property
+    def hub_bytes(self) -> int:
+        """Of frozen weights that nodes fetch from a model hub."""
+        return self.order.hub_bytes
+
+    @property
+    def data_bytes(self) -> int:
+        """All that a worker fetches before its first step, from the buyer and from a hub."""
+        return sum(map(len, self.blobs.values())) + self.hub_bytes
+
+    @property
     def units(self) -> int:
         """What is paid for."""
         return self.weighed_tokens if isinstance(self.order, ConversationOrder) else self.order.units

@@ -172,7 +172,10 @@ class Given(nn.Module):
         (lambda module, x: (x, x), "gives tuple, no tensor"),
         (lambda module, x: x.bfloat16().float(), "computes in bfloat16"),
         (lambda module, x: x + module.count.add_(1), "writes to count"),
-        (lambda module, x: x.expand(-1, 1 << 18), r"gives 1000 MiB for 1000 examples .*give 511 examples at a time"),
+        (
+            lambda module, x: x.expand(-1, 1 << 18)[..., None].expand(-1, -1, 128),
+            r"gives 128000 MiB .*give 511 examples",
+        ),
     ],
 )
 def test_what_nobody_could_deliver_is_refused_at_once(what: Any, said: str) -> None:

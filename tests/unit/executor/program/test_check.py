@@ -52,7 +52,7 @@ def with_nodes(*nodes: list[Any], tensors: list[Any] | None = None) -> dict[str,
         (with_nodes(node("relu.default", result=["float32", [4]])), "has 0 arguments"),
         (with_nodes(node("relu.default", value(1), inplace=True, result=["float32", [4]])), "cannot take True"),
         (with_nodes(node("to.dtype", value(1), 6, result=["float32", [4]])), "cannot take 6"),
-        (with_nodes(node("relu.default", value(1), result=["float32", [1 << 16, 1 << 16]])), "4294967296 numbers"),
+        (with_nodes(node("relu.default", value(1), result=["float32", [1 << 20, 1 << 20]])), "1099511627776 numbers"),
         (
             with_nodes(
                 node("div.Scalar_mode", value(0), -1, rounding_mode="trunc", result=["int64", [1]]),
