@@ -12,6 +12,8 @@ import torch
 from .determinism import BIT_VARIABLES
 from .graphics import driver_version
 
+CPU = torch.device("cpu")
+
 
 def describe(device: torch.device) -> dict[str, str]:
     """What a machine computes with."""

@@ -20,12 +20,20 @@ if TYPE_CHECKING:
 
 _OUT_OF_MEMORY = re.compile(r"allocate|out of memory|bad_alloc|ALLOC_FAILED")
 _LIBRARY = re.compile(
-    r"\b(CUDA|HIP|NCCL|NVRTC|NVML|cuDNN|cuFFT)\b|\b(CUDA|CUBLAS|CUDNN|CUFFT|CUSOLVER|CUSPARSE|NVRTC)_[A-Z]|NVIDIA driver"
-    r"|deterministic implementation|could not (create|execute) a primitive$|Resource temporarily unavailable"
+    r"\b(CUDA|HIP|NCCL|NVRTC|NVML|cuDNN|cuFFT)\b|\b(CUDA|CUBLAS|CUDNN|CUFFT|CUSOLVER|CUSPARSE|NVRTC)_[A-Z]"
+    r"|NVIDIA driver|deterministic implementation|could not (create|execute) a primitive$"
+    r"|Resource temporarily unavailable"
 )
 """Messages of drivers and libraries. oneDNN cannot "create a primitive" when it has no memory for its code."""
-_DEVICE_ERRORS = ("OutOfMemoryError", "AcceleratorError", "CudaError", "DeferredCudaCallError", "DistError")
-"""Classes of torch, by name: the node's own process never imports it."""
+_DEVICE_ERRORS = (
+    "OutOfMemoryError",
+    "AcceleratorError",
+    "CudaError",
+    "DeferredCudaCallError",
+    "DistError",
+    "KernelError",
+)
+"""Classes by name, since the node's own process never imports torch."""
 
 
 def device_failure(error: BaseException) -> DeviceFailed | None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
@@ -69,6 +69,16 @@ def cards() -> tuple[Card, ...]:
                 )
             )
         return tuple(found)
+
+
+def free_vram_bytes(uuid: str) -> int | None:
+    """Of the GPU with this UUID; None if the driver does not tell."""
+    with _opened() as (nvml, handles):
+        for handle in handles:
+            with suppress(nvml.NVMLError):
+                if _text(nvml.nvmlDeviceGetUUID(handle)) == uuid:
+                    return int(nvml.nvmlDeviceGetMemoryInfo(handle).free)
+    return None
 
 
 def used_by_others(ours: Collection[int], since_us: int) -> float:

@@ -17,10 +17,19 @@ _FILES = {
 
 @dataclass(frozen=True, slots=True)
 class Memory:
-    """RAM or VRAM. `total_bytes` stays the same while a node runs."""
+    """RAM. `total_bytes` stays the same while a node runs."""
 
     total_bytes: int
     free_bytes: int
+
+
+@dataclass(frozen=True, slots=True)
+class GpuMemory:
+    """VRAM as a worker saw it at its start. `uuid` names the GPU to NVML, whatever CUDA_VISIBLE_DEVICES hides."""
+
+    total_bytes: int
+    free_bytes: int
+    uuid: str
 
 
 def host_memory(root: Path = Path("/")) -> Memory:

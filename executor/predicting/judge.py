@@ -19,6 +19,7 @@ from ...protocol.order import PredictOrder, decode_order
 from ...protocol.ports.compute import Finding, Order
 from ..data.examples import Bring
 from ..data.tensors import Array, write_tensors
+from ..device.description import CPU
 from ..judging.outputs import judge_outputs, outputs_can_be_judged
 from ..judging.rule import GRAVE
 from ..judging.rule import Finding as Compared
@@ -26,14 +27,13 @@ from ..judging.shaking import REPETITIONS, failures
 from ..steps.layout import place
 from ..steps.predictions import OUTPUTS, Predictions
 from ..training.case import Case
-from ..training.fitness import PROCESSOR
 from ..training.judge import Judging
 from .work import load
 
 
-def judge(order: Order, case: Case, bring: Bring | None = None) -> Judging:
-    """Look at a claim until there is something to say, on the processor. `bring`: see `Examples`."""
-    predictions = load(order, PROCESSOR, judging=True, bring=bring)
+def judge(order: Order, case: Case, bring: Bring | None = None, device: torch.device = CPU) -> Judging:
+    """Look at a claim until there is something to say. `bring`: see `Examples`."""
+    predictions = load(order, device, judging=True, bring=bring)
     asked = decode_order(order.encoded)
     assert isinstance(asked, PredictOrder)
     try:
@@ -99,7 +99,7 @@ class _Juror:
         except OrderAtFault:
             failed = yield from failures(attempt, self._seed)
             return Compared(math.inf, "nobody can compute this batch", unclear=failed < REPETITIONS)
-        return (yield from judge_outputs(attempt, place(self._outputs[rows], torch.device("cpu")), own, self._seed))
+        return (yield from judge_outputs(attempt, place(self._outputs[rows], own.device), own, self._seed))
 
     def fails(self, unit: int) -> Generator[None, None, bool]:
         """Whether a unit cannot be computed here either, if need be with other rounding."""

@@ -5,23 +5,24 @@ from __future__ import annotations
 import secrets
 from collections.abc import Generator
 
+import torch
+
 from ...protocol.contract.statements import Kind
 from ...protocol.errors import RemoteError
 from ...protocol.ports.compute import Finding, Order
 from ...protocol.tree import Part, ShownState
 from ..data.examples import Bring
+from ..device.description import CPU
 from ..judging.juror import Claimed, Judgement, Verdict, judge_claim, judge_unit
 from .case import Case, Wanted
-from .fitness import PROCESSOR
 from .work import load
 
 Judging = Generator[Wanted | None, ShownState | None, Finding]
 
 
-def judge(order: Order, case: Case, bring: Bring | None = None) -> Judging:
-    """Look at a claim until there is something to say. On the processor, whatever else there is: the limits were
-    measured there. `bring`: see `Examples`."""
-    compute = load(order, PROCESSOR, judging=True, bring=bring)
+def judge(order: Order, case: Case, bring: Bring | None = None, device: torch.device = CPU) -> Judging:
+    """Look at a claim until there is something to say. `bring`: see `Examples`."""
+    compute = load(order, device, judging=True, bring=bring)
     asked = compute.order
     try:
         claimed = Claimed(asked, case.root, case.units, case.result, case.fault)

@@ -1,7 +1,7 @@
 """The process that a node starts to compute for strangers, never by hand: it loads torch and measures its class.
 
 Where it can wall off its children from one another it then forks a worker for each session (`parent.py`). Elsewhere,
-and where there may be a CUDA device, it is the worker itself, once. Either way a worker has one task and one session,
+and on a GPU, it is the worker itself, once. Either way a worker has one task and one session,
 then it is killed.
 """
 
@@ -9,23 +9,26 @@ from __future__ import annotations
 
 import fcntl
 import os
+import resource
 import select
 import sys
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, assert_never, cast
 
 from ...protocol.errors import CyxError, ExecutionFailed
-from ...protocol.ports.compute import Order
+from ...protocol.ports.compute import Attempt, BatchDone, Order
 from ...protocol.tree import Part, ShownState
 from ..data.mapped import map_file
-from ..device.determinism import Arithmetic, DeviceChoice, Instructions, configure_environment
+from ..device.determinism import Arithmetic, Instructions, configure_environment
 from ..text.model import ModelFiles
 from ..training.case import WantedChunks
 from . import landlock, parent, seccomp
-from .sandbox import allow_mapped, limit_self, limit_threads
+from .sandbox import GPU_FILES, GPU_SCRATCH, allow_mapped, limit_memory, limit_self, limit_threads, lower_memory_limit
 from .service import Service
 from .wire import (
+    OTHER_KERNELS,
+    PRIVATE_TMP,
     Alive,
     Brought,
     CheckGeneration,
@@ -33,6 +36,7 @@ from .wire import (
     Generate,
     GenerationDone,
     JudgeClaim,
+    Lease,
     LoadModel,
     LoadOrder,
     Ready,
@@ -43,6 +47,8 @@ from .wire import (
 )
 
 if TYPE_CHECKING:
+    import torch
+
     from ...protocol.ports.compute import Finding
     from ..text.generation import Writer
     from ..training.judge import Judging
@@ -64,15 +70,15 @@ Command = (
 
 
 def main(arguments: list[str]) -> None:
-    """Entry point: DEVICE, MEMORY_BYTES (0: unbounded), INSTRUCTIONS and THREADS as arguments."""
-    wanted, memory_bytes = cast(DeviceChoice, arguments[0]), int(arguments[1])
+    """Entry point: DEVICE, MEMORY_BYTES, INSTRUCTIONS, THREADS and options as arguments."""
+    gpu, memory_bytes = arguments[0] != "cpu", int(arguments[1])
     arithmetic = Arithmetic(cast(Instructions, arguments[2]), int(arguments[3]))
-    limit_self(memory_bytes=memory_bytes or None)
+    limit_self(memory_bytes=None, gpu=gpu)
     _end_with_input(True)
-    worker = Worker(arithmetic)
+    worker = Worker(arithmetic, memory_bytes, gpu=gpu)
     worker.keep_output()
     try:
-        worker.start(wanted)
+        worker.start(arguments[4:])
         worker.listen()
         worker.lock_in()
         worker.serve()
@@ -95,54 +101,78 @@ def _end_with_input(wanted: bool) -> None:
 class Worker(Service):
     """One order, or one torch model with one task."""
 
-    def __init__(self, arithmetic: Arithmetic) -> None:
+    def __init__(self, arithmetic: Arithmetic, memory_bytes: int, *, gpu: bool) -> None:
         super().__init__()
-        self._arithmetic = arithmetic
+        self._arithmetic, self._memory_bytes, self._gpu = arithmetic, memory_bytes, gpu
         self._work: ProgramWork | None = None
+        self._leased = False
 
-    def start(self, wanted: DeviceChoice) -> None:
+    def start(self, options: Collection[str]) -> None:
         """Load torch and measure the class. Returns in the process that is to do the work."""
         configure_environment(arithmetic=self._arithmetic)
         # torch takes this pickler along where it is installed, and that wants a folder for temporary files
         sys.modules["dill"] = None  # type: ignore[assignment]
         try:
-            from ..device import description, determinism
+            from ..device import description, determinism, startup
+            from ..kernels import registry
             from ..text import generation
             from ..training import work
             from . import programs
 
-            self._training, self._programs, self._generation = work, programs, generation
+            self._training, self._programs, self._generation, self._startup = work, programs, generation, startup
             determinism.pin_torch()
-            self._device = determinism.choose_device(wanted)
+            self._device = self._open_gpu(options) if self._gpu else description.CPU
             described = description.describe(self._device) | {"threads": str(self._arithmetic.threads)}
         except CyxError as error:
             self._give_up(error)
         _end_with_input(False)
-        keeps = self._device.type == "cpu" and landlock.version() > 0
-        self._ready = Ready(described, str(self._device), seccomp="no", landlock="yes" if keeps else "no", forks=False)
-        if wanted == "cpu":
-            forks, filters = parent.try_walls()
-            if forks:
-                self._ready = replace(self._ready, seccomp="yes" if filters else "no", forks=True)
-                self._send(self._ready)
-                parent.serve_requests()
-        # the CUDA driver keeps files of its own
-        if keeps and not landlock.keep_to_libraries():
+        limit_memory(self._memory_bytes, gpu=self._gpu)
+        self._ready = Ready(described, str(self._device), "no", "yes" if landlock.version() else "no", forks=False)
+        if self._gpu:
+            fallback = registry.fallback_reason(self._device) or ""  # compiles the kernels, and runs their self-test
+            self._ready = replace(self._ready, gpu=startup.gpu_memory(self._device), kernel_fallback=fallback[:300])
+            return
+        forks, filters = parent.try_walls()
+        if forks:
+            self._ready = replace(self._ready, seccomp="yes" if filters else "no", forks=True)
+            self._send(self._ready)
+            parent.serve_requests()
+        self._give_up_files()
+
+    def _open_gpu(self, options: Collection[str]) -> torch.device:
+        # first, because Landlock does not reach threads that exist already, and the driver starts some
+        self._give_up_files(GPU_FILES, GPU_SCRATCH if PRIVATE_TMP in options else ())
+        if OTHER_KERNELS in options:
+            self._startup.use_other_kernels()
+        return self._startup.open_gpu()
+
+    def _give_up_files(self, gpu_files: Sequence[str] = (), scratch: Sequence[str] = ()) -> None:
+        if landlock.version() and not landlock.keep_to_libraries(gpu_files=gpu_files, scratch=scratch):
             self._give_up(ExecutionFailed("the worker cannot give up the files of its user"))
 
     def lock_in(self) -> None:
         """The last walls, which torch could not have been loaded behind. Then the node may send a task."""
         limit_threads()
         self._training.start_threads(self._arithmetic.threads)
-        # the CUDA driver needs calls that the filter denies
-        confined = "yes" if self._device.type == "cpu" and seccomp.confine() else "no"
+        confined = "yes" if seccomp.confine(gpu=self._gpu) else "no"
         if self._ready.forks and confined != self._ready.seccomp:
             self._give_up(ExecutionFailed("the worker cannot filter its system calls any more"))
+        if self._gpu:
+            self._startup.exercise(self._device)  # a driver that minds the filter fails now, and not in a job
         self._send(replace(self._ready, seccomp=confined, forks=False))
+
+    def _send(self, message: object) -> None:
+        # not later: by then the pages of a dataset that were read count as resident, too
+        if not self._leased and isinstance(message, Attempt | BatchDone):
+            self._leased, ram_bytes = True, 1024 * resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+            super()._send(Lease(ram_bytes, self._startup.peak_vram_bytes(self._device)))
+        super()._send(message)
 
     def _answer(self, command: Command) -> object:
         match command:
             case LoadOrder(encoded, sizes, in_part):
+                if command.memory_bytes is not None:
+                    lower_memory_limit(max(0, self._memory_bytes - command.memory_bytes), gpu=self._gpu)
                 allow_mapped(sum(sizes.values()))
                 blobs = zip(sizes.items(), self._files, strict=True)
                 self._order = Order(encoded, {cid: map_file(file, size) for (cid, size), file in blobs})
@@ -156,7 +186,9 @@ class Worker(Service):
             case ShowPart(leaf, part):
                 return self._drive(self._working().show(leaf, Part(part)))
             case JudgeClaim(case):
-                return self._judge(self._programs.judge(self._order, case, self._bring if self._in_part else None))
+                return self._judge(
+                    self._programs.judge(self._order, case, self._bring if self._in_part else None, self._device)
+                )
             case Stop() | ShownParts() | Brought():
                 return Alive()  # it came when there was nothing to stop any more
             case LoadModel():

@@ -74,8 +74,10 @@ class Conversation:
         while True:
             try:
                 report = await self._pipe.receive(silence_max_s=self._silence_max_s)
-            except CyxError:
+            except CyxError as error:
                 self._owed = None
+                if isinstance(error, ExecutionFailed):
+                    await self._pipe.end()  # its successor needs the memory
                 raise
             if isinstance(report, answer):
                 self._owed = None

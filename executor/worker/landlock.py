@@ -11,14 +11,24 @@ import ctypes
 import os
 import struct
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from .seccomp import gain_no_privileges
 
 _CREATE, _ADD_RULE, _RESTRICT = 444, 445, 446  # the same on every machine
 _ASK_VERSION, _BENEATH = 1, 1
-_READ_FILE, _READ_FOLDER = 1 << 2, 1 << 3
+_WRITE_FILE, _READ_FILE, _READ_FOLDER, _REMOVE_FILE, _MAKE_FILE, _TRUNCATE, _IOCTL = (
+    1 << bit for bit in (1, 2, 3, 5, 8, 14, 15)
+)
+_FOLDERS_ONLY = _READ_FOLDER | _REMOVE_FILE | _MAKE_FILE
+_READ = _READ_FILE | _READ_FOLDER
+_READ_WRITE = _READ | _WRITE_FILE | _TRUNCATE
+_DRIVER_READS = (
+    "/sys", "/proc/self", "/proc/driver", "/proc/devices", "/proc/modules", "/proc/cpuinfo", "/proc/meminfo",
+    "/proc/sys/vm", "/dev/urandom",
+)  # fmt: skip
+_DRIVER_WRITES = ("/dev/null", "/dev/zero", "/proc/self/task")  # cuInit fails unless it can name its threads
 _FILE_RIGHTS = (0, 13, 14, 15, 15, 16)  # how many there are, by version
 _TCP_SINCE, _TCP = 4, 0b11
 _SCOPES_SINCE, _SCOPES = 6, 0b11
@@ -31,8 +41,9 @@ def version() -> int:
     return max(0, int(_libc.syscall(_CREATE, None, ctypes.c_size_t(0), _ASK_VERSION)))
 
 
-def keep_to_libraries(*beside: str) -> bool:
+def keep_to_libraries(*beside: str, gpu_files: Sequence[str] = (), scratch: Sequence[str] = ()) -> bool:
     """And to files `beside` them: the calling thread and all that it starts later, so before there is a second one.
+    With `gpu_files` it keeps these devices and what their driver needs; in `scratch` folders it may create files.
     False where the kernel does not support it."""
     known = version()
     if not known or not gain_no_privileges():
@@ -46,15 +57,20 @@ def keep_to_libraries(*beside: str) -> bool:
         _allow(rules, ("/usr", "/lib", "/lib64", "/etc/ld.so.cache", "/sys/devices/system/cpu"))
         _allow(rules, beside)
         _allow(rules, (sys.prefix, sys.base_prefix, *(str(_PACKAGE / part) for part in ("executor", "protocol"))))
+        if gpu_files:
+            _allow(rules, _DRIVER_READS)
+            _allow(rules, _DRIVER_WRITES, files & _READ_WRITE)
+            _allow(rules, gpu_files, files & (_READ_WRITE | _IOCTL))
+        _allow(rules, scratch, files & (_READ_WRITE | _FOLDERS_ONLY))
         return int(_libc.syscall(_RESTRICT, rules, 0)) == 0
     finally:
         os.close(rules)
 
 
-def _allow(rules: int, paths: Iterable[str]) -> None:
-    """Reading them, as far as they exist."""
+def _allow(rules: int, paths: Iterable[str], rights: int = _READ) -> None:
+    """Grant rights beneath paths, as far as they exist."""
     for path in filter(os.path.exists, paths):
         place = os.open(path, os.O_PATH | os.O_CLOEXEC)
-        rights = _READ_FILE | (_READ_FOLDER if os.path.isdir(path) else 0)
-        _libc.syscall(_ADD_RULE, rules, _BENEATH, struct.pack("=Qi", rights, place), 0)
+        granted = rights if os.path.isdir(path) else rights & ~_FOLDERS_ONLY
+        _libc.syscall(_ADD_RULE, rules, _BENEATH, struct.pack("=Qi", granted, place), 0)
         os.close(place)

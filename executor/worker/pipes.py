@@ -19,7 +19,7 @@ import trio
 from ...protocol.errors import ExecutionFailed
 from ..limits import WORKER_EXIT_MAX_S, WORKER_READ_BYTES, WORKER_STDERR_TAIL_BYTES
 from .process import ForkedProcess, StartedProcess, WorkerProcess
-from .wire import HEADER, REPORTS, Failure, decode_frame, encode_frame, frame_length, from_failure
+from .wire import HEADER, REPORTS, Alive, Failure, Lease, decode_frame, encode_frame, frame_length, from_failure
 
 _FATAL = (signal.SIGKILL, signal.SIGABRT, signal.SIGSEGV, signal.SIGBUS)
 
@@ -52,6 +52,7 @@ class WorkerPipe:
         self._output = trio.lowlevel.FdStream(reader)
         self._buffer = bytearray()
         self._closed = False
+        self.lease = Lease()
         self.idle_since_s = math.inf
         """When its last command was done, in trio's time; infinite before the first one, and while there is one."""
 
@@ -107,6 +108,8 @@ class WorkerPipe:
             # thousands may have come at once, and whatever else the node does must not wait for them all
             await trio.lowlevel.checkpoint()
             message = decode_frame(await self._frame(), REPORTS)
+            if isinstance(message, Lease):
+                self.lease, message = message, Alive()
             if isinstance(message, Failure):
                 raise from_failure(message)
             return message
@@ -154,6 +157,11 @@ class WorkerPipe:
     def kill(self) -> None:
         """End the process; whoever still talks to it learns that."""
         self._process.kill()
+
+    async def end(self) -> None:
+        """Kill the process, and wait until its memory is free."""
+        self.kill()
+        await self._reap()
 
     async def close(self) -> None:
         """Kill the process, wait until it is gone, free everything. Idempotent, not interrupted by cancellation."""

@@ -97,6 +97,8 @@ class Pool:
         warm = await self._warm_up()
         if not self._forks:
             self._warm = None
+            if self._holders:
+                self.prepare()  # a session may stay for hours, and CUDA takes seconds to start
             return warm
         try:
             return await fork(warm)

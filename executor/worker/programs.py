@@ -7,6 +7,7 @@ import torch
 from ...protocol.order import PredictOrder, decode_order
 from ...protocol.ports.compute import Order
 from ..data.examples import Bring
+from ..device.description import CPU
 from ..predicting.judge import judge as judge_predictions
 from ..predicting.work import PredictionWork
 from ..training.case import Case
@@ -22,9 +23,9 @@ def open_work(order: Order, device: torch.device) -> ProgramWork:
     return PredictionWork(order, device) if _predicts(order) else TrainingWork(order, device)
 
 
-def judge(order: Order, case: Case, bring: Bring | None = None) -> Judging:
+def judge(order: Order, case: Case, bring: Bring | None = None, device: torch.device = CPU) -> Judging:
     """A juror's. `bring`: see `Examples`."""
-    return judge_predictions(order, case, bring) if _predicts(order) else judge_training(order, case, bring)
+    return (judge_predictions if _predicts(order) else judge_training)(order, case, bring, device)
 
 
 def _predicts(order: Order) -> bool:

@@ -7,17 +7,15 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
-from pathlib import Path
 
-import structlog
 import trio
 
 from ...protocol.contract.accounts import Contract
-from ...protocol.contract.statements import Kind
-from ...protocol.errors import CyxError
+from ...protocol.contract.pools import is_large
 from ...protocol.inference import InferTask
+from ...protocol.limits.shared import MICRO
 from ...protocol.messages.deal import ClaimFile
 from ...protocol.order import PredictOrder, decode_order
 from ...protocol.ports.compute import Finding, Order, Show
@@ -25,38 +23,27 @@ from ...protocol.ports.machine import BlobFile
 from ...protocol.slots import DeviceSlot
 from ..device.class_digest import class_digest
 from ..device.determinism import USUAL, Arithmetic, DeviceChoice
-from ..limits import WORKER_MEMORY_MAX_BYTES, WORKER_SILENCE_MAX_S, WORKER_START_MAX_S, WORKER_TIME_MAX_S, WORKERS_MAX
+from ..limits import WORKER_SILENCE_MAX_S, WORKER_TIME_MAX_S, WORKERS_MAX
 from ..text.model import ModelFiles, check_manifest, check_task
-from .capacity import SlotCapacity
+from .capacity import SlotCapacity, default_memory_bytes
+from .code_paths import code_paths, confirmed_finding
 from .conversation import Conversation
 from .files import opened
 from .inference import ProcessInferenceSession
+from .launch import FirstWorker, WorkerSettings, single_worker, start_first_worker, start_worker
 from .pipes import WorkerPipe
 from .places import Places
-from .pool import Pool, first_frame, fork
-from .sandbox import GPU_SIGNS, Sandbox, SandboxChoice, choose_sandbox, worker_command
+from .pool import Pool
+from .sandbox import SandboxChoice, choose_sandbox
 from .sessions import Bring, ProcessJudge, ProcessWork
-from .wire import LoadModel, LoadOrder, Ready
-
-log = structlog.get_logger()
-
-
-@dataclass(frozen=True, slots=True)
-class WorkerSettings:
-    """How workers are started and when they count as hung."""
-
-    sandbox: Sandbox
-    device: DeviceChoice = "auto"
-    arithmetic: Arithmetic = USUAL
-    memory_bytes: int = WORKER_MEMORY_MAX_BYTES
-    silence_max_s: float = WORKER_SILENCE_MAX_S
-    time_max_s: float = WORKER_TIME_MAX_S  # per command of a session
+from .wire import LoadModel, LoadOrder
 
 
 class ProcessRunner:
     """Makes sessions. Get one from `open_runner`."""
 
-    def __init__(self, pool: Pool, settings: WorkerSettings, ready: Ready) -> None:
+    def __init__(self, pool: Pool, first: FirstWorker) -> None:
+        settings, ready = first.settings, first.ready
         self._pool, self._settings = pool, settings
         self._class = class_digest(ready.description)
         self._description = {
@@ -67,8 +54,12 @@ class ProcessRunner:
             "workers": "forked" if ready.forks else "started",
             "memory_mb": str(settings.memory_bytes >> 20),
         }
-        self._places = Places(WORKERS_MAX)
-        self.capacity = SlotCapacity(ready.device, self._class)
+        if first.gpu_problem is not None:
+            self._description |= {"gpu_problem": first.gpu_problem.message, "gpu_fix": first.gpu_problem.fix}
+        if ready.kernel_fallback:
+            self._description["kernel_fallback"] = ready.kernel_fallback
+        self._places, self._judging_places = Places(WORKERS_MAX), Places(WORKERS_MAX)
+        self.capacity = SlotCapacity(ready, settings.memory_bytes)
 
     @property
     def slot(self) -> DeviceSlot:
@@ -84,7 +75,8 @@ class ProcessRunner:
     def description(self) -> dict[str, str]:
         """What the class covers; and `device`, `sandbox` (bubblewrap, landlock or none), `seccomp`, `memory_mb`, and
         `workers`: `forked` from a warm parent or, where these could not be walled off from one another, `started` one
-        by one."""
+        by one. `gpu_problem` with `gpu_fix`, and `kernel_fallback`, are there when the operator should know of them.
+        """
         return dict(self._description)
 
     def prepare(self) -> None:
@@ -105,26 +97,20 @@ class ProcessRunner:
         return self._work(order)
 
     async def judge(self, order: Order, claim: ClaimFile, result: bytes, contract: Contract, show: Show) -> Finding:
-        """See the port. What is condemned is looked at once more with other instructions, and the milder finding holds:
-        at the edges of some operations machines differ by far more than rounding, and a buyer could send numbers that
-        lie there."""
+        """See the port, and `code_paths.py`. Raises DeviceFailed when this node's hardware gives no verdict."""
 
-        async def look(worker: AbstractAsyncContextManager[WorkerPipe]) -> Finding:
-            async with self._places.hold(worker) as pipe:
+        async def look(path: WorkerSettings) -> Finding:
+            worker = self._pool.worker() if path == self._settings else single_worker(path)
+            async with self._judging_places.hold(worker) as pipe:
+                load = replace(_hand_over(order, pipe), memory_bytes=self.capacity.judging_ram_bytes())
                 predicts = isinstance(decode_order(order.encoded), PredictOrder)
-                juror = ProcessJudge(self._talk(pipe, _hand_over(order, pipe)), _in_part(order), reads_result=predicts)
+                juror = ProcessJudge(self._talk(pipe, load), _in_part(order), reads_result=predicts)
                 return await juror.judge(claim, result, contract, show)
 
-        finding = await look(self._pool.worker())
-        if finding.kind not in (Kind.FALSE, Kind.OVERLOOKED):
-            return finding
-        try:
-            again = await look(self._other_worker())
-        except CyxError as error:
-            log.warning("second_look_failed", cause=str(error))
-            return finding
-        # whoever shows nothing any more is not cleared by that
-        return finding if again.kind is None else again
+        needed_mb = contract.terms.memory_mb
+        fits_gpu, fits_cpu = needed_mb <= self.slot.vram_mb, needed_mb * MICRO <= self.capacity.judging_ram_bytes()
+        paths = code_paths(self._settings, fits_gpu=fits_gpu, fits_cpu=fits_cpu, large=is_large(contract.terms.pool))
+        return await confirmed_finding(paths, look)
 
     def inference_session(
         self, model: ModelFiles, task: InferTask
@@ -135,7 +121,9 @@ class ProcessRunner:
     @asynccontextmanager
     async def _work(self, order: Order) -> AsyncIterator[ProcessWork]:
         async with self._worker() as pipe:
-            yield ProcessWork(self._talk(pipe, _hand_over(order, pipe)))
+            load = replace(_hand_over(order, pipe), memory_bytes=self.capacity.job_ram_bytes())
+            with self.capacity.leased_to(pipe):
+                yield ProcessWork(self._talk(pipe, load))
 
     @asynccontextmanager
     async def _inference_session(self, model: ModelFiles, task: InferTask) -> AsyncIterator[ProcessInferenceSession]:
@@ -153,19 +141,6 @@ class ProcessRunner:
     def _worker(self) -> AbstractAsyncContextManager[WorkerPipe]:
         return self._places.hold(self._pool.worker())
 
-    @asynccontextmanager
-    async def _other_worker(self) -> AsyncIterator[WorkerPipe]:
-        """One that computes with other instructions, on the processor."""
-        settings = replace(self._settings, device="cpu", arithmetic=self._settings.arithmetic.other)
-        settings.arithmetic.check()
-        parent, ready = await start_worker(settings)
-        async with parent:
-            if not ready.forks:
-                yield parent
-                return
-            async with await fork(parent) as worker:
-                yield worker
-
 
 def _hand_over(order: Order, pipe: WorkerPipe) -> LoadOrder:
     """Give a worker the files of an order, and make the command that says what they are."""
@@ -179,21 +154,6 @@ def _in_part(order: Order) -> Bring | None:
     return next((blob.bring for blob in order.blobs.values() if isinstance(blob, BlobFile) and blob.bring), None)
 
 
-async def start_worker(settings: WorkerSettings) -> tuple[WorkerPipe, Ready]:
-    """Start a process and wait until torch is loaded in it. Raises LocalError or ExecutionFailed."""
-    # CUDA reserves address space far beyond what it uses, so a bound on it would only forbid CUDA
-    gpu = settings.device != "cpu"
-    memory, chosen = 0 if gpu else settings.memory_bytes, settings.arithmetic
-    arguments = [settings.device, str(memory), chosen.instructions, str(chosen.threads)]
-    pipe = WorkerPipe.start(*worker_command(settings.sandbox, arguments, chosen.environment, gpu=gpu))
-    return pipe, await first_frame(pipe, within_s=WORKER_START_MAX_S)
-
-
-def _choose_device(wanted: DeviceChoice) -> DeviceChoice:
-    """`auto` only where there may be a card: who asks CUDA whether there is one cannot fork any more."""
-    return "cpu" if wanted == "auto" and not any(Path("/dev", name).exists() for name in GPU_SIGNS) else wanted
-
-
 @asynccontextmanager
 async def open_runner(
     *,
@@ -201,25 +161,28 @@ async def open_runner(
     device: DeviceChoice = "auto",
     arithmetic: Arithmetic = USUAL,
     warm: int = 1,
-    memory_bytes: int = WORKER_MEMORY_MAX_BYTES,
+    memory_bytes: int | None = None,
     silence_max_s: float = WORKER_SILENCE_MAX_S,
     time_max_s: float = WORKER_TIME_MAX_S,
 ) -> AsyncIterator[ProcessRunner]:
     """Probe the sandbox, start a first process, and learn the execution class from it.
 
-    `warm` is 1 to have a worker at hand all the time, 0 to let it go when it is idle. Raises LocalError when the device
-    or the sandbox that is demanded does not exist, ExecutionFailed when no worker can be started.
+    `warm` is 1 to have a worker at hand all the time, 0 to let it go when it is idle. `memory_bytes` is the RAM for
+    jobs, half of the machine's by default. Raises LocalError when the device or the sandbox that is demanded cannot be
+    used, ExecutionFailed when no worker can be started.
     """
     arithmetic.check()
     chosen = await trio.to_thread.run_sync(choose_sandbox, sandbox)
-    settings = WorkerSettings(chosen, _choose_device(device), arithmetic, memory_bytes, silence_max_s, time_max_s)
-    first, ready = await start_worker(settings)
+    memory_bytes = memory_bytes or default_memory_bytes()
+    first = await start_first_worker(
+        WorkerSettings(chosen, memory_bytes, device, arithmetic, silence_max_s, time_max_s)
+    )
     try:
-        async with first, AsyncExitStack() as stack, trio.open_nursery() as nursery:
-            pool = Pool(nursery, partial(start_worker, settings), first, ready, holders=warm)
+        async with first.pipe, AsyncExitStack() as stack, trio.open_nursery() as nursery:
+            pool = Pool(nursery, partial(start_worker, first.settings), first.pipe, first.ready, holders=warm)
             stack.push_async_callback(pool.close)
             try:
-                yield ProcessRunner(pool, settings, ready)
+                yield ProcessRunner(pool, first)
             finally:
                 nursery.cancel_scope.cancel()
     except BaseExceptionGroup as group:

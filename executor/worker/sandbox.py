@@ -15,6 +15,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Literal
 
@@ -32,15 +33,19 @@ from ..limits import (
 )
 
 NO_SANDBOX = "who breaks out of PyTorch or llama.cpp has all your files, this node's key among them"
-GPU_SIGNS = ("nvidiactl", "dxg", "kfd")  # devices without which torch finds no card: NVIDIA, WSL2, ROCm
 Sandbox = Literal["bubblewrap", "none"]
 SandboxChoice = Literal["auto", "bubblewrap", "none"]
 
 _PACKAGE = Path(__file__).resolve().parents[1]
 _INSIDE = "/app"
 _SCRATCH = ("--size", str(WORKER_SCRATCH_MAX_BYTES), "--tmpfs")
-_WHICH_CARDS = ("CUDA_VISIBLE_DEVICES", "CUDA_DEVICE_ORDER")  # an operator's choice: of several cards each has its node
-_GPU_NODES = (*GPU_SIGNS, "dri", "nvidia-uvm", "nvidia-uvm-tools", *(f"nvidia{index}" for index in range(16)))
+_GPU_VARIABLES = ("CUDA_VISIBLE_DEVICES", "CUDA_DEVICE_ORDER", "LD_LIBRARY_PATH")  # which GPU, and where its driver is
+_NO_KERNEL_CACHES = {"CUDA_CACHE_DISABLE": "1", "USE_PYTORCH_KERNEL_CACHE": "0"}  # they would lie in the home folder
+_GPU_OPEN_FILES_MAX = 4 * WORKER_FILES_MAX  # the driver opens its device files once for each channel
+_NVIDIA_FILES = ("ctl", "-uvm", "-uvm-tools", "-caps", *map(str, range(16)))
+GPU_FILES = ("/dev/dxg", "/dev/kfd", "/dev/dri", *(f"/dev/nvidia{name}" for name in _NVIDIA_FILES))
+"""Device files of WSL2, ROCm and NVIDIA."""
+GPU_SCRATCH = ("/tmp", "/dev/shm")  # a GPU worker's own, behind bubblewrap
 
 
 def choose_sandbox(wanted: SandboxChoice) -> Sandbox:
@@ -81,7 +86,8 @@ def worker_command(
     """Command line and environment that start `python -m MODULE`. `file`: what it may read beside libraries."""
     python = [sys.executable, "-s", "-P", "-B", "-m", module, *arguments]
     if gpu:
-        environment = {**environment, **{name: os.environ[name] for name in _WHICH_CARDS if name in os.environ}}
+        inherited = {name: os.environ[name] for name in _GPU_VARIABLES if name in os.environ}
+        environment = {**environment, **_NO_KERNEL_CACHES, **inherited}
     if sandbox == "bubblewrap":
         inside = {**environment, "PYTHONPATH": _INSIDE, "HOME": "/tmp", "TMPDIR": "/tmp", "PATH": "/usr/bin:/bin"}
         # what bubblewrap itself is started with can be read inside, where /proc shows it
@@ -112,8 +118,10 @@ def bubblewrap(command: Sequence[str], environment: Mapping[str, str], *, gpu: b
         if not Path(prefix).is_relative_to("/usr"):
             wrapped += ["--ro-bind", prefix, prefix]
     if gpu:
-        for node in _GPU_NODES:
-            wrapped += ["--dev-bind-try", f"/dev/{node}", f"/dev/{node}"]
+        for node in GPU_FILES:
+            wrapped += ["--dev-bind-try", node, node]
+        # Debian links libcuda through it
+        wrapped += ["--ro-bind-try", "/etc/alternatives", "/etc/alternatives"]
         # what lies there is memory that counts for no process
         wrapped += ["--ro-bind-try", "/sys", "/sys", *_SCRATCH, "/dev/shm"]
     else:
@@ -136,19 +144,48 @@ def _package_binds() -> list[str]:
 
 
 def limit_self(
-    *, memory_bytes: int | None, seconds: float = WORKER_TIME_MAX_S, niceness: int = WORKER_NICENESS
+    *, memory_bytes: int | None, seconds: float = WORKER_TIME_MAX_S, niceness: int = WORKER_NICENESS, gpu: bool = False
 ) -> None:
     """Resource limits of the calling process, for good. `memory_bytes` bounds address space, for good once
-    `allow_mapped` was called; None with CUDA."""
+    `allow_mapped` was called; None if `limit_memory` follows."""
     os.nice(niceness)
     _limit(resource.RLIMIT_CORE, 0)
-    _limit(resource.RLIMIT_FSIZE, WORKER_FILE_BYTES_MAX)
-    _limit(resource.RLIMIT_NOFILE, WORKER_FILES_MAX)
+    _limit(resource.RLIMIT_FSIZE, WORKER_SCRATCH_MAX_BYTES if gpu else WORKER_FILE_BYTES_MAX)  # CUDA's shared memory
+    _limit(resource.RLIMIT_NOFILE, _GPU_OPEN_FILES_MAX if gpu else WORKER_FILES_MAX)
     _limit(resource.RLIMIT_CPU, int(seconds))
+    with suppress(OSError):
+        Path("/proc/self/oom_score_adj").write_text("1000")  # a machine that runs out of memory ends us, not the node
     if memory_bytes is not None:
-        _, hard = resource.getrlimit(resource.RLIMIT_AS)
-        beside = memory_bytes + ORDER_BLOBS_MAX * STORED_MAX_BYTES
-        resource.setrlimit(resource.RLIMIT_AS, (memory_bytes, beside if hard < 0 else min(hard, beside)))
+        _limit_address_space(memory_bytes)
+
+
+def _limit_address_space(memory_bytes: int) -> None:
+    _, hard = resource.getrlimit(resource.RLIMIT_AS)
+    beside = memory_bytes + ORDER_BLOBS_MAX * STORED_MAX_BYTES
+    resource.setrlimit(
+        resource.RLIMIT_AS, (memory_bytes, beside) if hard < 0 else (min(hard, memory_bytes), min(hard, beside))
+    )
+
+
+def limit_memory(memory_bytes: int, *, gpu: bool) -> None:
+    """Let the calling process take so much beyond what it has now: torch's CUDA build alone maps several gigabytes.
+
+    CUDA reserves far more address space than it uses, so with a GPU the limit is on private writable memory instead.
+    """
+    pages = Path("/proc/self/statm").read_text().split()
+    address_space, data = (int(pages[column]) * resource.getpagesize() for column in (0, 5))
+    if gpu:
+        _limit(resource.RLIMIT_DATA, data + memory_bytes)
+    else:
+        _limit_address_space(address_space + memory_bytes)
+
+
+def lower_memory_limit(by_bytes: int, *, gpu: bool) -> None:
+    """Give up some of what `limit_memory` allowed. Comes before `allow_mapped`."""
+    if gpu:
+        _limit(resource.RLIMIT_DATA, resource.getrlimit(resource.RLIMIT_DATA)[0] - by_bytes)
+    else:
+        _limit_address_space(max(0, resource.getrlimit(resource.RLIMIT_AS)[0] - by_bytes))
 
 
 def allow_mapped(count: int) -> None:

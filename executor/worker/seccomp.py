@@ -5,6 +5,8 @@ an allow list to stay correct across versions: no new programs, no new processes
 tracing, no mounts, namespaces, keys, kernel modules, BPF or io_uring; no memory that outlives its mapping and so counts
 for nobody (System V, message queues); no rights of files. Only x86-64 has a table; elsewhere `confine` says that it did
 nothing.
+
+The CUDA driver opens its Unix sockets when it starts, so a GPU worker takes the same filter once its context exists.
 """
 
 from __future__ import annotations
@@ -18,6 +20,7 @@ _ARCH_X86_64 = 0xC000003E
 _X32_BIT = 0x40000000
 _CLONE_THREAD = 0x00010000
 _CLONE, _CLONE3 = 56, 435
+_MEMFD_CREATE = 319  # memory that counts for no process, but the CUDA driver needs it
 _DENIED = {
     "shmget": 29,
     "shmat": 30,
@@ -90,9 +93,9 @@ def _instruction(code: int, value: int, if_true: int = 0, if_false: int = 0) -> 
     return struct.pack("<HBBI", code, if_true, if_false, value)
 
 
-def program() -> bytes:
+def program(*, gpu: bool = False) -> bytes:
     """The filter as classic BPF, eight bytes an instruction."""
-    denied = sorted(_DENIED.values())
+    denied = sorted([*_DENIED.values(), *(() if gpu else (_MEMFD_CREATE,))])
     body = [
         _instruction(_LOAD, _ARCH_OFFSET),
         _instruction(_JUMP_EQUAL, _ARCH_X86_64, 1, 0),
@@ -125,11 +128,11 @@ def gain_no_privileges() -> bool:
     return int(ctypes.CDLL(None).prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)) == 0
 
 
-def confine() -> bool:
+def confine(*, gpu: bool = False) -> bool:
     """Filter all threads of this process, for good. False where the kernel or the machine does not support it."""
     if platform.system() != "Linux" or platform.machine() != "x86_64":
         return False
-    code = program()
+    code = program(gpu=gpu)
     buffer = ctypes.create_string_buffer(code, len(code))
     wanted = _Program(len(code) // 8, ctypes.cast(buffer, ctypes.c_void_p))
     if not gain_no_privileges():

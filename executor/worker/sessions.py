@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Collection
 from itertools import islice
 
+import trio
+
 from ...protocol.contract.accounts import Contract, State
 from ...protocol.contract.draw import steps_drawn
 from ...protocol.envelope.cid import cid_of
@@ -29,8 +31,8 @@ class ProcessWork:
         self._talk, self._stopped = talk, False
 
     async def attempt(self) -> Attempt:
-        """Compute the first unit, and forget it."""
-        return await self._talk.ask(TryUnit(), Attempt)
+        """Compute the first unit, and forget it. The worker plans by the deadline of the caller's cancel scope."""
+        return await self._talk.ask(TryUnit(trio.current_effective_deadline() - trio.current_time()), Attempt)
 
     async def work(self, emit: Callable[[BatchDone], Awaitable[None]]) -> WorkDone:
         """Hand each event to `emit`; while it waits, the worker soon waits too."""

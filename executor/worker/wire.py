@@ -7,9 +7,10 @@ results may be large, since a list takes many times the memory of its bytes, and
 
 from __future__ import annotations
 
+import math
 import struct
 from dataclasses import dataclass
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
 
@@ -18,11 +19,13 @@ from ...protocol.inference import Generated, InferenceCheck, InferTask, TokensGe
 from ...protocol.limits.compute import ANSWERS_MAX_BYTES
 from ...protocol.ports.compute import Attempt, BatchDone, Finding, WorkDone
 from ...protocol.tree import ShownState
+from ..device.memory import GpuMemory
 from ..limits import WORKER_FRAME_MAX_BYTES, WORKER_REPORT_MAX_BYTES
 from ..text.model import ModelManifest
 from ..training.case import Case, Wanted, WantedChunks
 
 HEADER = struct.Struct(">I")
+OTHER_KERNELS, PRIVATE_TMP = "other-kernels", "private-tmp"  # options on a worker's command line
 
 
 class Frame(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -41,6 +44,16 @@ class Ready:
     seccomp: str
     landlock: str
     forks: bool  # it takes no commands, but forks a worker for each request
+    gpu: GpuMemory | None = None
+    kernel_fallback: str = ""  # why it hashes and draws random numbers on the host although it has a GPU
+
+
+@dataclass(frozen=True, slots=True)
+class Lease:
+    """Worker to node, once, after its first steps: the most memory that it has needed."""
+
+    ram_bytes: Annotated[int, msgspec.Meta(ge=0)] = 0
+    vram_bytes: Annotated[int, msgspec.Meta(ge=0)] = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,11 +63,14 @@ class LoadOrder:
     encoded: bytes
     sizes: dict[str, int]
     in_part: bool = False  # whether chunks of the training data have to be asked for
+    memory_bytes: int | None = None  # of RAM for this session, if that is less than the worker was started with
 
 
 @dataclass(frozen=True, slots=True)
 class TryUnit:
     """Node to worker: compute the first unit, and forget it."""
+
+    within_s: float = math.inf  # after which the node gives up the award
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,7 +169,7 @@ REPORTS = {
     kind.__name__: kind
     for kind in (
         Ready, Attempt, BatchDone, WorkDone, ShownState, Wanted, WantedChunks, Finding, TokensGenerated,
-        GenerationDone, InferenceCheck, Alive, Failure,
+        GenerationDone, InferenceCheck, Alive, Failure, Lease,
     )
 }  # fmt: skip
 _LARGE = {

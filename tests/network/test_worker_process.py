@@ -124,7 +124,7 @@ async def test_without_walls_between_workers_each_is_started_anew(monkeypatch: p
         command, environment = worker_command(*arguments, **options)
         return [command[0], "--unshare-user", "--disable-userns", *command[1:]], environment
 
-    monkeypatch.setattr("cyxnode.executor.worker.runner.worker_command", forbidding)
+    monkeypatch.setattr("cyxnode.executor.worker.launch.worker_command", forbidding)
     order = posted()
     async with runner_without_leaks() as runner:
         assert (runner.description["workers"], runner.description["seccomp"]) == ("started", "yes")

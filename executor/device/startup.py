@@ -1,0 +1,92 @@
+"""Opens the GPU in a worker process, or says why torch cannot use it and how to fix that."""
+
+from __future__ import annotations
+
+import re
+import warnings
+from collections.abc import Sequence
+
+import torch
+from torch.nn import functional
+
+from ...protocol.errors import LocalError
+from .memory import GpuMemory
+
+
+def open_gpu() -> torch.device:
+    """The first visible GPU, with its CUDA context created. Raises LocalError with the fix."""
+    version = torch.__version__.partition("+")[0]
+    if not torch.backends.cuda.is_built():  # type: ignore[no-untyped-call]
+        fix = f"install its CUDA build: pip install --force-reinstall torch=={version}"
+        raise LocalError(f"a GPU is present, but PyTorch {torch.__version__} has no CUDA", field="device", fix=fix)
+    device = torch.device("cuda", 0)
+    try:
+        with warnings.catch_warnings():
+            warnings.simplefilter("ignore")
+            torch.cuda.init()  # type: ignore[no-untyped-call]
+        if torch.version.cuda is not None:  # ROCm names its architectures otherwise
+            check_architecture(torch.cuda.get_device_capability(device), torch.cuda.get_arch_list())
+        exercise(device)
+    except RuntimeError as error:
+        raise explain(str(error), str(torch.version.cuda)) from None
+    return device
+
+
+def check_architecture(capability: tuple[int, int], built_for: Sequence[str]) -> None:
+    """Raises LocalError unless torch has kernels for it: compiled ones of the same major version, or older PTX."""
+    for name in built_for:
+        if found := re.match(r"(sm|compute)_(\d+)", name):
+            major, minor = divmod(int(found[2]), 10)
+            if (major, minor) <= capability and (found[1] == "compute" or major == capability[0]):
+                return
+    wanted = f"sm_{capability[0]}{capability[1]}"
+    message = f"this PyTorch has no kernels for the GPU's architecture {wanted}, only for {', '.join(built_for)}"
+    raise LocalError(message, field="device", fix=f"install a build of PyTorch that supports {wanted} (pytorch.org)")
+
+
+def explain(error: str, cuda: str) -> LocalError:
+    """What the operator can do about an error of CUDA's initialisation. `cuda` is the version torch was built for."""
+    fixes = {
+        "too old|insufficient": f"install a driver for CUDA {cuda} or newer, or a PyTorch built for this driver",
+        "Error 80[34]|mismatch": "reboot: the driver was updated, and the old kernel module is still loaded",
+        "Error 802": "start nvidia-fabricmanager",
+        "Error 304": "run `make gpu` to see whether the sandbox is the cause, and report that",
+        "no NVIDIA driver": "install NVIDIA's driver with libcuda.so.1; start a container with `--gpus all`",
+        "No CUDA GPUs": "check CUDA_VISIBLE_DEVICES against `nvidia-smi -L`",
+        "busy or unavailable": "let processes share the GPU: sudo nvidia-smi --compute-mode=DEFAULT",
+        "out of memory": "stop the programs that `nvidia-smi` lists",
+    }
+    usual = "check that `nvidia-smi` works; after a suspend, reload the nvidia_uvm module"
+    fix = next((fix for pattern, fix in fixes.items() if re.search(pattern, error)), usual)
+    # torch puts two sentences of guesses before the error itself
+    cause = re.sub(r"Did you run some cuda functions.*?\? ", "", error.partition("\n")[0])
+    return LocalError(f"CUDA cannot use the GPU: {cause[:200]}", field="device", fix=fix)
+
+
+def exercise(device: torch.device) -> None:
+    """A forward and a backward pass through cuBLAS and cuDNN, so that they are loaded before a job is timed."""
+    weights = torch.ones(8, 8, 3, 3, device=device, requires_grad=True)
+    with torch.enable_grad():
+        features = functional.conv2d(torch.ones(2, 8, 8, 8, device=device), weights).flatten(1)
+        (gradient,) = torch.autograd.grad((features @ features.T).sum(), weights)
+    gradient.cpu()
+
+
+def use_other_kernels() -> None:
+    """Compute the same operations with other GPU kernels, which round elsewhere: a juror's second code path."""
+    torch.backends.cudnn.enabled = False
+    torch.backends.cuda.enable_flash_sdp(False)
+    torch.backends.cuda.enable_cudnn_sdp(False)
+    if torch.backends.cuda.is_built():  # type: ignore[no-untyped-call]
+        torch.backends.cuda.preferred_blas_library("cublaslt")
+
+
+def gpu_memory(device: torch.device) -> GpuMemory:
+    """As CUDA sees it now."""
+    free, total = torch.cuda.mem_get_info(device)
+    return GpuMemory(total, free, f"GPU-{torch.cuda.get_device_properties(device).uuid}")
+
+
+def peak_vram_bytes(device: torch.device) -> int:
+    """The most that this process has taken from the GPU."""
+    return torch.cuda.max_memory_reserved(device) if device.type == "cuda" else 0

@@ -1,0 +1,97 @@
+"""Starts worker processes, and decides with the first one whether a node computes on its GPU or its CPU."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, replace
+
+import structlog
+import trio
+
+from ...protocol.errors import ExecutionFailed, LocalError
+from ..device.availability import find_gpu
+from ..device.determinism import USUAL, Arithmetic, DeviceChoice
+from ..limits import WORKER_SILENCE_MAX_S, WORKER_START_MAX_S, WORKER_TIME_MAX_S
+from .pipes import WorkerPipe
+from .pool import first_frame, fork
+from .sandbox import Sandbox, worker_command
+from .wire import OTHER_KERNELS, PRIVATE_TMP, Ready
+
+log = structlog.get_logger()
+
+
+@dataclass(frozen=True, slots=True)
+class WorkerSettings:
+    """How workers are started and when they count as hung."""
+
+    sandbox: Sandbox
+    memory_bytes: int  # of RAM, beyond what torch itself takes
+    device: DeviceChoice = "auto"
+    arithmetic: Arithmetic = USUAL
+    silence_max_s: float = WORKER_SILENCE_MAX_S
+    time_max_s: float = WORKER_TIME_MAX_S  # per command of a session
+    other_kernels: bool = False  # see `startup.use_other_kernels`
+
+
+@dataclass(frozen=True, slots=True)
+class FirstWorker:
+    """A node's first worker. `gpu_problem` says why it computes on the CPU although the machine has a GPU."""
+
+    pipe: WorkerPipe
+    ready: Ready
+    settings: WorkerSettings  # with the device that was chosen
+    gpu_problem: LocalError | None = None
+
+
+async def start_worker(settings: WorkerSettings) -> tuple[WorkerPipe, Ready]:
+    """Start a process and wait until torch is loaded in it. Raises LocalError or ExecutionFailed."""
+    chosen = settings.arithmetic
+    arguments = [settings.device, str(settings.memory_bytes), chosen.instructions, str(chosen.threads)]
+    arguments += [OTHER_KERNELS] if settings.other_kernels else []
+    arguments += [PRIVATE_TMP] if settings.sandbox == "bubblewrap" else []
+    command = worker_command(settings.sandbox, arguments, chosen.environment, gpu=settings.device != "cpu")
+    pipe = WorkerPipe.start(*command)
+    return pipe, await first_frame(pipe, within_s=WORKER_START_MAX_S)
+
+
+@asynccontextmanager
+async def single_worker(settings: WorkerSettings) -> AsyncIterator[WorkerPipe]:
+    """A worker outside the pool, for one session with other settings."""
+    settings.arithmetic.check()
+    parent, ready = await start_worker(settings)
+    async with parent:
+        if not ready.forks:
+            yield parent
+            return
+        async with await fork(parent) as worker:
+            yield worker
+
+
+async def start_first_worker(settings: WorkerSettings) -> FirstWorker:
+    """With `auto`, a GPU that cannot be used is reported and the CPU takes over; with `cuda` it is a LocalError."""
+    problem: LocalError | None = None
+    if settings.device != "cpu":
+        try:
+            if first := await _start_on_gpu(settings):
+                return first
+        except LocalError as error:
+            if settings.device == "cuda":
+                raise
+            problem = error
+            log.warning("the GPU cannot be used, so jobs run on the CPU", cause=error.message, fix=error.fix)
+    on_cpu = replace(settings, device="cpu")
+    return FirstWorker(*await start_worker(on_cpu), on_cpu, problem)
+
+
+async def _start_on_gpu(settings: WorkerSettings) -> FirstWorker | None:
+    if not await trio.to_thread.run_sync(find_gpu):
+        if settings.device == "auto":
+            return None
+        raise LocalError("no CUDA device is visible", field="device", fix="check `nvidia-smi -L`, or use cpu")
+    on_gpu = replace(settings, device="cuda")
+    try:
+        return FirstWorker(*await start_worker(on_gpu), on_gpu)
+    except ExecutionFailed as error:
+        fix = "check that `nvidia-smi` works; `make gpu` shows whether the sandbox is the cause"
+        raise LocalError(f"no worker starts on the GPU: {error}", field="device", fix=fix) from None
