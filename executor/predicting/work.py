@@ -5,24 +5,26 @@ Generators yield what happens, and None to show that they are alive, as those of
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Generator
+from functools import partial
 
 import torch
 
-from ...protocol.errors import ExecutionFailed, LocalError, OrderAtFault
+from ...protocol.errors import DeviceFailed, LocalError, OrderAtFault
 from ...protocol.order import PredictOrder, as_judged, decode_order
 from ...protocol.ports.compute import Attempt, BatchDone, Order, WorkDone
 from ...protocol.tree import Part, ShownState, Tree, part_hash, single
 from ..data.examples import Bring
 from ..data.mapped import bytes_of
 from ..data.tensors import Array, bytes_of_array, write_tensors
-from ..device.speed import clock_of
-from ..judging.outputs import judge_outputs, outputs_can_be_judged
+from ..device.description import CPU
+from ..judging.outputs import outputs_can_be_judged
 from ..steps.layout import array_of
 from ..steps.predictions import OUTPUTS, Predictions, check_predictions, empty_outputs
 from ..steps.trainer import Pace
-from ..training.fitness import PROCESSOR, tried
+from ..training.trial import fault_on_cpu, time_unit
 
 
 def load(order: Order, device: torch.device, *, judging: bool = False, bring: Bring | None = None) -> Predictions:
@@ -43,7 +45,7 @@ class PredictionWork:
         self.predictions = load(order, device)
         self._checked = self.predictions.checked
         self._before = self._done_before(order)
-        self._clock, self._other = clock_of(device), device != PROCESSOR
+        self._device = device
         self._outputs: Array | None = None
         self._tree: Tree | None = None
         self._stopped = ""
@@ -58,29 +60,27 @@ class PredictionWork:
             return None
         return self._checked.read(bytes_of(order.blobs[asked.first_outputs]), asked.first_batch)
 
-    def attempt(self) -> Generator[None, None, Attempt]:
-        """The first batch, some times; see `TrainingWork.attempt`."""
+    def attempt(self, deadline: float = math.inf) -> Generator[None, None, Attempt]:
+        """The trial: see `training/trial.py`."""
         checked, batch = self._checked, self._checked.order.first_batch
         size, mflop, needed = checked.result_bytes, checked.work_mflop, checked.judged_bytes
-
-        def unit() -> tuple[torch.Tensor, bytes]:
-            found = self.predictions.outputs(batch)
-            return found, part_hash(bytes_of_array(array_of(found)))
-
+        outputs = partial(self.predictions.outputs, batch)
         try:
-            found, took_s = yield from tried(unit, self._clock)
+            took = yield from time_unit(lambda: part_hash(bytes_of_array(array_of(outputs()))), self._device, deadline)
         except OrderAtFault as fault:
             return Attempt(0, size, mflop, str(fault), needed)
-        judge = self.predictions
-        if self._other:
-            judge, shown = Predictions(checked, PROCESSOR), found.to(PROCESSOR)
-            found = judge.outputs(batch)
-            finding = yield from judge_outputs(lambda: judge.outputs(batch), shown, found, seed=0)
-            if finding.false:
-                raise ExecutionFailed(f"jurors would condemn what this device computes: {finding.reason}")
-        clear = yield from outputs_can_be_judged(lambda: judge.outputs(batch), found, seed=0)
+        except DeviceFailed:
+            unit_mflop = mflop / checked.order.units
+            if self._device != CPU and (
+                why := fault_on_cpu(lambda: Predictions(checked, CPU).outputs(batch), unit_mflop, deadline)
+            ):
+                return Attempt(0, size, mflop, why, needed)
+            raise
+        clear = yield from outputs_can_be_judged(outputs, outputs(), seed=0)
         against = "" if clear else "rounding decides about its first batch, so no juror could judge it"
-        return Attempt(max(1, round(1_000 * took_s)), size, mflop, against, needed, memory_bytes=checked.memory_bytes)
+        return Attempt(
+            max(1, round(1_000 * took.device_s)), size, mflop, against, needed, memory_bytes=checked.memory_bytes
+        )
 
     def work(self) -> Generator[BatchDone | None, None, WorkDone]:
         """Until the last batch, until one fails, or until `stop`."""

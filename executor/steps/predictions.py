@@ -19,6 +19,7 @@ from ...protocol.order import PredictOrder
 from ...protocol.tree import Tree, leaf_hash, single
 from ..data.examples import Bring, Examples, read_examples
 from ..data.tensors import TYPES, Array, BadTensors, bytes_of_array, head_of, layout_of, read_tensors
+from ..device.failures import at_fault
 from ..program.calls import Calls
 from ..program.check import Pass, form_bytes, read_model
 from ..program.document import Document, Form
@@ -26,7 +27,7 @@ from ..program.draws import Draws
 from ..program.peak import peak_bytes
 from .frozen import FrozenWeights, read_frozen
 from .layout import take
-from .model import REFUSALS, at_fault
+from .model import REFUSALS
 from .order import check_blobs, pass_mflop
 
 OUTPUTS = "outputs"  # what a program calls them, and the result's one tensor
@@ -151,7 +152,7 @@ class Predictions:
         try:
             found = self._calls.run(self._fixed, examples, Draws("evaluation", 0, batch))[OUTPUTS]
         except REFUSALS as error:
-            raise at_fault(error, f"batch {batch}") from None
+            raise at_fault(error, f"batch {batch}", self._device) from None
         return found[wanted.start - first :]
 
 

@@ -5,28 +5,26 @@ Generators yield what happens, and None to show that they are alive.
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Generator
 from dataclasses import replace
 
 import torch
 
-from ...protocol.errors import LocalError, OrderAtFault
+from ...protocol.errors import LocalError
 from ...protocol.limits.deal import LOSSES_MAX
 from ...protocol.order import TrainOrder, as_judged, decode_order
 from ...protocol.ports.compute import Attempt, BatchDone, Order, WorkDone
-from ...protocol.tree import Part, ShownState, leaf_hash
+from ...protocol.tree import Part, ShownState
 from ..data.examples import Bring
 from ..data.mapped import bytes_of
-from ..device.speed import clock_of
-from ..judging.rule import can_be_judged
 from ..limits import STATES_KEPT_BYTES
 from ..steps import events
 from ..steps.computation import Computation
-from ..steps.model import State
-from ..steps.order import check_order, held_out_batches, judged_bytes, memory_bytes, work_mflop
+from ..steps.order import check_order
 from ..steps.trainer import Trainer
-from .fitness import PROCESSOR, check_arithmetic, room_for, tried
+from .trial import try_training
 
 
 def load(order: Order, device: torch.device, *, judging: bool = False, bring: Bring | None = None) -> Computation:
@@ -49,35 +47,12 @@ class TrainingWork:
 
     def __init__(self, order: Order, device: torch.device) -> None:
         self._computation = load(order, device)
-        self._other = device != PROCESSOR
-        """The device is none that the judging was measured with."""
-        self._clock = clock_of(device)
+        self._device = device
         self._trainer: Trainer | None = None
 
-    def attempt(self) -> Generator[None, None, Attempt]:
-        """The first unit, some times, with no more memory than there will be for the last one."""
-        compute = self._computation
-        step, mflop, needed = compute.order.first_step, work_mflop(compute.checked), judged_bytes(compute.checked)
-
-        def unit() -> tuple[State, bytes]:
-            after = compute.update(compute.first, compute.gradient(compute.first, step), step)
-            return after, leaf_hash(compute.layout.hashes(after))
-
-        with room_for(min(STATES_KEPT_BYTES, compute.order.units * compute.layout.state_bytes)):
-            try:
-                after, took_s = yield from tried(unit, self._clock)
-                if compute.held_out:
-                    # its share of what nobody judges, but a worker does
-                    _, look_s = yield from tried(lambda: (compute.look(after, 0), b""), self._clock)
-                    took_s += look_s * held_out_batches(compute.checked) / compute.order.units
-            except OrderAtFault as fault:
-                return Attempt(0, compute.layout.state_bytes, mflop, str(fault), needed)
-            if self._other:
-                yield from check_arithmetic(compute, after)
-            clear = yield from can_be_judged(compute, step, compute.first, seed=0)
-        against = "" if clear else "rounding decides about its first step, so no juror could judge it"
-        unit_ms, memory = max(1, round(1_000 * took_s)), memory_bytes(compute.checked)
-        return Attempt(unit_ms, compute.layout.state_bytes, mflop, against, needed, memory_bytes=memory)
+    def attempt(self, deadline: float = math.inf) -> Generator[None, None, Attempt]:
+        """The trial: see `trial.py`."""
+        return try_training(self._computation, self._device, deadline)
 
     def work(self) -> Generator[BatchDone | None, None, WorkDone]:
         """Until the last unit, until one fails, or until `stop`."""

@@ -1,0 +1,108 @@
+"""The trial: a worker tries an order's first unit on its device before it binds itself on the chain.
+
+It learns how long a unit takes, whether the device repeats its bits, and whether jurors could judge the order. The
+buyer waits only so long (`ranking.attempt_ms`), so the trial plans by a deadline, a value of `time.monotonic`. Whether
+a GPU agrees with a CPU is not asked here, but once for each node and version.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable, Generator
+from dataclasses import dataclass, replace
+
+import torch
+
+from ...protocol.errors import DeviceFailed, OrderAtFault
+from ...protocol.limits.trade import REFERENCE_MFLOP_PER_S
+from ...protocol.ports.compute import Attempt
+from ...protocol.tree import leaf_hash
+from ..device.description import CPU
+from ..device.speed import clock_of
+from ..judging.rule import can_be_judged
+from ..judging.shaking import REPETITIONS
+from ..steps.computation import Computation
+from ..steps.order import held_out_batches, judged_bytes, memory_bytes, work_mflop
+
+TIMED_RUNS = 2  # after the warm-up; one only if a second would take more than TIMING_SHARE of the time that is left
+TIMING_SHARE = 0.2
+BINDING_S = 4.0  # of the buyer's patience, for starting the contract on the chain
+PERTURBED_COST = 3.0  # of a gradient whose operands are perturbed, in plain steps
+PERTURBED_MIN = 2
+CPU_CONFIRMATION_MAX_S = 60.0
+
+
+@dataclass(frozen=True, slots=True)
+class UnitTime:
+    """Of the quickest run. `device_s` leaves out the time that other programs had the CPU; `wall_s` does not."""
+
+    device_s: float
+    wall_s: float
+
+    def perturbed_runs(self, deadline: float) -> int:
+        """How many perturbed runs fit before the deadline, after the two plain ones that they are compared with."""
+        units = (deadline - BINDING_S - time.monotonic()) / self.wall_s - 2
+        return int(max(PERTURBED_MIN, min(REPETITIONS, units / PERTURBED_COST)))
+
+
+def time_unit(unit: Callable[[], object], device: torch.device, deadline: float) -> Generator[None, None, UnitTime]:
+    """Run `unit` once to warm up, then time it. It returns a digest of what it computed, which also waits for the
+    device. Raises DeviceFailed when two digests differ."""
+    clock, device_s, wall_s = clock_of(device), math.inf, math.inf
+    expected = unit()
+    for _ in range(TIMED_RUNS):
+        yield
+        began, began_wall = clock(), time.monotonic()
+        if unit() != expected:
+            raise DeviceFailed("this machine does not compute the same bits twice, so it could not show its work")
+        device_s, wall_s = min(device_s, clock() - began), min(wall_s, time.monotonic() - began_wall)
+        if wall_s > TIMING_SHARE * (deadline - time.monotonic()):
+            break
+    return UnitTime(device_s, max(wall_s, 1e-6))
+
+
+def fault_on_cpu(unit: Callable[[], object], unit_mflop: float, deadline: float) -> str:
+    """After a GPU has failed at a unit: why the CPU cannot compute it either, or empty if it can or has no time to try.
+    A GPU reports an order's bad index just as it reports its own failures."""
+    if unit_mflop / REFERENCE_MFLOP_PER_S < min(CPU_CONFIRMATION_MAX_S, (deadline - time.monotonic()) / 2):
+        try:
+            unit()
+        except OrderAtFault as fault:
+            return str(fault)
+    return ""
+
+
+def try_training(compute: Computation, device: torch.device, deadline: float) -> Generator[None, None, Attempt]:
+    """The trial of a training. Raises DeviceFailed when this machine cannot do it."""
+    checked, order = compute.checked, compute.order
+    sizes = Attempt(0, compute.layout.state_bytes, work_mflop(checked), "", judged_bytes(checked))
+    try:
+        step = yield from time_unit(lambda: _first_leaf(compute), device, deadline)
+        unit_s = step.device_s
+        if compute.held_out:  # each step's share of the evaluations; repr, because a metric may be NaN
+            batch = yield from time_unit(lambda: repr(compute.look(compute.first, 0)), device, deadline)
+            unit_s += batch.device_s * held_out_batches(checked) / order.units
+    except OrderAtFault as fault:
+        return replace(sizes, objection=str(fault))
+    except DeviceFailed:
+        unit_mflop = sizes.work_mflop / order.units
+        if device != CPU and (
+            why := fault_on_cpu(lambda: _first_unit(Computation(checked, CPU)), unit_mflop, deadline)
+        ):
+            return replace(sizes, objection=why)
+        raise
+    clear = yield from can_be_judged(compute, order.first_step, compute.first, 0)
+    against = "" if clear else "rounding decides about its first step, so no juror could judge it"
+    return replace(sizes, unit_ms=max(1, round(1_000 * unit_s)), objection=against, memory_bytes=memory_bytes(checked))
+
+
+def _first_leaf(compute: Computation) -> bytes:
+    step = compute.order.first_step
+    return leaf_hash(compute.layout.hashes(compute.update(compute.first, compute.gradient(compute.first, step), step)))
+
+
+def _first_unit(compute: Computation) -> None:
+    compute.gradient(compute.first, compute.order.first_step)
+    if compute.held_out:
+        compute.look(compute.first, 0)

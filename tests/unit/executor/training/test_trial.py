@@ -1,0 +1,78 @@
+"""The trial of an order's first unit: what it times, what it compares, and whom it blames."""
+
+from __future__ import annotations
+
+import math
+from types import SimpleNamespace
+
+import pytest
+
+import standin
+from cyxnode.executor.judging import shaking
+from cyxnode.executor.training import trial
+from cyxnode.executor.training.work import TrainingWork
+from cyxnode.protocol.errors import DeviceFailed
+from cyxnode.protocol.order import encode_order
+from cyxnode.protocol.ports.compute import Order
+from standin_process import on_standin
+from training_orders import CPU, order_without_figures, posted, result_of
+
+
+class Unit:
+    """A unit that takes scripted seconds of a virtual clock, and gives scripted digests."""
+
+    def __init__(self, monkeypatch, seconds, digests=b"aaa"):
+        self.now_s, self.runs, self._seconds, self._digests = 0.0, 0, seconds, digests
+        monkeypatch.setattr(trial, "time", SimpleNamespace(monotonic=lambda: self.now_s))
+        monkeypatch.setattr(trial, "clock_of", lambda device: lambda: self.now_s)
+
+    def __call__(self):
+        self.now_s += self._seconds[self.runs]
+        self.runs += 1
+        return self._digests[self.runs - 1]
+
+
+def test_a_cold_start_is_not_the_time_of_a_step(monkeypatch):
+    unit = Unit(monkeypatch, [5.0, 0.5, 0.25])
+    assert result_of(trial.time_unit(unit, CPU, math.inf)).device_s == 0.25
+
+
+@pytest.mark.parametrize(("digests", "deadline"), [(b"aba", math.inf), (b"aab", math.inf), (b"ab", 0.0)])
+def test_bits_are_compared_however_long_a_step_takes(monkeypatch, digests, deadline):
+    with pytest.raises(DeviceFailed, match="same bits"):
+        result_of(trial.time_unit(Unit(monkeypatch, [60.0] * 3, digests), CPU, deadline))
+
+
+@pytest.mark.parametrize("step_s", [0.01, 1.0, 5.0, 15.0, 25.0])
+def test_a_trial_ends_before_the_buyer_stops_waiting(monkeypatch, step_s):
+    """`ranking.attempt_ms` gives a worker that is as fast as it bid 10 s and 20 steps, but at most 310 s."""
+    deadline, unit = 10 + min(20 * step_s, 300), Unit(monkeypatch, [step_s] * 3)
+    perturbed = result_of(trial.time_unit(unit, CPU, deadline)).perturbed_runs(deadline)
+    assert unit.now_s + (2 + trial.PERTURBED_COST * perturbed) * step_s <= deadline - trial.BINDING_S
+    assert 2 <= perturbed <= shaking.REPETITIONS and (step_s > 0.1 or perturbed == shaking.REPETITIONS)
+
+
+def test_an_evaluation_that_fails_is_found_before_anything_is_bound():
+    order, blobs = order_without_figures()
+    found = result_of(TrainingWork(Order(encode_order(order), blobs), CPU).attempt())
+    assert "the evaluation cannot be computed" in found.objection
+
+
+@on_standin
+def test_the_trial_on_a_gpu_computes_nothing_on_the_cpu(device, monkeypatch):
+    work = TrainingWork(posted(), device)
+    monkeypatch.setattr(trial, "Computation", None)
+    standin.SETTINGS.rounding = 1e-7
+    found = result_of(work.attempt())
+    assert (found.objection, found.unit_ms > 0) == ("", True)
+    assert standin.LAUNCHES["convolution_backward"] >= 3 + shaking.REPETITIONS
+
+
+@on_standin
+def test_a_gpus_cold_start_is_not_the_time_of_a_step(device, monkeypatch):
+    slept = []
+    monkeypatch.setattr(standin.time, "sleep", slept.append)
+    monkeypatch.setattr(trial, "clock_of", lambda device: lambda: sum(slept))
+    work = TrainingWork(posted(), device)
+    standin.SETTINGS.cold_start_s = 30.0
+    assert (result_of(work.attempt()).unit_ms, slept) == (1, [30.0])
