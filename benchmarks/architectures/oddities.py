@@ -333,20 +333,11 @@ def gumbel_einsum() -> Example:
 
 
 class Halved(Line):
-    def __init__(self, halved: bool) -> None:
-        super().__init__()
-        self.halved = halved
-
     def forward(self, x: Tensor) -> Tensor:
-        with torch.autocast("cpu", torch.bfloat16, enabled=self.halved):
+        with torch.autocast("cpu", torch.bfloat16):
             return self.line(x).float()
 
 
 @architecture
 def autocast() -> Example:
-    return Halved(True), CLASSES, _rows()
-
-
-@changed
-def autocast_changed() -> Example:
-    return Halved(False), CLASSES, _rows()
+    return Halved(), CLASSES, _rows()

@@ -14,11 +14,14 @@ import torch
 from torch import Tensor, nn
 
 from ...protocol.errors import LocalError
+from ...protocol.units import Precision
 from ..program.check import read_program
 from ..program.document import Document, encode_document
+from .autocast import following_autocast
+from .casting import in_precision
 from .comparison import compare_evaluation, compare_training
 from .encoding import encode
-from .flattening import flatten
+from .flattening import FlatGraph, flatten
 from .folding import fold
 from .holding import Holding, check_here
 from .rehearsal import evaluate, rehearse
@@ -36,14 +39,18 @@ class Captured:
     document: bytes  # for `read_program`
     tensors: dict[str, Tensor]
     """By their names in the document. They share the module's memory: use them before it is trained further."""
+    precision: Precision = "float32"
 
 
-def capture(module: nn.Module, loss: Loss, batch: Batch, *, validation: Batch | None = None) -> Captured:
+def capture(
+    module: nn.Module, loss: Loss, batch: Batch, *, validation: Batch | None = None, precision: Precision | None = None
+) -> Captured:
     """The program that trains `module` on batches like this one; evaluation may take another size of batch.
 
     A batch is a dictionary of tensors, and `loss(module, batch)` returns the loss, or a dictionary with "loss", metrics
     and, for evaluation, larger results. Or it is a pair (x, y), and `loss(output, y)` is any loss of PyTorch's.
     If `module` is in training mode, each part of it stays in the mode that it has, so that norms can be frozen.
+    `precision="bf16"` puts the whole step under autocast. Without a precision, the step's own autocast blocks decide.
 
     Raises LocalError with the user's line and what to write instead. The module is afterwards as it was.
     """
@@ -51,7 +58,7 @@ def capture(module: nn.Module, loss: Loss, batch: Batch, *, validation: Batch | 
     examples = columns(batch, "batch")
     held_out = examples if validation is None else columns(validation, "validation")
     _check_module(module)
-    with untouched(step) as restore:
+    with following_autocast(precision) as autocast, untouched(step) as restore:
         _begin_training(module)
         rehearsal = rehearse(step, examples)
         restore()
@@ -67,13 +74,14 @@ def capture(module: nn.Module, loss: Loss, batch: Batch, *, validation: Batch | 
         metrics = single_numbers(rehearsal.results) & single_numbers(results)
         outputs = metrics, metrics | {name for name, value in results.items() if value.dim()}
         graphs = (training, examples), (evaluation, held_out)
-        document, tensors = _assemble(Holding.of(step), graphs, outputs, set(rehearsal.gradients))
+        document, tensors, flat = _assemble(Holding.of(step), graphs, outputs, set(rehearsal.gradients))
         compare_training(document, tensors, examples, rehearsal)
         compare_evaluation(document, tensors, held_out, results)
         still = still_numbers(document, tensors, examples)
+    document, precision = in_precision(document, autocast, training=flat[0], evaluation=flat[1])
     blob = encode_document(msgspec.structs.replace(document, still=still))
     read_program(blob)
-    return Captured(blob, tensors)
+    return Captured(blob, tensors, precision)
 
 
 def _begin_training(module: nn.Module) -> None:
@@ -86,7 +94,7 @@ def _assemble(
     traced: Sequence[tuple[Traced, dict[str, Tensor]]],
     outputs: Sequence[set[str]],
     trained: set[str],
-) -> tuple[Document, dict[str, Tensor]]:
+) -> tuple[Document, dict[str, Tensor], list[FlatGraph]]:
     """Both graphs over one set of tensors."""
     folded = [fold(flatten(graph, batch, wanted)) for (graph, batch), wanted in zip(traced, outputs, strict=True)]
     flat = [one for one, _ in folded]
@@ -109,7 +117,7 @@ def _assemble(
         training=training,
         aliases={alias: name for alias, name in holding.aliases.items() if name in slots},
     )
-    return document, holding.tensors
+    return document, holding.tensors, flat
 
 
 def _check_module(module: nn.Module) -> None:

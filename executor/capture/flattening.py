@@ -13,12 +13,10 @@ from typing import Any
 
 import torch
 from torch import fx
-from torch.amp.autocast_mode import _enter_autocast, _exit_autocast
 from torch.utils import _pytree as pytree
 
-from ...protocol.errors import LocalError
 from ..program.drawn import DRAWN
-from .traced import GRAD, LINE, Traced, noted
+from .traced import AUTOCAST, GRAD, LINE, Traced, noted
 
 _ASSERTIONS = (
     "_assert_async", "_assert_scalar", "_assert_tensor_metadata", "sym_constrain_range", "sym_constrain_range_for_size",
@@ -46,6 +44,7 @@ class Operation:
     result: Any  # a tensor without numbers, or several: only their types and shapes are true
     place: str
     schema: Any
+    autocast: bool = False  # whether autocast was enabled for it
 
     def refers_to(self) -> list[Any]:
         """The values that it takes."""
@@ -115,7 +114,6 @@ def flatten(traced: Traced, columns: Iterable[str], wanted: Collection[str]) -> 
 def _calls(module: fx.GraphModule, values: dict[fx.Node, Any]) -> tuple[list[Operation], list[Any]]:
     """What a graph does, and its results."""
     grad: bool | None = None
-    halves = [False]  # of each autocast that is open
     operations: list[Operation] = []
     for node in module.graph.nodes:
         args, named = (fx.map_arg(one, lambda one: values.get(one)) for one in (node.args, node.kwargs))
@@ -126,19 +124,12 @@ def _calls(module: fx.GraphModule, values: dict[fx.Node, Any]) -> tuple[list[Ope
             values[node] = Given(node.target, False) if isinstance(value, torch.Tensor) else value
         elif node.target is torch._C._set_grad_enabled:
             grad = None if args[0] else False
-        elif node.target is _enter_autocast:
-            device, kind, enabled = args[:3]
-            halves.append(enabled and device == "cpu" and kind != torch.float32)
-        elif node.target is _exit_autocast:
-            halves.pop()
         elif node.op == "call_function":
-            if halves[-1]:
-                message = "computes in half precision, and nodes train in float32"
-                raise LocalError(message, field=_place(node), fix="leave out torch.autocast")
             schema = getattr(node.target, "_schema", None)
             own = False if noted(node).get(GRAD) is False else grad
             name = name_of(node.target)
             values[node] = Operation(name, args, dict(named), own, node.meta.get("val"), _place(node), schema)
+            values[node].autocast = bool(noted(node).get(AUTOCAST))
             operations.append(values[node])
     raise AssertionError("a graph ends with its output")
 

@@ -12,12 +12,13 @@ from torch.fx import traceback as notes
 from torch.overrides import TorchFunctionMode
 
 from ...protocol.errors import LocalError
+from .autocast import autocast_enabled
 from .cures import UNTRACEABLE, cure
 from .places import parts_of, place_here
 from .questions import Answers, Steady
 from .replacing import REPLACED
 from .step import Step
-from .traced import GRAD, LINE
+from .traced import AUTOCAST, GRAD, LINE
 
 FUNCTION = "function"  # the note with the name of the PyTorch function that the user called
 
@@ -66,7 +67,7 @@ class _Following(TorchFunctionMode):
             raise AsksForGradients
         if func is torch.autograd.grad:
             grad = bool((kwargs or {}).get("create_graph"))
-        with notes.annotate({LINE: line, FUNCTION: name, GRAD: grad}):
+        with notes.annotate({LINE: line, FUNCTION: name, GRAD: grad, AUTOCAST: autocast_enabled()}):
             result = func(*args, **(kwargs or {}))
         self._steady.follow(func, (args, kwargs), result)
         return result

@@ -10,6 +10,7 @@ from torch import Tensor, fx
 
 LINE = "line"  # the note of a node that holds its place in the user's code
 GRAD = "grad"  # the note that says whether gradients were wanted there
+AUTOCAST = "autocast"  # the note that says whether autocast was enabled there
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,9 +8,12 @@ import torch
 from torch import Tensor, nn
 
 from ...protocol.errors import LocalError
+from ...protocol.units import Precision
 from ..program.check import read_model
 from ..program.document import Document, encode_document
+from .autocast import following_autocast
 from .capture import Captured
+from .casting import in_precision
 from .comparison import compare_evaluation
 from .encoding import encode
 from .flattening import flatten
@@ -29,12 +32,14 @@ def capture_model(module: nn.Module, x: Tensor, result: str) -> Captured:
     return capture_use(module, {"x": x}, lambda module, batch: module(batch["x"]), result)
 
 
-def capture_use(module: nn.Module, batch: Mapping[str, Tensor], use: Use, result: str) -> Captured:
+def capture_use(
+    module: nn.Module, batch: Mapping[str, Tensor], use: Use, result: str, precision: Precision | None = None
+) -> Captured:
     """What `use` makes of a batch and `module` in `eval()`. Raises the same."""
     check_here(module)
     batch = dict(batch)
     step = Step(module, lambda module, batch: {"loss": torch.zeros(()), result: use(module, batch)}, paired=False)
-    with untouched(step) as restore:
+    with following_autocast(precision) as autocast, untouched(step) as restore:
         module.eval()
         results, answers = evaluate(step, batch)
         restore()
@@ -56,6 +61,7 @@ def capture_use(module: nn.Module, batch: Mapping[str, Tensor], use: Use, result
             evaluation=graph,
         )
         compare_evaluation(document, holding.tensors, batch, results)
+    document, precision = in_precision(document, autocast, evaluation=flat)
     blob = encode_document(document)
     read_model(blob)
-    return Captured(blob, holding.tensors)
+    return Captured(blob, holding.tensors, precision)

@@ -97,16 +97,18 @@ def judge_step(
     return _compare(optimizer, before, after, fallen, noise)[1]
 
 
-def can_be_judged(compute: Training, step: int, state: State, seed: int) -> Generator[None, None, bool]:
+def can_be_judged(
+    compute: Training, step: int, state: State, seed: int, repetitions: int = REPETITIONS
+) -> Generator[None, None, bool]:
     """Whether machines would agree about `step` from `state`. A worker looks before it binds itself to an order."""
     gradient = attempt_gradient(compute, state, step)
     if gradient is None or hidden_share(compute.optimizer(step), state, gradient) > NOISE_MAX:
         return False
-    return (yield from _bounded_rounding(compute, step, state, gradient, seed)) is not None
+    return (yield from _bounded_rounding(compute, step, state, gradient, seed, repetitions)) is not None
 
 
 def _bounded_rounding(
-    compute: Training, step: int, state: State, gradient: State, seed: int
+    compute: Training, step: int, state: State, gradient: State, seed: int, repetitions: int = REPETITIONS
 ) -> Generator[None, None, State | None]:
     """What rounding may do to each number of the gradient, edges apart; None if it decides too much."""
     try:
@@ -114,12 +116,14 @@ def _bounded_rounding(
     except OrderAtFault:
         return None
     found = {name: value for name, value in gradient.items() if name.startswith("g.")}
-    return (yield from bounded_rounding(lambda: settled.gradient(state, step), found, seed))
+    return (yield from bounded_rounding(lambda: settled.gradient(state, step), found, seed, repetitions))
 
 
-def bounded_rounding(attempt: Callable[[], State], found: State, seed: int) -> Generator[None, None, State | None]:
+def bounded_rounding(
+    attempt: Callable[[], State], found: State, seed: int, repetitions: int = REPETITIONS
+) -> Generator[None, None, State | None]:
     """The same of whatever `attempt` has `found`."""
-    noise = yield from rounding(attempt, found, seed)
+    noise = yield from rounding(attempt, found, seed, repetitions)
     return noise if noise is not None and length(noise) <= NOISE_MAX * length(found) else None
 
 

@@ -20,6 +20,7 @@ from .document import Document, Form, Graph, Node
 from .drawn import DRAWN
 from .draws import Draws
 from .edges import EDGES, POOL, Edges
+from .upcasting import adapters
 
 _SEEN = {"_unsafe_view.default": "view.default"}
 """Who writes through the first is not counted, and what one step left in a fixed tensor would decide about the next."""
@@ -86,6 +87,8 @@ class Calls:
         self._inputs = [one.name for one in graph.inputs]
         self._first = len(self._names) + len(self._inputs)
         self._calls = [_call(node, device) for node in graph.nodes]
+        for place, adapter in adapters(document, graph, device).items():
+            self._calls[place].function = adapter(self._calls[place].function)
         self._confirmed = False
         self._plan_ends()
 

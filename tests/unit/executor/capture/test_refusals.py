@@ -82,7 +82,7 @@ def decomposes(module: nn.Module, batch: Batch) -> Tensor:
 
 
 def halves(module: nn.Module, batch: Batch) -> Tensor:
-    with torch.autocast("cpu", torch.bfloat16):
+    with torch.autocast("cuda"):
         halved = module(batch["x"])
     return cross_entropy(halved.float(), batch["y"])
 
@@ -122,9 +122,9 @@ REFUSED: dict[Callable[..., Any], tuple[str, str, str]] = {
     leaves_torch: (".numpy()", "takes numbers out of PyTorch", "compute with torch functions"),
     decomposes: ("svdvals(", "no node computes linalg_svdvals", "write it with other PyTorch functions"),
     halves: (
-        "halved = module",
-        "computes in half precision, and nodes train in float32",
-        "leave out torch.autocast",
+        "with torch.autocast",
+        "uses torch.autocast with float16, and nodes offer only bfloat16",
+        "pass dtype=torch.bfloat16, which needs no GradScaler",
     ),
     clamps: (
         "weight.clamp_(",

@@ -1,0 +1,92 @@
+"""What rewriting a graph needs to know about its values: their types, and which of them share memory. No torch."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from .document import Form, Graph, Held, Node
+from .operations import operations, references
+
+CASTS = ("_to_copy.default", "to.device", "to.dtype", "to.dtype_layout", "type_as.default")
+_PRODUCT_FAMILIES = ("attention", "convolution", "einsum", "matmul", "recurrent")
+
+
+def family_of(node: Node) -> str:
+    """Its family in the table of operations; "" for a candidate that is not in it yet."""
+    known = operations().get(node.operation)
+    return "" if known is None else known.family
+
+
+def is_product(node: Node) -> bool:
+    """Whether it multiplies matrices: the operations whose cost depends on the precision."""
+    return family_of(node) in _PRODUCT_FAMILIES
+
+
+def is_view(node: Node) -> bool:
+    """Whether its result may share the memory of its first argument, which it leaves as it is."""
+    return family_of(node) == "view"
+
+
+def is_write(node: Node) -> bool:
+    """Whether it changes its first argument in place."""
+    return node.operation.partition(".")[0].endswith("_") and not node.operation.startswith("__")
+
+
+def operands(node: Node) -> list[int]:
+    """The values that it reads."""
+    return references([node.args, *node.named.values()])
+
+
+def result_forms(node: Node) -> list[Form]:
+    """The tensors that it gives."""
+    return [form for form in (node.result, *(node.results or ())) if form is not None]
+
+
+def renumbered(value: Any, number: Callable[[int], int]) -> Any:
+    """Arguments in which each reference to a value is replaced by `number` of it."""
+    if isinstance(value, dict):
+        if value.keys() == {"v"}:
+            return {"v": number(value["v"])}
+        return {key: renumbered(one, number) for key, one in value.items()}
+    return [renumbered(one, number) for one in value] if isinstance(value, list) else value
+
+
+def cast_node(source: int, form: Form, grad: bool | None) -> Node:
+    """A copy of value `source` in the type of `form`."""
+    return Node("_to_copy.default", [{"v": source}], {"dtype": {"dtype": form.dtype}}, grad, form)
+
+
+class Dataflow:
+    """The values of one checked graph, by number: the model's tensors, the inputs, then one for each node."""
+
+    def __init__(self, tensors: Sequence[Held], graph: Graph) -> None:
+        self.forms: list[Form | None] = [Form(held.dtype, held.shape) for held in tensors]
+        self.forms += [Form(one.dtype, one.shape) for one in graph.inputs]
+        self.first = len(self.forms)
+        """The number of the first node's value."""
+        self.owners = list(range(self.first))
+        """For each value, the one whose memory it may be a view of."""
+        self._written = {slot for slot, held in enumerate(tensors) if held.kind == "written"}
+        self._held = len(tensors)
+        for slot, node in enumerate(graph.nodes, self.first):
+            source = next(iter(references(node.args[:1])), slot)
+            self.forms.append(node.result)
+            converts = node.operation in CASTS and self.dtype(source) != self.dtype(slot)
+            shares = is_write(node) or (is_view(node) and not converts)
+            self.owners.append(self.owners[source] if shares and source != slot else slot)
+            if is_write(node):
+                self._written.add(self.owners[slot])
+
+    def dtype(self, slot: int) -> str | None:
+        """The type of a value; None unless it is one tensor."""
+        form = self.forms[slot]
+        return None if form is None else form.dtype
+
+    def is_written(self, slot: int) -> bool:
+        """Whether any node changes its memory."""
+        return self.owners[slot] in self._written
+
+    def is_weight(self, slot: int) -> bool:
+        """Whether it is a tensor of the model that the graph only reads, or a view of one."""
+        return self.owners[slot] < self._held and not self.is_written(slot)
