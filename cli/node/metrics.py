@@ -88,7 +88,9 @@ METRICS: dict[str, Metric] = {
         "gauge", "Contracts that this node works under and that have not ended.", who="node"
     ),
     "cyxnode_jobs_started_total": Metric("counter", "Contracts begun.", who="node"),
-    "cyxnode_jobs_ended_total": Metric("counter", "Contracts ended: paid, refunded, condemned.", ("ending",), "node"),
+    "cyxnode_jobs_ended_total": Metric(
+        "counter", "Contracts ended: paid, refunded, condemned, inconclusive.", ("ending",), "node"
+    ),
     "cyxnode_judgements_open": Metric("gauge", "Claims of others that are being judged.", who="node"),
     "cyxnode_balance_micro_cyx": Metric("gauge", "Balance of the purse, in micro-CYX.", who="node"),
     "cyxnode_stake_micro_cyx": Metric("gauge", "Stake, in micro-CYX.", who="node"),

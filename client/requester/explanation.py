@@ -14,6 +14,7 @@ from ...protocol.limits.deal import WORKER_SILENT_S
 from ...protocol.limits.trade import SILENT_WINNER_S, UNSOLD_AFTER_S
 from ...protocol.units import format_cyx
 from ...scheduler.chronicle.chronicle import Chronicle
+from ...scheduler.chronicle.facts import INCONCLUSIVE
 from ...scheduler.chronicle.phases import JobPhase
 
 ADVICE = {
@@ -111,6 +112,9 @@ def _notes(told: Chronicle, now_ms: int) -> tuple[str, ...]:
         notes.append(f"last trouble{ago}: {detail}")
     if len(told.jobs) > 1:
         notes.append(f"it was announced {len(told.jobs)} times: each worker that was left ends its own contract")
+    if unpaid := [one.cost for one in told.paid if one.ending == INCONCLUSIVE]:
+        fees = f"their workers were not paid, and the jurors' fees were {format_cyx(sum(unpaid))} CYX"
+        notes.append(f"jurors found {len(unpaid)} of its claims inconclusive: {fees}")
     if told.damaged:
         notes.append(f"{told.damaged} records of this job cannot be read: what they said is missing here")
     if told.shortened:
@@ -172,6 +176,9 @@ def _conversation(told: Chronicle, *, left: bool) -> Explanation:
 def _ended(told: Chronicle) -> Explanation:
     cause = told.cause or "no reason was given"
     again = ("change the order, or submit it again",)
+    if told.phase in (JobPhase.UNSOLD, JobPhase.FAILED) and any(one.ending == INCONCLUSIVE for one in told.paid):
+        why = f"it brought no result: {cause}; it cost {format_cyx(sum(one.cost for one in told.paid))} CYX"
+        return Explanation(why, advice=('submit it again with precision="float32", which has no inconclusive verdict',))
     match told.phase:
         case JobPhase.SETTLED if _talking(told):
             return Explanation(f"the conversation is over: {cause}; the rest came back to you")

@@ -3,6 +3,7 @@
 from .shared import GOSSIP_MESSAGE_MAX_BYTES
 
 REMAINDERS_MAX = 16  # workers that one job may have, one after the other
+INCONCLUSIVE_MAX = 2  # inconclusive verdicts after which a job fails: the first may be due to one worker's GPU
 ENDED_WITHIN_S = 20.0  # for which a buyer that has signed waits to see the worker paid, to tell what it cost
 ORDER_KEPT_S = 24 * 3_600.0  # data of an order, for its winner to fetch; longer once there is a contract
 PRICE_LOOKS, PRICE_LOOK_S = 5, 2.0  # for anybody who fits, by a buyer that names no price, before it gives up

@@ -105,8 +105,8 @@ class Opinion(JobMessage, frozen=True):
     the juror signs nothing, and says why: it was not shown what it asked for."""
 
     draw: Annotated[int, Meta(ge=1, le=6)]
-    kind: Literal[0, 2, 3, 4]
-    unit: Leaf  # the false one; 0 when there is none
+    kind: Literal[0, 2, 3, 4, 5]
+    unit: Leaf  # the false or inconclusive one; 0 when there is none
     signature: Annotated[bytes, Meta(max_length=64)]
     reason: Text
 

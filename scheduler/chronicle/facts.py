@@ -21,6 +21,7 @@ from ...protocol.units import Bytes32, JobKind, NodeId, base58, format_cyx
 PAID = "paid"  # the worker, for its units; the rest came back to the buyer
 REFUNDED = "refunded"  # everything came back to the buyer
 CONDEMNED = "condemned"  # as REFUNDED, and the worker has lost its stake
+INCONCLUSIVE = "inconclusive"  # as REFUNDED, less the fees of the jurors, who found the claim neither right nor false
 
 
 class Fact(msgspec.Struct, frozen=True, tag_field="fact"):
@@ -123,6 +124,8 @@ def clipped(text: str) -> str:
 
 def ending(last: Contract, treasury: NodeId, *, accepted: bool) -> Paid:
     """Of a contract that is no longer on the chain, from how it stood there last. `accepted`: the buyer has signed."""
+    if last.state is State.INCONCLUSIVE:
+        return Paid(INCONCLUSIVE, sum(payments(last, treasury).values()))
     lapsed = last.state is State.CLAIMED and any(last.seed) and not accepted
     if lapsed or last.state in (State.FALSE, State.OVERLOOKED):
         return Paid(CONDEMNED, 0)

@@ -8,7 +8,7 @@ and with the proof that they belong to the claim.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from hashlib import sha256
 
@@ -17,12 +17,21 @@ import trio
 
 from ...protocol import stored
 from ...protocol.contract.accounts import Contract
+from ...protocol.contract.money import PAYING
 from ...protocol.envelope import codec
 from ...protocol.envelope.envelope import Signed
 from ...protocol.errors import Refusal, RemoteError
+from ...protocol.latest import Latest
 from ...protocol.limits import shared as limits
 from ...protocol.limits.compute import SIDES_MAX_BYTES
-from ...protocol.limits.deal import CLAIM_MAX_BYTES, PROOF_MAX, SHOWS_AT_ONCE, SHOWS_PER_PEER_MAX
+from ...protocol.limits.deal import (
+    CLAIM_MAX_BYTES,
+    CONTRACT_READ_S,
+    CONTRACTS_KNOWN_MAX,
+    PROOF_MAX,
+    SHOWS_AT_ONCE,
+    SHOWS_PER_PEER_MAX,
+)
 from ...protocol.messages.deal import Claimed, ClaimFile, ClaimRequest, OrderAnswer, OrderRequest, Shown, ShowRequest
 from ...protocol.order import decode_order
 from ...protocol.ports.transport import Stream
@@ -52,7 +61,8 @@ class Case(msgspec.Struct, frozen=True, kw_only=True):
     accepted: bool = False  # the buyer has signed
     cancelled: bool = False
     closed: bool = False  # the buyer knows what has come of it
-    seen: Contract | None = None  # as the buyer saw it last
+    seen: Contract | None = None  # as the buyer saw it last; for others, as it was when the case was opened
+    withheld: bool = False  # the buyer gets neither result nor states before jurors have carried the claim
 
     @property
     def claim(self) -> ClaimFile | None:
@@ -64,6 +74,7 @@ class Cases:
     """All that this key has a part in."""
 
     office: Office
+    _history_read_s: Latest[JobId, float] = field(default_factory=lambda: Latest(CONTRACTS_KNOWN_MAX))
 
     def start(self) -> None:
         """Begin to answer, also for what is left from before a crash."""
@@ -97,12 +108,14 @@ class Cases:
         return case
 
     def open(
-        self, contract: Contract, *cids: str, order: bytes = b"", file: bytes = b"", seen: Contract | None = None
-    ) -> None:
+        self, contract: Contract, *cids: str, order: bytes = b"", file: bytes = b"", seen: Contract | None = None,
+        withheld: bool = False,
+    ) -> None:  # fmt: skip
         """Keep what is known of a contract, and let its parties and jurors fetch blobs of ours."""
+        withheld = withheld or (bool(order) and is_withheld(order))
         case = Case(
             requester=contract.requester, worker=contract.worker, until_ms=self.office.kept_until_ms(),
-            order=order, file=file, seen=seen,
+            order=order, file=file, seen=contract if withheld else seen, withheld=withheld,
         )  # fmt: skip
         self.put(contract.job, case)
         self.grant(contract.job, *cids)
@@ -117,12 +130,32 @@ class Cases:
             self.office.data.grant(cid, partial(self.admits, job), job=job, until_ms=self.office.kept_until_ms())
 
     async def admits(self, job: JobId, node: NodeId) -> bool:
-        """Whether a node is a party of a contract, or drawn to judge it."""
+        """Whether a node is a party of a contract, or drawn to judge it. A buyer waits while the result is withheld."""
         case = self.get(job)
+        if case is not None and case.withheld and node == case.requester:
+            return await self._is_carried(job, case)
         if case is not None and node in (case.requester, case.worker):
             return True
         contract = await self.office.recent(job)
         return contract is not None and node in (contract.requester, contract.worker, *contract.jury)
+
+    def release(self, job: JobId) -> None:
+        """Jurors have carried the claim, so the buyer may have its result."""
+        if (case := self.get(job)) is not None and case.withheld:
+            self.put(job, msgspec.structs.replace(case, withheld=False))
+
+    async def _is_carried(self, job: JobId, case: Case) -> bool:
+        """Whether the chain shows that the contract pays, or has paid. Reading its history takes many requests, so a
+        buyer cannot have that done at will."""
+        contract, now_s = await self.office.recent(job), trio.current_time()
+        due = job not in self._history_read_s or now_s - self._history_read_s[job] >= CONTRACT_READ_S[1]
+        if contract is None and case.seen is not None and due:
+            self._history_read_s[job] = now_s
+            contract = await self.office.ask(self.office.party.ledger.ended, case.seen, job=job)
+        if contract is None or contract.state not in PAYING:
+            return False
+        self.release(job)
+        return True
 
     async def _give_order(self, signed: Signed[OrderRequest]) -> OrderAnswer:
         job = JobId(signed.message.job)
@@ -136,6 +169,12 @@ class Cases:
         if case is None or case.requester != signed.sender or not case.file:
             raise Refusal("no claim of this buyer's job is kept here", peer=signed.sender)
         return Claimed(job=signed.message.job, file=case.file)
+
+
+def is_withheld(order: bytes) -> bool:
+    """Whether the result of an order is kept from its buyer until the claim is carried. Only mixed precision can end
+    inconclusive, which refunds the buyer: one that held the result by then would have the work for free."""
+    return decode_order(order).precision != "float32"
 
 
 def _read_case(job: JobId, value: bytes) -> Case:

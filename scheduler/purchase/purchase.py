@@ -25,7 +25,7 @@ from ...protocol.limits.deal import CARRIED_WITHIN_S, CONTRACT_READ_S, LAST_SHAR
 from ...protocol.messages.deal import AcceptAnswer, AcceptRequest
 from ...protocol.order import ProgramOrder, decode_order
 from ...protocol.units import JobId, NodeId, base58
-from ..chronicle.facts import CONDEMNED, PAID, Troubled, clipped, ending
+from ..chronicle.facts import CONDEMNED, INCONCLUSIVE, PAID, Troubled, clipped, ending
 from ..deal.bench import Bench, redraw, seat, sound
 from ..deal.cases import Cases
 from ..deal.office import Office, pauses
@@ -37,6 +37,10 @@ from .stages import Watch
 from .stance import Stance, stance
 
 CONDEMNING = (Kind.FALSE, Kind.OVERLOOKED)
+UNVERIFIED = (
+    "jurors could not verify the work in bf16: a step lay just beyond the tolerance, so only their fees were paid "
+    '(fix: order it with precision="float32")'
+)
 
 
 @dataclass(slots=True)
@@ -82,6 +86,8 @@ class Purchase:
                     self._deliver()
             if paid.ending == CONDEMNED:  # its states are as good as its claim
                 self.cases.put(self.job, replace(self.cases.of(self.job), leaf=0, state=""))
+            if paid.ending == INCONCLUSIVE:
+                self._go_on(UNVERIFIED)
             self._go_on(f"the contract has ended: {paid.ending}")
         except CyxError as error:
             self.failure = error
@@ -116,7 +122,7 @@ class Purchase:
                         nursery.start_soon(self.watch.end_stages)
                     self._go_on(await self.watch.lost())
                 case State.CLAIMED | State.CARRIED:
-                    nursery.start_soon(self._get_result, contract)
+                    nursery.start_soon(self._get_result_when_released, contract, bench)
                     nursery.start_soon(self._lose_patience, contract)
                     nursery.start_soon(self._condemn, bench)
                     if contract.state is State.CARRIED:
@@ -133,6 +139,11 @@ class Purchase:
         if self.result.leaves_rest(contract):
             await trio.sleep(CARRIED_WITHIN_S)
             self._go_on(f"no jurors have carried its {contract.units} units")
+
+    async def _get_result_when_released(self, contract: Contract, bench: Bench) -> None:
+        if contract.state is State.CLAIMED and self.cases.of(self.job).withheld:
+            await bench.decided(Kind.RIGHT)  # the worker brings the opinions when it asks for our signature
+        await self._get_result(contract)
 
     async def _get_result(self, contract: Contract) -> None:
         """However long that takes."""
@@ -159,7 +170,8 @@ class Purchase:
             self.office.reached(self.job, "left", cause)
             case = self.cases.of(self.job)
             leaf, state = (case.leaf, case.state) if case.accepted or self.contract.right else (0, "")
-            self._conclude(GoOn(leaf, state, cause, blamed=not self.watch.is_in_time(leaf)))
+            inconclusive = self.contract.state is State.INCONCLUSIVE
+            self._conclude(GoOn(leaf, state, cause, blamed=not self.watch.is_in_time(leaf), inconclusive=inconclusive))
 
     def _conclude(self, outcome: Outcome) -> None:
         self.cases.put(self.job, replace(self.cases.of(self.job), closed=True))
@@ -189,8 +201,10 @@ class Purchase:
         return AcceptAnswer(job=self.job, units=contract.units, signature=self.office.party.wire.key.sign(message))
 
     def _stance(self, bench: Bench, *, late: bool) -> Stance:
+        """An objection that ends inconclusive pays the worker, so such jurors count with those who found it right."""
+        not_false = {*self.contract.right, *bench.panel.signers(Kind.RIGHT), *bench.panel.signers(Kind.INCONCLUSIVE)}
         return stance(
-            right=len({*self.contract.right, *bench.panel.signers(Kind.RIGHT)}), false=len(_condemned(bench)),
+            right=len(not_false), false=len(_condemned(bench)),
             awaited=len(bench.panel.awaited(bench.now_ms())), fetched=self.result.fetched is not None,
             saved=self.result.ready, late=late,
         )  # fmt: skip

@@ -45,6 +45,7 @@ class GoOn:
     state: str  # CID of a blob in our store; empty where all begins again
     cause: str
     blamed: bool  # the worker stopped unasked, or was too slow
+    inconclusive: bool = False  # jurors found its claim neither right nor false
 
 
 Outcome = Delivered | GoOn

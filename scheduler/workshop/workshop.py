@@ -64,7 +64,7 @@ class Workshop:
         except ExecutionFailed as error:
             if not (known := reports.reached()):
                 raise
-            return replace(await self._try(lambda session: session.repeat(known)), ended=str(error))
+            return replace(await self._try(lambda session: session.repeat(known)), ended=str(error), fault=False)
 
     async def restore(self, claim: ClaimFile) -> None:
         """See to it that the states of a claim can be shown, if need be by computing them once more."""
