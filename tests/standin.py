@@ -29,6 +29,9 @@ from torch.utils import _foreach_utils, backend_registration
 from torch.utils._python_dispatch import return_and_correct_aliasing
 from torch.utils._pytree import tree_leaves, tree_map_only
 
+from cyxnode.executor.kernels.host import HostLauncher
+from cyxnode.executor.kernels.registry import register_launcher
+
 aten, CPU = torch.ops.aten, torch.device("cpu")
 
 
@@ -59,7 +62,7 @@ NO_DETERMINISTIC_KERNEL = {
     "replication_pad2d_backward", "replication_pad3d_backward", "upsample_linear1d_backward",
     "upsample_bilinear2d_backward", "upsample_bicubic2d_backward", "upsample_trilinear3d_backward",
     "_upsample_bilinear2d_aa_backward", "_upsample_bicubic2d_aa_backward", "_ctc_loss_backward", "index_reduce", "put",
-    "put_", "histc",
+    "put_", "histc", "max_pool3d_with_indices_backward",
 }  # fmt: skip
 """From the documentation of `torch.use_deterministic_algorithms` and the messages in libtorch_cuda, torch 2.13."""
 _NONDETERMINISTIC_IF = {
@@ -67,6 +70,9 @@ _NONDETERMINISTIC_IF = {
     "median": lambda args: len(args) > 1,  # with indices
     "nanmedian": lambda args: len(args) > 1,
     "scatter_reduce": lambda args: args[4] == "prod",
+    "scatter_reduce_": lambda args: args[4] == "prod",
+    "_embedding_bag_backward": lambda args: args[8] == 2,  # mode="max"
+    "_embedding_bag_dense_backward": lambda args: args[7] == 2,
     "bincount": lambda args: len(args) > 1 and args[1] is not None,
 }
 _PRODUCTS = {"mm", "addmm", "bmm", "baddbmm", "convolution", "convolution_backward"}
@@ -362,6 +368,7 @@ def install() -> torch.device:
         library.impl("_copy_from", lambda source, to, _=False: _transfer(to, source), "PrivateUse1")
         library.impl("scaled_dot_product_attention", _attention, "AutogradPrivateUse1")
         _LIBRARIES.append(library)
+        register_launcher("standin", lambda _: HostLauncher(torch.standin.host_pointer, torch.standin.count_launch))
     return torch.device("standin", 0)
 
 
