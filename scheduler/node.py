@@ -4,34 +4,37 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
-from typing import Literal
 
 import structlog
 import trio
 
 from .. import __version__
 from ..protocol.contract.accounts import Contract
+from ..protocol.contract.pools import PROGRAM_POOLS, ProgramPool, precision_of
 from ..protocol.contract.statements import model_pool
 from ..protocol.envelope.envelope import Opener, open_any
 from ..protocol.envelope.identity import KeyPair
 from ..protocol.limits.compute import MODELS_OFFERED_MAX, OFFERS_LOOK_S
 from ..protocol.limits.presence import CELL_LINGER_S
 from ..protocol.limits.shared import MICRO, SLOT_MS
-from ..protocol.limits.trade import REFERENCE_MFLOP_PER_S, ROLL_LEAST
+from ..protocol.limits.trade import REFERENCE_MFLOP_PER_S, ROLL_LEAST, UPLINK_DEFAULT_BYTES_PER_S
+from ..protocol.messages.fields import COUNT_MAX
 from ..protocol.messages.presence import Capability
 from ..protocol.order import ConversationOrder, decode_order
 from ..protocol.ports.compute import Compute, Models, Order, WorkSession
 from ..protocol.ports.ledger import Ledger
 from ..protocol.ports.machine import Clock, Journal, Randomness, Store
 from ..protocol.ports.transport import Transport
+from ..protocol.precision import PRECISIONS
 from ..protocol.units import NodeId, base58
 from .conversation.worker import ConversationWorker, kept_talks, open_worker
 from .data.service import DataService
 from .deal.cases import Cases
 from .deal.juror import Juror
-from .deal.office import Office, Tell, open_office, write_down
+from .deal.office import NO_JOB, Office, Tell, open_office, write_down
+from .deal.registration import choose_pools
 from .job.purse import fill_purse
 from .peers.known import KnownPeers
 from .peers.service import PresenceService
@@ -40,7 +43,7 @@ from .sale.quoting import Offer
 from .sale.selling import Selling
 from .sale.shop import Pace, Shop
 from .wire.party import Party
-from .wire.supervision import plain_nursery
+from .wire.supervision import plain_nursery, supervised
 from .wire.wire import Wire
 from .workshop.worker import Worker
 
@@ -78,6 +81,16 @@ class NodeSettings:
     stake: int = 300 * MICRO  # a place on a Roll binds 100 CYX; the rest covers what the node works for at a time
     provider: bool = True  # it works for others, and does not only judge
     judges_least: int = ROLL_LEAST
+    uplink_bytes_per_s: int = 0  # 0: the operator has not said
+
+
+@dataclass(slots=True)
+class _Attended:
+    """A pool that a node sells in. `judges` is set once it is to be a juror there, too."""
+
+    scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+    judges: trio.Event = field(default_factory=trio.Event)
+    warned: bool = False
 
 
 class Node:
@@ -89,40 +102,76 @@ class Node:
         party, cases = office.party, Cases(office)
         self.party, self.compute, self.settings, self.talker = party, compute, settings, talker
         self.away = ""  # why it takes no work; empty while it does
-        self.juror = Juror(office, cases, compute)
-        pace = Pace(party.journal, party.wire.clock, settings.mflop_per_s)
+        self.juror = Juror(office, cases, compute, settings.rate_micro_per_s)
+        slot = compute.slots[0]
+        pace = Pace(party.journal, party.wire.clock, settings.mflop_per_s, slot.kind)
+        for precision in PRECISIONS:
+            measured = slot.mflop_per_s.get(precision)
+            if measured and not (pace.is_measured(precision) and pace.baseline(precision) == measured):
+                pace.measured(measured, precision)
         self.shop = Shop(party, compute, self._offer, pace, settings.judges_least)
         self.worker = Worker(office, cases, compute, self.shop.leave)
         self.selling = Selling(self.shop, Floor(party), office.data, self._engage)
         kept, roll = KnownPeers(party.journal, party.wire.clock), partial(growth, party.ledger)
         self.presence = PresenceService(party.wire, party.randomness, settings.bootstrap, self._capability, roll, kept)
-        self._attended = dict[bytes, trio.CancelScope]()
+        self._attended, self._registering = dict[bytes, _Attended](), trio.Lock()
         for service in (office.data, cases, self.worker, self.juror):
             service.start()
 
+    @property
+    def uplink_bytes_per_s(self) -> int:
+        """What bids go by: the operator's word, else the slot's measurement, else a cautious default."""
+        return (
+            self.settings.uplink_bytes_per_s or self.compute.slots[0].uplink_bytes_per_s or UPLINK_DEFAULT_BYTES_PER_S
+        )
+
     def attend(self) -> None:
-        """Sell and judge in the pools that our processors and models belong to now: models come and go."""
-        pools, place_stake = self.compute.pools, self.juror.office.config.place_stake
-        unjudged = {model_pool(one.model) for one in self.compute.offers() if not one.judged}
+        """Sell and judge in the pools that our slot and models belong to now: models come and go, and a slot joins
+        the large pools once it is measured."""
+        pools, nursery = self.shop.pools, self.party.nursery
         for gone in self._attended.keys() - {*pools}:
-            self._attended.pop(gone).cancel()
+            self._attended.pop(gone).scope.cancel()
+            if gone in PROGRAM_POOLS:
+                nursery.start_soon(self.juror.leave, gone)
         for pool in pools:
             if pool not in self._attended:
-                # places must leave stake to work for, or a node with many models could sell none of them
-                bound = (len(self._attended) + 2) * place_stake
-                judges = not self._attended or bound <= self.settings.stake
-                if not judges and pool not in unjudged:
-                    log.warning("too little stake to judge in another pool", pool=pool.hex()[:16], needed=bound)
-                scope = self._attended[pool] = trio.CancelScope()
-                self.party.nursery.start_soon(self._serve, pool, judges and pool not in unjudged, scope)
+                self._attended[pool] = _Attended()
+                nursery.start_soon(self._serve, pool, self._attended[pool])
+        for first in self._judgeable()[:1]:  # whatever the stake
+            self._attended[first].judges.set()
+        nursery.start_soon(supervised, NO_JOB, self._register)
 
-    async def _serve(self, pool: bytes, judges: bool, scope: trio.CancelScope) -> None:
-        with scope:
+    async def _register(self) -> None:
+        """Become a juror in as many further pools as the stake allows."""
+        async with self._registering:
+            wanted = self._judgeable()
+            standing = [pool for pool in wanted if self._attended[pool].judges.is_set()]
+            if standing == wanted:
+                return
+            chosen = await choose_pools(self.juror.office, wanted, standing, self.settings.stake)
+            for pool in wanted:
+                attended = self._attended.get(pool)
+                if attended is not None and pool in chosen:
+                    attended.judges.set()
+                elif attended is not None and not attended.warned:
+                    attended.warned, name = True, PROGRAM_POOLS[pool].name if pool in PROGRAM_POOLS else pool.hex()[:16]
+                    needed = (len(wanted) + 1) * self.juror.office.config.place_stake
+                    log.warning("too little stake to judge in another pool", pool=name, needed=needed)
+
+    def _judgeable(self) -> list[bytes]:
+        """The pools in which we could judge, the most important first."""
+        skipped = {model_pool(one.model) for one in self.compute.offers() if not one.judged}
+        if self.shop.pace.device == "cuda" and not self.shop.pace.is_measured("bf16"):
+            skipped.add(ProgramPool("bf16").id)  # it would lock stake that the large pools need in a moment
+        return [pool for pool in self.shop.pools if pool in self._attended and pool not in skipped]
+
+    async def _serve(self, pool: bytes, attended: _Attended) -> None:
+        with attended.scope:
             async with plain_nursery() as nursery:
                 if self.settings.provider:
                     nursery.start_soon(self.selling.run, pool)
-                if judges:
-                    nursery.start_soon(self.juror.stand, pool)
+                await attended.judges.wait()
+                await self.juror.stand(pool)
 
     async def _engage(self, contract: Contract, order: Order, session: WorkSession) -> None:
         """Do what we have bound ourselves to."""
@@ -154,31 +203,33 @@ class Node:
         """Rest for good, and be drawn no more."""
         async with plain_nursery() as nursery:
             nursery.start_soon(self.rest, "this node is about to stop")
-            nursery.start_soon(self.juror.leave, *self.compute.pools)
+            nursery.start_soon(self.juror.leave, *self.shop.pools)
 
     def _offer(self, pool: bytes) -> Offer:
-        trains = pool == self.compute.pools[0]
+        slot, precision = self.compute.slots[0], precision_of(pool)
         offers = self.compute.offers() if self.talker is not None else ()
         model = next((one for one in offers if model_pool(one.model) == pool), None)
         return Offer(
-            kinds=frozenset(("train", "predict", "infer", *(("converse",) if model else ()))),
-            memory_mb=self.juror.memory_mb, disk_mb=self.juror.office.data.store.room() // MICRO,
-            mflop_per_s=self.shop.pace.mflop_per_s if trains else REFERENCE_MFLOP_PER_S,
+            kinds=frozenset(("train", "predict") if precision else ("infer", *(("converse",) if model else ()))),
+            memory_mb=slot.memory_mb if precision else slot.judging_mb, disk_mb=self._disk_mb,
+            mflop_per_s=self.shop.pace.current(precision) if precision else REFERENCE_MFLOP_PER_S,
             rate_micro_per_s=self.settings.rate_micro_per_s, region=self.settings.region, model=model,
-            away=self.away, device=self._device,
+            away=self.away, device=slot.kind, uplink_bytes_per_s=self.uplink_bytes_per_s,
         )  # fmt: skip
 
     @property
-    def _device(self) -> Literal["cpu", "cuda"]:
-        return "cuda" if self.compute.description.get("device", "cpu").startswith("cuda") else "cpu"
+    def _disk_mb(self) -> int:
+        return min(COUNT_MAX, self.juror.office.data.store.room() // MICRO)
 
     def _capability(self, sequence: int, now_ms: int) -> Capability:
-        about = self.compute.description
+        about, slot, pace = self.compute.description, self.compute.slots[0], self.shop.pace
         return Capability(
             sequence=sequence, sent_at_ms=now_ms, execution_class=self.compute.pools[0], version=__version__,
-            device=self._device, free_at_ms=self.shop.free_at_ms,
-            sandbox=about.get("sandbox", "none")[:64], memory_mb=self.juror.memory_mb, region=self.settings.region,
-            rate_micro_per_s=self.settings.rate_micro_per_s, mflop_per_s=self.shop.pace.mflop_per_s,
+            device=slot.kind, free_at_ms=self.shop.free_at_ms,
+            sandbox=about.get("sandbox", "none")[:64], memory_mb=slot.judging_mb, region=self.settings.region,
+            rate_micro_per_s=self.settings.rate_micro_per_s, mflop_per_s=pace.mflop_per_s,
+            bf16_mflop_per_s=pace.current("bf16") if "bf16" in slot.precisions else 0,
+            disk_mb=self._disk_mb, uplink_kb_per_s=self.uplink_bytes_per_s // 1_000,
             addresses=self.party.wire.transport.addresses(), models=self.compute.offers()[:MODELS_OFFERED_MAX],
         )  # fmt: skip
 
@@ -188,8 +239,9 @@ class Node:
         nor ask for what is gone."""
         told = None
         while True:
-            addresses, pace = self.party.wire.transport.addresses(), f"{self.shop.pace.mflop_per_s:.1e}"
-            before, told = told, (addresses, self.compute.offers(), pace, self.shop.free_at_ms)
+            addresses, pace = self.party.wire.transport.addresses(), self.shop.pace
+            speeds = [(f"{pace.current(precision):.1e}", pace.is_measured(precision)) for precision in PRECISIONS]
+            before, told = told, (addresses, self.compute.offers(), speeds, self.shop.free_at_ms)
             if before not in (None, told):
                 self.attend()
                 await self.presence.announce_capability()

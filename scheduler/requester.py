@@ -16,19 +16,22 @@ from statistics import median_low
 import trio
 
 from ..protocol.contract.accounts import Contract
+from ..protocol.contract.draw import JURORS_MIN
 from ..protocol.contract.instructions import Finish
 from ..protocol.contract.money import due
+from ..protocol.contract.pools import is_large
 from ..protocol.contract.statements import FLOAT32
 from ..protocol.errors import LocalError
 from ..protocol.limits.job import PRICE_LOOK_S, PRICE_LOOKS, PRICES_APART, PRICES_RISE
 from ..protocol.limits.trade import IGNORED_S
 from ..protocol.messages.deal import Progress
 from ..protocol.messages.presence import Capability
-from ..protocol.order import ConversationOrder, encode_order
+from ..protocol.order import ConversationOrder, ProgramOrder, encode_order
 from ..protocol.units import JobId, MicroCyx, NodeId
 from .chronicle.facts import AnyFact, Kept, ending
 from .conversation.buyer import Conversation, open_conversation
 from .deal.cases import Cases
+from .job.capacity import shortfall
 from .job.purse import Funds
 from .job.record import JobRecord
 from .job.run import JobRun
@@ -151,22 +154,51 @@ class BuyerService:
         alive = self.presence.alive().items()
         return {node: offer for node, offer in alive if wish.sellers.admit(node) and wish.fits(offer)}
 
-    async def priced(self, wish: Wish) -> Wish:
-        """With the highest live price for a budget, if it has none. One node alone could name any, so that counts up to
-        PRICES_APART times the price in the middle. LocalError when nobody fits."""
-        if wish.budget:
+    def quoted(self, wish: Wish) -> Wish:
+        """With what live nodes ask. The budget, if it has none, is the highest live price; one node alone could name
+        any, so that counts up to PRICES_APART times the median. The median is the price that jurors' fees follow."""
+        prices = self.prices(wish)
+        if not prices:
             return wish
-        exchange, execution_class = self.presence.exchange, FLOAT32 if wish.pool == FLOAT32 else b""
-        for _ in range(PRICE_LOOKS):
+        highest = min(max(prices), PRICES_APART * median_low(prices))
+        budget = wish.budget or MicroCyx(highest + highest // PRICES_RISE)
+        return replace(wish, budget=budget, going_price=MicroCyx(min(budget, median_low(prices))))
+
+    def shortfall(self, wish: Wish) -> LocalError | None:
+        """Why no live node can hold a training or predictions, with the numbers; None if one can, or none is known."""
+        alive = self.presence.alive(FLOAT32).items()
+        nodes = [offer for node, offer in alive if wish.sellers.admit(node) and wish.is_placed(offer)]
+        return shortfall(wish.requirements, nodes)
+
+    async def priced(self, wish: Wish) -> Wish:
+        """`quoted`, after a look at who is there. LocalError when no node can hold the job, or when there is neither a
+        budget nor a live price."""
+        is_program = isinstance(wish.order, ProgramOrder)
+        if wish.budget and (wish.going_price or not is_program):
+            return wish
+        exchange, execution_class = self.presence.exchange, FLOAT32 if is_program else b""
+        for look in range(PRICE_LOOKS):
             # Who sells nothing hears of others only now and then, and takes most for dead.
             if not self.prices(wish) or not exchange.is_fresh(execution_class):
                 await exchange.survey(execution_class)
-            if prices := self.prices(wish):
-                highest = min(max(prices), PRICES_APART * median_low(prices))
-                return replace(wish, budget=MicroCyx(highest + highest // PRICES_RISE))
+            if self.prices(wish):
+                return self.quoted(wish)
+            too_large = self.shortfall(wish)
+            if wish.budget and (too_large is None or await self._has_unseen_nodes(wish)):
+                return replace(wish, going_price=wish.budget if is_large(wish.pool) else MicroCyx(0))
+            if too_large is not None and look:  # a second look, for nodes that have just started
+                raise too_large
             await trio.sleep(PRICE_LOOK_S)
         fix = "name the highest price that you would pay, or ask for less memory, or another region or device"
         raise LocalError("no live node is known that fits, so there is no price to go by", field="budget", fix=fix)
+
+    async def _has_unseen_nodes(self, wish: Wish) -> bool:
+        """Whether the chain shows a jury with enough memory in the job's pool, and among it nodes that we have not
+        heard of. A buyer knows only a sample of a large network, so those are left to answer the announce."""
+        ledger, alive = self.party.ledger, self.presence.alive()
+        slot, roll = await ledger.slot(), await ledger.roll(wish.pool)
+        able = {place.key for place in roll.places if place.until >= slot and place.memory_mb >= wish.memory_mb}
+        return len(able) >= JURORS_MIN and not able <= alive.keys()
 
 
 @asynccontextmanager

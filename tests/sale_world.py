@@ -157,9 +157,10 @@ class World:
         stake: int = 200 * CYX,
         engage: Callable[[Contract], Awaitable[None]] | None = None,
         silent: bool = False,
+        pool: bytes = POOL,
     ) -> Seller:
         """One that works 1,000 MFLOP a second at `rate` micro-CYX. A silent one bids, and does nothing more."""
-        party, compute, data = await self.party(), ModelCompute(), ModelData()
+        party, compute, data = await self.party(), ModelCompute(pools=(pool,)), ModelData()
         self.chain.fund(party.me, stake=stake, pools=(POOL,))
         offer = Offer(frozenset(["train"]), 8_000, 50_000, "", 1_000, rate)
         pace = Pace(party.journal, party.wire.clock, 1_000)
@@ -176,7 +177,7 @@ class World:
         if silent:
             self.nursery.start_soon(self._only_bid, floor, shop)
         else:
-            self.nursery.start_soon(selling.run, POOL)
+            self.nursery.start_soon(selling.run, pool)
         return Seller(party, floor, shop, selling, compute, data, engaged)
 
     async def _only_bid(self, floor: Floor, shop: Shop) -> None:

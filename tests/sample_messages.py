@@ -44,6 +44,7 @@ MESSAGES: tuple[Message, ...] = (
     Capability(
         sequence=3, sent_at_ms=NOW_MS, execution_class=run(5), device="cuda", memory_mb=32_768, sandbox="bubblewrap",
         rate_micro_per_s=100, mflop_per_s=5_000, region="eu", version="0.1.0", addresses=(ADDRESS,),
+        bf16_mflop_per_s=9_000, disk_mb=80_000, uplink_kb_per_s=12_500,
     ),
     PeersRequest(capability=b""),
     PeersAnswer(records=(b"one", b"two"), silent_ms=(0, 12_000)),
@@ -59,7 +60,7 @@ MESSAGES: tuple[Message, ...] = (
     trade.Announce(
         number=7, repetition=0, sent_at_ms=NOW_MS, kind="train", pool=run(3), spec_hash=run(2), units=1_000,
         work_mflop=9_000_000, data_mb=12, state_mb=2, judged_mb=3, memory_mb=900, region="", device="",
-        price_limit=5_000_000, fee=76_000, worth_micro_per_s=0, addresses=(ADDRESS,),
+        price_limit=5_000_000, fee=76_000, worth_micro_per_s=0, addresses=(ADDRESS,), hub_mb=1,
     ),
     trade.NoBid(job=JOB, reason=trade.Reason.BUSY, hint="one job is running"),
     trade.Bid(job=JOB, price=1_200_000, starts_in_ms=0, work_ms=90_000, done=40_000_000, failed=0),

@@ -17,6 +17,7 @@ from ...client.profile import program_id
 from ...client.seeds import seeds
 from ...executor.limits import WORKER_THREADS_MAX
 from ...p2p.limits.transport import STOP_TIMEOUT_S
+from ...protocol.contract.footprint import mbit_text
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import LocalError
 from ...protocol.limits.deal import LEAVING_S
@@ -36,23 +37,25 @@ from ..options.serving import (
 )
 from ..options.settings import bundled, cyx_option, deny_list_option, profile_options
 from .reach import tell_changes, told
+from .uplink import uplink_bytes_per_s, uplink_option
 
 if TYPE_CHECKING:
     from ...executor.device.determinism import Arithmetic, DeviceChoice, Instructions
     from ...executor.models.shelf import ModelShelf
     from ...executor.worker.runner import ProcessRunner
     from ...executor.worker.sandbox import SandboxChoice
-    from ...scheduler.node import NodeSettings, Ports
+    from ...scheduler.node import Node, NodeSettings, Ports
 
 log = structlog.get_logger()
 
 
 @dataclass(frozen=True, slots=True)
 class NodeOptions(ServerOptions):
-    """What `cyxnode run` is told. `rate` is for a second, `models_memory` in MiB."""
+    """What `cyxnode run` is told. `rate` is for a second, `uplink` in Mbit/s, `models_memory` in MiB."""
 
     rate: MicroCyx
     stake: MicroCyx
+    uplink: float | None
     region: str
     device: DeviceChoice
     instructions: Instructions
@@ -78,8 +81,10 @@ class NodeOptions(ServerOptions):
 @cyx_option(
     "--stake",
     "300",
-    "CYX to stake: 100 to judge trainings, 100 for each model; the rest, 100 at least, covers what it works for.",
+    "CYX to stake. Each pool that the node judges in locks 100 (float32, each model, large jobs, bf16); "
+    "the rest, 100 at least, is collateral for its own jobs.",
 )
+@uplink_option
 @click.option("--region", default="", help="Region that bids name.")
 @click.option("--device", type=click.Choice(["auto", "cpu", "cuda"]), default="auto", show_default=True)
 @click.option(
@@ -167,7 +172,7 @@ async def serve(
             options.metrics, Gauges(figured(ports.transport), node.presence, node, discovery, read_machine)
         ) as url,
     ):
-        greet(options, ports, compute, shelf, url)
+        greet(options, ports, node, shelf, url)
         say = partial(_say, options.as_json)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(tell_changes, figured(ports.transport), say, node.presence.announce_capability)
@@ -189,18 +194,19 @@ async def serve(
         await node.leave()
 
 
-def greet(options: NodeOptions, ports: Ports, compute: Compute, shelf: ModelShelf | None, metrics: str) -> None:
+def greet(options: NodeOptions, ports: Ports, running: Node, shelf: ModelShelf | None, metrics: str) -> None:
     """Say that the node is ready: who it is, what it offers at which price, and how it can be reached."""
     from ...client.compose import figured
     from ...executor.worker.sandbox import NO_SANDBOX
     from ..models.shelf import shelf_facts, shelf_lines
 
-    node, about = base58(ports.key.node_id), compute.description
+    node, about = base58(ports.key.node_id), running.compute.description
     addresses, reach = ports.transport.addresses(), told(figured(ports.transport).reach_report)
     lines = [
         f"node {node} ready",
         f"computes on {about['device']}, sandbox {about['sandbox']}, for {format_cyx(options.rate)} CYX/s",
         *([f"no sandbox: {NO_SANDBOX}; cyxnode doctor says how to get one"] if about["sandbox"] == "none" else ()),
+        f"bids for an uplink of {mbit_text(running.uplink_bytes_per_s)} (--uplink)",
         *addresses,
         reach,
         *(shelf_lines(shelf) if shelf else ()),
@@ -210,7 +216,7 @@ def greet(options: NodeOptions, ports: Ports, compute: Compute, shelf: ModelShel
         options.as_json,
         "\n  ".join(lines),
         node=node,
-        pools=[pool.hex() for pool in compute.pools],
+        pools=[pool.hex() for pool in running.shop.pools],
         addresses=addresses,
         sandbox=about["sandbox"],
         metrics=metrics,
@@ -235,6 +241,7 @@ def _settings(options: NodeOptions, peers: tuple[str, ...]) -> NodeSettings:
         stake=options.stake,
         provider=not options.judge_only,
         judges_least=options.judges_least,
+        uplink_bytes_per_s=uplink_bytes_per_s(options.uplink, options.listen[0], peers),
     )
 
 

@@ -45,11 +45,12 @@ def place(options: SubmitOptions, make_wish: MakeWish, measure: Measure | None =
             for folder in (results, *([file.parent] if file is not None else [])):
                 check_room(folder, wish.state_bytes)
             prices = await live_prices(service, wish)
-            console.print(price_text(prices, wish, service.starts_in_s(wish)), highlight=False)
+            quoted, starts_in_s = service.quoted(wish), service.starts_in_s(wish)
+            console.print(price_text(prices, quoted, starts_in_s, service.shortfall(wish)), highlight=False)
             if 0 < wish.budget < prices[0]:
                 console.print(f"the budget is less: {format_cyx(wish.budget)} CYX", highlight=False)
             if options.estimate:
-                say_estimate(prices, wish, service.starts_in_s(wish), as_json=options.as_json)
+                say_estimate(prices, quoted, starts_in_s, as_json=options.as_json)
                 return None
             async with cancelling(service.cancel, console):
                 return await service.submit(wish, str(results.absolute()), saver(results))

@@ -32,19 +32,23 @@ def parse_budget(text: str | None, *, field: str = "budget") -> MicroCyx:
 
 
 async def live_prices(service: BuyerService, wish: Wish) -> tuple[int, int]:
-    """Lowest and highest live price in micro-CYX; (0, 0) when nobody fits within ESTIMATE_WAIT_S."""
+    """Lowest and highest live price in micro-CYX; (0, 0) when nobody fits within ESTIMATE_WAIT_S, or nobody can."""
     with trio.move_on_after(ESTIMATE_WAIT_S):
         while True:
             with trio.move_on_after(SETTLED_S) as quiet:
                 await service.presence.changed.wait()
-            if quiet.cancelled_caught and service.prices(wish):
+            if quiet.cancelled_caught and (service.prices(wish) or service.shortfall(wish)):
                 break
     prices = service.prices(wish)
     return (min(prices), max(prices)) if prices else (0, 0)
 
 
-def price_text(prices: tuple[int, int], wish: Wish, starts_in_s: int | None) -> str:
+def price_text(
+    prices: tuple[int, int], wish: Wish, starts_in_s: int | None, shortfall: LocalError | None = None
+) -> str:
     """What nodes ask, and when one should be free, for a person."""
+    if not prices[1] and shortfall is not None:
+        return f"no live node fits: {shortfall}"
     if not prices[1]:
         return "no live node is known that fits: see cyxnode job explain, or ask for less"
     low, high = map(format_cyx, prices)

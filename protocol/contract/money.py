@@ -3,9 +3,9 @@
 90 % of what is paid go to the worker, up to 9 % to the jurors who carried the claim, the rest to the treasury. What
 jurors lack there comes out of the five fees that the buyer has laid down beside the price.
 
-A fee covers what has to be fetched and computed, at a public speed and rate. Buyers offer this much, and nodes bid for
-no less. A worker that is in league with its buyer would take any fee, so jurors look themselves: they come for no less
-than JUROR_COST_MICRO, and compute for no longer than their fee pays.
+A fee covers the bytes that a juror fetches, and the steps that it computes at the job's own price per step. A worker
+that is in league with its buyer would take any fee, so jurors look themselves: they come for no less than
+JUROR_COST_MICRO, and compute for no longer than their fee pays at their own rate.
 """
 
 from __future__ import annotations
@@ -15,6 +15,9 @@ from collections import Counter
 from ..limits import trade as limits
 from ..units import MicroCyx, NodeId
 from .accounts import Contract, State, Terms, Waits
+from .footprint import juror_states_mb
+from .pools import is_large, precision_of
+from .statements import FLOAT32
 
 FEES_LAID = 5  # fees of a juror that each side lays down beside the price, and the buyer once more with an objection
 FINE_FEES = 200  # fees that a juror is fined who overlooked a false step
@@ -69,16 +72,41 @@ def payments(contract: Contract, treasury: NodeId) -> Counter[NodeId]:
     return paid
 
 
-def fee_least(state_mb: int, judged_mb: int, work_mflop: int, units: int, kind: str = "train") -> MicroCyx:
-    """Of one juror, for a claim with states of this size and so many `units`, which are `work_mflop` together;
-    `judged_mb` it needs of the data. Answers are read, not written again. Predictions have one state: the result."""
-    states = 1 if kind == "predict" else limits.STATES_JUDGED
-    fetched = limits.JUROR_COST_MICRO_PER_MB * (states * state_mb + judged_mb)
-    speed = limits.REFERENCE_MFLOP_PER_S * (limits.PREFILL_SAVES if kind == "infer" else 1)
-    computed = min(units, limits.UNITS_COMPUTED) * work_mflop * limits.REFERENCE_MICRO_PER_S
-    return MicroCyx(limits.JUROR_COST_MICRO + fetched + -(-computed // (units * speed)))
+def fee_least(
+    state_mb: int,
+    judged_mb: int,
+    work_mflop: int,
+    units: int,
+    kind: str = "train",
+    *,
+    pool: bytes = FLOAT32,
+    hub_mb: int = 0,
+    price: int = 0,
+) -> MicroCyx:
+    """Of one juror, for a claim with states of this size and so many `units`, which are `work_mflop` together and cost
+    `price`. It fetches `judged_mb` of the data, and `hub_mb` of those come from a hub."""
+    from_hub = min(hub_mb, judged_mb)
+    from_peers = juror_states_mb(kind, state_mb) + judged_mb - from_hub
+    fetched = limits.JUROR_COST_MICRO_PER_MB * (from_peers * limits.HUB_CHEAPER + from_hub) // limits.HUB_CHEAPER
+    recomputed = min(units, limits.UNITS_COMPUTED) * _recomputing_cost(work_mflop, kind, pool, price)
+    return MicroCyx(limits.JUROR_COST_MICRO + fetched + -(-recomputed // units))
 
 
-def judging_most_s(fee: int) -> float:
-    """For how long a juror computes under a fee. A machine that is ten times slower than others still gets through."""
-    return limits.JUDGING_LEAST_S + limits.JUDGING_PATIENCE * fee / limits.REFERENCE_MICRO_PER_S
+def _recomputing_cost(work_mflop: int, kind: str, pool: bytes, price: int) -> int:
+    """What it would cost a juror to check all units of a job: the job's own price, within bounds. A standard pool draws
+    CPU jurors however cheaply a GPU did the work, so there it is never less than a CPU core costs."""
+    on_cpu = -(-work_mflop * limits.REFERENCE_MICRO_PER_S // limits.REFERENCE_MFLOP_PER_S)
+    if kind in ("infer", "converse"):  # answers are read, not written again
+        return -(-on_cpu // limits.PREFILL_SAVES) if kind == "infer" else on_cpu
+    large = is_large(pool)
+    cost = min(max(price, 0 if large else on_cpu), limits.FEE_PRICE_MAX * on_cpu)
+    if precision_of(pool) == "bf16":
+        return cost * (limits.BF16_JUDGING_GPU if large else limits.BF16_JUDGING_CPU)
+    return cost
+
+
+def judging_most_s(fee: int, rate_micro_per_s: int = limits.REFERENCE_MICRO_PER_S) -> float:
+    """For how long a juror that sells its seconds at this rate computes under a fee. A machine that is ten times slower
+    than others still gets through; one that is given away counts as a CPU core."""
+    rate = max(rate_micro_per_s, limits.REFERENCE_MICRO_PER_S)
+    return limits.JUDGING_LEAST_S + limits.JUDGING_PATIENCE * fee / rate

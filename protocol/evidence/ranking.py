@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from hashlib import sha256
 
 from ..contract.accounts import Terms
+from ..contract.pools import is_large
 from ..contract.statements import FLOAT32, award_message, job_id
 from ..envelope.envelope import Signed, open_as
 from ..envelope.identity import verify
@@ -46,8 +47,13 @@ def cost(announce: Announce, bid: Bid) -> int:
 def longest_ms(announce: Announce) -> int:
     """What a bid's time may be. Where a second is worth nothing to the buyer, a bid of a month for next to nothing
     would win and hold the job. The bound follows from the announced work alone, and not from the other bids: whoever
-    said that it needs no time at all would have thrown them out."""
-    return max(limits.SLOWEST_LEAST_MS, limits.SLOWEST * 1_000 * announce.work_mflop // limits.REFERENCE_MFLOP_PER_S)
+    said that it needs no time at all would have thrown them out. Fetching the data and uploading the states come
+    on top."""
+    speed = limits.LARGE_POOL_MIN_MFLOP_PER_S if is_large(announce.pool) else limits.REFERENCE_MFLOP_PER_S
+    computing_ms = max(limits.SLOWEST_LEAST_MS, limits.SLOWEST * 1_000 * announce.work_mflop // speed)
+    fetch_s = limits.SLOWEST * announce.data_mb // limits.FETCH_MB_PER_S
+    upload_s = limits.UPLOAD_S_PER_STATE_MB * max(0, announce.state_mb - 1)
+    return computing_ms + 1_000 * min(limits.TRANSFERS_MAX_S, fetch_s + upload_s)
 
 
 def counts(announce: Announce, bid: Bid) -> bool:

@@ -48,13 +48,26 @@ PACE_SHOWN_S = 3_600.0  # for which that is believed
 # pools
 LARGE_UNIT_MFLOP = 60 * REFERENCE_MFLOP_PER_S  # a job whose steps take a CPU core over a minute goes to a large pool
 LARGE_POOL_MIN_MFLOP_PER_S = 50 * REFERENCE_MFLOP_PER_S  # about 4 TFLOP/s in large matrix products
+# transfers, as a bid counts them
+FETCH_MB_PER_S = 100  # at which a job's data is assumed to arrive; the slot is held meanwhile, and that time is paid
+UPLINK_DEFAULT_BYTES_PER_S = 2_500_000  # 20 Mbit/s, for a node that knows nothing better
+UPLOAD_MAX_S = 1_800  # a node that would upload longer for jurors and buyer does not bid
+TRANSFERS_MAX_S = 2 * UPLOAD_MAX_S  # that a bid's time may include for fetching and uploading
+UPLOAD_S_PER_STATE_MB = 40  # of those: 13 states for each of three jurors and one for the buyer, at 1 MB/s
+GPU_STARTS_IN_MS = 15_000  # for a CUDA context and its kernels
 # what judging costs a juror
 JUROR_COST_MICRO = 50_000  # to come at all; and JUROR_COST_MICRO_PER_MB for all that it fetches
 JUROR_COST_MICRO_PER_MB = 2_000
-STATES_JUDGED = 13  # states that a juror fetches, as a rule
+HUB_CHEAPER = 8  # times that a byte from a hub costs less than one from a peer: plain HTTPS, and kept for later jobs
+STATES_JUDGED = 13  # states that a juror fetches, as a rule, where they are too small to be judged on slices
 UNITS_COMPUTED = 8  # a juror's work in units: it looks at STEPS_CHECKED, at some twice, and sometimes searches
 assert UNITS_COMPUTED >= STEPS_CHECKED, "looking would cost more than it pays"
+BF16_JUDGING_CPU, BF16_JUDGING_GPU = 2, 5
+"""Times that judging a bf16 step costs more than judging a float32 step, relative to the step itself. The juror
+computes it in float32 and in several ways in bf16, and on a GPU float32 takes 6 to 8 times as long as bf16."""
 PREFILL_SAVES = 15  # times that reading an answer is cheaper than writing it
+FEE_PRICE_MAX = 4  # times a reference core's price: no higher price of a job raises its fee further
+FEE_PRICE_SLACK = 5  # a node bids if the fee covers a fifth of its own price per step: it may be dearer than the jurors
 JUDGING_LEAST_S = 600.0  # for which a juror computes at least; and JUDGING_PATIENCE times what its fee would pay
 JUDGING_PATIENCE = 10
 IGNORED_S = 600.0  # for which a node ignores a buyer whose order was not as announced, or whose awards came to nothing

@@ -19,7 +19,7 @@ from ..limits.compute import (
 from ..limits.conversation import TALKS_MAX
 from ..limits.presence import PEERS_ASKED_MAX, RECORDS_MAX
 from ..limits.shared import ID_BYTES
-from ..units import Bytes32
+from ..units import Bytes32, Precision
 from .fields import Addresses, Amount, Count, Evidence, Message, Millis, Word
 
 
@@ -82,6 +82,13 @@ class Capability(Message, frozen=True):
     addresses: Addresses
     models: Annotated[tuple[ModelOffer, ...], Meta(max_length=MODELS_OFFERED_MAX)] = ()
     free_at_ms: Millis = 0  # when it should be done with the long work that it is at; 0: it is at none
+    bf16_mflop_per_s: Count = 0  # as mflop_per_s, which is for float32; 0: it does not compute in bf16
+    disk_mb: Count = 0  # free for a job's data and checkpoints
+    uplink_kb_per_s: Count = 0
+
+    def throughput(self, precision: Precision) -> int:
+        """MFLOP/s in a precision; 0 if the node does not support it."""
+        return self.bf16_mflop_per_s if precision == "bf16" else self.mflop_per_s
 
 
 class PeersRequest(Message, frozen=True):

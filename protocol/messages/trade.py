@@ -32,7 +32,7 @@ class Announce(Message, frozen=True):
     units: Units  # steps of a training, batches of predictions, answers, weighed tokens of a conversation
     work_mflop: Millis  # the whole work in 10^6 floating-point operations: the winner finds out before it is bound
     data_mb: Count  # to fetch before the first step
-    state_mb: Count  # of one state: what a juror fetches, about 13 times; of predictions the whole result, once
+    state_mb: Count  # of one state: see `contract/footprint.py`; of predictions the whole result
     judged_mb: Count  # of the data: what a juror fetches beside it, at most
     memory_mb: Count
     region: Word
@@ -42,6 +42,7 @@ class Announce(Message, frozen=True):
     worth_micro_per_s: Amount  # what a second is worth to the buyer: 0 to take the cheapest, however slow
     addresses: Addresses
     tokens: Millis = 0  # weighed, of the longest answers to all prompts, or of a conversation
+    hub_mb: Count = 0  # the part of data_mb and of judged_mb that nodes fetch from a model hub
 
 
 class Reason(IntEnum):
@@ -58,7 +59,7 @@ class Reason(IntEnum):
     PURSE = 9  # the buyer's purse does not cover it
     FEE = 10  # a juror would spend more than it is paid
     ROLL = 11  # too few nodes could judge it
-    SLOW = 12  # spec or data did not come at the speed that is asked
+    SLOW = 12  # the node, its uplink or the buyer's data is too slow
     ORDER = 13  # it is not what was announced, or cannot be computed or judged
     CHAIN = 14
     DEVICE = 15

@@ -56,6 +56,7 @@ class Judgement:
     cleared: set[int] = field(default_factory=set)  # of the accused units, those that are right
     unpaid: bool = False  # it took longer than the fee pays, and would again
     since_s: float = 0.0  # when we began to ask for what this claim should show; 0 before
+    rate_micro_per_s: int = 0  # the juror's, by which the fee pays for its time
 
     @property
     def job(self) -> JobId:
@@ -87,7 +88,8 @@ class Judgement:
             self.cases.open(contract, claim.result, file=self.file)
             # after an objection silence pays the worker, so nobody may be tired out
             objected = contract.state is State.OBJECTED
-            patience.deadline = trio.current_time() + (math.inf if objected else judging_most_s(contract.terms.fee))
+            paid_s = judging_most_s(contract.terms.fee, self.rate_micro_per_s)
+            patience.deadline = trio.current_time() + (math.inf if objected else paid_s)
             with patience:
                 return await self._judge(order, result)
             self.unpaid = True

@@ -22,7 +22,7 @@ from ...protocol.errors import CyxError, Refusal, RemoteError
 from ...protocol.latest import Latest
 from ...protocol.limits import deal as limits
 from ...protocol.limits.shared import REQUEST_TIMEOUT_S, SLOT_MS
-from ...protocol.limits.trade import JUROR_COST_MICRO
+from ...protocol.limits.trade import JUROR_COST_MICRO, REFERENCE_MICRO_PER_S
 from ...protocol.messages.deal import Accusation, Looking, Opinion, Summons
 from ...protocol.ports.compute import Compute
 from ...protocol.ports.transport import Stream
@@ -48,6 +48,7 @@ class Juror:
     office: Office
     cases: Cases
     compute: Compute
+    rate_micro_per_s: int = REFERENCE_MICRO_PER_S  # what a second of our slot is worth
     judgements: dict[Draw, Judgement] = field(default_factory=dict)
     doubted: Ignored = field(default_factory=Ignored)  # jurors who have condemned what is right
     _accused: Latest[Draw, dict[NodeId, int]] = field(default_factory=lambda: Latest(4 * limits.JUDGEMENTS_OPEN_MAX))
@@ -58,8 +59,8 @@ class Juror:
 
     @property
     def memory_mb(self) -> int:
-        """For work and data."""
-        return int(self.compute.description.get("memory_mb", "0"))
+        """Of the largest job that we judge."""
+        return self.compute.slots[0].judging_mb
 
     def start(self) -> None:
         wire = self.office.party.wire
@@ -161,6 +162,7 @@ class Juror:
             raise Refusal("too many claims wait for us: ask others")
         accused = self._accused.setdefault(draw, {})
         judgement = Judgement(self.office, self.cases, self.compute, contract, file, claim, accused)
+        judgement.rate_micro_per_s = self.rate_micro_per_s
         judgement.since_s = 0.0 if before is None else before.since_s
         self.judgements[draw] = judgement
         while len(self.judgements) > 2 * limits.JUDGEMENTS_OPEN_MAX:

@@ -11,12 +11,22 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from ...protocol.contract.accounts import Terms
 from ...protocol.contract.draw import DRAWS, needed
 from ...protocol.contract.statements import Kind
+from ...protocol.evidence.ranking import GRACE_SLOTS
 from ...protocol.limits.deal import JUROR_AGAIN_S, JUROR_SILENT_S, JUROR_SLOW_S
+from ...protocol.limits.shared import SLOT_MS
+from ...protocol.limits.trade import TRANSFERS_MAX_S
 from ...protocol.units import NodeId
 
 SLOW_TIMES = 3
+
+
+def judging_allowance_s(terms: Terms) -> float:
+    """How long the first juror may take to answer. The time that was bid includes the worker's upload, so twice that
+    time covers it. Asking more jurors earlier would only put more of them on the same uplink."""
+    return max(JUROR_SLOW_S, min(TRANSFERS_MAX_S, (terms.slots - GRACE_SLOTS) * SLOT_MS / 1_000))
 
 
 @dataclass(slots=True)
@@ -39,6 +49,7 @@ class Panel:
     wanted: Kind
     asked: dict[NodeId, Asked] = field(default_factory=dict)
     hears_all: bool = False  # each juror is asked, whatever the others say
+    slow_s: float = JUROR_SLOW_S  # see `judging_allowance_s`
 
     def signers(self, kind: Kind) -> tuple[NodeId, ...]:
         return tuple(juror for juror in self.jury if juror in self.asked and self.asked[juror].kind is kind)
@@ -60,7 +71,7 @@ class Panel:
         keeps nobody from asking others."""
         asked = self.asked[juror]
         took = [one.seen_ms - one.since_ms for one in self.asked.values() if one.kind is not None and one.times]
-        patience_ms = max(1_000 * JUROR_SILENT_S, SLOW_TIMES * min(took)) if took else 1_000 * JUROR_SLOW_S
+        patience_ms = max(1_000 * JUROR_SILENT_S, SLOW_TIMES * min(took)) if took else 1_000 * self.slow_s
         silent = now_ms - asked.seen_ms >= 1_000 * JUROR_SILENT_S
         return not asked.answered and not silent and now_ms - asked.since_ms < patience_ms
 

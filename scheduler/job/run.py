@@ -131,10 +131,10 @@ class JobRun:
         self.record.tell(Named(genesis=party.wire.genesis, program=party.ledger.program, job=job))
         announce = Announce(
             number=number, repetition=0, sent_at_ms=0, kind=wish.kind, pool=wish.pool, spec_hash=order_hash(encoded),
-            units=wish.units, work_mflop=wish.work_mflop, data_mb=in_mb(sum(map(len, wish.blobs.values()))),
+            units=wish.units, work_mflop=wish.work_mflop, data_mb=in_mb(wish.data_bytes),
             state_mb=in_mb(wish.state_bytes), judged_mb=in_mb(wish.judged_bytes), memory_mb=wish.memory_mb,
             region=wish.region, device=wish.device, price_limit=wish.budget, fee=wish.fee,
-            worth_micro_per_s=wish.worth_micro_per_s, addresses=(), tokens=wish.tokens,
+            worth_micro_per_s=wish.worth_micro_per_s, addresses=(), tokens=wish.tokens, hub_mb=in_mb(wish.hub_bytes),
         )  # fmt: skip
         self._sale = Sale(self.buying, announce, encoded, self.record.tell, wish.sellers)
         until_ms = self.record.clock.unix_ms() + round(1_000 * ORDER_KEPT_S)

@@ -8,15 +8,19 @@ from typing import Any, Literal
 
 from msgspec.structs import replace as altered
 
+from ...protocol.contract.footprint import fetch_s
 from ...protocol.contract.money import fee_least
-from ...protocol.contract.statements import FLOAT32, model_pool
+from ...protocol.contract.pools import PROGRAM_POOLS
+from ...protocol.contract.statements import FLOAT32
 from ...protocol.inference import weighed_most
 from ...protocol.limits.shared import MICRO
 from ...protocol.messages.presence import Capability
 from ...protocol.order import AnswerOrder, AnyOrder, ConversationOrder, PredictOrder, ProgramOrder, TrainOrder
 from ...protocol.units import JobKind, MicroCyx
 from ..chronicle.phases import JobPhase
+from ..sale.quoting import pool_of_order
 from ..sale.sellers import ANYBODY, Sellers
+from .capacity import Requirement, requirements
 
 
 def in_mb(size: int) -> int:
@@ -34,6 +38,7 @@ class Wish:
     state_bytes: int  # of one state, or of all predictions: what jurors fetch
     judged_bytes: int = 0  # of the data: what a juror fetches beside them, at most
     budget: MicroCyx = MicroCyx(0)  # noqa: RUF009
+    going_price: MicroCyx = MicroCyx(0)  # noqa: RUF009  what a typical node asks for it; 0: not known
     memory_mb: int = 1_024
     region: str = ""
     device: Literal["", "cpu", "cuda"] = ""  # on which it has to be computed; empty: on any
@@ -82,27 +87,45 @@ class Wish:
     @property
     def pool(self) -> bytes:
         """Who can judge it."""
-        return FLOAT32 if isinstance(self.order, ProgramOrder) else model_pool(self.order.model)
+        return pool_of_order(self.order, self.work_mflop)
 
     @property
     def fee(self) -> MicroCyx:
         """Of one juror: what looking costs it."""
-        return fee_least(in_mb(self.state_bytes), in_mb(self.judged_bytes), self.work_mflop, self.units, self.kind)
+        return fee_least(
+            in_mb(self.state_bytes), in_mb(self.judged_bytes), self.work_mflop, self.units, self.kind,
+            pool=self.pool, hub_mb=in_mb(self.hub_bytes), price=self.going_price,
+        )  # fmt: skip
+
+    @property
+    def requirements(self) -> tuple[Requirement, ...]:
+        """What a node must have for a training or predictions; nothing for other orders."""
+        if not isinstance(self.order, ProgramOrder):
+            return ()
+        needs = requirements(
+            self.kind, PROGRAM_POOLS[self.pool], units=self.units, work_mflop=self.work_mflop,
+            memory_mb=self.memory_mb, data_mb=in_mb(self.data_bytes), state_mb=in_mb(self.state_bytes),
+        )  # fmt: skip
+        return tuple(needs)
+
+    def is_placed(self, offer: Capability) -> bool:
+        """Whether a node is in the region, and has the device, that were asked for."""
+        return self.region in ("", offer.region) and self.device in ("", offer.device)
 
     def fits(self, offer: Capability) -> bool:
         """Whether a node could do it, by its own word."""
         order = self.order
         if isinstance(order, ProgramOrder):
-            able = offer.execution_class == FLOAT32
+            able = offer.execution_class == FLOAT32 and all(need.is_met(offer) for need in self.requirements)
         else:
-            able = any(served.model == order.model for served in offer.models)
-        placed = self.region in ("", offer.region) and self.device in ("", offer.device)
-        return able and placed and offer.memory_mb >= self.memory_mb
+            able = offer.memory_mb >= self.memory_mb and any(served.model == order.model for served in offer.models)
+        return able and self.is_placed(offer)
 
     def price_at(self, offer: Capability) -> int:
         """What a node that fits would ask, in micro-CYX."""
         if isinstance(self.order, ProgramOrder):
-            return max(1, -(-self.work_mflop // max(1, offer.mflop_per_s)) * offer.rate_micro_per_s)
+            computing_s = -(-self.work_mflop // max(1, offer.throughput(self.order.precision)))
+            return max(1, (computing_s + fetch_s(in_mb(self.data_bytes))) * offer.rate_micro_per_s)
         return next(one.cost(self.tokens) for one in offer.models if one.model == self.order.model)
 
     def going_on(self, leaf: int, state: str, blob: bytes) -> Wish:
@@ -116,8 +139,9 @@ class Wish:
             going_on = altered(order, first_batch=order.first_batch + leaf, first_outputs=state)
         work = max(1, self.work_mflop * going_on.units // order.units)
         budget = MicroCyx(self.budget * going_on.units // order.units)
+        price = MicroCyx(self.going_price * going_on.units // order.units)
         blobs = {cid: data for cid, data in {**self.blobs, state: blob}.items() if cid in going_on.blobs}
-        return replace(self, order=going_on, blobs=blobs, work_mflop=work, budget=budget)
+        return replace(self, order=going_on, blobs=blobs, work_mflop=work, budget=budget, going_price=price)
 
 
 @dataclass(frozen=True, slots=True)

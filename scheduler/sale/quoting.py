@@ -8,20 +8,32 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from ...protocol.contract import footprint
 from ...protocol.contract.accounts import Purse, Roll
 from ...protocol.contract.money import FEES_LAID, fee_least
+from ...protocol.contract.pools import pool_for
+from ...protocol.contract.statements import model_pool
 from ...protocol.errors import CyxError
 from ...protocol.evidence.ranking import MB, longest_ms, unit_ms
-from ...protocol.limits.trade import UNDERSTATED
+from ...protocol.limits.trade import (
+    FEE_PRICE_SLACK,
+    GPU_STARTS_IN_MS,
+    UNDERSTATED,
+    UPLINK_DEFAULT_BYTES_PER_S,
+    UPLOAD_MAX_S,
+)
+from ...protocol.limits.verification import SLICED_FROM_BYTES
 from ...protocol.messages.presence import ModelOffer
 from ...protocol.messages.trade import Announce, Bid, NoBid, Reason
+from ...protocol.order import AnyOrder, ProgramOrder
 from ...protocol.ports.compute import Attempt
 from ...protocol.units import JobId, NodeId, format_cyx
 
 
 @dataclass(frozen=True, slots=True)
 class Offer:
-    """What a node sells in one pool, right now. `mflop_per_s` turns the announced work into time."""
+    """What a node sells in one pool, right now. `mflop_per_s`, its throughput in the pool's precision, turns the
+    announced work into time. `memory_mb` is the free memory of the device that computes: RAM, or a GPU's VRAM."""
 
     kinds: frozenset[str]
     memory_mb: int
@@ -32,6 +44,8 @@ class Offer:
     model: ModelOffer | None = None  # whose pool it is
     away: str = ""  # why nothing is, for now
     device: str = "cpu"
+    uplink_bytes_per_s: int = UPLINK_DEFAULT_BYTES_PER_S
+    uses_hub: bool = True  # it fetches frozen weights from a hub
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +70,13 @@ class Unfit(CyxError):
         super().__init__(f"{reason.name}: {hint}")
 
 
+def pool_of_order(order: AnyOrder, work_mflop: int) -> bytes:
+    """The one pool in which an order may be sold, given its work in all."""
+    if isinstance(order, ProgramOrder):
+        return pool_for(order.precision, work_mflop, order.units).id
+    return model_pool(order.model)
+
+
 def judges(roll: Roll, slot: int, memory_mb: int, *parties: NodeId) -> int:
     """How many nodes could be drawn for a claim that needs this memory."""
     able = {place.key for place in roll.places if place.since <= slot <= place.until and place.memory_mb >= memory_mb}
@@ -63,22 +84,32 @@ def judges(roll: Roll, slot: int, memory_mb: int, *parties: NodeId) -> int:
 
 
 def quote(job: JobId, announce: Announce, offer: Offer, now: Situation) -> Bid | NoBid:
-    work_ms = max(1_000, announce.work_mflop * 1_000 // max(1, offer.mflop_per_s))
-    price = max(1, work_ms * offer.rate_micro_per_s // 1_000)
+    """The price is for the time in which the job holds the slot: fetching and computing. The time that is bid also
+    includes the upload for jurors and buyer, during which the next job may already run."""
+    compute_ms = max(1_000, announce.work_mflop * 1_000 // max(1, offer.mflop_per_s))
+    held_ms = compute_ms + 1_000 * footprint.fetch_s(announce.data_mb)
+    work_ms = held_ms + 1_000 * footprint.upload_s(announce.kind, announce.state_mb, offer.uplink_bytes_per_s)
+    price = max(1, held_ms * offer.rate_micro_per_s // 1_000)
     if offer.model is not None:  # of a conversation each unit is paid, whatever else was said of it
         price = offer.model.cost(announce.units if announce.kind == "converse" else announce.tokens)
     against = _against(announce, offer, now, price, work_ms)
     if against is not None or now.own is None:
         reason, hint = against or (Reason.STAKE, "no purse")
         return NoBid(job=job, reason=reason, hint=hint)
-    own = now.own
-    return Bid(job=job, price=price, starts_in_ms=0, work_ms=work_ms, done=own.done, failed=own.failed)
+    own, starts_in_ms = now.own, GPU_STARTS_IN_MS if offer.device == "cuda" and offer.model is None else 0
+    return Bid(job=job, price=price, starts_in_ms=starts_in_ms, work_ms=work_ms, done=own.done, failed=own.failed)
 
 
 def _against(announce: Announce, offer: Offer, now: Situation, price: int, work_ms: int) -> tuple[Reason, str] | None:
     """The first reason not to bid, with what the buyer could do about it."""
-    least = fee_least(announce.state_mb, announce.judged_mb, announce.work_mflop, announce.units, announce.kind)
-    both, memory_mb = price + FEES_LAID * announce.fee, announce.memory_mb
+    least = fee_least(
+        announce.state_mb, announce.judged_mb, announce.work_mflop, announce.units, announce.kind,
+        pool=announce.pool, hub_mb=announce.hub_mb, price=price // FEE_PRICE_SLACK,
+    )  # fmt: skip
+    both, memory = price + FEES_LAID * announce.fee, "GPU memory" if offer.device == "cuda" else "memory"
+    disk_mb = footprint.disk_mb(announce.kind, announce.data_mb, announce.state_mb, announce.units)
+    upload_s = footprint.upload_s(announce.kind, announce.state_mb, offer.uplink_bytes_per_s)
+    uplink = f"this node's uplink of {footprint.mbit_text(offer.uplink_bytes_per_s)}"
     stake = 0 if now.own is None else now.own.free_stake
     for_minutes = f", for {-(-now.free_in_s // 60)} minutes or so" if now.free_in_s else ""
     checks = (
@@ -88,11 +119,21 @@ def _against(announce: Announce, offer: Offer, now: Situation, price: int, work_
         (announce.kind not in offer.kinds, Reason.MODEL, f"no {announce.kind} jobs here"),
         (announce.region not in ("", offer.region), Reason.REGION, f"this node is in {offer.region or 'no region'}"),
         (announce.device not in ("", offer.device), Reason.DEVICE, f"this node computes on {offer.device}"),
-        (memory_mb + announce.data_mb > offer.memory_mb, Reason.MEMORY, f"{offer.memory_mb} MB for work and data"),
-        (max(1, announce.data_mb + 2 * announce.state_mb) > offer.disk_mb, Reason.DISK, f"{offer.disk_mb} MB are free"),
-        (announce.fee < least, Reason.FEE, f"a juror needs {format_cyx(least)} CYX for such data and units"),
+        (announce.hub_mb > 0 and not offer.uses_hub, Reason.MODEL, "this node fetches no weights from a hub"),
+        (
+            announce.memory_mb > offer.memory_mb,
+            Reason.MEMORY,
+            f"{announce.memory_mb} MB of {memory} are needed, {offer.memory_mb} MB are free",
+        ),
+        (disk_mb > offer.disk_mb, Reason.DISK, f"{disk_mb} MB of disk are needed, {offer.disk_mb} MB are free"),
+        (
+            upload_s > UPLOAD_MAX_S,
+            Reason.SLOW,
+            f"{uplink} needs {upload_s} s for the states, {UPLOAD_MAX_S} s are allowed",
+        ),
         (work_ms > longest_ms(announce), Reason.SLOW, f"it would take {work_ms // 1_000} s here, which no bid may"),
         (price > announce.price_limit, Reason.PRICE, f"from {format_cyx(price)} CYX here"),
+        (announce.fee < least, Reason.FEE, f"a juror needs {format_cyx(least)} CYX for such data and units"),
         (now.buyer.balance < both, Reason.PURSE, f"{format_cyx(both)} CYX are needed, with {FEES_LAID} fees"),
         (stake < both, Reason.STAKE, f"{format_cyx(stake)} CYX of stake are free here"),
         (
@@ -110,12 +151,17 @@ def objection(announce: Announce, attempt: Attempt) -> str:
         return attempt.objection
     if attempt.state_bytes > max(1, announce.state_mb) * MB:
         return f"a state has {attempt.state_bytes / MB:.1f} MB, and {announce.state_mb} were announced"
+    if footprint.is_sliced(announce.kind, announce.state_mb) and attempt.state_bytes <= SLICED_FROM_BYTES:
+        # jurors would fetch whole states for the fee of slices
+        return f"a state has only {attempt.state_bytes / MB:.1f} MB, and {announce.state_mb} were announced"
     if attempt.judged_bytes > max(1, announce.judged_mb) * MB:
         needed_mb = attempt.judged_bytes / MB
         return f"a juror needs {needed_mb:.1f} MB of the data, and {announce.judged_mb} were announced"
     if attempt.tokens > announce.tokens:
         return f"it may take {attempt.tokens} tokens, and {announce.tokens} were announced"
     more, than = UNDERSTATED
+    if attempt.memory_bytes * than > max(1, announce.memory_mb) * MB * more:
+        return f"it needs {attempt.memory_bytes // MB} MB of memory, and {announce.memory_mb} were announced"
     if attempt.work_mflop * than > announce.work_mflop * more + than:
         return f"it needs {attempt.work_mflop} MFLOP, and {announce.work_mflop} were announced"
     return ""

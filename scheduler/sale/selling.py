@@ -36,7 +36,7 @@ from ..wire.protocols import STARTED
 from ..wire.supervision import plain_nursery, supervised
 from ..wire.wire import Wire
 from .floor import Floor
-from .quoting import Unfit, objection, too_slow
+from .quoting import Unfit, objection, pool_of_order, too_slow
 from .shop import Shop
 
 OURS = (Reason.BUSY, Reason.MEMORY, Reason.STAKE, Reason.DRAINING, Reason.DISK)
@@ -76,7 +76,7 @@ class Selling:
         if bid.sender != party.me or bid.message.job != job or job in self._tried or job in self.shop.holders:
             return
         audited = audit(signed.raw, genesis, party.ledger.program)
-        if audited.announce.pool not in self.shop.compute.pools:
+        if audited.announce.pool not in self.shop.pools:
             return
         self._tried[job] = None
         party.nursery.start_soon(supervised, job, self._take, audited)
@@ -130,7 +130,7 @@ class Selling:
             async with self.shop.compute.work(order) as session:
                 attempt = await session.attempt()
                 patience.deadline = math.inf
-                if award.announce.pool not in self.shop.compute.pools:
+                if award.announce.pool not in self.shop.pools:
                     raise Unfit(Reason.DRAINING, "the model is not served here any more")
                 if against := objection(award.announce, attempt):
                     # whether a prompt fits a model nobody knows who lacks its tokenizer
@@ -189,6 +189,8 @@ async def fetch(wire: Wire, data: DataService, award: AwardAudit) -> Order:
                 raise RemoteError(f"the order is not of kind {announce.kind}, which was announced")
             if not isinstance(order, ConversationOrder) and order.units != announce.units:
                 raise RemoteError(f"the order has {order.units} units, and {announce.units} were announced")
+            if pool_of_order(order, announce.work_mflop) != announce.pool:
+                raise RemoteError("the order belongs to another pool than was announced: other jurors must judge it")
             return await gather_order(data, job, encoded, sources, most=announce.data_mb * MB)
         except (Refusal, TransientError) as error:
             # without the order: a buyer that cancels is no cheat, nor is a broken line

@@ -4,9 +4,9 @@ Bids hold no room. Gossip may lose one, and a buyer that still announces has non
 ever more seldom. What strangers can make a node hold by announces: PURSES_READ_AT_ONCE looks at the chain at a time,
 and JOBS_HEARD_MAX names of jobs (200 KB) for each node. Who is in a hurry asks again a second later.
 
-The price follows from the pace at which this machine does trainings. Who thinks too well of itself wins what it cannot
-keep, and who thinks too little of itself is too dear for everybody. An order can be built to be slower than its price
-tag says, so what jobs show is believed within bounds and for an hour: nobody prices a competitor out for good.
+The price follows from the pace at which this machine trains in the job's precision. Who thinks too well of itself wins
+what it cannot keep, and who thinks too little of itself is too dear for everybody. An order can be built to be slower
+than its price tag says, so what jobs show is believed within bounds and for an hour: nobody prices a competitor out.
 """
 
 from __future__ import annotations
@@ -19,7 +19,9 @@ import msgspec
 import structlog
 import trio
 
+from ...protocol import stored
 from ...protocol.contract.accounts import Purse, Roll
+from ...protocol.contract.pools import PROGRAM_POOLS, pools_for, precision_of
 from ...protocol.contract.statements import job_id
 from ...protocol.envelope.envelope import Signed
 from ...protocol.envelope.gossip import trade_topic
@@ -30,7 +32,9 @@ from ...protocol.limits.conversation import TALKS_MAX
 from ...protocol.messages.trade import Announce, Bid, NoBid, Reason
 from ...protocol.ports.compute import Compute
 from ...protocol.ports.machine import Clock, Journal
-from ...protocol.units import JobId, JobKind, NodeId, base58
+from ...protocol.precision import PRECISIONS
+from ...protocol.slots import SlotKind
+from ...protocol.units import JobId, JobKind, NodeId, Precision, base58
 from ..wire.party import Party
 from ..wire.supervision import supervised
 from .ignored import Ignored
@@ -54,39 +58,60 @@ class Known(msgspec.Struct, frozen=True):
 
 @dataclass(slots=True)
 class Pace:
-    """`assumed` counts until the machine has measured itself; a journal remembers what it did."""
+    """The throughput of a node's slot in each precision. `assumed` counts until the machine has measured itself, and a
+    precision that is not measured goes by float32. A journal remembers the figures for each kind of `device`."""
 
     journal: Journal
     clock: Clock
     assumed: int
-    _known: Known = field(init=False)
+    device: SlotKind = "cpu"
+    _known: dict[Precision, Known] = field(init=False)
 
     def __post_init__(self) -> None:
-        kept = self.journal.get(PACE)
-        self._known = msgspec.msgpack.decode(kept, type=Known) if kept else Known(self.assumed, self.assumed)
+        kept = {precision: self.journal.get(self._key(precision)) for precision in PRECISIONS}
+        self._known = {
+            precision: stored.decode(raw, Known, "measured throughput") for precision, raw in kept.items() if raw
+        }
 
     @property
     def mflop_per_s(self) -> int:
-        """What bids go by."""
-        known = self._known
-        return known.shown if self.clock.unix_ms() < known.until_ms else known.measured
+        """What bids in float32 go by."""
+        return self.current("float32")
 
-    def measured(self, mflop_per_s: int) -> None:
-        self._keep(Known(mflop_per_s, mflop_per_s))
+    def current(self, precision: Precision) -> int:
+        """What bids go by: the measurement, corrected by recent jobs."""
+        known = self._known.get(precision)
+        return known.shown if known is not None and self.clock.unix_ms() < known.until_ms else self.baseline(precision)
+
+    def baseline(self, precision: Precision) -> int:
+        """The measurement alone. Pools go by it, so that no order can push a node into one or out of it."""
+        known = self._known.get(precision) or self._known.get("float32")
+        return self.assumed if known is None else known.measured
+
+    def is_measured(self, precision: Precision) -> bool:
+        return precision in self._known
+
+    def measured(self, mflop_per_s: int, precision: Precision = "float32") -> None:
+        self._keep(precision, Known(mflop_per_s, mflop_per_s))
 
     def show(self, announce: Announce, units: int, took_ms: int, work_mflop: int = 0) -> None:
         """So many units of a job took so long, whatever else this machine did meanwhile. `work_mflop` is that of all
         units where it is known better than announced. Half of the way to what a training shows is believed."""
-        if announce.kind == "train" and units and took_ms >= SHOWN_LEAST_MS:
+        precision = precision_of(announce.pool)
+        if precision is not None and announce.kind == "train" and units and took_ms >= SHOWN_LEAST_MS:
             seen = 1_000 * (work_mflop or announce.work_mflop) * units // (announce.units * took_ms)
-            measured = self._known.measured
+            measured = self.baseline(precision)
             seen = max(measured // limits.PACE_WRONG_MOST, min(measured * limits.PACE_WRONG_MOST, seen))
             until_ms = self.clock.unix_ms() + round(1_000 * limits.PACE_SHOWN_S)
-            self._keep(Known(measured, max(1, (self.mflop_per_s + seen) // 2), until_ms))
+            self._keep(precision, Known(measured, max(1, (self.current(precision) + seen) // 2), until_ms))
 
-    def _keep(self, known: Known) -> None:
-        self._known = known
-        self.journal.note(PACE, msgspec.msgpack.encode(known))
+    def _keep(self, precision: Precision, known: Known) -> None:
+        self._known[precision] = known
+        self.journal.note(self._key(precision), stored.encode(known))
+
+    def _key(self, precision: Precision) -> bytes:
+        usual = (self.device, precision) == ("cpu", "float32")
+        return PACE if usual else PACE + f"/{self.device}/{precision}".encode()
 
 
 @dataclass(slots=True)
@@ -121,6 +146,18 @@ class Shop:
     @property
     def busy(self) -> bool:
         return bool(self.holders)
+
+    @property
+    def pools(self) -> tuple[bytes, ...]:
+        """All in which this node can work now: float32, then its models, then those that its slot qualifies for."""
+        own = self.compute.pools
+        if PROGRAM_POOLS.keys().isdisjoint(own):
+            return own
+        supported = self.compute.slots[0].precisions
+        qualified = pools_for(
+            {precision: self.pace.baseline(precision) for precision in PRECISIONS if precision in supported}
+        )
+        return tuple(dict.fromkeys((*own, *qualified)))
 
     def has_room(self, kind: str, pool: bytes) -> bool:
         """For one more job. Conversations alone bear others beside them, as many as their model has at once."""
@@ -206,6 +243,7 @@ class Shop:
 
     async def quote(self, job: JobId, announce: Announce, buyer: NodeId, *, busy: bool) -> Bid | NoBid | None:
         """What we say to an announce. None: the chain shows no purse of the buyer, at least not yet."""
+        offer = self.offer(announce.pool)  # at once: after an award the job's own data is about to take disk space
         purse = await self._purse(buyer)
         if purse is None:
             return None
@@ -217,7 +255,7 @@ class Shop:
         own, ignored_s = await self._purse(self.party.me), self.ignored[announce.kind].left_s(buyer, self.now_ms())
         free_in_s = max(0, self.free_at_ms - self.party.wire.clock.unix_ms()) // 1_000
         situation = Situation(purse, own, able, self.judges_least, busy, ignored_s, free_in_s)
-        return quote(job, announce, self.offer(announce.pool), situation)
+        return quote(job, announce, offer, situation)
 
     async def _purse(self, owner: NodeId) -> Purse | None:
         """One that is there is read once a second, however many jobs its owner announces; one that is not, always."""

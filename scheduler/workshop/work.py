@@ -35,7 +35,7 @@ from ..data.service import ask_order
 from ..deal.bench import Bench, redraw, seat
 from ..deal.cases import Cases
 from ..deal.office import Office, log, pauses
-from ..deal.panel import Panel
+from ..deal.panel import Panel, judging_allowance_s
 from ..wire.protocols import ACCEPT, CLAIMED
 from ..wire.supervision import plain_nursery
 from .workshop import Reports, Workshop
@@ -191,7 +191,7 @@ class Work:
         """As soon as they can be shown the states."""
         nursery.start_soon(self._keep_showing)
         await self._restored()
-        panel = Panel(contract.jury, contract.draw, Kind.RIGHT)
+        panel = Panel(contract.jury, contract.draw, Kind.RIGHT, slow_s=judging_allowance_s(contract.terms))
         bench = Bench(self.office, contract, panel, self.cases.of(self.job).file)
         nursery.start_soon(bench.run)
         return bench

@@ -9,15 +9,33 @@ from __future__ import annotations
 from typing import Literal
 
 from . import protocol1
-from .protocol1 import Terms, pool_id
+from .protocol1 import Bid, Signed, Terms, Uint32, pool_id
 
 BF16_POOLS = frozenset({pool_id("bf16"), pool_id("bf16-large")})
+LARGE_POOLS = frozenset({pool_id("float32-large"), pool_id("bf16-large")})
+
+
+class Announce(protocol1.Announce, frozen=True):
+    data_mb: Uint32
+    state_mb: Uint32
 
 
 class Rules(protocol1.Rules):
-    """Adds pools in which jobs are computed in bf16."""
+    """Adds pools in which jobs are computed in bf16, pools for large jobs, and time for transfers in a bid."""
 
     version = 2
+
+    def open_announce(self, raw: bytes, genesis: bytes) -> Signed[protocol1.Announce]:
+        opened = self.open(raw, genesis, Announce)
+        return Signed(opened.sender, opened.message)
+
+    def counts(self, announce: protocol1.Announce, bid: Bid) -> bool:
+        """At most ten times slower than the slowest node of the pool, and up to an hour more for transfers."""
+        assert isinstance(announce, Announce)
+        speed = 250_000 if announce.pool in LARGE_POOLS else 5_000
+        transfers_s = min(3_600, announce.data_mb // 10 + 40 * max(0, announce.state_mb - 1))
+        longest_ms = max(60_000, 10_000 * announce.work_mflop // speed) + 1_000 * transfers_s
+        return bid.price <= announce.price_limit and bid.work_ms <= longest_ms
 
     def precision(self, terms: Terms) -> Literal["float32", "bf16"]:
         return "bf16" if terms.pool in BF16_POOLS else "float32"

@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
 import trio
+from msgspec.structs import replace
 
 from cyxnode.protocol.contract.statements import FLOAT32
+from cyxnode.protocol.messages.presence import Capability
 from cyxnode.protocol.units import MicroCyx, NodeId
 from cyxnode.scheduler.requester import BuyerService
 from node_world import wish
+
+CPU = Capability(
+    sequence=1, sent_at_ms=1, execution_class=FLOAT32, device="cpu", memory_mb=64_000, sandbox="", rate_micro_per_s=1,
+    mflop_per_s=5_000, region="", version="", addresses=(), disk_mb=1_000, uplink_kb_per_s=2_500,
+)  # fmt: skip
 
 
 class Nodes:
@@ -23,12 +29,8 @@ class Nodes:
     def is_fresh(self, execution_class: bytes) -> bool:
         return True
 
-    def alive(self) -> dict[NodeId, Any]:
-        able = {"execution_class": FLOAT32, "memory_mb": 64_000, "region": "", "device": "cpu", "mflop_per_s": 5_000}
-        return {
-            NodeId(bytes([at]) * 32): SimpleNamespace(**able, rate_micro_per_s=rate)
-            for at, rate in enumerate(self.rates)
-        }
+    def alive(self, execution_class: bytes = b"") -> dict[NodeId, Any]:
+        return {NodeId(bytes([at]) * 32): replace(CPU, rate_micro_per_s=rate) for at, rate in enumerate(self.rates)}
 
 
 @pytest.mark.parametrize(

@@ -10,6 +10,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from cyxnode.protocol.contract.statements import model_pool
 from cyxnode.protocol.errors import CyxError, ExecutionFailed, TransientError
 from cyxnode.protocol.limits.trade import EMPTY_AWARDS_MAX, IGNORED_MAX
 from cyxnode.protocol.order import ConversationOrder, encode_order, order_hash
@@ -19,9 +20,10 @@ from cyxnode.scheduler.chronicle.facts import Declined
 from cyxnode.scheduler.sale.buyer import Sold
 from cyxnode.scheduler.sale.buying import Buying
 from cyxnode.scheduler.sale.ignored import Ignored
-from sale_world import POOL, Seller, announce, sale, world
+from sale_world import Seller, announce, sale, world
 
 ONE = NodeId(b"1" * 32)
+POOL = model_pool(bytes(32))
 
 
 def test_who_deceives_us_is_ignored_for_ten_minutes() -> None:
@@ -85,7 +87,7 @@ async def test_nor_when_our_model_has_gone_since_we_bid(autojump_clock: MockCloc
 async def talking() -> AsyncIterator[tuple[Seller, Buying]]:
     """Who sells conversations alone, and a buyer."""
     async with world() as made:
-        seller = await made.seller()
+        seller = await made.seller(pool=POOL)
         offer = replace(seller.shop.offer(POOL), kinds=frozenset(("converse",)))
         seller.shop.offer = lambda _: offer
         yield seller, await made.buyer()
@@ -94,7 +96,7 @@ async def talking() -> AsyncIterator[tuple[Seller, Buying]]:
 async def declined(buyer: Buying, number: int) -> list[str]:
     """What the seller says within 5 s of an award."""
     order = encode_order(ConversationOrder(model=bytes(32), secret=bytes(32)))
-    one, news = sale(buyer, announce(number, kind="converse", spec_hash=order_hash(order), data_mb=0), order)
+    one, news = sale(buyer, announce(number, kind="converse", pool=POOL, spec_hash=order_hash(order), data_mb=0), order)
     with trio.move_on_after(5):
         await one.run()
     return [fact.hint for _, fact in news if isinstance(fact, Declined)]

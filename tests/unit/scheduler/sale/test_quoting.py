@@ -64,7 +64,7 @@ def test_text_costs_what_its_model_says() -> None:
         (Reason.MODEL, {"kind": "infer"}, {}, {}),
         (Reason.REGION, {"region": "us"}, {}, {}),
         (Reason.DEVICE, {"device": "cuda"}, {}, {}),
-        (Reason.MEMORY, {"memory_mb": 7_999, "data_mb": 2}, {}, {}),
+        (Reason.MEMORY, {"memory_mb": 8_001}, {}, {}),
         (Reason.DISK, {"state_mb": 25_000, "fee": 900 * CYX}, {}, {}),
         (Reason.DISK, {"kind": "infer", "data_mb": 0, "state_mb": 0}, {"kinds": {"infer"}, "disk_mb": 0}, {}),
         (Reason.FEE, {"fee": FEE - 1}, {}, {}),
@@ -87,7 +87,7 @@ def test_each_reason_against_a_bid(
 def test_the_bounds_themselves_are_good_enough() -> None:
     both = CYX + 5 * FEE
     exact = replace(NOW, buyer=purse(b"b", both), own=purse(b"w", both))
-    assert isinstance(quote(JOB, announce(price_limit=CYX, memory_mb=7_999, region="eu"), OFFER, exact), Bid)
+    assert isinstance(quote(JOB, announce(price_limit=CYX, memory_mb=8_000, region="eu"), OFFER, exact), Bid)
 
 
 def test_only_nodes_that_are_there_with_the_memory_and_no_party_could_judge() -> None:
