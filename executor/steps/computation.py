@@ -54,7 +54,7 @@ class Computation:
         self._evaluated = program.evaluation.rows
         self._batch_size = program.training.rows
         self._per_epoch = len(checked.train) // (self._batch_size * self.order.accumulation)
-        self.layout = Layout(_example(checked, device), device)
+        self.layout = Layout(_example(checked), device)
         self.first: State = self.layout.load(checked.first_state, fresh=self.order.first_step == 0)
         """The state that the order begins with."""
         self._recipe = Recipe(self.order)
@@ -209,12 +209,12 @@ class Computation:
             raise at_fault(error, "the evaluation") from None
 
 
-def _example(checked: CheckedOrder, device: torch.device) -> dict[str, Tensor]:
+def _example(checked: CheckedOrder) -> dict[str, Tensor]:
     """A state without numbers, for names, types and shapes."""
     slots = "wm" if checked.order.optimizer == "sgd" else "wmv"
     found: dict[str, Tensor] = {}
     for held in checked.program.document.tensors:
-        empty = torch.zeros(held.shape, dtype=getattr(torch, held.dtype), device=device)
+        empty = torch.empty(held.shape, dtype=getattr(torch, held.dtype), device="meta")
         if held.kind == "trained":
             found |= {f"{slot}.{held.name}": empty for slot in slots}
         elif held.kind == "written":

@@ -8,6 +8,7 @@ numbers and nothing else.
 from __future__ import annotations
 
 import math
+from collections.abc import Iterable, Iterator
 from typing import cast
 
 import numpy as np
@@ -18,15 +19,18 @@ from torch import Tensor
 from torch._utils import _flatten_dense_tensors, _unflatten_dense_tensors
 
 from ...protocol.errors import RemoteError
-from ...protocol.tree import STATE, Part, PartHashes, part_hash
-from ..data.tensors import BFLOAT16, Array
+from ...protocol.tree import SHARED_FROM_BYTES, STATE, Part, PartHashes
+from ..data.scratch import in_pieces
+from ..data.tensors import BFLOAT16, TYPES, Array
+from ..device.transfers import byte_view
+from ..limits import PIECE_MAX_BYTES
 from .model import State
 
 MOMENTS = Part.MOMENTS, Part.SQUARES
 
 
 class Layout:
-    """Names, types and shapes of one model's states."""
+    """Names, types and shapes of one model's states. The tensors of `example` may lie on the meta device."""
 
     def __init__(self, example: State, device: torch.device) -> None:
         self._device = device
@@ -35,11 +39,19 @@ class Layout:
             for part in STATE
         }
         self._sizes = {part: sum(each.nbytes for each in table.values()) for part, table in self._examples.items()}
+        self._float_buffers: dict[torch.dtype, list[str]] = {}
+        for name, buffer in self._examples[Part.BUFFERS].items():
+            if buffer.is_floating_point():
+                self._float_buffers.setdefault(buffer.dtype, []).append(name)
 
     @property
     def state_bytes(self) -> int:
         """Size of a whole state."""
         return sum(self._sizes.values())
+
+    def part_bytes(self, part: Part) -> int:
+        """Size of one part."""
+        return self._sizes[part]
 
     def names(self, part: Part) -> list[str]:
         """The tensors of a part, in order."""
@@ -64,9 +76,21 @@ class Layout:
         table, flat = {name: state[name] for name in self._examples[part]}, self.join(state, part)
         return flat, table if table and next(iter(table.values()))._base is flat else self.split(part, flat)
 
+    def flat(self, state: State, part: Part) -> Tensor:
+        """One part as a flat tensor on the device. Buffers have mixed types, so they are copied together as bytes."""
+        if part is not Part.BUFFERS or not self._examples[part]:
+            return self.join(state, part)
+        return torch.cat([byte_view(state[name]) for name in self._examples[part]])
+
+    def pieces(self, state: State, part: Part) -> Iterator[memoryview]:
+        """The bytes of one part, a few MiB at a time. On the CPU they are views of the state."""
+        flat = self.flat(state, part)
+        for piece in torch.split(flat, PIECE_MAX_BYTES // flat.element_size()):
+            yield bytes_of(piece)
+
     def write(self, state: State, part: Part) -> bytes:
         """The bytes of one part."""
-        return b"".join(self._pieces(state, part))
+        return b"".join(self.pieces(state, part))
 
     def read(self, part: Part, data: bytes | memoryview) -> dict[str, Tensor]:
         """One part from a stranger's bytes, whatever numbers they hold. Raises RemoteError."""
@@ -76,7 +100,7 @@ class Layout:
             return self.split(part, place(np.frombuffer(data, "<f4"), self._device))
         found, first = {}, 0
         for name, example in self._examples[part].items():
-            kind = _little(example)
+            kind = TYPES[str(example.dtype).removeprefix("torch.")]
             numbers = np.frombuffer(data, kind, example.numel(), first).reshape(example.shape)
             found[name] = place(numbers, self._device)
             first += example.nbytes
@@ -84,14 +108,15 @@ class Layout:
 
     def hashes(self, state: State) -> PartHashes:
         """What the leaf of a state covers."""
-        # a graphics card leaves the processor idle
-        threads = torch.get_num_threads() if self._device.type == "cpu" else blake3.AUTO
-        return PartHashes(*(part_hash(self._joined(state, part), threads) for part in STATE))
+        threads = torch.get_num_threads() if self._device.type == "cpu" else blake3.AUTO  # a GPU leaves the CPU idle
+        return PartHashes(*(hash_pieces(self.pieces(state, part), threads) for part in STATE))
 
     def save(self, state: State, *, fresh: bool = False) -> bytes:
         """A whole state as one blob, whose CID an order names that goes on from it. The moments of a `fresh` one are
         zero, and left out."""
-        return b"".join(self.write(state, part) for part in STATE if not (fresh and part in MOMENTS))
+        return b"".join(
+            piece for part in STATE if not (fresh and part in MOMENTS) for piece in self.pieces(state, part)
+        )
 
     def load(self, data: bytes | memoryview, *, fresh: bool = False) -> dict[str, Tensor]:
         """What `save` wrote, perhaps a stranger's. Raises RemoteError."""
@@ -99,28 +124,28 @@ class Layout:
         if len(data) != wanted:
             raise RemoteError(f"a state of this model has {wanted} bytes, not {len(data)}")
         state: dict[str, Tensor] = {}
-        first = 0
+        first, data = 0, memoryview(data)
         for part in STATE:
             if fresh and part in MOMENTS:
-                state |= {name: torch.zeros_like(example) for name, example in self._examples[part].items()}
+                state |= self.split(part, torch.zeros(self._sizes[part] // 4, device=self._device))
                 continue
             last = first + self._sizes[part]
             state |= self.read(part, data[first:last])
             first = last
-        if not all(map(is_finite, state.values())):
+        if not all(map(is_finite, self.floats(state, STATE))):
             raise RemoteError("the state holds NaN or infinity")
         return state
 
-    def _joined(self, state: State, part: Part) -> bytes | memoryview:
-        """The bytes of a part, copied only where they lie in several places."""
-        if part is Part.BUFFERS:
-            return self.write(state, part)
-        return _bytes_of(self.join(state, part))
-
-    def _pieces(self, state: State, part: Part) -> list[memoryview]:
-        if part is not Part.BUFFERS:
-            return [_bytes_of(self.join(state, part))]
-        return [_bytes_of(state[name]) for name in self._examples[part]]
+    def floats(self, state: State, parts: Iterable[Part]) -> list[Tensor]:
+        """All floating-point numbers of some parts in a few flat tensors, none of them empty."""
+        found = []
+        for part in parts:
+            if part is not Part.BUFFERS:
+                found.append(self.join(state, part))
+                continue
+            for names in self._float_buffers.values():
+                found.append(_flatten_dense_tensors([state[name] for name in names]).detach())  # type: ignore[no-untyped-call]
+        return [tensor for tensor in found if tensor.numel()]
 
 
 def _whole(pieces: list[Tensor]) -> Tensor | None:
@@ -133,20 +158,31 @@ def _whole(pieces: list[Tensor]) -> Tensor | None:
     return whole if whole is not None and whole.shape == (first,) and whole.storage_offset() == 0 else None
 
 
-def _little(example: Tensor) -> np.dtype[np.generic]:
-    return example.new_empty(0, device="cpu").numpy().dtype.newbyteorder("<")
+def bytes_of(values: Tensor) -> memoryview:
+    """The bytes of a tensor on the host. A contiguous CPU tensor is not copied."""
+    return byte_view(values).cpu().numpy().data
 
 
-def _bytes_of(values: Tensor) -> memoryview:
-    array = array_of(values)
-    return array.astype(array.dtype.newbyteorder("<"), copy=False).reshape(-1).view(np.uint8).data
+def hash_pieces(pieces: Iterable[memoryview], threads: int) -> bytes:
+    """The hash of a part that comes in pieces, as `part_hash` gives it for the whole."""
+    hasher = None
+    for piece in pieces:
+        hasher = hasher or blake3(max_threads=threads if len(piece) >= SHARED_FROM_BYTES else 1)
+        hasher.update(piece)
+    return (hasher or blake3()).digest()
 
 
 def place(array: Array, device: torch.device) -> Tensor:
     """Copy into memory that torch has allocated and aligned: kernels may choose by alignment."""
     if array.dtype == BFLOAT16:
         return place(array.view(np.int16), device).view(torch.bfloat16)
-    tensor = torch.from_numpy(np.empty(0, array.dtype.newbyteorder("="))).new_empty(array.shape)
+    kind = torch.from_numpy(np.empty(0, array.dtype.newbyteorder("=")))
+    if device.type != "cpu" and array.nbytes > PIECE_MAX_BYTES and len(array) > 1:
+        tensor = torch.empty(array.shape, dtype=kind.dtype, device=device)
+        for rows in in_pieces(array):  # the host never holds a second copy of the whole
+            tensor[rows].copy_(place(array[rows], kind.device))
+        return tensor
+    tensor = kind.new_empty(array.shape)
     tensor.numpy()[...] = array
     return tensor.to(device)
 

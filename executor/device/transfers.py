@@ -1,0 +1,118 @@
+"""Asynchronous copies between the host and a device. All use of streams, events and pinned memory is here.
+
+Any device whose torch module has `Event` and `Stream`, as `torch.cuda` has, gets asynchronous copies. On another
+accelerator the same calls block, and on the CPU they copy nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import cache
+from typing import Any
+
+import torch
+from torch import Tensor
+
+PINNED_PIECE_BYTES = 64 * 1024**2
+"""torch rounds a pinned allocation up to a power of two, so large tensors are downloaded in pieces of this size."""
+
+
+class Download:
+    """Host memory that the device is writing to. Without an event the copy is complete."""
+
+    def __init__(self, pieces: list[list[Tensor]], event: Any = None) -> None:
+        self._pieces, self.event = pieces, event
+
+    def done(self) -> bool:
+        """Whether the copy is complete. Never waits."""
+        return self.event is None or bool(self.event.query())
+
+    def result(self) -> list[list[Tensor]]:
+        """The pieces of each tensor. Waits for the copy if it is not complete."""
+        if not self.done():
+            self.event.synchronize()
+        return self._pieces
+
+    def ms_since(self, earlier: Download) -> float:
+        """Device time between two complete downloads of `Transfers.download_in_order`."""
+        return 0.0 if self.event is None else float(earlier.event.elapsed_time(self.event))
+
+
+class Transfers:
+    """Copies to and from one device. The compute stream is torch's current stream."""
+
+    def __init__(self, device: torch.device) -> None:
+        self._device = device
+        module = None if device.type == "cpu" else torch.get_device_module(device)
+        self._runtime: Any = module if hasattr(module, "Event") else None
+        if self._runtime is not None:
+            # two streams, or a batch would queue behind a checkpoint of several GB
+            self._uploads, self._downloads = self._runtime.Stream(device), self._runtime.Stream(device)
+
+    def host_empty(self, shape: Sequence[int], dtype: torch.dtype) -> Tensor:
+        """Host memory for one copy, pinned if that helps. torch reuses it only when the copy is complete."""
+        if self._runtime is None:
+            return torch.empty(shape, dtype=dtype)
+        if self._device.type == "cuda":
+            return torch.empty(shape, dtype=dtype, pin_memory=True)
+        pinned: Tensor = self._runtime.empty_pinned(shape, dtype)
+        return pinned
+
+    def upload(self, tensors: Sequence[Tensor]) -> list[Tensor]:
+        """Copy tensors from `host_empty` to the device, beside the work that is already queued there."""
+        if self._runtime is None:
+            return [tensor.to(self._device) for tensor in tensors]
+        compute = self._runtime.current_stream(self._device)
+        with self._runtime.stream(self._uploads):
+            uploaded = [tensor.to(self._device, non_blocking=True) for tensor in tensors]
+        compute.wait_stream(self._uploads)
+        for tensor in uploaded:
+            tensor.record_stream(compute)  # or the next upload could reuse its memory while a step still reads it
+        return uploaded
+
+    def download_in_order(self, tensor: Tensor) -> Download:
+        """Copy a small tensor in one piece, on the compute stream: later work may overwrite it."""
+        if self._runtime is None:
+            return Download([[tensor.cpu()]])
+        host = self._copy_to_host(tensor)
+        return Download([[host]], self._event(self._runtime.current_stream(self._device)))
+
+    def download_beside(self, tensors: Sequence[Tensor]) -> Download:
+        """Copy flat tensors while later work goes on. That work must not write to them before `order_after`."""
+        if self._runtime is None:
+            return Download([[tensor.cpu()] for tensor in tensors])
+        self._downloads.wait_stream(self._runtime.current_stream(self._device))
+        with self._runtime.stream(self._downloads):
+            pieces = [[self._copy_to_host(piece) for piece in _pieces(tensor)] for tensor in tensors]
+        for tensor in tensors:
+            tensor.record_stream(self._downloads)
+        return Download(pieces, self._event(self._downloads))
+
+    def order_after(self, download: Download) -> None:
+        """Make the compute stream wait for a download. The host does not wait."""
+        if download.event is not None:
+            self._runtime.current_stream(self._device).wait_event(download.event)
+
+    def _copy_to_host(self, tensor: Tensor) -> Tensor:
+        return self.host_empty(tensor.shape, tensor.dtype).copy_(tensor, non_blocking=True)
+
+    def _event(self, stream: Any) -> Any:
+        event = self._runtime.Event(enable_timing=True, blocking=True)  # blocking: a thread that waits does not spin
+        event.record(stream)
+        return event
+
+
+def _pieces(tensor: Tensor) -> Sequence[Tensor]:
+    return torch.split(tensor, PINNED_PIECE_BYTES // tensor.element_size()) if tensor.numel() else ()
+
+
+@cache
+def transfers_for(device: torch.device) -> Transfers:
+    """One per device and process, because torch keeps a pool of memory for each stream."""
+    return Transfers(device)
+
+
+def byte_view(tensor: Tensor) -> Tensor:
+    """A tensor's bytes as flat uint8. Only a tensor that is not contiguous is copied."""
+    flat = tensor.detach().contiguous()
+    return flat.as_strided((flat.numel(),), (1,)).view(torch.uint8)

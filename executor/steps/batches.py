@@ -1,0 +1,75 @@
+"""The training batches of an order, which follow from the step's number alone."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import contextmanager
+
+import numpy as np
+import torch
+from numpy.typing import NDArray
+from torch import Tensor
+
+from ..data.examples import Examples
+from ..data.shuffle import permutation
+from ..data.tensors import type_name
+from ..device.transfers import byte_view, transfers_for
+from .order import CheckedOrder
+
+Batch = dict[str, Tensor]
+
+
+def gather(examples: Examples, rows: NDArray[np.int64], device: torch.device) -> Batch:
+    """Some rows of every column, in host memory from which `upload` can copy them to `device`."""
+    examples.need(rows)
+    transfers, batch = transfers_for(device), {}
+    for name, column in examples.columns.items():
+        shape = (len(rows), *column.shape[1:])
+        batch[name] = transfers.host_empty(shape, getattr(torch, type_name(column)))
+        target = byte_view(batch[name]).numpy().view(column.dtype).reshape(shape)
+        np.take(column, rows, axis=0, out=target, mode="clip")  # all rows exist, and "raise" would buffer the output
+    return batch
+
+
+def upload(batch: Mapping[str, Tensor], device: torch.device) -> Batch:
+    """A gathered batch on the device. The host does not wait for the copy."""
+    return dict(zip(batch, transfers_for(device).upload(list(batch.values())), strict=True))
+
+
+class TrainingBatches:
+    """Batch number `step * accumulation + part` of an order, on one device."""
+
+    def __init__(self, checked: CheckedOrder, device: torch.device) -> None:
+        self._examples, self._seed, self._device = checked.train, checked.order.seed, device
+        self._rows = checked.program.training.rows
+        self.steps_per_epoch = len(checked.train) // (self._rows * checked.order.accumulation)
+        self._per_epoch = self.steps_per_epoch * checked.order.accumulation
+        self._shuffled = -1, np.empty(0, np.int64)
+        self._thread: ThreadPoolExecutor | None = None
+        self._next: tuple[int, Future[Batch]] | None = None
+
+    @contextmanager
+    def prefetching(self) -> Iterator[None]:
+        """While this is open, a thread gathers each batch as the one before it is launched. A CPU gains nothing."""
+        with ThreadPoolExecutor(1, "prefetch") as thread:
+            self._thread = None if self._device.type == "cpu" else thread
+            try:
+                yield
+            finally:
+                self._thread = self._next = None
+
+    def get(self, number: int) -> Batch:
+        """The batch, on the device."""
+        ahead, self._next = self._next, None
+        batch = ahead[1].result() if ahead is not None and ahead[0] == number else self._gather(number)
+        if self._thread is not None:
+            self._next = number + 1, self._thread.submit(self._gather, number + 1)
+        return upload(batch, self._device)
+
+    def _gather(self, number: int) -> Batch:
+        epoch, place = divmod(number, self._per_epoch)
+        shuffled = self._shuffled  # read once: the thread may replace it
+        if shuffled[0] != epoch:
+            shuffled = self._shuffled = epoch, permutation(self._seed, epoch, len(self._examples))
+        return gather(self._examples, shuffled[1][place * self._rows : (place + 1) * self._rows], self._device)
