@@ -110,9 +110,11 @@ def posted(**changes: Any) -> Order:
     return Order(encode_order(order), blobs)
 
 
-def finished(checked: CheckedOrder, bytes_max: int = 1 << 24) -> tuple[Trainer, list[Any], Any]:
+def finished(
+    checked: CheckedOrder, bytes_max: int = 1 << 24, device: torch.device = CPU
+) -> tuple[Trainer, list[Any], Any]:
     """A trainer that has done its work, its events and its outcome."""
-    trainer = Trainer(Computation(checked, CPU), bytes_max=bytes_max)
+    trainer = Trainer(Computation(checked, device), bytes_max=bytes_max)
     events, work = [], trainer.train()
     while True:
         try:

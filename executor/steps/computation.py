@@ -2,42 +2,46 @@
 
 Nothing is remembered between two calls, and a state changes in place only where nobody needs it any more. The batches
 follow from the step's number, as do all random numbers.
+
+`attempt` and `update(spend=True)` only launch work and never wait for the device, so they cannot know whether the
+numbers are finite. The trainer learns that later, from its `StepRecorder`. `gradient` and a plain `update` check.
 """
 
 from __future__ import annotations
 
 import math
 import operator
-from collections.abc import Generator, Mapping
+from collections.abc import Generator, Mapping, Sequence
 from copy import copy
 from dataclasses import dataclass, replace
 
 import numpy as np
 import torch
-from numpy.typing import NDArray
 from torch import Tensor
 
 from ...protocol.errors import OrderAtFault
 from ...protocol.limits.shared import MICRO
 from ...protocol.tree import Part
-from ..data.shuffle import permutation
 from ..data.tensors import write_tensors
+from ..device.failures import at_fault
+from ..device.readback import Readback
 from ..limits import METRIC_MICRO_MAX
 from ..program.check import Program
 from ..program.draws import Draws
 from ..program.edges import Edges, Sides, Watched
-from .layout import Layout, array_of, is_finite, place, take
-from .model import REFUSALS, Model, State, at_fault
+from .batches import TrainingBatches, gather, upload
+from .layout import Layout, array_of, is_finite
+from .model import REFUSALS, Model, State, copies
 from .optimizer import Optimizer, Recipe
 from .order import CheckedOrder
 
 
 @dataclass(frozen=True, slots=True)
 class Attempt:
-    """A step up to its gradient: `metrics` of its batches, the loss first; `tensors` are `g.*`, and the buffers `b.*`
-    as they are afterwards."""
+    """A step up to its gradient, on the device: `metrics` of its batches as scalars, the loss first; `tensors` are
+    `g.*`, and the buffers `b.*` as they are afterwards."""
 
-    metrics: tuple[float, ...]
+    metrics: Sequence[Tensor]
     tensors: State
 
 
@@ -45,33 +49,45 @@ class Computation:
     """Every step of an order, on one device."""
 
     def __init__(self, checked: CheckedOrder, device: torch.device) -> None:
-        self.checked, self.order, self._device = checked, checked.order, device
+        self.checked, self.order, self.device = checked, checked.order, device
         program = checked.program
         self.metrics = program.training.metrics
         """Names of what each batch is measured by, the loss first."""
-        self._fixed = {name: place(array, device) for name, array in checked.fixed.items()}
+        self._fixed = checked.frozen.on(device)
         self._model = Model(program, self._fixed, device)
         self._evaluated = program.evaluation.rows
-        self._batch_size = program.training.rows
-        self._per_epoch = len(checked.train) // (self._batch_size * self.order.accumulation)
+        self.batches = TrainingBatches(checked, device)
         self.layout = Layout(_example(checked), device)
-        self.first: State = self.layout.load(checked.first_state, fresh=self.order.first_step == 0)
-        """The state that the order begins with."""
+        self._first: list[State] = []
+        """The first state while it is cached. Copies of this object share the list."""
+        self._first.append(self.new_first())
+        self._max_norm = torch.full((), self.order.clip_micro / MICRO, dtype=torch.float64, device=device)
         self._recipe = Recipe(self.order)
-        self._epoch, self._shuffled = -1, np.empty(0, np.int64)
         self._sides: Sides | None = None
+
+    @property
+    def first(self) -> State:
+        """The state that the order begins with. Nobody may change it."""
+        if not self._first:
+            self._first.append(self.new_first())
+        return self._first[0]
+
+    def new_first(self) -> State:
+        """A first state that the caller may spend. The cached one is released, so that only one takes memory."""
+        self._first.clear()
+        return self.layout.load(self.checked.first_state, fresh=self.order.first_step == 0)
 
     def with_program(self, program: Program) -> Computation:
         """The same order with a transformed graph, which must have the same held tensors and inputs. Fixed tensors,
         first state, layout and data are shared, and so are the sides from `taking`."""
         other = copy(self)
         other.checked = replace(self.checked, program=program)
-        other._model = Model(program, self._fixed, self._device)
+        other._model = Model(program, self._fixed, self.device)
         return other
 
     def epoch_of(self, step: int) -> int:
         """The epoch (0-based) that `step` belongs to."""
-        return step // self._per_epoch
+        return step // self.batches.steps_per_epoch
 
     def optimizer(self, step: int) -> Optimizer:
         """The optimizer's values at `step`."""
@@ -85,7 +101,7 @@ class Computation:
     def sides(self, state: State, step: int, *, cautious: bool = False) -> bytes:
         """On which sides they fall here in `step` at `state`. Raises OrderAtFault. `cautious`: see `Watched`."""
         watched = Watched(cautious=cautious)
-        self.attempt(state, step, watched)
+        _checked(self.attempt(state, step, watched), step)
         return watched.encoded()
 
     def taking(self, sides: bytes) -> Computation:
@@ -104,74 +120,72 @@ class Computation:
             try:
                 written = {**self._model.meet({**state, **written}, self._batch(step, part), draws, edges)}
             except REFUSALS as error:
-                raise at_fault(error, f"step {step}") from None
+                raise at_fault(error, f"step {step}", self.device) from None
 
     def attempt(self, state: State, step: int, edges: Edges | None = None) -> Attempt:
-        """Metrics and gradient of `step` at `state`, which needs no moments. Raises OrderAtFault."""
+        """Metrics and gradient of `step` at `state`, which needs no moments. Raises OrderAtFault if torch refuses."""
         count, draws = self.order.accumulation, Draws("step", self.order.seed, step)
         if edges is None and self._sides is not None:
             edges = self._sides.settled()
-        metrics = [0.0] * len(self.metrics)
-        total: dict[str, Tensor] = {}
+        names = [f"g.{name}" for name in self._model.names]
+        metrics: list[Tensor] = []
+        gradients: list[Tensor] = []
         for part in range(count):
             batch = self._batch(step, part)
             try:
-                outputs, found = self._model.attempt({**state, **total}, batch, draws, 1 / count, edges)
+                outputs, found = self._model.attempt(state, batch, draws, 1 / count, edges)
             except REFUSALS as error:
-                raise at_fault(error, f"step {step}") from None
-            metrics = [
-                sum_ + float(outputs[name].detach()) / count for name, sum_ in zip(self.metrics, metrics, strict=True)
-            ]
-            total = {name: total[name] + one if part and name[0] == "g" else one for name, one in found.items()}
-        if not math.isfinite(metrics[0]):
-            raise OrderAtFault(f"the loss of step {step} is not finite: the learning rate may be too high")
-        return Attempt(tuple(metrics), self._clipped(total))
+                raise at_fault(error, f"step {step}", self.device) from None
+            metrics += [outputs[name].detach().reshape(()) for name in self.metrics]
+            if part:
+                torch._foreach_add_(gradients, [found.pop(name) for name in names])
+            else:
+                gradients = [found.pop(name) for name in names]
+                gradients = copies(gradients) if count > 1 else gradients
+            state = {**state, **found}  # the buffers
+        if count > 1:
+            metrics = list(torch.stack(metrics).view(count, -1).mean(0, dtype=torch.float64).unbind())
+        if self.order.clip_micro:
+            gradients = self._clipped(gradients)
+        return Attempt(metrics, dict(zip(names, gradients, strict=True)) | found)
 
     def gradient(self, state: State, step: int) -> State:
         """Gradients `g.*` of `step`, and buffers `b.*` after it. Raises OrderAtFault."""
-        return self.attempt(state, step).tensors
+        return _checked(self.attempt(state, step), step).tensors
 
-    def _clipped(self, tensors: dict[str, Tensor]) -> State:
-        """Shortened to the longest gradient that the order allows."""
-        longest = self.order.clip_micro / MICRO
-        if not longest:
-            return tensors
-        gradients = [value for name, value in tensors.items() if name[0] == "g"]
-        length = math.hypot(*(float(torch.linalg.vector_norm(value, dtype=torch.float64)) for value in gradients))
-        if not length > longest:
-            return tensors
-        return {name: value * (longest / length) if name[0] == "g" else value for name, value in tensors.items()}
+    def _clipped(self, gradients: list[Tensor]) -> list[Tensor]:
+        """Scaled down to the order's maximum gradient norm. Below it the factor, a device scalar, is exactly 1."""
+        norm = torch.linalg.vector_norm(torch.stack(torch._foreach_norm(gradients, 2, dtype=torch.float64)))
+        factor = torch.div(self._max_norm, torch.maximum(norm, self._max_norm), out=gradients[0].new_empty(()))
+        return list(torch._foreach_mul(gradients, factor))
 
     def _batch(self, step: int, part: int) -> dict[str, Tensor]:
-        epoch, number = divmod(step, self._per_epoch)
-        if epoch != self._epoch:
-            self._epoch, self._shuffled = epoch, permutation(self.order.seed, epoch, len(self.checked.train))
-        first = (number * self.order.accumulation + part) * self._batch_size
-        chosen: NDArray[np.int64] = self._shuffled[first : first + self._batch_size]
-        self.checked.train.need(chosen)
-        return {name: take(column, chosen, self._device) for name, column in self.checked.train.columns.items()}
+        return self.batches.get(step * self.order.accumulation + part)
 
     def update(self, state: State, gradient: State, step: int, *, spend: bool = False) -> State:
-        """The state after `step`, from the one before it and its gradient. Raises OrderAtFault. With `spend` the one
-        before is none any more, whatever happens: a copy takes longer than the step."""
+        """The state after `step`, from the one before it and its gradient. Raises OrderAtFault if that is not finite.
+
+        With `spend` the state is updated in place, and the caller checks `finite_if` itself."""
         parts = Part.WEIGHTS, Part.MOMENTS, Part.SQUARES
         if spend:
-            whole = [self.layout.own(state, part) for part in parts]
+            tables = [self.layout.own(state, part) for part in parts]
         else:
-            copies = [(part, self.layout.join(state, part).clone()) for part in parts]
-            whole = [(flat, self.layout.split(part, flat)) for part, flat in copies]
-        flat, tables = [one for one, _ in whole], [table for _, table in whole]
+            tables = [self.layout.split(part, self.layout.join(state, part).clone()) for part in parts]
         weights, moments, squares = (list(table.values()) for table in tables)
         gradients = [gradient[f"g.{name}"].contiguous() for name in self._model.names]
-        optimizer = self.optimizer(step)
-        optimizer.update(weights, moments, squares, gradients)
-        buffers = {name: gradient[name] for name in self.layout.names(Part.BUFFERS)}
+        self.optimizer(step).update(weights, moments, squares, gradients)
+        after = {name: gradient[name] for name in self.layout.names(Part.BUFFERS)} | tables[0] | tables[1] | tables[2]
+        if not spend and not all(map(is_finite, self.finite_if(after, step))):
+            raise not_finite("the state after", step)
+        return after
+
+    def finite_if(self, after: State, step: int) -> list[Tensor]:
+        """A few flat tensors: the state that `step` led to is finite if they are."""
         # First moments that are not finite show in the weights. These are finite where the squares are: Adam moves them
         # by some thousand rates at most, unless decay lets them grow.
-        bounded = squares and optimizer.rate * optimizer.decay <= 1
-        if not all(map(is_finite, (*flat[2 if bounded else 0 :: 2], *buffers.values()))):
-            raise OrderAtFault(f"the state after step {step} is not finite: the learning rate may be too high")
-        return buffers | tables[0] | tables[1] | tables[2]
+        optimizer = self.optimizer(step)
+        bounded = optimizer.beta2 and optimizer.rate * optimizer.decay <= 1
+        return self.layout.floats(after, [*(() if bounded else (Part.WEIGHTS,)), Part.SQUARES, Part.BUFFERS])
 
     def deliver(self, state: State) -> bytes:
         """What was trained and written, as safetensors, by the names of the module's `state_dict`."""
@@ -185,19 +199,22 @@ class Computation:
 
     def look(self, state: State, number: int) -> list[float]:
         """The metrics of one held-out batch. Raises OrderAtFault."""
+        return [float(value) for value in self._launch_look(state, number)]
+
+    def _launch_look(self, state: State, number: int) -> list[Tensor]:
         assert self.checked.validation is not None, "nothing was held out"
-        rows = slice(number * self._evaluated, (number + 1) * self._evaluated)
-        columns = self.checked.validation.columns
-        batch = {name: place(column[rows], self._device) for name, column in columns.items()}
-        outputs = self.predict(state, batch, number)
-        return [float(outputs[name]) for name in self.metrics]
+        rows = np.arange(number * self._evaluated, (number + 1) * self._evaluated)
+        outputs = self.predict(state, upload(gather(self.checked.validation, rows, self.device), self.device), number)
+        return [outputs[name] for name in self.metrics]
 
     def evaluate(self, state: State) -> Generator[None, None, tuple[int, ...]]:
         """Held-out metrics, scale 10^6, the loss first; yields between batches. Means over whole batches: what is left
         over at the end is not counted. Empty without held-out data."""
-        totals = [0.0] * len(self.metrics)
+        totals, results = [0.0] * len(self.metrics), Readback[int](self.device)
         for number in range(self.held_out):
-            totals = list(map(operator.add, totals, self.look(state, number)))
+            results.put(number, self._launch_look(state, number))
+            for _, metrics in results.take(wait=number == self.held_out - 1):
+                totals = list(map(operator.add, totals, map(float, metrics)))
             yield
         return tuple(to_micro(total / self.held_out) for total in totals) if self.held_out else ()
 
@@ -206,7 +223,18 @@ class Computation:
         try:
             return self._model.evaluate(state, batch, Draws("evaluation", self.order.seed, number))
         except REFUSALS as error:
-            raise at_fault(error, "the evaluation") from None
+            raise at_fault(error, "the evaluation", self.device) from None
+
+
+def not_finite(what: str, step: int) -> OrderAtFault:
+    """The error for "the loss of" or "the state after" a step."""
+    return OrderAtFault(f"{what} step {step} is not finite: the learning rate may be too high")
+
+
+def _checked(attempt: Attempt, step: int) -> Attempt:
+    if not math.isfinite(attempt.metrics[0]):
+        raise not_finite("the loss of", step)
+    return attempt
 
 
 def _example(checked: CheckedOrder) -> dict[str, Tensor]:

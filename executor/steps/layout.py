@@ -23,6 +23,7 @@ from ...protocol.tree import SHARED_FROM_BYTES, STATE, Part, PartHashes
 from ..data.scratch import in_pieces
 from ..data.tensors import BFLOAT16, TYPES, Array
 from ..device.transfers import byte_view
+from ..kernels.registry import kernels_for
 from ..limits import PIECE_MAX_BYTES
 from .model import State
 
@@ -70,11 +71,10 @@ class Layout:
         table = self._examples[part]
         return dict(zip(table, _unflatten_dense_tensors(flat, list(table.values())), strict=True)) if table else {}  # type: ignore[no-untyped-call]
 
-    def own(self, state: State, part: Part) -> tuple[Tensor, dict[str, Tensor]]:
-        """Both: all numbers in a flat tensor, and the named tensors in it. What `split` has made is neither copied nor
-        made again."""
+    def own(self, state: State, part: Part) -> dict[str, Tensor]:
+        """The named tensors of a part as views of one flat tensor. What `split` has made is not copied."""
         table, flat = {name: state[name] for name in self._examples[part]}, self.join(state, part)
-        return flat, table if table and next(iter(table.values()))._base is flat else self.split(part, flat)
+        return table if table and next(iter(table.values()))._base is flat else self.split(part, flat)
 
     def flat(self, state: State, part: Part) -> Tensor:
         """One part as a flat tensor on the device. Buffers have mixed types, so they are copied together as bytes."""
@@ -108,6 +108,8 @@ class Layout:
 
     def hashes(self, state: State) -> PartHashes:
         """What the leaf of a state covers."""
+        if (kernels := kernels_for(self._device)) is not None:
+            return part_hashes(kernels.blake3([self.flat(state, part) for part in STATE]))
         threads = torch.get_num_threads() if self._device.type == "cpu" else blake3.AUTO  # a GPU leaves the CPU idle
         return PartHashes(*(hash_pieces(self.pieces(state, part), threads) for part in STATE))
 
@@ -161,6 +163,11 @@ def _whole(pieces: list[Tensor]) -> Tensor | None:
 def bytes_of(values: Tensor) -> memoryview:
     """The bytes of a tensor on the host. A contiguous CPU tensor is not copied."""
     return byte_view(values).cpu().numpy().data
+
+
+def part_hashes(digests: Tensor) -> PartHashes:
+    """What the BLAKE3 kernel gave for the four parts."""
+    return PartHashes(*(row.tobytes() for row in digests.cpu().numpy()))
 
 
 def hash_pieces(pieces: Iterable[memoryview], threads: int) -> bytes:

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 import torch
 from torch import Tensor
 
-from ...protocol.errors import ExecutionFailed, OrderAtFault
 from ..program.calls import Calls
 from ..program.check import Program
 from ..program.draws import Draws
@@ -38,19 +37,25 @@ class Model:
         self._fixed = dict(fixed)
         self.names, self.buffers = document.names("trained"), document.names("written")
         self.edged = self._training.edged
-        self._still = [(still.name, torch.arange(still.first, still.end, device=device)) for still in document.still]
+        self._still = document.still
+        self._seeds: dict[float, Tensor] = {}
 
     def attempt(
         self, state: State, batch: Mapping[str, Tensor], draws: Draws, share: float, edges: Edges | None = None
     ) -> tuple[dict[str, Tensor], dict[str, Tensor]]:
         """Outputs of a batch; and gradients `g.*` of `share` of its loss, with the buffers `b.*` after it."""
         outputs, leaves, buffers = self._forth(state, batch, draws, edges)
+        loss = outputs["loss"]
+        if share not in self._seeds:
+            self._seeds[share] = torch.full(loss.shape, share, dtype=loss.dtype, device=loss.device)
         with torch.enable_grad():
-            loss = outputs["loss"] * share
-            found = torch.autograd.grad(loss, leaves, allow_unused=True, materialize_grads=True)
-        gradients = dict(zip(self.names, found, strict=True))
-        for name, place in self._still:
-            gradients[name] = gradients[name].reshape(-1).index_fill(0, place, 0.0).reshape(gradients[name].shape)
+            found = torch.autograd.grad(loss, leaves, self._seeds[share], allow_unused=True, materialize_grads=True)
+        gradients = {name: gradient.contiguous() for name, gradient in zip(self.names, found, strict=True)}
+        if self._still:
+            names = list(dict.fromkeys(still.name for still in self._still))
+            # autograd may return one tensor for several weights, so nothing that it returns is written to
+            gradients |= zip(names, copies([gradients[name] for name in names]), strict=True)
+            torch._foreach_zero_([gradients[still.name].view(-1)[still.first : still.end] for still in self._still])
         return outputs, {f"g.{name}": value for name, value in gradients.items()} | buffers
 
     def meet(self, state: State, batch: Mapping[str, Tensor], draws: Draws, edges: Edges) -> State:
@@ -61,23 +66,27 @@ class Model:
         self, state: State, batch: Mapping[str, Tensor], draws: Draws, edges: Edges | None
     ) -> tuple[dict[str, Tensor], list[Tensor], dict[str, Tensor]]:
         leaves = {name: state[f"w.{name}"].detach().requires_grad_() for name in self.names}
-        # a state never changes, and graphs write into their buffers
-        buffers = {name: state[f"b.{name}"].clone() for name in self.buffers}
+        buffers = self._buffers_of(state)
         with torch.enable_grad():
             outputs = self._training.run(leaves | buffers | self._fixed, batch, draws, edges)
-        return outputs, list(leaves.values()), {f"b.{name}": value for name, value in buffers.items()}
+        return outputs, list(leaves.values()), {f"b.{name}": value.detach() for name, value in buffers.items()}
+
+    def _buffers_of(self, state: State) -> dict[str, Tensor]:
+        """Copies, because graphs write to their buffers."""
+        return dict(zip(self.buffers, copies([state[f"b.{name}"] for name in self.buffers]), strict=True))
 
     @torch.no_grad()
     def evaluate(self, state: State, batch: Mapping[str, Tensor], draws: Draws) -> dict[str, Tensor]:
         """Outputs of the trained model: no dropout, and norms use their buffers."""
         tensors = {name: state[f"w.{name}"] for name in self.names}
-        tensors |= {name: state[f"b.{name}"].clone() for name in self.buffers}
+        tensors |= self._buffers_of(state)
         return self._evaluation.run(tensors | self._fixed, batch, draws)
 
 
-def at_fault(error: Exception, what: str) -> OrderAtFault | ExecutionFailed:
-    """Whose fault it is that torch refused: the machine's if it lacks memory, else the order's, as anywhere."""
-    cause = str(error).partition("\n")[0][:200]
-    if isinstance(error, MemoryError) or "allocate" in cause or "out of memory" in cause:
-        return ExecutionFailed(f"out of memory: {cause}" if cause else "out of memory")
-    return OrderAtFault(f"{what} cannot be computed: {cause}")
+def copies(tensors: Sequence[Tensor]) -> list[Tensor]:
+    """Contiguous copies, in one launch per dtype."""
+    found = [torch.empty_like(tensor, memory_format=torch.contiguous_format) for tensor in tensors]
+    for dtype in dict.fromkeys(tensor.dtype for tensor in tensors):
+        targets, sources = ([one for one in side if one.dtype == dtype] for side in (found, tensors))
+        torch._foreach_copy_(targets, sources)
+    return found

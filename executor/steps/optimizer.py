@@ -39,14 +39,21 @@ class Optimizer:
         gradient: list[Tensor],
     ) -> None:
         """Make the step in place: all but the gradient change. SGD has no `squares`."""
+        if not self.beta2 and self.beta1 and not weights[0].is_cpu:  # the fused kernel refuses a momentum of zero
+            torch._fused_sgd_(
+                weights, gradient, moments, weight_decay=self.decay, momentum=self.beta1, lr=self.rate, dampening=0.0,
+                nesterov=False, maximize=False, is_first_step=False,
+            )  # fmt: skip
+            return
         if not self.beta2:
+            # the fused kernel rounds in another order, and a CPU must still reproduce jobs of earlier releases
             torch._foreach_mul_(moments, self.beta1)
             torch._foreach_add_(moments, gradient)
             torch._foreach_add_(moments, weights, alpha=self.decay)
             torch._foreach_add_(weights, moments, alpha=-self.rate)
             return
         kernel = torch._fused_adam_ if self.coupled else torch._fused_adamw_
-        count = weights[0].new_tensor(self.step + 1)
+        count = weights[0].new_full((), self.step + 1)
         kernel(
             weights, gradient, moments, squares, [], [count] * len(weights),
             lr=self.rate, beta1=self.beta1, beta2=self.beta2, weight_decay=self.decay, eps=self.epsilon,

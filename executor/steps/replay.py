@@ -23,33 +23,31 @@ from .model import State
 _OPENINGS_KEPT, _OPENINGS_KEPT_BYTES = 64, 512 * 1024**2  # of slices and of activation masks
 
 
-def pieces_of(layout: Layout, state: State) -> Iterator[bytes]:
-    """The bytes of a state as a checkpoint holds them. One part at a time leaves the device."""
+def pieces_of(layout: Layout, state: State) -> Iterator[memoryview]:
+    """The bytes of a state as a checkpoint holds them. They leave the device a few MiB at a time."""
     for part in STATE:
-        yield layout.write(state, part)
+        yield from layout.pieces(state, part)
 
 
 def rebuild(computation: Computation, checkpoints: Checkpoints, step: int) -> Generator[None, None, State]:
     """The state after `step` steps, on the device, from the nearest stored one. Yields between steps."""
     layout, start = computation.layout, checkpoints.nearest(step)
     if start is None:
-        at, state = computation.order.first_step, computation.first
+        at, state = computation.order.first_step, computation.new_first()
     else:
         stored = _split(computation, checkpoints.read(start))
         at, state = start, {name: one for part in STATE for name, one in layout.read(part, stored.pop(part)).items()}
-    owned = start is not None
     while at < step:
-        state = computation.update(state, computation.gradient(state, at), at, spend=owned)
-        at, owned = at + 1, True
+        state = computation.update(state, computation.attempt(state, at).tensors, at, spend=True)
+        at += 1
         yield
     return state
 
 
 def _split(computation: Computation, data: memoryview) -> dict[Part, memoryview]:
-    program, parts = computation.checked.program, {}
-    trained = program.bytes_of("trained")
-    sizes = trained, trained, 0 if computation.order.optimizer == "sgd" else trained, program.bytes_of("written")
-    for part, size in zip(STATE, sizes, strict=True):
+    parts = {}
+    for part in STATE:
+        size = computation.layout.part_bytes(part)
         parts[part], data = data[:size], data[size:]
     return parts
 

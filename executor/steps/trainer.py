@@ -3,6 +3,8 @@
 Its generators yield events, and None where they merely show that they are alive, so the same code runs in a process of
 its own and in the caller's. A training ends early when it is told to stop, or when the order is at fault; what was done
 until then counts.
+
+The loop only launches work. Leaves, metrics and faults of a step arrive some steps later, from a `StepRecorder`.
 """
 
 from __future__ import annotations
@@ -10,15 +12,16 @@ from __future__ import annotations
 import math
 import struct
 import time
-from collections.abc import Collection, Generator
+from collections.abc import Collection, Generator, Iterable
 
-from ...protocol.errors import CyxError, OrderAtFault
+from ...protocol.errors import CyxError, DeviceFailed, OrderAtFault
 from ...protocol.limits.shared import PROGRESS_INTERVAL_MS
 from ...protocol.tree import Part, ShownState, leaf_hash
 from .checkpoints import Checkpoints, Scratch
-from .computation import Attempt, Computation, to_micro
+from .computation import Computation, to_micro
 from .events import EpochDone, Event, Leaves, Outcome, Progress
 from .model import State
+from .recorder import StepRecord, open_recorder
 from .replay import Replay, pieces_of, rebuild
 
 LAST_LOOK_S = 20.0  # for held-out examples, once it was told to stop: its deadline may be a minute away
@@ -30,14 +33,13 @@ class Trainer:
     def __init__(self, computation: Computation, *, bytes_max: int, file: int | None = None) -> None:
         self._computation, self._order = computation, computation.order
         self._scratch = Scratch(bytes_max, file)
-        self._leaves: list[bytes] = []
         self.replay: Replay | None = None
         self._stopped = ""
         self._looks_until_s = math.inf
         self._figures: tuple[int, tuple[int, ...]] = -1, ()
 
     def stop(self, reason: str) -> None:
-        """End the training at its next step."""
+        """End the training after the steps that are already launched."""
         self._stopped = reason or "stopped"
         self._looks_until_s = min(self._looks_until_s, time.monotonic() + LAST_LOOK_S)
 
@@ -45,51 +47,61 @@ class Trainer:
         """From the first state to the end, or as far as it goes; only so many `units` if they are given."""
         order, compute = self._order, self._computation
         end = order.steps if units is None else order.first_step + units
-        step, state = order.first_step, compute.first
-        pace, told = Pace(), _Untold()
-        fault, layout = False, compute.layout
-        on_cpu = next(iter(state.values())).device.type == "cpu"
+        step, layout, pace = order.first_step, compute.layout, Pace()
+        on_cpu = compute.device.type == "cpu"
         checkpoints = Checkpoints(
             self._scratch, first_step=step, units=end - step, state_bytes=layout.state_bytes, on_cpu=on_cpu
         )
-        told.add(self._add_leaf(state))
-        while step < end and not self._stopped:
-            try:
-                attempt = compute.attempt(state, step)
-                state = compute.update(state, attempt.tensors, step, spend=step > order.first_step)
-            except OrderAtFault as error:
-                self._stopped, fault = str(error), True
-                state = yield from rebuild(compute, checkpoints, step)
-                break
-            told.losses.append(attempt.metrics[0])
-            step += 1
-            if checkpoints.due(step):
-                checkpoints.write(step, pieces_of(layout, state))
-            told.add(self._add_leaf(state))
-            yield from self._tell(step, state, attempt, pace, told)
+        state = compute.new_first()
+        log = _StepLog(step, leaf_hash(layout.hashes(state)))
+        refusal: OrderAtFault | None = None
+        with open_recorder(compute, checkpoints) as recorder, compute.batches.prefetching():
+            while step < end and not self._stopped and log.fault is None:
+                try:
+                    attempt = compute.attempt(state, step)  # forward, backward and clipping: `state` is only read
+                    recorder.release_state()
+                    state = compute.update(state, attempt.tensors, step, spend=True)
+                except OrderAtFault as error:
+                    refusal = error
+                    break
+                step += 1
+                recorder.record(step, state, attempt.metrics)  # leaf, finiteness, and a checkpoint if one is due
+                del attempt  # the next step needs the gradients' memory
+                epoch = compute.epoch_of(step - 1)
+                epoch_ended = compute.epoch_of(step) != epoch
+                log.extend(recorder.take(wait=epoch_ended))
+                if pace.progress_due() or epoch_ended:
+                    yield from log.news(compute)
+                if epoch_ended and log.fault is None:
+                    yield EpochDone(epoch, (yield from self._evaluate(step, state)))
+            log.extend(recorder.take(wait=True))
+        fault = log.fault or refusal  # a step that was found late came before the one that torch refused
+        if fault is not None:
+            self._stopped, step = str(fault), log.step
+            del state
+            state = yield from self._state_before_fault(checkpoints, log)
         checkpoints.end(step, lambda: pieces_of(layout, state))
-        yield told.flush()
+        yield from log.news(compute)
         figures = yield from self._evaluate(step, state)
-        self.replay = Replay(compute, checkpoints, self._leaves)
+        self.replay = Replay(compute, checkpoints, log.leaves)
         weights = compute.deliver(state)
-        return Outcome(len(self._leaves) - 1, step, self.replay.root, weights, figures, self._stopped, fault)
+        return Outcome(len(log.leaves) - 1, step, self.replay.root, weights, figures, self._stopped, fault is not None)
 
-    def _add_leaf(self, state: State) -> bytes:
-        self._leaves.append(leaf_hash(self._computation.layout.hashes(state)))
-        return self._leaves[-1]
+    def _state_before_fault(self, checkpoints: Checkpoints, log: _StepLog) -> Generator[None, None, State]:
+        """Rebuilds the last good state, which later steps have overwritten.
 
-    def _tell(
-        self, step: int, state: State, attempt: Attempt, pace: Pace, told: _Untold
-    ) -> Generator[Event | None, None, None]:
-        """What there is to say after `step` steps."""
+        A worker is slashed for a fault that jurors cannot reproduce, so a GPU must find it twice, or
+        DeviceFailed is raised."""
         compute = self._computation
-        epoch = compute.epoch_of(step - 1)
-        ended = compute.epoch_of(step) != epoch
-        if pace.progress_due() or ended:
-            yield Progress(step, epoch, tuple(map(to_micro, attempt.metrics)))
-            yield told.flush()
-        if ended:
-            yield EpochDone(epoch, (yield from self._evaluate(step, state)))
+        state = yield from rebuild(compute, checkpoints, log.step)
+        if compute.device.type == "cpu":
+            return state
+        if leaf_hash(compute.layout.hashes(state)) == log.leaves[-1]:
+            try:
+                compute.update(state, compute.gradient(state, log.step), log.step)
+            except OrderAtFault:
+                return state
+        raise DeviceFailed(f"step {log.step} was not finite on {compute.device}, and a second run gave other numbers")
 
     def _evaluate(self, step: int, state: State) -> Generator[None, None, tuple[int, ...]]:
         """Held-out metrics. No juror looks at them, so they must not cost the work either: where they fail, or are not
@@ -114,24 +126,31 @@ class Trainer:
         return self.replay.show(step, parts, slices)
 
 
-class _Untold:
-    """Leaves and losses that go out together with the next progress."""
+class _StepLog:
+    """The steps that are known to have succeeded, up to the first one that has not."""
 
-    def __init__(self) -> None:
-        self.losses: list[float] = []
-        self._first, self._hashes = 0, list[bytes]()
+    def __init__(self, step: int, leaf: bytes) -> None:
+        self.step, self.leaves = step, [leaf]
+        self.fault: OrderAtFault | None = None
+        self._reported = 0  # leaves
+        self._unreported: list[StepRecord] = []
 
-    def add(self, leaf: bytes) -> None:
-        self._hashes.append(leaf)
+    def extend(self, records: Iterable[StepRecord]) -> None:
+        for record in records:
+            self.fault = self.fault or record.fault
+            if self.fault is None:
+                self.step = record.step
+                self.leaves.append(record.leaf)
+                self._unreported.append(record)
 
-    def flush(self) -> Leaves | None:
-        if not self._hashes:
-            return None
-        leaves = Leaves(self._first, tuple(self._hashes), struct.pack(f"<{len(self.losses)}f", *self.losses))
-        self._first += len(self._hashes)
-        self._hashes.clear()
-        self.losses.clear()
-        return leaves
+    def news(self, compute: Computation) -> Generator[Event | None, None, None]:
+        """The latest progress and the leaves since the last call; None if there are none."""
+        records, self._unreported = self._unreported, []
+        first, self._reported = self._reported, len(self.leaves)
+        if records:
+            yield Progress(self.step, compute.epoch_of(self.step - 1), tuple(map(to_micro, records[-1].metrics)))
+        losses = struct.pack(f"<{len(records)}f", *(record.metrics[0] for record in records))
+        yield Leaves(first, tuple(self.leaves[first:]), losses) if first < len(self.leaves) else None
 
 
 class Pace:

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import dataclasses
+import math
+import weakref
+from concurrent.futures import Future
 from typing import Any
 
 import numpy as np
@@ -13,7 +16,7 @@ from torch.nn import functional
 
 from cyxnode.executor.data.columns import Columns
 from cyxnode.executor.data.tensors import read_tensors
-from cyxnode.executor.steps import trainer
+from cyxnode.executor.steps import recorder, trainer
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.events import EpochDone, Leaves, Progress
 from cyxnode.executor.steps.layout import Layout, is_finite
@@ -178,3 +181,45 @@ def test_finite_is_what_holds_neither_nan_nor_infinity() -> None:
     assert is_finite(torch.zeros(0))
     for odd in ([float("nan")], [float("inf")], [float("inf"), float("-inf")]):
         assert not is_finite(torch.cat([large, torch.tensor(odd)]))
+
+
+@pytest.mark.parametrize("changes", [{}, {"learning_rate": 10, "weight_decay": 1}])
+def test_hashing_during_the_next_step_changes_nothing(monkeypatch: pytest.MonkeyPatch, changes: dict[str, Any]) -> None:
+    """The thread starts only when it is waited for, so an update that does not wait would change what it hashes."""
+    expected = finished(small_order(**changes))[2]
+    jobs = []
+
+    class Late(Future):
+        def result(self, timeout=None):
+            return jobs.pop()()
+
+    monkeypatch.setattr(recorder.ThreadPoolExecutor, "submit", lambda _, job: jobs.append(job) or Late())
+    monkeypatch.setattr(recorder, "OVERLAP_FROM_BYTES", 0)
+    monkeypatch.setattr(recorder, "_cores", lambda: 2)
+    assert finished(small_order(**changes))[2] == expected
+
+
+@pytest.mark.parametrize("clip", [0.01, 1_000])
+def test_clipping_on_the_device_gives_the_bits_of_a_factor_from_the_host(clip: float) -> None:
+    """As release 156f1690 computed it: a job may be replayed after an upgrade."""
+    plain, clipped = (Computation(small_order(accumulation=2, **changes), CPU) for changes in ({}, {"clip": clip}))
+    for step in range(4):
+        expected = {name: one for name, one in plain.gradient(plain.first, step).items() if name[0] == "g"}
+        norm = math.hypot(*(float(torch.linalg.vector_norm(one, dtype=torch.float64)) for one in expected.values()))
+        found = clipped.gradient(clipped.first, step)
+        assert all(torch.equal(found[name], one * min(1, clip / norm)) for name, one in expected.items())
+
+
+def test_the_state_exists_once_while_it_trains() -> None:
+    compute = Computation(small_order(), CPU)
+    first = weakref.ref(compute.first["w.0.weight"])
+    places, update = set(), compute.update
+
+    def watched(state: Any, *arguments: Any, **named: Any) -> Any:
+        assert first() is None
+        places.add(tuple(state[f"{part}.0.weight"].data_ptr() for part in "wmv"))
+        return update(state, *arguments, **named)
+
+    compute.update = watched
+    assert result_of(Trainer(compute, bytes_max=1 << 24).train()).units == 24
+    assert len(places) == 1

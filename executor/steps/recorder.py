@@ -1,0 +1,226 @@
+"""Records each training step without holding up the next one: its leaf, its metrics, whether it is finite, and a
+checkpoint when one is due.
+
+The optimizer updates the state in place. A recorder may read the state during the next step's forward and backward
+passes, and `release_state` orders the next update after that. Only states that are known to be finite are stored.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+from abc import ABC, abstractmethod
+from collections import deque
+from collections.abc import Iterator, Sequence
+from concurrent.futures import Executor, Future, ThreadPoolExecutor
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import partial
+
+import torch
+from blake3 import blake3
+from torch import Tensor
+
+from ...protocol.errors import OrderAtFault
+from ...protocol.tree import STATE, PartHashes, leaf_hash
+from ..device.readback import Readback
+from ..device.transfers import Download, transfers_for
+from ..kernels.device import DeviceKernels
+from ..kernels.registry import kernels_for
+from .checkpoints import Checkpoints
+from .computation import Computation, not_finite
+from .layout import bytes_of, hash_pieces, is_finite, part_hashes
+from .model import State
+
+OVERLAP_FROM_BYTES = 1024**2  # a CPU hashes a smaller state faster than a thread wakes up
+STAGED_MAX_BYTES = 256 * 1024**2
+"""Host memory for checkpoints on their way from a GPU to the disk. A larger state is staged one at a time."""
+
+
+@dataclass(frozen=True, slots=True)
+class StepRecord:
+    """What is known once `step` steps are done. With a `fault` the last of them does not count."""
+
+    step: int
+    leaf: bytes
+    metrics: tuple[float, ...]
+    fault: OrderAtFault | None
+
+
+class StepRecorder(ABC):
+    """Call `record` after each update and `release_state` before the next."""
+
+    def __init__(self, computation: Computation, checkpoints: Checkpoints, thread: Executor) -> None:
+        self._computation, self._checkpoints, self._thread = computation, checkpoints, thread
+        self._transfers = transfers_for(computation.device)
+        self._finite = True  # so far
+
+    @abstractmethod
+    def record(self, step: int, state: State, metrics: Sequence[Tensor]) -> None:
+        """Start to record the state after `step` steps, and the metrics of the last one."""
+
+    @abstractmethod
+    def release_state(self) -> None:
+        """After this, the state that was last recorded may be written to."""
+
+    @abstractmethod
+    def take(self, *, wait: bool) -> list[StepRecord]:
+        """The records that are complete, in order; all of them with `wait`."""
+
+    @abstractmethod
+    def finish(self) -> None:
+        """Wait until the checkpoints of all steps that were taken are stored."""
+
+    def _parts(self, state: State) -> list[Tensor]:
+        return [self._computation.layout.flat(state, part) for part in STATE]
+
+    def _extremes(self, state: State, step: int) -> list[Tensor]:
+        """Scalars that are all finite if and only if the state is: `aminmax` propagates NaN."""
+        return [value for flat in self._computation.finite_if(state, step - 1) for value in torch.aminmax(flat)]
+
+    def _conclude(self, step: int, hashes: PartHashes, metrics: Sequence[Tensor], finite: bool) -> StepRecord:
+        values, fault = tuple(map(float, metrics)), None
+        if not math.isfinite(values[0]):
+            fault = not_finite("the loss of", step - 1)
+        elif not finite:
+            fault = not_finite("the state after", step - 1)
+        self._finite &= fault is None
+        return StepRecord(step, leaf_hash(hashes), values, fault)
+
+    def _store(self, step: int, parts: Sequence[Sequence[Tensor]]) -> None:
+        self._checkpoints.write(step, (bytes_of(piece) for pieces in parts for piece in pieces))
+
+
+class DeviceRecorder(StepRecorder):
+    """Hashes with the device's kernel. A step sends some 150 bytes to the host, and the host does not wait for them."""
+
+    def __init__(
+        self, computation: Computation, checkpoints: Checkpoints, thread: Executor, kernels: DeviceKernels
+    ) -> None:
+        super().__init__(computation, checkpoints, thread)
+        self._kernels, self._readback = kernels, Readback[int](computation.device)
+        self._records: list[StepRecord] = []
+        self._confirmed = -1  # the last step known to be finite
+        self._reading: Download | None = None
+        self._downloads: deque[tuple[int, Download]] = deque()
+        self._writes: deque[Future[None]] = deque()
+        self._staged_max = max(1, STAGED_MAX_BYTES // computation.layout.state_bytes)
+
+    def record(self, step: int, state: State, metrics: Sequence[Tensor]) -> None:
+        parts = self._parts(state)
+        if self._checkpoints.due(step):
+            self._make_room()
+            self._reading = self._transfers.download_beside(parts)
+            self._downloads.append((step, self._reading))
+        scalars = *metrics, *self._extremes(state, step)
+        self._readback.put(step, [self._kernels.blake3(parts), *scalars])
+
+    def release_state(self) -> None:
+        if self._reading is not None:
+            self._transfers.order_after(self._reading)
+            self._reading = None
+
+    def take(self, *, wait: bool) -> list[StepRecord]:
+        self._collect(wait=wait)
+        self._start_writes(wait=False)
+        records, self._records = self._records, []
+        return records
+
+    def finish(self) -> None:
+        self._start_writes(wait=True)
+        while self._writes:
+            self._writes.popleft().result()
+
+    def _collect(self, *, wait: bool) -> None:
+        count = len(self._computation.metrics)
+        for step, (digests, *scalars) in self._readback.take(wait=wait):
+            finite = all(map(math.isfinite, scalars[count:]))
+            self._records.append(self._conclude(step, part_hashes(digests), scalars[:count], finite))
+            self._confirmed = step if self._finite else self._confirmed
+
+    def _start_writes(self, *, wait: bool) -> None:
+        while self._writes and self._writes[0].done():
+            self._writes.popleft().result()
+        while self._downloads and self._downloads[0][0] <= self._confirmed and (wait or self._downloads[0][1].done()):
+            step, download = self._downloads.popleft()
+            self._writes.append(self._thread.submit(self._store, step, download.result()))
+        if not self._finite:
+            self._downloads = deque(staged for staged in self._downloads if staged[0] <= self._confirmed)
+
+    def _make_room(self) -> None:
+        """Wait only if checkpoints fall due faster than the device confirms them or the disk takes them."""
+        if len(self._downloads) >= self._staged_max:
+            self._collect(wait=True)
+            self._start_writes(wait=True)
+        while len(self._downloads) + len(self._writes) >= self._staged_max:
+            self._writes.popleft().result()
+
+
+class HostRecorder(StepRecorder):
+    """Hashes in a thread on the host, during the next step: for the CPU, and for a device without kernels.
+
+    On the CPU the thread reads the state itself. From a device it gets a copy, of which one exists at a time."""
+
+    def __init__(self, computation: Computation, checkpoints: Checkpoints, thread: Executor) -> None:
+        super().__init__(computation, checkpoints, thread)
+        self._on_cpu, cores = computation.device.type == "cpu", _cores()
+        self._overlap = not self._on_cpu or (cores > 1 and computation.layout.state_bytes >= OVERLAP_FROM_BYTES)
+        self._threads = torch.get_num_threads() if self._on_cpu else blake3.AUTO
+        self._reading: Download | None = None
+        self._hashing: Future[StepRecord] | None = None
+        self._records: list[StepRecord] = []
+
+    def record(self, step: int, state: State, metrics: Sequence[Tensor]) -> None:
+        self.finish()
+        checked = self._computation.finite_if(state, step - 1) if self._on_cpu else self._extremes(state, step)
+        scalars = [torch.as_tensor(value).view(1) for value in metrics]
+        self._reading = self._transfers.download_beside(
+            [*self._parts(state), *scalars, *(one.view(-1) for one in checked)]
+        )
+        job = partial(self._hash, step, self._reading, len(scalars), store=self._checkpoints.due(step))
+        if self._overlap:
+            self._hashing = self._thread.submit(job)
+        else:
+            self._records.append(job())
+
+    def release_state(self) -> None:
+        if self._on_cpu:
+            self.finish()
+        elif self._reading is not None:
+            self._transfers.order_after(self._reading)
+        self._reading = None
+
+    def take(self, *, wait: bool) -> list[StepRecord]:
+        if wait or (self._hashing is not None and self._hashing.done()):
+            self.finish()
+        records, self._records = self._records, []
+        return records
+
+    def finish(self) -> None:
+        hashing, self._hashing = self._hashing, None
+        if hashing is not None:
+            self._records.append(hashing.result())
+
+    def _hash(self, step: int, download: Download, metrics: int, *, store: bool) -> StepRecord:
+        found = download.result()
+        parts, rest = found[: len(STATE)], [piece for pieces in found[len(STATE) :] for piece in pieces]
+        hashes = PartHashes(*(hash_pieces(map(bytes_of, pieces), self._threads) for pieces in parts))
+        record = self._conclude(step, hashes, rest[:metrics], all(map(is_finite, rest[metrics:])))
+        if store and self._finite:
+            self._store(step, parts)
+        return record
+
+
+def _cores() -> int:
+    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+
+
+@contextmanager
+def open_recorder(computation: Computation, checkpoints: Checkpoints) -> Iterator[StepRecorder]:
+    """The recorder for the computation's device. When the block ends, its checkpoints are stored."""
+    kernels = kernels_for(computation.device)
+    with ThreadPoolExecutor(1, "recorder") as thread:
+        arguments = computation, checkpoints, thread
+        recorder = HostRecorder(*arguments) if kernels is None else DeviceRecorder(*arguments, kernels)
+        yield recorder
+        recorder.finish()
