@@ -20,6 +20,7 @@ from ..data.examples import Bring
 from ..data.mapped import bytes_of
 from ..data.tensors import Array, bytes_of_array, write_tensors
 from ..device.description import CPU
+from ..device.readback import Readback
 from ..judging.outputs import outputs_can_be_judged
 from ..steps.layout import array_of
 from ..steps.predictions import OUTPUTS, Predictions, check_predictions, empty_outputs
@@ -111,16 +112,19 @@ class PredictionWork:
         if self._before is not None:
             outputs[: len(self._before)] = self._before
         pace, began = Pace(), time.monotonic()
-        while done < order.first_batch + units and not self._stopped:
-            try:
-                outputs[checked.rows(done)] = array_of(self.predictions.outputs(done))
-            except OrderAtFault as error:
-                self._stopped, fault = str(error), True
-                break
-            done += 1
-            each_us = round(1e6 * (time.monotonic() - began) / (done - order.first_batch))
-            last = done == order.first_batch + units
-            yield BatchDone(done, 0, (), each_us, 0) if last or pace.progress_due() else None
+        launched, end, results = done, done + units, Readback[int](self._device)
+        while done < launched or (launched < end and not self._stopped):
+            if launched < end and not self._stopped:
+                try:
+                    results.put(launched, [self.predictions.outputs(launched)])
+                    launched += 1
+                except OrderAtFault as error:
+                    self._stopped, fault = str(error), True
+            arrived = results.take(wait=launched == end or bool(self._stopped))
+            for batch, (values,) in arrived:
+                outputs[checked.rows(batch)], done = array_of(values), batch + 1
+            each_us = round(1e6 * (time.monotonic() - began) / max(1, done - order.first_batch))
+            yield BatchDone(done, 0, (), each_us, 0) if arrived and (done == end or pace.progress_due()) else None
         outputs = self._outputs = outputs[: checked.rows(done - 1).stop if done else 0]
         self._tree = checked.tree(outputs)
         result = write_tensors({OUTPUTS: outputs})

@@ -90,7 +90,7 @@ def test_a_step_that_is_found_late_not_to_be_finite_ends_the_job_where_the_cpu_e
     checked = check_order(*make_order(train=LONG_EPOCH, learning_rate=10, weight_decay=1, epochs=1))
     outcome = assert_as_on_the_cpu(checked, device)
     assert outcome.fault and "not finite" in outcome.reason
-    assert standin.LAUNCHES["_fused_adamw_"] > outcome.units + 2, "the host was not ahead"
+    assert not kernels or standin.LAUNCHES["_fused_adamw_"] > outcome.units + 3, "the host was not ahead"
 
 
 class Glitching(Computation):

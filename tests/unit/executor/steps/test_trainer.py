@@ -158,7 +158,7 @@ def test_each_step_has_masks_of_its_own() -> None:
     checked = small_order()
     same = {name: np.repeat(column[:1], 64, axis=0) for name, column in TRAIN.items()}
     compute = Computation(dataclasses.replace(checked, train=dataclasses.replace(checked.train, columns=same)), CPU)
-    losses = [compute.attempt(compute.first, step).metrics[0] for step in (0, 1, 0)]
+    losses = [float(compute.attempt(compute.first, step).metrics[0]) for step in (0, 1, 0)]
     assert losses[0] == losses[2]
     assert losses[0] != pytest.approx(losses[1], rel=1e-4)
 
