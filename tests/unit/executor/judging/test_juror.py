@@ -91,7 +91,8 @@ def test_weights_and_beginning_are_held_against_the_claim() -> None:
     other = judge(checked, weights="bafkreie" + "a" * 51)
     assert (other.verdict, other.unit) == (Verdict.FALSE, 24)
     worker = Computation(checked, CPU)
-    worker.first = {name: value * 2 for name, value in worker.first.items()}
+    doubled = {name: value * 2 for name, value in worker.first.items()}
+    worker.new_first = lambda: {name: value.clone() for name, value in doubled.items()}
     assert judge(checked, worker).unit == 1
 
 
