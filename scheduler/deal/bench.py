@@ -8,12 +8,13 @@ import trio
 
 from ...protocol.contract.accounts import Contract, State
 from ...protocol.contract.draw import can_seat, redraw_from
-from ...protocol.contract.instructions import Judge, Redraw, Seat
+from ...protocol.contract.instructions import Judge, JudgeInconclusive, Redraw, Seat, Signatures
+from ...protocol.contract.money import due
 from ...protocol.contract.statements import Kind, verdict_message
 from ...protocol.envelope.envelope import Signed, open_as
 from ...protocol.envelope.identity import verify
 from ...protocol.errors import CyxError, RemoteError
-from ...protocol.limits.deal import CHAIN_AGAIN_S, JUROR_SILENT_S
+from ...protocol.limits.deal import CHAIN_AGAIN_S, JUROR_SILENT_S, LAST_SHARE
 from ...protocol.messages.deal import Looking, Opinion, Summons
 from ...protocol.messages.fields import Message
 from ...protocol.units import NodeId, base58
@@ -57,9 +58,33 @@ class Bench:
         while True:
             for kind in kinds:
                 if signers := self.panel.verdict(kind):
-                    signatures = tuple((juror, self.said[juror].message.signature) for juror in signers)
-                    return Judge(self.contract.job, kind, signatures)
+                    return Judge(self.contract.job, kind, self._signatures(signers))
             await self.changed.wait()
+
+    async def inconclusive(self) -> JudgeInconclusive:
+        """For the worker: the inconclusive verdict, once it has the signatures and RIGHT is not worth waiting for."""
+        while True:
+            changed = self.changed
+            if any(self.panel.inconclusive()) and await self._is_right_lost():
+                doubting, right = self.panel.inconclusive()
+                if doubting:  # else the last signature of RIGHT has come meanwhile
+                    return JudgeInconclusive(self.contract.job, self._signatures(doubting), self._signatures(right))
+            with trio.move_on_after(IDLE_S):
+                await changed.wait()
+
+    async def _is_right_lost(self) -> bool:
+        """Silent jurors have until a redraw would be allowed, and slow ones until the claim is about to lapse. After an
+        objection both verdicts pay, so nobody waits for the silent."""
+        contract, waits = self.contract, self.office.config.waits
+        if self.panel.out_of_reach(Kind.RIGHT):
+            return True
+        slot = await self.office.slot(contract.job)
+        waited = contract.state is State.OBJECTED or slot >= contract.noted_slot + waits.redraw
+        late = slot >= due(contract, waits) - waits.verdict // LAST_SHARE
+        return late or (waited and self.panel.hopeless(self.now_ms()))
+
+    def _signatures(self, signers: tuple[NodeId, ...]) -> Signatures:
+        return tuple((juror, self.said[juror].message.signature) for juror in signers)
 
     def hear(self, opinion: Signed[Opinion]) -> None:
         """Also one that came by itself, or inside another message."""
@@ -143,7 +168,7 @@ async def redraw(office: Office, contract: Contract, bench: Bench | None = None)
     first = redraw_from(contract, office.config.waits)
     if first is not None:
         await office.until(contract.job, first)
-        while bench is not None and not bench.panel.hopeless(bench.now_ms()):
+        while bench is not None and not bench.panel.needs_redraw(bench.now_ms()):
             await bench.changed.wait()
         await office.insist(contract.job, Redraw(contract.job))
     await trio.sleep_forever()

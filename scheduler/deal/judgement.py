@@ -18,7 +18,7 @@ import trio
 from ...protocol.contract.accounts import Contract, State
 from ...protocol.contract.money import judging_most_s
 from ...protocol.contract.statements import Kind, verdict_message
-from ...protocol.errors import CyxError, PeerUnreachable, Refusal, RemoteError, TransientError
+from ...protocol.errors import CyxError, ExecutionFailed, PeerUnreachable, Refusal, RemoteError, TransientError
 from ...protocol.evidence.replies import charged
 from ...protocol.latest import Latest
 from ...protocol.limits.deal import CHAIN_AGAIN_S, LAST_SHARE, SHOW_TRIES, SHOWN_AGAIN_LEAVES
@@ -30,11 +30,14 @@ from ...protocol.tree import Part, ShownState
 from ...protocol.units import JobId, NodeId, base58
 from ..data.service import ask_order, gather_order
 from ..wire.protocols import SHOW, SHOW_AGAIN
-from .cases import Cases, look
+from .cases import Cases, is_withheld, look
 from .office import Office, log
 
 SIGNED = b"juror/"
-KINDS: dict[Kind | None, Literal[0, 2, 3, 4]] = {None: 0, Kind.RIGHT: 2, Kind.FALSE: 3, Kind.OVERLOOKED: 4}
+KINDS: dict[Kind | None, Literal[0, 2, 3, 4, 5]] = {
+    None: 0, Kind.RIGHT: 2, Kind.FALSE: 3, Kind.OVERLOOKED: 4, Kind.INCONCLUSIVE: 5,
+}  # fmt: skip
+NOT_FALSE = (Kind.RIGHT, Kind.INCONCLUSIVE)
 
 
 @dataclass(slots=True)
@@ -54,6 +57,7 @@ class Judgement:
     signed: bool = False
     done: trio.Event = field(default_factory=trio.Event)
     cleared: set[int] = field(default_factory=set)  # of the accused units, those that are right
+    borderline: set[int] = field(default_factory=set)  # and those that are inconclusive
     unpaid: bool = False  # it took longer than the fee pays, and would again
     since_s: float = 0.0  # when we began to ask for what this claim should show; 0 before
     rate_micro_per_s: int = 0  # the juror's, by which the fee pays for its time
@@ -85,7 +89,7 @@ class Judgement:
             most_bytes = min(claim.result_bytes, STATE_MAX_BYTES)
             result = await self.office.data.fetch(claim.result, holders, job=self.job, most_bytes=most_bytes)
             # a buyer that is gone may have it from us, too
-            self.cases.open(contract, claim.result, file=self.file)
+            self.cases.open(contract, claim.result, file=self.file, withheld=is_withheld(encoded))
             # after an objection silence pays the worker, so nobody may be tired out
             objected = contract.state is State.OBJECTED
             paid_s = judging_most_s(contract.terms.fee, self.rate_micro_per_s)
@@ -94,6 +98,9 @@ class Judgement:
                 return await self._judge(order, result)
             self.unpaid = True
             return Finding(None, 0, "judging it takes longer than the fee pays")
+        except ExecutionFailed as error:
+            self.since_s = trio.current_time()  # our own failure is no evidence that the worker withholds anything
+            return Finding(None, 0, str(error))
         except CyxError as error:
             return Finding(None, 0, str(error))
 
@@ -103,13 +110,17 @@ class Judgement:
             if claim.charged != charged(decode_order(order.encoded), claim.units, result):
                 return Finding(Kind.FALSE, claim.charged, "something else is charged than was done")
         finding = await self.compute.judge(order, claim, result, contract, self._show)
-        while finding.kind is Kind.RIGHT and (open_units := {*self.accused.values()} - self.cleared):
+        while finding.kind in NOT_FALSE and (open_units := {*self.accused.values()} - self.cleared - self.borderline):
             # the question that an objection asks, before anybody has objected
             unit = min(open_units)
             asked = replace(contract, state=State.OBJECTED, step=unit)
-            finding = await self.compute.judge(order, claim, result, asked, self._show)
-            if finding.kind is Kind.RIGHT:
+            found = await self.compute.judge(order, claim, result, asked, self._show)
+            if found.kind is Kind.RIGHT:
                 self.cleared.add(unit)
+            elif found.kind is Kind.INCONCLUSIVE:  # changes nothing: the accuser may have picked the worst of all units
+                self.borderline.add(unit)
+            else:
+                finding = found
         if finding.kind is Kind.OVERLOOKED and contract.state is not State.OBJECTED:
             return replace(finding, kind=Kind.FALSE)
         return finding

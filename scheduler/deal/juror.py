@@ -174,7 +174,7 @@ class Juror:
         try:
             async with self._judging:
                 finding = await judgement.run()
-            if finding.unit:
+            if finding.unit and finding.kind is not Kind.INCONCLUSIVE:
                 ends = finding.unit - 1, finding.unit
                 self._condemned[judgement.job] = {leaf: one for leaf, one in judgement.shown.items() if leaf in ends}
         finally:
@@ -184,16 +184,16 @@ class Juror:
         for juror in [juror for juror, unit in judgement.accused.items() if unit in judgement.cleared]:
             self.doubted.at_fault(juror, self.office.party.wire.clock.monotonic_ms())
         if finding.kind is not Kind.RIGHT and judgement.contract.state is not State.OBJECTED:
-            await self._accuse(judgement)
+            await self._accuse(judgement, condemns=finding.kind is Kind.FALSE)
 
     # among jurors ---------------------------------------------------------------------------------------------------
 
-    async def _accuse(self, judgement: Judgement) -> None:
+    async def _accuse(self, judgement: Judgement, *, condemns: bool) -> None:
         """Tell the other jurors once of what is false, and the buyer until it hears, as long as that can change
-        anything: also why we sign nothing, or it would wait and not know what for."""
+        anything: also why we sign nothing or INCONCLUSIVE, or it would wait and not know what for."""
         wire, contract = self.office.party.wire, judgement.contract
         raw = wire.seal(Accusation(job=contract.job, opinion=judgement.opinion))
-        for juror in contract.jury if judgement.signed else ():
+        for juror in contract.jury if condemns else ():
             if juror != wire.me:
                 self.office.party.nursery.start_soon(supervised, contract.job, wire.deliver, juror, WARNING, raw)
         for pause_s in pauses(limits.SIGNATURE_AGAIN_S):

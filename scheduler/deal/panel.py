@@ -62,6 +62,18 @@ class Panel:
         signers = self.signers(kind)
         return signers[: self.needed(kind)] if len(signers) >= self.needed(kind) else ()
 
+    def inconclusive(self) -> tuple[tuple[NodeId, ...], tuple[NodeId, ...]]:
+        """Who has signed INCONCLUSIVE, and who RIGHT, together exactly as many as the inconclusive verdict takes.
+        Nobody before there are enough, or when RIGHT has enough of its own."""
+        count, right = self.needed(Kind.RIGHT), self.signers(Kind.RIGHT)
+        doubting = self.signers(Kind.INCONCLUSIVE)[:count]
+        return (doubting, right[: count - len(doubting)]) if len(right) < count <= len(right + doubting) else ((), ())
+
+    def out_of_reach(self, kind: Kind) -> bool:
+        """Whether too many have signed something else, whatever the others will say."""
+        others = sum(one.kind not in (None, kind) for one in self.asked.values())
+        return len(self.jury) - others < self.needed(kind)
+
     def awaited(self, now_ms: int) -> tuple[NodeId, ...]:
         """Who may still sign soon: jurors at work, and those who were not asked yet."""
         return tuple(juror for juror in self.jury if juror not in self.asked or self.at_work(juror, now_ms))
@@ -78,13 +90,17 @@ class Panel:
     def to_clear(self, now_ms: int) -> int:
         """How many more must find the claim right, until those who condemn it cannot be as many any more; 0: they
         cannot."""
-        right, awaited = len(self.signers(Kind.RIGHT)), len(self.awaited(now_ms))
+        right, awaited = len(self.signers(Kind.RIGHT) + self.signers(Kind.INCONCLUSIVE)), len(self.awaited(now_ms))
         condemn = sum(one.kind in (Kind.FALSE, Kind.OVERLOOKED) for one in self.asked.values())
         return max(0, (condemn + awaited - right) // 2 + 1)
 
     def hopeless(self, now_ms: int) -> bool:
         """Whether this draw leads to nothing unless silent jurors come back."""
         return len(self.signers(self.wanted)) + len(self.awaited(now_ms)) < self.needed(self.wanted)
+
+    def needs_redraw(self, now_ms: int) -> bool:
+        """A worker that can have the inconclusive verdict does not risk its stake on another draw."""
+        return self.hopeless(now_ms) and not (self.wanted is Kind.RIGHT and any(self.inconclusive()))
 
     def seen(self, juror: NodeId, now_ms: int) -> None:
         asked = self.asked.get(juror)

@@ -13,7 +13,7 @@ import trio
 
 from ...protocol.contract.statements import job_id
 from ...protocol.errors import CyxError, RemoteError
-from ...protocol.limits.job import ENDED_WITHIN_S, ORDER_KEPT_S, REMAINDERS_MAX
+from ...protocol.limits.job import ENDED_WITHIN_S, INCONCLUSIVE_MAX, ORDER_KEPT_S, REMAINDERS_MAX
 from ...protocol.limits.shared import SLOT_MS, STATE_MAX_BYTES
 from ...protocol.messages.deal import Progress
 from ...protocol.messages.trade import Announce
@@ -44,6 +44,7 @@ class JobRun:
     _cancelled: bool = False
     _patience: Patience = field(default_factory=lambda: Patience(math.inf))
     _learnt: bool = False  # patience is over
+    _inconclusive: list[str] = field(default_factory=list)  # what the buyer was told of each such verdict
 
     async def run(self, wish: Wish, results: str = "") -> JobResult:
         """From draft to receipt; LocalError and chain errors only while nothing is announced."""
@@ -62,6 +63,10 @@ class JobRun:
                 return await self._conclude(purchase, outcome)
             if self._cancelled:
                 return record.result("cancelled", outcome.cause)
+            if outcome.inconclusive:
+                self._inconclusive.append(outcome.cause)
+                if len(self._inconclusive) == INCONCLUSIVE_MAX:
+                    return record.result("failed", f"with {INCONCLUSIVE_MAX} workers, {outcome.cause}")
             if outcome.blamed:  # or the cheapest liar would win the rest, and the rest of that
                 left += 1
                 self.buying.ignored.at_fault(sold.contract.worker, record.clock.monotonic_ms())
@@ -147,7 +152,8 @@ class JobRun:
         finally:
             self._sale = None
         if isinstance(sold, Unsold):
-            self.record.stage("cancelled" if self._cancelled else "unsold", sold.why)
+            why = f"{self._inconclusive[-1]}; no other worker took it: {sold.why}" if self._inconclusive else sold.why
+            self.record.stage("cancelled" if self._cancelled else "unsold", why)
             self.buyer.offer(job, b"")
             return sold
         self.funds.release(self.record.told.number)

@@ -22,7 +22,15 @@ from ...protocol.contract.instructions import Start
 from ...protocol.contract.money import FEES_LAID
 from ...protocol.envelope.envelope import Signed, open_as
 from ...protocol.envelope.gossip import trade_topic
-from ...protocol.errors import ChainRejected, ExecutionFailed, LocalError, Refusal, RemoteError, TransientError
+from ...protocol.errors import (
+    ChainRejected,
+    DeviceFailed,
+    ExecutionFailed,
+    LocalError,
+    Refusal,
+    RemoteError,
+    TransientError,
+)
 from ...protocol.evidence.ranking import MB, AwardAudit, attempt_ms, audit, fetch_ms
 from ...protocol.latest import Latest
 from ...protocol.limits.trade import BID_MAX_BYTES, JOBS_HEARD_MAX, LOOK_AGAIN_S, VOID_SLOTS
@@ -111,7 +119,7 @@ class Selling:
             raise Unfit(Reason.ORDER, str(error), blamed=True) from None
         except (ExecutionFailed, TransientError) as error:  # perhaps for want of memory here
             # for a conversation our own model was tried, with our own words
-            ours = award.announce.kind == "converse" or isinstance(error, TransientError)
+            ours = award.announce.kind == "converse" or isinstance(error, DeviceFailed | TransientError)
             raise Unfit(Reason.DRAINING if ours else Reason.ORDER, str(error)) from None
 
     async def _ask_again(self, award: AwardAudit) -> None:

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from ...protocol.contract.accounts import Contract, State
 from ...protocol.contract.draw import JURORS_MIN
 from ...protocol.contract.instructions import Accept, Claim, Finish, Judge
+from ...protocol.contract.money import PAYING
 from ...protocol.contract.statements import NO_DIGEST, Kind, verdict_message
 from ...protocol.envelope import codec
 from ...protocol.envelope.identity import verify
@@ -68,6 +69,9 @@ class Work:
     async def run(self) -> None:
         """Until the contract has ended. Raises LocalError when the chain has begun anew."""
         await self.office.follow(self.job, self._act, again_s=INTERRUPTED_S)
+        if self.contract.state is State.CLAIMED and not self.accepted:  # it was judged and finished between two looks
+            last = await self.office.ask(self.office.party.ledger.ended, self.contract, job=self.job)
+            self.contract = last or self.contract
         paid = ending(self.contract, self.office.config.treasury, accepted=self.accepted)
         self.office.party.counts[f"jobs_ended/{paid.ending}"] += 1
         self.office.tell(self.job, paid)
@@ -84,6 +88,8 @@ class Work:
         if self.cases.get(self.job) is None:  # we crashed between the start and the first record: the buyer has it
             order = await ask_order(self.office.party.wire, self.job, contract.terms.spec_hash, (contract.requester,))
             self.cases.open(contract, order=order)
+        if contract.state in PAYING:
+            self.cases.release(self.job)
         if contract.state not in (State.WORKING, State.CLAIMED, State.OBJECTED):
             self.settled.set()
         async with plain_nursery() as nursery:
@@ -110,13 +116,23 @@ class Work:
         claim = self.cases.of(self.job).claim
         if claim is None:
             done = self._done = self._done or await self._compute(contract)
-            if done is None or not done.units:
-                await self.office.insist(self.job, Claim(self.job, 0, fault=False, digest=NO_DIGEST))
-                return
-            claim = await self._write(contract, done)
+            claim = await self._write(contract, done) if done is not None and done.units else None
+        if claim is None or not await self._can_show(claim):
+            await self.office.insist(self.job, Claim(self.job, 0, fault=False, digest=NO_DIGEST))
+            return
         case = self.cases.of(self.job)
         digest = sha256(case.file).digest()
         await self.office.insist(self.job, Claim(self.job, claim.charged, case.fault, digest))
+
+    async def _can_show(self, claim: ClaimFile) -> bool:
+        """After a crash a claim may be on disk whose states this machine cannot compute again. On the chain it would
+        cost the stake; giving up does not."""
+        try:
+            await self.workshop.restore(claim)
+        except (ExecutionFailed, LocalError) as error:
+            self.office.reached(self.job, "gave up", f"the claim could not be shown to jurors: {error}")
+            return False
+        return True
 
     async def _compute(self, contract: Contract) -> WorkDone | None:
         """Until all is done, somebody stops us, or the deadline is near. None when nothing can be computed here."""
@@ -166,6 +182,7 @@ class Work:
         bench = await self._ask_jurors(contract, nursery)
         nursery.start_soon(redraw, self.office, contract, bench)
         verdict = await bench.decided(Kind.RIGHT)
+        self.cases.release(self.job)
         opinions = tuple(bench.said[juror].raw for juror, _ in verdict.signatures)
         # three signatures of jurors and the buyer's fit into one transaction; five do not
         answer = await self._ask_signature(contract, opinions) if len(opinions) == JURORS_MIN else None
@@ -194,7 +211,12 @@ class Work:
         panel = Panel(contract.jury, contract.draw, Kind.RIGHT, slow_s=judging_allowance_s(contract.terms))
         bench = Bench(self.office, contract, panel, self.cases.of(self.job).file)
         nursery.start_soon(bench.run)
+        nursery.start_soon(self._end_inconclusive, bench)
         return bench
+
+    async def _end_inconclusive(self, bench: Bench) -> None:
+        """It keeps our stake. Only we can send it."""
+        await self.office.insist(self.job, await bench.inconclusive())
 
     async def _restored(self) -> None:
         claim = self.cases.of(self.job).claim
