@@ -10,6 +10,7 @@ from pathlib import Path
 from ...client.profile import Profile, load_key, program_id
 from ...client.seeds import SeedSources, seeds
 from ...client.world import SystemClock
+from ...executor.limits import WORKER_START_MAX_S
 from ...ledger.client.http import HttpRpc, open_http_rpc
 from ...ledger.client.ledger import LedgerClient
 from ...p2p.transport import Libp2pTransport
@@ -21,6 +22,7 @@ from ..options.serving import parse_listen
 from . import machine
 from .checkup import Check, aside, in_turn
 from .discovery import DhtCheck
+from .gpu import check_gpu
 from .network import ChainChecks, PeerChecks
 from .reach import ReachChecks
 
@@ -89,7 +91,7 @@ class Examination:
             Check("key", aside(lambda: machine.check_key(self.key_path))),
             Check("journal", aside(lambda: machine.check_journal(self.folder))),
             Check("sandbox", aside(machine.check_sandbox)),
-            Check("gpu", aside(machine.check_gpu)),
+            Check("gpu", check_gpu, WORKER_START_MAX_S),
             Check("port", try_port),
             Check("rpc", chain.rpc),
             Check("genesis", chain.genesis),

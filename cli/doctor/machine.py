@@ -1,4 +1,4 @@
-"""What `cyxnode doctor` asks of the machine: Python, packages, disk, journal, key, sandbox, GPU, port.
+"""What `cyxnode doctor` asks of the machine: Python, packages, disk, journal, key, sandbox, port.
 
 What a check reads of the world is an argument, whose default is the real one. They block, and run in threads.
 """
@@ -18,7 +18,6 @@ import psutil
 from packaging.requirements import Requirement
 
 from ...client.profile import load_key
-from ...executor.device.graphics import cards, driver_version
 from ...executor.worker import landlock
 from ...executor.worker.sandbox import NO_SANDBOX, choose_sandbox
 from ...ledger.journal import LevelJournal
@@ -136,37 +135,6 @@ def check_sandbox(
     if confined():
         return [*found, fine("seccomp filters system calls")]
     return [*found, warning("workers cannot filter their system calls", "use Linux on x86-64 with seccomp enabled")]
-
-
-def named_cards() -> list[tuple[str, str]]:
-    """Each graphics card, with its driver's version."""
-    return [(card.name, driver_version()) for card in cards()]
-
-
-def torch_build() -> tuple[str, str | None, bool]:
-    """PyTorch's version, the CUDA that it was built for, and whether it can use a card here. Takes seconds."""
-    import torch
-
-    return str(torch.__version__), torch.version.cuda, torch.cuda.is_available()
-
-
-def check_gpu(
-    seen: Callable[[], list[tuple[str, str]]] = named_cards,
-    build: Callable[[], tuple[str, str | None, bool]] = torch_build,
-) -> Sequence[Finding]:
-    """Whether card, driver and PyTorch fit together."""
-    found = seen()
-    version, cuda, usable = build()
-    if not found:
-        return [fine(f"no NVIDIA GPU is here: jobs run on the CPU with PyTorch {version}")]
-    (name, driver), *_ = found
-    if usable:
-        return [fine(f"{len(found)} x {name}, driver {driver}, PyTorch {version} for CUDA {cuda}")]
-    if cuda is None:
-        fix = "install the CUDA build of this PyTorch version: pip install torch==2.13.0"
-        return [warning(f"{name} is here, but PyTorch {version} was built without CUDA", fix)]
-    fix = f"install a driver for CUDA {cuda} or newer, or a PyTorch that was built for this driver"
-    return [warning(f"PyTorch {version} for CUDA {cuda} cannot use {name} with driver {driver}", fix)]
 
 
 def _own_hosts() -> list[str]:

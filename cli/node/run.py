@@ -21,6 +21,7 @@ from ...protocol.contract.footprint import mbit_text
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import LocalError
 from ...protocol.limits.deal import LEAVING_S
+from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import ROLL_LEAST
 from ...protocol.ports.compute import Compute
 from ...protocol.units import MicroCyx, base58, format_cyx
@@ -51,7 +52,7 @@ log = structlog.get_logger()
 
 @dataclass(frozen=True, slots=True)
 class NodeOptions(ServerOptions):
-    """What `cyxnode run` is told. `rate` is for a second, `uplink` in Mbit/s, `models_memory` in MiB."""
+    """Options of `cyxnode run`. `rate` is per second, `uplink` in Mbit/s, `memory` in MB, `models_memory` in MiB."""
 
     rate: MicroCyx
     stake: MicroCyx
@@ -60,6 +61,7 @@ class NodeOptions(ServerOptions):
     device: DeviceChoice
     instructions: Instructions
     threads: int
+    memory: int | None
     sandbox: SandboxChoice
     when_idle: float | None
     judge_only: bool
@@ -100,6 +102,13 @@ class NodeOptions(ServerOptions):
     show_default=True,
     type=click.IntRange(1, WORKER_THREADS_MAX // 2),
     help="Processor cores for one training; more pay for large models.",
+)
+@click.option(
+    "--memory",
+    metavar="MB",
+    type=click.IntRange(1_024, 2**24),
+    show_default="half of all RAM",
+    help="Maximum RAM for jobs. Judging may use as much again.",
 )
 @click.option("--sandbox", type=click.Choice(["auto", "bubblewrap", "none"]), default="auto", show_default=True)
 @click.option(
@@ -154,11 +163,11 @@ async def serve(
     from ...executor.device.usage import Others
     from ...scheduler.node import open_node
     from .diary import Diary
+    from .hardware import measure_cpu
     from .machine import read_machine
     from .metrics import Gauges
     from .metrics_server import open_metrics
     from .spare import work_when_idle
-    from .speed import measure_speed
 
     (host, port), rpc, program = options.listen, options.profile.rpc, program_id(options.profile.program)
     ways = Ways(lan=wants_lan(host, options.mdns))
@@ -184,9 +193,8 @@ async def serve(
             if options.when_idle is not None:
                 look = partial(trio.to_thread.run_sync, Others().look)
                 nursery.start_soon(work_when_idle, node, 60 * options.when_idle, look, partial(_say, options.as_json))
-            if options.simulated is None and not options.judge_only:
-                device = compute.description["device"].partition(":")[0]
-                nursery.start_soon(measure_speed, node.shop, device, _arithmetic(options))
+            if options.simulated is None and not options.judge_only and compute.slots[0].kind == "cpu":
+                nursery.start_soon(measure_cpu, node.shop, compute.slots[0], _arithmetic(options))
             await told_to_stop.wait()
             nursery.cancel_scope.cancel()
         what = "finishing what others wait for" if node.shop.busy else "telling the chain that it leaves"
@@ -199,12 +207,14 @@ def greet(options: NodeOptions, ports: Ports, running: Node, shelf: ModelShelf |
     from ...client.compose import figured
     from ...executor.worker.sandbox import NO_SANDBOX
     from ..models.shelf import shelf_facts, shelf_lines
+    from .hardware import slot_lines
 
     node, about = base58(ports.key.node_id), running.compute.description
     addresses, reach = ports.transport.addresses(), told(figured(ports.transport).reach_report)
     lines = [
         f"node {node} ready",
         f"computes on {about['device']}, sandbox {about['sandbox']}, for {format_cyx(options.rate)} CYX/s",
+        *slot_lines(running.compute.slots[0], about),
         *([f"no sandbox: {NO_SANDBOX}; cyxnode doctor says how to get one"] if about["sandbox"] == "none" else ()),
         f"bids for an uplink of {mbit_text(running.uplink_bytes_per_s)} (--uplink)",
         *addresses,
@@ -219,6 +229,8 @@ def greet(options: NodeOptions, ports: Ports, running: Node, shelf: ModelShelf |
         pools=[pool.hex() for pool in running.shop.pools],
         addresses=addresses,
         sandbox=about["sandbox"],
+        device=about["device"],
+        **{key: about[key] for key in ("gpu_problem", "gpu_fix", "kernel_fallback") if key in about},
         metrics=metrics,
         reach=reach,
         models=shelf_facts(shelf) if shelf else [],
@@ -266,6 +278,7 @@ async def _open_compute(options: NodeOptions) -> AsyncIterator[tuple[Compute, Mo
         return
     from ...executor.compute import NodeCompute
     from ...executor.worker.runner import open_runner
+    from .hardware import qualify_gpu
 
     def made(runner: ProcessRunner, models: ModelShelf | None) -> Compute:
         if options.decoys:
@@ -274,8 +287,14 @@ async def _open_compute(options: NodeOptions) -> AsyncIterator[tuple[Compute, Mo
             return DecoyCompute(runner, models, options.profile.identity()[1])
         return NodeCompute(runner, models)
 
-    arithmetic = _arithmetic(options)
-    async with open_runner(sandbox=options.sandbox, device=options.device, arithmetic=arithmetic, warm=0) as runner:
+    arithmetic, memory_bytes = _arithmetic(options), options.memory and options.memory * MICRO
+    async with open_runner(
+        sandbox=options.sandbox, device=options.device, arithmetic=arithmetic, warm=0, memory_bytes=memory_bytes
+    ) as runner:
+        if runner.slot.kind == "cuda":
+            await runner.hold()  # CUDA starts more slowly than a buyer waits for a trial
+            folder = options.profile.identity()[1]
+            await qualify_gpu(runner.capacity, arithmetic, folder, partial(_say, options.as_json))
         if options.no_models:
             yield made(runner, None), None
             return

@@ -18,8 +18,8 @@ from ...protocol.errors import DeviceFailed, OrderAtFault
 from ...protocol.limits.trade import REFERENCE_MFLOP_PER_S
 from ...protocol.ports.compute import Attempt
 from ...protocol.tree import leaf_hash
+from ..device.clock import clock_of
 from ..device.description import CPU
-from ..device.speed import clock_of
 from ..judging.rule import can_be_judged
 from ..judging.shaking import REPETITIONS
 from ..steps.computation import Computation
@@ -78,7 +78,7 @@ def try_training(compute: Computation, device: torch.device, deadline: float) ->
     checked, order = compute.checked, compute.order
     sizes = Attempt(0, compute.layout.state_bytes, work_mflop(checked), "", judged_bytes(checked))
     try:
-        step = yield from time_unit(lambda: _first_leaf(compute), device, deadline)
+        step = yield from time_unit(lambda: first_leaf(compute), device, deadline)
         unit_s = step.device_s
         if compute.held_out:  # each step's share of the evaluations; repr, because a metric may be NaN
             batch = yield from time_unit(lambda: repr(compute.look(compute.first, 0)), device, deadline)
@@ -97,7 +97,8 @@ def try_training(compute: Computation, device: torch.device, deadline: float) ->
     return replace(sizes, unit_ms=max(1, round(1_000 * unit_s)), objection=against, memory_bytes=memory_bytes(checked))
 
 
-def _first_leaf(compute: Computation) -> bytes:
+def first_leaf(compute: Computation) -> bytes:
+    """Do the first step and hash its state."""
     step = compute.order.first_step
     return leaf_hash(compute.layout.hashes(compute.update(compute.first, compute.gradient(compute.first, step), step)))
 

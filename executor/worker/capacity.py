@@ -41,7 +41,8 @@ class SlotCapacity:
         read_ram: Callable[[], Memory] = host_memory,
         read_vram: Callable[[str], int | None] = free_vram_bytes,
     ) -> None:
-        self._ready, self._memory_bytes, self._read_ram, self._read_vram = ready, memory_bytes, read_ram, read_vram
+        self._ready, self._read_ram, self._read_vram = ready, read_ram, read_vram
+        self._memory_bytes = min(memory_bytes, read_ram().total_bytes)
         self._fingerprint = class_digest(ready.description)
         self._sessions = list[WorkerPipe]()
         self._reading: tuple[float, int, int | None] | None = None

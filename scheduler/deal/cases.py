@@ -63,6 +63,7 @@ class Case(msgspec.Struct, frozen=True, kw_only=True):
     closed: bool = False  # the buyer knows what has come of it
     seen: Contract | None = None  # as the buyer saw it last; for others, as it was when the case was opened
     withheld: bool = False  # the buyer gets neither result nor states before jurors have carried the claim
+    fingerprint: bytes = b""  # of the device slot on which its worker computed the claim
 
     @property
     def claim(self) -> ClaimFile | None:

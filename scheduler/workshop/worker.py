@@ -6,6 +6,7 @@ from collections.abc import Container
 from dataclasses import dataclass, field
 
 import trio
+from msgspec.structs import replace
 
 from ...protocol.contract.accounts import Contract
 from ...protocol.envelope.envelope import Signed
@@ -65,7 +66,7 @@ class Worker:
             return await gather_order(self.office.data, contract.job, encoded, (contract.requester,))
 
         async with trio.open_nursery() as nursery:
-            workshop = Workshop(self.compute, load, nursery, session)
+            workshop = Workshop(self.compute, load, nursery, session, fingerprint=self._fingerprint(contract.job))
             work = self.works[contract.job] = Work(self.office, self.cases, contract, workshop, self.computed)
             try:
                 await supervised(contract.job, work.run)
@@ -74,6 +75,15 @@ class Worker:
                 del self.works[contract.job]
                 self.cases.forget()
             nursery.cancel_scope.cancel()
+
+    def _fingerprint(self, job: JobId) -> bytes:
+        """Of the slot that computes a contract, kept in its record. Work that is not claimed yet starts over here."""
+        case, ours = self.cases.get(job), self.compute.slots[0].fingerprint
+        if case is not None and case.file:
+            return case.fingerprint
+        if case is not None and case.fingerprint != ours:
+            self.cases.put(job, replace(case, fingerprint=ours))
+        return ours
 
     # questions ------------------------------------------------------------------------------------------------------
 

@@ -29,6 +29,8 @@ from ..deal.office import Office, log
 from ..wire.protocols import PROGRESS
 from ..wire.supervision import plain_nursery
 
+SAME_HARDWARE = "restart with the GPU, driver, PyTorch, --device, --instructions and --threads of the claim"
+
 
 @dataclass(slots=True)
 class Workshop:
@@ -40,6 +42,7 @@ class Workshop:
     nursery: trio.Nursery
     session: WorkSession | None = None
     stopped: bool = False
+    fingerprint: bytes = b""  # of the slot that the contract's record names, if it names one
     _root: bytes = b""  # of the states that the session can show
     _busy: trio.Lock = field(default_factory=trio.Lock)
     _holding: trio.CancelScope = field(default_factory=trio.CancelScope)  # of the session, if it was opened here
@@ -67,11 +70,18 @@ class Workshop:
             return replace(await self._try(lambda session: session.repeat(known)), ended=str(error), fault=False)
 
     async def restore(self, claim: ClaimFile) -> None:
-        """See to it that the states of a claim can be shown, if need be by computing them once more."""
+        """See to it that the states of a claim can be shown, if need be by computing them once more. Other hardware
+        than the claim's is tried, too: it may give the same bits."""
         async with self._busy:
             if self._root == claim.root:
                 return
+            changed = self.fingerprint not in (b"", self.compute.slots[0].fingerprint)
+            if changed:
+                log.warning("replaying a claim on other hardware", was=self.fingerprint.hex()[:16], fix=SAME_HARDWARE)
             done = await self._try(lambda session: session.repeat(claim.units))
+            if done.root != claim.root and changed:
+                message = "the claim was computed on other hardware, and this one does not reproduce its states"
+                raise LocalError(message, field="device", fix=SAME_HARDWARE)
             if done.root != claim.root:
                 raise LocalError(
                     "this machine does not compute the same states again, so none can be shown",

@@ -143,7 +143,7 @@ async def test_a_key_that_others_may_read(tmp_path: Path) -> None:
     assert levels([found]) == [FAILURE] and "chmod 600" in found.fix
 
 
-# sandbox and GPU
+# sandbox
 
 
 def test_a_sandbox_that_does_not_work() -> None:
@@ -160,28 +160,6 @@ def test_a_sandbox_that_does_not_work() -> None:
 def test_seccomp_is_tried_in_a_child() -> None:
     assert machine.confines()
     open(__file__).close()  # this process is not confined
-
-
-CARD = [("NVIDIA H100", "580.1")]
-
-
-def test_a_gpu_that_pytorch_cannot_use() -> None:
-    def gpu(cards: list[machine.Card], cuda: str | None, usable: bool) -> Finding:
-        (found,) = machine.check_gpu(lambda: cards, lambda: ("2.13.0", cuda, usable))
-        return found
-
-    assert levels([gpu([], "13.0", False)]) == [OK]
-    assert levels([gpu(CARD, "13.0", True)]) == [OK]
-    without = gpu(CARD, None, False)
-    assert levels([without]) == [WARNING] and "without CUDA" in without.text
-    old = gpu(CARD, "13.0", False)
-    assert levels([old]) == [WARNING] and "580.1" in old.text and "driver" in old.fix
-
-
-@pytest.mark.slow
-def test_the_cards_and_the_pytorch_of_this_machine_are_read() -> None:
-    assert isinstance(machine.named_cards(), list)
-    assert machine.torch_build()[0].startswith("2.")
 
 
 # the port
