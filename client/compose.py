@@ -6,6 +6,7 @@ and the journal LevelDB.
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -30,6 +31,7 @@ from ..p2p.store.store import file_store
 from ..p2p.transport import Libp2pTransport
 from ..protocol.envelope.identity import KeyPair
 from ..protocol.limits.shared import MICRO
+from ..protocol.ports.hub import WeightHub
 from ..protocol.ports.transport import Transport
 from ..protocol.units import base58
 from ..scheduler.node import Ports
@@ -43,7 +45,8 @@ if TYPE_CHECKING:
 
 FAUCET_LAMPORTS = 1_000_000_000
 FAUCET_MICRO_CYX = 500 * MICRO
-STORE_QUOTA_BYTES = 50 * 1024**3
+STORE_QUOTA_BYTES = 50 * 1024**3  # at least; on a larger disk STORE_DISK_SHARE of it
+STORE_DISK_SHARE = 0.75
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,6 +62,7 @@ class Place:
     deny_list: DenyList | None = None
     lan: bool = False  # whether peers may be found by mDNS, so that nobody need be known at the start
     policy: SendPolicy = SendPolicy()  # noqa: RUF009 - frozen
+    hubs: tuple[WeightHub, ...] = ()
 
 
 @asynccontextmanager
@@ -77,7 +81,8 @@ async def open_ports(key: KeyPair, folder: Path, place: Place, *, faucet: bool) 
                     await request_airdrop(rpc, key.node_id, FAUCET_LAMPORTS)
                 if wallet.micro_cyx < FAUCET_MICRO_CYX // 2 and await ledger.purse(key.node_id) is None:
                     await request_tokens(rpc, key.node_id, FAUCET_MICRO_CYX)
-            store = file_store(folder / "data", STORE_QUOTA_BYTES, clock)
+            quota_bytes = max(STORE_QUOTA_BYTES, int(STORE_DISK_SHARE * shutil.disk_usage(folder).total))
+            store = file_store(folder / "data", quota_bytes, clock)
             transport = Libp2pTransport(
                 key,
                 host=place.host,
@@ -87,7 +92,7 @@ async def open_ports(key: KeyPair, folder: Path, place: Place, *, faucet: bool) 
                 bans=Bans(journal),
             )
             async with on_one_chain(ledger), transport.run():
-                yield Ports(key, transport, ledger, store, journal, clock, SystemRandomness())
+                yield Ports(key, transport, ledger, store, journal, clock, SystemRandomness(), hubs=place.hubs)
     finally:
         journal.close()
 

@@ -24,12 +24,14 @@ from ..protocol.messages.fields import COUNT_MAX
 from ..protocol.messages.presence import Capability
 from ..protocol.order import ConversationOrder, decode_order
 from ..protocol.ports.compute import Compute, Models, Order, WorkSession
+from ..protocol.ports.hub import WeightHub
 from ..protocol.ports.ledger import Ledger
 from ..protocol.ports.machine import Clock, Journal, Randomness, Store
 from ..protocol.ports.transport import Transport
 from ..protocol.precision import PRECISIONS
 from ..protocol.units import NodeId, base58
 from .conversation.worker import ConversationWorker, kept_talks, open_worker
+from .data.hub import HubFetcher
 from .data.service import DataService
 from .deal.cases import Cases
 from .deal.juror import Juror
@@ -62,12 +64,13 @@ class Ports:
     clock: Clock
     randomness: Randomness
     opener: Opener = open_any  # opens envelopes; simulated nodes share the work
+    hubs: tuple[WeightHub, ...] = ()  # from which frozen weights may be downloaded, in this order
 
     async def office(self, nursery: trio.Nursery, tell: Tell = write_down) -> Office:
         """On the network whose chain this is."""
         wire = Wire(self.transport, self.key, (await self.ledger.config()).genesis, self.clock, self.opener)
         party = Party(wire, self.ledger, self.journal, self.randomness, nursery)
-        return await open_office(party, DataService(wire, self.store), tell)
+        return await open_office(party, DataService(wire, self.store, HubFetcher(self.hubs)), tell)
 
 
 @dataclass(frozen=True, slots=True)
@@ -215,6 +218,7 @@ class Node:
             mflop_per_s=self.shop.pace.current(precision) if precision else REFERENCE_MFLOP_PER_S,
             rate_micro_per_s=self.settings.rate_micro_per_s, region=self.settings.region, model=model,
             away=self.away, device=slot.kind, uplink_bytes_per_s=self.uplink_bytes_per_s,
+            uses_hub=bool(self.juror.office.data.hub.hubs),
         )  # fmt: skip
 
     @property

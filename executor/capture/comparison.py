@@ -32,7 +32,7 @@ def compare_training(
     own |= {name: tensors[name].clone().requires_grad_() for name in trained}
     assert document.training is not None
     calls = Calls(document, document.training, torch.device("cpu"))
-    torch.manual_seed(SEED)
+    torch.default_generator.manual_seed(SEED)
     for _ in range(STEPS):
         results = calls.run(own, {name: value.clone() for name, value in batch.items()}, None)
         gradients = torch.autograd.grad(results["loss"], [own[name] for name in trained], materialize_grads=True)
@@ -50,7 +50,7 @@ def compare_evaluation(
 ) -> None:
     """Raises LocalError if the module in `eval()` gives other results."""
     own = {**tensors} | {name: tensors[name].clone() for name in document.names("written")}
-    torch.manual_seed(SEED)
+    torch.default_generator.manual_seed(SEED)
     with torch.no_grad():
         results = Calls(document, document.evaluation, torch.device("cpu")).run(own, batch, None)
     if apart := _apart(results, {name: wanted[name] for name in results}):

@@ -18,6 +18,7 @@ from torch.nn.parameter import is_lazy
 from ...protocol.errors import LocalError
 from ..program.document import Held
 from .encoding import form_of
+from .placeholders import has_numbers
 from .step import Step, program_name
 
 
@@ -76,13 +77,17 @@ def check_here(module: nn.Module) -> None:
         field = f"module.{name}"
         if is_lazy(value):
             raise LocalError("has no shape yet", field=field, fix="run the module on one batch first")
-        if value.device.type != "cpu":
-            raise LocalError(f"is on {value.device}", field=field, fix="module.cpu()")
+        if value.is_meta:
+            raise LocalError("is on meta", field=field, fix="load its numbers, or build it with cyxnode.from_hub")
 
 
 def _identity(value: Tensor) -> object:
     """Equal for weights that are tied."""
-    return (value.data_ptr(), value.shape, value.stride(), value.dtype) if value.data_ptr() else id(value)
+    return (
+        (value.data_ptr(), value.shape, value.stride(), value.dtype)
+        if has_numbers(value) and value.data_ptr()
+        else id(value)
+    )
 
 
 def _content(value: Tensor) -> object:

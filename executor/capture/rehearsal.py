@@ -20,6 +20,7 @@ from torch import Tensor, nn
 from torch.autograd.function import BackwardCFunction
 
 from ...protocol.errors import LocalError
+from .placeholders import has_numbers
 from .places import outwards, place, place_of
 from .questions import Answers, Recorded
 from .step import Step, program_name
@@ -43,7 +44,7 @@ class Rehearsal:
 
 def rehearse(step: Step, batch: dict[str, Tensor]) -> Rehearsal:
     """Train without an optimizer. Raises LocalError with the line at which the user's code fails."""
-    torch.manual_seed(SEED)
+    torch.default_generator.manual_seed(SEED)
     before, attributes = _chance(), _attributes(step.module)
     buffers = {name: value.clone() for name, value in written(step).items()}
     functions: tuple[type, ...] = ()
@@ -53,10 +54,7 @@ def rehearse(step: Step, batch: dict[str, Tensor]) -> Rehearsal:
         loss = results["loss"]
         functions = tuple(dict.fromkeys(_functions(loss)))
         _backward(step, loss, batch)
-    if _chance() != before:
-        where = _line_of_chance(lambda: _attempt(step, batch)) or "loss"
-        fix = "draw with torch.rand and its kin, or switch this off in the module's settings"
-        raise LocalError("draws random numbers of Python or numpy, which no node can repeat", field=where, fix=fix)
+    _check_chance(before, step, batch)
     return Rehearsal(
         {name: value.detach().clone() for name, value in results.items()},
         {name: value.grad.to_dense() for name, value in step.module.named_parameters() if value.grad is not None},
@@ -65,15 +63,50 @@ def rehearse(step: Step, batch: dict[str, Tensor]) -> Rehearsal:
             for name, value in written(step).items()
             if name not in buffers or not torch.equal(value, buffers[name])
         },
-        tuple(name for name, value in _attributes(step.module).items() if value is not attributes.get(name)),
+        _changed(step.module, attributes),
         functions,
         recorded.answers,
     )
 
 
+def rehearse_shapes(step: Step, batch: dict[str, Tensor]) -> Rehearsal:
+    """One forward pass of a module whose frozen weights are fake tensors. Its gradients only name what is trained.
+
+    No numbers can show afterwards that the graph does the same, so whatever a trace is known to lose is refused here.
+    Raises LocalError.
+    """
+    before, attributes = _chance(), _attributes(step.module)
+    with Recorded() as recorded:
+        results = _attempt(step, batch)
+    loss = results["loss"]
+    _check_gradient(loss)
+    _check_chance(before, step, batch)
+    reached = {id(node.variable) for node in _autograd_nodes(loss) if hasattr(node, "variable")}
+    trained = {name: value for name, value in step.module.named_parameters() if id(value) in reached}
+    lost = [f"the custom backward of {function.__name__}" for function in _functions(loss)]
+    lost += [f"the gradient hook of {name}" for name, value in trained.items() if value._backward_hooks]
+    lost += [f"the backward hook of {type(one).__name__}" for one in step.modules() if one._backward_hooks]
+    lost += [f"{name}, which changes in a step" for name in _changed(step.module, attributes)]
+    if lost:
+        fix = "leave it out, or load the whole model and call cyxnode.link_to_hub"
+        raise LocalError(f"without the weights, capture cannot check that it keeps {lost[0]}", field="model", fix=fix)
+    return Rehearsal(results, {name: value.detach() for name, value in trained.items()}, {}, (), (), recorded.answers)
+
+
+def _check_chance(before: tuple[object, ...], step: Step, batch: dict[str, Tensor]) -> None:
+    if _chance() != before:
+        where = _line_of_chance(lambda: _attempt(step, batch)) or "loss"
+        fix = "draw with torch.rand and its kin, or switch this off in the module's settings"
+        raise LocalError("draws random numbers of Python or numpy, which no node can repeat", field=where, fix=fix)
+
+
+def _changed(module: nn.Module, before: Mapping[str, object]) -> tuple[str, ...]:
+    return tuple(name for name, value in _attributes(module).items() if value is not before.get(name))
+
+
 def evaluate(step: Step, batch: dict[str, Tensor]) -> tuple[dict[str, Tensor], Answers]:
     """The results of one pass whose gradient nobody asks for. Raises LocalError."""
-    torch.manual_seed(SEED)
+    torch.default_generator.manual_seed(SEED)
     with Recorded() as recorded:
         results = _attempt(step, batch)
     return {name: value.detach().clone() for name, value in results.items()}, recorded.answers
@@ -90,15 +123,19 @@ def _attempt(step: Step, batch: dict[str, Tensor]) -> dict[str, Tensor]:
     if loss.dim() or loss.dtype != torch.float32:
         form = f"{str(loss.dtype).removeprefix('torch.')} of shape {list(loss.shape)}"
         raise LocalError(f"gives {form}, not one float32 number", field="loss", fix="return the mean over the batch")
-    if not math.isfinite(value := float(loss.detach())):
+    if has_numbers(loss) and not math.isfinite(value := float(loss.detach())):
         raise LocalError(f"is {value} for the first batch", field="loss", fix="look for a division by zero")
     return results
 
 
-def _backward(step: Step, loss: Tensor, batch: dict[str, Tensor]) -> None:
+def _check_gradient(loss: Tensor) -> None:
     if not loss.requires_grad:
         fix = "let it depend on weights with requires_grad, outside of torch.no_grad"
         raise LocalError("has no gradient", field="loss", fix=fix)
+
+
+def _backward(step: Step, loss: Tensor, batch: dict[str, Tensor]) -> None:
+    _check_gradient(loss)
     for parameter in step.parameters():
         parameter.grad = None
     try:
@@ -127,6 +164,10 @@ def _attributes(module: nn.Module) -> dict[str, object]:
 
 def _functions(loss: Tensor) -> Iterator[type]:
     """The classes whose custom backward the loss's gradient goes through."""
+    return (node._forward_cls for node in _autograd_nodes(loss) if isinstance(node, BackwardCFunction))  # type: ignore[attr-defined]
+
+
+def _autograd_nodes(loss: Tensor) -> Iterator[Any]:
     seen: set[Any] = set()
     waiting = [loss.grad_fn]
     while waiting:
@@ -134,8 +175,7 @@ def _functions(loss: Tensor) -> Iterator[type]:
         if node is None or node in seen:
             continue
         seen.add(node)
-        if isinstance(node, BackwardCFunction):
-            yield node._forward_cls
+        yield node
         waiting.extend(before for before, _ in node.next_functions)
 
 

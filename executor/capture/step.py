@@ -99,12 +99,12 @@ def columns(batch: Batch, field: str) -> dict[str, Tensor]:
     for name, value in batch.items():
         if not isinstance(value, Tensor):
             raise LocalError(f"{name} is a {type(value).__name__}", field=field, fix="make it a tensor")
-        if value.device.type != "cpu":
-            raise LocalError(f"{name} is on {value.device}", field=field, fix=f"batch[{name!r}].cpu()")
+        if value.is_meta:
+            raise LocalError(f"{name} is on meta", field=field, fix="give real examples")
         if str(value.dtype).removeprefix("torch.") not in SIZES:
             raise LocalError(f"{name} is {value.dtype}", field=field, fix="take a plain type, such as float32 or int64")
     if len(rows) != 1 or 0 in rows:
         sizes = ", ".join(f"{name} {list(value.shape)}" for name, value in batch.items())
         fix = "give every column one row for each example"
         raise LocalError(f"its columns do not have equally many rows: {sizes}", field=field, fix=fix)
-    return {str(name): value.detach() for name, value in batch.items()}
+    return {str(name): value.detach().cpu() for name, value in batch.items()}

@@ -14,6 +14,8 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 
+from .placeholders import has_numbers
+
 
 @contextmanager
 def untouched(module: nn.Module) -> Iterator[Callable[[], None]]:
@@ -21,19 +23,13 @@ def untouched(module: nn.Module) -> Iterator[Callable[[], None]]:
 
     What it gives brings that about at any time in between, too.
     """
-    attributes = [(part.__dict__, dict(part.__dict__)) for part in module.modules()]
-    containers = [_contents(value) for _, kept in attributes for value in kept.values()]
-    numbers = [(value, value.detach().clone()) for value in _changeable(module)]
+    restore_attributes = _attribute_restorer(module)
+    numbers = [(value, value.detach().clone()) for value in _changeable(module) if has_numbers(value)]
     gradients = [(parameter, parameter.grad) for parameter in module.parameters()]
     drawn = torch.get_rng_state(), random.getstate(), np.random.get_state()
 
     def restore() -> None:
-        for table, kept in attributes:
-            table.clear()
-            table.update(kept)
-        for value, contents in filter(None, containers):
-            value.clear()
-            value.extend(contents) if isinstance(value, list) else value.update(contents)
+        restore_attributes()
         with torch.no_grad():
             for value, before in numbers:
                 if not torch.equal(value, before):
@@ -48,6 +44,31 @@ def untouched(module: nn.Module) -> Iterator[Callable[[], None]]:
         yield restore
     finally:
         restore()
+
+
+@contextmanager
+def attributes_restored(module: nn.Module) -> Iterator[None]:
+    """Afterwards every part of the module holds the same objects as before. Their numbers are not looked at."""
+    restore = _attribute_restorer(module)
+    try:
+        yield
+    finally:
+        restore()
+
+
+def _attribute_restorer(module: nn.Module) -> Callable[[], None]:
+    attributes = [(part.__dict__, dict(part.__dict__)) for part in module.modules()]
+    containers = [_contents(value) for _, kept in attributes for value in kept.values()]
+
+    def restore() -> None:
+        for table, kept in attributes:
+            table.clear()
+            table.update(kept)
+        for value, contents in filter(None, containers):
+            value.clear()
+            value.extend(contents) if isinstance(value, list) else value.update(contents)
+
+    return restore
 
 
 def _contents(value: Any) -> tuple[Any, Any] | None:

@@ -39,7 +39,7 @@ _KINDS: dict[str, tuple[str, np.dtype[Any]]] = {
 }
 TYPES = {name: kind for name, (_, kind) in _KINDS.items()}
 """What may stand in a blob, by the names that torch and numpy share."""
-_NAMES = {code: name for name, (code, _) in _KINDS.items()}
+TYPES_BY_CODE = {code: name for name, (code, _) in _KINDS.items()}
 _RANK_MAX = 8
 _NUMBERS_MAX = 1 << 40  # Numpy counts the sides of an empty tensor, too, and cannot have more than fit into memory
 
@@ -104,7 +104,7 @@ def _entry(name: str, entry: object) -> tuple[np.dtype[Any], tuple[int, ...], in
     ):
         raise BadTensors(f"{name[:40]!a} is not a tensor")
     kind, shape, offsets = entry["dtype"], entry["shape"], entry["data_offsets"]
-    if not isinstance(kind, str) or kind not in _NAMES:
+    if not isinstance(kind, str) or kind not in TYPES_BY_CODE:
         raise BadTensors(f"tensor {name[:40]!a} has a type that is not known")
     if (
         not isinstance(shape, list)
@@ -117,7 +117,7 @@ def _entry(name: str, entry: object) -> tuple[np.dtype[Any], tuple[int, ...], in
         raise BadTensors(f"tensor {name[:40]!a} has no proper offsets")
     if offsets[0] > offsets[1]:
         raise BadTensors(f"tensor {name[:40]!a} has no proper offsets")
-    return TYPES[_NAMES[kind]], tuple(shape), offsets[0], offsets[1]
+    return TYPES[TYPES_BY_CODE[kind]], tuple(shape), offsets[0], offsets[1]
 
 
 def _is_size(value: object) -> bool:

@@ -26,6 +26,7 @@ class Held:
     missing: set[int] = field(default_factory=set)  # chunks; always the same set, which the fetches under way watch
     sure: bool = False  # whether its leaves were compared with the CID since this process began
     bringing: int = 0  # fetches under way
+    promised: int = 0  # bytes that those fetches may write together
     looking: trio.Lock = field(default_factory=trio.Lock)
 
     @property

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import AsyncGenerator, AsyncIterable, Iterable, Iterator
 from pathlib import Path
 
 from ...protocol.envelope.cid import CHUNK_BYTES
@@ -31,6 +31,18 @@ def chunks_of(source: Source) -> Iterator[bytes]:
             del waiting[:CHUNK_BYTES]
             any_yet = True
     if waiting or not any_yet:
+        yield bytes(waiting)
+
+
+async def chunks_of_stream(pieces: AsyncIterable[bytes]) -> AsyncGenerator[bytes, None]:
+    """The same of a download, which is not empty."""
+    waiting = bytearray()
+    async for piece in pieces:
+        waiting += piece
+        while len(waiting) >= CHUNK_BYTES:
+            yield bytes(waiting[:CHUNK_BYTES])
+            del waiting[:CHUNK_BYTES]
+    if waiting:
         yield bytes(waiting)
 
 

@@ -2,14 +2,17 @@
 
 A blob is one array (`held.py`), so nothing else has to be in step with it, and a restart finds everything again. Its
 name is its CID; while chunks are missing, with PART behind it. A chunk is compared with its leaf whenever it is read or
-written: damage makes a whole blob a part again, of which only that chunk has to be fetched.
+written: damage makes a whole blob a part again, of which only that chunk has to be fetched. A file from a model
+hub also has a link: a small file, named after the SHA-256 of the whole blob, that holds its CID.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+import hashlib
+from collections.abc import AsyncIterable, AsyncIterator, Iterator
 from collections.abc import Set as AbstractSet
-from contextlib import asynccontextmanager
+from contextlib import aclosing, asynccontextmanager, contextmanager
+from dataclasses import dataclass, field
 from itertools import count
 from pathlib import Path
 
@@ -18,16 +21,27 @@ import trio
 
 from ...protocol.envelope.cid import CHUNK_BYTES, LEAF_BYTES, chunks_in, cid_of_leaves, is_cid, leaf_of
 from ...protocol.errors import LocalError, RemoteError
+from ...protocol.hub import digest_cid
 from ...protocol.limits.data import STORED_MAX_BYTES
 from ...protocol.limits.shared import MICRO
 from ...protocol.ports.machine import Blob, BlobFile, Clock
 from ..limits.transport import DISK_SPARE_BYTES
 from .held import END, Held, belong, length_of
-from .intake import Source, chunks_of, size_of
+from .intake import Source, chunks_of, chunks_of_stream, size_of
 from .shelves import Folder, Memory, Shelf
 
 _log = structlog.get_logger()
-_PART, _NEW = ".part", ".new"
+_PART, _NEW, _LINK = ".part", ".new", ".link"
+_VERIFIED_KEPT_MS = 60_000  # until whoever asked for a blob by its hash has said for how long it is needed
+
+
+@dataclass(slots=True)
+class _NewBlob:
+    """A blob that is being written under a temporary name."""
+
+    name: str
+    size: int = 0
+    leaves: bytearray = field(default_factory=bytearray)
 
 
 class BlobStore:
@@ -39,8 +53,19 @@ class BlobStore:
         self._numbers = count()
         self._putting = 0
         """Bytes on the shelf that are of no blob yet."""
-        for name, length in shelf.lengths().items():
+        self._links: dict[str, str] = {}
+        lengths = shelf.lengths()
+        for name, length in lengths.items():
             self._find(name, length)
+        for name in lengths:
+            if name.endswith(_LINK):
+                self._find_link(name, shelf.read(name, 0, lengths[name]).decode(errors="replace"))
+
+    def _find_link(self, name: str, cid: str) -> None:
+        if cid in self._held:
+            self._links[name.removesuffix(_LINK)] = cid
+        else:
+            self._shelf.remove(name)
 
     def _find(self, name: str, length: int) -> None:
         cid, part = name.removesuffix(_PART), name.endswith(_PART)
@@ -74,8 +99,9 @@ class BlobStore:
         """Bytes that quota and disk leave; below 0 when more is promised than there is."""
         used, owed = self._putting, 0
         for held in self._held.values():
-            used += held.bytes if held.bringing else held.bytes - held.owed
-            owed += held.owed if held.bringing else 0
+            promised = min(held.owed, held.promised)
+            used += held.bytes - held.owed + promised
+            owed += promised
         return min(self._quota - used, self._shelf.free_bytes() - owed - DISK_SPARE_BYTES)
 
     def size(self, cid: str) -> int | None:
@@ -85,24 +111,72 @@ class BlobStore:
 
     async def put(self, source: Source, *, until_ms: int) -> str:
         """Written beside, synced, and only then named."""
-        self._check_room(length_of(size_of(source)))
-        name, leaves, size = f"{next(self._numbers)}{_NEW}", bytearray(), 0
-        try:
+        with self._new_blob(size_of(source)) as new:
             for chunk in chunks_of(source):
-                self._check_room(len(chunk))
-                self._shelf.write(name, size, chunk)
-                self._putting += len(chunk)
-                leaves += leaf_of(chunk)
-                size += len(chunk)
-                await trio.lowlevel.checkpoint()
-            self._shelf.write(name, size, bytes(leaves) + END.pack(until_ms, 0, size))
-            await self._shelf.sync(name)
-            cid = cid_of_leaves(bytes(leaves), size)
-            self._name(name, cid, size, until_ms)
-            return cid
+                await self._append(new, chunk)
+            return await self._finish(new, until_ms)
+
+    async def put_verified(self, pieces: AsyncIterable[bytes], size: int, sha256: bytes) -> bool:
+        """A download with another hash leaves nothing behind."""
+        digest = hashlib.sha256()
+        with self._new_blob(size) as new:
+            async with aclosing(chunks_of_stream(pieces)) as chunks:
+                async for chunk in chunks:
+                    if new.size + len(chunk) > size:
+                        return False
+                    digest.update(chunk)
+                    await self._append(new, chunk)
+            if digest.digest() != sha256:
+                return False
+            self._link(digest_cid(sha256), await self._finish(new, self._clock.unix_ms() + _VERIFIED_KEPT_MS))
+            return True
+
+    @contextmanager
+    def _new_blob(self, size: int) -> Iterator[_NewBlob]:
+        self._check_room(length_of(size))
+        new = _NewBlob(f"{next(self._numbers)}{_NEW}")
+        try:
+            yield new
         finally:
-            self._putting -= size
-            self._shelf.remove(name)
+            self._putting -= new.size
+            self._shelf.remove(new.name)
+
+    async def _append(self, new: _NewBlob, chunk: bytes) -> None:
+        self._check_room(len(chunk))
+        self._shelf.write(new.name, new.size, chunk)
+        self._putting += len(chunk)
+        new.leaves += leaf_of(chunk)
+        new.size += len(chunk)
+        await trio.lowlevel.checkpoint()
+
+    async def _finish(self, new: _NewBlob, until_ms: int) -> str:
+        self._shelf.write(new.name, new.size, bytes(new.leaves) + END.pack(until_ms, 0, new.size))
+        await self._shelf.sync(new.name)
+        cid = cid_of_leaves(bytes(new.leaves), new.size)
+        self._name(new.name, cid, new.size, until_ms)
+        return cid
+
+    async def verify(self, cid: str, sha256: bytes) -> bool:
+        """Reads all of it."""
+        digest = hashlib.sha256()
+        for index in range(chunks_in(self.size(cid) or 0)):
+            if (chunk := self.chunk(cid, index)) is None:
+                return False
+            digest.update(chunk)
+            await trio.lowlevel.checkpoint()
+        if digest.digest() != sha256:
+            return False
+        self.keep(cid, self._clock.unix_ms() + _VERIFIED_KEPT_MS)
+        self._link(digest_cid(sha256), cid)
+        return True
+
+    def _link(self, name: str, cid: str) -> None:
+        self._shelf.write(name + _LINK, 0, cid.encode())
+        self._links[name] = cid
+
+    def resolve(self, name: str) -> str:
+        """See the port."""
+        return self._links.get(name, name)
 
     def _name(self, name: str, cid: str, size: int, until_ms: int) -> None:
         """What was put is a blob from now on, unless it was one before."""
@@ -182,16 +256,20 @@ class BlobStore:
         return (held.size, leaves) if held.sure else None
 
     @asynccontextmanager
-    async def bring(self, cid: str, size: int, leaves: bytes, *, until_ms: int) -> AsyncIterator[AbstractSet[int]]:
+    async def bring(
+        self, cid: str, size: int, leaves: bytes, *, until_ms: int, chunks: int | None = None
+    ) -> AsyncIterator[AbstractSet[int]]:
         """The place is promised while the context is open; afterwards a part has what it really takes."""
         if not belong(leaves, size, cid):
             raise RemoteError(f"these are not the leaves of {cid}")
+        wanted = size if chunks is None else min(size, chunks * CHUNK_BYTES)
         if cid not in self._held:
-            self._check_room(length_of(size))
+            self._check_room(length_of(size) - size + wanted)
             self._shelf.write(cid + _PART, size, leaves + END.pack(until_ms, 0, size))
             self._held[cid] = Held(size, until_ms, 0, looked=True, sure=True, missing=set(range(chunks_in(size))))
         held = self._held[cid]
         held.bringing += 1
+        held.promised += wanted
         try:
             async with held.looking:
                 if not held.looked:
@@ -199,11 +277,13 @@ class BlobStore:
                     held.sure = True
                     await self._look(cid, held)
             if held.missing:
-                self._check_room(held.owed, promised=held.owed)
+                owed = min(held.owed, wanted)
+                self._check_room(owed, promised=owed)
             self.keep(cid, until_ms)
             yield held.missing
         finally:
             held.bringing -= 1
+            held.promised -= wanted
 
     async def _look(self, cid: str, held: Held) -> None:
         """Which chunks of a part have to be written."""
@@ -259,6 +339,9 @@ class BlobStore:
         if held is not None and not held.bringing:
             self._shelf.remove(self._place(cid, held))
             del self._held[cid]
+            for name in [name for name, target in self._links.items() if target == cid]:
+                self._shelf.remove(name + _LINK)
+                del self._links[name]
 
     def _place(self, cid: str, held: Held) -> str:
         return cid if held.whole else cid + _PART

@@ -12,18 +12,21 @@ from dataclasses import dataclass, replace
 from hashlib import sha256
 
 from ..contract.accounts import Terms
-from ..contract.pools import is_large
+from ..contract.footprint import fetch_s
+from ..contract.pools import is_large, precision_of
 from ..contract.statements import FLOAT32, award_message, job_id
 from ..envelope.envelope import Signed, open_as
 from ..envelope.identity import verify
 from ..errors import RemoteError
 from ..limits import trade as limits
+from ..limits.data import LOAD_MB_PER_S, LOADED_AT_ONCE_MB
 from ..limits.shared import GOSSIP_MESSAGE_MAX_BYTES, MICRO, SLOT_MS
 from ..messages.trade import Announce, Award, Bid
 from ..units import JobId, JobKind, MicroCyx, NodeId
 
 TRUST_HALF_MICRO_CYX = 1_000 * MICRO  # of paid work at which a record without a failure counts one half
 MB = 1_000_000
+BF16_TRIAL_FACTOR = 4  # the trial of a bf16 order also computes float32 gradients, which a GPU does far slower
 GRACE_SLOTS = 1_500  # for the work beyond twice the time that was bid: 10 minutes
 
 
@@ -76,9 +79,12 @@ def ranked(job: JobId, announce: Announce, bids: Iterable[Signed[Bid]]) -> list[
 
 
 def fetch_ms(announce: Announce, bid: Bid) -> int:
-    """For how long a worker fetches: at the least speed, but no longer than the work is paid for, or a minute."""
+    """For how long a worker fetches: at the least speed, but no longer than a minute, than the work is paid for, or
+    than SLOWEST times the download that its price includes."""
     at_least_speed = limits.FETCH_BEGINS_MS + announce.data_mb * MB * 1_000 // limits.DATA_LEAST_BYTES_PER_S
-    return min(at_least_speed, max(limits.FETCH_LEAST_MS, bid.work_ms))
+    return min(
+        at_least_speed, max(limits.FETCH_LEAST_MS, bid.work_ms, limits.SLOWEST * 1_000 * fetch_s(announce.data_mb))
+    )
 
 
 def unit_ms(announce: Announce, bid: Bid) -> int:
@@ -87,8 +93,11 @@ def unit_ms(announce: Announce, bid: Bid) -> int:
 
 
 def attempt_ms(announce: Announce, bid: Bid) -> int:
-    """What it may take to try the first unit, and to start on the chain."""
-    return limits.TRIAL_STARTS_MS + min(limits.TRIAL_UNITS * unit_ms(announce, bid), limits.TRIAL_MAX_MS)
+    """What it may take to load data and model, to try the first unit, and to start on the chain."""
+    load_s = (announce.data_mb + max(0, announce.memory_mb - LOADED_AT_ONCE_MB)) // LOAD_MB_PER_S
+    units = limits.TRIAL_UNITS * (BF16_TRIAL_FACTOR if precision_of(announce.pool) == "bf16" else 1)
+    before_ms = limits.TRIAL_STARTS_MS + bid.starts_in_ms + 1_000 * load_s
+    return before_ms + min(units * unit_ms(announce, bid), limits.TRIAL_MAX_MS)
 
 
 def trial_ms(announce: Announce, bid: Bid) -> int:

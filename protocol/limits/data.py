@@ -25,6 +25,10 @@ ANSWER_S = 10.0  # in which a source says whether it gives a blob: it may have t
 assert PLACE_WAIT_S < ANSWER_S, "nobody would hear that a source is busy"
 TRIES_MAX = 3  # of one source, without a new chunk between them
 RETRY_S = 0.5
+HUB_TIMEOUT_S = 30.0  # for a model hub's answer, and between two pieces of a file
+HUB_REDIRECTS_MAX = 4
+LOAD_MB_PER_S = 50  # at which a worker is expected to check its data and load a model, before it tries the first step
+LOADED_AT_ONCE_MB = 1_024  # of memory that a worker fills within TRIAL_STARTS_MS
 WHOLE_MAX_BYTES = 16 * 1024**2  # of a larger dataset jurors get only the chunks with the examples of their steps
 BEGINNING_CHUNKS = 5  # of such a dataset, that hold its header, see TENSOR_HEADER_MAX_BYTES
 READS_MAX = 2  # of a blob that turns out to be damaged on the disk: that chunk comes again

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
+from collections.abc import AsyncIterable, Awaitable, Callable, Collection, Iterable, Iterator
 from collections.abc import Set as AbstractSet
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
@@ -65,6 +65,15 @@ class Store(Protocol):
     async def put(self, source: bytes | memoryview | Path | Iterable[bytes], *, until_ms: int) -> str:
         """Store bytes, a file, or pieces of any length; returns the CID."""
 
+    async def put_verified(self, pieces: AsyncIterable[bytes], size: int, sha256: bytes) -> bool:
+        """Store a download of `size` bytes if it has this hash; `resolve` then finds it. The caller must `keep` it."""
+
+    async def verify(self, cid: str, sha256: bytes) -> bool:
+        """Whether a stored blob has this hash as a whole; if so, `resolve` finds it from now on."""
+
+    def resolve(self, name: str) -> str:
+        """The CID of the verified blob whose `hub.digest_cid` is `name`; any other name as it is."""
+
     async def read(self, cid: str, start: int = 0, count: int | None = None) -> bytes | None:
         """A range of a blob, or the whole of it; None when it is not here, or is damaged there."""
 
@@ -81,10 +90,11 @@ class Store(Protocol):
         """Size and leaves of a blob, also of one that is here in part."""
 
     def bring(
-        self, cid: str, size: int, leaves: bytes, *, until_ms: int
+        self, cid: str, size: int, leaves: bytes, *, until_ms: int, chunks: int | None = None
     ) -> AbstractAsyncContextManager[AbstractSet[int]]:
         """Make room for a blob, and go on where it was left off. Yields the numbers of the chunks that are missing:
-        fewer with each `write`. Raises RemoteError when the leaves are those of another blob."""
+        fewer with each `write`. Raises RemoteError when the leaves are those of another blob. `chunks`: room is
+        needed for only so many of them."""
 
     def write(self, cid: str, index: int, chunk: bytes) -> bool:
         """A chunk of a blob that is being brought; False when it is another one."""

@@ -13,14 +13,17 @@ import math
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import TypeVar
 
 import structlog
 import trio
+from msgspec.structs import replace as altered
 
 from ...protocol.envelope import codec
 from ...protocol.envelope.cid import chunks_in
 from ...protocol.errors import LocalError, PeerUnreachable, Refusal, RemoteError, TransientError
+from ...protocol.hub import HubFile
 from ...protocol.limits import data as limits
 from ...protocol.limits.shared import FRAME_MAX_BYTES, REQUEST_TIMEOUT_S
 from ...protocol.messages.deal import DataAnswer, DataRange, DataRequest, Given, OrderAnswer, OrderRequest
@@ -32,6 +35,7 @@ from ...protocol.units import JobId, NodeId, base58
 from ..wire.protocols import JUDGED_ORDER, ORDER
 from ..wire.supervision import plain_nursery
 from ..wire.wire import DATA, Wire, send_frame
+from .hub import HubFetcher
 from .places import Places
 from .source import Arrival, Cause, NotFetched, Source
 
@@ -46,6 +50,7 @@ _log = structlog.get_logger()
 class DataService:
     wire: Wire
     store: Store
+    hub: HubFetcher = field(default_factory=HubFetcher)
     _grants: dict[tuple[str, JobId], tuple[May, int]] = field(default_factory=dict)
     """Who may have a blob for a job, and until when (Unix ms)."""
     _places: Places = field(default_factory=lambda: Places(limits.SERVED_PER_PEER_MAX, limits.SERVED_MAX))
@@ -63,7 +68,7 @@ class DataService:
                 told = f"{limits.GRANTS_MAX} blobs are given to others already"
                 raise LocalError(told, field="data", fix="end some jobs")
         self._grants[cid, job] = may, until_ms
-        self.store.keep(cid, until_ms)
+        self.store.keep(self.store.resolve(cid), until_ms)
 
     async def serve(self, stream: Stream) -> None:
         frame = await self._heard(stream, REQUEST_TIMEOUT_S)
@@ -75,6 +80,7 @@ class DataService:
             _log.info("data_refused", peer=base58(stream.peer), job=base58(asked.job), cid=asked.cid)
             return await self._decline(stream, Given.REFUSED)
         async with self._places.take(stream.peer, until=until) as placed:
+            asked = altered(asked, cid=self.store.resolve(asked.cid))
             size = self.store.size(asked.cid)
             if entitled and placed and size is not None:
                 return await self._give(stream, asked, size)
@@ -143,6 +149,12 @@ class DataService:
             if size > limits.WHOLE_MAX_BYTES and (part := self.store.lend_part(cid)) is not None:
                 return replace(part, bring=bring)
         return await self.lend(cid, sources, job=job, most_bytes=limits.STORED_MAX_BYTES)
+
+    async def lend_hub_file(self, file: HubFile, peers: Sequence[NodeId], *, job: JobId) -> Blob:
+        """As `lend`, from the store, a hub, or else `peers`. Raises HubFailed instead of NotFetched."""
+        others = [node for node in dict.fromkeys(peers) if node != self.wire.me][: limits.SOURCES_MAX]
+        sources = [partial(self._gather, sources=[Source(self.wire, node, job, self._sources)]) for node in others]
+        return await self.hub.lend(file, self.store, self.wire.clock, sources)
 
     async def _whole(
         self, take: Callable[[str], Awaitable[T | None]], cid: str, sources: Sequence[NodeId], job: JobId, most: int
@@ -219,6 +231,14 @@ async def ask_order(wire: Wire, job: JobId, spec_hash: bytes, sources: Sequence[
     raise failure
 
 
+async def _keep_fetched(data: DataService, cids: Collection[str]) -> None:
+    """Until cancelled: the first blobs of an order must outlast the hours that a large one can take."""
+    while True:
+        await trio.sleep(limits.FETCHED_KEPT_S / 2)
+        for cid in cids:
+            data.store.keep(data.store.resolve(cid), data._kept_until())
+
+
 async def gather_order(
     data: DataService,
     job: JobId,
@@ -227,15 +247,29 @@ async def gather_order(
     *,
     most: int = 2**53,
     juror: trio.CancelScope | None = None,
+    holders: Sequence[NodeId] = (),
+    on_hub: Callable[[], None] = lambda: None,
 ) -> Order:
-    """An order with its blobs, which have `most` bytes together. A juror, who computes in a scope of its own, does not
-    need all of them."""
+    """An order with its blobs and hub files, which have `most` bytes together. A juror, who computes in a scope of its
+    own, does not need all of them.
+
+    `holders` are asked for hub files that no hub gives. These come last, after `on_hub` was called: they cost the buyer
+    nothing, so it has to deliver its own part first.
+    """
     order, blobs = decode_order(encoded), dict[str, Blob]()
-    for cid in as_judged(order).blobs if juror else order.blobs:
-        if juror is not None and cid in (getattr(order, "train", None), getattr(order, "data", None)):
-            blobs[cid] = await data.lend_part(cid, nodes, job=job, patience=juror)  # only the examples of some units
-        else:
-            again = cid == getattr(order, "fixed", None)  # the weights of a model that many fine-tune
-            most_bytes = most - sum(map(len, blobs.values()))
-            blobs[cid] = await data.lend(cid, nodes, job=job, most_bytes=most_bytes, again=again)
+    if order.hub_bytes > most:
+        raise RemoteError(f"the order names {order.hub_bytes} bytes on a hub, and {most} were announced in all")
+    async with plain_nursery() as nursery:
+        nursery.start_soon(_keep_fetched, data, blobs)
+        for cid in as_judged(order).blobs if juror else order.blobs:
+            if juror is not None and cid in (getattr(order, "train", None), getattr(order, "data", None)):
+                blobs[cid] = await data.lend_part(cid, nodes, job=job, patience=juror)  # only some units' examples
+            else:
+                again = cid == getattr(order, "fixed", None)  # the weights of a model that many fine-tune
+                most_bytes = most - order.hub_bytes - sum(map(len, blobs.values()))
+                blobs[cid] = await data.lend(cid, nodes, job=job, most_bytes=most_bytes, again=again)
+        for file in order.hub_files:
+            on_hub()
+            blobs[file.cid] = await data.lend_hub_file(file, holders, job=job)
+        nursery.cancel_scope.cancel()
     return Order(encoded, blobs)

@@ -18,7 +18,7 @@ from enum import Enum
 import trio
 
 from ...protocol.envelope import codec
-from ...protocol.envelope.cid import LEAF_BYTES, chunks_in, leaf_of
+from ...protocol.envelope.cid import LEAF_BYTES, chunks_in, cid_of_leaves, leaf_of
 from ...protocol.errors import PeerUnreachable, RemoteError, TransientError
 from ...protocol.limits.data import ANSWER_S, RANGE_CHUNKS, SLOW_AFTER_S, SLOW_TICK_S, TRIES_MAX
 from ...protocol.limits.trade import DATA_LEAST_BYTES_PER_S
@@ -77,6 +77,8 @@ class Arrival:
     most_bytes: int
     until_ms: int
     wanted: AbstractSet[int] | None = None  # the chunks that are to come; None: all
+    unverified: bool = False  # `cid` names the hash of a whole file, which says nothing about its leaves
+    stored: str = ""  # its CID in the store, once its leaves are known
     size: int = 0
     missing: AbstractSet[int] = frozenset()
     todo: deque[int] = field(default_factory=deque)  # chunks that nobody was asked for yet
@@ -87,7 +89,9 @@ class Arrival:
         """Make room, once: LocalError when there is none, RemoteError when these are not its leaves."""
         async with self._beginning:
             if not self.begun:
-                place = self.store.bring(self.cid, size, leaves, until_ms=self.until_ms)
+                self.stored = cid_of_leaves(leaves, size) if self.unverified else self.cid
+                chunks = None if self.wanted is None else len(self.wanted)
+                place = self.store.bring(self.stored, size, leaves, until_ms=self.until_ms, chunks=chunks)
                 self.missing, self.size = await self.stack.enter_async_context(place), size
                 self.begun = True
                 self.collect()
@@ -165,7 +169,7 @@ class Source:
                     await stream.send(codec.encode(DataRange(first=span[0], count=len(span))))
                 if not asked:
                     return
-                if not arrival.store.write(arrival.cid, asked[0], await self._frame(stream)):
+                if not arrival.store.write(arrival.stored, asked[0], await self._frame(stream)):
                     raise _Failed(Cause.WRONG, f"chunk {asked[0]} is another one")
                 asked.popleft()
                 self._came += 1
@@ -179,7 +183,7 @@ class Source:
         if len(chunk) != size or leaf_of(chunk) != leaves:
             raise _Failed(Cause.WRONG, "its chunk is another one")
         await arrival.begin(size, leaves)
-        arrival.store.write(arrival.cid, 0, chunk)
+        arrival.store.write(arrival.stored, 0, chunk)
 
     @asynccontextmanager
     async def _opened(self) -> AsyncIterator[Stream]:

@@ -38,6 +38,7 @@ from ...protocol.messages.deal import Started
 from ...protocol.messages.trade import Announce, Award, Bid, NoBid, Reason
 from ...protocol.order import ConversationOrder, decode_order
 from ...protocol.ports.compute import Order, WorkSession
+from ...protocol.ports.hub import HubFailed
 from ...protocol.units import JobId, base58
 from ..data.service import DataService, ask_order, gather_order
 from ..wire.protocols import STARTED
@@ -188,7 +189,7 @@ async def fetch(wire: Wire, data: DataService, award: AwardAudit) -> Order:
     announced."""
     job, announce, sources = award.job, award.announce, (award.requester,)
     most_s = fetch_ms(announce, award.bid) / 1_000
-    encoded = b""
+    encoded, on_hub = b"", trio.Event()
     with trio.move_on_after(most_s):
         try:
             encoded = await ask_order(wire, job, announce.spec_hash, sources, award.raw)
@@ -199,10 +200,16 @@ async def fetch(wire: Wire, data: DataService, award: AwardAudit) -> Order:
                 raise RemoteError(f"the order has {order.units} units, and {announce.units} were announced")
             if pool_of_order(order, announce.work_mflop) != announce.pool:
                 raise RemoteError("the order belongs to another pool than was announced: other jurors must judge it")
-            return await gather_order(data, job, encoded, sources, most=announce.data_mb * MB)
+            if -(-order.hub_bytes // MB) != announce.hub_mb or announce.hub_mb > announce.memory_mb:
+                raise RemoteError(f"the order names {order.hub_bytes} bytes on a hub, which is not as announced")
+            return await gather_order(data, job, encoded, sources, most=announce.data_mb * MB, on_hub=on_hub.set)
+        except HubFailed as error:
+            raise Unfit(Reason.MODEL, str(error)) from None
         except (Refusal, TransientError) as error:
             # without the order: a buyer that cancels is no cheat, nor is a broken line
             raise Unfit(Reason.SLOW, str(error), blamed=bool(encoded)) from None
         except RemoteError as error:
             raise Unfit(Reason.ORDER, str(error), blamed=True) from None
+    if on_hub.is_set():
+        raise Unfit(Reason.MODEL, f"the weights did not come from the hub within {most_s:.0f} s")
     raise Unfit(Reason.SLOW, f"spec and data did not come within {most_s:.0f} s", blamed=True)

@@ -107,12 +107,12 @@ def test_only_nodes_that_are_there_with_the_memory_and_no_party_could_judge() ->
 def test_fetching_is_waited_for_as_long_as_the_work_is_paid_or_a_minute() -> None:
     bid = Bid(job=JOB, price=1, starts_in_ms=0, work_ms=100_000, done=0, failed=0)
     assert fetch_ms(announce(data_mb=10), bid) == 15_000
-    assert fetch_ms(announce(data_mb=10_000), bid) == 100_000
-    assert (
-        fetch_ms(announce(data_mb=10_000), Bid(job=JOB, price=1, starts_in_ms=0, work_ms=9, done=0, failed=0)) == 60_000
-    )
+    assert fetch_ms(announce(data_mb=500), bid) == 100_000
+    assert fetch_ms(announce(data_mb=68_720), bid) == 6_870_000  # 64 GiB at 10 MB/s
+    assert fetch_ms(announce(data_mb=500), Bid(job=JOB, price=1, starts_in_ms=0, work_ms=9, done=0, failed=0)) == 60_000
     forever = Bid(job=JOB, price=1, starts_in_ms=0, work_ms=2**53, done=0, failed=0)
     assert trial_ms(announce(), forever) == 6_000 + 10_000 + 300_000
+    assert trial_ms(announce(memory_mb=21_024), forever) == 6_000 + 10_000 + 300_000 + 400_000
 
 
 def test_an_award_holds_until_its_order_is_fetched_and_tried() -> None:

@@ -1,0 +1,199 @@
+"""What a repository on Hugging Face holds, from its metadata and safetensors headers. No weights are downloaded.
+
+No token is sent: nodes have none, so the buyer sees exactly what they will see.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Annotated
+
+import msgspec
+from msgspec import Meta
+
+from ...executor.data.tensors import TYPES, TYPES_BY_CODE
+from ...executor.limits import WEIGHTS_HEADER_MAX_BYTES
+from ...protocol.errors import LocalError, TransientError
+from ...protocol.hub import PATH_PATTERN, REPOSITORY_PATTERN
+from ...protocol.limits.data import HUB_FILES_MAX, HUB_TIMEOUT_S, STORED_MAX_BYTES
+
+try:
+    import huggingface_hub as hf
+    from huggingface_hub import errors
+except ImportError:
+    raise LocalError("needs huggingface_hub", field="hub", fix="pip install 'cyxnode[finetune]'") from None
+
+WEIGHTS = "model.safetensors"
+_INDEX = ".index.json"
+_Size = Annotated[int, Meta(ge=0, le=STORED_MAX_BYTES)]
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class RemoteFile:
+    """A safetensors file at one commit."""
+
+    repository: str
+    revision: str
+    path: str
+    sha256: bytes
+    size: int
+    header: bytes = field(repr=False)  # all that comes before the first tensor
+
+    def __deepcopy__(self, memo: object) -> RemoteFile:
+        return self
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class RemoteTensor:
+    """One tensor in such a file."""
+
+    file: RemoteFile
+    name: str
+    dtype: str  # a key of TYPES
+    shape: tuple[int, ...]
+    offset: int  # from the start of the file
+
+    @property
+    def nbytes(self) -> int:
+        """Its size in the file."""
+        return math.prod(self.shape) * TYPES[self.dtype].itemsize
+
+    def download(self) -> bytes:
+        """Its bytes alone. Raises LocalError or TransientError."""
+        file = self.file
+        with _errors_explained(file.repository):
+            return _read_range(
+                hf.hf_hub_url(file.repository, file.path, revision=file.revision), self.offset, self.nbytes
+            )
+
+    def __str__(self) -> str:
+        return f"{self.file.repository}:{self.name}"
+
+    def __deepcopy__(self, memo: object) -> RemoteTensor:
+        return self
+
+
+class _Entry(msgspec.Struct):
+    dtype: str
+    shape: tuple[_Size, ...]
+    data_offsets: tuple[_Size, _Size]
+
+
+class _ShardIndex(msgspec.Struct):
+    weight_map: dict[str, str]
+
+
+def read_index(repository: str, revision: str = "main", weights: str = WEIGHTS) -> dict[str, RemoteTensor]:
+    """The tensors by name in the file `weights`, or in the shards that its `.index.json` lists. Raises LocalError, or
+    TransientError when the hub does not answer."""
+    if not isinstance(repository, str) or not re.match(REPOSITORY_PATTERN, repository):
+        raise LocalError(f"{repository!r} is not a repository", field="hub", fix="give OWNER/NAME, as on Hugging Face")
+    with _errors_explained(repository):
+        try:
+            files = [_read_file(repository, revision, weights)]
+        except errors.RemoteEntryNotFoundError:
+            files = _read_shards(repository, revision, weights)
+    return {tensor.name: tensor for file in files for tensor in _tensors_in(file)}
+
+
+def download_file(file: RemoteFile) -> Path:
+    """The whole file, in the cache that `from_pretrained` uses too. Raises LocalError or TransientError."""
+    with _errors_explained(file.repository):
+        return Path(hf.hf_hub_download(file.repository, file.path, revision=file.revision, token=False))
+
+
+def _read_shards(repository: str, revision: str, weights: str) -> list[RemoteFile]:
+    commit = hf.get_hf_file_metadata(
+        hf.hf_hub_url(repository, weights + _INDEX, revision=revision), token=False
+    ).commit_hash
+    index = Path(hf.hf_hub_download(repository, weights + _INDEX, revision=commit, token=False)).read_bytes()
+    try:
+        shards = sorted(set(msgspec.json.decode(index, type=_ShardIndex).weight_map.values()))
+    except msgspec.MsgspecError as error:
+        raise _unreadable(f"{repository}/{weights}{_INDEX}", error) from None
+    if not 1 <= len(shards) <= HUB_FILES_MAX:
+        raise LocalError(f"{repository} has {len(shards)} shards", field="hub", fix=f"from 1 to {HUB_FILES_MAX}")
+    folder = weights[: weights.rfind("/") + 1]
+    return [_read_file(repository, commit or revision, folder + shard) for shard in shards]
+
+
+def _read_file(repository: str, revision: str, path: str) -> RemoteFile:
+    name = f"{repository}/{path[:200]}"
+    if not re.match(PATH_PATTERN, path):
+        raise LocalError(f"nodes do not fetch a file named {name}", field="hub", fix="name a .safetensors file")
+    facts = hf.get_hf_file_metadata(
+        hf.hf_hub_url(repository, path, revision=revision), token=False, timeout=HUB_TIMEOUT_S
+    )
+    commit, digest, size = facts.commit_hash or "", facts.etag or "", facts.size or 0
+    if not re.fullmatch(r"[0-9a-f]{64}", digest) or not re.fullmatch(r"[0-9a-f]{40}", commit):
+        raise LocalError(
+            f"the hub names no SHA-256 and commit for {name}", field="hub", fix="store it with Git LFS or Xet"
+        )
+    if not 8 < size <= STORED_MAX_BYTES:
+        raise LocalError(f"{name} has {size} bytes", field="hub", fix=f"shards of {STORED_MAX_BYTES >> 30} GiB at most")
+    url = hf.hf_hub_url(repository, path, revision=commit)
+    length = int.from_bytes(_read_range(url, 0, 8), "little")
+    if not 0 < length <= min(WEIGHTS_HEADER_MAX_BYTES, size - 8):
+        raise _unreadable(name, f"its header would have {length} bytes")
+    return RemoteFile(repository, commit, path, bytes.fromhex(digest), size, _read_range(url, 0, 8 + length))
+
+
+def _read_range(url: str, start: int, count: int) -> bytes:
+    if not count:
+        return b""
+    headers = {"Range": f"bytes={start}-{start + count - 1}", "Accept-Encoding": "identity"}
+    with hf.get_session().stream("GET", url, headers=headers, timeout=HUB_TIMEOUT_S) as response:
+        hf.utils.hf_raise_for_status(response)
+        if response.status_code != 206 or response.headers.get("content-length") != str(count):
+            raise LocalError(
+                "the hub does not serve parts of files", field="hub", fix="set HF_ENDPOINT to one that does"
+            )
+        return bytes(response.read())
+
+
+def _tensors_in(file: RemoteFile) -> Iterator[RemoteTensor]:
+    """Those of a dtype that nodes know."""
+    try:
+        table = json.loads(file.header[8:])
+        if isinstance(table, dict):
+            table.pop("__metadata__", None)
+        entries = msgspec.convert(table, dict[str, _Entry])
+    except (ValueError, RecursionError, msgspec.MsgspecError) as error:
+        raise _unreadable(f"{file.repository}/{file.path}", error) from None
+    for name, entry in entries.items():
+        if entry.dtype not in TYPES_BY_CODE:
+            continue
+        first, end = entry.data_offsets
+        tensor = RemoteTensor(file, name, TYPES_BY_CODE[entry.dtype], entry.shape, len(file.header) + first)
+        if tensor.nbytes != end - first or tensor.offset + tensor.nbytes > file.size:
+            raise _unreadable(f"{file.repository}/{file.path}", f"the shape of {name[:80]!a} does not match its bytes")
+        yield tensor
+
+
+def _unreadable(name: str, cause: object) -> LocalError:
+    return LocalError(f"{name} cannot be read: {str(cause)[:200]}", field="hub", fix="choose another revision")
+
+
+@contextmanager
+def _errors_explained(repository: str) -> Iterator[None]:
+    try:
+        yield
+    except errors.GatedRepoError:
+        fix = "use a public copy of it, or load it with from_pretrained and let the job upload its weights"
+        raise LocalError(f"{repository} is gated, and nodes have no token", field="hub", fix=fix) from None
+    except errors.RepositoryNotFoundError:
+        raise LocalError(f"the hub has no public repository {repository}", field="hub", fix="check its name") from None
+    except errors.RevisionNotFoundError:
+        raise LocalError(f"{repository} has no such revision", field="revision", fix="check its name") from None
+    except errors.RemoteEntryNotFoundError:
+        fix = "name its safetensors file as weights=..."
+        raise LocalError(f"{repository} has no such safetensors file", field="weights", fix=fix) from None
+    except (errors.HTTPError, OSError) as error:
+        reason = " ".join(str(error).split())[:200]
+        raise TransientError(f"the hub does not serve {repository} now: {reason}") from None

@@ -1,0 +1,199 @@
+"""`from_hub` and `link_to_hub`: models whose frozen weights nodes fetch from Hugging Face, and not from the buyer."""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from fnmatch import fnmatchcase
+from typing import Any, TypeVar
+
+import torch
+from torch import Tensor, nn
+from torch.nn.modules.module import register_module_parameter_registration_hook
+
+from ...executor.capture.placeholders import Placeholder
+from ...protocol.errors import LocalError
+from .hub_index import WEIGHTS, RemoteTensor, read_index
+from .hub_weights import FLOAT_TYPES, LINK
+
+Module = TypeVar("Module", bound=nn.Module)
+
+
+def from_hub(
+    repository: str,
+    architecture: Any,
+    *,
+    revision: str = "main",
+    weights: str = WEIGHTS,
+    dtype: torch.dtype | None = None,
+    load: Sequence[str] | str = (),
+    **config: Any,
+) -> Any:
+    """A model of any size with the frozen weights of `repository`, of which only the shapes come to this machine.
+
+    `architecture` is a model class of transformers, for which `config` overrides the repository's configuration, or a
+    function without arguments that builds an `nn.Module`. Weights keep their stored dtype unless `dtype` is given.
+    Those whose names match a pattern in `load` are downloaded as float32 and can be trained. So can a head that the
+    repository does not have, and any adapter that is added afterwards. The model cannot be run on this machine.
+
+    Raises LocalError, or TransientError when the hub does not answer.
+    """
+    if dtype is not None and _name(dtype) not in FLOAT_TYPES:
+        raise LocalError(f"{dtype!r} is not allowed", field="dtype", fix="torch.float32, bfloat16 or float16")
+    index = read_index(repository, revision, weights)
+    if not index:
+        raise LocalError(f"{repository} has no weights of a dtype that nodes know", field="hub", fix="use another one")
+    build = _builder(architecture, repository, index, dtype, config)
+    with _parameters_on_meta():
+        model = build()
+    if not isinstance(model, nn.Module):
+        raise LocalError(f"gives {type(model).__name__}", field="architecture", fix="return a torch.nn.Module")
+    if callable(tie_weights := getattr(model, "tie_weights", None)):
+        tie_weights()
+    _fill(model, index, dtype, [load] if isinstance(load, str) else load)
+    return model
+
+
+def link_to_hub(model: Module, repository: str, *, revision: str = "main", weights: str = WEIGHTS) -> Module:
+    """Note that the weights of a loaded model came from `repository`, before adding adapters. Returns the model.
+
+    A job then uploads only the weights that are trained, or whose numbers differ from the repository's when it is
+    ordered. Raises LocalError, or TransientError when the hub does not answer.
+    """
+    index, linked = read_index(repository, revision, weights), 0
+    for tensor, names in _with_names(model.named_parameters(remove_duplicate=False)):
+        remote = _find(model, index, names)
+        if remote is not None and remote.shape == tensor.shape and remote.dtype in FLOAT_TYPES:
+            setattr(tensor, LINK, remote)
+            linked += 1
+    if not linked:
+        fix = "give the repository that it was loaded from, before adding adapters"
+        raise LocalError(f"has none of the weights of {repository}", field="model", fix=fix)
+    return model
+
+
+def _builder(
+    architecture: Any,
+    repository: str,
+    index: Mapping[str, RemoteTensor],
+    dtype: torch.dtype | None,
+    config: dict[str, Any],
+) -> Callable[[], object]:
+    make = getattr(architecture, "from_config", None) or getattr(architecture, "_from_config", None)
+    if make is None:
+        if config or not callable(architecture) or isinstance(architecture, nn.Module):
+            fix = "give a model class of transformers, or a function without arguments that builds the module"
+            raise LocalError("cannot be built with these arguments", field="architecture", fix=fix)
+        return lambda: architecture()
+    from transformers import AutoConfig
+
+    largest = max(index.values(), key=lambda one: one.nbytes)
+    settings, unknown = AutoConfig.from_pretrained(
+        repository,
+        revision=largest.file.revision,
+        token=False,
+        trust_remote_code=False,
+        return_unused_kwargs=True,
+        **config,
+    )
+    if misspelt := sorted(unknown.keys() & config.keys()):
+        raise LocalError(f"is not a setting of {repository}", field=misspelt[0], fix="see its config.json")
+    settings.name_or_path = repository  # peft writes it into the adapter
+    return lambda: make(settings, dtype=dtype or getattr(torch, largest.dtype))
+
+
+@contextmanager
+def _parameters_on_meta() -> Iterator[None]:
+    """Parameters lose their memory before they are initialised. Buffers stay real: no checkpoint has some of them."""
+
+    def to_meta(module: nn.Module, name: str, parameter: nn.Parameter) -> nn.Parameter | None:
+        return None if parameter.is_meta else nn.Parameter(parameter.to("meta"), parameter.requires_grad)
+
+    with register_module_parameter_registration_hook(to_meta):  # type: ignore[arg-type]
+        yield
+
+
+def _fill(model: nn.Module, index: Mapping[str, RemoteTensor], dtype: torch.dtype | None, load: Sequence[str]) -> None:
+    """Replace every meta parameter, and download the buffers that the repository has."""
+    parameters = _with_names(model.named_parameters(remove_duplicate=False))
+    for pattern in load:
+        if not any(fnmatchcase(name, pattern) for _, names in parameters for name in names):
+            raise LocalError(f"{pattern!r} matches no weight", field="load", fix="see model.named_parameters()")
+    new = []
+    for tensor, names in parameters:
+        remote = _checked(_find(model, index, names), tensor, names[0])
+        if remote is None:
+            new += names
+        elif remote.dtype not in FLOAT_TYPES:
+            _assign(model, names, nn.Parameter(_downloaded(remote), requires_grad=False))
+        elif any(fnmatchcase(name, pattern) for name in names for pattern in load):
+            _assign(model, names, nn.Parameter(_downloaded(remote).float()))
+        else:
+            stored = getattr(torch, remote.dtype)
+            _assign(model, names, nn.Parameter(Placeholder(remote.shape, dtype or stored, remote, stored), False))
+    persistent = model.state_dict(keep_vars=True)
+    for buffer, names in _with_names(model.named_buffers(remove_duplicate=False)):
+        if names[0] in persistent and (remote := _checked(_find(model, index, names), buffer, names[0])) is not None:
+            buffer.copy_(_downloaded(remote))
+    if new:
+        _initialise_head(model, new, next(iter(index.values())).file.repository)
+
+
+def _initialise_head(model: nn.Module, names: list[str], repository: str) -> None:
+    """As `from_pretrained` does for a new task. A weight missing anywhere else is an error, never random numbers."""
+    base = getattr(model, "base_model_prefix", "")
+    for name in names:
+        owner = model.get_submodule(name.rpartition(".")[0])
+        whole = all(one.is_meta for one in owner.parameters())
+        if (
+            not hasattr(model, base)
+            or name.startswith(f"{base}.")
+            or not whole
+            or not hasattr(owner, "reset_parameters")
+        ):
+            fix = "load the model yourself, and call cyxnode.link_to_hub(model, repository)"
+            raise LocalError(f"{repository} has no weight of this name", field=f"model.{name}", fix=fix)
+    for path in dict.fromkeys(name.rpartition(".")[0] for name in names):
+        layer: Any = model.get_submodule(path).to_empty(device="cpu").float()
+        layer.reset_parameters()
+    warnings.warn(f"{repository} has no {', '.join(names)}: newly initialised, in float32", stacklevel=4)
+
+
+def _with_names(named: Iterator[tuple[str, Tensor]]) -> list[tuple[Tensor, list[str]]]:
+    """Each tensor once, with all names that it has."""
+    found: dict[int, tuple[Tensor, list[str]]] = {}
+    for name, tensor in named:
+        found.setdefault(id(tensor), (tensor, []))[1].append(name)
+    return list(found.values())
+
+
+def _find(model: nn.Module, index: Mapping[str, RemoteTensor], names: list[str]) -> RemoteTensor | None:
+    """Checkpoints of transformers are stored with or without the prefix of the base model."""
+    prefix = f"{getattr(model, 'base_model_prefix', '')}."
+    candidates = (*names, *(name.removeprefix(prefix) for name in names), *(prefix + name for name in names))
+    return next((index[name] for name in candidates if name in index), None)
+
+
+def _checked(remote: RemoteTensor | None, tensor: Tensor, name: str) -> RemoteTensor | None:
+    if remote is not None and remote.shape != tensor.shape:
+        message = f"has the shape {list(tensor.shape)}, and {remote} has {list(remote.shape)}"
+        raise LocalError(message, field=f"model.{name}", fix="build the architecture of this repository")
+    return remote
+
+
+def _assign(model: nn.Module, names: list[str], parameter: nn.Parameter) -> None:
+    for name in names:
+        path, _, last = name.rpartition(".")
+        setattr(model.get_submodule(path), last, parameter)
+
+
+def _downloaded(remote: RemoteTensor) -> Tensor:
+    dtype = getattr(torch, remote.dtype)
+    if not remote.nbytes:
+        return torch.empty(remote.shape, dtype=dtype)
+    return torch.frombuffer(bytearray(remote.download()), dtype=dtype).reshape(remote.shape)
+
+
+def _name(dtype: object) -> str:
+    return str(dtype).removeprefix("torch.") if isinstance(dtype, torch.dtype) else ""

@@ -1,0 +1,122 @@
+"""Divides the frozen tensors of a captured model into those that the buyer uploads and those that a hub serves.
+
+A tensor whose numbers are on this machine is left to the hub only if the hub's file provably holds the same numbers.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import warnings
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, cast, get_args
+
+import numpy as np
+import torch
+from msgspec import UNSET, UnsetType
+from torch import Tensor, nn
+
+from ...executor.capture.placeholders import Placeholder
+from ...executor.data.scratch import spread
+from ...executor.data.tensors import TYPES, bytes_of_array
+from ...executor.program.document import Document
+from ...executor.steps.frozen import shared_tensor
+from ...executor.steps.layout import array_of
+from ...protocol.errors import LocalError
+from ...protocol.hub import HubFile, HubTensor, StoredType
+from ...protocol.limits.data import HUB_FILES_MAX
+
+if TYPE_CHECKING:
+    from .hub_index import RemoteFile, RemoteTensor
+
+FLOAT_TYPES: tuple[str, ...] = get_args(StoredType)
+LINK = "_cyxnode_hub_tensor"  # the attribute by which `link_to_hub` marks a parameter
+
+
+@dataclass(frozen=True, slots=True)
+class FrozenSources:
+    """As an order has them."""
+
+    upload: memoryview | None
+    hub: tuple[HubFile, ...] | UnsetType
+
+
+def frozen_sources(
+    document: Document, tensors: Mapping[str, Tensor], parameters: Mapping[str, nn.Parameter]
+) -> FrozenSources:
+    """Raises LocalError, or TransientError when a file is needed for comparison and the hub does not answer."""
+    frozen = {held.name: index for index, held in enumerate(document.tensors) if held.kind == "fixed"}
+    remote = _on_hub(parameters, frozen)
+    by_file: dict[bytes, tuple[RemoteFile, list[HubTensor]]] = {}
+    for name, one in remote.items():
+        stored = HubTensor(frozen[name], cast(StoredType, one.dtype), one.offset)
+        by_file.setdefault(one.file.sha256, (one.file, []))[1].append(stored)
+    if len(by_file) > HUB_FILES_MAX:
+        raise LocalError(f"uses {len(by_file)} files on a hub", field="model", fix=f"at most {HUB_FILES_MAX}")
+    files = tuple(
+        HubFile(
+            repository=f.repository, revision=f.revision, path=f.path, sha256=f.sha256, size=f.size, tensors=tuple(used)
+        )
+        for f, used in by_file.values()
+    )
+    own = {name: array_of(tensors[name]) for name in frozen if name not in remote}
+    return FrozenSources(spread(own) if own else None, files or UNSET)
+
+
+def _on_hub(parameters: Mapping[str, nn.Parameter], frozen: Mapping[str, int]) -> dict[str, RemoteTensor]:
+    """The frozen parameters that a hub has exactly, by name."""
+    found = dict[str, "RemoteTensor"]()
+    linked = dict["RemoteFile", dict[str, Tensor]]()
+    for name, parameter in parameters.items():
+        if isinstance(parameter, Placeholder):
+            found[name] = cast("RemoteTensor", parameter.source)
+        elif hasattr(parameter, LINK):
+            linked.setdefault(getattr(parameter, LINK).file, {})[name] = parameter
+    changed = []
+    for file, tensors in linked.items():
+        if used := [name for name in tensors if name in frozen]:
+            equal = set(used) if _rebuilds(file, tensors) else _compared(file, {name: tensors[name] for name in used})
+            found |= {name: getattr(tensors[name], LINK) for name in used if name in equal}
+            changed += [name for name in used if name not in equal]
+    if changed:
+        warnings.warn(
+            f"{len(changed)} frozen weights differ from the hub's and are uploaded, first {changed[0]}", stacklevel=2
+        )
+    return {name: one for name, one in found.items() if name in frozen}
+
+
+def _rebuilds(file: RemoteFile, tensors: Mapping[str, Tensor]) -> bool:
+    """Whether the header and these tensors hash to the file's SHA-256, which spares the download."""
+    pairs = sorted(((getattr(one, LINK), one) for one in tensors.values()), key=lambda pair: pair[0].offset)
+    if len(file.header) + sum(remote.nbytes for remote, _ in pairs) != file.size:
+        return False
+    digest = hashlib.sha256(file.header)
+    for remote, tensor in pairs:
+        stored = tensor.detach().to("cpu", getattr(torch, remote.dtype))
+        if not _same(stored, tensor) or stored.shape != remote.shape:
+            return False
+        digest.update(bytes_of_array(array_of(stored)))
+    return digest.digest() == file.sha256
+
+
+def _compared(file: RemoteFile, tensors: Mapping[str, Tensor]) -> set[str]:
+    """Names of those that equal the file's."""
+    from .hub_index import download_file
+
+    path = download_file(file)
+    with path.open("rb") as opened:
+        if hashlib.file_digest(opened, "sha256").digest() != file.sha256:
+            raise LocalError(f"{path} is not the file that the hub names", field="hub", fix="delete it, and try again")
+    data, equal = np.memmap(path, np.uint8, "r"), set()
+    for name, tensor in tensors.items():
+        remote: RemoteTensor = getattr(tensor, LINK)
+        stored = np.asarray(data[remote.offset : remote.offset + remote.nbytes]).view(TYPES[remote.dtype])
+        if _same(shared_tensor(stored.reshape(remote.shape)), tensor):
+            equal.add(name)
+    return equal
+
+
+def _same(stored: Tensor, own: Tensor) -> bool:
+    """Whether a node that casts `stored` gets the buyer's numbers."""
+    castable = str(own.dtype).removeprefix("torch.") in FLOAT_TYPES
+    return castable and torch.equal(stored.to(own.dtype), own.detach().cpu())

@@ -1,0 +1,20 @@
+"""A model hub as a node sees it: a place from which the files that an order names can be downloaded."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator
+from typing import Protocol
+
+from ..errors import TransientError
+from ..hub import HubFile
+
+
+class HubFailed(TransientError):
+    """A file could not be had from a hub. Neither buyer nor node is to blame for that."""
+
+
+class WeightHub(Protocol):
+    """One hub that the node's operator allows."""
+
+    def download(self, file: HubFile) -> AsyncGenerator[bytes, None]:
+        """Exactly `file.size` bytes, in pieces; the caller verifies their hash. Raises HubFailed."""

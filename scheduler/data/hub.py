@@ -1,0 +1,78 @@
+"""Gets a hub file of an order into the store: from the store itself, from an allowed hub, or from peers, in that order.
+
+Whatever the source, the file counts only once its SHA-256 is the order's. A peer's chunk hashes cannot be checked
+before that, so peers are asked one at a time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AsyncExitStack, aclosing
+from dataclasses import dataclass, field
+from functools import partial
+from weakref import WeakValueDictionary
+
+import structlog
+import trio
+
+from ...protocol.errors import LocalError
+from ...protocol.hub import HubFile
+from ...protocol.limits.data import FETCHED_KEPT_S, FROZEN_KEPT_S, HUB_TIMEOUT_S, READS_MAX
+from ...protocol.limits.trade import DATA_LEAST_BYTES_PER_S
+from ...protocol.ports.hub import HubFailed, WeightHub
+from ...protocol.ports.machine import Blob, Clock, Store
+from .source import Arrival, NotFetched
+
+Peer = Callable[[Arrival], Awaitable[None]]  # fetches a whole blob from one peer; raises NotFetched
+_log = structlog.get_logger()
+
+
+@dataclass(slots=True)
+class HubFetcher:
+    """Jobs that need the same file at the same time share one download."""
+
+    hubs: Sequence[WeightHub] = ()
+    _locks: WeakValueDictionary[str, trio.Lock] = field(default_factory=WeakValueDictionary)
+
+    async def lend(self, file: HubFile, store: Store, clock: Clock, peers: Sequence[Peer]) -> Blob:
+        """The file where it lies, kept for later jobs. Raises HubFailed, or LocalError(field='disk')."""
+        lock = self._locks.setdefault(file.cid, trio.Lock())
+        async with lock:
+            for _ in range(READS_MAX):
+                if store.size(store.resolve(file.cid)) is None:
+                    await self._fetch(file, store, peers)
+                cid, now_ms = store.resolve(file.cid), clock.unix_ms()
+                if (size := store.size(cid)) != file.size:
+                    raise HubFailed(f"{file} has {size} bytes, and the order says {file.size}")
+                store.keep(cid, now_ms + round(1_000 * FETCHED_KEPT_S))
+                store.spare(cid, now_ms + round(1_000 * FROZEN_KEPT_S))
+                if (blob := await store.lend(cid)) is not None:
+                    return blob
+        raise LocalError(f"{file} is damaged on the disk again and again", field="disk", fix="check the disk")
+
+    async def _fetch(self, file: HubFile, store: Store, peers: Sequence[Peer]) -> None:
+        problems = []
+        for fetch in (*(partial(_from_hub, hub) for hub in self.hubs), *(partial(_from_peer, peer) for peer in peers)):
+            try:
+                return await fetch(file, store)
+            except (HubFailed, NotFetched) as error:
+                _log.warning("hub_file_not_fetched", file=str(file), cause=str(error))
+                problems.append(str(error))
+        raise HubFailed(f"{'; '.join(problems) or 'this node uses no hub'} ({file})")
+
+
+async def _from_hub(hub: WeightHub, file: HubFile, store: Store) -> None:
+    with trio.move_on_after(HUB_TIMEOUT_S + file.size / DATA_LEAST_BYTES_PER_S):
+        async with aclosing(hub.download(file)) as pieces:
+            if not await store.put_verified(pieces, file.size, file.sha256):
+                raise HubFailed("the hub sent a file with another hash")
+        return
+    raise HubFailed(f"the hub sends less than {DATA_LEAST_BYTES_PER_S} bytes a second")
+
+
+async def _from_peer(peer: Peer, file: HubFile, store: Store) -> None:
+    async with AsyncExitStack() as stack:
+        arrival = Arrival(store, stack, file.cid, file.size, until_ms=0, unverified=True)
+        await peer(arrival)
+        if not await store.verify(arrival.stored, file.sha256):
+            raise HubFailed("a peer sent a file with another hash")
