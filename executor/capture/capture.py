@@ -20,6 +20,7 @@ from ..program.document import Document, encode_document
 from .autocast import following_autocast
 from .casting import in_precision
 from .comparison import compare_evaluation, compare_training
+from .decomposing import decompose, may_decompose
 from .encoding import encode
 from .flattening import FlatGraph, flatten
 from .folding import fold
@@ -74,10 +75,13 @@ def capture(
         metrics = single_numbers(rehearsal.results) & single_numbers(results)
         outputs = metrics, metrics | {name for name, value in results.items() if value.dim()}
         graphs = (training, examples), (evaluation, held_out)
-        document, tensors, flat = _assemble(Holding.of(step), graphs, outputs, set(rehearsal.gradients))
+        trained = set(rehearsal.gradients)
+        document, tensors, flat = _assemble(Holding.of(step), graphs, outputs, trained)
         compare_training(document, tensors, examples, rehearsal)
         compare_evaluation(document, tensors, held_out, results)
         still = still_numbers(document, tensors, examples)
+        if any(map(may_decompose, flat)):
+            document, tensors, flat = _assemble(Holding.of(step), graphs, outputs, trained, decomposed=True)
     document, precision = in_precision(document, autocast, training=flat[0], evaluation=flat[1])
     blob = encode_document(msgspec.structs.replace(document, still=still))
     read_program(blob)
@@ -94,13 +98,18 @@ def _assemble(
     traced: Sequence[tuple[Traced, dict[str, Tensor]]],
     outputs: Sequence[set[str]],
     trained: set[str],
+    *,
+    decomposed: bool = False,
 ) -> tuple[Document, dict[str, Tensor], list[FlatGraph]]:
     """Both graphs over one set of tensors."""
-    folded = [fold(flatten(graph, batch, wanted)) for (graph, batch), wanted in zip(traced, outputs, strict=True)]
-    flat = [one for one, _ in folded]
-    names = [
-        holding.add({**graph.held, **made}, one.used()) for (graph, _), (one, made) in zip(traced, folded, strict=True)
-    ]
+    flat, names = list[FlatGraph](), list[dict[str, str]]()
+    for (graph, batch), wanted in zip(traced, outputs, strict=True):
+        one, made = fold(flatten(graph, batch, wanted))
+        held = {**graph.held, **made}
+        if decomposed:
+            one, held = decompose(one, held, batch, training=not flat)
+        flat.append(one)
+        names.append(holding.add(held, one.used()))
     written: dict[str, str] = {}
     for own, one in zip(names, flat, strict=True):
         written |= {own[target]: place for target, place in one.written().items()}

@@ -15,6 +15,7 @@ from .autocast import following_autocast
 from .capture import Captured
 from .casting import in_precision
 from .comparison import compare_evaluation
+from .decomposing import decompose
 from .encoding import encode
 from .flattening import flatten
 from .folding import fold
@@ -47,11 +48,12 @@ def capture_use(
         traced = trace(step, batch, answers)
         restore()
         flat, made = fold(flatten(traced, batch, {result}))
+        flat, held = decompose(flat, {**traced.held, **made}, batch, training=False)
         for name, place in flat.written().items():
             message = f"writes to {program_name(name)}, and a model that is only used stays as it is"
             raise LocalError(message, field=place, fix="leave that out in eval()")
         holding = Holding.of(step)
-        own = holding.add({**traced.held, **made}, flat.used())
+        own = holding.add(held, flat.used())
         slots = {name: slot for slot, name in enumerate(holding.tensors)}
         graph = encode(flat, batch, {target: slots[name] for target, name in own.items()}, len(slots))
         document = Document(

@@ -21,7 +21,6 @@ from torch.utils._python_dispatch import is_in_torch_dispatch_mode
 from .device import DeviceKernels, Distribution
 
 _SUMMED = 12  # uniform 16-bit numbers in a normal one: their sum has a standard deviation of 2^16, but for 10^-10 of it
-_MASK_PIECE = 1 << 16  # numbers of a mask that the CPU makes at a time, so that its temporaries stay in the cache
 _DROPOUTS = {torch.float32: Distribution.DROPOUT_FLOAT32, torch.bfloat16: Distribution.DROPOUT_BFLOAT16}
 
 
@@ -68,11 +67,8 @@ class PhiloxStream:
         limit, scale = _limit_and_scale(dropped, torch.float32)
         if kernels is not None:
             return self._generate(kernels, Distribution.MASK, shape, low=limit, scale=scale)
-        mask = np.empty(math.prod(shape), np.float32)
-        for first in range(0, len(mask), _MASK_PIECE):
-            piece = mask[first : first + _MASK_PIECE]
-            np.multiply(self._pieces(len(piece), "<u2") >= limit, np.float32(scale), out=piece)
-        return torch.from_numpy(mask).reshape(tuple(shape))
+        kept = self._pieces(math.prod(shape), "<u2") >= limit
+        return torch.from_numpy(kept * np.float32(scale)).reshape(tuple(shape))
 
     def dropout(self, x: Tensor, dropped: float, kernels: DeviceKernels | None) -> Tensor:
         """`x` times a mask of its shape and type. The kernel stores no mask: the backward pass generates it again."""
