@@ -14,9 +14,10 @@ from torch import Tensor, nn
 from cyxnode.client.jobs.job import load_named
 from cyxnode.client.jobs.job_file import Terms
 from cyxnode.client.jobs.predictions import fed, wish_of_predictions
+from cyxnode.executor.data.tensors import read_tensors
 from cyxnode.executor.predicting.judge import judge
 from cyxnode.executor.predicting.work import PredictionWork
-from cyxnode.executor.steps.predictions import Predictions
+from cyxnode.executor.steps.predictions import OUTPUTS, Predictions
 from cyxnode.executor.worker.sessions import case_of
 from cyxnode.protocol.contract.accounts import Contract
 from cyxnode.protocol.contract.statements import FLOAT32
@@ -42,6 +43,12 @@ def asked(module: nn.Module | None = None, data: Any = None, batch: int = BATCH)
     with torch.no_grad():
         found = examples.use(module.eval(), {name: torch.from_numpy(one) for name, one in examples.columns.items()})
     return wish_of_predictions(module, examples, batch, Terms()), found
+
+
+def assert_outputs(result: bytes, wanted: Tensor) -> None:
+    """Equal up to float32 rounding. `wanted` is computed in one batch, and which kernel a batch size gets, and so the
+    order of its sums, depends on the CPU model."""
+    torch.testing.assert_close(torch.tensor(read_tensors(result)[OUTPUTS]), wanted, rtol=1e-5, atol=1e-5)
 
 
 def posted(wish: Wish) -> Order:

@@ -26,7 +26,7 @@ from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.order import PredictOrder
 from cyxnode.protocol.ports.compute import Finding, Order, WorkDone
 from cyxnode.protocol.tree import Part
-from predict_orders import BATCH, ROWS, Spoil, Spoiled, asked, posted
+from predict_orders import BATCH, ROWS, Spoil, Spoiled, asked, assert_outputs, posted
 from training_orders import CPU, result_of
 
 WISH, WANTED = asked()
@@ -58,8 +58,8 @@ def test_the_outputs_are_the_modules_own_and_can_be_shown() -> None:
     work, done = worked()
     assert result_of(work.attempt()).objection == ""
     assert (done.units, done.fault, done.ended) == (-(-ROWS // BATCH), False, "")
-    found = read_tensors(done.result)[OUTPUTS]
-    assert found.shape == (ROWS, 3) and np.array_equal(found, WANTED.numpy())
+    assert WANTED.shape == (ROWS, 3)
+    assert_outputs(done.result, WANTED)
     assert len(done.result) == WISH.state_bytes
     for leaf in range(done.units + 1):
         result_of(work.show(leaf, Part.WEIGHTS)).check(done.root, done.units + 1, leaf)
@@ -110,7 +110,8 @@ def test_somebody_else_goes_on_where_a_worker_stopped() -> None:
     rest = WISH.going_on(half.units, cid_of(half.result), half.result)
     assert (rest.units, rest.order.blobs[-1]) == (WISH.units - 5, cid_of(half.result))
     whole = worked(posted(rest))[1]
-    assert np.array_equal(read_tensors(whole.result)[OUTPUTS], WANTED.numpy())
+    assert_outputs(whole.result, WANTED)
+    assert whole.result == worked()[1].result, "the same batches give the same bits"
     assert judged(whole, posted(rest)).kind is Kind.RIGHT
     invented = write_tensors({OUTPUTS: np.zeros((5 * BATCH, 3), np.float32)})
     other = worked(posted(WISH.going_on(5, cid_of(invented), invented)))[1]

@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import numpy as np
 import torch
 from trio.testing import MockClock
 
-from cyxnode.executor.data.tensors import read_tensors
-from cyxnode.executor.steps.predictions import OUTPUTS
 from cyxnode.protocol.contract.money import FEES_LAID
 from cyxnode.scheduler.chronicle.facts import CONDEMNED, Paid
 from cyxnode.scheduler.purchase.result import Delivered, GoOn
 from deal_world import FEE, JURORS, PRICE, gains, open_deals
-from predict_orders import PredictCompute, asked, posted
+from predict_orders import PredictCompute, asked, assert_outputs, posted
 
 WISH, WANTED = asked()
 
@@ -26,7 +23,7 @@ async def test_the_outputs_are_the_modules_own_and_paid(autojump_clock: MockCloc
         job, outcome = await world.deal(units=WISH.units, order=posted(WISH))
         assert isinstance(outcome, Delivered)
         (saved,) = world.actors["buyer"].saved
-        assert np.array_equal(read_tensors(saved)[OUTPUTS], WANTED.numpy())
+        assert_outputs(saved, WANTED)
         await world.ended(job, within_s=10)
         assert gains(world, "buyer", "worker") == (-PRICE, PRICE * 9 // 10)
 
@@ -50,4 +47,4 @@ async def test_what_jurors_have_carried_is_not_bought_twice(autojump_clock: Mock
         world.computes[world.id("worker")].quits = 0
         _, outcome = await world.deal(units=rest.units, order=posted(rest))
         assert isinstance(outcome, Delivered)
-        assert np.array_equal(read_tensors(outcome.result)[OUTPUTS], WANTED.numpy())
+        assert_outputs(outcome.result, WANTED)
