@@ -6,6 +6,8 @@ TransientError: try again later. Each carries one line that names the cause, and
 
 from __future__ import annotations
 
+import re
+
 
 class CyxError(Exception):
     """Root of every error that cyxnode raises on purpose. `str(error)` is one line for a person."""
@@ -66,6 +68,12 @@ class VersionMismatch(Refusal):
         self.theirs = theirs
         text = f"a message of protocol version {theirs} reached a node of protocol version {ours}"
         super().__init__(f"{text}: update cyxnode on the side that has version {min(theirs, ours)}", peer=peer)
+
+    @staticmethod
+    def refuser_version(refusal: Refusal) -> int | None:
+        """The version of a peer that sent this error's text as its refusal. Every later version keeps the wording."""
+        named = re.search(r" reached a node of protocol version ([0-9]{1,5}):", str(refusal))
+        return int(named[1]) if named else None
 
 
 class TransientError(CyxError):

@@ -16,7 +16,7 @@ import trio
 from ... import __version__
 from ...ledger.client.ledger import LedgerClient
 from ...ledger.client.rpc import HistoryRpc
-from ...protocol.envelope.envelope import Signed, open_any, open_as, seal
+from ...protocol.envelope.envelope import PROTOCOL_VERSION, Signed, open_any, open_as, seal
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import CyxError
 from ...protocol.limits.shared import CAPABILITY_INTERVAL_MS, CLOCK_SKEW_MS
@@ -24,6 +24,7 @@ from ...protocol.messages.presence import Capability, PeersAnswer, PeersRequest
 from ...protocol.ports.machine import Clock
 from ...protocol.ports.transport import Transport
 from ...protocol.units import NodeId, base58, format_cyx, format_sol
+from ...scheduler.peers.versions import upgrade_advice, version_behind
 from ...scheduler.wire.wire import PEERS
 from ..limits import RPC_SLOW_S
 from .checkup import Finding, failure, fine, warning
@@ -155,7 +156,7 @@ class PeerChecks:
         skews: list[float],
         records: list[Signed[msgspec.Struct]],
     ) -> Finding:
-        begun = trio.current_time()
+        begun, node = trio.current_time(), None
         try:
             with trio.fail_after(_DIAL_S):
                 node = await transport.connect(address)
@@ -163,6 +164,9 @@ class PeerChecks:
                 raw = await transport.request(node, PEERS, question, timeout_s=_DIAL_S)
             answer = open_as(raw, genesis, PeersAnswer)
         except (CyxError, trio.TooSlowError) as error:
+            if node is not None and (theirs := await version_behind(error, transport, key, genesis, node)):
+                text = f"{address} speaks protocol version {theirs}, and this cyxnode version {PROTOCOL_VERSION}"
+                return failure(text, upgrade_advice(theirs))
             fix = "see whether it still lives; leave it out of the list if not"
             return warning(f"{address} does not answer: {error or 'too slow'}"[:300], fix)
         told = [open_any(raw, genesis) for raw in answer.message.records]

@@ -3,7 +3,8 @@
 A message is a bundle: the records of one author, published within one short window. It is a MessagePack array of 1 to
 GOSSIP_RECORDS_MAX envelopes as `bin`, each in its shortest form, all different, and no longer than
 GOSSIP_MESSAGE_MAX_BYTES. IGNORE drops one that may be honest (late, of a skewed clock); REJECT also costs the
-forwarder, because no honest node forwards it.
+forwarder, because no honest node forwards it. Topics are named after the protocol version, so that nodes of different
+versions never receive, and never reject, each other's gossip.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from ..messages.fields import Message
 from ..messages.presence import Capability, Heartbeat
 from ..messages.trade import Announce, Award, Bid, NoBid
 from ..ports.transport import GossipVerdict
-from .envelope import Opener, Signed, open_any
+from .envelope import PROTOCOL_VERSION, Opener, Signed, open_any
 
 PRESENCE_KINDS: tuple[type[Message], ...] = (Heartbeat, Capability)
 TRADE_KINDS: tuple[type[Message], ...] = (Announce, NoBid, Bid, Award)
@@ -34,17 +35,17 @@ _RECORDS = msgspec.msgpack.Decoder(Annotated[tuple[bytes, ...], Meta(min_length=
 def presence_topic(execution_class: bytes, shards: int = 1, shard: int = 0) -> str:
     """Heartbeats and capability records of one cell: an execution class, or one of the `shards` of a large one."""
     part = f"/{shards}-{shard}" if shards > 1 else ""
-    return f"cyx/1/presence/{execution_class[:8].hex()}{part}"
+    return f"cyx/{PROTOCOL_VERSION}/presence/{execution_class[:8].hex()}{part}"
 
 
 def trade_topic(pool: bytes) -> str:
     """Announces, bids and awards of the nodes that can judge one another."""
-    return f"cyx/1/trade/{pool[:8].hex()}"
+    return f"cyx/{PROTOCOL_VERSION}/trade/{pool[:8].hex()}"
 
 
 def job_topic(job: bytes) -> str:
     """How the work at one job goes."""
-    return f"cyx/1/jobs/{job[:16].hex()}"
+    return f"cyx/{PROTOCOL_VERSION}/jobs/{job[:16].hex()}"
 
 
 def pack(records: Sequence[bytes]) -> bytes:

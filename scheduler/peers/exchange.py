@@ -15,8 +15,8 @@ import msgspec
 import structlog
 import trio
 
-from ...protocol.envelope.envelope import Signed, open_as
-from ...protocol.errors import CyxError, RemoteError
+from ...protocol.envelope.envelope import PROTOCOL_VERSION, Signed, open_as
+from ...protocol.errors import CyxError, RemoteError, VersionMismatch
 from ...protocol.latest import Latest
 from ...protocol.limits.presence import PROBE_TIMEOUT_S
 from ...protocol.limits.shared import HEARTBEAT_INTERVAL_MS, PEERS_KNOWN_MAX, REQUEST_TIMEOUT_S
@@ -25,8 +25,10 @@ from ...protocol.units import NodeId, base58
 from ..presence.answers import other_life, packed, whom_to_tell
 from ..wire.wire import PEERS
 from .sight import Sight
+from .versions import upgrade_advice, version_behind
 
 SURVEY_NODES = 2
+VERSION_WARNING_INTERVAL_S = 600.0  # a key costs nothing, so warnings are limited in time and not per peer
 
 Told = list[tuple[Signed[msgspec.Struct], int]]
 """A node's own records, each with the time for which whoever tells of it has heard nothing of the node, in ms."""
@@ -43,11 +45,16 @@ class PeerExchange:
     bootstrap_nodes: set[NodeId] = field(default_factory=set)  # the nodes of the bootstrap list that answered
     _silent: set[str] = field(default_factory=set)  # bootstrap addresses that did not answer, and were complained of
     _surveyed_at_s: dict[bytes, float] = field(default_factory=dict)
+    _warned_at_s: float = -math.inf
 
     async def answer(self, peer: NodeId, payload: bytes) -> bytes:
         """Whom we know, for a peer that asks."""
         wire, presence = self.presence.wire, self.presence
-        asked = open_as(payload, wire.genesis, PeersRequest).message
+        try:
+            asked = open_as(payload, wire.genesis, PeersRequest).message
+        except VersionMismatch as mismatch:
+            self._report_version(peer, mismatch.theirs)
+            raise
         said = [wire.opener(raw, wire.genesis) for raw in (asked.capability, asked.heartbeat) if raw]
         own_word = [record for record in said if record.sender == peer]
         self._believe(peer, {peer: [(record, 0) for record in own_word]})
@@ -77,6 +84,8 @@ class PeerExchange:
         except CyxError as error:
             self.candidates.pop(peer, None)
             log.info("peer exchange failed", peer=base58(peer), cause=str(error))
+            if (theirs := await version_behind(error, wire.transport, wire.key, wire.genesis, peer)) is not None:
+                self._report_version(peer, theirs)
             return
         told = self._opened(peer, answer.message)
         for signed, _ in told.pop(wire.me, []):
@@ -89,6 +98,13 @@ class PeerExchange:
             self.candidates.pop(peer, None)
         elif self.presence.kept is not None:
             self.presence.kept.met(peer, offer.addresses, offer.execution_class)
+
+    def _report_version(self, peer: NodeId, theirs: int) -> None:
+        tell = log.info
+        if trio.current_time() >= self._warned_at_s + VERSION_WARNING_INTERVAL_S:
+            tell, self._warned_at_s = log.warning, trio.current_time()
+        versions = {"theirs": theirs, "ours": PROTOCOL_VERSION}
+        tell("peer speaks another protocol version", peer=base58(peer), **versions, fix=upgrade_advice(theirs))
 
     async def ask_all(self, peers: Iterable[NodeId], about: bytes = b"", within_s: float = PROBE_TIMEOUT_S) -> None:
         async with trio.open_nursery() as nursery:
