@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ..protocol.errors import CyxError, ExecutionFailed, LocalError
+from ..protocol.errors import CyxError, DamagedRecord, ExecutionFailed, LocalError
 
 
 class Refused(LocalError):
@@ -17,6 +17,8 @@ def status_of(error: CyxError) -> int:
     """400 where asking otherwise helps, 503 where asking again may."""
     if isinstance(error, Refused):
         return error.status
+    if isinstance(error, DamagedRecord):
+        return 500
     if isinstance(error, LocalError):
         return 400
     return 500 if isinstance(error, ExecutionFailed) else 503

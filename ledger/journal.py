@@ -13,16 +13,27 @@ from pathlib import Path
 import plyvel
 
 from ..protocol.errors import LocalError
+from .store_format import FORMAT_KEY, StoreFormat, records_unchanged
 
 PROBE_BYTES = 256 * 1024  # more than LevelDB needs to open
 _FIELD = "data dir"
+JOURNAL_FORMAT = StoreFormat("journal", (records_unchanged,))
+"""Version 2 holds envelopes of protocol version 2, and records with more fields."""
 
 
-def open_database(path: Path) -> plyvel.DB:
-    """Open or create a LevelDB at `path`; LocalError when it is in use, damaged, or cannot be written."""
+def open_database(path: Path, store_format: StoreFormat) -> plyvel.DB:
+    """Open or create a LevelDB at `path`, and migrate it; LocalError when it is newer, in use, damaged, or cannot be
+    written."""
+    store_format.check(path)
     try:
         path.mkdir(parents=True, exist_ok=True)
-        return plyvel.DB(str(path), create_if_missing=True, paranoid_checks=True)
+        database = plyvel.DB(str(path), create_if_missing=True, paranoid_checks=True)
+        try:
+            store_format.migrate(path, database)
+        except BaseException:
+            database.close()
+            raise
+        return database
     except plyvel.CorruptionError as error:
         raise _damaged(path, error) from error
     except (plyvel.IOError, OSError) as error:
@@ -45,7 +56,7 @@ class LevelJournal:
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self._database = open_database(path)
+        self._database = open_database(path, JOURNAL_FORMAT)
         self._torn = False
         """A record was written in part."""
 
@@ -78,7 +89,7 @@ class LevelJournal:
         finally:
             probe.unlink(missing_ok=True)
         self._database.close()
-        self._database = open_database(self._path)
+        self._database = open_database(self._path, JOURNAL_FORMAT)
         self._torn = False
 
     def get(self, key: bytes) -> bytes | None:
@@ -93,7 +104,7 @@ class LevelJournal:
         """Records under `prefix` in key order, as of the call. LocalError on the first damaged one."""
         try:
             with self._database.iterator(prefix=prefix, verify_checksums=True) as records:
-                yield from records
+                yield from (record for record in records if record[0] != FORMAT_KEY)
         except (plyvel.CorruptionError, plyvel.IOError) as error:
             raise _damaged(self._path, error) from error
 

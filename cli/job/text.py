@@ -58,7 +58,7 @@ def show_list(console: Console, jobs: list[JobSummary]) -> None:
             one.kind,
             state,
             when(one.submitted_at_ms),
-            format_cyx(one.cost_micro_cyx),
+            "unreadable" if one.cost_micro_cyx is None else format_cyx(one.cost_micro_cyx),
             one.what,
             one.reason,
         )
@@ -70,10 +70,9 @@ def status_lines(one: JobSummary, files: dict[str, str]) -> list[str]:
     """The six final lines, as far as they are settled, and what is known beyond them."""
     reason = f": {one.reason}" if one.reason else ""
     done = span(one.completed_in_ms) if one.completed_in_ms is not None else "-"
-    unpaid = not one.cost_micro_cyx and one.completed_at_ms is None
-    cost = f"{format_cyx(one.cost_micro_cyx)} CYX" + (
-        f" so far, at most {format_cyx(one.budget_micro_cyx)} CYX" if unpaid else ""
-    )
+    cost = "unreadable" if one.cost_micro_cyx is None else f"{format_cyx(one.cost_micro_cyx)} CYX"
+    if one.cost_micro_cyx == 0 and one.completed_at_ms is None:
+        cost += f" so far, at most {format_cyx(one.budget_micro_cyx)} CYX"
     lines = [
         f"job id        {one.job_id}",
         f"status        {one.status}{reason}",

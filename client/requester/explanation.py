@@ -192,8 +192,8 @@ def _ended(told: Chronicle) -> Explanation:
             why = f"the work came to nothing: {cause}; what was not earned came back to you"
             return Explanation(why, advice=again)
         case _:
-            cost = sum(one.cost for one in told.paid)
-            lost = f"{format_cyx(cost)} CYX were paid" if cost else NOTHING_LOST
+            lost = f"{format_cyx(told.cost)} CYX were paid" if told.cost else NOTHING_LOST
+            lost = "its cost cannot be read" if told.cost is None else lost
             return Explanation(f"it was cancelled: {cause}; {lost}", advice=again)
 
 

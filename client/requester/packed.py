@@ -7,6 +7,7 @@ What the head says of the work is believed here; the winner finds it out before 
 from __future__ import annotations
 
 import mmap
+import re
 from itertools import accumulate
 from pathlib import Path
 from typing import Annotated, Literal
@@ -20,10 +21,13 @@ from ...protocol.errors import LocalError, RemoteError
 from ...protocol.limits.data import STORED_MAX_BYTES
 from ...protocol.messages.fields import Amount, Count, Millis, Word
 from ...protocol.order import TrainOrder, decode_order, encode_order
+from ...protocol.stored import refuse_newer
 from ...scheduler.job.wish import Wish
 from ..limits import PACKED_HEAD_MAX_BYTES
 
-MAGIC = b"cyx/order/1\n"
+PACKED_VERSION = 1
+MAGIC = b"cyx/order/%d\n" % PACKED_VERSION
+_ANY_MAGIC = re.compile(rb"cyx/order/([0-9]{1,9})\n")
 
 
 class _Terms(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -64,7 +68,10 @@ def read_packed(path: Path) -> Wish:
     Raises LocalError."""
     try:
         with path.open("rb") as file:
-            if file.read(len(MAGIC)) != MAGIC:
+            first_line = file.readline(32)
+            if named := _ANY_MAGIC.fullmatch(first_line):
+                refuse_newer("the packed order", int(named[1]), PACKED_VERSION, field="file")
+            if first_line != MAGIC:
                 raise RemoteError("it begins with something else")
             return _unpacked(memoryview(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ))[len(MAGIC) :])
     except OSError as error:

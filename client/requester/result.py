@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from ...protocol.errors import LocalError
+from ...protocol.errors import DamagedRecord, LocalError
 from ...scheduler.chronicle.chronicle import Chronicle
 from ..files import read_or_map
 from ..text import plain
@@ -37,13 +37,16 @@ class Result:
 
 def read_result(told: Chronicle, files: Mapping[str, str]) -> Result:
     """`files` are paths by what they are. LocalError when one of them cannot be read."""
+    if (cost := told.cost) is None:
+        fix = f"restore the journal from a backup; cyxnode job status {told.name} lists the job's files"
+        raise DamagedRecord(f"the cost of job {told.name}", f"{told.damaged} of its records are damaged", fix=fix)
     try:
         blobs = {what: read_or_map(Path(files[what])) for what in ("weights", "outputs") if what in files}
         answers = json.loads(Path(files["answers"]).read_bytes())["answers"] if "answers" in files else ()
         receipt = json.loads(Path(files["receipt"]).read_bytes()) if "receipt" in files else None
     except (OSError, ValueError) as error:
         raise LocalError(f"its files cannot be read: {error}", field="job", fix="restore them") from None
-    cost, why = sum(one.cost for one in told.paid), plain(told.shortcoming)  # a worker's words, which programs print
+    why = plain(told.shortcoming)  # a worker's words, which programs print
     return Result(
         told.name, told.phase.value, why, cost, blobs.get("weights"), tuple(answers), receipt, blobs.get("outputs")
     )

@@ -36,7 +36,7 @@ class JobSummary:
     completed_at_ms: int | None
     completed_in_ms: int | None
     budget_micro_cyx: int
-    cost_micro_cyx: int
+    cost_micro_cyx: int | None  # None when records of the job are unreadable
     price_micro_cyx: int | None
     worker: str
     verified_by: tuple[str, ...]
@@ -64,7 +64,7 @@ def summarise(told: Chronicle, *, running: bool) -> JobSummary:
         completed_at_ms=told.ended_at_ms or None,
         completed_in_ms=told.ended_at_ms - told.placed_at_ms if told.ended else None,
         budget_micro_cyx=placed.price_limit if placed is not None else 0,
-        cost_micro_cyx=sum(one.cost for one in told.paid),
+        cost_micro_cyx=told.cost,
         price_micro_cyx=bound.price if bound is not None else None,
         worker=base58(bound.worker) if bound is not None else "",
         verified_by=tuple(base58(juror) for juror in sorted(told.opinions)),

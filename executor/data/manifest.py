@@ -9,6 +9,7 @@ import msgspec
 from msgspec import Meta
 
 from ...protocol.errors import LocalError
+from ...protocol.stored import refuse_newer
 from ...protocol.units import CidText
 from ..limits import (
     CLASS_NAME_MAX_CHARS,
@@ -69,6 +70,13 @@ class Manifest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
         return self.rows * sum(column.row_bytes for column in self.columns)
 
 
+class _Versioned(msgspec.Struct):
+    """The one field that a manifest of every version has."""
+
+    version: int = 1
+
+
+DATASET_VERSION = 1
 _DECODER = msgspec.json.Decoder(Manifest)
 
 
@@ -82,6 +90,7 @@ def decode_manifest(data: bytes, source: str = "manifest") -> Manifest:
     try:
         if len(data) > MANIFEST_MAX_BYTES:
             raise ValueError(f"has more than {MANIFEST_MAX_BYTES >> 20} MiB")
+        refuse_newer("the dataset", msgspec.json.decode(data, type=_Versioned).version, DATASET_VERSION, field=source)
         manifest = _DECODER.decode(data)
         _check(manifest)
     except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors

@@ -9,19 +9,22 @@ from __future__ import annotations
 import math
 import time
 from collections import Counter
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import Annotated, NamedTuple, TypeVar
 
 import msgspec
 import trio
 
+from ...protocol.errors import DamagedRecord
 from ...protocol.units import MicroCyx, format_cyx
 from ..refusals import Refused
 from .keys import Key, Keys
 
 DAY_S = 86_400
+T = TypeVar("T")
+_OWED = msgspec.json.Decoder(dict[str, Annotated[int, msgspec.Meta(ge=0)]])
 
 
 class Spent(NamedTuple):
@@ -51,10 +54,7 @@ class Budgets:
 
     def spent(self, key: Key) -> Spent:
         """By all that it has asked. This is on disk: a restart renews no budget."""
-        try:
-            in_all, day, amount = map(int, (self.keys.folder / f"{key.digest}.spent").read_text().split())
-        except (OSError, ValueError):
-            return Spent(0, 0)
+        in_all, day, amount = self._read(f"{key.digest}.spent", _parse_spent, (0, 0, 0))
         return Spent(in_all, amount if day == _today() else 0)
 
     def left(self, key: Key) -> float:
@@ -102,10 +102,18 @@ class Budgets:
 
     def owed(self, key: Key) -> dict[str, int]:
         """What jobs may cost whose end is not known yet, by their ids."""
+        return self._read(f"{key.digest}.owed", _OWED.decode, {})
+
+    def _read(self, name: str, parse: Callable[[bytes], T], absent: T) -> T:
+        """Only a missing file means zero: an unreadable one would otherwise renew a budget."""
+        path = self.keys.folder / name
         try:
-            return msgspec.json.decode((self.keys.folder / f"{key.digest}.owed").read_bytes(), type=dict[str, int])
-        except (OSError, msgspec.MsgspecError):
-            return {}
+            return parse(path.read_bytes())
+        except FileNotFoundError:
+            return absent
+        except (OSError, ValueError) as error:
+            fix = "restore it from a backup, or delete it to count from zero"
+            raise DamagedRecord(f"the spending record {path}", error, fix=fix) from None
 
     def owe(self, key: Key, job: str, most: int) -> None:
         """A job is ordered. It counts as `most`, also after a restart, until it is settled."""
@@ -129,6 +137,13 @@ class Budgets:
         if amount:
             in_all, today = self.spent(one)
             self.keys.write(f"{one.digest}.spent", f"{in_all + amount} {_today()} {today + amount}".encode())
+
+
+def _parse_spent(data: bytes) -> tuple[int, int, int]:
+    words = data.split()
+    if len(words) != 3 or not all(word.isdigit() for word in words):
+        raise ValueError("expected three whole numbers: total, day, and the amount of that day")
+    return int(words[0]), int(words[1]), int(words[2])
 
 
 def _today() -> int:

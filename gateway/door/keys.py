@@ -16,11 +16,13 @@ from pathlib import Path
 
 import msgspec
 
+from ...ledger.store_format import StoreFormat
 from ...protocol.errors import LocalError
 from ...protocol.units import MicroCyx
 from ..limits import KEY_JOBS_MAX, KEYS_MAX
 
 PREFIX = "cyx-"
+GATEWAY_FORMAT = StoreFormat("gateway store")  # keys and budgets, and their files, batches and fine-tuning jobs
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 
 
@@ -40,6 +42,9 @@ class Keys:
     """All keys of one identity, in a folder that only its owner can read."""
 
     folder: Path
+
+    def __post_init__(self) -> None:
+        GATEWAY_FORMAT.check(self.folder)
 
     def add(
         self,
@@ -68,6 +73,7 @@ class Keys:
             sees_all=sees_all,
         )
         self.write(f"{made.digest}.json", msgspec.json.encode(made))
+        GATEWAY_FORMAT.mark(self.folder)
         return key
 
     def remove(self, name: str) -> None:

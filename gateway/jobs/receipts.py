@@ -11,6 +11,7 @@ import structlog
 from starlette.requests import Request
 from starlette.responses import Response
 
+from ...protocol import stored
 from ...protocol.errors import LocalError
 from ...protocol.units import base58
 from ...scheduler.job.record import answer_receipt
@@ -43,7 +44,7 @@ def keep_receipt(party: Party, key: Key, said: Said) -> None:
         if old := journal.get(BY_PLACE + place):
             journal.note(old, b"")
         journal.note(BY_PLACE + place, name)
-        journal.note(name, msgspec.msgpack.encode(_Stub(key.digest, said.job, party.wire.clock.unix_ms(), said.signed)))
+        journal.note(name, stored.encode(_Stub(key.digest, said.job, party.wire.clock.unix_ms(), said.signed)))
         journal.note(NEXT, b"%d" % ((int(place) + 1) % RECEIPTS_MAX))
     except LocalError as error:
         log.warning("receipt not kept", job=base58(said.job), cause=str(error))
@@ -53,7 +54,7 @@ async def show_answer_receipt(counter: Counter, request: Request) -> Response:
     """Of one answer: what anybody can check with `cyxnode receipt verify`."""
     name, key, service = request.path_params["name"], counter.key, counter.desk.service
     kept = service.party.journal.get(BY_ID + name.encode(errors="replace"))
-    stub = msgspec.msgpack.decode(kept, type=_Stub) if kept else None
+    stub = stored.decode(kept, _Stub, "the journal's record of this answer") if kept else None
     if stub is None or not (key.sees_all or key.digest == stub.key):
         fix = f"take the header x-cyxnode-receipt of an answer that has ended, one of the last {RECEIPTS_MAX}"
         raise Refused(404, f"there is no answer {name[:64]}", field="receipt_id", fix=fix)

@@ -33,7 +33,8 @@ function tell(row, job) {
 }
 
 /** What it has cost; of one that goes on, what it may cost at most. */
-const cost = (job) => job.completed_at_ms ? `${cyx(job.cost_micro_cyx)} CYX` : `≤ ${cyx(job.price_micro_cyx ?? job.budget_micro_cyx)} CYX`;
+const cost = (job) => job.cost_micro_cyx === null ? "unreadable"
+  : job.completed_at_ms ? `${cyx(job.cost_micro_cyx)} CYX` : `≤ ${cyx(job.price_micro_cyx ?? job.budget_micro_cyx)} CYX`;
 
 /** Fill in what there is, and go on as news come. */
 async function follow(place, id) {

@@ -21,6 +21,7 @@ from solders.pubkey import Pubkey
 
 from ...protocol.errors import LocalError
 from ..journal import open_database
+from ..store_format import StoreFormat, records_unchanged
 from .history import TransactionRecord
 
 _ACCOUNT, _SLOT, _TRANSACTION, _GENESIS = b"a", b"s", b"t", b"genesis"
@@ -28,6 +29,9 @@ T = TypeVar("T")
 Batch = dict[bytes, bytes | None]  # keys and their new values; None deletes
 
 _HEADER = struct.Struct("<QQ?32s")
+CHAIN_FORMAT = StoreFormat("local chain", (records_unchanged,))
+"""Raised with each release that changes the Solana program, so that an older release never installs its older program
+over contracts in states that it does not know."""
 
 
 class ClusterStore:
@@ -35,7 +39,7 @@ class ClusterStore:
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self._database = open_database(path)
+        self._database = open_database(path, CHAIN_FORMAT)
         self._pending: Batch = {}
         self.deferring = False
         """Whether transactions wait for `take_pending` instead of being written one by one."""

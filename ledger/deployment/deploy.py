@@ -7,7 +7,7 @@ can be called from the slot after its installation on.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from hashlib import sha256
 
@@ -139,8 +139,13 @@ async def upgrade_program(
     *,
     parallel: int = 1,
     told: Told = lambda done, of: None,
+    leave_slot: Callable[[Rpc, int], Awaitable[None]] | None = None,
 ) -> int:
-    """Replace what is installed; returns the number of transactions. LocalError when `authority` may not."""
+    """Replace what is installed; returns the number of transactions. LocalError when `authority` may not.
+
+    `leave_slot` replaces `wait_for_slot_after` on a cluster whose slots do not advance by themselves.
+    """
+    leave_slot = leave_slot or wait_for_slot_after
     if installed.authority != bytes(authority.pubkey()):
         named = base58(installed.authority) if installed.authority else "nobody: it was given up for ever"
         fix = "deploy under a new program key" if installed.authority is None else "give --payer its key file"
@@ -148,9 +153,9 @@ async def upgrade_program(
     sent = await upload(rpc, authority, buffer, elf, parallel=parallel, told=told)
     more = len(elf) - len(installed.code)
     if more > 0:
-        await wait_for_slot_after(rpc, installed.slot)  # the loader takes one change a slot
+        await leave_slot(rpc, installed.slot)  # the loader takes one change a slot
         await _extend(rpc, authority, program, max(more, EXTENSION_MIN_BYTES))
-        await wait_for_slot_after(rpc, (await rpc.time()).slot)
+        await leave_slot(rpc, (await rpc.time()).slot)
         sent += 1
     await send_and_confirm(rpc, [loader.upgrade(authority.pubkey(), program, buffer.pubkey())], [authority])
     return sent + 1

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
+import structlog
 from solders.keypair import Keypair
 from solders.pubkey import Pubkey
 
@@ -24,9 +25,10 @@ from ..contracts.instructions import initialise
 from ..contracts.layout import CONFIG_BYTES, LOCAL_PROGRAM_ID, PROGRAM_PATH, PURSE_BYTES, config_address, decode_config
 from ..runtime.addresses import LOCAL_MINT, TOKEN_PROGRAM, local_keypair
 from ..server.direct import DirectRpc
-from .deploy import deploy_program
+from .deploy import buffer_key, deploy_program, program_data, upgrade_program
 
 PLACE_STAKE: Final = MicroCyx(100 * MICRO)
+_log = structlog.get_logger()
 
 
 async def found(rpc: Rpc, authority: Keypair, program: Pubkey, config: Config) -> bool:
@@ -71,13 +73,15 @@ async def founding_cost(rpc: Rpc) -> int:
 
 
 async def found_local(cluster: LocalCluster, waits: Waits | None) -> None:
-    """Bring the program and its Config onto a local chain, as far as they are not there. LocalError when the chain has
-    other `waits` than those asked for."""
+    """Bring the program and its Config onto a local chain, as far as they are not there, and replace the program of
+    an earlier release. LocalError when the chain has other `waits` than those asked for."""
     rpc, faucet = DirectRpc(cluster), cluster.faucet
     if await rpc.get_account(LOCAL_PROGRAM_ID) is None:
         buffer = local_keypair("contracts buffer")
         await deploy_program(rpc, faucet, local_keypair("contracts"), buffer, program_elf())
         cluster.advance(cluster.unix_s)  # a program can be called from the slot after its deployment on
+    else:
+        await _upgrade_local(cluster)
     if waits is None and await rpc.get_account(bytes(config_address(Pubkey.from_bytes(LOCAL_PROGRAM_ID)))) is not None:
         return
     config = Config(
@@ -85,6 +89,26 @@ async def found_local(cluster: LocalCluster, waits: Waits | None) -> None:
         place_stake=PLACE_STAKE, waits=waits or Waits(),
     )  # fmt: skip
     await found(rpc, faucet, Pubkey.from_bytes(LOCAL_PROGRAM_ID), config)
+
+
+async def _upgrade_local(cluster: LocalCluster) -> None:
+    """Install today's program through the loader, which leaves the program's accounts as they are. The old code stays
+    in place until the last transaction, and an interrupted upload resumes at the next start."""
+    rpc, faucet, program, elf = DirectRpc(cluster), cluster.faucet, Pubkey.from_bytes(LOCAL_PROGRAM_ID), program_elf()
+    installed = await program_data(rpc, program)
+    if installed is None or installed.holds(elf):
+        return
+    if installed.authority != bytes(faucet.pubkey()):
+        fix = "run cyxnode chain deploy --upgrade with the key that deployed it"
+        _log.warning("the chain has another version of the program, which it may not replace", fix=fix)
+        return
+
+    async def next_slot(rpc: Rpc, slot: int) -> None:
+        cluster.advance(cluster.unix_s)
+
+    await upgrade_program(rpc, faucet, program, buffer_key(faucet, program, elf), elf, installed, leave_slot=next_slot)
+    cluster.advance(cluster.unix_s)
+    _log.info("chain.program_upgraded", program=str(program), slot=cluster.slot)
 
 
 def program_elf() -> bytes:

@@ -1,7 +1,7 @@
 """The first moments of a local chain: the CYX mint, the program by the real loader, its Config.
 
 Every step looks first whether it has been done, so a chain that was killed in the middle goes on where it stopped,
-and a restarted chain is left alone. The faucet's key is mint authority and upgrade authority.
+and a restarted chain only gets today's program. The faucet's key is mint authority and upgrade authority.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from .founding import found_local
 
 
 async def ensure_genesis(cluster: LocalCluster, *, bare: bool = False, waits: Waits | None = None) -> None:
-    """Bring a chain to the state in which nodes can stake. May advance the cluster by a slot.
+    """Bring a chain to the state in which nodes can stake. May advance the cluster by a few slots.
 
     A `bare` chain gets the mint alone, for who wants to deploy the program as on any other cluster. `waits` are those
     of a new chain's contracts, the usual ones unless given.

@@ -17,15 +17,14 @@ import msgspec
 import structlog
 from msgspec import Meta
 
-from ...protocol.envelope import codec
-from ...protocol.errors import CyxError, RemoteError
+from ...protocol import stored
+from ...protocol.errors import CyxError, DamagedRecord
 from ...protocol.ports.machine import Journal
 from ...protocol.units import Bytes32, NodeId, base58
 from ..limits.transport import (
     BAN_FIRST_MS,
     BAN_MAX_MS,
     BAN_MEMORY_MS,
-    BAN_RECORD_MAX_BYTES,
     PEERS_BANNED_MAX,
 )
 
@@ -33,7 +32,7 @@ PREFIX = b"bans/"
 _log = structlog.get_logger()
 
 
-class Ban(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class Ban(msgspec.Struct, frozen=True, kw_only=True):
     """One peer's last ban: until when (Unix ms), and the how-manieth it is."""
 
     node: Bytes32
@@ -93,14 +92,14 @@ class Bans:
         if self.journal is None:
             return
         try:
-            self.journal.put(PREFIX + b"%05d" % place, codec.encode(ban))
+            self.journal.put(PREFIX + b"%05d" % place, stored.encode(ban))
         except CyxError as error:
             _log.warning("a ban could not be kept", peer=base58(ban.node), cause=str(error))
 
     def _checked(self, value: bytes) -> Ban | None:
         try:
-            ban = codec.decode(value, Ban, max_bytes=BAN_RECORD_MAX_BYTES)
-        except RemoteError as error:
+            ban = stored.decode(value, Ban, "a ban")
+        except DamagedRecord as error:
             _log.warning("a kept ban was dropped", cause=str(error))
             return None
         now_ms = self.now_ms()

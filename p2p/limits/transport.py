@@ -74,7 +74,6 @@ GOSSIP_REJECTS_MAX = 32  # messages that our validators reject before their forw
 BAN_FIRST_MS = 3_600_000  # a peer's first ban; each further one is twice as long
 BAN_MAX_MS = 7 * 24 * 3_600_000
 BAN_MEMORY_MS = 7 * 24 * 3_600_000  # after its end a ban still counts for the length of the next
-BAN_RECORD_MAX_BYTES = 256
 GOSSIP_PER_AUTHOR = {"presence": (1.0, 32), "market": (20.0, 256), "trade": (20.0, 256), "jobs": (1.0, 16)}
 """Records a second, and at once, that one author may gossip, by kind of topic. Presence: heartbeats in up to seven
 cells. Market: two records a job and node, for ten jobs a second in one class. Trade: a bid for each of twenty jobs a

@@ -44,7 +44,6 @@ SPLIT_HEAL_S = 15.0  # between peer exchanges while there is something to heal
 SPLIT_DIALS_MAX = 4  # nodes of other parts, or of earlier lives, that one such exchange dials
 # scheduler: known peers
 PEERS_KEPT_MAX = 256  # peers that have answered a node, kept on its disk for its next start
-PEER_RECORD_MAX_BYTES = 4 * 1024
 PEERS_WRITE_MS = 3_600_000  # how often a kept peer that answers again is written again, unless its addresses changed
 PEER_STALE_MS = 24 * 3_600_000  # silence after which a kept peer gives its place to a newcomer
 PEER_EXPIRES_MS = 30 * 24 * 3_600_000  # silence after which a kept peer is not dialled any more

@@ -61,6 +61,11 @@ class Chronicle:
         return "" if self.cause == ALL_DONE else self.cause
 
     @property
+    def cost(self) -> int | None:
+        """Micro-CYX paid over all its contracts; None when a record is unreadable, since that may be a payment."""
+        return None if self.damaged else sum(one.cost for one in self.paid)
+
+    @property
     def job(self) -> JobId | None:
         return JobId(self.jobs[-1].job) if self.jobs else None
 

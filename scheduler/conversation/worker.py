@@ -17,6 +17,7 @@ import structlog
 import trio
 from msgspec.structs import replace
 
+from ...protocol import stored
 from ...protocol.contract.accounts import Contract
 from ...protocol.contract.instructions import Accept, Claim, Finish, Instruction
 from ...protocol.contract.statements import NO_DIGEST, Kind, model_pool, verdict_message
@@ -199,7 +200,7 @@ class Talk:
     def keep(self) -> None:
         """Write down what is signed for; it is on disk when this returns."""
         record = _Record(encode_order(self.tab.order), self.tab.units, self.tab.number, self.signature)
-        self.office.party.journal.put(_SOLD + self.contract.job, msgspec.msgpack.encode(record))
+        self.office.party.journal.put(_SOLD + self.contract.job, stored.encode(record))
 
     async def settle(self) -> None:
         """Be paid for what is signed. A buyer that never came has signed for nothing: then the contract is given up."""
@@ -231,8 +232,9 @@ class ConversationWorker:
         the buyer has signed: whether that was for all that it asked. Without `order` it goes on as the journal has it.
         Of a `shop` it keeps others out only as long as the buyer has us work."""
         if order is not None:
-            self.office.party.journal.put(_SOLD + contract.job, msgspec.msgpack.encode(_Record(encode_order(order))))
-        record = msgspec.msgpack.decode(self.office.party.journal.get(_SOLD + contract.job) or b"", type=_Record)
+            self.office.party.journal.put(_SOLD + contract.job, stored.encode(_Record(encode_order(order))))
+        what = f"the journal's record of conversation {base58(contract.job)}"
+        record = stored.decode(self.office.party.journal.get(_SOLD + contract.job) or b"", _Record, what)
         known = decode_order(record.order)
         assert isinstance(known, ConversationOrder)
         tab = Tab(known, contract.terms.units, record.units, record.number)

@@ -14,8 +14,8 @@ import msgspec
 import structlog
 from msgspec import Meta
 
-from ...protocol.envelope import codec
-from ...protocol.errors import CyxError, RemoteError
+from ...protocol import stored
+from ...protocol.errors import CyxError, DamagedRecord
 from ...protocol.limits import presence as limits
 from ...protocol.limits.shared import CLOCK_SKEW_MS
 from ...protocol.messages.fields import Addresses
@@ -27,7 +27,7 @@ PREFIX = b"peers/"
 log = structlog.get_logger()
 
 
-class KnownPeer(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class KnownPeer(msgspec.Struct, frozen=True, kw_only=True):
     """One acquaintance: who, where it can be dialled, its execution class, and when it last answered us (Unix ms)."""
 
     node: Bytes32
@@ -44,11 +44,11 @@ class KnownPeers(dict[NodeId, KnownPeer]):
         self.journal, self.clock = journal, clock
         for key, value in list(journal.items(PREFIX)):
             try:
-                peer = codec.decode(value, KnownPeer, max_bytes=limits.PEER_RECORD_MAX_BYTES)
+                peer = stored.decode(value, KnownPeer, "a known peer")
                 if key == PREFIX + peer.node and not self._out_of_date(peer) and len(self) < limits.PEERS_KEPT_MAX:
                     self[NodeId(peer.node)] = peer
                     continue
-            except RemoteError as error:
+            except DamagedRecord as error:
                 log.warning("a kept peer was dropped", cause=str(error))
             self._write(key, b"")
 
@@ -67,7 +67,7 @@ class KnownPeers(dict[NodeId, KnownPeer]):
         if addresses and (known is not None or self._has_room(now_ms)):
             peer = KnownPeer(node=node, addresses=addresses, execution_class=execution_class, seen_at_ms=now_ms)
             self[node] = peer
-            self._write(PREFIX + node, codec.encode(peer))
+            self._write(PREFIX + node, stored.encode(peer))
 
     def _write(self, key: bytes, value: bytes) -> None:
         try:

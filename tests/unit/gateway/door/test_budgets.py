@@ -109,4 +109,4 @@ async def test_a_key_that_is_removed_spends_nothing_more(tmp_path: Path) -> None
     keys.remove("laptop")
     budgets.spend(key, MicroCyx(1))
     assert "401" in await why_not(budgets, key)
-    assert os.listdir(tmp_path) == ["all.spent"] and budgets.spent(budgets.whole).in_all == 5
+    assert sorted(os.listdir(tmp_path)) == ["FORMAT", "all.spent"] and budgets.spent(budgets.whole).in_all == 5

@@ -1,0 +1,96 @@
+"""Format versions of stored directories, and the migration of LevelDB stores (docs/versions.md).
+
+A directory states its version in a `FORMAT` file. The file is read before anything else is opened, because LevelDB
+rewrites its files on opening and a newer store must stay untouched. A directory without the file has version 1.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from ..protocol.errors import DamagedRecord, LocalError
+from ..protocol.stored import refuse_newer
+
+if TYPE_CHECKING:
+    import plyvel
+
+FORMAT_FILE = "FORMAT"
+FORMAT_KEY = b"format"  # in a LevelDB: the version that its records have reached
+Migration = Callable[["plyvel.DB"], Mapping[bytes, bytes | None]]
+"""Reads a store of one version and returns the changes that lead to the next; None deletes a key."""
+
+
+def records_unchanged(database: plyvel.DB) -> Mapping[bytes, bytes | None]:
+    """The migration to a version that reads the old records as they are, but writes some that old releases cannot."""
+    return {}
+
+
+@dataclass(frozen=True, slots=True)
+class StoreFormat:
+    """One kind of store. `migrations[0]` leads from version 1 to 2, and so on."""
+
+    name: str
+    migrations: tuple[Migration, ...] = ()
+
+    @property
+    def version(self) -> int:
+        return 1 + len(self.migrations)
+
+    def check(self, folder: Path) -> int | None:
+        """The version in a directory's FORMAT file, if it has one. LocalError when it is newer or unreadable."""
+        try:
+            text = (folder / FORMAT_FILE).read_bytes()
+        except (FileNotFoundError, NotADirectoryError):
+            return None
+        except OSError as error:
+            raise DamagedRecord(str(folder / FORMAT_FILE), error.strerror, fix="check owner and mode") from None
+        return self._supported(folder, text)
+
+    def mark(self, folder: Path) -> None:
+        """Write today's version into a directory, atomically and durably, unless it is there already."""
+        if self.check(folder) == self.version:
+            return
+        partial = folder / f"{FORMAT_FILE}.{os.getpid()}.partial"
+        try:
+            with partial.open("wb") as file:
+                file.write(b"%d\n" % self.version)
+                file.flush()
+                os.fsync(file.fileno())
+            partial.replace(folder / FORMAT_FILE)
+            directory = os.open(folder, os.O_RDONLY)
+            try:
+                os.fsync(directory)
+            finally:
+                os.close(directory)
+        except OSError as error:
+            fix = "check owner, mode and space"
+            raise LocalError(f"{folder} cannot be written: {error.strerror}", field="data dir", fix=fix) from None
+
+    def migrate(self, folder: Path, database: plyvel.DB) -> None:
+        """Bring an open LevelDB to today's version.
+
+        The FORMAT file comes first, so that no older release opens a store that is half migrated. Each step is then
+        one atomic batch together with the version it reaches: after a crash the records are wholly old or wholly new.
+        """
+        found = self._supported(folder, database.get(FORMAT_KEY, b"1"))
+        self.mark(folder)
+        for reached, migration in enumerate(self.migrations[found - 1 :], found + 1):
+            changes = migration(database)
+            with database.write_batch(transaction=True, sync=True) as batch:
+                for key, value in changes.items():
+                    if value is None:
+                        batch.delete(key)
+                    else:
+                        batch.put(key, value)
+                batch.put(FORMAT_KEY, b"%d" % reached)
+
+    def _supported(self, folder: Path, text: bytes) -> int:
+        digits = text.strip()
+        if not (digits.isdigit() and len(digits) < 10 and int(digits)):
+            raise DamagedRecord(f"the format version of the {self.name} {folder}", repr(text[:32]))
+        refuse_newer(f"the {self.name} {folder}", int(digits), self.version, field="data dir")
+        return int(digits)

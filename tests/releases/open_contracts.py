@@ -1,0 +1,89 @@
+"""Networks that were killed in the middle of a job: recorded with a release, and resumed with today's code.
+
+    PYTHONPATH=RELEASE/src:RELEASE/tests python tests/releases/open_contracts.py tests/releases/NAME
+
+The nodes are the real ones in the simulator's world, with LevelDB journals and a stored chain. Time is virtual, so the
+recorded deadlines never pass.
+"""
+
+import json
+import shutil
+import sys
+import tarfile
+import tempfile
+from contextlib import ExitStack, asynccontextmanager, closing
+from functools import partial
+from pathlib import Path
+from unittest.mock import patch
+
+import trio
+from trio.testing import MockClock
+
+from cyxnode.ledger.cluster.cluster import LocalCluster
+from cyxnode.ledger.journal import LevelJournal
+from cyxnode.p2p.store.shelves import Memory
+from cyxnode.p2p.store.store import BlobStore
+from cyxnode.simulation.world import world as world_module
+from cyxnode.simulation.world.world import BALANCE, STAKE, STORE_BYTES, open_world
+from node_world import MACHINE, PLAN, wish
+
+ARCHIVE = "open-contracts.tar.xz"
+NODES = [f"node{number}" for number in range(6)]
+MOMENTS = {"working": "started", "claimed": "claimed", "judging": "juror "}
+"""Each snapshot is taken when the buyer reports the first stage that begins like this."""
+
+
+@asynccontextmanager
+async def stored_world(folder, *, fund):
+    """A running world on the chain, journals and blobs in `folder`, and its buyer, who is not started yet."""
+    with patch.object(world_module, "LocalCluster", partial(LocalCluster, path=folder / "chain")), ExitStack() as stack:
+        async with open_world(PLAN) as world:
+            stack.callback(world.cluster.close)
+            peers = [world.new_peer(name, MACHINE, micro_cyx=STAKE * fund) for name in NODES]
+            buyer, shelves = world.new_peer("buyer", micro_cyx=BALANCE * fund), {}
+            for peer in (*peers, buyer):
+                shelf = shelves[peer.name] = Memory()
+                for path in (folder / peer.name / "blobs").glob("*"):
+                    shelf.write(path.name, 0, path.read_bytes())
+                peer.store = BlobStore(shelf, STORE_BYTES, peer.clock)
+                peer.journal = stack.enter_context(closing(LevelJournal(folder / peer.name / "journal")))
+            world.peers += peers
+            async with trio.open_nursery() as nursery:
+                for peer in peers:
+                    nursery.start_soon(world.start, peer)
+            yield world, buyer, shelves
+
+
+async def _record(live, snapshots):
+    async with stored_world(live, fund=True) as (world, buyer, shelves):
+
+        def observe(news):
+            for moment, stage in MOMENTS.items():
+                if getattr(news, "name", "").startswith(stage) and not (snapshots / moment).exists():
+                    _snapshot(live, snapshots / moment, shelves)
+
+        await world.open_requester(buyer, observe)
+        await trio.sleep(5)
+        result = await buyer.service.submit(wish())
+    (snapshots / "expected.json").write_text(json.dumps({"result": result.result.hex(), "receipt": result.receipt}))
+
+
+def _snapshot(live, target, shelves):
+    """Nothing runs meanwhile, so this is what kill -9 of all processes leaves."""
+    shutil.copytree(live, target, ignore=shutil.ignore_patterns("LOG*", "LOCK"))
+    for name, shelf in shelves.items():
+        (target / name / "blobs").mkdir()
+        for blob, length in shelf.lengths().items():
+            (target / name / "blobs" / blob).write_bytes(shelf.read(blob, 0, length))
+    (target / "time_s").write_text(str(trio.current_time()))
+
+
+def record(release):
+    with tempfile.TemporaryDirectory() as live, tempfile.TemporaryDirectory() as snapshots:
+        trio.run(_record, Path(live), Path(snapshots), clock=MockClock(autojump_threshold=0))
+        with tarfile.open(release / ARCHIVE, "x:xz") as archive:
+            archive.add(snapshots, ".")
+
+
+if __name__ == "__main__":
+    record(Path(sys.argv[1]))

@@ -1,0 +1,192 @@
+"""What programs rely on: commands and flags, Python names, gateway routes and metrics, each with its properties.
+
+    python tests/releases/public_surface.py > tests/releases/NAME/surface.json
+
+An entry that belongs to another is named `OWNER > PART`.
+"""
+
+import dataclasses
+import dis
+import inspect
+import json
+import re
+import sys
+import typing
+from unittest.mock import MagicMock
+
+import click
+import trio
+
+import cyxnode
+from cyxnode.cli.main import cli
+from cyxnode.cli.node.metrics import METRICS
+from cyxnode.gateway.app import gateway
+
+Parameter = inspect.Parameter
+PUBLIC_DUNDERS = {f"__{name}__" for name in ("enter", "exit", "aenter", "aexit", "iter", "aiter", "call", "getitem")}
+INTERNAL = {"python cyxnode.PredictJob > wish"}
+
+
+class Surface(dict):
+    """Today's entries by name."""
+
+    def __init__(self):
+        self._add_command("command cyxnode", cli)
+        exported = {name: getattr(cyxnode, name) for name in getattr(cyxnode, "__all__", dir(cyxnode))}
+        exported = {name: one for name, one in exported.items() if not name.startswith("_") and _is_ours(one)}
+        self._described = set(exported.values())
+        for name, one in exported.items():
+            self._add_callable(f"python cyxnode.{name}", one)
+            if inspect.isclass(one):
+                self._add_members(f"python cyxnode.{name}", one)
+        self._add_routes()
+        self.update({f"metric {name}": {"kind": m.kind, "labels": sorted(m.labels)} for name, m in METRICS.items()})
+
+    def _add_command(self, name, command):
+        self[name], position = {}, 0
+        for parameter in command.params:
+            position += isinstance(parameter, click.Argument)
+            spellings = [*parameter.opts, *parameter.secondary_opts]
+            for part in [f"argument {position}"] if isinstance(parameter, click.Argument) else spellings:
+                self[f"{name} > {part}"] = _click_properties(parameter)
+        if isinstance(command, click.Group):
+            context = click.Context(command)
+            for word in command.list_commands(context):
+                self._add_command(f"{name} {word}", command.get_command(context, word))
+
+    def _add_callable(self, name, function):
+        is_async = inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function)
+        self[name] = {"kind": "async" if is_async else "callable"}
+        parameters = [one for one in inspect.signature(function).parameters.values() if one.name != "self"]
+        for place, parameter in enumerate(parameters):
+            for part, properties in _parameter_properties(function, parameter, place).items():
+                self[f"{name} > ({part})"] = properties
+        if not inspect.isclass(function):  # what a function returns is public too
+            for returned in _classes_in(function, function.__annotations__.get("return")):
+                if returned not in self._described:
+                    self._described.add(returned)
+                    self[f"python {returned.__name__}"] = {}
+                    self._add_members(f"python {returned.__name__}", returned)
+
+    def _add_members(self, name, cls):
+        for attribute in _attributes(cls):
+            member, entry = getattr(cls, attribute, None), f"{name} > {attribute}"
+            if entry in INTERNAL:
+                continue
+            if inspect.isroutine(member):
+                self._add_callable(entry, member)
+            else:
+                self[entry] = {"kind": "attribute"}
+
+    def _add_routes(self):
+        """The app is only inspected and never started, so it needs no network behind it."""
+        app = gateway(MagicMock())
+        while not hasattr(app, "routes"):
+            app = app.app
+        (describe,) = (route.endpoint for route in app.routes if route.path == "/openapi.json")
+        openapi = json.loads(trio.run(describe, MagicMock()).body)
+        for route in app.routes:
+            for method in set(route.methods or ["GET"]) - {"HEAD"}:
+                name = f"route {method} " + re.sub(r"\{.*?\}", "{}", route.path)
+                self[name] = {}
+                forms = _request_forms(openapi, route.path_format, method.lower())
+                for field in (field for form in forms for field in form["properties"]):
+                    self[f"{name} > {field}"] = {"required": all(field in form.get("required", []) for form in forms)}
+
+
+def _is_ours(value):
+    return (inspect.isclass(value) or inspect.isfunction(value)) and value.__module__.startswith("cyxnode.")
+
+
+def _default(value):
+    """Left out unless it is the same on every machine."""
+    items = value if isinstance(value, tuple | list) else [value]
+    if all(one is None or isinstance(one, str | int | float) for one in items):
+        return {"default": list(value) if items is value else value}
+    return {}
+
+
+def _click_properties(parameter):
+    info = parameter.to_info_dict()
+    kind, variables = info["type"]["param_type"].removesuffix("Range"), parameter.envvar
+    found = {"required": parameter.required, "values": 0 if info.get("is_flag") else parameter.nargs, "type": kind}
+    optional = {
+        "choices": sorted(map(str, info["type"].get("choices", []))),
+        "repeats": parameter.multiple,
+        "environment": [variables] if isinstance(variables, str) else sorted(variables or []),
+        "setting": isinstance(parameter, click.Option) and parameter.name,
+    }
+    if kind in ("Int", "Float"):
+        found |= {"min": info["type"].get("min"), "max": info["type"].get("max")}
+    return found | _default(info["default"]) | {key: value for key, value in optional.items() if value}
+
+
+def _parameter_properties(function, parameter, place):
+    if parameter.kind is Parameter.VAR_POSITIONAL:
+        return {"*": {"required": False}}
+    if parameter.kind is Parameter.VAR_KEYWORD:
+        typed = filter(typing.is_typeddict, _classes_in(function, parameter.annotation))
+        keys = [key for one in typed for key in one.__annotations__] or ["**"]
+        return {key: {"required": False, "keyword": True} for key in keys}
+    found = {"required": parameter.default is Parameter.empty, **_default(parameter.default)}
+    if parameter.kind is not Parameter.KEYWORD_ONLY:
+        found["place"] = place
+    if parameter.kind is not Parameter.POSITIONAL_ONLY:
+        found["keyword"] = True
+    return {parameter.name: found}
+
+
+def _classes_in(function, annotation):
+    """Annotations are strings, and some name what is imported for type checking only."""
+    namespace = vars(sys.modules[function.__module__])
+    for value in map(namespace.get, re.findall(r"\w+", str(annotation))):
+        yield from (one for one in typing.get_args(value) or [value] if inspect.isclass(one) and _is_ours(one))
+
+
+def _attributes(cls):
+    names = {name for base in filter(_is_ours, cls.__mro__) for name in vars(base)}
+    if dataclasses.is_dataclass(cls):
+        names.update(field.name for field in dataclasses.fields(cls))
+    if inspect.isfunction(vars(cls).get("__init__")):
+        names.update(one.argval for one in dis.get_instructions(cls.__init__) if one.opname == "STORE_ATTR")
+    return sorted(name for name in names if not name.startswith("_") or name in PUBLIC_DUNDERS)
+
+
+def _request_forms(openapi, path, method):
+    contents = openapi["paths"].get(path, {}).get(method, {}).get("requestBody", {}).get("content", {})
+    schemas = [form for one in contents.values() for form in one["schema"].get("anyOf", [one["schema"]])]
+    named = openapi["components"]["schemas"]
+    return [named[form["$ref"].split("/")[-1]] if "$ref" in form else form for form in schemas]
+
+
+def _includes(old, new):
+    return set(old) <= set(new or [])
+
+
+COMPATIBLE = {
+    "required": lambda old, new: old or not new,
+    "choices": lambda old, new: new is None or _includes(old, new),
+    "environment": _includes,
+    "labels": _includes,
+    "min": lambda old, new: new is None or (old is not None and new <= old),
+    "max": lambda old, new: new is None or (old is not None and new >= old),
+    "type": lambda old, new: new in (old, "String") or (old, new) == ("Int", "Float"),
+}
+"""Properties that may change in ways that no caller notices. All others have to stay equal."""
+
+
+def breaking_changes(released, today):
+    """One line for each way in which a program written against `released` can fail today."""
+    found = [f"{name} is gone" for name in released if name not in today]
+    for name, properties in today.items():
+        if name not in released and properties.get("required") and name.rpartition(" > ")[0] in released:
+            found.append(f"{name} is new and required")
+        for key, old in released.get(name, {}).items():
+            if not COMPATIBLE.get(key, lambda old, new: old == new)(old, properties.get(key)):
+                found.append(f"{name}: {key} was {old!r} and is {properties.get(key)!r}")
+    return found
+
+
+if __name__ == "__main__":
+    lines = (f" {json.dumps(name)}: {json.dumps(properties)}" for name, properties in sorted(Surface().items()))
+    sys.stdout.write("{\n" + ",\n".join(lines) + "\n}\n")

@@ -1,0 +1,64 @@
+"""A job that a release left open is finished, paid and proven after the whole network has been upgraded."""
+
+import json
+import tarfile
+from pathlib import Path
+
+import pytest
+import trio
+from solders.pubkey import Pubkey
+from trio.testing import MockClock
+
+from cyxnode.ledger.contracts.layout import LOCAL_PROGRAM_ID
+from cyxnode.ledger.deployment.deploy import program_data
+from cyxnode.ledger.deployment.founding import program_elf
+from cyxnode.ledger.server.direct import DirectRpc
+from cyxnode.protocol.evidence.receipt import NEWEST, open_receipt, verify_receipt
+from cyxnode.scheduler.chronicle.chronicle import read_chronicles
+from cyxnode.scheduler.chronicle.phases import JobPhase
+from cyxnode.simulation.world.world import BALANCE, STAKE
+from releases.open_contracts import ARCHIVE, MOMENTS, stored_world
+
+pytestmark = pytest.mark.slow
+
+
+async def resume(folder):
+    async def keep(result):
+        """The test reads the result from what the run returns."""
+
+    async with stored_world(folder, fund=False) as (world, buyer, _):
+        installed = await program_data(DirectRpc(world.cluster), Pubkey.from_bytes(LOCAL_PROGRAM_ID))
+        assert installed.holds(program_elf())
+        await world.open_requester(buyer, lambda news: None)
+        (told,) = read_chronicles(buyer.journal, 2)
+        assert not told.ended and not told.damaged
+        assert await world.ledger(buyer.key).contract(told.job) is not None
+        with trio.fail_after(600), buyer.service.running(keep) as run:
+            result = await run.resume(told)
+        await trio.sleep(10)
+        gains = {}
+        for peer in (buyer, *world.peers):
+            purse = await world.ledger(peer.key).purse(peer.node_id)
+            gains[peer.node_id] = purse.balance + purse.stake - (BALANCE if peer is buyer else STAKE)
+        return result, gains
+
+
+@pytest.mark.parametrize("moment", MOMENTS)
+@pytest.mark.parametrize("archive", sorted(Path(__file__).parent.glob(f"*/{ARCHIVE}")), ids=lambda at: at.parent.name)
+def test_an_open_contract_goes_on_after_the_upgrade(archive, moment, tmp_path):
+    with tarfile.open(archive) as opened:
+        opened.extractall(tmp_path, filter="data")
+    expected, clock = json.loads((tmp_path / "expected.json").read_text()), MockClock(autojump_threshold=0)
+    clock.jump(float((tmp_path / moment / "time_s").read_text()) + 20)
+
+    result, gains = trio.run(resume, tmp_path / moment, clock=clock)
+
+    assert (result.phase, result.result.hex()) == (JobPhase.SETTLED, expected["result"])
+    assert verify_receipt(result.receipt)
+    same = ("job", "worker", "status", "price_micro_cyx", "result")
+    assert [result.receipt[name] for name in same] == [expected["receipt"][name] for name in same]
+    found, paid = open_receipt(result.receipt), result.receipt["paid"]
+    assert result.receipt["version"] == NEWEST.version and found.award.rules.version < NEWEST.protocols[-1].version
+    assert gains[found.contract.worker] == paid["worker"] == expected["receipt"]["paid"]["worker"]
+    assert min(gain for node, gain in gains.items() if node != found.contract.requester) == 0, "nobody is slashed"
+    assert gains[found.contract.requester] == -(paid["worker"] + paid["jurors"] + paid["treasury"])

@@ -1,0 +1,79 @@
+"""Stores carry a format version: an older one is migrated in atomic steps, a newer one is refused untouched."""
+
+from contextlib import closing
+
+import plyvel
+import pytest
+
+from cyxnode.gateway.door.keys import Keys
+from cyxnode.ledger.cluster.store import ClusterStore
+from cyxnode.ledger.journal import LevelJournal, open_database
+from cyxnode.ledger.journal_copy import open_copy
+from cyxnode.ledger.store_format import StoreFormat
+from cyxnode.protocol.errors import DamagedRecord, LocalError
+
+STORES = {
+    "journal": lambda path: LevelJournal(path).close(),
+    "local chain": lambda path: ClusterStore(path).close(),
+    "gateway store": lambda path: Keys(path).add("laptop"),
+}
+
+
+def files(folder):
+    return {path.name: path.read_bytes() for path in folder.iterdir()}
+
+
+def double(database):
+    return {b"balance": b"%d" % (2 * int(database.get(b"balance")))}
+
+
+def rename(database):
+    return {b"purse": database.get(b"balance"), b"balance": None}
+
+
+def fail_while_writing(database):
+    return {b"balance": None, b"purse": object()}
+
+
+@pytest.mark.parametrize("name", STORES)
+def test_a_newer_store_is_refused_by_name_and_no_byte_of_it_changes(name, tmp_path):
+    STORES[name](tmp_path)
+    version = int((tmp_path / "FORMAT").read_text())
+    (tmp_path / "FORMAT").write_text(f"{version + 1}\n")
+    before = files(tmp_path)
+    with pytest.raises(LocalError, match=f"the {name} {tmp_path} has format version {version + 1}, .*update cyxnode"):
+        STORES[name](tmp_path)
+    assert files(tmp_path) == before
+
+
+def test_reading_a_copy_of_a_newer_journal_names_the_original(tmp_path):
+    LevelJournal(tmp_path).close()
+    (tmp_path / "FORMAT").write_text("99\n")
+    with pytest.raises(LocalError, match=f"the journal {tmp_path} has format version 99"), open_copy(tmp_path):
+        pass
+
+
+@pytest.mark.parametrize("text", ["", "two", "0", "-1", "2.0", "9" * 5_000])
+def test_an_unreadable_version_is_not_taken_for_the_first(text, tmp_path):
+    (tmp_path / "FORMAT").write_text(text)
+    with pytest.raises(DamagedRecord, match="the format version of the journal"):
+        LevelJournal(tmp_path)
+
+
+def test_a_newer_journal_that_lost_its_format_file_is_still_refused(tmp_path):
+    open_database(tmp_path, StoreFormat("journal", (lambda database: {},) * 50)).close()
+    (tmp_path / "FORMAT").unlink()
+    with pytest.raises(LocalError, match="has format version 51"):
+        LevelJournal(tmp_path)
+
+
+def test_an_interrupted_migration_loses_nothing_and_repeats_no_step(tmp_path):
+    with closing(plyvel.DB(str(tmp_path), create_if_missing=True)) as unversioned:
+        unversioned.put(b"balance", b"21")
+    with pytest.raises(TypeError):
+        open_database(tmp_path, StoreFormat("store", (double, fail_while_writing)))
+    with pytest.raises(LocalError, match="has format version 3"):
+        open_database(tmp_path, StoreFormat("store"))
+    for _ in range(2):
+        with closing(open_database(tmp_path, StoreFormat("store", (double, rename)))) as database:
+            assert dict(database.iterator()) == {b"format": b"3", b"purse": b"42"}
