@@ -204,7 +204,11 @@ class Remembers(nn.Module):
             "module.weight: is trained in bfloat16, and nodes train in float32"
             " (fix: module.float(), or requires_grad_(False) for what stays as it is)",
         ),
-        (nn.Linear(6, 3, device="meta"), PAIR, "module.weight: is on meta (fix: load its numbers, or build it"),
+        (
+            nn.Linear(6, 3, device="meta"),
+            PAIR,
+            "module.weight: is on meta (fix: load its numbers, or build it with cyxnode.from_hub)",
+        ),
         (nn.LazyLinear(3), PAIR, "module.weight: has no shape yet (fix: run the module on one batch first)"),
         (
             nn.Sequential(nn.ReLU(), nn.Linear(7, 3)),
