@@ -217,7 +217,7 @@ class Node:
             memory_mb=slot.memory_mb if precision else slot.judging_mb, disk_mb=self._disk_mb,
             mflop_per_s=self.shop.pace.current(precision) if precision else REFERENCE_MFLOP_PER_S,
             rate_micro_per_s=self.settings.rate_micro_per_s, region=self.settings.region, model=model,
-            away=self.away, device=slot.kind, uplink_bytes_per_s=self.uplink_bytes_per_s,
+            host_memory_mb=slot.ram_mb, away=self.away, device=slot.kind, uplink_bytes_per_s=self.uplink_bytes_per_s,
             uses_hub=bool(self.juror.office.data.hub.hubs),
         )  # fmt: skip
 

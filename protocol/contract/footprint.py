@@ -1,4 +1,4 @@
-"""What a job takes besides computing: a juror's download, and a worker's disk, download and upload.
+"""What a job takes of a node: a juror's download, and a worker's time, disk, download and upload.
 
 Buyers and nodes derive these from the sizes in an announce, so fees, bids and a buyer's early refusal agree. Sizes are
 MB of 10^6 bytes, rounded up as an announce states them.
@@ -7,11 +7,21 @@ MB of 10^6 bytes, rounded up as an announce states them.
 from __future__ import annotations
 
 from ..limits.shared import MICRO
-from ..limits.trade import FETCH_MB_PER_S, STATES_JUDGED
+from ..limits.trade import FETCH_MB_PER_S, GPU_LAUNCHES_MAX_MS, GPU_SMALL_MFLOP_PER_S, STATES_JUDGED
 from ..limits.verification import CHECKPOINTS_MIN, REBUILT_KEPT, SLICED_FROM_BYTES, SLICED_STATES_JUDGED
 from .draw import JURORS_MIN
 
 RESULT_COPIES = 2  # on a worker's disk: as it is computed, and in the blob store
+
+
+def launches_ms(work_mflop: int, units: int, device: str) -> int:
+    """The least time that a job takes on a device, however high its throughput."""
+    return min(1_000 * work_mflop // GPU_SMALL_MFLOP_PER_S, units * GPU_LAUNCHES_MAX_MS) if device == "cuda" else 0
+
+
+def computing_ms(work_mflop: int, units: int, mflop_per_s: int, device: str) -> int:
+    """The time for all units of a job, and a second at least."""
+    return max(1_000, 1_000 * work_mflop // max(1, mflop_per_s), launches_ms(work_mflop, units, device))
 
 
 def is_sliced(kind: str, state_mb: int) -> bool:

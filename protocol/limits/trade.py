@@ -55,6 +55,8 @@ UPLOAD_MAX_S = 1_800  # a node that would upload longer for jurors and buyer doe
 TRANSFERS_MAX_S = 2 * UPLOAD_MAX_S  # that a bid's time may include for fetching and uploading
 UPLOAD_S_PER_STATE_MB = 40  # of those: 13 states for each of three jurors and one for the buyer, at 1 MB/s
 GPU_STARTS_IN_MS = 15_000  # for a CUDA context and its kernels
+GPU_SMALL_MFLOP_PER_S, GPU_LAUNCHES_MAX_MS = 10_000, 10
+"""A small step waits for kernel launches, so a GPU does it no faster than this, up to so long a step. Estimated."""
 # what judging costs a juror
 JUROR_COST_MICRO = 50_000  # to come at all; and JUROR_COST_MICRO_PER_MB for all that it fetches
 JUROR_COST_MICRO_PER_MB = 2_000

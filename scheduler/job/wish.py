@@ -8,7 +8,7 @@ from typing import Any, Literal
 
 from msgspec.structs import replace as altered
 
-from ...protocol.contract.footprint import fetch_s
+from ...protocol.contract.footprint import computing_ms, fetch_s
 from ...protocol.contract.money import fee_least
 from ...protocol.contract.pools import PROGRAM_POOLS
 from ...protocol.contract.statements import FLOAT32
@@ -124,7 +124,8 @@ class Wish:
     def price_at(self, offer: Capability) -> int:
         """What a node that fits would ask, in micro-CYX."""
         if isinstance(self.order, ProgramOrder):
-            computing_s = -(-self.work_mflop // max(1, offer.throughput(self.order.precision)))
+            throughput = offer.throughput(self.order.precision)
+            computing_s = -(-computing_ms(self.work_mflop, self.units, throughput, offer.device) // 1_000)
             return max(1, (computing_s + fetch_s(in_mb(self.data_bytes))) * offer.rate_micro_per_s)
         return next(one.cost(self.tokens) for one in offer.models if one.model == self.order.model)
 

@@ -46,6 +46,7 @@ class Offer:
     device: str = "cpu"
     uplink_bytes_per_s: int = UPLINK_DEFAULT_BYTES_PER_S
     uses_hub: bool = True  # it fetches frozen weights from a hub
+    host_memory_mb: int = 0  # free RAM beside a GPU, through which checkpoints go
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,7 +87,7 @@ def judges(roll: Roll, slot: int, memory_mb: int, *parties: NodeId) -> int:
 def quote(job: JobId, announce: Announce, offer: Offer, now: Situation) -> Bid | NoBid:
     """The price is for the time in which the job holds the slot: fetching and computing. The time that is bid also
     includes the upload for jurors and buyer, during which the next job may already run."""
-    compute_ms = max(1_000, announce.work_mflop * 1_000 // max(1, offer.mflop_per_s))
+    compute_ms = footprint.computing_ms(announce.work_mflop, announce.units, offer.mflop_per_s, offer.device)
     held_ms = compute_ms + 1_000 * footprint.fetch_s(announce.data_mb)
     work_ms = held_ms + 1_000 * footprint.upload_s(announce.kind, announce.state_mb, offer.uplink_bytes_per_s)
     price = max(1, held_ms * offer.rate_micro_per_s // 1_000)
@@ -124,6 +125,11 @@ def _against(announce: Announce, offer: Offer, now: Situation, price: int, work_
             announce.memory_mb > offer.memory_mb,
             Reason.MEMORY,
             f"{announce.memory_mb} MB of {memory} are needed, {offer.memory_mb} MB are free",
+        ),
+        (
+            offer.device == "cuda" and announce.kind == "train" and announce.state_mb > offer.host_memory_mb,
+            Reason.MEMORY,
+            f"{announce.state_mb} MB of RAM are needed for checkpoints, {offer.host_memory_mb} MB are free",
         ),
         (disk_mb > offer.disk_mb, Reason.DISK, f"{disk_mb} MB of disk are needed, {offer.disk_mb} MB are free"),
         (

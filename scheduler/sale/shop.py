@@ -21,6 +21,7 @@ import trio
 
 from ...protocol import stored
 from ...protocol.contract.accounts import Purse, Roll
+from ...protocol.contract.footprint import launches_ms
 from ...protocol.contract.pools import PROGRAM_POOLS, pools_for, precision_of
 from ...protocol.contract.statements import job_id
 from ...protocol.envelope.envelope import Signed
@@ -101,6 +102,8 @@ class Pace:
         if precision is not None and announce.kind == "train" and units and took_ms >= SHOWN_LEAST_MS:
             seen = 1_000 * (work_mflop or announce.work_mflop) * units // (announce.units * took_ms)
             measured = self.baseline(precision)
+            if launches_ms(announce.work_mflop, announce.units, self.device) * measured > 1_000 * announce.work_mflop:
+                return  # a GPU that waits for kernel launches shows nothing of its throughput
             seen = max(measured // limits.PACE_WRONG_MOST, min(measured * limits.PACE_WRONG_MOST, seen))
             until_ms = self.clock.unix_ms() + round(1_000 * limits.PACE_SHOWN_S)
             self._keep(precision, Known(measured, max(1, (self.current(precision) + seen) // 2), until_ms))
