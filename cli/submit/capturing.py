@@ -14,6 +14,7 @@ from ...executor.worker.programs import open_work
 from ...protocol.errors import LocalError
 from ...protocol.order import ProgramOrder, encode_order
 from ...protocol.ports.compute import Order
+from ...protocol.precision import guarantee
 from ...scheduler.job.wish import Wish
 
 
@@ -44,6 +45,8 @@ def try_here(wish: Wish, *, as_json: bool, pack: Path | None = None) -> int:
         "work_mflop": wish.work_mflop,
         "memory_mb": wish.memory_mb,
         "metrics": list(wish.metrics),
+        "precision": order.precision,
+        "guarantee": guarantee(order.precision),
     }
     if as_json:
         click.echo(json.dumps(facts))
@@ -52,6 +55,7 @@ def try_here(wish: Wish, *, as_json: bool, pack: Path | None = None) -> int:
     click.echo(
         f"it works: {wish.units} {units} take {wish.units * found.unit_ms / 1000:.1f} s on this machine\n"
         f"a node would get {size_text(facts['data_bytes'])} of model and data, and tell {told}\n"
+        f"precision {order.precision}: {facts['guarantee']}\n"
         f"Nothing was sent{f'; {pack} holds all of it' if pack else ''}"
     )
     return 0

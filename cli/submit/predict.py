@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING
 import click
 import trio
 
+from ...protocol.precision import PRECISIONS
+from ...protocol.units import Precision
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import bundled, profile_options
 from .options import SubmitOptions
@@ -30,6 +32,7 @@ class PredictOptions(SubmitOptions):
     data: str | None
     size: int | None
     dry_run: bool
+    precision: Precision | None = None
 
 
 @click.command("predict")
@@ -44,6 +47,12 @@ class PredictOptions(SubmitOptions):
 @profile_options("requester")
 @seed_options(IN_HOME)
 @click.option("--budget", default=None, help="CYX; replaces the job's own.")
+@click.option(
+    "--precision",
+    type=click.Choice(PRECISIONS),
+    default=None,
+    help="Replaces the job's own. bf16 is faster on GPUs, and has a weaker guarantee: see --dry-run.",
+)
 @click.option(
     "--output",
     type=click.Path(path_type=Path),
@@ -63,7 +72,7 @@ def submit_predict(job: Path, options: PredictOptions) -> int:
     from ...client.requester.results import writable
 
     budget = None if options.budget is None else parse_budget(options.budget)
-    wish = read_predictions(job, options.weights, options.data, options.size, budget)
+    wish = read_predictions(job, options.weights, options.data, options.size, budget, options.precision)
     if options.dry_run:
         from .capturing import try_here
 

@@ -11,6 +11,8 @@ from typing import TYPE_CHECKING
 import click
 import trio
 
+from ...protocol.precision import PRECISIONS
+from ...protocol.units import Precision
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import bundled, profile_options
 from .infer import submit_infer
@@ -36,6 +38,7 @@ class TrainOptions(SubmitOptions):
     pack: Path | None
     show: bool
     picture: Path | None
+    precision: Precision | None = None
 
 
 @submit.command("train")
@@ -43,6 +46,12 @@ class TrainOptions(SubmitOptions):
 @profile_options("requester")
 @seed_options(IN_HOME)
 @click.option("--budget", default=None, help="CYX; replaces the job's own.")
+@click.option(
+    "--precision",
+    type=click.Choice(PRECISIONS),
+    default=None,
+    help="Replaces the job's own. bf16 is faster on GPUs, and has a weaker guarantee: see --dry-run.",
+)
 @click.option("--output", type=click.Path(path_type=Path), default=None, help="Folder for weights and receipt.")
 @click.option(
     "--wait", is_flag=True, expose_value=False, help="Show the job until it ends (the default; kept for scripts)."
@@ -67,7 +76,7 @@ def submit_train(job: Path, options: TrainOptions) -> int:
 
     if job.is_file() and not (options.dry_run or options.pack or options.show or options.picture):
         options.client()  # a wrong key is told before the model is captured, which takes a while
-    wish, prepared = read_order(job, options.budget)
+    wish, prepared = read_order(job, options.budget, options.precision)
     if options.show or options.picture is not None:
         from .showing import show
 

@@ -8,11 +8,13 @@ from typing import Any
 
 from torch import Tensor, nn
 
+from ...executor.capture.autocast import following_autocast
 from ...executor.capture.capture import Captured, capture
 from ...executor.data.columns import HELD_OUT, Columns, check_finite, split
 from ...executor.data.shelf import source_of
 from ...executor.data.sources.chats import ChatTokenizer
 from ...executor.data.sources.load import load
+from ...executor.steps.order import check_order
 from ...protocol.errors import LocalError
 from ...protocol.order import TrainOrder
 from ..limits import EVALUATION_BATCH
@@ -20,6 +22,7 @@ from ..profile import default_home
 from .fitting import Step, fitted, tensors_of
 from .metrics import Measure
 from .order import Recipe, order_of
+from .verifiability import check_training
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -65,13 +68,17 @@ def prepare(job: Job) -> Prepared:
         train, held_out = columns, None if job.validation is None else _held_out(job)
     for part in filter(None, (train, held_out)):
         check_finite(part)
-    fit = fitted(job.model, job.loss, job.metrics, train, held_out)
+    with following_autocast(job.recipe.precision):
+        fit = fitted(job.model, job.loss, job.metrics, train, held_out)
     train, held_out = fit.train, fit.held_out
     if type(job.batch_size) is not int or job.batch_size < 1:
         raise LocalError(f"{job.batch_size!r} is not allowed", field="batch_size", fix="a whole number from 1")
     tried = None if held_out is None else _batch(held_out, _rows_evaluated(held_out.rows))
-    captured = capture(job.model, fit.step, _batch(train, min(job.batch_size, train.rows)), validation=tried)
+    first = _batch(train, min(job.batch_size, train.rows))
+    captured = capture(job.model, fit.step, first, validation=tried, precision=job.recipe.precision)
     order, blobs = order_of(captured, train, held_out, job.recipe)
+    if order.precision == "bf16":
+        check_training(check_order(order, blobs))
     return Prepared(job.model, captured, order, blobs, fit.step, train, held_out, fit.whole_metrics)
 
 

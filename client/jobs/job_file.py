@@ -16,7 +16,7 @@ from types import ModuleType
 from typing import Any, Literal
 
 from ...protocol.errors import LocalError
-from ...protocol.units import MicroCyx, parse_cyx
+from ...protocol.units import MicroCyx, Precision, parse_cyx
 from .job import Job
 from .order import Recipe
 
@@ -48,9 +48,12 @@ class Terms:
     patience: int | None = None  # epochs without a better held-out loss after which no more is bought
 
 
-def read_job(path: Path) -> tuple[Job, Terms]:
-    """Run the file, and take what it names. Raises LocalError with the line that failed, or the name that is wrong."""
+def read_job(path: Path, precision: Precision | None = None) -> tuple[Job, Terms]:
+    """Run the file, and take what it names. Raises LocalError with the line that failed, or the name that is wrong.
+    `precision` replaces the file's own."""
     found = _run(path)
+    if precision is not None or callable(found.get("precision")):  # a function of that name is a metric
+        found["precision"] = precision
     for name in ("model", "data"):
         if name not in found:
             raise LocalError("is not defined", field=name, fix=f"write {name} = … at the top level of {path}")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from inspect import signature
 from pathlib import Path
 from typing import Any
@@ -11,6 +11,7 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
+from ...executor.capture.autocast import following_autocast
 from ...executor.capture.untouched import untouched
 from ...executor.data.tensors import Array, BadTensors, read_tensors
 from ...executor.steps.frozen import shared_tensor
@@ -71,9 +72,15 @@ def main_output(output: Any) -> Any:
     return getattr(output, "logits", output)
 
 
+def mixing_types(model: nn.Module) -> AbstractContextManager[object]:
+    """Lets a model run on this machine whose bf16 and float32 weights fit together only under autocast."""
+    mixed = {one.dtype for one in model.parameters()} >= {torch.bfloat16, torch.float32}
+    return following_autocast("bf16") if mixed else nullcontext()
+
+
 def output_shape(model: nn.Module, x: Tensor) -> tuple[int, ...]:
     """Shape of what the model gives for one example."""
-    with untouched(model), torch.no_grad():
+    with untouched(model), mixing_types(model), torch.no_grad():
         model.eval()
         found = output_of(model, x)
     if not isinstance(found, Tensor):

@@ -22,8 +22,8 @@ from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import LocalError
 from ...protocol.limits.compute import ACCUMULATION_MAX, LEARNING_RATE_NANO_MAX, STEPS_MAX
 from ...protocol.limits.shared import MICRO
-from ...protocol.order import TrainOrder
-from ...protocol.units import MicroCyx
+from ...protocol.order import TrainOrder, mixed_precision_of
+from ...protocol.units import MicroCyx, Precision
 from ...scheduler.job.wish import Wish
 
 Word = TypeVar("Word", bound=str)
@@ -47,6 +47,8 @@ class Recipe:
     clip: float | None = None  # longest gradient that is not shortened
     accumulation: int = 1  # batches whose gradients make one step
     seed: int = 0
+    precision: Precision | None = None
+    """Mixed precision if "bf16". None: float32, unless the step itself uses autocast or multiplies in bf16."""
 
 
 def order_of(
@@ -86,6 +88,7 @@ def order_of(
         steps=steps,
         seed=_whole("seed", recipe.seed, 0, 2**53),
         secret=os.urandom(32),
+        mixed_precision=mixed_precision_of(captured.precision),
     )
     return order, blobs
 

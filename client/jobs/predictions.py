@@ -21,14 +21,15 @@ from ...executor.data.targets import inputs_like
 from ...executor.steps.layout import array_of
 from ...executor.steps.predictions import OUTPUTS, check_predictions
 from ...protocol.errors import LocalError
-from ...protocol.order import PredictOrder
-from ...protocol.units import MicroCyx
+from ...protocol.order import PredictOrder, mixed_precision_of
+from ...protocol.units import MicroCyx, Precision
 from ...scheduler.job.wish import Wish
 from .fitting import tensors_of
 from .job import load_named
 from .job_file import Terms, read_job
 from .module import load_weights, main_output, output_of, seen_by, takes
 from .order import announced_memory_mb, named_blobs
+from .verifiability import check_outputs
 
 BATCH = 32
 NOTHING_LEARNT: Mapping[str, tuple[str, ...]] = {}
@@ -42,19 +43,25 @@ class PredictJob:
     data: Any  # whatever a training takes, with targets or without
     size: int | None = None  # height and width that pictures get
     batch_size: int = BATCH  # examples that are computed, judged and paid together
+    precision: Precision | None = None  # as in `Recipe`
 
     def wish(self, terms: Terms) -> Wish:
         """As the market sees it. Raises LocalError for what no node would take."""
         examples = fed(self.model, load_named(self.data, size=self.size))
-        return wish_of_predictions(self.model, examples, self.batch_size, terms)
+        return wish_of_predictions(self.model, examples, self.batch_size, terms, self.precision)
 
 
 def read_predictions(
-    path: Path, weights: Path | None, data: str | None, size: int | None, budget: MicroCyx | None
+    path: Path,
+    weights: Path | None,
+    data: str | None,
+    size: int | None,
+    budget: MicroCyx | None,
+    precision: Precision | None = None,
 ) -> Wish:
     """What the model of a job file gives for its examples or for other `data`, with `weights` that a training of it has
     brought. Raises LocalError."""
-    job, terms = read_job(path)
+    job, terms = read_job(path, precision)
     if weights is not None:
         load_weights(job.model, weights)
     if data is None:
@@ -62,9 +69,8 @@ def read_predictions(
     else:
         learnt_from = NOTHING_LEARNT if job.target is None else load_named(job.data, job.target).inputs
         examples = fed(job.model, load_named(data, size=size, tokenizer=job.tokenizer), learnt_from)
-    return wish_of_predictions(
-        job.model, examples, job.batch_size, terms if budget is None else replace(terms, budget=budget)
-    )
+    terms = terms if budget is None else replace(terms, budget=budget)
+    return wish_of_predictions(job.model, examples, job.batch_size, terms, job.recipe.precision)
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,19 +117,30 @@ def _tensor(output: Any) -> Tensor:
     return found
 
 
-def wish_of_predictions(module: nn.Module, examples: Fed, batch_size: int, terms: Terms) -> Wish:
+def wish_of_predictions(
+    module: nn.Module, examples: Fed, batch_size: int, terms: Terms, precision: Precision | None = None
+) -> Wish:
     """What a buyer asks the market for. Captures the module, and checks the order as nodes do."""
     if type(batch_size) is not int or batch_size < 1:
         raise LocalError(f"{batch_size!r} is not allowed", field="batch_size", fix="a whole number from 1")
     columns = examples.columns
     rows = min(batch_size, columns.rows)
-    captured = capture_use(module, tensors_of(columns, slice(rows)), examples.use, OUTPUTS)
+    captured = capture_use(module, tensors_of(columns, slice(rows)), examples.use, OUTPUTS, precision)
     held = {name: array_of(one) for name, one in captured.tensors.items()}
     (program, fixed, data), blobs = named_blobs((captured.document, spread(held) if held else None, blob(columns)))
     assert program is not None and data is not None
     batches = -(-columns.rows // rows)
-    order = PredictOrder(program=program, fixed=fixed, data=data, batches=batches, secret=os.urandom(32))
+    order = PredictOrder(
+        program=program,
+        fixed=fixed,
+        data=data,
+        batches=batches,
+        secret=os.urandom(32),
+        mixed_precision=mixed_precision_of(captured.precision),
+    )
     checked = check_predictions(order, blobs)
+    if order.precision == "bf16":
+        check_outputs(checked)
     return Wish(
         order=order,
         blobs=blobs,

@@ -7,6 +7,7 @@ from os import PathLike
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from ...protocol.units import Precision
 from ...scheduler.job.wish import Wish
 
 if TYPE_CHECKING:
@@ -30,12 +31,14 @@ def wish_for(order: Orderable, budget: str | float | None = None) -> Wish:
     return read_order(Path(order), budget)[0]
 
 
-def read_order(path: Path, budget: str | float | None = None) -> tuple[Wish, Prepared]:
+def read_order(
+    path: Path, budget: str | float | None = None, precision: Precision | None = None
+) -> tuple[Wish, Prepared]:
     """The same of a job file, with all that was captured of it."""
     from ..jobs.job import prepare
     from ..jobs.job_file import read_job
 
-    job, terms = read_job(path)
+    job, terms = read_job(path, precision)
     if budget is not None:
         terms = replace(terms, budget=_budget(budget).budget)
     prepared = prepare(job)

@@ -15,7 +15,7 @@ from ...executor.data.tensors import Array, read_tensors
 from ..jobs.fitting import Step, tensors_of
 from ..jobs.job import Prepared
 from ..jobs.metrics import PERPLEXITY
-from ..jobs.module import weighing
+from ..jobs.module import mixing_types, weighing
 from ..jobs.predictions import fed
 from ..limits import EVALUATION_BATCH
 from .predict import outputs
@@ -55,7 +55,7 @@ def measured_means(prepared: Prepared, weights: Mapping[str, Array]) -> dict[str
 def _means(step: Step, module: nn.Module, columns: Columns) -> dict[str, float]:
     """Over all examples, the loss first."""
     total = dict[str, float]()
-    with untouched(module), torch.no_grad():
+    with untouched(module), mixing_types(module), torch.no_grad():
         module.eval()
         for first in range(0, columns.rows, EVALUATION_BATCH):
             batch = tensors_of(columns, slice(first, first + EVALUATION_BATCH))

@@ -17,11 +17,12 @@ from ...executor.data.tensors import read_tensors
 from ...executor.steps.layout import place
 from ...executor.steps.predictions import OUTPUTS
 from ...protocol.errors import LocalError
-from ...protocol.units import format_cyx
+from ...protocol.units import Precision, format_cyx
 from ...scheduler.job.wish import News, Wish
 from ..jobs.fitting import tensors_of
 from ..jobs.job import load_named
 from ..jobs.job_file import TERMS, terms_of
+from ..jobs.module import mixing_types
 from ..jobs.predictions import BATCH, Fed, fed, wish_of_predictions
 from ..limits import EVALUATION_BATCH
 from ..requester.client import Client
@@ -34,6 +35,7 @@ class Buying(TypedDict, total=False):
     """What few need who buy predictions."""
 
     batch_size: int  # examples that are computed, judged and paid together: 32
+    precision: Precision  # see `train`
     watch: Callable[[News], None]  # hears all news
     client: Client
     second_is_worth: str | float  # see `train`
@@ -81,16 +83,23 @@ def predict(
     `data` is whatever `train` takes, with targets or without; `size` is the height and width that pictures get.
     `run.predict` uses the weights of a training instead, and knows the columns that it was about.
     """
+    check_local(budget, more)
     examples = fed(module, load_named(data, size=size))
     if budget is None:
         return outputs(module, examples)
     return buy(wanted(module, examples, budget, more), examples.columns.rows, more)
 
 
+def check_local(budget: str | float | None, more: Buying) -> None:
+    """Raises LocalError for a precision that a prediction on this machine would ignore."""
+    if budget is None and more.get("precision") is not None:
+        raise LocalError("applies only to predictions on the network", field="precision", fix="give a budget too")
+
+
 def outputs(module: nn.Module, examples: Fed) -> Tensor:
     """On this machine."""
     found = []
-    with untouched(module), torch.no_grad():
+    with untouched(module), mixing_types(module), torch.no_grad():
         module.eval()
         for first in range(0, examples.columns.rows, EVALUATION_BATCH):
             batch = tensors_of(examples.columns, slice(first, first + EVALUATION_BATCH))
@@ -103,7 +112,11 @@ def wanted(module: nn.Module, examples: Fed, budget: str | float, more: Buying) 
     named: dict[str, Any] = {name: value for name, value in more.items() if name in TERMS}
     try:
         return wish_of_predictions(
-            module, examples, more.get("batch_size", BATCH), terms_of({"budget": budget, **named})
+            module,
+            examples,
+            more.get("batch_size", BATCH),
+            terms_of({"budget": budget, **named}),
+            more.get("precision"),
         )
     except LocalError as error:
         raise error.with_traceback(None) from None  # it names the user's own line, and ours would hide it

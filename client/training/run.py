@@ -20,7 +20,7 @@ from ..jobs.module import weighing
 from ..jobs.predictions import fed
 from ..requester.result import Result
 from .chart import draw
-from .predict import Buying, Predictions, buy, outputs, wanted
+from .predict import Buying, Predictions, buy, check_local, outputs, wanted
 
 Module = TypeVar("Module", bound=nn.Module)
 
@@ -89,6 +89,7 @@ class Run:
     ) -> Tensor | Predictions:
         """What the trained module gives for each example; see `cyxnode.predict`. Of a table, the columns count that it
         was trained on, whatever else there is."""
+        check_local(budget, more)
         with self.trained() as module:
             examples = fed(module, load_named(data, size=size), self._inputs)
             if budget is None:

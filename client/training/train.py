@@ -15,6 +15,7 @@ from torch import nn
 
 from ...executor.data.sources.chats import ChatTokenizer
 from ...protocol.errors import LocalError
+from ...protocol.units import Precision
 from ...scheduler.job.wish import News
 from ..jobs.fitting import Step
 from ..jobs.job import Job, prepare
@@ -68,6 +69,7 @@ def train(
     batch_size: int = 32,
     optimizer: Literal["adamw", "adam", "sgd"] = "adamw",
     learning_rate: float = 1e-3,
+    precision: Precision | None = None,
     validation: Any = 0.2,
     metrics: Sequence[str | Measure] | str | None = None,
     patience: int | None = None,
@@ -80,6 +82,8 @@ def train(
     """Train `module` on the network, and wait for it; the module itself stays as it is until `run.load_into(module)`.
 
     `data`, `tokenizer`, `loss`, `metrics`, `validation` are those of `Job`; the recipe has PyTorch's numbers.
+    `precision="bf16"` trains in mixed precision, as does `torch.autocast` in the step. Jurors then verify that the work
+    was done, but cannot exclude a small deliberate change at each step, as they can in float32.
     `patience` cancels the job after so many epochs without a better held-out loss; the last weights come back.
     `budget` is the most that it may cost, in CYX; without it the highest live price holds. `watch` hears all news.
     Ctrl-C cancels: what is done is paid, and comes back. A second one leaves the job to itself.
@@ -98,7 +102,7 @@ def train(
         metrics=metrics,
         validation=validation,
         batch_size=batch_size,
-        recipe=Recipe(epochs=epochs, optimizer=optimizer, learning_rate=learning_rate, **recipe),  # type: ignore[arg-type]
+        recipe=Recipe(epochs=epochs, optimizer=optimizer, learning_rate=learning_rate, precision=precision, **recipe),  # type: ignore[arg-type]
     )
     try:
         prepared = prepare(job)

@@ -13,11 +13,29 @@ from collections.abc import Callable, Generator
 import torch
 from torch import Tensor
 
-from .rule import ROUNDING_ALLOWED, TENSOR_MAX, WHOLE_MAX, Finding, bounded_rounding
+from .bf16_outputs import batch_can_be_judged_in_bf16, judge_bf16_batch
+from .finding import Finding
+from .implied import ROUNDING_ALLOWED
+from .port import Batches
+from .rule import TENSOR_MAX, WHOLE_MAX, bounded_rounding
 
 ROUNDING_OF_ONE = 10
 """Times the rounding that was measured, for a single example: a few numbers may all have moved little by chance."""
 _OUTPUTS = "outputs"
+
+
+def judge_batch(compute: Batches, batch: int, shown: Tensor, own: Tensor, seed: int) -> Generator[None, None, Finding]:
+    """Judge the outputs `shown` for `batch` by the rule of the order's precision. `own` is `compute.outputs(batch)`."""
+    if compute.precision == "bf16":
+        return (yield from judge_bf16_batch(compute, batch, shown, own, seed))
+    return (yield from judge_outputs(lambda: compute.outputs(batch), shown, own, seed))
+
+
+def batch_can_be_judged(compute: Batches, batch: int, own: Tensor, seed: int) -> Generator[None, None, bool]:
+    """Whether that rule can tell honest outputs of `batch` from cheaper ones."""
+    if compute.precision == "bf16":
+        return (yield from batch_can_be_judged_in_bf16(compute, batch, own, seed))
+    return (yield from outputs_can_be_judged(lambda: compute.outputs(batch), own, seed))
 
 
 def judge_outputs(

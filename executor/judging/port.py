@@ -11,6 +11,8 @@ from typing import Protocol
 from torch import Tensor
 
 from ...protocol.tree import Part, PartHashes
+from ...protocol.units import Precision
+from ..program.variants import Variant
 
 State = Mapping[str, Tensor]
 
@@ -70,6 +72,12 @@ class Training(Protocol):
     def layout(self) -> Layout: ...
 
     @property
+    def precision(self) -> Precision: ...
+
+    def variant(self, name: Variant) -> Training:
+        """The same steps of a bf16 order, computed in another way: see `program.variants`."""
+
+    @property
     def edged(self) -> bool:
         """Whether rounding may decide on which side of an edge a number falls: see `program.edges`."""
 
@@ -92,3 +100,16 @@ class Training(Protocol):
 
     def deliver(self, state: State) -> bytes:
         """The blob of weights that a worker hands over at `state`."""
+
+
+class Batches(Protocol):
+    """The batches of an order of predictions on this machine, numbered from 0."""
+
+    @property
+    def precision(self) -> Precision: ...
+
+    def variant(self, name: Variant) -> Batches:
+        """The same batches of a bf16 order, computed in another way."""
+
+    def outputs(self, batch: int) -> Tensor:
+        """One row for each example. Raises OrderAtFault."""

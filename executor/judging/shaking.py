@@ -24,6 +24,7 @@ SWAYINGS = 3
 """Enough that hardly one number in a hundred million moves less than a 512th of its usual way in all of them."""
 MOVED = 2e-7
 """Relative standard deviation: about two units in the last place of float32, as sums in another order bring about."""
+DITHER, COARSE_DITHER = 2.0**-11, 2.0**-8  # the same for bf16, whose own rounding error is about 2^-9
 
 
 DRAWN = 2**18
@@ -37,7 +38,8 @@ _STRETCH = DRAWN // 2 + 1  # odd, so that the rows of a matrix do not move alike
 class Noise:
     """Factors that are nearly 1, for one repetition after another."""
 
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed: int, moved: float = MOVED) -> None:
+        self._moved = moved
         self._places, self._source = random.Random(seed), torch.Generator().manual_seed(seed)
         self._drawn: dict[tuple[torch.device, torch.dtype], Tensor] = {}
 
@@ -62,7 +64,7 @@ class Noise:
     def _draw(self, count: int, like: Tensor) -> Tensor:
         # on the CPU, so that a seed means the same on every device
         noise = torch.randn(count, generator=self._source, dtype=like.dtype)
-        return noise.mul_(MOVED).add_(1).to(like.device)
+        return noise.mul_(self._moved).add_(1).to(like.device)
 
 
 class Shaken(TorchDispatchMode):  # type: ignore[no-untyped-call]
@@ -97,6 +99,38 @@ class Shaken(TorchDispatchMode):  # type: ignore[no-untyped-call]
         if not isinstance(value, Tensor) or not value.is_floating_point():
             return value
         return value * self._noise.like(value)
+
+
+class Dithered(Shaken):  # type: ignore[no-untyped-call]
+    """Shakes float32 operands, and makes bf16 round as another machine might.
+
+    Noise before each cast to bf16 flips some of its roundings, and all later ones then fall anew, with errors of the
+    usual size. `coarse` also moves every bf16 operand by about one unit in the last place: more than any kernel does.
+    """
+
+    def __init__(self, seed: int, *, coarse: bool = False) -> None:
+        super().__init__(Noise(seed))
+        self._before_cast = Noise(seed + 1, DITHER)
+        self._of_operand = Noise(seed + 2, COARSE_DITHER) if coarse else None
+
+    def __torch_dispatch__(
+        self, func: Any, types: Sequence[type], args: tuple[Any, ...] = (), kwargs: Mapping[str, Any] | None = None
+    ) -> Any:
+        rounds = func is torch.ops.aten._to_copy.default and (kwargs or {}).get("dtype") == torch.bfloat16
+        if rounds and args[0].dtype == torch.float32:
+            return _dithered(args[0], self._before_cast)
+        return super().__torch_dispatch__(func, types, args, kwargs)
+
+    def _move(self, value: object) -> object:
+        if not isinstance(value, Tensor) or value.dtype != torch.bfloat16:
+            return super()._move(value)
+        return value if self._of_operand is None else _dithered(value.float(), self._of_operand)
+
+
+def _dithered(value: Tensor, noise: Noise) -> Tensor:
+    """Float32 numbers, moved and then rounded to bf16. The largest one, which masks use, does not become infinite."""
+    moved = (value * noise.like(value)).bfloat16()
+    return torch.where(moved.isfinite(), moved, value.bfloat16())
 
 
 _DECIDING = (
@@ -162,7 +196,7 @@ def rounding(
 
 def failures(attempt: Callable[[], object], seed: int) -> Generator[None, None, int]:
     """How many of the repetitions end with the order at fault."""
-    failed, shaken = 0, Shaken(Noise(seed))
+    failed, shaken = 0, Dithered(seed, coarse=True)
     for _ in range(REPETITIONS):
         yield
         try:

@@ -22,6 +22,7 @@ from torch import Tensor
 from ...protocol.errors import OrderAtFault
 from ...protocol.limits.shared import MICRO
 from ...protocol.tree import Part
+from ...protocol.units import Precision
 from ..data.tensors import write_tensors
 from ..device.failures import at_fault
 from ..device.readback import Readback
@@ -29,6 +30,7 @@ from ..limits import METRIC_MICRO_MAX
 from ..program.check import Program
 from ..program.draws import Draws
 from ..program.edges import Edges, Sides, Watched
+from ..program.variants import Variant, variant_of
 from .batches import TrainingBatches, gather, upload
 from .layout import Layout, array_of, is_finite
 from .model import REFUSALS, Model, State, copies
@@ -84,6 +86,15 @@ class Computation:
         other.checked = replace(self.checked, program=program)
         other._model = Model(program, self._fixed, self.device)
         return other
+
+    @property
+    def precision(self) -> Precision:
+        """The order's."""
+        return self.order.precision
+
+    def variant(self, name: Variant) -> Computation:
+        """The same steps, computed in another way."""
+        return self.with_program(variant_of(self.checked.program, name))
 
     def epoch_of(self, step: int) -> int:
         """The epoch (0-based) that `step` belongs to."""

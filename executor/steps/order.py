@@ -17,6 +17,7 @@ from ..data.examples import Bring, Examples, read_examples
 from ..data.tensors import Array
 from ..program.check import Pass, Program, read_program
 from ..program.peak import peak_bytes, training_peak_bytes
+from ..program.precision import check_precision
 from .frozen import FrozenWeights, read_frozen
 
 NODE_MFLOP = 0.25
@@ -118,6 +119,7 @@ def check_order(order: TrainOrder, blobs: Mapping[str, bytes | memoryview], brin
         )
         raise LocalError(message, field="model", fix="train fewer weights, or an adapter (LoRA)")
     document = program.document
+    check_precision(document, order.precision)
     train = read_examples(blobs[order.train], document, program.training.graph, part="train", bring=bring)
     held_out = None
     if order.validation is not None:

@@ -6,6 +6,7 @@ A requester has its order checked here before anything is sent or paid, and ever
 from __future__ import annotations
 
 from collections.abc import Mapping
+from copy import copy
 from dataclasses import dataclass
 
 import numpy as np
@@ -17,14 +18,18 @@ from ...protocol.limits.data import STORED_MAX_BYTES
 from ...protocol.limits.trade import UNITS_COMPUTED
 from ...protocol.order import PredictOrder
 from ...protocol.tree import Tree, leaf_hash, single
+from ...protocol.units import Precision
 from ..data.examples import Bring, Examples, read_examples
 from ..data.tensors import TYPES, Array, BadTensors, bytes_of_array, head_of, layout_of, read_tensors
 from ..device.failures import at_fault
 from ..program.calls import Calls
 from ..program.check import Pass, form_bytes, read_model
+from ..program.dataflow import result_forms
 from ..program.document import Document, Form
 from ..program.draws import Draws
 from ..program.peak import peak_bytes
+from ..program.precision import check_precision
+from ..program.variants import Variant, variant_graph
 from .frozen import FrozenWeights, read_frozen
 from .layout import take
 from .model import REFUSALS
@@ -101,6 +106,7 @@ def check_predictions(
     check_blobs(order, blobs)
     document, used = read_model(blobs[order.program])
     _check_program(document, used)
+    _check_types(document, used, order.precision)
     data = read_examples(blobs[order.data], document, used.graph, part="", bring=bring)
     batches = -(-len(data) // used.rows)
     if len(data) < used.rows:
@@ -125,11 +131,20 @@ def _check_program(document: Document, used: Pass) -> None:
     if found is None or len(used.results) > 1 or found.shape[:1] != (used.rows,) or 0 in found.shape:
         message = f"does not give one tensor {OUTPUTS!r} with a row for each example"
         raise LocalError(message, field="model", fix="return one tensor whose first side is that of the batch")
-    forms = [form for node in used.graph.nodes for form in (node.result, *(node.results or ())) if form is not None]
-    half = next((form.dtype for form in forms if form.dtype in _HALF), None)
-    if half is not None or found.dtype in _UNJUDGED:
-        message = f"computes in {half or found.dtype}, in which machines differ too much to judge one another"
-        raise LocalError(message, field="model", fix="call model.float(), and return real numbers")
+
+
+def _check_types(document: Document, used: Pass, precision: Precision) -> None:
+    """Whether jurors of this precision can compare the outputs."""
+    check_precision(document, precision)
+    output = used.results[OUTPUTS].dtype
+    halves = {form.dtype for node in used.graph.nodes for form in result_forms(node)} & {*_HALF}
+    if output in _UNJUDGED or (halves and precision == "float32"):
+        message = f"computes in {min(halves, default=output)}, in which machines differ too much to judge one another"
+        fix = 'call model.float(), or use precision="bf16"; and return real numbers'
+        raise LocalError(message, field="model", fix=fix)
+    if precision == "bf16" and not output.startswith("float"):
+        message = f"gives {output}, and in bf16 honest machines may round to different whole numbers"
+        raise LocalError(message, field="model", fix='return scores, or use precision="float32"')
 
 
 class Predictions:
@@ -139,6 +154,17 @@ class Predictions:
         self.checked, self._device = checked, device
         self._fixed = checked.frozen.on(device)
         self._calls = Calls(checked.document, checked.used.graph, device)
+
+    @property
+    def precision(self) -> Precision:
+        """The order's."""
+        return self.checked.order.precision
+
+    def variant(self, name: Variant) -> Predictions:
+        """The same batches, computed in another way; weights and data are shared."""
+        document, other = self.checked.document, copy(self)
+        other._calls = Calls(document, variant_graph(document.tensors, self.checked.used.graph, name), self._device)
+        return other
 
     @torch.no_grad()
     def outputs(self, batch: int) -> Tensor:

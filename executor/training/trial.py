@@ -20,7 +20,7 @@ from ...protocol.ports.compute import Attempt
 from ...protocol.tree import leaf_hash
 from ..device.clock import clock_of
 from ..device.description import CPU
-from ..judging.rule import can_be_judged
+from ..judging.rule import can_be_judged, why_unverifiable
 from ..judging.shaking import REPETITIONS
 from ..steps.computation import Computation
 from ..steps.order import held_out_batches, judged_bytes, memory_bytes, work_mflop
@@ -92,8 +92,8 @@ def try_training(compute: Computation, device: torch.device, deadline: float) ->
         ):
             return replace(sizes, objection=why)
         raise
-    clear = yield from can_be_judged(compute, order.first_step, compute.first, 0)
-    against = "" if clear else "rounding decides about its first step, so no juror could judge it"
+    clear = yield from can_be_judged(compute, order.first_step, compute.first, 0, step.perturbed_runs(deadline))
+    against = "" if clear else why_unverifiable(order.precision, "step")
     return replace(sizes, unit_ms=max(1, round(1_000 * unit_s)), objection=against, memory_bytes=memory_bytes(checked))
 
 

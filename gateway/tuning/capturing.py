@@ -15,6 +15,7 @@ import msgspec
 
 from ...client.requester.packed import write_packed
 from ...protocol.errors import LocalError
+from ...protocol.units import Precision
 
 EPOCHS, BATCH, LEARNING_RATE = 3, 4, 2e-4
 RANK, ALPHA = 8, 16
@@ -33,6 +34,7 @@ class Wanted(msgspec.Struct, frozen=True, kw_only=True):
     batch_size: int
     learning_rate: float
     seed: int
+    precision: Precision = "float32"
 
 
 class Refusal(msgspec.Struct, frozen=True):
@@ -61,7 +63,9 @@ def _capture(wanted: Wanted, folder: Path) -> None:
     from ...client.requester.orders import captured
 
     model, tokenizer = _adapted(wanted, folder)
-    recipe = Recipe(epochs=wanted.epochs, learning_rate=wanted.learning_rate, clip=1.0, seed=wanted.seed)
+    recipe = Recipe(
+        epochs=wanted.epochs, learning_rate=wanted.learning_rate, clip=1.0, seed=wanted.seed, precision=wanted.precision
+    )
     job = Job(
         model=model,
         data=_named(folder / "train.jsonl", wanted.train),
@@ -80,7 +84,7 @@ def _named(link: Path, file: str) -> Path:
     return link
 
 
-def loaded(model: str) -> tuple[Any, Any]:
+def loaded(model: str, precision: Precision = "float32") -> tuple[Any, Any]:
     """The model of a hub, a folder or a GGUF file, and its tokenizer. Raises LocalError."""
     try:
         import peft  # noqa: F401 -- what comes next needs it
@@ -94,7 +98,9 @@ def loaded(model: str) -> tuple[Any, Any]:
         source = {"pretrained_model_name_or_path": path.parent, "gguf_file": path.name}
     try:
         return (
-            AutoModelForCausalLM.from_pretrained(**source, dtype=torch.float32),
+            AutoModelForCausalLM.from_pretrained(
+                **source, dtype=torch.bfloat16 if precision == "bf16" else torch.float32
+            ),
             AutoTokenizer.from_pretrained(**source),
         )
     except (OSError, ValueError) as error:
@@ -104,7 +110,7 @@ def loaded(model: str) -> tuple[Any, Any]:
 
 def _adapted(wanted: Wanted, folder: Path) -> tuple[Any, Any]:
     """The model with an adapter that has learnt nothing yet, and its tokenizer."""
-    bare, tokenizer = loaded(wanted.model)
+    bare, tokenizer = loaded(wanted.model, wanted.precision)
     import torch
     from peft import LoraConfig, get_peft_model
 

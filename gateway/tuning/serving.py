@@ -12,6 +12,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from ...protocol.errors import LocalError
+from ...protocol.precision import parse_precision
 from ...protocol.units import parse_cyx
 from ..dialects.fields import Body
 from ..dialects.reply import written
@@ -49,6 +50,7 @@ class TuningFields(msgspec.Struct, kw_only=True):
     suffix: str | None = None
     metadata: dict[str, str] | None = None
     budget: str | float = 0
+    precision: str = "float32"
 
 
 TUNING = Body(TuningFields, NEUTRAL)
@@ -77,6 +79,7 @@ async def create_tuning(tuner: Tuner, request: Request) -> Response:
         budget=str(asked.budget),
         metadata=asked.metadata,
         suffix=asked.suffix,
+        precision=parse_precision(asked.precision),
     )
     tuner.jobs(key).add(job)
     tuner.begin(key, job)

@@ -207,6 +207,7 @@ def _wanted(job: Tuning, files: Files) -> Wanted:
         batch_size=BATCH if chosen.batch_size == "auto" else chosen.batch_size,
         learning_rate=LEARNING_RATE * factor,
         seed=job.seed,
+        precision=job.precision,
     )
 
 

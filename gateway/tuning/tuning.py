@@ -7,6 +7,8 @@ from typing import Any, Literal
 
 import msgspec
 
+from ...protocol.units import Precision
+
 Status = Literal["validating_files", "queued", "running", "succeeded", "failed", "cancelled"]
 ENDED = ("succeeded", "failed", "cancelled")
 Auto = Literal["auto"]
@@ -42,6 +44,7 @@ class Tuning(msgspec.Struct, frozen=True, kw_only=True):
     error: dict[str, Any] | None = None
     metadata: dict[str, str] | None = None
     suffix: str | None = None
+    precision: Precision = "float32"
 
 
 class Event(msgspec.Struct, frozen=True, kw_only=True):

@@ -14,8 +14,9 @@ import torch
 from msgspec.structs import replace
 
 import judged_orders
+from cyxnode.executor.judging.implied import ulp
 from cyxnode.executor.judging.port import State
-from cyxnode.executor.judging.rule import Finding, attempt_gradient, can_be_judged, judge_step, ulp
+from cyxnode.executor.judging.rule import Finding, attempt_gradient, can_be_judged, judge_step
 from cyxnode.executor.judging.shaking import Noise, Shaken
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.optimizer import Recipe
