@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 from cyxnode.protocol.contract import instructions as ix
 from cyxnode.protocol.contract.accounts import Contract, Terms
+from cyxnode.protocol.contract.draw import needed
 from cyxnode.protocol.contract.statements import Kind, award_message, pool_id, verdict_message
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.units import Lamports, MicroCyx
@@ -73,11 +74,13 @@ class Game:
         moves += [ix.Object(job, 1)] * 3 + [ix.Object(job, 1, few), ix.Redraw(job), ix.Finish(job)]
         moves += [ix.Accept(job, dice.choice((1, units)), self.key_of(contract.requester).sign(accepted))]
         if self.juries_split:
-            moves += [self.split(contract, jurors)] * 2
+            moves += [self.split(contract)] * 4
         return sender, dice.choice(moves)
 
-    def split(self, contract: Contract, jurors: Sequence[KeyPair]) -> ix.JudgeInconclusive:
-        """Some of these jurors sign INCONCLUSIVE, or none, and the others RIGHT."""
+    def split(self, contract: Contract) -> ix.JudgeInconclusive:
+        """Some jurors sign INCONCLUSIVE, or none, and others RIGHT; mostly as many together as it takes."""
+        count = needed(len(contract.jury), contract.draw, right=True) + self.dice.choice((0, 0, 0, 0, 0, 0, 1, -1))
+        jurors = [self.key_of(juror) for juror in contract.jury[:count]]
         doubting, network = self.dice.randrange(len(jurors) + 1), (self.program.config.genesis, self.program.program)
         signed = [
             tuple((juror.node_id, juror.sign(verdict_message(*network, contract, kind))) for juror in some)
