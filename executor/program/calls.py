@@ -16,14 +16,23 @@ import torch
 from torch import Tensor
 
 from ...protocol.errors import LocalError
+from .dataflow import Dataflow
 from .document import Document, Form, Graph, Node
 from .drawn import DRAWN
 from .draws import Draws
 from .edges import EDGES, POOL, Edges
+from .operations import operations
 from .upcasting import adapters
 
 _SEEN = {"_unsafe_view.default": "view.default"}
 """Who writes through the first is not counted, and what one step left in a fixed tensor would decide about the next."""
+_RESHAPED = {
+    "view.default": "reshape.default",
+    "_unsafe_view.default": "reshape.default",
+    "view_as.default": "reshape_as.default",
+}
+"""For views of memory that nothing writes to. A trace omits each `contiguous()` that did nothing on the buyer's CPU,
+and another kernel, of attention for example, may lay its result out differently."""
 
 
 def _signbit(x: Tensor) -> Tensor:
@@ -86,7 +95,8 @@ class Calls:
         self._names = [held.name for held in document.tensors]
         self._inputs = [one.name for one in graph.inputs]
         self._first = len(self._names) + len(self._inputs)
-        self._calls = [_call(node, device) for node in graph.nodes]
+        flow = Dataflow(document.tensors, graph)
+        self._calls = [_call(node, device, flow.is_written(slot)) for slot, node in enumerate(graph.nodes, self._first)]
         for place, adapter in adapters(document, graph, device).items():
             self._calls[place].function = adapter(self._calls[place].function)
         self._confirmed = False
@@ -170,11 +180,13 @@ def _meet(edges: Edges, call: _Call, operation: str, args: list[Any]) -> Callabl
     return edges.pool if operation == POOL else call.function
 
 
-def _call(node: Node, device: torch.device) -> _Call:
-    packet, _, overload = _SEEN.get(node.operation, node.operation).partition(".")
+def _call(node: Node, device: torch.device, written: bool) -> _Call:
+    packet, _, overload = (_SEEN if written else _RESHAPED).get(node.operation, node.operation).partition(".")
     function = getattr(getattr(torch.ops.aten, packet), overload) if overload else operator.getitem
     function = _ALIKE.get(node.operation, function)
     named = {key: _decode(value, device) for key, value in node.named.items()}
+    if (known := operations().get(node.operation)) and "device" in known.named and named.get("device") is None:
+        named["device"] = device  # torch's default is the CPU
     return _Call(function, [_decode(arg, device) for arg in node.args], named, node.grad, node.operation in DRAWN)
 
 

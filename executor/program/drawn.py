@@ -174,7 +174,8 @@ def _recurrent(name: str) -> Callable[..., tuple[Tensor, ...]]:
         both_ways: bool,
         batch_first: bool,
     ) -> tuple[Tensor, ...]:
-        options = (0.0, train, both_ways, batch_first)
+        # cuDNN has no backward pass outside training mode, which without dropout computes the same
+        options = (0.0, train or (x.device != CPU and torch.is_grad_enabled()), both_ways, batch_first)
         if not train or dropout == 0 or layers < 2:
             return tuple(call(x, hidden, weights, biases, layers, *options))
         ways, states = 1 + both_ways, [hidden] if single else list(hidden)
