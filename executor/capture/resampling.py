@@ -54,9 +54,10 @@ def adaptive_avg_pool(x: Tensor, size: Sequence[int]) -> Any:
     lengths = x.shape[-len(size) :]
     if all(outputs == 1 for outputs in size) or 0 in size:
         return NotImplemented  # torch takes the mean
-    if len(size) < 3 and all(length % outputs == 0 for length, outputs in zip(lengths, size, strict=True)):
-        window = [length // outputs for length, outputs in zip(lengths, size, strict=True)]
-        return (functional.avg_pool1d if len(size) == 1 else functional.avg_pool2d)(x, window)
+    windows = [one for one in map(_uniform_window, lengths, size) if one is not None]
+    if len(windows) == len(size) < 3:
+        kernel, stride = zip(*windows, strict=True)
+        return (functional.avg_pool1d if len(size) == 1 else functional.avg_pool2d)(x, kernel, stride)
 
     def taps(axis: int) -> Taps:
         length, at = lengths[axis], torch.arange(size[axis]).unsqueeze(1)
@@ -65,6 +66,14 @@ def adaptive_avg_pool(x: Tensor, size: Sequence[int]) -> Any:
         return indices.clamp(max=length - 1), (indices < end).double() / (end - first)
 
     return _resample(x, len(size), taps)
+
+
+def _uniform_window(length: int, outputs: int) -> tuple[int, int] | None:
+    """Kernel size and stride, if the adaptive windows along an axis are those of an ordinary pooling."""
+    kernel, stride = -(-length // outputs), length // outputs
+    windows = ((at * length // outputs, -(-(at + 1) * length // outputs)) for at in range(outputs))
+    uniform = all(window == (at * stride, at * stride + kernel) for at, window in enumerate(windows))
+    return (kernel, stride) if uniform and stride else None
 
 
 def _measure(resize: Callable[[Tensor], Tensor], length: int, period: int, dtype: torch.dtype) -> Taps:

@@ -13,6 +13,7 @@ from cyxnode.executor.capture import resampling
 from cyxnode.executor.capture.capture import capture
 from cyxnode.executor.capture.decompositions import BACKWARD, FORWARD
 from cyxnode.executor.capture.use import capture_use
+from cyxnode.executor.judging.shaking import Noise, Shaken
 from cyxnode.executor.program.calls import Calls
 from cyxnode.executor.program.check import read_model, read_program
 from cyxnode.executor.program.operations import operations
@@ -67,7 +68,7 @@ def test_a_long_axis_is_interpolated_with_torchs_own_rounding():
 
 @pytest.mark.parametrize("axes", [1, 2, 3])
 def test_adaptive_pooling(axes):
-    for size, batch in itertools.product([(3, 4, 2), (5, 1, 4), (13, 8, 9), (6, 8, 300)], [(2, 3), (3,)]):
+    for size, batch in itertools.product([(3, 4, 2), (5, 1, 4), (13, 8, 9), (5, 7, 13), (6, 8, 300)], [(2, 3), (3,)]):
         x = leaf(*batch, *(6, 8, 300)[-axes:])
         assert_same(f"adaptive_avg_pool{axes}d.default", x, list(size[-axes:]))
         assert_same(
@@ -201,6 +202,8 @@ def test_a_captured_step_runs_deterministically_on_a_device_and_matches_torch(de
         torch._C._set_deterministic_algorithms(True)
     expected = loss.detach(), {name: value.grad for name, value in module.named_parameters()}
     torch.testing.assert_close(loss_and_gradients(captured, batch, device), expected, rtol=1e-4, atol=1e-6)
+    with Shaken(Noise(0)):  # a juror's perturbation must not move an index
+        torch.testing.assert_close(loss_and_gradients(captured, batch, CPU), expected, rtol=1e-3, atol=1e-4)
     torch.testing.assert_close(loss_and_gradients(mixed, batch, device)[0], expected[0], rtol=0.02, atol=0)
 
 
