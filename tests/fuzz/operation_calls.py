@@ -1,7 +1,7 @@
 """Calls of a program's operations as a stranger may write them: valid ones with something odd about them.
 
-`operation_calls.tsv` has what PyTorch's own tests call each operation with, `{"T": [type, shape]}` for a tensor. From a
-seed follow a call, the small program that holds it, and the numbers of its tensors, so a seed finds everything again.
+`operation_calls.tsv` has valid calls of each operation, most from PyTorch's tests; `{"T": [type, shape]}` is a tensor.
+From a seed follow a call, the small program that holds it, and the numbers of its tensors.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ _TAGS = ("T", "dtype", "device", "format", "float")
 
 @cache
 def valid_calls() -> dict[str, list[Any]]:
-    """Arguments and named arguments of each operation that PyTorch has tests for."""
+    """Arguments and named arguments of each operation."""
     found: dict[str, list[Any]] = {}
     for line in Path(__file__).with_name("operation_calls.tsv").read_text().splitlines()[1:]:
         name, call = line.split("\t")
@@ -50,6 +50,12 @@ def program_of(name: str, seed: int) -> dict[str, Any]:
     args, named = copy.deepcopy(chance.choice(known)) if known and chance.random() < 0.9 else _invented(chance, name)
     for _ in range(chance.choice((0, 1, 1, 1, 2, 2, 3, 5))):
         _spoil(chance, args if args and (not named or chance.random() < 0.8) else named)
+    return document_of(name, args, named, chance)
+
+
+def document_of(name: str, args: Any, named: Any, chance: random.Random | None = None) -> dict[str, Any]:
+    """The same for one call as it is. `chance` decides which tensors are trained."""
+    chance = chance or random.Random(0)
     tensors: list[Any] = []
     writes = operations()[name].family == "write" or name in ("batch_norm.default", "instance_norm.default")
     args, named = _placed(chance, args, tensors, writes), _placed(chance, named, tensors, writes)
