@@ -1,149 +1,86 @@
-"""What a step of the executor costs beside the same PyTorch loop, in CPU time: at most 1.02 times as much.
+"""Wall time of a worker's training, hashing and checkpoints included, against a plain PyTorch loop with fused AdamW.
 
-Both run in this process, in turn, with one thread and the settings of a worker; the loop has the fused AdamW. The
-figure is the ratio of the minima. `ms_leaf` is the hash of a state, which a worker also makes at each step.
+Both run in this process and take turns, one epoch each; the first pair is a warm-up. `ratio` is that of the total
+times, so the few epochs with a checkpoint count. An epoch ends only when its last leaf is there.
 
-    .venv/bin/python benchmarks/training.py [--json] [--repetitions N] [--only cnn|resnet18|gpt ...]
+On the CPU the process keeps to two cores, and both sides use one thread, a worker's default, and then two. The limit of
+1.05 holds for one thread: with two, no core is free for the hash. With `--device cuda` the models are of a GPU's size
+and train in bf16, the plain loop uses autocast and nondeterministic kernels, and the limit is 1.10.
+
+    .venv/bin/python benchmarks/training.py [--json] [--device cuda] [--pairs N] [--only NAME ...] [--threads N ...]
 """
 
 from __future__ import annotations
 
 import argparse
 import json
-import math
 import os
+import statistics
 import sys
 import time
 from collections.abc import Callable
+from functools import partial
+from typing import NamedTuple
 
-import numpy as np
 import torch
-from torch import Tensor, nn
-from torch.nn import functional
+from workloads import models
+from workloads.loops import order_for, plain_loop
 
-from cyxnode.client.jobs.job import Job, prepare
-from cyxnode.client.jobs.order import Recipe
 from cyxnode.executor.device.determinism import ENVIRONMENT, pin_torch
+from cyxnode.executor.kernels.registry import fallback_reason
 from cyxnode.executor.steps.computation import Computation
-from cyxnode.executor.steps.order import check_order
+from cyxnode.executor.steps.events import EpochDone
+from cyxnode.executor.steps.trainer import Trainer
+from cyxnode.protocol.units import Precision
 
-LIMIT, RATE, DECAY = 1.02, 0.001, 0.01
-
-
-class Residual(nn.Module):
-    """Two convolutions beside a short cut."""
-
-    def __init__(self, before: int, after: int, stride: int) -> None:
-        super().__init__()
-        self.first = nn.Sequential(nn.Conv2d(before, after, 3, stride, 1, bias=False), nn.BatchNorm2d(after), nn.ReLU())
-        self.second = nn.Sequential(nn.Conv2d(after, after, 3, 1, 1, bias=False), nn.BatchNorm2d(after))
-        short = nn.Conv2d(before, after, 1, stride, bias=False), nn.BatchNorm2d(after)
-        self.short = nn.Identity() if before == after else nn.Sequential(*short)
-
-    def forward(self, x: Tensor) -> Tensor:
-        return functional.relu(self.second(self.first(x)) + self.short(x))
+CPU_LIMIT, GPU_LIMIT = 1.05, 1.10
+CHECKPOINT_BYTES = 4 * 1024**3
 
 
-class Gpt(nn.Module):
-    """Ten million weights over bytes."""
+class Case(NamedTuple):
+    """A workload, its batch size, and the steps of an epoch."""
 
-    def __init__(self, width: int = 320, blocks: int = 8, context: int = 128) -> None:
-        super().__init__()
-        self.tokens, self.places = nn.Embedding(256, width), nn.Parameter(0.02 * torch.randn(context, width))
-        layer = nn.TransformerEncoderLayer(width, 5, 4 * width, 0.0, "gelu", batch_first=True, norm_first=True)
-        self.blocks = nn.TransformerEncoder(layer, blocks, enable_nested_tensor=False)
-        self.head = nn.Linear(width, 256)
-        self.register_buffer("later", torch.full((context, context), -math.inf).triu(1), persistent=False)
-
-    def forward(self, x: Tensor) -> Tensor:
-        return self.head(self.blocks(self.tokens(x) + self.places, mask=self.later, is_causal=True)).transpose(1, 2)  # type: ignore[no-any-return]
+    make: Callable[[int], models.Workload]
+    batch: int
+    steps: int
 
 
-def cnn() -> tuple[nn.Module, Tensor, Tensor]:
-    """5,000 weights; small images, so that little hides what an operation costs beside its arithmetic."""
-    body = nn.Conv2d(3, 16, 3, padding=1), nn.BatchNorm2d(16), nn.ReLU(), nn.MaxPool2d(2), nn.Conv2d(16, 16, 3)
-    head = nn.ReLU(), nn.AdaptiveAvgPool2d(4), nn.Flatten(), nn.Linear(256, 10)
-    return nn.Sequential(*body, *head), torch.randn(64, 3, 32, 32), torch.randint(0, 10, (64,))
+CPU_CASES = {"cnn": Case(models.cnn, 32, 100), "resnet18": Case(models.resnet18, 8, 12), "gpt": Case(models.gpt, 4, 6)}
+GPU_CASES = {
+    "resnet18": Case(partial(models.resnet18, side=224), 64, 40),
+    "gpt": Case(partial(models.gpt, width=768, blocks=12, context=1_024, vocabulary=8_192), 4, 20),
+}
 
 
-def resnet18() -> tuple[nn.Module, Tensor, Tensor]:
-    """11 million weights."""
-    sides = (64, 64, 64), (64, 64, 1), (64, 128, 2), (128, 128, 1), (128, 256, 2), (256, 256, 1), (256, 512, 2)
-    stem = nn.Conv2d(3, 64, 7, 2, 3, bias=False), nn.BatchNorm2d(64), nn.ReLU(), nn.MaxPool2d(3, 2, 1)
-    blocks = [Residual(before, after, 1 if before == after else stride) for before, after, stride in sides]
-    head = Residual(512, 512, 1), nn.AdaptiveAvgPool2d(1), nn.Flatten(), nn.Linear(512, 10)
-    return nn.Sequential(*stem, *blocks, *head), torch.randn(32, 3, 64, 64), torch.randint(0, 10, (32,))
-
-
-def gpt() -> tuple[nn.Module, Tensor, Tensor]:
-    """Sequences of 128 tokens."""
-    return Gpt(), torch.randint(0, 256, (16, 128)), torch.randint(0, 256, (16, 128))
-
-
-MODELS: dict[str, tuple[Callable[[], tuple[nn.Module, Tensor, Tensor]], int, int]] = {
-    "cnn": (cnn, 4, 50), "resnet18": (resnet18, 8, 2), "gpt": (gpt, 4, 2),
-}  # fmt: skip
-"""By name: model with data, examples in a batch, steps in a repetition."""
-
-
-def plain_loop(model: nn.Module, x: Tensor, y: Tensor, batch: int) -> Callable[[], None]:
-    """One step, as one would write it."""
-    optimizer = torch.optim.AdamW(model.parameters(), lr=RATE, weight_decay=DECAY, fused=True)
-    generator = np.random.default_rng(1)
-
-    def step() -> None:
-        chosen = torch.from_numpy(generator.permutation(len(x))[:batch])
-        loss = functional.cross_entropy(model(x[chosen]), y[chosen])
-        optimizer.zero_grad()
-        loss.backward()  # type: ignore[no-untyped-call]
-        optimizer.step()
-        assert math.isfinite(loss.item())
-
-    return step
-
-
-def executor(model: nn.Module, x: Tensor, y: Tensor, batch: int) -> tuple[Callable[[], None], Callable[[], None], int]:
-    """One step as a worker does it, its leaf, and how many operations it has."""
-    recipe = Recipe(epochs=1_000, learning_rate=RATE, weight_decay=DECAY)
-    job = Job(
-        model=model, data=(x, y), loss="cross_entropy", metrics=(), validation=None, batch_size=batch, recipe=recipe
-    )
-    prepared = prepare(job)
-    compute = Computation(check_order(prepared.order, prepared.blobs), torch.device("cpu"))
-    state, number = compute.first, 0
-
-    def step() -> None:
-        nonlocal state, number
-        state = compute.update(state, compute.attempt(state, number).tensors, number, spend=number > 0)
-        number += 1
-
-    def leaf() -> None:
-        compute.layout.hashes(state)
-
-    return step, leaf, len(compute.checked.program.training.graph.nodes)
-
-
-def measure(name: str, repetitions: int) -> dict[str, object]:
-    """Both in turn."""
-    make, batch, steps = MODELS[name]
+def measure(case: Case, device: torch.device, precision: Precision, pairs: int) -> dict[str, float]:
+    """The figures of one model."""
     torch.manual_seed(1)
-    model, x, y = make()
-    ours, leaf, nodes = executor(model, x, y, batch)
-    kinds, times = {"executor": ours, "plain": plain_loop(model, x, y, batch), "leaf": leaf}, dict[str, list[float]]()
-    for _ in range(repetitions + 1):
-        for kind, step in kinds.items():
-            begun = time.process_time()
-            for _ in range(steps):
-                step()
-            times.setdefault(kind, []).append((time.process_time() - begun) / steps)
-    least = {kind: min(found[1:]) for kind, found in times.items()}
+    workload = case.make(case.batch * case.steps)
+    compute = Computation(order_for(workload, case.batch, pairs + 1, precision), device)
+    training = Trainer(compute, bytes_max=CHECKPOINT_BYTES).train()
+    plain = plain_loop(workload, case.batch, device, precision)
+
+    def timed(epoch: Callable[[], object]) -> float:
+        began = time.perf_counter()
+        epoch()
+        torch.get_device_module(device).synchronize()
+        return time.perf_counter() - began
+
+    def our_epoch() -> EpochDone:
+        return next(event for event in training if isinstance(event, EpochDone))
+
+    times = [(timed(our_epoch), timed(partial(plain, case.steps))) for _ in range(pairs + 1)][1:]
+    training.close()
+    ours_s, plain_s = map(sum, zip(*times, strict=True))
+    ratios = [ours / theirs for ours, theirs in times]
     return {
-        "ratio": round(least["executor"] / least["plain"], 3),
-        "ms_executor": round(1000 * least["executor"], 2),
-        "ms_plain": round(1000 * least["plain"], 2),
-        "ms_leaf": round(1000 * least["leaf"], 2),
-        "nodes": nodes,
-        "parameters": sum(one.numel() for one in model.parameters()),
+        "ratio": round(ours_s / plain_s, 3),
+        "ratio_min": round(min(ratios), 3),
+        "ratio_median": round(statistics.median(ratios), 3),
+        "ratio_max": round(max(ratios), 3),
+        "ms_executor": round(1_000 * ours_s / pairs / case.steps, 2),
+        "ms_plain": round(1_000 * plain_s / pairs / case.steps, 2),
+        "state_mb": round(compute.layout.state_bytes / 1e6, 2),
     }
 
 
@@ -151,20 +88,36 @@ def main() -> int:
     """Print the figures; exit code 1 when the limit is exceeded."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--json", action="store_true")
-    parser.add_argument("--repetitions", type=int, default=7)
-    parser.add_argument("--only", nargs="*", choices=list(MODELS), default=list(MODELS))
+    parser.add_argument("--device", choices=("cpu", "cuda"), default="cpu")
+    parser.add_argument("--pairs", type=int, default=5)
+    parser.add_argument("--only", nargs="+", choices=list(CPU_CASES), default=list(CPU_CASES))
+    parser.add_argument("--threads", nargs="+", type=int, default=[1, 2], help="of torch on the CPU")
     options = parser.parse_args()
     if not ENVIRONMENT.items() <= os.environ.items():  # libraries read it when a process begins
         os.execve(sys.executable, [sys.executable, *sys.argv], {**os.environ, **ENVIRONMENT})
     pin_torch()
-    figures: dict[str, dict[str, object]] = {}
-    for name in options.only:
-        figures[name] = measure(name, options.repetitions)
-        if not options.json:
-            print(name, *(f"{key} {value}" for key, value in figures[name].items()), sep="  ", flush=True)
+    on_cpu = options.device == "cpu"
+    if on_cpu:
+        os.sched_setaffinity(0, sorted(os.sched_getaffinity(0))[:2])
+    elif not torch.cuda.is_available():
+        parser.error("torch finds no CUDA device")
+    device = torch.device("cpu") if on_cpu else torch.device("cuda", 0)
+    if reason := fallback_reason(device):
+        print(f"hashing on the host: {reason}", file=sys.stderr)
+    cases, limit = (CPU_CASES, CPU_LIMIT) if on_cpu else (GPU_CASES, GPU_LIMIT)
+    precision: Precision = "float32" if on_cpu else "bf16"
+    figures, exceeded = {}, False
+    for threads in options.threads if on_cpu else [1]:
+        torch.set_num_threads(threads)
+        for name in (name for name in cases if name in options.only):
+            label = f"{name} {precision}" + (f" {threads} threads" if threads > 1 else "")
+            figures[label] = measure(cases[name], device, precision, options.pairs)
+            exceeded |= threads == 1 and figures[label]["ratio"] > limit
+            if not options.json:
+                print(label, *(f"{key} {value}" for key, value in figures[label].items()), sep="  ", flush=True)
     if options.json:
-        print(json.dumps({**figures, "limit": LIMIT, "load_average_1min": os.getloadavg()[0]}, indent=2))
-    return int(any(float(str(one["ratio"])) > LIMIT for one in figures.values()))
+        print(json.dumps({**figures, "limit": limit, "load_average_1min": os.getloadavg()[0]}, indent=2))
+    return int(exceeded)
 
 
 if __name__ == "__main__":

@@ -23,6 +23,7 @@ import weakref
 from collections import Counter, deque
 from contextlib import nullcontext
 from dataclasses import dataclass
+from functools import partial
 
 import torch
 from torch.utils import _foreach_utils, backend_registration
@@ -337,6 +338,27 @@ def _host_twin(tensor):
     return tensor.held.detach().requires_grad_(tensor.requires_grad)
 
 
+_AUTOCAST = {
+    torch.bfloat16: ("linear", "matmul", "mm", "bmm", "addmm", "baddbmm", "conv2d", "scaled_dot_product_attention"),
+    torch.float32: ("layer_norm", "softmax.int", "log_softmax.int", "nll_loss", "pow.Tensor_Scalar", "rsqrt", "exp"),
+}
+"""As much of CUDA's autocast policy as the plain loops of the benchmarks meet."""
+
+
+def _autocast(func, dtype, *args, **kwargs):
+    def cast(tensor):
+        return tensor.to(dtype) if tensor.dtype in _AUTOCAST else tensor
+
+    with torch.autocast("standin", enabled=False):
+        args, kwargs = tree_map_only(StandinTensor, cast, (args, kwargs))
+        return func(*args, **kwargs)
+
+
+def _overload(name):
+    packet, _, overload = name.partition(".")
+    return getattr(getattr(aten, packet), overload or "default")
+
+
 def _raising_deferred_errors(run_backward):
     def run(*args, **kwargs):
         found = run_backward(*args, **kwargs)
@@ -361,13 +383,17 @@ def install() -> torch.device:
         _foreach_utils._foreach_supported_types.append(StandinTensor)
         library = torch.library.Library("aten", "IMPL")
         for name in _FACTORIES:
-            packet, _, overload = name.partition(".")
-            func = getattr(getattr(aten, packet), overload or "default")
+            func = _overload(name)
             library.impl(name, lambda *args, func=func, **named: _run(func, args, named), "PrivateUse1")
         # torch.tensor(..., device=...) copies with Python dispatch switched off
         library.impl("_copy_from", lambda source, to, _=False: _transfer(to, source), "PrivateUse1")
         library.impl("scaled_dot_product_attention", _attention, "AutogradPrivateUse1")
-        _LIBRARIES.append(library)
+        for dtype, names in _AUTOCAST.items():
+            for name in names:
+                library.impl(name, partial(_autocast, _overload(name), dtype), "AutocastPrivateUse1")
+        others = torch.library.Library("_", "IMPL")
+        others.fallback(torch.library.fallthrough_kernel, "AutocastPrivateUse1")
+        _LIBRARIES.extend((library, others))
         register_launcher("standin", lambda _: HostLauncher(torch.standin.host_pointer, torch.standin.count_launch))
     return torch.device("standin", 0)
 

@@ -1,0 +1,107 @@
+"""What a training step asks of an accelerator, counted on the stand-in device: host waits, bytes and launches.
+
+A worker's trainer runs with hashing, and the counts are those of 20 steps after a warm-up. One checkpoint falls among
+them; only its bytes are left out. The device is as far behind the host as CUDA's launch queue allows. `launch_ratio`
+compares with a plain loop with fused AdamW, under autocast for bf16. No figure depends on this machine's speed.
+
+    .venv/bin/python benchmarks/accelerator.py [--json] [--only mlp cnn resnet18 gpt lora] [--precision float32 bf16]
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import sys
+from collections import Counter
+from functools import partial
+from pathlib import Path
+from unittest.mock import patch
+
+import torch
+from workloads import models
+from workloads.loops import order_for, plain_loop
+
+from cyxnode.executor.device.determinism import pin_torch
+from cyxnode.executor.steps.checkpoints import Checkpoints
+from cyxnode.executor.steps.computation import Computation
+from cyxnode.executor.steps.trainer import Trainer
+from cyxnode.protocol.precision import PRECISIONS
+from cyxnode.protocol.units import Precision
+
+sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
+import standin
+
+LIMITS = {"syncs_per_step": 0.1, "bytes_to_host_per_step": 1_000, "launch_ratio": 1.15}
+WARM_UP, COUNTED, BATCH = 4, 20, 2
+MODELS = {
+    "mlp": models.mlp,
+    "cnn": models.cnn,
+    "resnet18": partial(models.resnet18, side=32),
+    "gpt": partial(models.gpt, width=128, context=32),
+    "lora": models.lora,
+}
+"""Batches, images and the GPT's width are small: counts do not depend on sizes."""
+
+
+class CountedComputation(Computation):
+    """Notes the device's counts at the beginning of each step."""
+
+    def __init__(self, *arguments) -> None:
+        super().__init__(*arguments)
+        self.counts: dict[int, Counter[str]] = {}
+
+    def attempt(self, state, step, edges=None):
+        self.counts[step] = standin.COUNTS.copy()
+        return super().attempt(state, step, edges)
+
+
+def measure(name: str, precision: Precision, device: torch.device) -> dict[str, float]:
+    """The figures of one model."""
+    torch.manual_seed(1)
+    steps = WARM_UP + COUNTED + 1
+    workload = MODELS[name](BATCH * steps)
+    compute = CountedComputation(order_for(workload, BATCH, 1, precision), device)
+    with patch.object(Checkpoints, "due", lambda _, step: step == WARM_UP + 1):  # a worker spaces them by the clock
+        for _ in Trainer(compute, bytes_max=1 << 32).train():
+            pass
+    ours = compute.counts[WARM_UP + COUNTED] - compute.counts[WARM_UP]
+    plain = plain_loop(workload, BATCH, device, precision)
+    plain(1)
+    standin.reset_counts()
+    plain(1)
+    return {
+        "syncs_per_step": ours["syncs"] / COUNTED,
+        "bytes_to_host_per_step": (ours["bytes_to_host"] - compute.layout.state_bytes) / COUNTED,
+        "launch_ratio": round(ours["launches"] / COUNTED / standin.COUNTS["launches"], 3),
+        "launches_per_step": ours["launches"] / COUNTED,
+        "plain_launches_per_step": standin.COUNTS["launches"],
+    }
+
+
+def within_limits(figures: dict[str, float]) -> bool:
+    """Whether one model meets all three targets."""
+    return all(0 <= figures[key] <= limit for key, limit in LIMITS.items())
+
+
+def main() -> int:
+    """Print the figures; exit code 1 when a limit is exceeded."""
+    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
+    parser.add_argument("--json", action="store_true")
+    parser.add_argument("--only", nargs="+", choices=list(MODELS), default=list(MODELS))
+    parser.add_argument("--precision", nargs="+", choices=PRECISIONS, default=list(PRECISIONS))
+    options = parser.parse_args()
+    pin_torch()
+    device, figures = standin.install(), {}
+    for name in options.only:
+        for precision in options.precision:
+            label = name if precision == "float32" else f"{name}_{precision}"
+            figures[label] = measure(name, precision, device)
+            if not options.json:
+                print(label, *(f"{key} {value}" for key, value in figures[label].items()), sep="  ", flush=True)
+    if options.json:
+        print(json.dumps(figures, indent=2))
+    return int(not all(map(within_limits, figures.values())))
+
+
+if __name__ == "__main__":
+    sys.exit(main())
