@@ -1,6 +1,6 @@
 """What a training step asks of an accelerator, counted on the stand-in device: host waits, bytes and launches.
 
-A worker's trainer runs with hashing, and the counts are those of 20 steps after a warm-up. One checkpoint falls among
+A worker's trainer runs with hashing, and the counts are those of 24 steps after a warm-up. One checkpoint falls among
 them; only its bytes are left out. The device is as far behind the host as CUDA's launch queue allows. `launch_ratio`
 compares with a plain loop with fused AdamW, under autocast for bf16. No figure depends on this machine's speed.
 
@@ -32,7 +32,7 @@ sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
 import standin
 
 LIMITS = {"syncs_per_step": 0.1, "bytes_to_host_per_step": 1_000, "launch_ratio": 1.15}
-WARM_UP, COUNTED, BATCH = 4, 20, 2
+WARM_UP, COUNTED, BATCH = 4, 24, 2
 MODELS = {
     "mlp": models.mlp,
     "cnn": models.cnn,

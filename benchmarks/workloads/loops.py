@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 import torch
-from torch import Tensor
+from torch import Tensor, nn
 from torch.nn import functional
 
 from cyxnode.client.jobs.job import Job, prepare
@@ -26,12 +26,18 @@ def loss_of(output: Tensor, target: Tensor) -> Tensor:
     return functional.cross_entropy(output.flatten(0, -2), target.flatten())
 
 
+def step_of(module: nn.Module, batch: tuple[Tensor, Tensor]) -> Tensor:
+    """The step that is captured."""
+    x, y = batch
+    return loss_of(module(x), y)
+
+
 def order_for(workload: Workload, batch: int, epochs: int, precision: Precision) -> CheckedOrder:
     """What a worker gets."""
     recipe = Recipe(epochs=epochs, learning_rate=RATE, weight_decay=DECAY, clip=workload.clip)  # PRECISION
     data = workload.x, workload.y
     job = Job(
-        model=workload.model, data=data, loss=loss_of, metrics=(), validation=None, batch_size=batch, recipe=recipe
+        model=workload.model, data=data, loss=step_of, metrics=(), validation=None, batch_size=batch, recipe=recipe
     )
     prepared = prepare(job)
     return check_order(prepared.order, prepared.blobs)

@@ -71,7 +71,7 @@ def mlp(examples: int) -> Workload:
 def cnn(examples: int) -> Workload:
     """5,000 weights on small images, so that little hides the overhead of an operation."""
     body = nn.Conv2d(3, 16, 3, padding=1), nn.BatchNorm2d(16), nn.ReLU(), nn.MaxPool2d(2), nn.Conv2d(16, 16, 3)
-    head = nn.ReLU(), nn.AvgPool2d(5, 3), nn.Flatten(), nn.Linear(256, 10)
+    head = nn.ReLU(), nn.AdaptiveAvgPool2d(4), nn.Flatten(), nn.Linear(256, 10)
     return Workload(nn.Sequential(*body, *head), torch.randn(examples, 3, 32, 32), torch.randint(0, 10, (examples,)))
 
 

@@ -17,57 +17,68 @@ AHEAD_MIN, AHEAD_MAX = 2, 32
 """Results that may be outstanding. With two, the device has work queued whenever the host waits."""
 AHEAD_MAX_MS = 2_000.0
 """Device time that may be queued. A request to stop takes effect after at most this long, or after three steps."""
+BATCH_MAX_BYTES = 64 * 1024  # larger results gain nothing from sharing a copy
 
 
 @dataclass(frozen=True, slots=True)
-class _Pending(Generic[Tag]):
-    tag: Tag
-    download: Download
-    forms: list[tuple[torch.dtype, torch.Size]]
+class _ResultBatch(Generic[Tag]):
+    """Results that share one copy."""
 
-    def tensors(self) -> list[Tensor]:
+    forms: list[tuple[Tag, list[tuple[torch.dtype, torch.Size]]]]
+    download: Download
+
+    def results(self) -> list[tuple[Tag, list[Tensor]]]:
         ((data,),) = self.download.result()
-        sizes = [dtype.itemsize * shape.numel() for dtype, shape in self.forms]
-        pieces = zip(torch.split(data, sizes), self.forms, strict=True)
-        return [piece.clone().view(dtype).view(shape) for piece, (dtype, shape) in pieces]  # a clone is aligned
+        sizes = [dtype.itemsize * shape.numel() for _, forms in self.forms for dtype, shape in forms]
+        pieces = (piece.clone() for piece in torch.split(data, sizes))  # a clone is aligned for any dtype
+        return [(tag, [next(pieces).view(dtype).view(shape) for dtype, shape in forms]) for tag, forms in self.forms]
 
 
 class Readback(Generic[Tag]):
-    """A queue of results on their way to the host, in order. Each is one copy, whatever tensors it consists of."""
+    """A queue of results on their way to the host, in order. The quicker they come, the more of them share a copy."""
 
     def __init__(self, device: torch.device) -> None:
         self._on_cpu, self._transfers = device.type == "cpu", transfers_for(device)
-        self._pending: deque[_Pending[Tag]] = deque()
+        self._unsent: list[tuple[Tag, list[Tensor]]] = []
+        self._sent: deque[_ResultBatch[Tag]] = deque()
         self._arrived: list[tuple[Tag, list[Tensor]]] = []
         self._previous: Download | None = None
         self._ahead = AHEAD_MIN
 
     def put(self, tag: Tag, tensors: Sequence[Tensor]) -> None:
-        """Queue the copy of one result, which later work on the device may overwrite."""
-        if self._on_cpu:
-            self._arrived.append((tag, list(tensors)))
-            return
-        views = [byte_view(tensor) for tensor in tensors]
-        download = self._transfers.download_in_order(views[0] if len(views) == 1 else torch.cat(views))
-        self._pending.append(_Pending(tag, download, [(tensor.dtype, tensor.shape) for tensor in tensors]))
+        """Queue one result. Nothing may write to its tensors afterwards."""
+        (self._arrived if self._on_cpu else self._unsent).append((tag, list(tensors)))
+        if len(self._unsent) >= self._ahead // 4 or sum(tensor.nbytes for tensor in tensors) > BATCH_MAX_BYTES:
+            self._send()
 
     def take(self, *, wait: bool = False) -> list[tuple[Tag, list[Tensor]]]:
         """The results that have arrived; all of them with `wait`.
 
         If too many are outstanding, the host waits once for half of them, while the device works on the others."""
-        pending = self._pending
+        if wait:
+            self._send()
         self._collect()
-        if pending and (wait or len(pending) > self._ahead):
-            pending[-1 if wait else -1 - self._ahead // 2].download.result()
+        outstanding = len(self._unsent) + sum(len(batch.forms) for batch in self._sent)
+        if self._sent and (wait or outstanding > self._ahead):
+            self._sent[-1 if wait else (len(self._sent) - 1) // 2].download.result()
             self._collect()
         arrived, self._arrived = self._arrived, []
         return arrived
 
+    def _send(self) -> None:
+        if not self._unsent:
+            return
+        views = [byte_view(tensor) for _, tensors in self._unsent for tensor in tensors]
+        download = self._transfers.download_in_order(views[0] if len(views) == 1 else torch.cat(views))
+        forms = [(tag, [(tensor.dtype, tensor.shape) for tensor in tensors]) for tag, tensors in self._unsent]
+        self._sent.append(_ResultBatch(forms, download))
+        self._unsent = []
+
     def _collect(self) -> None:
-        while self._pending and self._pending[0].download.done():
-            result = self._pending.popleft()
-            self._arrived.append((result.tag, result.tensors()))
+        while self._sent and self._sent[0].download.done():
+            batch = self._sent.popleft()
+            self._arrived += batch.results()
             if self._previous is not None:
-                each_ms = max(result.download.ms_since(self._previous), AHEAD_MAX_MS / AHEAD_MAX)
-                self._ahead = max(AHEAD_MIN, int(AHEAD_MAX_MS / each_ms))
-            self._previous = result.download
+                each_ms = batch.download.ms_since(self._previous) / len(batch.forms)
+                self._ahead = max(AHEAD_MIN, int(AHEAD_MAX_MS / max(each_ms, AHEAD_MAX_MS / AHEAD_MAX)))
+            self._previous = batch.download

@@ -28,6 +28,7 @@ from ..limits import PIECE_MAX_BYTES
 from .model import State
 
 MOMENTS = Part.MOMENTS, Part.SQUARES
+_UNJOINED_MAX = 4  # so few buffers are not worth the launch that joins them
 
 
 class Layout:
@@ -146,7 +147,8 @@ class Layout:
                 found.append(self.join(state, part))
                 continue
             for names in self._float_buffers.values():
-                found.append(_flatten_dense_tensors([state[name] for name in names]).detach())  # type: ignore[no-untyped-call]
+                flat = [state[name].reshape(-1) for name in names]
+                found += flat if len(flat) <= _UNJOINED_MAX else [torch.cat(flat)]
         return [tensor for tensor in found if tensor.numel()]
 
 

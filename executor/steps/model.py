@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping, Sequence
 
 import torch
@@ -37,7 +38,11 @@ class Model:
         self._fixed = dict(fixed)
         self.names, self.buffers = document.names("trained"), document.names("written")
         self.edged = self._training.edged
-        self._still = document.still
+        shapes = {held.name: held.shape for held in document.tensors}
+        whole = {still.name for still in document.still if still.end - still.first == math.prod(shapes[still.name])}
+        self._zeros = {name: torch.zeros(shapes[name], device=device) for name in whole}
+        """The gradients of tensors that get nothing but rounding noise; `_still` has such ranges of other tensors."""
+        self._still = [still for still in document.still if still.name not in whole]
         self._seeds: dict[float, Tensor] = {}
 
     def attempt(
@@ -51,6 +56,7 @@ class Model:
         with torch.enable_grad():
             found = torch.autograd.grad(loss, leaves, self._seeds[share], allow_unused=True, materialize_grads=True)
         gradients = {name: gradient.contiguous() for name, gradient in zip(self.names, found, strict=True)}
+        gradients |= self._zeros
         if self._still:
             names = list(dict.fromkeys(still.name for still in self._still))
             # autograd may return one tensor for several weights, so nothing that it returns is written to

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass
+from functools import lru_cache
 
 import torch
 from torch import Tensor
@@ -16,6 +17,7 @@ from ...protocol.limits.shared import MICRO
 from ...protocol.order import TrainOrder
 
 _NANO = 1_000_000_000
+_COUNTS = 1_024
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,12 +55,18 @@ class Optimizer:
             torch._foreach_add_(weights, moments, alpha=-self.rate)
             return
         kernel = torch._fused_adam_ if self.coupled else torch._fused_adamw_
-        count = weights[0].new_full((), self.step + 1)
+        count = _step_counts(weights[0].device, self.step // _COUNTS)[self.step % _COUNTS]
         kernel(
             weights, gradient, moments, squares, [], [count] * len(weights),
             lr=self.rate, beta1=self.beta1, beta2=self.beta2, weight_decay=self.decay, eps=self.epsilon,
             amsgrad=False, maximize=False,
         )  # fmt: skip
+
+
+@lru_cache(maxsize=4)
+def _step_counts(device: torch.device, block: int) -> Tensor:
+    """Adam's kernel reads the number of its step from the device. A table saves a launch in each step."""
+    return torch.arange(block * _COUNTS + 1, (block + 1) * _COUNTS + 1, device=device).float()
 
 
 class Recipe:

@@ -75,8 +75,9 @@ class StepRecorder(ABC):
         return [self._computation.layout.flat(state, part) for part in STATE]
 
     def _extremes(self, state: State, step: int) -> list[Tensor]:
-        """Scalars that are all finite if and only if the state is: `aminmax` propagates NaN."""
-        return [value for flat in self._computation.finite_if(state, step - 1) for value in torch.aminmax(flat)]
+        """A few scalars that are all finite if and only if the state is: a maximum propagates NaN."""
+        checked = self._computation.finite_if(state, step - 1)
+        return list(torch._foreach_norm(checked, math.inf)) if checked else []
 
     def _conclude(self, step: int, hashes: PartHashes, metrics: Sequence[Tensor], finite: bool) -> StepRecord:
         values, fault = tuple(map(float, metrics)), None

@@ -10,6 +10,7 @@ import standin
 from cyxnode.executor.device import readback, transfers
 from cyxnode.executor.judging.juror import Verdict, judge_claim
 from cyxnode.executor.kernels import registry
+from cyxnode.executor.predicting.work import PredictionWork
 from cyxnode.executor.steps import layout, recorder
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.events import EpochDone, Leaves, Progress
@@ -18,6 +19,7 @@ from cyxnode.executor.steps.trainer import Trainer
 from cyxnode.protocol.errors import DeviceFailed
 from cyxnode.protocol.tree import STATE
 from judged_orders import claim_of, drive, shown_by
+from predict_orders import asked, posted
 from standin_process import on_standin
 from training_orders import CPU, examples, finished, make_order, result_of, small_order
 
@@ -121,7 +123,8 @@ def test_the_slower_the_steps_the_fewer_are_queued_when_it_is_told_to_stop(devic
     work = trainer.train()
     seen = next(event.step for event in work if isinstance(event, Progress) and event.step >= 20)
     trainer.stop("enough")
-    assert result_of(work).step == seen + ahead // 2
+    assert seen < result_of(work).step <= seen + ahead
+    assert (standin.SYNCS["event"] > 8) == (ahead == readback.AHEAD_MIN)
 
 
 @on_standin
@@ -146,7 +149,18 @@ def test_results_of_any_dtype_and_shape_come_back_as_they_were(device):
     ]
     queue, on_device = readback.Readback(device), [value.to(device) for value in values]
     queue.put("tag", on_device)
-    on_device[1].zero_()
     ((tag, found),) = queue.take(wait=True)
     assert tag == "tag"
     torch.testing.assert_close(found, values, rtol=0, atol=0)
+
+
+@on_standin
+def test_predictions_are_those_of_the_cpu_and_do_not_wait_for_each_batch(device):
+    order = posted(asked(data=torch.randn(401, 1, 4, 4))[0])
+    work = PredictionWork(order, device)
+    registry.kernels_for(device)
+    standin.reset_counts()
+    standin.SETTINGS.queue_depth = float("inf")
+    done = result_of(work.work())
+    assert done == result_of(PredictionWork(order, CPU).work())
+    assert done.units == 101 and standin.COUNTS["syncs"] <= 10

@@ -1,0 +1,48 @@
+"""A training step stays within its host waits, bytes and launches. The counts do not depend on the machine's speed."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+
+import pytest
+
+import standin
+from standin_process import on_standin
+
+LONG = pytest.mark.long
+
+
+def benchmark(monkeypatch):
+    monkeypatch.setattr(sys, "path", [str(Path(__file__).parents[3] / "benchmarks"), *sys.path])
+    import accelerator
+
+    return accelerator
+
+
+@pytest.mark.parametrize(
+    ("model", "precision"),
+    [
+        ("mlp", "float32"),
+        ("cnn", "float32"),
+        ("mlp", "bf16"),
+        pytest.param("resnet18", "float32", marks=LONG),
+        pytest.param("gpt", "bf16", marks=LONG),
+        pytest.param("lora", "bf16", marks=LONG),
+    ],
+)
+@on_standin
+def test_a_step_meets_its_targets(device, monkeypatch, model, precision):
+    accelerator = benchmark(monkeypatch)
+    figures = accelerator.measure(model, precision, device)
+    assert accelerator.within_limits(figures)
+    assert figures["bytes_to_host_per_step"] >= 4 * 32, "the hashes did not reach the host"
+
+
+@on_standin
+def test_the_host_seldom_waits_even_for_a_device_that_does_nothing_until_it_is_waited_for(device, monkeypatch):
+    accelerator = benchmark(monkeypatch)
+    monkeypatch.setattr(accelerator, "COUNTED", 96)
+    standin.SETTINGS.queue_depth = float("inf")
+    figures = accelerator.measure("mlp", "float32", device)
+    assert 0 < figures["syncs_per_step"] <= 0.1
