@@ -114,5 +114,6 @@ def transfers_for(device: torch.device) -> Transfers:
 
 def byte_view(tensor: Tensor) -> Tensor:
     """A tensor's bytes as flat uint8. Only a tensor that is not contiguous is copied."""
-    flat = tensor.detach().contiguous()
-    return flat.as_strided((flat.numel(),), (1,)).view(torch.uint8)
+    if tensor.stride() != (1,):
+        tensor = tensor.detach().contiguous().as_strided((tensor.numel(),), (1,))
+    return tensor.view(torch.uint8)

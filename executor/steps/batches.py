@@ -13,11 +13,12 @@ from torch import Tensor
 
 from ..data.examples import Examples
 from ..data.shuffle import permutation
-from ..data.tensors import type_name
+from ..data.tensors import TYPES
 from ..device.transfers import byte_view, transfers_for
 from .order import CheckedOrder
 
 Batch = dict[str, Tensor]
+_DTYPES = {kind: getattr(torch, name) for name, kind in TYPES.items()}
 
 
 def gather(examples: Examples, rows: NDArray[np.int64], device: torch.device) -> Batch:
@@ -26,7 +27,7 @@ def gather(examples: Examples, rows: NDArray[np.int64], device: torch.device) ->
     transfers, batch = transfers_for(device), {}
     for name, column in examples.columns.items():
         shape = (len(rows), *column.shape[1:])
-        batch[name] = transfers.host_empty(shape, getattr(torch, type_name(column)))
+        batch[name] = transfers.host_empty(shape, _DTYPES[column.dtype])
         target = byte_view(batch[name]).numpy().view(column.dtype).reshape(shape)
         np.take(column, rows, axis=0, out=target, mode="clip")  # all rows exist, and "raise" would buffer the output
     return batch

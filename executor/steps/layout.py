@@ -8,6 +8,8 @@ numbers and nothing else.
 from __future__ import annotations
 
 import math
+import operator
+import weakref
 from collections.abc import Iterable, Iterator
 from typing import cast
 
@@ -41,6 +43,8 @@ class Layout:
             for part in STATE
         }
         self._sizes = {part: sum(each.nbytes for each in table.values()) for part, table in self._examples.items()}
+        self._adjacent: dict[Part, list[weakref.ref[Tensor]]] = {}
+        """The tensors that were last found to form a flat one. A training asks about the same ones in every step."""
         self._float_buffers: dict[torch.dtype, list[str]] = {}
         for name, buffer in self._examples[Part.BUFFERS].items():
             if buffer.is_floating_point():
@@ -64,8 +68,12 @@ class Layout:
         if not self._examples[part]:
             return torch.empty(0, device=self._device)
         pieces = [state[name] for name in self._examples[part]]
-        whole = _whole(pieces)
-        return cast(Tensor, _flatten_dense_tensors(pieces)) if whole is None else whole  # type: ignore[no-untyped-call]
+        if part in self._adjacent and pieces[0]._base is not None and _same(pieces, self._adjacent[part]):
+            return pieces[0]._base
+        if (whole := _whole(pieces)) is None:
+            return cast(Tensor, _flatten_dense_tensors(pieces))  # type: ignore[no-untyped-call]
+        self._adjacent[part] = list(map(weakref.ref, pieces))
+        return whole
 
     def split(self, part: Part, flat: Tensor) -> dict[str, Tensor]:
         """The named tensors in a flat one."""
@@ -150,6 +158,10 @@ class Layout:
                 flat = [state[name].reshape(-1) for name in names]
                 found += flat if len(flat) <= _UNJOINED_MAX else [torch.cat(flat)]
         return [tensor for tensor in found if tensor.numel()]
+
+
+def _same(tensors: list[Tensor], known: list[weakref.ref[Tensor]]) -> bool:
+    return all(map(operator.is_, tensors, map(operator.call, known)))
 
 
 def _whole(pieces: list[Tensor]) -> Tensor | None:
