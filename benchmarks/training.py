@@ -43,9 +43,15 @@ class Case(NamedTuple):
     make: Callable[[int], models.Workload]
     batch: int
     steps: int
+    limited: bool = True  # False for steps so short that they only show the fixed cost of a leaf
 
 
-CPU_CASES = {"cnn": Case(models.cnn, 32, 100), "resnet18": Case(models.resnet18, 8, 12), "gpt": Case(models.gpt, 4, 6)}
+CPU_CASES = {
+    "cnn": Case(models.cnn, 32, 50),
+    "resnet18": Case(models.resnet18, 8, 12),
+    "gpt": Case(models.gpt, 4, 4),
+    "cnn_batch4": Case(models.cnn, 4, 100, limited=False),
+}
 GPU_CASES = {
     "resnet18": Case(partial(models.resnet18, side=224), 64, 40),
     "gpt": Case(partial(models.gpt, width=768, blocks=12, context=1_024, vocabulary=8_192), 4, 20),
@@ -112,7 +118,7 @@ def main() -> int:
         for name in (name for name in cases if name in options.only):
             label = f"{name} {precision}" + (f" {threads} threads" if threads > 1 else "")
             figures[label] = measure(cases[name], device, precision, options.pairs)
-            exceeded |= threads == 1 and figures[label]["ratio"] > limit
+            exceeded |= cases[name].limited and threads == 1 and figures[label]["ratio"] > limit
             if not options.json:
                 print(label, *(f"{key} {value}" for key, value in figures[label].items()), sep="  ", flush=True)
     if options.json:

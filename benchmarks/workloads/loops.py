@@ -34,7 +34,7 @@ def step_of(module: nn.Module, batch: tuple[Tensor, Tensor]) -> Tensor:
 
 def order_for(workload: Workload, batch: int, epochs: int, precision: Precision) -> CheckedOrder:
     """What a worker gets."""
-    recipe = Recipe(epochs=epochs, learning_rate=RATE, weight_decay=DECAY, clip=workload.clip)  # PRECISION
+    recipe = Recipe(epochs=epochs, learning_rate=RATE, weight_decay=DECAY, clip=workload.clip, precision=precision)
     data = workload.x, workload.y
     job = Job(
         model=workload.model, data=data, loss=step_of, metrics=(), validation=None, batch_size=batch, recipe=recipe

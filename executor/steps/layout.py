@@ -16,7 +16,6 @@ from typing import cast
 import numpy as np
 import torch
 from blake3 import blake3
-from numpy.typing import NDArray
 from torch import Tensor
 from torch._utils import _flatten_dense_tensors, _unflatten_dense_tensors
 
@@ -205,15 +204,6 @@ def place(array: Array, device: torch.device) -> Tensor:
         return tensor
     tensor = kind.new_empty(array.shape)
     tensor.numpy()[...] = array
-    return tensor.to(device)
-
-
-def take(array: Array, rows: NDArray[np.int64], device: torch.device) -> Tensor:
-    """Some rows, placed likewise."""
-    if array.dtype == BFLOAT16:
-        return take(array.view(np.int16), rows, device).view(torch.bfloat16)
-    tensor = torch.from_numpy(np.empty(0, array.dtype.newbyteorder("="))).new_empty((len(rows), *array.shape[1:]))
-    np.take(array, rows, axis=0, out=tensor.numpy(), mode="clip")  # without a copy between; all rows exist
     return tensor.to(device)
 
 

@@ -14,7 +14,6 @@ from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import UNITS_COMPUTED
 from ...protocol.order import ProgramOrder, TrainOrder
 from ..data.examples import Bring, Examples, read_examples
-from ..data.tensors import Array
 from ..program.check import Pass, Program, read_program
 from ..program.peak import peak_bytes, training_peak_bytes
 from ..program.precision import check_precision
@@ -42,11 +41,6 @@ class CheckedOrder:
     train: Examples
     validation: Examples | None
     first_state: bytes | memoryview  # as `Layout.save` wrote it
-
-    @property
-    def fixed(self) -> Mapping[str, Array]:
-        """The frozen tensors that the buyer has uploaded."""
-        return self.frozen.uploaded
 
 
 def state_bytes(program: Program, optimizer: str) -> int:

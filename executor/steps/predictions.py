@@ -30,8 +30,8 @@ from ..program.draws import Draws
 from ..program.peak import peak_bytes
 from ..program.precision import check_precision
 from ..program.variants import Variant, variant_graph
+from .batches import gather, upload
 from .frozen import FrozenWeights, read_frozen
-from .layout import take
 from .model import REFUSALS
 from .order import check_blobs, pass_mflop
 
@@ -173,8 +173,7 @@ class Predictions:
         wanted, whole = checked.rows(batch), checked.used.rows
         first = min(wanted.start, len(checked.data) - whole)
         chosen = np.arange(first, first + whole)
-        checked.data.need(chosen)
-        examples = {name: take(column, chosen, self._device) for name, column in checked.data.columns.items()}
+        examples = upload(gather(checked.data, chosen, self._device), self._device)
         try:
             found = self._calls.run(self._fixed, examples, Draws("evaluation", 0, batch))[OUTPUTS]
         except REFUSALS as error:
