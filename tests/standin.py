@@ -32,6 +32,7 @@ from torch.utils._pytree import tree_leaves, tree_map_only
 
 from cyxnode.executor.kernels.host import HostLauncher
 from cyxnode.executor.kernels.registry import register_launcher
+from standin_cells import CELLS
 
 aten, CPU = torch.ops.aten, torch.device("cpu")
 
@@ -81,7 +82,8 @@ _READ_BY_HOST = {"_local_scalar_dense", "nonzero", "equal", "masked_select", "_u
 _INDEXING = {"index", "index_put", "index_put_", "_index_put_impl_"}
 _FACTORIES = (
     "empty.memory_format", "empty_strided", "arange", "arange.start", "arange.start_step", "linspace", "eye", "eye.m",
-    "tril_indices", "triu_indices", "fft_fftfreq", "zeros", "ones", "full", "scalar_tensor",
+    "tril_indices", "triu_indices", "fft_fftfreq", "zeros", "ones", "full", "scalar_tensor", "hann_window",
+    "hamming_window",
 )  # fmt: skip
 
 
@@ -236,7 +238,7 @@ def _perturb(found):
     for one in tree_leaves(found) if SETTINGS.rounding else ():
         if one is not None and one.is_floating_point():
             noise = torch.randn(one.shape, generator=torch.Generator().manual_seed(0))
-            one += one.square().mean().sqrt() * SETTINGS.rounding * noise
+            one += one.square().mean().sqrt() * SETTINGS.rounding * noise * (one != 0)  # exact zeros stay exact
 
 
 def is_pinned(tensor):
@@ -388,6 +390,11 @@ def install() -> torch.device:
         # torch.tensor(..., device=...) copies with Python dispatch switched off
         library.impl("_copy_from", lambda source, to, _=False: _transfer(to, source), "PrivateUse1")
         library.impl("scaled_dot_product_attention", _attention, "AutogradPrivateUse1")
+        for name, cell in CELLS.items():
+            library.impl(name, cell, "AutogradPrivateUse1")
+        library.impl(
+            "_efficientzerotensor", lambda *args, **named: _run(aten.zeros.default, args, named), "PrivateUse1"
+        )
         for dtype, names in _AUTOCAST.items():
             for name in names:
                 library.impl(name, partial(_autocast, _overload(name), dtype), "AutocastPrivateUse1")
