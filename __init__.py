@@ -16,6 +16,8 @@ _HOMES = {
     "Predictions": "client.training.predict",
     "Recipe": "client.jobs.order",
     "Run": "client.training.run",
+    "from_hub": "client.jobs.hub_model",
+    "link_to_hub": "client.jobs.hub_model",
     "local_network": "client.local.context",
     "predict": "client.training.predict",
     "train": "client.training.train",

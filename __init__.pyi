@@ -1,3 +1,5 @@
+from .client.jobs.hub_model import from_hub as from_hub
+from .client.jobs.hub_model import link_to_hub as link_to_hub
 from .client.jobs.job import Job as Job
 from .client.jobs.order import Recipe as Recipe
 from .client.jobs.predictions import PredictJob as PredictJob

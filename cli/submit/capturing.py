@@ -13,35 +13,26 @@ from ...executor.device.determinism import choose_device, configure_environment,
 from ...executor.worker.programs import open_work
 from ...protocol.errors import LocalError
 from ...protocol.order import ProgramOrder, encode_order
-from ...protocol.ports.compute import Order
+from ...protocol.ports.compute import Attempt, Order
 from ...protocol.precision import guarantee
 from ...scheduler.job.wish import Wish
 
 
 def try_here(wish: Wish, *, as_json: bool, pack: Path | None = None) -> int:
     """Do what a node does before it binds itself, and say what it found. Raises LocalError where it would decline.
-    A training that works is written to `pack`."""
+    A training that works is written to `pack`. An order with weights on a hub is checked, and not tried."""
     order = wish.order
     assert isinstance(order, ProgramOrder)
     units, unit = ("steps", "step") if wish.kind == "train" else ("batches", "batch")
-    configure_environment()
-    pin_torch()
-    trying = open_work(Order(encode_order(order), wish.blobs), choose_device("cpu")).attempt()
-    while True:
-        try:
-            next(trying)
-        except StopIteration as ended:
-            found = ended.value
-            break
-    if found.objection:
-        raise LocalError(found.objection, field="job", fix="look at the first batch, and at the recipe")
+    unit_ms = None if order.hub_files else _tried(wish).unit_ms
     if pack is not None:
         write_packed(wish, pack)
     facts = {
         units: wish.units,
-        f"{unit}_ms": found.unit_ms,
-        "state_bytes": found.state_bytes,
+        f"{unit}_ms": unit_ms,
+        "state_bytes": wish.state_bytes,
         "data_bytes": sum(map(len, wish.blobs.values())),
+        "hub_bytes": wish.hub_bytes,
         "work_mflop": wish.work_mflop,
         "memory_mb": wish.memory_mb,
         "metrics": list(wish.metrics),
@@ -51,11 +42,33 @@ def try_here(wish: Wish, *, as_json: bool, pack: Path | None = None) -> int:
     if as_json:
         click.echo(json.dumps(facts))
         return 0
-    told = ", ".join(wish.metrics) or f"{size_text(found.state_bytes)} of outputs"
+    told = ", ".join(wish.metrics) or f"{size_text(wish.state_bytes)} of outputs"
+    if unit_ms is None:
+        outcome = (
+            f"the order of {wish.units} {units} is valid, and needs {wish.memory_mb} MB of memory\n"
+            f"no {unit} was tried here: nodes fetch {size_text(wish.hub_bytes)} of weights from the hub"
+        )
+    else:
+        outcome = f"it works: {wish.units} {units} take {wish.units * unit_ms / 1000:.1f} s on this machine"
     click.echo(
-        f"it works: {wish.units} {units} take {wish.units * found.unit_ms / 1000:.1f} s on this machine\n"
-        f"a node would get {size_text(facts['data_bytes'])} of model and data, and tell {told}\n"
+        f"{outcome}\n"
+        f"a node would get {size_text(wish.data_bytes - wish.hub_bytes)} of model and data, and tell {told}\n"
         f"precision {order.precision}: {facts['guarantee']}\n"
         f"Nothing was sent{f'; {pack} holds all of it' if pack else ''}"
     )
     return 0
+
+
+def _tried(wish: Wish) -> Attempt:
+    configure_environment()
+    pin_torch()
+    trying = open_work(Order(encode_order(wish.order), wish.blobs), choose_device("cpu")).attempt()
+    while True:
+        try:
+            next(trying)
+        except StopIteration as ended:
+            found: Attempt = ended.value
+            break
+    if found.objection:
+        raise LocalError(found.objection, field="job", fix="look at the first batch, and at the recipe")
+    return found

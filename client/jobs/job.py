@@ -10,6 +10,9 @@ from torch import Tensor, nn
 
 from ...executor.capture.autocast import following_autocast
 from ...executor.capture.capture import Captured, capture
+from ...executor.capture.placeholders import is_shapes_only
+from ...executor.capture.step import Step as CapturedStep
+from ...executor.capture.substitution import traceable
 from ...executor.data.columns import HELD_OUT, Columns, check_finite, split
 from ...executor.data.shelf import source_of
 from ...executor.data.sources.chats import ChatTokenizer
@@ -20,6 +23,7 @@ from ...protocol.order import TrainOrder
 from ..limits import EVALUATION_BATCH
 from ..profile import default_home
 from .fitting import Step, fitted, tensors_of
+from .loss import named_loss
 from .metrics import Measure
 from .order import Recipe, order_of
 from .verifiability import check_training
@@ -68,16 +72,22 @@ def prepare(job: Job) -> Prepared:
         train, held_out = columns, None if job.validation is None else _held_out(job)
     for part in filter(None, (train, held_out)):
         check_finite(part)
-    with following_autocast(job.recipe.precision):
+    with (
+        traceable(CapturedStep(job.model, named_loss(job.loss), paired=False)),
+        following_autocast(job.recipe.precision),
+    ):
         fit = fitted(job.model, job.loss, job.metrics, train, held_out)
     train, held_out = fit.train, fit.held_out
+    if fit.whole_metrics and held_out is not None and is_shapes_only(job.model):
+        message = f"{next(iter(fit.whole_metrics))} is computed on this machine, where the model cannot run"
+        raise LocalError(message, field="metrics", fix="leave it out, or return it from your loss for each batch")
     if type(job.batch_size) is not int or job.batch_size < 1:
         raise LocalError(f"{job.batch_size!r} is not allowed", field="batch_size", fix="a whole number from 1")
     tried = None if held_out is None else _batch(held_out, _rows_evaluated(held_out.rows))
     first = _batch(train, min(job.batch_size, train.rows))
     captured = capture(job.model, fit.step, first, validation=tried, precision=job.recipe.precision)
     order, blobs = order_of(captured, train, held_out, job.recipe)
-    if order.precision == "bf16":
+    if order.precision == "bf16" and not order.hub_files:  # else the worker's trial finds out
         check_training(check_order(order, blobs))
     return Prepared(job.model, captured, order, blobs, fit.step, train, held_out, fit.whole_metrics)
 

@@ -14,6 +14,7 @@ from torch import Tensor, nn
 from torch.nn import functional
 from torch.nn.modules.module import register_module_forward_pre_hook
 
+from ...executor.capture.placeholders import has_numbers
 from ...executor.capture.rehearsal import failed
 from ...executor.capture.untouched import untouched
 from ...protocol.errors import LocalError
@@ -110,6 +111,11 @@ def reshaped(loss: Callable[[Tensor, Tensor], Tensor], output: Tensor, target: T
     """
     if target.shape == output.shape or target.numel() != output.numel():
         return False
+    if not has_numbers(output):
+        message = f"has targets of shape {list(target.shape[1:])} for outputs of shape {list(output.shape[1:])}"
+        raise LocalError(
+            message, field="data", fix="give them the same shape: without weights the loss cannot be tried"
+        )
     with torch.no_grad(), warnings.catch_warnings():
         warnings.simplefilter("ignore")  # of the shapes that are tried
         try:

@@ -47,6 +47,12 @@ def load_weights(model: nn.Module, path: Path) -> None:
         raise LocalError(message, field="weights", fix="give what this job delivered")
 
 
+def beside(model: nn.Module, batch: Mapping[str, Tensor]) -> dict[str, Tensor]:
+    """A batch on the device of the model's first weight."""
+    device = next((one.device for one in model.parameters()), torch.device("cpu"))
+    return {name: value.to(device) for name, value in batch.items()}
+
+
 def takes(model: nn.Module, columns: Iterable[str]) -> bool:
     """Whether its `forward` has a parameter for each column."""
     parameters = signature(model.forward).parameters.values()

@@ -12,7 +12,7 @@ from typing import Any, Literal, TypeVar
 
 from ...executor.capture.capture import Captured
 from ...executor.data.columns import Columns, blob
-from ...executor.data.scratch import joined, spread
+from ...executor.data.scratch import joined
 from ...executor.data.tensors import Array
 from ...executor.program.check import read_program
 from ...executor.program.document import Document
@@ -25,6 +25,7 @@ from ...protocol.limits.shared import MICRO
 from ...protocol.order import TrainOrder, mixed_precision_of
 from ...protocol.units import MicroCyx, Precision
 from ...scheduler.job.wish import Wish
+from .hub_weights import frozen_sources
 
 Word = TypeVar("Word", bound=str)
 NANO = 1_000_000_000
@@ -55,11 +56,11 @@ def order_of(
     captured: Captured, train: Columns, validation: Columns | None, recipe: Recipe
 ) -> tuple[TrainOrder, dict[str, bytes | memoryview]]:
     """The order and its blobs, by CID; not yet checked as a whole. Raises LocalError with the recipe's field."""
-    program, named = read_program(captured.document), {name: array_of(one) for name, one in captured.tensors.items()}
-    state = state_of(program.document, named)
-    held_still = program.document.names("fixed")
-    fixed = spread({name: named[name] for name in held_still}) if held_still else None
-    parts = (captured.document, state, fixed, blob(train), blob(validation) if validation is not None else None)
+    program = read_program(captured.document)
+    changing = (held.name for held in program.document.tensors if held.kind != "fixed")
+    state = state_of(program.document, {name: array_of(captured.tensors[name]) for name in changing})
+    frozen = frozen_sources(program.document, captured.tensors, captured.parameters)
+    parts = (captured.document, state, frozen.upload, blob(train), blob(validation) if validation is not None else None)
     cids, blobs = named_blobs(parts)
     document, first, held, trained, tested = cids
     assert document is not None and first is not None and trained is not None
@@ -72,6 +73,7 @@ def order_of(
     order = TrainOrder(
         program=document,
         fixed=held,
+        hub=frozen.hub,
         train=trained,
         validation=tested,
         first_state=first,

@@ -14,17 +14,18 @@ from typing import Any
 
 from torch import Tensor, nn
 
+from ...executor.capture.substitution import traceable
 from ...executor.capture.use import capture_use
 from ...executor.data.columns import Columns, blob
-from ...executor.data.scratch import spread
 from ...executor.data.targets import inputs_like
-from ...executor.steps.layout import array_of
+from ...executor.program.document import decode_document
 from ...executor.steps.predictions import OUTPUTS, check_predictions
 from ...protocol.errors import LocalError
 from ...protocol.order import PredictOrder, mixed_precision_of
 from ...protocol.units import MicroCyx, Precision
 from ...scheduler.job.wish import Wish
 from .fitting import tensors_of
+from .hub_weights import frozen_sources
 from .job import load_named
 from .job_file import Terms, read_job
 from .module import load_weights, main_output, output_of, seen_by, takes
@@ -96,7 +97,8 @@ def fed(module: nn.Module, columns: Columns, learnt_from: Mapping[str, tuple[str
     if not columns.as_tuple and not learnt_from and takes(module, columns):
         return Fed(columns, None)
     taken = replace(columns, arrays={"x": _inputs(columns, learnt_from)}, classes={}, inputs={})
-    return Fed(taken, seen_by(module, tensors_of(taken, slice(1))["x"]))
+    with traceable(module):
+        return Fed(taken, seen_by(module, tensors_of(taken, slice(1))["x"]))
 
 
 def _inputs(columns: Columns, learnt_from: Mapping[str, tuple[str, ...]]) -> Any:
@@ -126,20 +128,21 @@ def wish_of_predictions(
     columns = examples.columns
     rows = min(batch_size, columns.rows)
     captured = capture_use(module, tensors_of(columns, slice(rows)), examples.use, OUTPUTS, precision)
-    held = {name: array_of(one) for name, one in captured.tensors.items()}
-    (program, fixed, data), blobs = named_blobs((captured.document, spread(held) if held else None, blob(columns)))
+    frozen = frozen_sources(decode_document(captured.document), captured.tensors, captured.parameters)
+    (program, fixed, data), blobs = named_blobs((captured.document, frozen.upload, blob(columns)))
     assert program is not None and data is not None
     batches = -(-columns.rows // rows)
     order = PredictOrder(
         program=program,
         fixed=fixed,
+        hub=frozen.hub,
         data=data,
         batches=batches,
         secret=os.urandom(32),
         mixed_precision=mixed_precision_of(captured.precision),
     )
     checked = check_predictions(order, blobs)
-    if order.precision == "bf16":
+    if order.precision == "bf16" and not order.hub_files:  # else the worker's trial finds out
         check_outputs(checked)
     return Wish(
         order=order,

@@ -9,13 +9,14 @@ from collections.abc import Mapping
 import torch
 from torch import Tensor, nn
 
+from ...executor.capture.placeholders import is_shapes_only
 from ...executor.capture.untouched import untouched
 from ...executor.data.columns import Columns
 from ...executor.data.tensors import Array, read_tensors
 from ..jobs.fitting import Step, tensors_of
 from ..jobs.job import Prepared
 from ..jobs.metrics import PERPLEXITY
-from ..jobs.module import mixing_types, weighing
+from ..jobs.module import beside, mixing_types, weighing
 from ..jobs.predictions import fed
 from ..limits import EVALUATION_BATCH
 from .predict import outputs
@@ -45,8 +46,9 @@ def _measured(prepared: Prepared, held_out: Columns, weights: bytes | memoryview
 
 
 def measured_means(prepared: Prepared, weights: Mapping[str, Array]) -> dict[str, float]:
-    """Loss and metrics of a step with these weights, as means over all held-out examples; empty without any."""
-    if prepared.held_out is None:
+    """Loss and metrics of a step with these weights, as means over all held-out examples; empty without any, and
+    where the model cannot run on this machine."""
+    if prepared.held_out is None or is_shapes_only(prepared.model):
         return {}
     with weighing(prepared.model, weights):
         return _means(prepared.step, prepared.model, prepared.held_out)
@@ -59,7 +61,7 @@ def _means(step: Step, module: nn.Module, columns: Columns) -> dict[str, float]:
         module.eval()
         for first in range(0, columns.rows, EVALUATION_BATCH):
             batch = tensors_of(columns, slice(first, first + EVALUATION_BATCH))
-            found = step(module, batch)
+            found = step(module, beside(module, batch))
             figures = {"loss": found} if isinstance(found, Tensor) else found
             share = len(next(iter(batch.values()))) / columns.rows
             for name, value in figures.items():

@@ -22,7 +22,7 @@ from ...scheduler.job.wish import News, Wish
 from ..jobs.fitting import tensors_of
 from ..jobs.job import load_named
 from ..jobs.job_file import TERMS, terms_of
-from ..jobs.module import mixing_types
+from ..jobs.module import beside, mixing_types
 from ..jobs.predictions import BATCH, Fed, fed, wish_of_predictions
 from ..limits import EVALUATION_BATCH
 from ..requester.client import Client
@@ -103,7 +103,7 @@ def outputs(module: nn.Module, examples: Fed) -> Tensor:
         module.eval()
         for first in range(0, examples.columns.rows, EVALUATION_BATCH):
             batch = tensors_of(examples.columns, slice(first, first + EVALUATION_BATCH))
-            found.append(examples.try_out(module, batch))
+            found.append(examples.try_out(module, beside(module, batch)).cpu())
     return torch.cat(found)
 
 

@@ -11,6 +11,7 @@ from typing import Any, TypeVar, Unpack, overload
 
 from torch import Tensor, nn
 
+from ...executor.capture.placeholders import has_numbers
 from ...executor.data.columns import Columns
 from ...executor.data.tensors import read_tensors
 from ...executor.steps.frozen import shared_tensor
@@ -60,8 +61,8 @@ class Run:
         self._trained = read_tensors(result.weights)
 
     def state_dict(self) -> dict[str, Tensor]:
-        """All of the module's tensors, for `module.load_state_dict`."""
-        return {name: value.detach().clone() for name, value in self._tensors().items()}
+        """All of the module's tensors, for `module.load_state_dict`; not those that stayed on a hub."""
+        return {name: value.detach().to("cpu", copy=True) for name, value in self._tensors().items()}
 
     def _tensors(self) -> dict[str, Tensor]:
         """No copies: what was trained is a read-only view of the result, all else is the module's own."""
@@ -70,12 +71,14 @@ class Run:
         for name, sent in self._sent.items():
             first = first_names.setdefault(id(sent), name)  # tied weights are one tensor with several names
             array = self._trained.get(first)
-            found[name] = sent.detach() if array is None else shared_tensor(array)
+            if has_numbers(sent):
+                found[name] = sent.detach() if array is None else shared_tensor(array)
         return found
 
     def load_into(self, module: Module) -> Module:
         """Give `module` the trained weights; returns it."""
-        module.load_state_dict(self._tensors())
+        # weights that stayed on a hub may be missing, but only from a module that has the same names
+        module.load_state_dict(self._tensors(), strict=module.state_dict().keys() != self._sent.keys())
         return module
 
     @overload

@@ -14,6 +14,7 @@ from dataclasses import replace
 import numpy as np
 from msgspec.structs import replace as altered
 
+from ...executor.capture.placeholders import is_shapes_only
 from ...executor.data.columns import blob
 from ...executor.data.tensors import Array, read_tensors, write_tensors
 from ...executor.program.check import read_program
@@ -47,6 +48,9 @@ class Team:
         if type(self.rounds) is not int or self.rounds < 1 or epochs % self.rounds:
             fix = f"a whole number by which {epochs} epochs can be divided"
             raise LocalError(f"{rounds!r} is not allowed", field="rounds", fix=fix)
+        if terms.patience is not None and is_shapes_only(prepared.model):
+            message = "needs the held-out loss of the averaged weights, and the model cannot run on this machine"
+            raise LocalError(message, field="patience", fix="leave it out, or train on one node")
         self._prepared, self._terms, self._nodes = prepared, terms, nodes
         self._program, self._each = read_program(prepared.captured.document), prepared.train.rows // nodes
         if not steps_of(prepared.order, self._program, self._each):

@@ -6,8 +6,9 @@ steps. What is wrong is a LocalError with the line of the user's code, before an
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import msgspec
 import torch
@@ -25,12 +26,19 @@ from .encoding import encode
 from .flattening import FlatGraph, flatten
 from .folding import fold
 from .holding import Holding, check_here
-from .rehearsal import evaluate, rehearse
-from .step import Batch, Loss, Step, columns, single_numbers
+from .placeholders import has_numbers, is_shapes_only
+from .rehearsal import evaluate, rehearse, rehearse_shapes
+from .step import Batch, Loss, Step, columns, program_name, single_numbers
 from .stillness import still_numbers
+from .substitution import traceable
 from .traced import Traced
 from .tracing import trace
 from .untouched import untouched
+
+NOT_REHEARSED = (
+    "the model was captured from its shapes: no real step was rehearsed on this machine. The first real step is the"
+    " worker's trial, before any money moves"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +49,8 @@ class Captured:
     tensors: dict[str, Tensor]
     """By their names in the document. They share the module's memory: use them before it is trained further."""
     precision: Precision = "float32"
+    parameters: Mapping[str, nn.Parameter] = field(default_factory=dict)
+    """The user's own objects, by the same names. Where one is a placeholder, `tensors` has a fake tensor."""
 
 
 def capture(
@@ -53,15 +63,18 @@ def capture(
     If `module` is in training mode, each part of it stays in the mode that it has, so that norms can be frozen.
     `precision="bf16"` puts the whole step under autocast. Without a precision, the step's own autocast blocks decide.
 
+    Module and batches may lie on a GPU. Of a module with placeholders only shapes are checked, which a warning says.
+
     Raises LocalError with the user's line and what to write instead. The module is afterwards as it was.
     """
     step = Step(module, loss, paired=not isinstance(batch, Mapping))
     examples = columns(batch, "batch")
     held_out = examples if validation is None else columns(validation, "validation")
     _check_module(module)
-    with following_autocast(precision) as autocast, untouched(step) as restore:
+    shapes_only = is_shapes_only(step)
+    with traceable(step), following_autocast(precision) as autocast, untouched(step) as restore:
         _begin_training(module)
-        rehearsal = rehearse(step, examples)
+        rehearsal = (rehearse_shapes if shapes_only else rehearse)(step, examples)
         restore()
         _begin_training(module)
         training = trace(step, examples, rehearsal.answers)
@@ -77,15 +90,23 @@ def capture(
         graphs = (training, examples), (evaluation, held_out)
         trained = set(rehearsal.gradients)
         document, tensors, flat = _assemble(Holding.of(step), graphs, outputs, trained)
-        compare_training(document, tensors, examples, rehearsal)
-        compare_evaluation(document, tensors, held_out, results)
-        still = still_numbers(document, tensors, examples)
+        if not shapes_only:
+            compare_training(document, tensors, examples, rehearsal)
+            compare_evaluation(document, tensors, held_out, results)
+        still = () if shapes_only else still_numbers(document, tensors, examples)
         if any(map(may_decompose, flat)):
             document, tensors, flat = _assemble(Holding.of(step), graphs, outputs, trained, decomposed=True)
     document, precision = in_precision(document, autocast, training=flat[0], evaluation=flat[1])
     blob = encode_document(msgspec.structs.replace(document, still=still))
     read_program(blob)
-    return Captured(blob, tensors, precision)
+    return captured_of(step, blob, tensors, precision)
+
+
+def captured_of(step: Step, document: bytes, tensors: dict[str, Tensor], precision: Precision) -> Captured:
+    """The result of a capture, once the step has its own tensors back."""
+    if is_shapes_only(step):
+        warnings.warn(NOT_REHEARSED, stacklevel=3)
+    return Captured(document, tensors, precision, {program_name(path): one for path, one in step.named_parameters()})
 
 
 def _begin_training(module: nn.Module) -> None:
@@ -132,7 +153,7 @@ def _assemble(
 def _check_module(module: nn.Module) -> None:
     check_here(module)
     for name, value in (*module.named_parameters(), *module.named_buffers()):
-        if value.requires_grad and value.dtype != torch.float32:
+        if value.requires_grad and has_numbers(value) and value.dtype != torch.float32:
             kind = str(value.dtype).removeprefix("torch.")
             fix = "module.float(), or requires_grad_(False) for what stays as it is"
             if value.is_complex():

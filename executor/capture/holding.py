@@ -68,6 +68,9 @@ class Holding:
         if name in trained and name in written:
             fix = "change what you compute from it, not the weight; in a library's model, switch that off"
             raise LocalError(f"writes to the trained {name}", field=written[name], fix=fix)
+        if name in written and not has_numbers(self.tensors[name]):
+            fix = "download it by naming it in from_hub(..., load=[...])"
+            raise LocalError(f"writes to {name}, of which only the shape is here", field=written[name], fix=fix)
         return "trained" if name in trained else "written" if name in written else "fixed"
 
 

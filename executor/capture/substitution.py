@@ -6,6 +6,7 @@ computation. The user's own tensors are never moved or written to.
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from typing import Any
@@ -47,6 +48,9 @@ def traceable(root: nn.Module) -> Iterator[None]:
             table[name] = substitutes.of(value)
         if any(not isinstance(value, Placeholder) for _, _, value, _ in found):
             stack.enter_context(_OnCpu(substitutes))
+        if any(isinstance(value, Placeholder) for _, _, value, _ in found):
+            stack.enter_context(warnings.catch_warnings())  # PyTorch reads .grad of each real tensor that meets a fake
+            warnings.filterwarnings("ignore", "The .grad attribute of a Tensor that is not a leaf")
         yield
 
 

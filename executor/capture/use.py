@@ -12,7 +12,7 @@ from ...protocol.units import Precision
 from ..program.check import read_model
 from ..program.document import Document, encode_document
 from .autocast import following_autocast
-from .capture import Captured
+from .capture import Captured, captured_of
 from .casting import in_precision
 from .comparison import compare_evaluation
 from .decomposing import decompose
@@ -20,8 +20,10 @@ from .encoding import encode
 from .flattening import flatten
 from .folding import fold
 from .holding import Holding, check_here
+from .placeholders import is_shapes_only
 from .rehearsal import evaluate
 from .step import Step, program_name
+from .substitution import traceable
 from .tracing import trace
 from .untouched import untouched
 
@@ -38,9 +40,9 @@ def capture_use(
 ) -> Captured:
     """What `use` makes of a batch and `module` in `eval()`. Raises the same."""
     check_here(module)
-    batch = dict(batch)
+    batch = {name: value.cpu() for name, value in batch.items()}
     step = Step(module, lambda module, batch: {"loss": torch.zeros(()), result: use(module, batch)}, paired=False)
-    with following_autocast(precision) as autocast, untouched(step) as restore:
+    with traceable(step), following_autocast(precision) as autocast, untouched(step) as restore:
         module.eval()
         results, answers = evaluate(step, batch)
         restore()
@@ -62,8 +64,9 @@ def capture_use(
             tensors=tuple(holding.listed(set(), {})),
             evaluation=graph,
         )
-        compare_evaluation(document, holding.tensors, batch, results)
+        if not is_shapes_only(step):
+            compare_evaluation(document, holding.tensors, batch, results)
     document, precision = in_precision(document, autocast, evaluation=flat)
     blob = encode_document(document)
     read_model(blob)
-    return Captured(blob, holding.tensors, precision)
+    return captured_of(step, blob, holding.tensors, precision)

@@ -29,7 +29,7 @@ PROMISED = {
     "tumours": {"accuracy": (0.95, 1), "f1": (0.95, 1), "auc": (0.98, 1)},
 }
 """Of each job file: held-out metrics, lowest and highest."""
-SCRIPTS = {"lora", "predict_pictures"}
+SCRIPTS = {"distilbert", "lora", "lora_from_hub", "predict_pictures"}
 
 
 @pytest.fixture(autouse=True)

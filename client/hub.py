@@ -1,0 +1,121 @@
+"""The port WeightHub over HTTP, for Hugging Face and its mirrors.
+
+A stranger chooses the file, so this client is stricter than `huggingface_hub`: it sends no token, follows redirects
+only to allowed hosts, reads no more bytes than the order names, and streams into the node's store without a cache.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import aclosing
+from typing import TYPE_CHECKING
+from urllib.parse import urljoin, urlsplit
+
+from ..protocol.errors import LocalError
+from ..protocol.hub import HubFile
+from ..protocol.limits.data import HUB_REDIRECTS_MAX, HUB_TIMEOUT_S, TRIES_MAX
+from ..protocol.ports.hub import HubFailed
+
+if TYPE_CHECKING:
+    import httpx2
+
+HUGGING_FACE = "https://huggingface.co"
+_STORAGE_DOMAINS = {"huggingface.co": "hf.co"}  # where a hub redirects to for large files
+_LOOPBACK = ("127.0.0.1", "::1", "localhost")
+_SHA256 = re.compile(r"[0-9a-f]{64}")
+
+
+def allowed_hubs(urls: Sequence[str]) -> tuple[HttpHub, ...]:
+    """The hubs of `cyxnode run --hub`. Without any: HF_ENDPOINT, else Hugging Face. Raises LocalError."""
+    if list(urls) == ["none"]:
+        return ()
+    given = [url.rstrip("/") for url in urls or (os.environ.get("HF_ENDPOINT") or HUGGING_FACE,)]
+    for url in given:
+        if _origin(url) is None:
+            fix = f"give a URL without credentials, such as {HUGGING_FACE}, or only `none`"
+            raise LocalError(f"{url.rpartition('@')[2][:100]!r} is not allowed", field="hub", fix=fix)
+    return tuple(HttpHub(url, given) for url in given)
+
+
+def _origin(url: str) -> tuple[str, str, int] | None:
+    """Scheme, host and port of a plain HTTP URL."""
+    try:
+        parts = urlsplit(url)
+        if parts.scheme not in ("http", "https") or not parts.hostname or "@" in parts.netloc or "\\" in url:
+            return None
+        return parts.scheme, parts.hostname, parts.port or (443 if parts.scheme == "https" else 80)
+    except ValueError:
+        return None
+
+
+class HttpHub:
+    """The hub at `url`. It may redirect to any of `allowed`, and over HTTPS to their subdomains."""
+
+    def __init__(self, url: str, allowed: Sequence[str]) -> None:
+        self.url = url
+        self._origins = {origin for one in allowed if (origin := _origin(one)) is not None}
+        hosts = {host for _, host, _ in self._origins}
+        self._domains = tuple(f".{host}" for host in (*hosts, *filter(None, map(_STORAGE_DOMAINS.get, hosts))))
+
+    def allows(self, url: str) -> bool:
+        """Whether a redirect to `url` is followed."""
+        origin = _origin(url)
+        if origin is None:
+            return False
+        scheme, host, port = origin
+        return origin in self._origins or ((scheme, port) == ("https", 443) and host.endswith(self._domains))
+
+    async def download(self, file: HubFile) -> AsyncGenerator[bytes, None]:
+        """See the port. A broken connection is resumed where it broke."""
+        import httpx2
+
+        received = failures = 0
+        local = urlsplit(self.url).hostname in _LOOPBACK  # no proxy stands between this machine and itself
+        async with httpx2.AsyncClient(timeout=HUB_TIMEOUT_S, trust_env=not local) as client:
+            while received < file.size:
+                try:
+                    async with aclosing(await self._open(client, file, received)) as response:
+                        async for piece in response.aiter_raw():  # never more than its Content-Length
+                            received += len(piece)
+                            yield piece
+                    return
+                except (httpx2.HTTPError, httpx2.InvalidURL) as error:
+                    failures += 1
+                    if failures >= TRIES_MAX + received // 1024**3:
+                        raise HubFailed(f"{self.url} does not answer: {str(error) or type(error).__name__}") from None
+
+    async def _open(self, client: httpx2.AsyncClient, file: HubFile, start: int) -> httpx2.Response:
+        """A response whose body is the file from `start` on, by its headers."""
+        url = f"{self.url}/{file.repository}/resolve/{file.revision}/{file.path}"
+        headers = {"Accept-Encoding": "identity"} | ({"Range": f"bytes={start}-"} if start else {})
+        for hop in range(HUB_REDIRECTS_MAX + 1):
+            response = await client.send(client.build_request("GET", url, headers=headers), stream=True)
+            moved = response.has_redirect_location
+            # the ETag of the storage behind a hub is not the file's hash
+            tag = response.headers.get("x-linked-etag") or ("" if hop or moved else response.headers.get("etag", ""))
+            problem = _wrong_hash(tag or "", file) or ("" if moved else _wrong_body(response, file.size, start))
+            if not problem and not moved:
+                return response
+            await response.aclose()
+            url = urljoin(url, response.headers["location"]) if moved else url
+            if not problem and not self.allows(url):
+                problem = f"redirects to {urlsplit(url).netloc[:60]}, which --hub does not allow"
+            if problem:
+                raise HubFailed(f"{self.url} {problem}")
+        raise HubFailed(f"{self.url} redirects more than {HUB_REDIRECTS_MAX} times")
+
+
+def _wrong_hash(etag: str, file: HubFile) -> str:
+    digest = etag.removeprefix("W/").strip('"')
+    return "has a file with another hash" if _SHA256.fullmatch(digest) and digest != file.sha256.hex() else ""
+
+
+def _wrong_body(response: httpx2.Response, size: int, start: int) -> str:
+    if response.status_code != (206 if start else 200):
+        return f"answers HTTP {response.status_code}"
+    length = response.headers.get("content-length")
+    if length != str(size - start) or "transfer-encoding" in response.headers:
+        return f"offers {length or 'an unknown number of'} bytes instead of {size - start}"
+    return ""

@@ -1,0 +1,85 @@
+"""A small model hub on loopback. It serves a folder the way Hugging Face serves repositories."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from threading import Thread
+
+COMMIT = "c0" * 20
+
+
+class HubServer(ThreadingHTTPServer):
+    """`folder/OWNER/NAME/FILE` is a file of a repository. The attributes make the hub misbehave."""
+
+    def __init__(self, folder: Path) -> None:
+        super().__init__(("127.0.0.1", 0), _Handler)
+        self.folder, self.url = folder, f"http://127.0.0.1:{self.server_port}"
+        self.requests: list[dict[str, str]] = []  # the headers of each
+        self.sent_bytes = 0  # of safetensors files
+        self.digests: dict[str, str] = {}  # by file name: what it says instead of the true SHA-256
+        self.status = 0  # of every answer
+        self.redirect = ""  # the URL of another hub
+        self.break_after = 0  # bytes, in the next download
+
+
+class _Handler(BaseHTTPRequestHandler):
+    server: HubServer
+
+    def do_HEAD(self) -> None:
+        self.do_GET()
+
+    def do_GET(self) -> None:
+        hub = self.server
+        hub.requests.append({name.lower(): value for name, value in self.headers.items()})
+        if hub.status:
+            return self._headers(hub.status, 0, {"X-Error-Code": "GatedRepo"} if hub.status == 401 else {})
+        if hub.redirect:
+            return self._headers(302, 0, {"Location": hub.redirect + self.path})
+        asked = re.fullmatch(r"/([\w.-]+/[\w.-]+)/resolve/(\w+)/([\w./-]+)", self.path)
+        if asked is None or not (hub.folder / asked[1]).is_dir():
+            return self._headers(404, 0, {"X-Error-Code": "RepoNotFound"})
+        if asked[2] not in ("main", COMMIT):
+            return self._headers(404, 0, {"X-Error-Code": "RevisionNotFound"})
+        path = hub.folder / asked[1] / asked[3]
+        if not path.is_file():
+            return self._headers(404, 0, {"X-Error-Code": "EntryNotFound", "X-Repo-Commit": COMMIT})
+        self._send(path)
+
+    def _send(self, path: Path) -> None:
+        hub, size = self.server, path.stat().st_size
+        part = re.fullmatch(r"bytes=(\d+)-(\d*)", self.headers.get("Range", ""))
+        start, end = (int(part[1]), int(part[2] or size - 1) + 1) if part else (0, size)
+        with path.open("rb") as file, suppress(ConnectionError):
+            digest = hub.digests.get(path.name) or hashlib.file_digest(file, "sha256").hexdigest()
+            self._headers(206 if part else 200, end - start, {"ETag": f'"{digest}"', "X-Repo-Commit": COMMIT})
+            if self.command == "GET":
+                count, hub.break_after = hub.break_after or end - start, 0
+                hub.sent_bytes += count * (path.suffix == ".safetensors")
+                file.seek(start)
+                self.connection.sendfile(file, start, count)
+
+    def _headers(self, status: int, length: int, headers: dict[str, str]) -> None:
+        self.send_response(status)
+        for name, value in {"Content-Length": str(length), **headers}.items():
+            self.send_header(name, value)
+        self.end_headers()
+
+    def log_message(self, format: str, *arguments: object) -> None:
+        """Quiet."""
+
+
+@contextmanager
+def serving(folder: Path) -> Iterator[HubServer]:
+    with HubServer(folder) as server:
+        thread = Thread(target=server.serve_forever, args=(0.01,))
+        thread.start()
+        try:
+            yield server
+        finally:
+            server.shutdown()
+            thread.join()

@@ -1,0 +1,157 @@
+"""How a node gets the hub files of an order: from its store, from an allowed hub, or from peers."""
+
+from __future__ import annotations
+
+import hashlib
+
+import pytest
+import trio
+from msgspec.structs import replace
+
+from cyxnode.client.hub import allowed_hubs
+from cyxnode.p2p.store.shelves import Folder
+from cyxnode.p2p.store.store import BlobStore
+from cyxnode.protocol.errors import LocalError, RemoteError
+from cyxnode.protocol.hub import HubFile, HubTensor
+from cyxnode.protocol.order import PredictOrder, decode_order, encode_order
+from cyxnode.protocol.ports.hub import HubFailed
+from cyxnode.scheduler.data.hub import HubFetcher
+from cyxnode.scheduler.data.service import gather_order
+from data_world import JOB, LATER_MS, MIB, data_world, holding, noise
+from hub_server import COMMIT, serving
+
+DATA = noise(MIB + 7)
+FILE = HubFile(
+    repository="me/model", revision=COMMIT, path="model.safetensors", sha256=hashlib.sha256(DATA).digest(),
+    size=len(DATA), tensors=(HubTensor(0, "float32", 8),),
+)  # fmt: skip
+
+
+@pytest.fixture
+def hub(tmp_path):
+    (tmp_path / "me/model").mkdir(parents=True)
+    (tmp_path / "me/model/model.safetensors").write_bytes(DATA)
+    with serving(tmp_path) as server:
+        yield server
+
+
+async def node_with(world, number, *urls, **more):
+    node = await world.node(number, **more)
+    node.hub = HubFetcher(allowed_hubs(urls or ["none"]))
+    return node
+
+
+async def test_a_file_is_downloaded_once_without_a_token_and_outlasts_a_restart(hub, tmp_path, monkeypatch) -> None:
+    monkeypatch.setenv("HF_TOKEN", "the operator's")
+    async with data_world() as world:
+        node = await node_with(world, 1, hub.url, shelf=Folder(tmp_path / "store"))
+        async with trio.open_nursery() as nursery:
+            for _ in range(2):
+                nursery.start_soon(lambda: node.lend_hub_file(FILE, (), job=JOB))
+        node.store = BlobStore(Folder(tmp_path / "store"), 64 * MIB, world.clock)
+        lent = await node.lend_hub_file(FILE, (), job=JOB)
+    assert lent.path.read_bytes()[: lent.size] == DATA
+    assert len(hub.requests) == 1 and "authorization" not in hub.requests[0]
+
+
+async def test_a_broken_download_is_resumed_and_a_damaged_copy_replaced(hub) -> None:
+    hub.break_after = 300_000
+    async with data_world() as world:
+        node = await node_with(world, 1, hub.url)
+        assert await node.lend_hub_file(FILE, (), job=JOB) == DATA
+        assert hub.sent_bytes == len(DATA) and hub.requests[1]["range"] == "bytes=300000-"
+        world.shelves[node.wire.me].write(node.store.resolve(FILE.cid), 5, b"damage")
+        assert await node.lend_hub_file(FILE, (), job=JOB) == DATA
+
+
+@pytest.mark.parametrize(
+    ("changes", "said"),
+    [
+        ({"size": 1_000}, "offers 1048583 bytes instead of 1000"),
+        ({"sha256": bytes(32)}, "has a file with another hash"),
+        ({"path": "other.safetensors"}, "HTTP 404"),
+    ],
+)
+async def test_a_file_that_is_not_as_ordered_is_refused_by_its_headers(hub, changes, said) -> None:
+    async with data_world() as world:
+        node = await node_with(world, 1, hub.url)
+        with pytest.raises(HubFailed, match=said):
+            await node.lend_hub_file(replace(FILE, **changes), (), job=JOB)
+        assert not world.shelves[node.wire.me].lengths()
+
+
+async def test_other_bytes_under_the_right_headers_are_not_kept(hub, tmp_path) -> None:
+    (tmp_path / "me/model/model.safetensors").write_bytes(noise(len(DATA), seed=2))
+    hub.digests["model.safetensors"] = FILE.sha256.hex()
+    async with data_world() as world:
+        node = await node_with(world, 1, hub.url)
+        with pytest.raises(HubFailed, match="sent a file with another hash"):
+            await node.lend_hub_file(FILE, (), job=JOB)
+        assert not world.shelves[node.wire.me].lengths()
+
+
+async def test_a_redirect_is_followed_only_to_an_allowed_host(hub, tmp_path) -> None:
+    with serving(tmp_path) as front:
+        front.redirect = hub.url
+        async with data_world() as world:
+            with pytest.raises(HubFailed, match="--hub does not allow"):
+                await (await node_with(world, 1, front.url)).lend_hub_file(FILE, (), job=JOB)
+            assert not hub.requests
+            both = await node_with(world, 2, front.url, hub.url)
+            both.hub.hubs = both.hub.hubs[:1]
+            assert await both.lend_hub_file(FILE, (), job=JOB) == DATA
+
+
+def test_which_hosts_belong_to_hugging_face(monkeypatch) -> None:
+    """Only strings are compared here."""
+    monkeypatch.delenv("HF_ENDPOINT", raising=False)
+    (hub,) = allowed_hubs(())
+    assert hub.allows("https://cas-bridge.xethub.hf.co/a?b") and hub.allows("https://cdn-lfs.huggingface.co/a")
+    for url in ("http://cdn.hf.co/a", "https://nothf.co/", "https://hf.co.example/", "https://huggingface.co@example/"):
+        assert not hub.allows(url)
+    for urls in (["huggingface.co"], ["https://me:secret@example"], ["none", "https://example"]):
+        with pytest.raises(LocalError, match="hub: ") as refused:
+            allowed_hubs(urls)
+        assert "secret" not in str(refused.value)
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"repository": "../api"}, {"repository": "me/model?x="}, {"repository": "//example"}, {"revision": "main"},
+        {"path": "../../model.safetensors"}, {"path": "%2e%2e/model.safetensors"}, {"path": "model.bin"},
+    ],
+)  # fmt: skip
+def test_an_order_cannot_name_another_place(changes) -> None:
+    order = PredictOrder(program=FILE.cid, data=FILE.cid, batches=1, secret=bytes(32), hub=(FILE,))
+    assert decode_order(encode_order(order)).hub_bytes == len(DATA)
+    with pytest.raises(RemoteError, match="cannot be read"):
+        decode_order(encode_order(replace(order, hub=(replace(FILE, **changes),))))
+
+
+async def test_when_the_hub_fails_a_peer_that_lies_is_passed_over_for_an_honest_one(hub) -> None:
+    async with data_world() as world:
+        juror, worker = await node_with(world, 1, hub.url), await node_with(world, 2, hub.url)
+        liar = await world.node(3)
+        await worker.lend_hub_file(FILE, (), job=JOB)
+        liar.store._link(FILE.cid, await liar.store.put(noise(len(DATA), seed=2), until_ms=LATER_MS))
+        hub.status = 503
+        with pytest.raises(HubFailed, match=r"HTTP 503.*does not give it to us"):
+            await juror.lend_hub_file(FILE, [worker.wire.me], job=JOB)
+        for peer in worker, liar:
+            peer.grant(FILE.cid, {juror.wire.me}, job=JOB, until_ms=LATER_MS)
+        with pytest.raises(HubFailed, match="a peer sent a file with another hash"):
+            await juror.lend_hub_file(FILE, [liar.wire.me], job=JOB)
+        assert await juror.lend_hub_file(FILE, [liar.wire.me, worker.wire.me], job=JOB) == DATA
+
+
+async def test_no_more_is_downloaded_than_was_announced(hub) -> None:
+    async with data_world() as world:
+        node, buyer = await node_with(world, 1, hub.url), await world.node(2)
+        cid = await holding(buyer, noise(100), node.wire.me)
+        encoded = encode_order(PredictOrder(program=cid, data=cid, batches=1, secret=bytes(32), hub=(FILE,)))
+        with pytest.raises(RemoteError, match="bytes on a hub"):
+            await gather_order(node, JOB, encoded, [buyer.wire.me], most=MIB)
+        assert not hub.requests
+        order = await gather_order(node, JOB, encoded, [buyer.wire.me], most=len(DATA) + 100)
+        assert order.blobs[FILE.cid] == DATA
