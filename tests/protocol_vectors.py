@@ -1,7 +1,10 @@
 """The test vectors of each protocol version: what today's code encodes, and what was recorded."""
 
 import json
+from hashlib import sha256
 from pathlib import Path
+
+import msgspec
 
 from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.envelope.envelope import kind_of, seal
@@ -25,6 +28,21 @@ def released_vectors():
     """The sha256 of the vectors file of each protocol version that a release speaks."""
     releases = [json.loads(path.read_text()) for path in TESTS.glob("releases/*/release.json")]
     return {one["protocol_version"]: one["vectors_sha256"] for one in releases}
+
+
+def message_types_digest():
+    """Covers the fields of all messages with their types, bounds, allowed values and defaults."""
+
+    def described(value):
+        if isinstance(value, msgspec.Struct):
+            return {name: described(one) for name, one in msgspec.structs.asdict(value).items() if name != "cls"} | {
+                "is": type(value).__name__,
+                "values": [one.value for one in value.cls] if isinstance(value, msgspec.inspect.EnumType) else None,
+            }
+        return list(map(described, value)) if isinstance(value, tuple) else repr(value)
+
+    types = msgspec.inspect.multi_type_info([type(message) for message in (*MESSAGES, *INNER)])
+    return sha256(json.dumps(described(types)).encode()).hexdigest()
 
 
 def current_vectors():

@@ -177,7 +177,8 @@ def _ended(told: Chronicle) -> Explanation:
     cause = told.cause or "no reason was given"
     again = ("change the order, or submit it again",)
     if told.phase in (JobPhase.UNSOLD, JobPhase.FAILED) and any(one.ending == INCONCLUSIVE for one in told.paid):
-        why = f"it brought no result: {cause}; it cost {format_cyx(sum(one.cost for one in told.paid))} CYX"
+        cost = "its cost cannot be read" if told.cost is None else f"it cost {format_cyx(told.cost)} CYX"
+        why = f"it brought no result: {cause}; {cost}"
         return Explanation(why, advice=('submit it again with precision="float32", which has no inconclusive verdict',))
     match told.phase:
         case JobPhase.SETTLED if _talking(told):

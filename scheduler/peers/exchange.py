@@ -84,7 +84,7 @@ class PeerExchange:
         except CyxError as error:
             self.candidates.pop(peer, None)
             log.info("peer exchange failed", peer=base58(peer), cause=str(error))
-            if (theirs := await version_behind(error, wire.transport, wire.key, wire.genesis, peer)) is not None:
+            if self._may_warn and (theirs := await version_behind(error, wire.transport, wire.key, wire.genesis, peer)):
                 self._report_version(peer, theirs)
             return
         told = self._opened(peer, answer.message)
@@ -99,9 +99,13 @@ class PeerExchange:
         elif self.presence.kept is not None:
             self.presence.kept.met(peer, offer.addresses, offer.execution_class)
 
+    @property
+    def _may_warn(self) -> bool:
+        return trio.current_time() >= self._warned_at_s + VERSION_WARNING_INTERVAL_S
+
     def _report_version(self, peer: NodeId, theirs: int) -> None:
         tell = log.info
-        if trio.current_time() >= self._warned_at_s + VERSION_WARNING_INTERVAL_S:
+        if self._may_warn:
             tell, self._warned_at_s = log.warning, trio.current_time()
         versions = {"theirs": theirs, "ours": PROTOCOL_VERSION}
         tell("peer speaks another protocol version", peer=base58(peer), **versions, fix=upgrade_advice(theirs))

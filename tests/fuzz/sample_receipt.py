@@ -25,8 +25,9 @@ NETWORK = Network(GENESIS, b"P" * 32, NodeId(b"T" * 32))
 WHERE = (NETWORK.genesis, NETWORK.program)
 
 
-def _award() -> bytes:
+def _award(pool: bytes | None) -> bytes:
     announce = next(one for one in MESSAGES if isinstance(one, Announce))
+    announce = structs.replace(announce, pool=pool or announce.pool)
     job = job_id(KEY.node_id, announce.number)
     offer = next(one for one in MESSAGES if isinstance(one, Bid))
     bid = seal(WORKER, GENESIS, structs.replace(offer, job=job, price=1_000_000, work_ms=1_000, done=0))
@@ -39,9 +40,9 @@ def _award() -> bytes:
     return seal(KEY, GENESIS, award)
 
 
-def evidence(claim: ClaimFile) -> Evidence:
+def evidence(claim: ClaimFile, pool: bytes | None = None) -> Evidence:
     """What the parties signed."""
-    claimed = Evidence(_award(), codec.encode(claim))
+    claimed = Evidence(_award(pool), codec.encode(claim))
     contract = NEWEST.settle(NETWORK, claimed, draw=1, fault=False).contract
     assert contract.digest == sha256(claimed.file).digest()
     message = verdict_message(*WHERE, contract, Kind.RIGHT)
@@ -53,9 +54,9 @@ def evidence(claim: ClaimFile) -> Evidence:
     return replace(claimed, opinions=opinions, acceptance=seal(KEY, GENESIS, accepted))
 
 
-def receipt(claim: ClaimFile = CLAIM_FILE, **changes: Any) -> dict[str, Any]:
+def receipt(claim: ClaimFile = CLAIM_FILE, pool: bytes | None = None, **changes: Any) -> dict[str, Any]:
     """As the buyer signs it, or one in which the buyer lies."""
-    proofs = evidence(claim)
+    proofs = evidence(claim, pool)
     honest = {
         "version": NEWEST.version,
         "transactions": {"started": "5" * 88},

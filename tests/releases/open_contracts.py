@@ -1,14 +1,11 @@
 """Networks that were killed in the middle of a job: recorded with a release, and resumed with today's code.
 
-    PYTHONPATH=RELEASE/src:RELEASE/tests python tests/releases/open_contracts.py tests/releases/NAME
-
 The nodes are the real ones in the simulator's world, with LevelDB journals and a stored chain. Time is virtual, so the
 recorded deadlines never pass.
 """
 
 import json
 import shutil
-import sys
 import tarfile
 import tempfile
 from contextlib import ExitStack, asynccontextmanager, closing
@@ -83,7 +80,3 @@ def record(release):
         trio.run(_record, Path(live), Path(snapshots), clock=MockClock(autojump_threshold=0))
         with tarfile.open(release / ARCHIVE, "x:xz") as archive:
             archive.add(snapshots, ".")
-
-
-if __name__ == "__main__":
-    record(Path(sys.argv[1]))

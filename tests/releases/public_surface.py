@@ -1,7 +1,5 @@
 """What programs rely on: commands and flags, Python names, gateway routes and metrics, each with its properties.
 
-    python tests/releases/public_surface.py > tests/releases/NAME/surface.json
-
 An entry that belongs to another is named `OWNER > PART`.
 """
 
@@ -187,6 +185,6 @@ def breaking_changes(released, today):
     return found
 
 
-if __name__ == "__main__":
+def record(release):
     lines = (f" {json.dumps(name)}: {json.dumps(properties)}" for name, properties in sorted(Surface().items()))
-    sys.stdout.write("{\n" + ",\n".join(lines) + "\n}\n")
+    (release / "surface.json").write_text("{\n" + ",\n".join(lines) + "\n}\n")

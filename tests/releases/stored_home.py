@@ -4,13 +4,13 @@ A check has `what` it opens and one action: `run` (a command that ends), `serve`
 to the gateway). `gives` is the release's own output, apart from the keys in `without`. From the day in `until` on, the
 right outcome is a refusal that contains `then`.
 
-    python tests/releases/stored_home.py tests/releases/NAME    fills in `gives` where it is missing
+`stored.tar.gz` holds `home/` and the files that the checks name. The release wrote it with CYXNODE_HOME set to
+/proc/self/cwd/home. All keys in it were made for these tests and hold play money only.
 """
 
 import json
 import os
 import re
-import sys
 import tarfile
 import tempfile
 from contextlib import ExitStack, chdir, closing
@@ -137,7 +137,3 @@ def record(release):
         for check, now in outcomes(release, checks, Path(folder).resolve()):
             check.setdefault("gives", now)
     (release / "checks.json").write_text(json.dumps(checks, indent=1) + "\n")
-
-
-if __name__ == "__main__":
-    record(Path(sys.argv[1]).resolve())

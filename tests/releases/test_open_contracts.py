@@ -58,7 +58,7 @@ def test_an_open_contract_goes_on_after_the_upgrade(archive, moment, tmp_path):
     same = ("job", "worker", "status", "price_micro_cyx", "result")
     assert [result.receipt[name] for name in same] == [expected["receipt"][name] for name in same]
     found, paid = open_receipt(result.receipt), result.receipt["paid"]
-    assert result.receipt["version"] == NEWEST.version and found.award.rules.version < NEWEST.protocols[-1].version
+    assert (result.receipt["version"], result.receipt["precision"]) == (NEWEST.version, "float32")
     assert gains[found.contract.worker] == paid["worker"] == expected["receipt"]["paid"]["worker"]
     assert min(gain for node, gain in gains.items() if node != found.contract.requester) == 0, "nobody is slashed"
     assert gains[found.contract.requester] == -(paid["worker"] + paid["jurors"] + paid["treasury"])

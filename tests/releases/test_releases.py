@@ -8,6 +8,8 @@ import pytest
 
 from cyxnode.ledger.cluster.store import CHAIN_FORMAT
 from cyxnode.ledger.deployment.founding import program_elf
+from cyxnode.protocol.envelope.envelope import PROTOCOL_VERSION
+from protocol_vectors import message_types_digest
 from releases.public_surface import Surface, breaking_changes
 from releases.stored_home import outcomes, without_new_keys
 
@@ -42,6 +44,14 @@ def test_commands_python_names_routes_and_metrics_of_a_release_still_work(releas
 )
 def test_only_what_callers_notice_is_a_breaking_change(today, breaks):
     assert breaking_changes({"run": {}, "run > --n": {"default": 1, "max": 5}}, {"run": {}} | today) == breaks
+
+
+@each_release
+def test_other_message_types_come_with_a_higher_protocol_version(release):
+    """A wider bound or a new value changes no vector, and still makes the release reject today's messages."""
+    recorded = json.loads((release / "release.json").read_text())
+    same_types = message_types_digest() == recorded["message_types_sha256"]
+    assert same_types or recorded["protocol_version"] < PROTOCOL_VERSION, "raise PROTOCOL_VERSION"
 
 
 @each_release

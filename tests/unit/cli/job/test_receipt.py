@@ -9,7 +9,10 @@ from typing import Any
 import pytest
 
 from commands import in_process
+from cyxnode.protocol.contract.statements import pool_id
 from cyxnode.protocol.evidence.receipt import NEWEST
+from cyxnode.protocol.precision import guarantee
+from fuzz.sample_receipt import receipt
 
 FORGED: dict[str, Any] = {
     **dict.fromkeys((*NEWEST.fields, "digests", "signature"), ""),
@@ -38,6 +41,18 @@ def test_a_strangers_words_do_not_move_the_cursor(tmp_path: Path, field: str) ->
 def test_what_is_no_receipt_is_one_line(tmp_path: Path, change: dict[str, Any]) -> None:
     code, out = show(tmp_path, json.dumps(FORGED | change))
     assert code == 2 and out.startswith("error: receipt: is malformed")
+
+
+@pytest.mark.parametrize("pool", ["float32-large", "bf16", "bf16-large"])
+def test_verify_states_the_precision_and_its_guarantee(tmp_path, pool):
+    path, precision = tmp_path / "receipt.json", pool.removesuffix("-large")
+    path.write_text(json.dumps(receipt(pool=pool_id(pool))))
+    told = json.loads(in_process(tmp_path, "receipt", "verify", str(path), "--json").stdout)
+    assert (told["valid"], told["precision"], told["guarantee"]) == (True, precision, guarantee(precision))
+    printed = in_process(tmp_path, "receipt", "verify", str(path)).stdout
+    assert f"precision {precision}: {guarantee(precision)}" in printed
+    path.write_text(json.dumps(receipt(pool=pool_id(pool), precision="bf16" if precision == "float32" else "float32")))
+    assert "receipt.precision: does not follow" in in_process(tmp_path, "receipt", "verify", str(path)).stderr
 
 
 def test_a_field_has_one_meaning(tmp_path: Path) -> None:
