@@ -33,9 +33,10 @@ from ..program.edges import Edges, Sides, Watched
 from ..program.variants import Variant, variant_of
 from .batches import TrainingBatches, gather, upload
 from .layout import Layout, array_of, is_finite
-from .model import REFUSALS, Model, State, copies
+from .model import REFUSALS, Model, State
 from .optimizer import Optimizer, Recipe
 from .order import CheckedOrder
+from .packing import copies
 
 
 @dataclass(frozen=True, slots=True)

@@ -27,6 +27,7 @@ from ..device.transfers import byte_view
 from ..kernels.registry import kernels_for
 from ..limits import PIECE_MAX_BYTES
 from .model import State
+from .packing import joined_bytes
 
 MOMENTS = Part.MOMENTS, Part.SQUARES
 _UNJOINED_MAX = 4  # so few buffers are not worth the launch that joins them
@@ -85,10 +86,10 @@ class Layout:
         return table if table and next(iter(table.values()))._base is flat else self.split(part, flat)
 
     def flat(self, state: State, part: Part) -> Tensor:
-        """One part as a flat tensor on the device. Buffers have mixed types, so they are copied together as bytes."""
+        """One part as a flat tensor on the device. Buffers have mixed types, so theirs is a tensor of bytes."""
         if part is not Part.BUFFERS or not self._examples[part]:
             return self.join(state, part)
-        return torch.cat([byte_view(state[name]) for name in self._examples[part]])
+        return joined_bytes([state[name] for name in self._examples[part]])
 
     def pieces(self, state: State, part: Part) -> Iterator[memoryview]:
         """The bytes of one part, a few MiB at a time. On the CPU they are views of the state."""

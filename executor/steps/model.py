@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 
 import torch
 from torch import Tensor
@@ -12,6 +12,7 @@ from ..program.calls import Calls
 from ..program.check import Program
 from ..program.draws import Draws
 from ..program.edges import Edges
+from .packing import copies, packed_copies
 
 State = Mapping[str, Tensor]
 """Named tensors: weights `w.*`, first moments `m.*`, second moments `v.*`, buffers `b.*`, gradients `g.*`."""
@@ -79,7 +80,7 @@ class Model:
 
     def _buffers_of(self, state: State) -> dict[str, Tensor]:
         """Copies, because graphs write to their buffers."""
-        return dict(zip(self.buffers, copies([state[f"b.{name}"] for name in self.buffers]), strict=True))
+        return dict(zip(self.buffers, packed_copies([state[f"b.{name}"] for name in self.buffers]), strict=True))
 
     @torch.no_grad()
     def evaluate(self, state: State, batch: Mapping[str, Tensor], draws: Draws) -> dict[str, Tensor]:
@@ -87,12 +88,3 @@ class Model:
         tensors = {name: state[f"w.{name}"] for name in self.names}
         tensors |= self._buffers_of(state)
         return self._evaluation.run(tensors | self._fixed, batch, draws)
-
-
-def copies(tensors: Sequence[Tensor]) -> list[Tensor]:
-    """Contiguous copies, in one launch per dtype."""
-    found = [torch.empty_like(tensor, memory_format=torch.contiguous_format) for tensor in tensors]
-    for dtype in dict.fromkeys(tensor.dtype for tensor in tensors):
-        targets, sources = ([one for one in side if one.dtype == dtype] for side in (found, tensors))
-        torch._foreach_copy_(targets, sources)
-    return found

@@ -24,6 +24,7 @@ def benchmark(monkeypatch):
     ("model", "precision"),
     [
         ("mlp", "float32"),
+        ("cnn", "float32"),
         ("mlp", "bf16"),
         pytest.param("resnet18", "float32", marks=LONG),
         pytest.param("gpt", "bf16", marks=LONG),

@@ -11,7 +11,7 @@ from cyxnode.executor.device import readback, transfers
 from cyxnode.executor.judging.juror import Verdict, judge_claim
 from cyxnode.executor.kernels import registry
 from cyxnode.executor.predicting.work import PredictionWork
-from cyxnode.executor.steps import layout, recorder
+from cyxnode.executor.steps import layout, packing, recorder
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.events import EpochDone, Leaves, Progress
 from cyxnode.executor.steps.order import check_order
@@ -164,3 +164,35 @@ def test_predictions_are_those_of_the_cpu_and_do_not_wait_for_each_batch(device)
     done = result_of(work.work())
     assert done == result_of(PredictionWork(order, CPU).work())
     assert done.units == 101 and standin.COUNTS["syncs"] <= 10
+
+
+@pytest.mark.parametrize(("floats", "launches"), [(4, 1), (3, 3)])  # after three floats an int64 would be misaligned
+@on_standin
+def test_packed_copies_are_independent_tensors_with_the_same_bytes(device, floats, launches):
+    values = [torch.rand(floats), torch.tensor(7), torch.rand(2, 2)]
+    sources = [value.to(device) for value in values]
+    standin.reset_counts()
+    found = packing.packed_copies(sources)
+    joined = packing.joined_bytes(found)
+    assert standin.COUNTS["launches"] == launches
+    assert joined.cpu().numpy().tobytes() == b"".join(value.numpy().tobytes() for value in values)
+    version = found[0]._version
+    found[1].add_(1)
+    assert (found[0]._version, int(found[1]), int(sources[1])) == (version, 8, 7)
+
+
+class Poisoned(Computation):
+    """Only a running mean is not finite, from step 5 on."""
+
+    def attempt(self, state, step, edges=None):
+        attempt = super().attempt(state, step, edges)
+        if step >= 5:
+            attempt.tensors["b.1.running_mean"][2:3].fill_(float("nan"))
+        return attempt
+
+
+@on_standin
+def test_a_buffer_that_is_not_finite_ends_the_job(device):
+    for place in (CPU, device):
+        outcome = result_of(Trainer(Poisoned(small_order(), place), bytes_max=1 << 24).train())
+        assert (outcome.step, outcome.fault) == (5, True) and "the state after step 5" in outcome.reason
