@@ -178,10 +178,13 @@ def split(columns: Columns, held_out: float = HELD_OUT, seed: int = _SPLIT_SEED)
 def check_finite(columns: Columns, names: Iterable[str] | None = None) -> None:
     """Raises LocalError for the first number that is missing or infinite."""
     for name in columns if names is None else names:
-        array = countable(columns[name])
-        if array.dtype.kind not in "fc" or all(np.isfinite(array[piece]).all() for piece in in_pieces(array)):
+        array = columns[name]
+        if not array.size or countable(array[:1]).dtype.kind not in "fc":
             continue
-        bad = np.flatnonzero(~np.isfinite(array.reshape(columns.rows, -1)).all(axis=1))
+        pieces = (np.isfinite(countable(array[piece])) for piece in in_pieces(array))  # never all of it in memory
+        bad = np.flatnonzero(~np.concatenate([piece.reshape(len(piece), -1).all(axis=1) for piece in pieces]))
+        if not len(bad):
+            continue
         more = f" (and {len(bad) - 1} more)" if len(bad) > 1 else ""
         message = f"column {name!r} has no number in {columns.place(int(bad[0]))}{more}"
         raise columns.refusal(message, "fill it, or leave the example or the column out")

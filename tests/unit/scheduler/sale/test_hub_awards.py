@@ -1,0 +1,45 @@
+"""A hub that fails is nobody's cheating; an announce that misstates what comes from a hub is the buyer's."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+from msgspec.structs import replace
+
+from cyxnode.protocol.hub import HubFile, HubTensor
+from cyxnode.protocol.order import decode_order, encode_order, order_hash
+from cyxnode.protocol.ports.hub import HubFailed
+from cyxnode.scheduler.chronicle.facts import Declined
+from cyxnode.scheduler.sale.buyer import Unsold
+from sale_world import FEE, ORDER, announce, sale, world
+
+FILE = HubFile(
+    repository="me/model", revision="c0" * 20, path="model.safetensors", sha256=bytes(32), size=5_000_000,
+    tensors=(HubTensor(0, "float32", 8),),
+)  # fmt: skip
+WITH_HUB = encode_order(replace(decode_order(ORDER), hub=(FILE,)))
+
+
+@pytest.mark.parametrize(
+    ("hub_mb", "stalls", "said", "blamed"),
+    [
+        (5, False, "answers HTTP 503", False),
+        (5, True, "did not come from the hub", False),
+        (0, False, "not as announced", True),
+        (6, False, "not as announced", True),  # it would lower the jurors' fee
+    ],
+)
+async def test_who_is_blamed(hub_mb, stalls, said, blamed, autojump_clock) -> None:
+    async def lend_hub_file(*arguments, **named):
+        if stalls:
+            await trio.sleep_forever()
+        raise HubFailed("the hub answers HTTP 503")
+
+    async with world() as made:
+        seller, buying = await made.seller(), await made.buyer()
+        seller.data.lend_hub_file = lend_hub_file
+        told = announce(spec_hash=order_hash(WITH_HUB), data_mb=7, judged_mb=7, hub_mb=hub_mb, fee=2 * FEE)
+        one, news = sale(buying, told, WITH_HUB)
+        assert isinstance(await one.run(), Unsold) and not made.chain.program.contracts
+        assert any(said in fact.hint for _, fact in news if isinstance(fact, Declined))
+        assert bool(seller.shop.ignored["train"].left_s(buying.party.me, seller.shop.now_ms())) == blamed
