@@ -119,6 +119,9 @@ class Dithered(Shaken):  # type: ignore[no-untyped-call]
         rounds = func is torch.ops.aten._to_copy.default and (kwargs or {}).get("dtype") == torch.bfloat16
         if rounds and args[0].dtype == torch.float32:
             return _dithered(args[0], self._before_cast)
+        if func.overloadpacket.__name__ in ("native_batch_norm", "cudnn_batch_norm"):
+            # they write to the running statistics, which their schemas do not say: copies would lose the update
+            return func(*map(self._move, args[:3]), *args[3:], **(kwargs or {}))
         return super().__torch_dispatch__(func, types, args, kwargs)
 
     def _move(self, value: object) -> object:
