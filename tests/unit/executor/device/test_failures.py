@@ -1,0 +1,78 @@
+"""A device's failure is the node's; only a CPU shows that an order is at fault."""
+
+from __future__ import annotations
+
+import pytest
+import torch
+from torch import nn
+
+import standin
+from cyxnode.executor.device.failures import at_fault, failures_named
+from cyxnode.executor.judging.rule import attempt_gradient
+from cyxnode.executor.steps.computation import Computation
+from cyxnode.executor.training.work import TrainingWork
+from cyxnode.protocol.errors import DeviceFailed, OrderAtFault
+from standin_process import on_standin
+from training_orders import CPU, HELD_OUT, TRAIN, posted, result_of, small_order
+
+ASSERT = "CUDA error: device-side assert triggered"
+OF_THE_NODE = [
+    RuntimeError("CUDA error: CUBLAS_STATUS_ALLOC_FAILED when calling `cublasCreate(handle)`"),
+    RuntimeError("cuDNN error: CUDNN_STATUS_INTERNAL_ERROR"),
+    RuntimeError("cusolver error: CUSOLVER_STATUS_INTERNAL_ERROR"),
+    RuntimeError("NCCL error in: ProcessGroupNCCL.cpp:1970, unhandled system error"),
+    RuntimeError("Found no NVIDIA driver on your system."),
+    RuntimeError("upsample_bilinear2d_backward_out_cuda does not have a deterministic implementation"),
+    RuntimeError("DefaultCPUAllocator: can't allocate memory"),
+    RuntimeError("could not create a primitive"),
+    RuntimeError(ASSERT),
+    torch.OutOfMemoryError("any text"),
+    torch.AcceleratorError("any text"),
+    MemoryError(),
+]
+
+
+@pytest.mark.parametrize("error", OF_THE_NODE, ids=repr)
+def test_errors_of_drivers_libraries_and_memory_are_the_nodes_wherever_they_surface(error):
+    assert type(at_fault(error, "step 1", CPU)) is DeviceFailed
+    with pytest.raises(DeviceFailed), failures_named():
+        raise error
+
+
+def test_an_unknown_error_is_the_orders_on_a_cpu_only():
+    error = RuntimeError("GET was unable to find an engine to execute this computation")
+    assert type(at_fault(error, "step 1", torch.device("cuda"))) is DeviceFailed
+    assert type(at_fault(IndexError("index out of range in self"), "step 1", CPU)) is OrderAtFault
+
+
+@pytest.mark.parametrize("launches", [2, 9, 20])
+@pytest.mark.parametrize("message", ["cuDNN error: CUDNN_STATUS_INTERNAL_ERROR", "a message that nobody foresaw"])
+@on_standin
+def test_a_juror_whose_gpu_fails_does_not_conclude_that_nobody_can_do_the_step(device, message, launches):
+    compute = Computation(small_order(), device)
+    standin.SETTINGS.failure, standin.SETTINGS.failure_after = message, launches
+    with pytest.raises(DeviceFailed, match=message):
+        attempt_gradient(compute, compute.first, 0)
+
+
+class Lookup(nn.Module):
+    """Computes an index from its input, so no check of the data finds a bad one."""
+
+    def __init__(self):
+        super().__init__()
+        self.table = nn.Embedding(4, 3)
+
+    def forward(self, x):
+        return self.table(x.flatten(1)[:, 0].long())
+
+
+@on_standin
+def test_the_cpu_tells_an_orders_bad_index_from_a_failure_of_the_gpu(device):
+    sound, bad = posted(make=Lookup), TRAIN["x"] + 100
+    work = TrainingWork(sound, device)
+    standin.SETTINGS.failure, standin.SETTINGS.failure_after = ASSERT, 3
+    with pytest.raises(DeviceFailed, match="device-side assert"):
+        result_of(work.attempt())
+    work = TrainingWork(posted(make=Lookup, train=type(TRAIN)({**TRAIN, "x": bad}), validation=HELD_OUT), device)
+    standin.SETTINGS.failure, standin.SETTINGS.failure_after = ASSERT, 3
+    assert "step 0 cannot be computed: index out of range" in result_of(work.attempt()).objection
