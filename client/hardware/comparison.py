@@ -18,7 +18,7 @@ from ...executor.steps.model import State
 from ...executor.steps.order import CheckedOrder, check_order
 from ...protocol.units import Precision
 from .driving import result_of
-from .models import MODELS, fixed_order
+from .models import MODELS, STEPS, fixed_order
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,11 +38,13 @@ def compare_with_cpu(device: torch.device, precision: Precision) -> Iterator[Com
     for name in MODELS:
         checked = check_order(*fixed_order(name, precision))
         for worker, juror in ((device, CPU), (CPU, device)):
-            yield Comparison(name, precision, worker.type, juror.type, *judge_all_steps(checked, worker, juror))
+            yield Comparison(name, precision, worker.type, juror.type, *judge_steps(checked, worker, juror))
 
 
-def judge_all_steps(checked: CheckedOrder, worker: torch.device, juror: torch.device) -> tuple[float, str]:
-    """The largest excess, and why the first step that was not accepted was not."""
+def judge_steps(
+    checked: CheckedOrder, worker: torch.device, juror: torch.device, count: int = STEPS
+) -> tuple[float, str]:
+    """Over the first `count` steps: the largest excess, and the reason against the first step that has one."""
     working, judging = Computation(checked, worker), Computation(checked, juror)
 
     def with_sides(state: State, step: int) -> Generator[None, None, Computation]:
@@ -50,7 +52,7 @@ def judge_all_steps(checked: CheckedOrder, worker: torch.device, juror: torch.de
         return judging.taking(working.sides(state, step))
 
     state, worst = working.first, 0.0
-    for step in range(checked.order.first_step, checked.order.steps):
+    for step in range(count):
         after = working.update(state, working.gradient(state, step), step)
         shown_before, shown_after = ({name: one.to(juror) for name, one in each.items()} for each in (state, after))
         gradient = attempt_gradient(judging, shown_before, step)

@@ -6,7 +6,7 @@ import pytest
 
 import standin
 from cyxnode.client.hardware import throughput
-from cyxnode.client.hardware.comparison import compare_with_cpu, judge_all_steps
+from cyxnode.client.hardware.comparison import compare_with_cpu, judge_steps
 from cyxnode.client.hardware.models import fixed_order
 from cyxnode.executor.steps.order import check_order, work_mflop
 from cyxnode.executor.training import trial
@@ -43,5 +43,5 @@ def test_a_gpu_with_the_rounding_of_tf32_is_found_out_as_worker_and_as_juror(dev
     standin.SETTINGS.rounding = 5e-4
     checked = check_order(*fixed_order("transformer", "float32"))
     for worker, juror in ((device, CPU), (CPU, device)):
-        excess, problem = judge_all_steps(checked, worker, juror)
+        excess, problem = judge_steps(checked, worker, juror)
         assert excess > 1 and "step 0" in problem
