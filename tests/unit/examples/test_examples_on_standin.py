@@ -1,0 +1,69 @@
+"""Every example passes the trial on the stand-in GPU, trains there, and is accepted by a CPU juror."""
+
+from __future__ import annotations
+
+import runpy
+import sys
+from pathlib import Path
+
+import pytest
+import torch
+
+import standin
+from cyxnode.client.hardware.comparison import judge_steps
+from cyxnode.client.jobs.job import prepare
+from cyxnode.client.jobs.job_file import read_job
+from cyxnode.executor.data.tensors import write_tensors
+from cyxnode.executor.predicting.work import PredictionWork
+from cyxnode.executor.steps.layout import array_of
+from cyxnode.executor.steps.order import check_order
+from cyxnode.executor.training.work import TrainingWork
+from cyxnode.protocol.order import encode_order
+from cyxnode.protocol.ports.compute import Order
+from predict_orders import asked, assert_outputs, posted
+from standin_process import on_standin
+from training_orders import CPU, result_of
+
+EXAMPLES = Path(__file__).parents[3] / "examples"
+SOURCES = {path.stem: path.read_text() for path in sorted(EXAMPLES.glob("*.py"))}
+FROM_HUB = [name for name, source in SOURCES.items() if "from_pretrained" in source]
+SMALL = [name for name in SOURCES if name not in (*FROM_HUB, "predict_pictures")]
+
+
+def order_of_example(name):
+    prepared = prepare(read_job(EXAMPLES / f"{name}.py")[0])
+    return Order(encode_order(prepared.order), prepared.blobs), check_order(prepared.order, prepared.blobs)
+
+
+@pytest.mark.parametrize("name", SMALL)
+@on_standin
+def test_an_example_runs_on_a_gpu(device, monkeypatch, tmp_path, name):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.delitem(sys.modules, "digits", raising=False)
+    if name == "going_on":
+        weights = read_job(EXAMPLES / "digits.py")[0].model.state_dict()
+        Path("digits.safetensors").write_bytes(write_tensors({key: array_of(one) for key, one in weights.items()}))
+    order, checked = order_of_example(name)
+    standin.SETTINGS.rounding = 1e-7
+    work = TrainingWork(order, device)
+    assert result_of(work.attempt(deadline=0.0)).objection == ""
+    done = result_of(work.repeat(3))
+    assert (done.units, done.fault) == (3, False)
+    assert judge_steps(checked, device, CPU, 2)[1] == ""
+
+
+@pytest.mark.long
+@on_standin
+def test_the_lora_example_trains_on_a_gpu(device):
+    done = result_of(TrainingWork(order_of_example("lora")[0], device).repeat(2))
+    assert (done.units, done.fault) == (2, False) and standin.LAUNCHES["mm"]
+
+
+@on_standin
+def test_the_model_of_predict_pictures_predicts_on_a_gpu(device):
+    shapes = runpy.run_path(str(EXAMPLES / "shapes.py"))
+    wish, wanted = asked(shapes["model"], torch.rand(9, 3, shapes["SIDE"], shapes["SIDE"]))
+    work = PredictionWork(posted(wish), device)
+    assert result_of(work.attempt()).objection == ""
+    assert_outputs(result_of(work.work()).result, wanted)
+    assert standin.LAUNCHES["convolution"]
