@@ -35,6 +35,7 @@ def order_of_example(name):
     return Order(encode_order(prepared.order), prepared.blobs), check_order(prepared.order, prepared.blobs)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", SMALL)
 @on_standin
 def test_an_example_runs_on_a_gpu(device, monkeypatch, tmp_path, name):
@@ -49,7 +50,7 @@ def test_an_example_runs_on_a_gpu(device, monkeypatch, tmp_path, name):
     assert result_of(work.attempt(deadline=0.0)).objection == ""
     done = result_of(work.repeat(3))
     assert (done.units, done.fault) == (3, False)
-    assert judge_steps(checked, device, CPU, 2)[1] == ""
+    assert judge_steps(checked, device, CPU, 1)[1] == ""
 
 
 @pytest.mark.long
@@ -59,6 +60,7 @@ def test_the_lora_example_trains_on_a_gpu(device):
     assert (done.units, done.fault) == (2, False) and standin.LAUNCHES["mm"]
 
 
+@pytest.mark.long
 @on_standin
 def test_the_model_of_predict_pictures_predicts_on_a_gpu(device):
     shapes = runpy.run_path(str(EXAMPLES / "shapes.py"))

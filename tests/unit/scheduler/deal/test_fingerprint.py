@@ -34,8 +34,7 @@ async def test_a_replay_that_fails_on_other_hardware_says_so(autojump_clock, fin
         world.kill("worker")
         machine.fingerprint, machine.lies = fingerprint, Lies(frozenset({3}))
         back = await world.restart("worker")
-        while contract.job not in back.worker.works:
-            await trio.sleep(0.1)
+        await trio.sleep(10)  # it has read its contracts from the chain
         case = back.cases.of(contract.job)
         assert case.fingerprint == b"old GPU"
         with pytest.raises(LocalError, match=said):
