@@ -14,7 +14,7 @@ PYTEST = $(BIN)/python -m pytest -n $(JOBS) --dist loadfile --no-loadscope-reord
 # Networks of processes are played here: each would compile everything anew.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup demo test test-long check static formatted linted typed layered program-rebuilt format bench sim-soak program \
+.PHONY: help setup demo test test-long check static formatted linted typed layered program-rebuilt format bench gpu sim-soak program \
 	mutate-program fuzz clean distclean
 
 help:
@@ -25,6 +25,7 @@ help:
 	@echo 'make check      format, lint, types, import contracts, program rebuild, tests; CI also runs the long ones'
 	@echo 'make format     rewrite the code in the checked format'
 	@echo 'make bench      run every script of benchmarks/'
+	@echo 'make gpu        check kernels, sandbox, repeatability, judging and speed on the GPU of this machine; writes build/gpu-report.md'
 	@echo 'make sim-soak   play seeds without end until one fails (SOAK="--peers 50 --faults harsh" changes the world)'
 	@echo 'make fuzz       look for bytes of strangers that break a decoder, or an operation of programs (FUZZ_SECONDS=60 for each TARGETS="message dns")'
 	@echo 'make program    rebuild the program on the chain'
@@ -85,6 +86,9 @@ format: $(READY)
 bench: $(READY)
 	@set -e; for script in benchmarks/*.py; do \
 		test -e "$$script" || continue; echo "== $$script"; $(BIN)/python "$$script"; done
+
+gpu: $(READY)
+	@$(BIN)/python scripts/check_gpu.py $(ARGS)
 
 # A new range of seeds every time: what was held yesterday says nothing new.
 SOAK ?= --faults default --haste 3 --cheaters 25%
