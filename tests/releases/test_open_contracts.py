@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 import trio
 from solders.pubkey import Pubkey
+from structlog.testing import capture_logs
 from trio.testing import MockClock
 
 from cyxnode.ledger.contracts.layout import LOCAL_PROGRAM_ID
@@ -51,8 +52,10 @@ def test_an_open_contract_goes_on_after_the_upgrade(archive, moment, tmp_path):
     expected, clock = json.loads((tmp_path / "expected.json").read_text()), MockClock(autojump_threshold=0)
     clock.jump(float((tmp_path / moment / "time_s").read_text()) + 20)
 
-    result, gains = trio.run(resume, tmp_path / moment, clock=clock)
+    with capture_logs() as logs:
+        result, gains = trio.run(resume, tmp_path / moment, clock=clock)
 
+    assert [one for one in logs if "protocol version" in str(one)] == [], "nothing stored is sent in its old envelope"
     assert (result.phase, result.result.hex()) == (JobPhase.SETTLED, expected["result"])
     assert verify_receipt(result.receipt)
     same = ("job", "worker", "status", "price_micro_cyx", "result")
