@@ -20,7 +20,7 @@ from ...protocol.ports.compute import Finding, Order
 from ..data.examples import Bring
 from ..data.tensors import Array, write_tensors
 from ..device.description import CPU
-from ..judging.outputs import judge_outputs, outputs_can_be_judged
+from ..judging.outputs import batch_can_be_judged, judge_batch
 from ..judging.rule import GRAVE
 from ..judging.rule import Finding as Compared
 from ..judging.shaking import REPETITIONS, failures
@@ -41,16 +41,20 @@ def judge(order: Order, case: Case, bring: Bring | None = None, device: torch.de
     except RemoteError as error:
         return _false(case, case.objected or case.units, str(error), math.inf)
     juror = _Juror(predictions, outputs, secrets.randbits(60))
-    clear = 0
+    clear, grey = 0, None
     for unit in _looked_at(case):
         found = yield from juror.look(unit)
         if found.false:
             return _false(case, unit, f"unit {unit}: {found.reason} ({found.excess:.3g} times the limit)", found.excess)
+        if found.inconclusive and grey is None:  # the others are still checked: a false one decides
+            grey = Finding(Kind.INCONCLUSIVE, unit, f"unit {unit}: {found.reason} ({found.excess:.3g} times the limit)")
         clear += not found.unclear
         if clear == min(case.count, case.units):
             break
     if case.fault and case.objected in (0, case.units) and not (yield from juror.fails(case.units + 1)):
         return _false(case, case.units, "the next batch does not fail, and the order is not at fault", 0)
+    if grey is not None:
+        return grey
     if clear or (not case.objected and (yield from juror.begins_clear())):
         return Finding(Kind.RIGHT, 0, "")
     return Finding(None, case.objected, "rounding decides about it")
@@ -99,7 +103,8 @@ class _Juror:
         except OrderAtFault:
             failed = yield from failures(attempt, self._seed)
             return Compared(math.inf, "nobody can compute this batch", unclear=failed < REPETITIONS)
-        return (yield from judge_outputs(attempt, place(self._outputs[rows], own.device), own, self._seed))
+        shown = place(self._outputs[rows], own.device)
+        return (yield from judge_batch(self._predictions, self._before + unit, shown, own, self._seed))
 
     def fails(self, unit: int) -> Generator[None, None, bool]:
         """Whether a unit cannot be computed here either, if need be with other rounding."""
@@ -116,4 +121,4 @@ class _Juror:
             own = attempt()
         except OrderAtFault:
             return False
-        return (yield from outputs_can_be_judged(attempt, own, self._seed))
+        return (yield from batch_can_be_judged(self._predictions, self._before + 1, own, self._seed))

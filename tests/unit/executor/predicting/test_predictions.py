@@ -89,6 +89,20 @@ def test_other_outputs_are_false(spoil: Spoil) -> None:
     assert found.kind is Kind.FALSE and found.unit and found.reason
 
 
+def test_bf16_outputs_are_right_inconclusive_or_false() -> None:
+    torch.manual_seed(0)
+    module = nn.Sequential(nn.Linear(6, 32), nn.GELU(), nn.Linear(32, 8))
+    order = posted(PredictJob(model=module, data=torch.randn(16, 6), batch_size=8, precision="bf16").wish(Terms()))
+
+    def verdict(*factors: float) -> Kind | None:
+        return judged(worked(order, lambda batch, found: found * factors[batch])[1], order).kind
+
+    assert result_of(PredictionWork(order, CPU).attempt()).objection == ""
+    assert verdict(1.001, 1.001) is Kind.RIGHT  # false in float32
+    assert verdict(1, 1.015) is Kind.INCONCLUSIVE
+    assert verdict(1.015, 2) is verdict(2, 1.015) is Kind.FALSE
+
+
 def test_a_file_that_is_not_what_was_claimed_is_false() -> None:
     done, other = worked()[1], worked(spoil=lambda batch, found: found + 1)[1]
     short = write_tensors({OUTPUTS: WANTED.numpy()[1:]})
