@@ -11,6 +11,7 @@ from ..protocol.messages.presence import ModelOffer
 from ..protocol.order import ProgramOrder, decode_order
 from ..protocol.ports.compute import Finding, Models, Order, Show, WorkSession
 from ..protocol.slots import DeviceSlot
+from ..protocol.units import Buffer
 from .answers.compute import AnswerCompute
 from .worker.runner import ProcessRunner
 
@@ -44,7 +45,7 @@ class NodeCompute:
     def work(self, order: Order) -> AbstractAsyncContextManager[WorkSession]:
         return self._runner.work(order) if self._is_program(order) else self._answering().work(order)
 
-    async def judge(self, order: Order, claim: ClaimFile, result: bytes, contract: Contract, show: Show) -> Finding:
+    async def judge(self, order: Order, claim: ClaimFile, result: Buffer, contract: Contract, show: Show) -> Finding:
         judging = self._runner if self._is_program(order) else self._answering()
         return await judging.judge(order, claim, result, contract, show)
 

@@ -94,4 +94,3 @@ ELEMENTS_MAX = 1 << 39  # of one tensor, views included
 ACTIVATION_MAX_BYTES = 1 << 46  # of all results of one pass together
 OPERATIONS_MAX = 1 << 56  # multiplications and additions of one pass
 REPLACED_MAX = 16  # further draws, for steps that rounding decides
-STATES_KEPT_BYTES = 1024**3  # of a training, in its worker: any other state is made again from the nearest one

@@ -17,6 +17,7 @@ from msgspec import Meta
 
 from .errors import RemoteError
 from .limits.deal import PROOF_MAX
+from .units import Buffer
 
 HASH_BYTES = 32
 Hash = Annotated[bytes, Meta(min_length=HASH_BYTES, max_length=HASH_BYTES)]
@@ -103,9 +104,12 @@ def check_proof(root: bytes, count: int, index: int, leaf: bytes, proof: Sequenc
 
 @dataclass(frozen=True, slots=True)
 class ShownState:
-    """What a worker shows of a state: some of its parts, and how they hang together with what it claimed."""
+    """What a worker shows of a state: some of its parts, and how they hang together with what it claimed.
 
-    parts: Mapping[Part, bytes]
+    Where slices were asked for, each part is their opening (`evidence/slices.py`), which `check` knows nothing of.
+    """
+
+    parts: Mapping[Part, Buffer]
     hashes: PartHashes
     proof: Annotated[tuple[Hash, ...], Meta(max_length=PROOF_MAX)]  # empty for a state between two leaves
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from functools import lru_cache
-from typing import Annotated, Literal, NewType
+from typing import TYPE_CHECKING, Annotated, Literal, NewType
 
 from msgspec import Meta
 
@@ -22,6 +22,10 @@ MicroCyx = NewType("MicroCyx", int)
 Lamports = NewType("Lamports", int)
 JobKind = Literal["train", "predict", "infer", "converse"]
 Precision = Literal["float32", "bf16"]  # of a training or of predictions: see `protocol/precision.py`
+if TYPE_CHECKING:
+    Buffer = bytes | memoryview  # what may be large is a view of a mapped file
+else:
+    Buffer = bytes  # msgspec encodes both, and takes no union of them
 
 _ALPHABET = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"
 

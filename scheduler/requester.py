@@ -50,7 +50,7 @@ from .wire.party import Party
 from .wire.supervision import plain_nursery, supervised
 
 
-async def _keep_nothing(result: bytes) -> None:
+async def _keep_nothing(result: bytes | memoryview) -> None:
     """For callers that take the result from what `submit` returns."""
 
 

@@ -59,6 +59,7 @@ class Blobs:
 
     async def put(self, source: bytes, *, until_ms: int) -> str:
         await trio.lowlevel.checkpoint()
+        source = source if isinstance(source, bytes) else b"".join(source)
         cid = cid_of(source)
         self.held[cid] = source
         return cid
@@ -84,6 +85,13 @@ class Blobs:
         if cid not in self.held:
             raise PeerUnreachable(f"nobody gives {cid}")
         return self.held[cid]
+
+    view = fetch
+
+    async def spool(self, size, fill):
+        data = bytearray()
+        await fill(data.extend)
+        return memoryview(data)
 
     async def lend(
         self, cid: str, sources: Sequence[NodeId], *, job: JobId, most_bytes: int, again: bool = False

@@ -99,7 +99,7 @@ class Work:
     def stop(self) -> None:
         self.inner.stop()
 
-    async def show(self, leaf: int, part: Part) -> ShownState:
+    async def show(self, leaf: int, part: Part, slices: bytes = b"") -> ShownState:
         await trio.lowlevel.checkpoint()
         found: ShownState = result_of(self.inner.show(leaf, part))
         return found

@@ -289,7 +289,12 @@ async def _open_compute(options: NodeOptions) -> AsyncIterator[tuple[Compute, Mo
 
     arithmetic, memory_bytes = _arithmetic(options), options.memory and options.memory * MICRO
     async with open_runner(
-        sandbox=options.sandbox, device=options.device, arithmetic=arithmetic, warm=0, memory_bytes=memory_bytes
+        sandbox=options.sandbox,
+        device=options.device,
+        arithmetic=arithmetic,
+        warm=0,
+        memory_bytes=memory_bytes,
+        scratch=options.profile.identity()[1] / "scratch",
     ) as runner:
         if runner.slot.kind == "cuda":
             await runner.hold()  # CUDA starts more slowly than a buyer waits for a trial

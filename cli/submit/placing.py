@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from .render import JobView
 
     MakeWish = Callable[[BuyerService], Awaitable[Wish]]
-    Measure = Callable[[bytes], Mapping[str, float]]
+    Measure = Callable[[bytes | memoryview], Mapping[str, float]]
 
 WITHOUT_RESULT = 7
 

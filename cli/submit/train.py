@@ -90,7 +90,7 @@ def submit_train(job: Path, options: TrainOptions) -> int:
         await trio.lowlevel.checkpoint()
         return wish
 
-    def measure(weights: bytes) -> Mapping[str, float]:
+    def measure(weights: bytes | memoryview) -> Mapping[str, float]:
         from ...client.training.measuring import measured_whole
 
         return measured_whole(prepared, weights)

@@ -41,13 +41,13 @@ def check_room(folder: Path, needed_bytes: int) -> None:
         raise LocalError(said, field="output", fix="make room, or choose another")
 
 
-def saver(folder: Path) -> Callable[[bytes], Awaitable[None]]:
+def saver(folder: Path) -> Callable[[bytes | memoryview], Awaitable[None]]:
     """Puts a result into `folder` before anything is signed for it. LocalError when that is impossible."""
 
-    async def save(result: bytes) -> None:
+    async def save(result: bytes | memoryview) -> None:
         with _told(folder):
             await trio.Path(folder).mkdir(parents=True, exist_ok=True)
-            await trio.Path(_held(folder, result)).write_bytes(result)
+            await trio.to_thread.run_sync(lambda: _held(folder, result).write_bytes(result))
 
     return save
 
@@ -80,7 +80,7 @@ def _write_json(path: Path, value: Any) -> None:
     path.write_bytes(json.dumps(value, indent=1, ensure_ascii=False).encode())
 
 
-def _held(folder: Path, result: bytes) -> Path:
+def _held(folder: Path, result: bytes | memoryview) -> Path:
     """Where a result lies until its job has ended: no second copy need fit on the disk."""
     return folder / f"{sha256(result).hexdigest()[:16]}.result"
 
@@ -104,7 +104,7 @@ def replies_of(result: JobResult) -> list[dict[str, Any]]:
             "tokens_generated": len(reply.tokens) // 4,
             "stop_reason": reply.stop_reason,
         }
-        for reply in open_replies(result.result)
+        for reply in open_replies(bytes(result.result))
     ]
 
 

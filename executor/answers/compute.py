@@ -17,6 +17,7 @@ from ...protocol.inference import InferTask
 from ...protocol.messages.deal import ClaimFile
 from ...protocol.order import AnswerOrder, ConversationOrder, decode_order
 from ...protocol.ports.compute import Finding, InferenceSession, Models, Order, Show
+from ...protocol.units import Buffer
 from ..text.model import check_task
 from .judge import AnswerJudge
 from .work import AnswerWork, ConversationTry
@@ -47,10 +48,10 @@ class AnswerCompute:
         shows when it is needed: ExecutionFailed."""
         return self._work(order)
 
-    async def judge(self, order: Order, claim: ClaimFile, result: bytes, contract: Contract, show: Show) -> Finding:
+    async def judge(self, order: Order, claim: ClaimFile, result: Buffer, contract: Contract, show: Show) -> Finding:
         """See the port; raises the same."""
         asked = _answer_order(order)
-        return await AnswerJudge(partial(self._session, asked), asked.task).judge(claim, result, contract, show)
+        return await AnswerJudge(partial(self._session, asked), asked.task).judge(claim, bytes(result), contract, show)
 
     @asynccontextmanager
     async def _work(self, order: Order) -> AsyncIterator[AnswerWork]:

@@ -49,7 +49,7 @@ class AnswerJudge:
             shown = await show(unit, (Part.WEIGHTS,))
             if shown is None:
                 return Finding(None, unit, f"answer {unit} was not shown")
-            return await self._after_objection(unit, shown.parts[Part.WEIGHTS], overlooked=unit in drawn)
+            return await self._after_objection(unit, bytes(shown.parts[Part.WEIGHTS]), overlooked=unit in drawn)
         try:
             replies = read_replies(result, claim.root, claim.units)
         except RemoteError as error:

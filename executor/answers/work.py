@@ -81,7 +81,7 @@ class AnswerWork:
         """End `work` after the answer that it is at."""
         self._stopped = True
 
-    async def show(self, leaf: int, part: Part) -> ShownState:
+    async def show(self, leaf: int, part: Part, slices: bytes = b"") -> ShownState:
         """An answer, with what proves it. Raises LocalError when there is none."""
         await trio.lowlevel.checkpoint()
         if not 0 <= leaf <= len(self._replies):

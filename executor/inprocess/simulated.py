@@ -29,6 +29,7 @@ from ...protocol.order import TrainOrder
 from ...protocol.ports.compute import Attempt, BatchDone, Finding, Order, Show, WorkDone
 from ...protocol.slots import DeviceSlot, cpu_slot
 from ...protocol.tree import STATE, Part, PartHashes, ShownState, Tree, leaf_hash, part_hash
+from ...protocol.units import Buffer
 from ..data.mapped import bytes_of
 
 POOL = pool_id("float32")
@@ -191,7 +192,7 @@ class SimulatedWork:
         result = b"rubbish" if self.compute.lies.other_result else self.weights[-1] * 8
         return WorkDone(units, self.tree.root, b"", result, fault, ended)
 
-    async def show(self, leaf: int, part: Part) -> ShownState:
+    async def show(self, leaf: int, part: Part, slices: bytes = b"") -> ShownState:
         """See the port."""
         await trio.lowlevel.checkpoint()
         if self.tree is None or self.compute.lies.hides(leaf):
@@ -202,7 +203,7 @@ class SimulatedWork:
 
 async def _weights(show: Show, leaf: int) -> bytes | None:
     shown = await show(leaf, (Part.WEIGHTS,))
-    return None if shown is None else shown.parts[Part.WEIGHTS]
+    return None if shown is None else bytes(shown.parts[Part.WEIGHTS])
 
 
 async def _look(order: Order, unit: int, claim: ClaimFile, show: Show) -> Finding:
@@ -271,7 +272,7 @@ class SimulatedCompute:
         await trio.lowlevel.checkpoint()
         yield SimulatedWork(self, order)
 
-    async def judge(self, order: Order, claim: ClaimFile, result: bytes, contract: Contract, show: Show) -> Finding:
+    async def judge(self, order: Order, claim: ClaimFile, result: Buffer, contract: Contract, show: Show) -> Finding:
         """See the port."""
         self.judged += 1
         if self.says is not None:

@@ -3,25 +3,31 @@
 A generator, so that whoever drives it decides how states are fetched. It yields what it asks for and is sent what was
 shown, or None if nothing was; it also yields None to show that it is alive, and is sent None. Everything shown is held
 against the claim before it is used. What does not fit it counts as not shown: then there is nothing to sign.
+
+Of a state above SLICED_FROM_BYTES it fetches the weights before a step, and of all else a sample: see `sampling.py`.
 """
 
 from __future__ import annotations
 
 import random
 from collections.abc import Collection, Generator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum
 from functools import partial
+from typing import TypeVar, cast
 
 from torch import Tensor
 
 from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import OrderAtFault, RemoteError
+from ...protocol.evidence.slices import check_slices
+from ...protocol.limits.verification import SLICED_FROM_BYTES, SLICES_MAX
 from ...protocol.tree import STATE, Part, PartHashes, ShownState
 from ..limits import REPLACED_MAX
 from .moments import hidden_share
 from .port import Order, State, Training
-from .rule import GRAVE, NOISE_MAX, attempt_gradient, can_be_judged, judge_step
+from .rule import GRAVE, NOISE_MAX, Finding, attempt_gradient, can_be_judged, judge_step
+from .sampling import Sample, SampledTraining, draw_slices, moved_most, spans_of
 from .search import CLEAR, LOST, SPEED, STEPS_LEFT, Health, Origin, choose_middle, halved, loss
 from .shaking import failures
 
@@ -35,6 +41,7 @@ class Claimed:
     units: int  # steps done: leaves from 0 to `units` lie under the root
     weights: str  # CID of the weights that it delivers
     fault: bool = False  # it says that nobody can do the next step
+    draw: bytes = b""  # the contract's seed, which nobody knew at the claim: all jurors choose alike by it
 
     def __post_init__(self) -> None:
         if not 1 <= self.units <= self.order.units - self.fault:
@@ -51,6 +58,7 @@ class Ask:
 
     step: int
     parts: tuple[Part, ...]
+    slices: bytes = b""  # see `protocol/evidence/slices.py`; empty: the parts whole
 
 
 class Verdict(Enum):
@@ -60,6 +68,7 @@ class Verdict(Enum):
     FALSE = "false"
     NOT_SHOWN = "not shown"  # nothing to sign, unless it stays so after an objection
     UNCLEAR = "cannot be judged"  # rounding decides about every step
+    INCONCLUSIVE = "inconclusive"  # no step is false, and one lies just beyond a limit of bf16
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +81,10 @@ class Judgement:
     grave: bool = False  # so false that no honest juror who had to check this unit can have overlooked it
 
 
-Work = Generator[Ask | None, ShownState | None, Judgement]
+T = TypeVar("T")
+Asking = Generator[Ask | None, ShownState | None, T]
+Work = Asking[Judgement]
+_COMPUTED_FROM = Part.WEIGHTS, Part.BUFFERS  # all that a gradient needs
 
 
 def judge_claim(compute: Training, claimed: Claimed, drawn: Sequence[int], *, count: int, seed: int) -> Work:
@@ -98,20 +110,22 @@ def judge_claim(compute: Training, claimed: Claimed, drawn: Sequence[int], *, co
             yield from juror.search()
     except _Settled as settled:
         return settled.judgement
-    return Judgement(Verdict.RIGHT)
+    return juror.doubt or Judgement(Verdict.RIGHT)
 
 
 def judge_unit(compute: Training, claimed: Claimed, unit: int, *, seed: int) -> Work:
-    """Judge the one unit that an objection names, with the end of the claim that it touches."""
+    """Judge the one unit that an objection names, whole, with the end of the claim that it touches."""
     juror = _Juror(compute, claimed, seed)
     try:
         if unit in (1, claimed.units):
             yield from juror.check_ends()
-        clear = yield from juror.check_unit(unit)
+        clear = yield from juror.check_unit(unit, whole=True)
         if unit == claimed.units and claimed.fault:
             yield from juror.check_failure()
     except _Settled as settled:
         return settled.judgement
+    if juror.doubt:
+        return juror.doubt
     return Judgement(Verdict.RIGHT) if clear else Judgement(Verdict.UNCLEAR, "rounding decides about it", unit)
 
 
@@ -133,79 +147,137 @@ class _Juror:
         self._origin = Origin(compute.first, compute.optimizer(claimed.step_of_leaf(0)))
         self._health: dict[int, Health] = {}
         """By leaf."""
+        self._spans = spans_of(compute.first)
+        self._sliced = sum(value.nbytes for value in compute.first.values()) > SLICED_FROM_BYTES
+        self._moments = tuple(part for part in STATE[1:3] if any(name[0] == part.value for name in compute.first))
+        self._suspect: set[int] = set()
+        """Slices that every further sample has."""
+        self.doubt: Judgement | None = None
+        """The first step in the grey zone. It counts only if no other one is false."""
 
     def _seed(self) -> int:
         return self._rng.getrandbits(60)
 
     def _fetch(
-        self, leaf: int, parts: tuple[Part, ...]
-    ) -> Generator[Ask | None, ShownState | None, tuple[PartHashes, State]]:
-        """Ask for a state, and hold it against its leaf."""
+        self, leaf: int, parts: tuple[Part, ...], sample: Sample | None = None
+    ) -> Asking[tuple[PartHashes, dict[str, Tensor]]]:
+        """Ask for a state, or a sample of it, and hold it against its leaf."""
         claimed, step = self._claimed, self._claimed.step_of_leaf(leaf)
-        shown = yield Ask(step, parts)
+        shown = yield Ask(step, parts, b"" if sample is None else sample.request)
         if shown is None:
             raise _Settled(Judgement(Verdict.NOT_SHOWN, f"the state after step {step} was not shown"))
         state: dict[str, Tensor] = {}
         try:
-            shown.check(claimed.root, claimed.units + 1, leaf)
+            (shown if sample is None else replace(shown, parts={})).check(claimed.root, claimed.units + 1, leaf)
             for part in parts:
-                state |= self._compute.layout.read(part, shown.parts.get(part, b""))
+                data = shown.parts.get(part, b"")
+                if sample is None:
+                    state |= self._compute.layout.read(part, data)
+                else:
+                    state |= sample.read(part, *check_slices(data, sample.request, shown.hashes.of(part)))
         except RemoteError as error:
             raise _Settled(Judgement(Verdict.NOT_SHOWN, f"the state after step {step}: {error}")) from None
         return shown.hashes, state
 
-    def check_ends(self) -> Generator[Ask | None, ShownState | None, None]:
+    def _weights(self, leaf: int) -> Asking[State]:
+        """The weights and buffers at a leaf, whole."""
+        if leaf == 0:
+            return {name: value for name, value in self._compute.first.items() if name[0] in "wb"}
+        return (yield from self._fetch(leaf, _COMPUTED_FROM))[1]
+
+    def _sample(self, leaf: int) -> Sample:
+        """For the step from this leaf on."""
+        drawn = draw_slices(self._spans, self._claimed.draw + self._claimed.root + leaf.to_bytes(4, "little"))
+        drawn |= set(sorted(self._suspect - drawn)[: SLICES_MAX - len(drawn)])
+        return Sample(self._spans, drawn, next(iter(self._compute.first.values())).device)
+
+    def _sampled(self, leaf: int, weights: State, sample: Sample) -> Asking[State]:
+        """The sample of a state whose weights are here."""
+        if leaf == 0:
+            return sample.of(self._compute.first)
+        return sample.of(weights) | (yield from self._fetch(leaf, self._moments, sample))[1]
+
+    def check_ends(self) -> Asking[None]:
         """The first leaf must be the order's first state, and the delivered weights those of the last leaf."""
         claimed, compute = self._claimed, self._compute
         hashes, _ = yield from self._fetch(0, ())
         if hashes != compute.layout.hashes(compute.first):
             raise _Settled(Judgement(Verdict.FALSE, "it began with another state", 1, grave=True))
-        last = yield from self._state(claimed.units)
+        last = yield from (self._weights if self._sliced else self._state)(claimed.units)
         if cid_of(compute.deliver(last)) != claimed.weights:
             reason = "the delivered weights are not those of the last state"
             raise _Settled(Judgement(Verdict.FALSE, reason, claimed.units, grave=True))
         # its health is that of the claim's end: without it, whoever jumps late would meet a juror with luck alone
         step = claimed.step_of_leaf(claimed.units) - 1
         gradient = attempt_gradient(compute, last, step)
-        clear = gradient is not None and hidden_share(compute.optimizer(step), last, gradient) <= NOISE_MAX
+        seen, own = last, gradient or {}
+        if self._sliced:
+            sample = self._sample(claimed.units)
+            seen, own = (yield from self._sampled(claimed.units, last, sample)), sample.of(own)
+            last = {**last, **_live_moments(seen, own)}
+        clear = gradient is not None and hidden_share(compute.optimizer(step), seen, own) <= NOISE_MAX
         self._note(claimed.units, last, gradient or {}, clear=clear)
 
-    def check_unit(self, unit: int) -> Generator[Ask | None, ShownState | None, bool]:
+    def check_unit(self, unit: int, *, whole: bool = False) -> Asking[bool]:
         """Judge the step between two leaves. Returns whether it could be judged."""
         if unit not in self._clear:
-            self._clear[unit] = yield from self._check_step(self._claimed.step_of_leaf(unit - 1), unit)
+            step = self._claimed.step_of_leaf(unit - 1)
+            passed = self._sliced and not whole and (yield from self._sample_passes(step, unit))
+            self._clear[unit] = passed or (yield from self._check_step(step, unit))
         return self._clear[unit]
 
-    def _check_step(self, step: int, unit: int) -> Generator[Ask | None, ShownState | None, bool]:
+    def _sample_passes(self, step: int, unit: int) -> Asking[bool]:
+        sample, weights = self._sample(unit - 1), (yield from self._weights(unit - 1))
+        gradient = attempt_gradient(self._compute, weights, step)
+        if gradient is None:
+            return False
+        before, own = (yield from self._sampled(unit - 1, weights, sample)), sample.of(gradient)
+        self._note(unit - 1, {**weights, **_live_moments(before, own)}, gradient, clear=True)
+        del gradient
+        after = (yield from self._fetch(unit, (Part.WEIGHTS, *self._moments), sample))[1]
+        after |= (yield from self._fetch(unit, (Part.BUFFERS,)))[1]
+        compute = cast(Training, SampledTraining(self._compute, weights, sample))
+        finding = yield from self._judge_step(compute, unit, before, after, own)
+        return not (finding.false or finding.unclear or finding.inconclusive)
+
+    def _check_step(self, step: int, unit: int) -> Asking[bool]:
         before = yield from self._state(unit - 1)
         gradient = attempt_gradient(self._compute, before, step)
         after = yield from self._state(unit)
-        finding = yield from judge_step(
-            self._compute, step, before, after, gradient, self._seed(), partial(self._taking_sides, unit)
-        )
+        finding = yield from self._judge_step(self._compute, unit, before, after, gradient)
+        reason = f"step {step}: {finding.reason} ({finding.excess:.3g} times the limit)"
         if finding.false:
-            reason = f"step {step}: {finding.reason} ({finding.excess:.3g} times the limit)"
             raise _Settled(Judgement(Verdict.FALSE, reason, unit, grave=finding.excess > GRAVE))
+        if finding.inconclusive and self.doubt is None:
+            self.doubt = Judgement(Verdict.INCONCLUSIVE, reason, unit)
         if gradient is not None:
             self._note(unit - 1, before, gradient, clear=not finding.unclear)
         return not finding.unclear
 
-    def _taking_sides(self, unit: int) -> Generator[Ask | None, ShownState | None, Training]:
+    def _judge_step(
+        self, compute: Training, unit: int, before: State, after: State, gradient: State | None
+    ) -> Asking[Finding]:
+        step, elsewhere = self._claimed.step_of_leaf(unit - 1), partial(self._taking_sides, compute, unit)
+        return judge_step(compute, step, before, after, gradient, self._seed(), elsewhere)
+
+    def _taking_sides(self, compute: Training, unit: int) -> Asking[Training]:
         """The same steps, where numbers near an edge fall as they did for the worker in this unit."""
         step = self._claimed.step_of_leaf(unit)
         shown = yield Ask(step, (Part.SIDES,))
         try:
             if shown is not None:
-                return self._compute.taking(shown.parts.get(Part.SIDES, b""))
+                return compute.taking(bytes(shown.parts.get(Part.SIDES, b"")))
             problem = "was not shown"
         except RemoteError as error:
             problem = str(error)
         raise _Settled(Judgement(Verdict.NOT_SHOWN, f"how step {step - 1} fell: {problem}"))
 
-    def _state(self, leaf: int) -> Generator[Ask | None, ShownState | None, State]:
+    def _state(self, leaf: int) -> Asking[State]:
         """The whole state at a leaf; of two neighbours the second one stays at hand."""
         if self._latest[0] != leaf:
-            self._latest = leaf, (yield from self._fetch(leaf, STATE))[1]
+            self._latest = 0, self._compute.first  # its memory is needed
+            if leaf:
+                self._latest = leaf, (yield from self._fetch(leaf, STATE))[1]
         return self._latest[1]
 
     def check_failure(self) -> Generator[Ask | None, ShownState | None, None]:
@@ -253,11 +325,14 @@ class _Juror:
         low, high = 0, max(seen, key=lambda leaf: loss(seen[0], seen[leaf]))
         gone = halved(seen[0], seen[high])
         while high - low > STEPS_LEFT:
-            middle = choose_middle(low, high, self._rng)
+            middle = choose_middle(low, high, self._claimed.units, self._claimed.draw + self._claimed.root)
             yield from self._examine(middle, gone)
             low, high = (
                 (low, middle) if loss(seen[low], seen[middle]) >= loss(seen[middle], seen[high]) else (middle, high)
             )
+        if self._sliced:  # a jump may move few weights, which no random sample would have
+            self._suspect = moved_most(self._spans, (yield from self._weights(low)), (yield from self._weights(high)))
+            self._clear = {}
         for unit in range(low + 1, high + 1):
             yield from self.check_unit(unit)
 
@@ -267,10 +342,23 @@ class _Juror:
             return
         step = self._claimed.step_of_leaf(leaf)
         with_moments = any(measure.startswith((SPEED, CLEAR)) for measure in gone)
-        parts = STATE if with_moments else (Part.WEIGHTS, Part.BUFFERS)
-        _, state = yield from self._fetch(leaf, parts)
+        whole = with_moments and not self._sliced
+        state = yield from (self._state if whole else self._weights)(leaf)
         gradient = attempt_gradient(self._compute, state, step)
+        compute, seen = self._compute, state
+        if with_moments and self._sliced:
+            sample = self._sample(leaf)
+            compute = cast(Training, SampledTraining(compute, state, sample))
+            seen = yield from self._sampled(leaf, state, sample)
+            state = {**state, **_live_moments(seen, sample.of(gradient or {}))}
         clear = gradient is not None
         if CLEAR in gone:
-            clear = yield from can_be_judged(self._compute, step, state, self._seed())
+            clear = yield from can_be_judged(compute, step, seen, self._seed())
         self._note(leaf, state, gradient or {}, clear=clear)
+
+
+def _live_moments(sampled: State, gradient: State) -> State:
+    """The sampled moments of weights that have a gradient. Most rows of an embedding have none and never move."""
+    live = {name[2:]: value != 0 for name, value in gradient.items() if name[0] == "g"}
+    live = {name: mask for name, mask in live.items() if mask.any()}
+    return {name: value[live[name[2:]]] for name, value in sampled.items() if name[0] in "mv" and name[2:] in live}

@@ -54,7 +54,7 @@ class Order(Protocol):
 class Layout(Protocol):
     """States as bytes."""
 
-    def read(self, part: Part, data: bytes) -> State:
+    def read(self, part: Part, data: bytes | memoryview) -> State:
         """One part from a stranger's bytes. Raises RemoteError."""
 
     def hashes(self, state: State) -> PartHashes:

@@ -12,11 +12,13 @@ from __future__ import annotations
 
 import math
 import random
+import struct
 from collections.abc import Mapping
 
 import torch
 from torch import Tensor
 
+from ...protocol.limits.verification import CHECKPOINTS_MAX
 from .port import Optimizer, State
 
 Health = Mapping[str, float]  # by measure and tensor, from 0 to 1
@@ -74,7 +76,16 @@ def halved(before: Health, after: Health) -> set[str]:
     return {key for key in before.keys() & after.keys() if after[key] < LOST * before[key]}
 
 
-def choose_middle(low: int, high: int, rng: random.Random) -> int:
-    """A leaf in the middle half between two: a known one could be dressed up."""
-    quarter = (high - low) // 4
-    return rng.randint(low + max(1, quarter), high - max(1, quarter))
+def choose_middle(low: int, high: int, units: int, seed: bytes) -> int:
+    """A leaf in the middle half between two, the same for all jurors with this `seed`.
+
+    While they are far apart it lies just behind a likely checkpoint of the worker's, so that little is replayed. It is
+    not the checkpoint itself: states that are known beforehand could be dressed up.
+    """
+    rng = random.Random(seed + struct.pack("<2I", low, high))
+    quarter = max(1, (high - low) // 4)
+    spacing = 1 << max(0, -(-units // CHECKPOINTS_MAX) - 1).bit_length()
+    checkpoints = range(-(-(low + quarter) // spacing) * spacing, high - quarter + 1, spacing)
+    if not checkpoints:
+        return rng.randint(low + quarter, high - quarter)
+    return min(rng.choice(checkpoints) + rng.randrange(max(1, spacing // 4)), high - quarter)

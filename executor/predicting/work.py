@@ -96,7 +96,7 @@ class PredictionWork:
         """End after the batch that it is at."""
         self._stopped = "stopped"
 
-    def show(self, leaf: int, part: Part) -> Generator[None, None, ShownState]:
+    def show(self, leaf: int, part: Part, slices: bytes = b"") -> Generator[None, None, ShownState]:
         """The outputs of a batch; of leaf 0 those that were there before."""
         order = self._checked.order
         if self._outputs is None or self._tree is None:

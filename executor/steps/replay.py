@@ -6,7 +6,6 @@ A replayed state is stored, so the other jurors get it at no further cost. No st
 from __future__ import annotations
 
 from collections.abc import Collection, Generator, Iterator, Sequence
-from typing import Any
 
 from blake3 import blake3
 
@@ -76,7 +75,7 @@ class Replay:
         """
         if not 0 <= step - self._first < len(self._leaves):
             raise RemoteError(f"there is no state after step {step}")
-        shown: dict[Part, Any] = {}
+        shown: dict[Part, bytes | memoryview] = {}
         if Part.SIDES in parts:
             shown[Part.SIDES] = yield from self._opening(step, Part.SIDES, b"")
         hashes = self._hashes.get(step) or (yield from self._check(step))

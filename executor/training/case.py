@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from ...protocol.tree import Part
+from ...protocol.units import Buffer
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,7 +19,8 @@ class Case:
     drawn: tuple[int, ...]  # units in the order of the draw
     count: int  # so many of them are to be judged
     objected: int  # the unit that an objection names; 0 without one
-    delivered: bytes = b""  # of predictions, the result itself. That of a training follows from its last state.
+    delivered: Buffer = b""  # the result itself
+    seed: bytes = b""  # the contract's: it names the slices that all jurors ask for
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,6 +29,7 @@ class Wanted:
 
     leaf: int
     parts: tuple[Part, ...]
+    slices: bytes = b""  # see `protocol/evidence/slices.py`; empty: the parts whole
 
 
 @dataclass(frozen=True, slots=True)

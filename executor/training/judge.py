@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Generator
+from contextlib import suppress
+from dataclasses import replace
 
 import torch
 
 from ...protocol.contract.statements import Kind
 from ...protocol.errors import RemoteError
 from ...protocol.ports.compute import Finding, Order
-from ...protocol.tree import Part, ShownState
+from ...protocol.tree import Part, ShownState, part_hash
 from ..data.examples import Bring
+from ..data.tensors import BadTensors, bytes_of_array, read_tensors
 from ..device.description import CPU
 from ..judging.juror import Claimed, Judgement, Verdict, judge_claim, judge_unit
 from .case import Case, Wanted
@@ -25,7 +28,7 @@ def judge(order: Order, case: Case, bring: Bring | None = None, device: torch.de
     compute = load(order, device, judging=True, bring=bring)
     asked = compute.order
     try:
-        claimed = Claimed(asked, case.root, case.units, case.result, case.fault)
+        claimed = Claimed(asked, case.root, case.units, case.result, case.fault, case.seed)
     except RemoteError as error:
         return Finding(Kind.FALSE, case.units, str(error))
     seed = secrets.randbits(60)
@@ -44,7 +47,24 @@ def judge(order: Order, case: Case, bring: Bring | None = None, device: torch.de
             yield None
         else:
             # the hashes come with any part, and this is the smallest one
-            shown = yield Wanted(ask.step - asked.first_step, ask.parts or (Part.BUFFERS,))
+            wanted = Wanted(ask.step - asked.first_step, ask.parts or (Part.BUFFERS,), ask.slices)
+            shown = yield from _fetch(wanted, case, compute.layout.names(Part.WEIGHTS))
+
+
+def _fetch(wanted: Wanted, case: Case, names: list[str]) -> Generator[Wanted, ShownState | None, ShownState | None]:
+    """The last weights are in the result, which is here already. If they are not, the worker is asked for them."""
+    if wanted.leaf != case.units or wanted.slices or Part.WEIGHTS not in wanted.parts:
+        return (yield wanted)
+    others = tuple(part for part in wanted.parts if part is not Part.WEIGHTS)
+    shown = yield replace(wanted, parts=others or (Part.BUFFERS,))
+    if shown is None:
+        return None
+    with suppress(BadTensors, KeyError):
+        delivered = read_tensors(case.delivered)
+        weights = b"".join(bytes_of_array(delivered[name[2:]]) for name in names)
+        if part_hash(weights) == shown.hashes.weights:
+            return replace(shown, parts={**shown.parts, Part.WEIGHTS: weights})
+    return (yield wanted)
 
 
 def _finding(judgement: Judgement, case: Case) -> Finding:
@@ -57,5 +77,7 @@ def _finding(judgement: Judgement, case: Case) -> Finding:
             return Finding(
                 Kind.OVERLOOKED if overlooked else Kind.FALSE, judgement.unit or case.units, judgement.reason
             )
+        case Verdict.INCONCLUSIVE:
+            return Finding(Kind.INCONCLUSIVE, judgement.unit or case.units, judgement.reason)
         case _:
             return Finding(None, judgement.unit or 0, judgement.reason)

@@ -19,7 +19,6 @@ from ...protocol.ports.compute import Attempt, BatchDone, Order, WorkDone
 from ...protocol.tree import Part, ShownState
 from ..data.examples import Bring
 from ..data.mapped import bytes_of
-from ..limits import STATES_KEPT_BYTES
 from ..steps import events
 from ..steps.computation import Computation
 from ..steps.order import check_order
@@ -43,9 +42,10 @@ def start_threads(count: int) -> None:
 
 
 class TrainingWork:
-    """One order at work."""
+    """One order at work. Checkpoints take `scratch_bytes` at most, in the open file `scratch` or a new one."""
 
-    def __init__(self, order: Order, device: torch.device) -> None:
+    def __init__(self, order: Order, device: torch.device, scratch_bytes: int = 0, scratch: int | None = None) -> None:
+        self._scratch_bytes, self._scratch = scratch_bytes, scratch
         self._computation = load(order, device)
         self._device = device
         self._trainer: Trainer | None = None
@@ -67,16 +67,16 @@ class TrainingWork:
         if self._trainer is not None:
             self._trainer.stop("stopped")
 
-    def show(self, leaf: int, part: Part) -> Generator[None, None, ShownState]:
+    def show(self, leaf: int, part: Part, slices: bytes = b"") -> Generator[None, None, ShownState]:
         """Any part of any state that was worked through."""
         if self._trainer is None:
             raise LocalError("there is nothing to show yet", field="leaf", fix="work first")
         order = self._computation.order
-        return (yield from self._trainer.show(order.first_step + leaf, (part,)))
+        return (yield from self._trainer.show(order.first_step + leaf, (part,), slices))
 
     def _train(self, units: int | None) -> Generator[BatchDone | None, None, WorkDone]:
         order = self._computation.order
-        trainer = self._trainer = Trainer(self._computation, bytes_max=STATES_KEPT_BYTES)
+        trainer = self._trainer = Trainer(self._computation, bytes_max=self._scratch_bytes, file=self._scratch)
         losses, training, began = bytearray(), trainer.train(units), time.monotonic()
         last = BatchDone(order.first_step, self._computation.epoch_of(order.first_step), (), 0, 0)
         while True:

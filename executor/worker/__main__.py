@@ -17,13 +17,16 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, assert_never, cast
 
 from ...protocol.errors import CyxError, ExecutionFailed
+from ...protocol.limits.verification import PIECE_BYTES
 from ...protocol.ports.compute import Attempt, BatchDone, Order
 from ...protocol.tree import Part, ShownState
+from ...protocol.units import Buffer
 from ..data.mapped import map_file
 from ..device.determinism import Arithmetic, Instructions, configure_environment
 from ..text.model import ModelFiles
 from ..training.case import WantedChunks
 from . import landlock, parent, seccomp
+from .large import RESULT, pieces_of
 from .sandbox import GPU_FILES, GPU_SCRATCH, allow_mapped, limit_memory, limit_self, limit_threads, lower_memory_limit
 from .service import Service
 from .wire import (
@@ -39,11 +42,13 @@ from .wire import (
     Lease,
     LoadModel,
     LoadOrder,
+    Piece,
     Ready,
     ShownParts,
     ShowPart,
     Stop,
     TryUnit,
+    WantedResult,
 )
 
 if TYPE_CHECKING:
@@ -63,6 +68,7 @@ Command = (
     | JudgeClaim
     | ShownParts
     | Brought
+    | Piece
     | LoadModel
     | Generate
     | CheckGeneration
@@ -173,7 +179,8 @@ class Worker(Service):
             case LoadOrder(encoded, sizes, in_part):
                 if command.memory_bytes is not None:
                     lower_memory_limit(max(0, self._memory_bytes - command.memory_bytes), gpu=self._gpu)
-                allow_mapped(sum(sizes.values()))
+                allow_mapped(sum(sizes.values()), scratch_bytes=command.scratch_bytes)
+                self._scratch = command.scratch_bytes, self._files.pop() if command.scratch_bytes else None
                 blobs = zip(sizes.items(), self._files, strict=True)
                 self._order = Order(encoded, {cid: map_file(file, size) for (cid, size), file in blobs})
                 self._in_part = in_part
@@ -182,14 +189,18 @@ class Worker(Service):
                 return self._drive(self._working().attempt())
             case DoUnits(units):
                 work = self._working()
-                return self._drive(work.repeat(units) if units else work.work())
-            case ShowPart(leaf, part):
-                return self._drive(self._working().show(leaf, Part(part)))
+                done = self._drive(work.repeat(units) if units else work.work())
+                return replace(done, result=self._ahead(RESULT, done.result))
+            case ShowPart(leaf, part, slices):
+                shown = self._drive(self._working().show(leaf, Part(part), slices))
+                return replace(shown, parts={Part(part): self._ahead(part, shown.parts[Part(part)])})
             case JudgeClaim(case):
+                self._send(WantedResult())
+                case = replace(case, delivered=self._gather()[0].get(RESULT, b""))
                 return self._judge(
                     self._programs.judge(self._order, case, self._bring if self._in_part else None, self._device)
                 )
-            case Stop() | ShownParts() | Brought():
+            case Stop() | ShownParts() | Brought() | Piece():
                 return Alive()  # it came when there was nothing to stop any more
             case LoadModel():
                 return self._load_model(command)
@@ -203,7 +214,7 @@ class Worker(Service):
     def _working(self) -> ProgramWork:
         """The order, loaded when it is first needed."""
         if self._work is None:
-            self._work = self._programs.open_work(self._order, self._device)
+            self._work = self._programs.open_work(self._order, self._device, *self._scratch)
         return self._work
 
     def _judge(self, looking: Judging) -> Finding:
@@ -219,8 +230,28 @@ class Worker(Service):
                 self._live()
                 continue
             self._send(wanted)
-            answer = self._next_command()
-            shown = answer.state if isinstance(answer, ShownParts) else None
+            shown = self._shown()
+
+    def _shown(self) -> ShownState | None:
+        pieces, answer = self._gather()
+        if not isinstance(answer, ShownParts) or answer.state is None:
+            return None
+        return replace(answer.state, parts={part: pieces.get(part.value, b"") for part in answer.state.parts})
+
+    def _gather(self) -> tuple[dict[str, Buffer], object]:
+        """The pieces that come next, joined by their names, and the command after them."""
+        joined: dict[str, bytearray] = {}
+        while isinstance(command := self._next_command(), Piece):
+            joined.setdefault(command.name, bytearray()).extend(command.data)
+        return {name: memoryview(data) for name, data in joined.items()}, command
+
+    def _ahead(self, name: str, data: Buffer) -> Buffer:
+        """Send what is large in pieces. Returns what is left for the message."""
+        if len(data) <= PIECE_BYTES:
+            return data
+        for piece in pieces_of(name, data):
+            self._send(piece)
+        return b""
 
     def _bring(self, chunks: Collection[int]) -> None:
         """Have the node fetch more of the training data, in the middle of a step."""

@@ -10,7 +10,7 @@ import trio
 
 from ...protocol.errors import CyxError, ExecutionFailed
 from .pipes import WorkerPipe
-from .wire import Alive
+from .wire import Alive, Piece
 
 T = TypeVar("T")
 
@@ -62,7 +62,7 @@ class Conversation:
         with trio.move_on_after(self._time_max_s):
             await self.load()
             if self._owed is not None:
-                await self._hear(self._owed, (), None)
+                await self._hear(self._owed, (Piece,), None)
             self._owed = answer
             await self._pipe.send(command)
             return await self._hear(answer, events, emit)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
+from pathlib import Path
 
 import structlog
 import trio
@@ -32,6 +33,7 @@ class WorkerSettings:
     silence_max_s: float = WORKER_SILENCE_MAX_S
     time_max_s: float = WORKER_TIME_MAX_S  # per command of a session
     other_kernels: bool = False  # see `startup.use_other_kernels`
+    scratch: Path | None = None  # folder for checkpoints; None: the system's folder for temporary files
 
 
 @dataclass(frozen=True, slots=True)

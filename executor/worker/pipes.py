@@ -11,13 +11,13 @@ import signal
 import socket
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from fcntl import F_SETPIPE_SZ, fcntl
+from fcntl import F_ADD_SEALS, F_SEAL_GROW, F_SEAL_SHRINK, F_SETPIPE_SZ, fcntl
 from typing import Self
 
 import trio
 
 from ...protocol.errors import ExecutionFailed
-from ..limits import WORKER_EXIT_MAX_S, WORKER_READ_BYTES, WORKER_STDERR_TAIL_BYTES
+from ..limits import WORKER_EXIT_MAX_S, WORKER_FILE_BYTES_MAX, WORKER_READ_BYTES, WORKER_STDERR_TAIL_BYTES
 from .process import ForkedProcess, StartedProcess, WorkerProcess
 from .wire import HEADER, REPORTS, Alive, Failure, Lease, decode_frame, encode_frame, frame_length, from_failure
 
@@ -34,8 +34,11 @@ class WorkerPipe:
         # and one way only: a worker must not be able to hand descriptors to the node
         ours.shutdown(socket.SHUT_RD)
         reader, reports = os.pipe()
-        self._errors = os.memfd_create("worker-stderr")
+        self._errors = os.memfd_create("worker-stderr", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
         try:
+            # a worker may write large files, and this one is memory that counts for nobody
+            os.ftruncate(self._errors, WORKER_FILE_BYTES_MAX)
+            fcntl(self._errors, F_ADD_SEALS, F_SEAL_GROW | F_SEAL_SHRINK)
             with suppress(OSError):
                 # a state then takes one wake-up instead of many; unprivileged users may have no more room for pipes
                 fcntl(reader, F_SETPIPE_SZ, WORKER_READ_BYTES)
@@ -143,11 +146,11 @@ class WorkerPipe:
             hint = " (out of memory?)" if number in _FATAL else ""
             return f"the worker process was ended by {signal.Signals(number).name}{hint}"
         tail = os.pread(self._errors, WORKER_STDERR_TAIL_BYTES, max(0, self._size() - WORKER_STDERR_TAIL_BYTES))
-        last = tail.decode(errors="replace").strip().rpartition("\n")[2]
+        last = tail.rstrip(b"\0").decode(errors="replace").strip().rpartition("\n")[2]
         return f"the worker process exited with {code}: {last[:200] or 'no message'}"
 
     def _size(self) -> int:
-        return os.fstat(self._errors).st_size
+        return os.lseek(self._errors, 0, os.SEEK_CUR)
 
     async def _reap(self) -> int | None:
         with trio.move_on_after(WORKER_EXIT_MAX_S):

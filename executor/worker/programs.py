@@ -18,9 +18,9 @@ from ..training.work import TrainingWork
 ProgramWork = TrainingWork | PredictionWork
 
 
-def open_work(order: Order, device: torch.device) -> ProgramWork:
-    """A worker's. Raises LocalError when the order is invalid."""
-    return PredictionWork(order, device) if _predicts(order) else TrainingWork(order, device)
+def open_work(order: Order, device: torch.device, scratch_bytes: int = 0, scratch: int | None = None) -> ProgramWork:
+    """A worker's, with a file for checkpoints. Raises LocalError when the order is invalid."""
+    return PredictionWork(order, device) if _predicts(order) else TrainingWork(order, device, scratch_bytes, scratch)
 
 
 def judge(order: Order, case: Case, bring: Bring | None = None, device: torch.device = CPU) -> Judging:

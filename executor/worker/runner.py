@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 
 import trio
 
@@ -17,10 +18,10 @@ from ...protocol.contract.pools import is_large
 from ...protocol.inference import InferTask
 from ...protocol.limits.shared import MICRO
 from ...protocol.messages.deal import ClaimFile
-from ...protocol.order import PredictOrder, decode_order
 from ...protocol.ports.compute import Finding, Order, Show
 from ...protocol.ports.machine import BlobFile
 from ...protocol.slots import DeviceSlot
+from ...protocol.units import Buffer
 from ..device.class_digest import class_digest
 from ..device.determinism import USUAL, Arithmetic, DeviceChoice
 from ..limits import WORKER_SILENCE_MAX_S, WORKER_TIME_MAX_S, WORKERS_MAX
@@ -30,6 +31,7 @@ from .code_paths import code_paths, confirmed_finding
 from .conversation import Conversation
 from .files import opened
 from .inference import ProcessInferenceSession
+from .large import Collector, scratch_file, scratch_quota
 from .launch import FirstWorker, WorkerSettings, single_worker, start_first_worker, start_worker
 from .pipes import WorkerPipe
 from .places import Places
@@ -96,15 +98,14 @@ class ProcessRunner:
         """A training or predictions in a warm worker if there is one; at most WORKERS_MAX at a time, see `Places`."""
         return self._work(order)
 
-    async def judge(self, order: Order, claim: ClaimFile, result: bytes, contract: Contract, show: Show) -> Finding:
+    async def judge(self, order: Order, claim: ClaimFile, result: Buffer, contract: Contract, show: Show) -> Finding:
         """See the port, and `code_paths.py`. Raises DeviceFailed when this node's hardware gives no verdict."""
 
         async def look(path: WorkerSettings) -> Finding:
             worker = self._pool.worker() if path == self._settings else single_worker(path)
             async with self._judging_places.hold(worker) as pipe:
                 load = replace(_hand_over(order, pipe), memory_bytes=self.capacity.judging_ram_bytes())
-                predicts = isinstance(decode_order(order.encoded), PredictOrder)
-                juror = ProcessJudge(self._talk(pipe, load), _in_part(order), reads_result=predicts)
+                juror = ProcessJudge(self._talk(pipe, load), _in_part(order))
                 return await juror.judge(claim, result, contract, show)
 
         needed_mb = contract.terms.memory_mb
@@ -121,9 +122,13 @@ class ProcessRunner:
     @asynccontextmanager
     async def _work(self, order: Order) -> AsyncIterator[ProcessWork]:
         async with self._worker() as pipe:
-            load = replace(_hand_over(order, pipe), memory_bytes=self.capacity.job_ram_bytes())
+            folder = self._settings.scratch
+            with scratch_file(folder) as scratch:  # from then on the worker alone has it open
+                load = _hand_over(order, pipe, scratch.fileno())
+            load = replace(load, memory_bytes=self.capacity.job_ram_bytes(), scratch_bytes=scratch_quota(folder) or 1)
+            most_bytes = max(self._settings.memory_bytes, self.slot.vram_mb * MICRO)
             with self.capacity.leased_to(pipe):
-                yield ProcessWork(self._talk(pipe, load))
+                yield ProcessWork(self._talk(pipe, load), partial(Collector, folder, most_bytes))
 
     @asynccontextmanager
     async def _inference_session(self, model: ModelFiles, task: InferTask) -> AsyncIterator[ProcessInferenceSession]:
@@ -142,10 +147,10 @@ class ProcessRunner:
         return self._places.hold(self._pool.worker())
 
 
-def _hand_over(order: Order, pipe: WorkerPipe) -> LoadOrder:
+def _hand_over(order: Order, pipe: WorkerPipe, *more: int) -> LoadOrder:
     """Give a worker the files of an order, and make the command that says what they are."""
     with opened(order.blobs.values()) as files:
-        pipe.give(files)
+        pipe.give([*files, *more])
     return LoadOrder(order.encoded, {cid: len(blob) for cid, blob in order.blobs.items()}, _in_part(order) is not None)
 
 
@@ -164,18 +169,19 @@ async def open_runner(
     memory_bytes: int | None = None,
     silence_max_s: float = WORKER_SILENCE_MAX_S,
     time_max_s: float = WORKER_TIME_MAX_S,
+    scratch: Path | None = None,
 ) -> AsyncIterator[ProcessRunner]:
     """Probe the sandbox, start a first process, and learn the execution class from it.
 
     `warm` is 1 to have a worker at hand all the time, 0 to let it go when it is idle. `memory_bytes` is the RAM for
-    jobs, half of the machine's by default. Raises LocalError when the device or the sandbox that is demanded cannot be
-    used, ExecutionFailed when no worker can be started.
+    jobs, half of the machine's by default. `scratch` is the folder for checkpoints. Raises LocalError when the device
+    or the sandbox that is demanded cannot be used, ExecutionFailed when no worker can be started.
     """
     arithmetic.check()
     chosen = await trio.to_thread.run_sync(choose_sandbox, sandbox)
     memory_bytes = memory_bytes or default_memory_bytes()
     first = await start_first_worker(
-        WorkerSettings(chosen, memory_bytes, device, arithmetic, silence_max_s, time_max_s)
+        WorkerSettings(chosen, memory_bytes, device, arithmetic, silence_max_s, time_max_s, scratch=scratch)
     )
     try:
         async with first.pipe, AsyncExitStack() as stack, trio.open_nursery() as nursery:

@@ -150,7 +150,9 @@ def limit_self(
     `allow_mapped` was called; None if `limit_memory` follows."""
     os.nice(niceness)
     _limit(resource.RLIMIT_CORE, 0)
-    _limit(resource.RLIMIT_FSIZE, WORKER_SCRATCH_MAX_BYTES if gpu else WORKER_FILE_BYTES_MAX)  # CUDA's shared memory
+    hard = resource.getrlimit(resource.RLIMIT_FSIZE)[1]
+    file_bytes = WORKER_SCRATCH_MAX_BYTES if gpu else WORKER_FILE_BYTES_MAX  # CUDA's shared memory
+    resource.setrlimit(resource.RLIMIT_FSIZE, (file_bytes if hard < 0 else min(hard, file_bytes), hard))
     _limit(resource.RLIMIT_NOFILE, _GPU_OPEN_FILES_MAX if gpu else WORKER_FILES_MAX)
     _limit(resource.RLIMIT_CPU, int(seconds))
     with suppress(OSError):
@@ -188,9 +190,10 @@ def lower_memory_limit(by_bytes: int, *, gpu: bool) -> None:
         _limit_address_space(max(0, resource.getrlimit(resource.RLIMIT_AS)[0] - by_bytes))
 
 
-def allow_mapped(count: int) -> None:
+def allow_mapped(count: int, *, scratch_bytes: int = 0) -> None:
     """Let so many bytes of files be mapped beside the memory that a process may have: the system takes them back when
-    it is short. For good, and so before anything of a stranger is read."""
+    it is short; and let a file grow to `scratch_bytes`. For good, and so before anything of a stranger is read."""
+    _limit(resource.RLIMIT_FSIZE, max(scratch_bytes, resource.getrlimit(resource.RLIMIT_FSIZE)[0]))
     memory_bytes, _ = resource.getrlimit(resource.RLIMIT_AS)
     if memory_bytes >= 0:
         _limit(resource.RLIMIT_AS, memory_bytes + count)

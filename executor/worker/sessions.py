@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection
+from dataclasses import replace
+from functools import partial
 from itertools import islice
 
 import trio
@@ -11,24 +13,27 @@ from ...protocol.contract.accounts import Contract, State
 from ...protocol.contract.draw import steps_drawn
 from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import ExecutionFailed
+from ...protocol.limits.shared import STATE_MAX_BYTES
 from ...protocol.limits.trade import STEPS_CHECKED
 from ...protocol.messages.deal import ClaimFile
 from ...protocol.ports.compute import Attempt, BatchDone, Finding, Show, WorkDone
 from ...protocol.tree import Part, ShownState
+from ...protocol.units import Buffer
 from ..limits import REPLACED_MAX
 from ..training.case import Case, Wanted, WantedChunks
 from .conversation import Conversation
-from .wire import Alive, Brought, DoUnits, JudgeClaim, ShownParts, ShowPart, Stop, TryUnit
+from .large import RESULT, Collector, pieces_of
+from .wire import Alive, Brought, DoUnits, JudgeClaim, Piece, ShownParts, ShowPart, Stop, TryUnit, WantedResult
 
 Bring = Callable[[Collection[int]], Awaitable[None]]
-_EVENTS = (BatchDone,)
+_SMALL = partial(Collector, None, STATE_MAX_BYTES)
 
 
 class ProcessWork:
     """One order in one process. Commands run one after another; the first failure ends the session."""
 
-    def __init__(self, talk: Conversation) -> None:
-        self._talk, self._stopped = talk, False
+    def __init__(self, talk: Conversation, collector: Callable[[], Collector] = _SMALL) -> None:
+        self._talk, self._collector, self._stopped = talk, collector, False
 
     async def attempt(self) -> Attempt:
         """Compute the first unit, and forget it. The worker plans by the deadline of the caller's cancel scope."""
@@ -44,22 +49,40 @@ class ProcessWork:
             if not isinstance(event, Alive):
                 await emit(event)
 
-        return await self._talk.ask(DoUnits(0), WorkDone, (BatchDone, Alive), hear)
+        return await self._do(DoUnits(0), hear)
 
     async def repeat(self, units: int) -> WorkDone:
         """Compute the first units once more."""
-        return await self._talk.ask(DoUnits(units), WorkDone, (BatchDone,))
+        return await self._do(DoUnits(units), None)
+
+    async def _do(self, command: DoUnits, hear: Callable[[BatchDone | Alive], Awaitable[None]] | None) -> WorkDone:
+        async def collect(event: BatchDone | Alive | Piece) -> None:
+            if isinstance(event, Piece):
+                collector.add(event)
+            elif hear is not None:
+                await hear(event)
+
+        with self._collector() as collector:
+            done = await self._talk.ask(command, WorkDone, (BatchDone, Alive, Piece), collect)
+            return replace(done, result=collector.collected() or done.result)
 
     def stop(self) -> None:
         """End `work` after the next thing that it reports: within a fraction of a second, or one unit."""
         self._stopped = True
 
-    async def show(self, leaf: int, part: Part) -> ShownState:
+    async def show(self, leaf: int, part: Part, slices: bytes = b"") -> ShownState:
         """Any part of any state that was worked through."""
-        return await self._talk.ask(ShowPart(leaf, part.value), ShownState)
+
+        async def collect(piece: Piece) -> None:
+            collector.add(piece)
+
+        with self._collector() as collector:
+            shown = await self._talk.ask(ShowPart(leaf, part.value, slices), ShownState, (Piece,), collect)
+            large = collector.collected()
+        return shown if large is None else replace(shown, parts={part: large})
 
 
-def case_of(claim: ClaimFile, contract: Contract, delivered: bytes) -> Case:
+def case_of(claim: ClaimFile, contract: Contract, delivered: Buffer) -> Case:
     """What a juror is told."""
     return Case(
         root=claim.root,
@@ -70,27 +93,40 @@ def case_of(claim: ClaimFile, contract: Contract, delivered: bytes) -> Case:
         count=STEPS_CHECKED,
         objected=contract.step if contract.state is State.OBJECTED else 0,
         delivered=delivered,
+        seed=contract.seed,
     )
 
 
 class ProcessJudge:
     """A juror at one claim, in a process of its own."""
 
-    def __init__(self, talk: Conversation, bring: Bring | None, *, reads_result: bool = False) -> None:
-        self._talk, self._bring, self._reads_result = talk, bring, reads_result
+    def __init__(self, talk: Conversation, bring: Bring | None) -> None:
+        self._talk, self._bring = talk, bring
 
-    async def judge(self, claim: ClaimFile, result: bytes, contract: Contract, show: Show) -> Finding:
+    async def judge(self, claim: ClaimFile, result: Buffer, contract: Contract, show: Show) -> Finding:
         """See the port."""
-        if cid_of(result) != claim.result:
+        if await trio.to_thread.run_sync(cid_of, result) != claim.result:
             return Finding(None, claim.units, "the result is not the one that the claim names")
-        case = case_of(claim, contract, result if self._reads_result else b"")
 
-        async def answer(wanted: Wanted | WantedChunks) -> None:
+        async def answer(wanted: Wanted | WantedChunks | WantedResult) -> None:
             if isinstance(wanted, Wanted):
-                return await self._talk.tell(ShownParts(await show(wanted.leaf, wanted.parts)))
-            if self._bring is None:
+                shown = await show(wanted.leaf, wanted.parts, wanted.slices)
+                for part, data in shown.parts.items() if shown is not None else ():
+                    await self._send(part.value, data)
+                return await self._talk.tell(
+                    ShownParts(shown and replace(shown, parts=dict.fromkeys(shown.parts, b"")))
+                )
+            if isinstance(wanted, WantedResult):
+                await self._send(RESULT, result)
+            elif self._bring is None:
                 raise ExecutionFailed("the worker process wants data that it has")
-            await self._bring(wanted.chunks)
+            else:
+                await self._bring(wanted.chunks)
             await self._talk.tell(Brought())
 
-        return await self._talk.ask(JudgeClaim(case), Finding, (Wanted, WantedChunks), answer)
+        command = JudgeClaim(case_of(claim, contract, b""))
+        return await self._talk.ask(command, Finding, (Wanted, WantedChunks, WantedResult), answer)
+
+    async def _send(self, name: str, data: Buffer) -> None:
+        for piece in pieces_of(name, data):
+            await self._talk.tell(piece)

@@ -17,8 +17,10 @@ import msgspec
 from ...protocol.errors import CyxError, DeviceFailed, ExecutionFailed, LocalError, RemoteError
 from ...protocol.inference import Generated, InferenceCheck, InferTask, TokensGenerated
 from ...protocol.limits.compute import ANSWERS_MAX_BYTES
+from ...protocol.limits.verification import PIECE_BYTES
 from ...protocol.ports.compute import Attempt, BatchDone, Finding, WorkDone
 from ...protocol.tree import ShownState
+from ...protocol.units import Buffer
 from ..device.memory import GpuMemory
 from ..limits import WORKER_FRAME_MAX_BYTES, WORKER_REPORT_MAX_BYTES
 from ..text.model import ModelManifest
@@ -64,6 +66,7 @@ class LoadOrder:
     sizes: dict[str, int]
     in_part: bool = False  # whether chunks of the training data have to be asked for
     memory_bytes: int | None = None  # of RAM for this session, if that is less than the worker was started with
+    scratch_bytes: int = 0  # for checkpoints, in the file that follows those of the blobs; 0: there is none
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,12 +95,21 @@ class ShowPart:
 
     leaf: int
     part: str
+    slices: bytes = b""
+
+
+@dataclass(frozen=True, slots=True)
+class Piece:
+    """In both directions: of a result or of a state's part, which is empty in the message that follows them."""
+
+    name: str
+    data: Buffer
 
 
 @dataclass(frozen=True, slots=True)
 class JudgeClaim:
-    """Node to worker, instead of working: judge a claim. The worker sends Wanted and is answered with ShownParts, or
-    WantedChunks, and Brought."""
+    """Node to worker, instead of working: judge a claim. The worker sends Wanted and is answered with ShownParts;
+    WantedChunks or WantedResult, and Brought."""
 
     case: Case
 
@@ -110,8 +122,13 @@ class ShownParts:
 
 
 @dataclass(frozen=True, slots=True)
+class WantedResult:
+    """Worker to node: send the claim's result."""
+
+
+@dataclass(frozen=True, slots=True)
 class Brought:
-    """Node to a worker that judges: the chunks that it wanted are in the file."""
+    """Node to a worker that judges: the chunks that it wanted are in the file, or the result has been sent."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -162,19 +179,18 @@ COMMANDS = {
     kind.__name__: kind
     for kind in (
         LoadOrder, TryUnit, DoUnits, Stop, ShowPart, JudgeClaim, ShownParts, Brought, LoadModel, Generate,
-        CheckGeneration,
+        CheckGeneration, Piece,
     )
 }  # fmt: skip
 REPORTS = {
     kind.__name__: kind
     for kind in (
         Ready, Attempt, BatchDone, WorkDone, ShownState, Wanted, WantedChunks, Finding, TokensGenerated,
-        GenerationDone, InferenceCheck, Alive, Failure, Lease,
+        GenerationDone, InferenceCheck, Alive, Failure, Lease, Piece, WantedResult,
     )
 }  # fmt: skip
 _LARGE = {
-    WorkDone.__name__: WORKER_FRAME_MAX_BYTES,
-    ShownState.__name__: WORKER_FRAME_MAX_BYTES,
+    **{kind.__name__: PIECE_BYTES + WORKER_REPORT_MAX_BYTES for kind in (WorkDone, ShownState, Piece)},
     GenerationDone.__name__: 2 * ANSWERS_MAX_BYTES,
 }
 """Reports that may be larger than others."""

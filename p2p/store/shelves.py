@@ -5,6 +5,7 @@ Names are made by the store from CIDs and numbers, never by a peer. What the sys
 
 from __future__ import annotations
 
+import mmap
 import os
 import shutil
 from collections.abc import Iterator
@@ -33,6 +34,9 @@ class Shelf(Protocol):
 
     def lend(self, name: str, count: int) -> Blob:
         """The first bytes for others to read."""
+
+    def view(self, name: str, count: int) -> memoryview:
+        """The first bytes for this process to read. They stay when the name is removed."""
 
     def write(self, name: str, start: int, data: bytes) -> None:
         """Make it when it is not there; a gap before `start` reads as zeros and takes no place."""
@@ -77,6 +81,11 @@ class Folder:
     def lend(self, name: str, count: int) -> BlobFile:
         """Not a byte of it is read."""
         return BlobFile(self._path / name, count)
+
+    def view(self, name: str, count: int) -> memoryview:
+        """Mapped: the system reads what is looked at, and forgets it when memory is short."""
+        with _told(), (self._path / name).open("rb") as file:
+            return memoryview(mmap.mmap(file.fileno(), count, access=mmap.ACCESS_READ) if count else b"")
 
     def write(self, name: str, start: int, data: bytes) -> None:
         """In place."""
@@ -133,6 +142,10 @@ class Memory:
     def lend(self, name: str, count: int) -> bytes:
         """A copy."""
         return self.read(name, 0, count)
+
+    def view(self, name: str, count: int) -> memoryview:
+        """A copy."""
+        return memoryview(self.read(name, 0, count))
 
     def write(self, name: str, start: int, data: bytes) -> None:
         """In place; a gap is filled."""

@@ -9,7 +9,8 @@ hub also has a link: a small file, named after the SHA-256 of the whole blob, th
 from __future__ import annotations
 
 import hashlib
-from collections.abc import AsyncIterable, AsyncIterator, Iterator
+import weakref
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterator
 from collections.abc import Set as AbstractSet
 from contextlib import aclosing, asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
@@ -213,6 +214,36 @@ class BlobStore:
                 return None
             await trio.lowlevel.checkpoint()
         return None if size is None else self._shelf.lend(cid, size)
+
+    async def view(self, cid: str) -> bytes | memoryview | None:
+        """Compared as for `lend`."""
+        lent = await self.lend(cid)
+        return self._shelf.view(cid, lent.size) if isinstance(lent, BlobFile) else lent
+
+    async def spool(self, size: int, fill: Callable[[Callable[[bytes], None]], Awaitable[None]]) -> memoryview:
+        """It counts towards the quota for as long as the view exists."""
+        self._check_room(size)
+        name, written = f"{next(self._numbers)}{_NEW}", 0
+
+        def write(chunk: bytes) -> None:
+            nonlocal written
+            self._shelf.write(name, written, chunk)
+            written += len(chunk)
+
+        self._putting += size
+        try:
+            await fill(write)
+            view = self._shelf.view(name, size)
+        except BaseException:
+            self._release(size)
+            raise
+        finally:
+            self._shelf.remove(name)
+        weakref.finalize(view, self._release, size)
+        return view
+
+    def _release(self, size: int) -> None:
+        self._putting -= size
 
     def lend_part(self, cid: str) -> BlobFile | None:
         """Its file has its whole length from the beginning on, and keeps its place when the last chunk comes."""

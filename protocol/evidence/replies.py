@@ -80,12 +80,12 @@ def open_replies(data: bytes) -> tuple[Reply, ...]:
     return codec.decode(data, Replies, max_bytes=ANSWERS_MAX_BYTES).replies
 
 
-def charged(order: AnyOrder, units: int, result: bytes) -> int:
+def charged(order: AnyOrder, units: int, result: bytes | memoryview) -> int:
     """What `units` of an order and their `result` come to in the contract's own: as many; for answers, their weighed
     tokens, as far as the order has left room for them. Raises RemoteError."""
     if not isinstance(order, AnswerOrder):
         return units
-    return min(sum(reply.weighed for reply in open_replies(result)), weighed_most(order.task))
+    return min(sum(reply.weighed for reply in open_replies(bytes(result))), weighed_most(order.task))
 
 
 def read_replies(data: bytes, root: bytes, units: int) -> tuple[Reply, ...]:

@@ -31,5 +31,6 @@ LOAD_MB_PER_S = 50  # at which a worker is expected to check its data and load a
 LOADED_AT_ONCE_MB = 1_024  # of memory that a worker fills within TRIAL_STARTS_MS
 WHOLE_MAX_BYTES = 16 * 1024**2  # of a larger dataset jurors get only the chunks with the examples of their steps
 BEGINNING_CHUNKS = 5  # of such a dataset, that hold its header, see TENSOR_HEADER_MAX_BYTES
+RESULT_LEAST_BYTES_PER_S = 100_000  # a worker's uplink carries its result to the buyer and three jurors at once
 READS_MAX = 2  # of a blob that turns out to be damaged on the disk: that chunk comes again
 assert RANGE_CHUNKS * FRAME_MAX_BYTES <= SLOW_AFTER_S * DATA_LEAST_BYTES_PER_S, "no range would come in time"

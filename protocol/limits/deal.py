@@ -46,8 +46,8 @@ assert 1_000 * DRAWS_READ_S < (SLOT_HASHES_MAX - SEATED_WITHIN_SLOTS) * SLOT_MS,
 CHECK_IN_AGAIN_S = 600.0  # after one that failed
 JUDGED_AT_ONCE = 2
 JUDGEMENTS_OPEN_MAX = 32  # that wait for their turn or are at work; whoever summons us for more is told to ask others
-SHOWS_AT_ONCE = 8
+SHOWS_AT_ONCE = 32
 SHOWS_PER_PEER_MAX = 2  # of those, so that who reads slowly keeps nobody else waiting; who broke off may ask again
 SHOW_TRIES = 3
 CONDEMNED_KEPT = 4  # claims whose false unit a juror still shows to others
-SHOWN_AGAIN_LEAVES = 3  # states that a juror keeps while it judges: the last ones, to show a false one to the others
+SHOWN_AGAIN_LEAVES = 10  # states that a juror keeps while it judges: the last ones, for the other jurors

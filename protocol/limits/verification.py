@@ -19,9 +19,10 @@ REBUILT_KEPT = 10  # states that were rebuilt for one juror and are kept for the
 PIECE_BYTES = 8 * 1024**2  # of a state or a result, in memory at a time
 IN_MEMORY_MAX_BYTES = 1024**2  # a larger part of a state is received into a file
 KEEPALIVE_INTERVAL_S = 10.0  # between two empty frames, which say that a state is still being rebuilt
-OPENINGS_PER_HOUR = 96  # states that one peer may have a worker open; an honest juror needs 85 at most
+OPENINGS_PER_HOUR = 192  # states or samples that one peer may have a worker open; an honest juror needs 170 at most
 # a juror's patience, for all states of one claim together
 WAITING_LEAST_S = 600.0
 WAITING_MICRO_PER_S = 200  # of the fee that buys one more second: the fee for a megabyte buys ten
 WAITING_MOST_S = 3 * 3_600.0
+PASSED_ON_FROM_BYTES = 16 * 10**6  # of a result: jurors ask one another for such weights before they ask the worker
 PASSED_ON_S = 600.0  # for which a juror still gives other jurors the states that it has verified

@@ -15,6 +15,7 @@ from ..limits.data import RANGE_CHUNKS, STORED_MAX_BYTES
 from ..limits.deal import CLAIM_MAX_BYTES, LOSSES_MAX, MOMENTS_MAX, PROOF_MAX
 from ..limits.shared import SPEC_MAX_BYTES
 from ..limits.trade import UNITS_MAX
+from ..limits.verification import SLICES_MAX
 from ..units import Bytes32, CidText
 from .fields import Count, Evidence, JobMessage, Message, Micro, Millis, Ppm, Sig, Text
 
@@ -123,11 +124,12 @@ class ShowRequest(JobMessage, frozen=True):
 
     leaf: Leaf
     parts: Annotated[tuple[PartName, ...], Meta(min_length=1, max_length=4)]
+    slices: Annotated[bytes, Meta(max_length=4 * SLICES_MAX)] = b""  # see `evidence/slices.py`; empty: the parts whole
 
 
 class Shown(Message, frozen=True):
     """One for each part that was asked for; `size` bytes follow. `parts` are the hashes of all parts of this state,
-    which give its leaf; `proof` leads from there to the claim's root."""
+    which give its leaf; `proof` leads from there to the claim's root. Until it is ready, empty frames come."""
 
     size: Annotated[int, Meta(ge=-1, le=2**53)]  # -1: not shown, nor is any other part
     parts: Annotated[tuple[Bytes32, ...], Meta(max_length=4)]

@@ -21,7 +21,7 @@ from ..messages.deal import ClaimFile, Leaf, Metrics
 from ..messages.presence import ModelOffer
 from ..slots import DeviceSlot
 from ..tree import Part, ShownState
-from ..units import Bytes32
+from ..units import Buffer, Bytes32
 from .machine import Blob
 
 
@@ -65,7 +65,7 @@ class WorkDone:
     units: Leaf
     root: Bytes32
     losses: Annotated[bytes, Meta(max_length=4 * LOSSES_MAX)]
-    result: bytes  # weights, outputs, or answers
+    result: Buffer  # weights, outputs, or answers
     fault: bool  # the order's: the next unit cannot be computed by anybody
     ended: str  # why before the last unit; empty when all is done
 
@@ -80,7 +80,10 @@ class Finding:
     reason: str
 
 
-Show = Callable[[int, Collection[Part]], Awaitable[ShownState | None]]  # parts of the state at a leaf; None: not shown
+class Show(Protocol):
+    """Parts of the state at a leaf, whole or as openings of `slices` (`evidence/slices.py`); None: not shown."""
+
+    async def __call__(self, leaf: int, parts: Collection[Part], slices: bytes = b"", /) -> ShownState | None: ...
 
 
 class WorkSession(Protocol):
@@ -99,8 +102,8 @@ class WorkSession(Protocol):
     def stop(self) -> None:
         """End `work` after the unit that it is at; what is done can be claimed."""
 
-    async def show(self, leaf: int, part: Part) -> ShownState:
-        """Any part of any state that was worked through, made again if it is not kept."""
+    async def show(self, leaf: int, part: Part, slices: bytes = b"") -> ShownState:
+        """Any part of any state that was worked through, made again if it is not kept. Only trainings know slices."""
 
 
 class Compute(Protocol):
@@ -123,7 +126,7 @@ class Compute(Protocol):
         """Work will come soon: warm up in the background. Never waits."""
 
     def work(self, order: Order) -> AbstractAsyncContextManager[WorkSession]: ...
-    async def judge(self, order: Order, claim: ClaimFile, result: bytes, contract: Contract, show: Show) -> Finding:
+    async def judge(self, order: Order, claim: ClaimFile, result: Buffer, contract: Contract, show: Show) -> Finding:
         """Check the units that the contract's seed has drawn, and `result` against the claim; after an objection, only
         the unit that it names. Hostile states are a finding, not an error."""
 

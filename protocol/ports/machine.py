@@ -80,6 +80,12 @@ class Store(Protocol):
     async def lend(self, cid: str) -> Blob | None:
         """A blob for another process to read, where it lies; None as `read`."""
 
+    async def view(self, cid: str) -> bytes | memoryview | None:
+        """A blob for this process to read, mapped from its file; None as `read`."""
+
+    async def spool(self, size: int, fill: Callable[[Callable[[bytes], None]], Awaitable[None]]) -> memoryview:
+        """What `fill` writes, `size` bytes in all, mapped from a file that has no CID and goes with the view."""
+
     def lend_part(self, cid: str) -> BlobFile | None:
         """The same of one that is here in part; None where there is no file."""
 

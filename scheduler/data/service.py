@@ -26,12 +26,13 @@ from ...protocol.errors import LocalError, PeerUnreachable, Refusal, RemoteError
 from ...protocol.hub import HubFile
 from ...protocol.limits import data as limits
 from ...protocol.limits.shared import FRAME_MAX_BYTES, REQUEST_TIMEOUT_S
+from ...protocol.limits.trade import DATA_LEAST_BYTES_PER_S
 from ...protocol.messages.deal import DataAnswer, DataRange, DataRequest, Given, OrderAnswer, OrderRequest
 from ...protocol.order import as_judged, decode_order, order_hash
 from ...protocol.ports.compute import Order
 from ...protocol.ports.machine import Blob, Store
 from ...protocol.ports.transport import Stream
-from ...protocol.units import JobId, NodeId, base58
+from ...protocol.units import Buffer, JobId, NodeId, base58
 from ..wire.protocols import JUDGED_ORDER, ORDER
 from ..wire.supervision import plain_nursery
 from ..wire.wire import DATA, Wire, send_frame
@@ -124,6 +125,15 @@ class DataService:
         """As `bring`, and the whole blob in memory."""
         return await self._whole(self.store.read, cid, sources, job, most_bytes)
 
+    async def view(self, cid: str, sources: Sequence[NodeId], *, job: JobId, most_bytes: int) -> Buffer:
+        """As `fetch`, for what a worker has made: it may come more slowly, and is mapped from its file if large."""
+        take = self.store.read if most_bytes <= limits.WHOLE_MAX_BYTES else self.store.view
+        await self.bring(
+            cid, sources, job=job, most_bytes=most_bytes, least_bytes_per_s=limits.RESULT_LEAST_BYTES_PER_S
+        )
+        found: Buffer = await self._whole(take, cid, sources, job, most_bytes)
+        return found
+
     async def lend(
         self, cid: str, sources: Sequence[NodeId], *, job: JobId, most_bytes: int, again: bool = False
     ) -> Blob:
@@ -173,6 +183,7 @@ class DataService:
         job: JobId,
         most_bytes: int = limits.STORED_MAX_BYTES,
         chunks: Collection[int] | None = None,
+        least_bytes_per_s: int = DATA_LEAST_BYTES_PER_S,
     ) -> int:
         """Have a blob in our store, or some of its chunks, for FETCHED_KEPT_S at least (`store.keep` for longer);
         returns its size.
@@ -186,7 +197,8 @@ class DataService:
                 async with AsyncExitStack() as stack:
                     wanted = None if chunks is None else frozenset(chunks)
                     arrival = Arrival(self.store, stack, cid, most_bytes, self._kept_until(), wanted)
-                    await self._gather(arrival, [Source(self.wire, node, job, self._sources) for node in others])
+                    asked = [Source(self.wire, node, job, self._sources, least_bytes_per_s) for node in others]
+                    await self._gather(arrival, asked)
                     size = arrival.size
         finally:
             self.store.keep(cid, self._kept_until())

@@ -122,6 +122,7 @@ class Source:
     node: NodeId
     job: JobId
     places: Places  # of all sources from which we fetch
+    least_bytes_per_s: int = DATA_LEAST_BYTES_PER_S
     trouble: tuple[Cause, str] | None = None
     _failures: int = 0
     _came: int = 0  # chunks since the last failure
@@ -226,7 +227,7 @@ class Source:
         while self._behind_s <= SLOW_AFTER_S:
             await trio.sleep(SLOW_TICK_S)
             self._behind_s += SLOW_TICK_S * self._waiting
-        raise _Failed(Cause.SLOW, f"less than {DATA_LEAST_BYTES_PER_S} bytes a second")
+        raise _Failed(Cause.SLOW, f"less than {self.least_bytes_per_s} bytes a second")
 
     async def _frame(self, stream: Stream) -> bytes:
         self._waiting = True
@@ -236,6 +237,6 @@ class Source:
             self._waiting = False
         if frame is None:
             raise _Failed(Cause.UNREACHABLE, "it ended before all had come")
-        due_s = len(frame) * self.places.taken / DATA_LEAST_BYTES_PER_S
+        due_s = len(frame) * self.places.taken / self.least_bytes_per_s
         self._behind_s = max(0.0, self._behind_s - due_s)
         return frame

@@ -18,20 +18,21 @@ import trio
 from ...protocol.contract.accounts import Contract, State
 from ...protocol.contract.money import judging_most_s
 from ...protocol.contract.statements import Kind, verdict_message
-from ...protocol.errors import CyxError, ExecutionFailed, PeerUnreachable, Refusal, RemoteError, TransientError
+from ...protocol.errors import CyxError, ExecutionFailed, Refusal, RemoteError
 from ...protocol.evidence.replies import charged
-from ...protocol.latest import Latest
-from ...protocol.limits.deal import CHAIN_AGAIN_S, LAST_SHARE, SHOW_TRIES, SHOWN_AGAIN_LEAVES
-from ...protocol.limits.shared import SLOT_MS, STATE_MAX_BYTES, TEXT_MAX_CHARS
-from ...protocol.messages.deal import ClaimFile, Opinion, ShowRequest
+from ...protocol.limits.deal import LAST_SHARE
+from ...protocol.limits.shared import MICRO, SLOT_MS, TEXT_MAX_CHARS
+from ...protocol.messages.deal import ClaimFile, Opinion
 from ...protocol.order import decode_order
 from ...protocol.ports.compute import Compute, Finding, Order
+from ...protocol.ports.hub import HubFailed
 from ...protocol.tree import Part, ShownState
-from ...protocol.units import JobId, NodeId, base58
+from ...protocol.units import Buffer, JobId, NodeId
 from ..data.service import ask_order, gather_order
-from ..wire.protocols import SHOW, SHOW_AGAIN
-from .cases import Cases, is_withheld, look
-from .office import Office, log
+from .cases import Cases, is_withheld
+from .office import Office
+from .showing import state_most_bytes
+from .states import ClaimStates
 
 SIGNED = b"juror/"
 KINDS: dict[Kind | None, Literal[0, 2, 3, 4, 5]] = {
@@ -51,8 +52,6 @@ class Judgement:
     file: bytes
     claim: ClaimFile  # what the file says
     accused: Mapping[NodeId, int]
-    shown: Latest[int, ShownState] = field(default_factory=lambda: Latest(SHOWN_AGAIN_LEAVES))
-    """The latest states that we have seen, by leaf."""
     opinion: bytes = b""
     signed: bool = False
     done: trio.Event = field(default_factory=trio.Event)
@@ -61,6 +60,11 @@ class Judgement:
     unpaid: bool = False  # it took longer than the fee pays, and would again
     since_s: float = 0.0  # when we began to ask for what this claim should show; 0 before
     rate_micro_per_s: int = 0  # the juror's, by which the fee pays for its time
+    states: ClaimStates = field(init=False)
+    _patience: trio.CancelScope = field(default_factory=trio.CancelScope)  # ends with the computing that the fee pays
+
+    def __post_init__(self) -> None:
+        self.states = ClaimStates(self.office, self.contract, self.claim, self.accused)
 
     @property
     def job(self) -> JobId:
@@ -83,13 +87,16 @@ class Judgement:
         parties = contract.requester, contract.worker
         try:
             encoded = await ask_order(self.office.party.wire, self.job, contract.terms.spec_hash, parties)
-            patience = trio.CancelScope()
-            order = await gather_order(self.office.data, self.job, encoded, parties, juror=patience)
+            asked, patience = decode_order(encoded), self._patience
+            if asked.hub_bytes > contract.terms.memory_mb * MICRO:
+                raise RemoteError("the order names more bytes on a hub than its contract's memory")
             holders = contract.worker, *contract.right, *self.accused
-            most_bytes = min(claim.result_bytes, STATE_MAX_BYTES)
-            result = await self.office.data.fetch(claim.result, holders, job=self.job, most_bytes=most_bytes)
+            order = await gather_order(self.office.data, self.job, encoded, parties, juror=patience, holders=holders)
+            most_bytes = min(claim.result_bytes, state_most_bytes(contract.terms))
+            result = await self.office.data.view(claim.result, holders, job=self.job, most_bytes=most_bytes)
             # a buyer that is gone may have it from us, too
-            self.cases.open(contract, claim.result, file=self.file, withheld=is_withheld(encoded))
+            kept = claim.result, *(file.cid for file in asked.hub_files)
+            self.cases.open(contract, *kept, file=self.file, withheld=is_withheld(encoded))
             # after an objection silence pays the worker, so nobody may be tired out
             objected = contract.state is State.OBJECTED
             paid_s = judging_most_s(contract.terms.fee, self.rate_micro_per_s)
@@ -98,13 +105,13 @@ class Judgement:
                 return await self._judge(order, result)
             self.unpaid = True
             return Finding(None, 0, "judging it takes longer than the fee pays")
-        except ExecutionFailed as error:
+        except (ExecutionFailed, HubFailed) as error:
             self.since_s = trio.current_time()  # our own failure is no evidence that the worker withholds anything
             return Finding(None, 0, str(error))
         except CyxError as error:
             return Finding(None, 0, str(error))
 
-    async def _judge(self, order: Order, result: bytes) -> Finding:
+    async def _judge(self, order: Order, result: Buffer) -> Finding:
         claim, contract = self.claim, self.contract
         with suppress(RemoteError):  # a result that cannot be read is condemned below
             if claim.charged != charged(decode_order(order.encoded), claim.units, result):
@@ -125,32 +132,14 @@ class Judgement:
             return replace(finding, kind=Kind.FALSE)
         return finding
 
-    async def _show(self, leaf: int, parts: Collection[Part]) -> ShownState | None:
-        kept = self.shown.get(leaf)
-        missing = [part for part in parts if kept is None or part not in kept.parts]
-        if missing:
-            asked = ShowRequest(job=self.job, leaf=leaf, parts=tuple(part.value for part in missing))
-            found = await self._ask(SHOW, self.contract.worker, asked)
-            for accuser in tuple(self.accused):
-                found = found or await self._ask(SHOW_AGAIN, accuser, asked)
-            if found is None:
-                return None
-            kept = found if kept is None else replace(kept, parts={**kept.parts, **found.parts})
-            self.shown[leaf] = kept
-        return kept
-
-    async def _ask(self, protocol: str, node: NodeId, asked: ShowRequest) -> ShownState | None:
-        """One broken connection convicts nobody."""
-        for _ in range(SHOW_TRIES):
-            try:
-                return await look(self.office.party.wire, node, protocol, asked, self.claim)
-            except (PeerUnreachable, TransientError) as error:
-                log.info("state not shown", job=base58(self.job), peer=base58(node), cause=str(error))
-                await trio.sleep(CHAIN_AGAIN_S[0])
-            except RemoteError as error:
-                log.warning("something else was shown", job=base58(self.job), peer=base58(node), cause=str(error))
-                return None
-        return None
+    async def _show(self, leaf: int, parts: Collection[Part], slices: bytes = b"") -> ShownState | None:
+        """Waiting is no computing: it has a bound of its own."""
+        patience = self._patience
+        left_s, patience.deadline = patience.deadline - trio.current_time(), math.inf
+        try:
+            return await self.states.get(leaf, parts, slices)
+        finally:
+            patience.deadline = trio.current_time() + left_s
 
     async def _stays_hidden(self) -> bool:
         """After an objection the worker has twelve hours to come back and show the unit."""

@@ -9,6 +9,7 @@ work. Who condemns what is right is not listened to for a while.
 
 from __future__ import annotations
 
+import weakref
 from dataclasses import dataclass, field
 
 import trio
@@ -23,6 +24,7 @@ from ...protocol.latest import Latest
 from ...protocol.limits import deal as limits
 from ...protocol.limits.shared import REQUEST_TIMEOUT_S, SLOT_MS
 from ...protocol.limits.trade import JUROR_COST_MICRO, REFERENCE_MICRO_PER_S
+from ...protocol.limits.verification import PASSED_ON_S
 from ...protocol.messages.deal import Accusation, Looking, Opinion, Summons
 from ...protocol.ports.compute import Compute
 from ...protocol.ports.transport import Stream
@@ -32,9 +34,11 @@ from ..sale.ignored import Ignored
 from ..wire.protocols import ACCUSATION, SHOW_AGAIN, SUMMONS, WARNING
 from ..wire.supervision import supervised
 from .bench import sound
-from .cases import Cases, Find, claim_of, serve_states
+from .cases import Cases, claim_of
 from .judgement import Judgement, signed_key
 from .office import NO_JOB, Office, log, pauses
+from .showing import Find, serve_states
+from .states import ClaimStates
 
 JUDGED = (State.CLAIMED, State.CARRIED, State.OBJECTED)
 CHAIN_BEHIND_S = 5.0  # for which we wait until our view of the chain shows that we are drawn
@@ -53,8 +57,10 @@ class Juror:
     doubted: Ignored = field(default_factory=Ignored)  # jurors who have condemned what is right
     _accused: Latest[Draw, dict[NodeId, int]] = field(default_factory=lambda: Latest(4 * limits.JUDGEMENTS_OPEN_MAX))
     """The units that other jurors condemn. It outlives the judgements that look at them."""
-    _condemned: Latest[JobId, dict[int, ShownState]] = field(default_factory=lambda: Latest(limits.CONDEMNED_KEPT))
-    """By leaf, the states at both ends of a unit that we have found false. The other jurors can have them from here."""
+    _condemned: Latest[JobId, ClaimStates] = field(default_factory=lambda: Latest(limits.CONDEMNED_KEPT))
+    """The states at both ends of a unit that we have found false. The other jurors can have them from here."""
+    _shared: Latest[JobId, ClaimStates] = field(default_factory=lambda: Latest(2 * limits.JUDGED_AT_ONCE))
+    """Large states that we are judging, or have just judged: we pass them on, to spare the worker's uplink."""
     _judging: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(limits.JUDGED_AT_ONCE))
 
     @property
@@ -171,14 +177,17 @@ class Juror:
         return judgement
 
     async def _run(self, judgement: Judgement) -> None:
+        states, ends = judgement.states, range(0)
         try:
             async with self._judging:
+                if states.shared:
+                    self._shared[judgement.job] = states
                 finding = await judgement.run()
             if finding.unit and finding.kind is not Kind.INCONCLUSIVE:
-                ends = finding.unit - 1, finding.unit
-                self._condemned[judgement.job] = {leaf: one for leaf, one in judgement.shown.items() if leaf in ends}
+                ends, self._condemned[judgement.job] = range(finding.unit - 1, finding.unit + 1), states
         finally:
-            judgement.shown.clear()
+            self.office.party.nursery.start_soon(self._free, judgement, ends)
+        del states
         said = "nothing" if finding.kind is None else finding.kind.name
         log.info("claim judged", job=base58(judgement.job), signed=said, unit=finding.unit, cause=finding.reason)
         for juror in [juror for juror, unit in judgement.accused.items() if unit in judgement.cleared]:
@@ -219,12 +228,26 @@ class Juror:
         self._accused.setdefault((contract.job, contract.draw), {}).setdefault(signed.sender, opinion.message.unit)
 
     async def _shown_to(self, asker: NodeId, job: JobId) -> Find | None:
-        """What we were shown of a unit that we condemn, for the other jurors and the buyer."""
-        states = self._condemned.get(job)
-        if states is None or not await self.cases.admits(job, asker):
+        """What we have verified of a large claim or of a unit that we condemn, for the other jurors and the buyer."""
+        held = [states for states in (self._condemned.get(job), self._shared.get(job)) if states is not None]
+        if not held or not await self.cases.admits(job, asker):
             return None
 
-        async def find(leaf: int, _part: Part) -> ShownState | None:
-            return states.get(leaf)
+        async def find(leaf: int, part: Part, slices: bytes) -> ShownState | None:
+            for states in held:
+                if found := await states.pass_on(asker, leaf, part, slices):
+                    return found
+            return None
 
         return find
+
+    async def _free(self, judgement: Judgement, condemned: range) -> None:
+        """Its states, once slower jurors have had their time, or later claims need the room. Those of a false unit
+        stay in `_condemned`."""
+        job, states = judgement.job, weakref.ref(judgement.states)
+        judgement.states = ClaimStates(self.office, judgement.contract, judgement.claim, ())
+        await trio.sleep(PASSED_ON_S if judgement.states.shared else 0)
+        if (left := states()) is not None:
+            left.keep_only(condemned)
+            if self._shared.get(job) is left:
+                del self._shared[job]

@@ -14,7 +14,7 @@ import trio
 from ...protocol.contract.statements import job_id
 from ...protocol.errors import CyxError, RemoteError
 from ...protocol.limits.job import ENDED_WITHIN_S, INCONCLUSIVE_MAX, ORDER_KEPT_S, REMAINDERS_MAX
-from ...protocol.limits.shared import SLOT_MS, STATE_MAX_BYTES
+from ...protocol.limits.shared import SLOT_MS
 from ...protocol.messages.deal import Progress
 from ...protocol.messages.trade import Announce
 from ...protocol.order import encode_order, order_hash
@@ -22,6 +22,7 @@ from ...protocol.units import JobId
 from ..chronicle.chronicle import Chronicle
 from ..chronicle.facts import AnyFact, Bound, Kept, Named, Sent, ending
 from ..chronicle.phases import ALL_DONE, JobPhase
+from ..deal.showing import state_most_bytes
 from ..purchase.buyer import Buyer
 from ..purchase.purchase import Purchase
 from ..purchase.result import Delivered, GoOn, Save
@@ -178,8 +179,8 @@ class JobRun:
         """What is left to do is a new order, whose first state is the last one that jurors have carried."""
         with trio.move_on_after(ENDED_WITHIN_S if outcome.leaf else 0):  # what the contract did not cost pays the rest
             await purchase.ended.wait()
-        fetch = self.buyer.office.data.fetch
-        blob = await fetch(outcome.state, (), job=purchase.job, most_bytes=STATE_MAX_BYTES) if outcome.state else b""
+        view, most = self.buyer.office.data.view, state_most_bytes(purchase.contract.terms)
+        blob = await view(outcome.state, (), job=purchase.job, most_bytes=most) if outcome.state else b""
         self.record.stage("going on", f"{outcome.leaf} units are done and judged")
         rest = wish.going_on(outcome.leaf, outcome.state, blob)
         await self._prepare(rest)

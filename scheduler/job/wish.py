@@ -129,7 +129,7 @@ class Wish:
             return max(1, (computing_s + fetch_s(in_mb(self.data_bytes))) * offer.rate_micro_per_s)
         return next(one.cost(self.tokens) for one in offer.models if one.model == self.order.model)
 
-    def going_on(self, leaf: int, state: str, blob: bytes) -> Wish:
+    def going_on(self, leaf: int, state: str, blob: bytes | memoryview) -> Wish:
         """The rest of a training, from the state at `leaf` on; or of predictions, after those in `state`."""
         order = self.order
         if not isinstance(order, ProgramOrder) or not leaf:
@@ -179,5 +179,5 @@ class JobResult:
     kind: JobKind
     phase: JobPhase
     reason: str
-    result: bytes | None = None
+    result: bytes | memoryview | None = None  # a large one is a view of a file
     receipt: dict[str, Any] | None = None

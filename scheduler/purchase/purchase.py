@@ -21,7 +21,14 @@ from ...protocol.contract.statements import Kind, verdict_message
 from ...protocol.envelope.envelope import Signed
 from ...protocol.errors import CyxError, LocalError, Refusal
 from ...protocol.evidence.ranking import units_text
-from ...protocol.limits.deal import CARRIED_WITHIN_S, CONTRACT_READ_S, LAST_SHARE, RESULTS_KEPT_S, SIGNATURE_AGAIN_S
+from ...protocol.limits.deal import (
+    CARRIED_WITHIN_S,
+    CONTRACT_READ_S,
+    JUROR_SLOW_S,
+    LAST_SHARE,
+    RESULTS_KEPT_S,
+    SIGNATURE_AGAIN_S,
+)
 from ...protocol.messages.deal import AcceptAnswer, AcceptRequest
 from ...protocol.order import ProgramOrder, decode_order
 from ...protocol.units import JobId, NodeId, base58
@@ -29,7 +36,7 @@ from ..chronicle.facts import CONDEMNED, INCONCLUSIVE, PAID, Troubled, clipped, 
 from ..deal.bench import Bench, redraw, seat, sound
 from ..deal.cases import Cases
 from ..deal.office import Office, pauses
-from ..deal.panel import Panel
+from ..deal.panel import Panel, judging_allowance_s
 from ..wire.supervision import plain_nursery
 from ..wire.wire import NOT_YET
 from .result import Delivered, GoOn, Outcome, Result
@@ -108,7 +115,8 @@ class Purchase:
             self.cases.put(self.job, replace(self.cases.of(self.job), seen=contract))
         self.contract = contract
         if self.bench is None or (self.bench.panel.jury, self.bench.panel.draw) != (contract.jury, contract.draw):
-            self.bench = Bench(self.office, contract, Panel(contract.jury, contract.draw, Kind.FALSE))
+            panel = Panel(contract.jury, contract.draw, Kind.FALSE, slow_s=judging_allowance_s(contract.terms))
+            self.bench = Bench(self.office, contract, panel)
         self.bench.contract = contract
         return self.bench
 
@@ -137,7 +145,7 @@ class Purchase:
     async def _lose_patience(self, contract: Contract) -> None:
         """Wait for the jurors of an unfinished work only for so long."""
         if self.result.leaves_rest(contract):
-            await trio.sleep(CARRIED_WITHIN_S)
+            await trio.sleep(CARRIED_WITHIN_S - JUROR_SLOW_S + judging_allowance_s(contract.terms))
             self._go_on(f"no jurors have carried its {contract.units} units")
 
     async def _get_result_when_released(self, contract: Contract, bench: Bench) -> None:

@@ -8,24 +8,26 @@ its stake behind it.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from dataclasses import dataclass
 
+import trio
 from msgspec.structs import replace
 
 from ...protocol.contract.accounts import Contract
+from ...protocol.envelope.cid import CHUNK_BYTES
 from ...protocol.errors import CyxError, Refusal, RemoteError, TransientError
-from ...protocol.limits.shared import STATE_MAX_BYTES
 from ...protocol.messages.deal import Claimed, ClaimFile, ClaimRequest, ShowRequest
 from ...protocol.order import ProgramOrder, TrainOrder, decode_order
 from ...protocol.tree import STATE
-from ...protocol.units import NodeId
+from ...protocol.units import Buffer, NodeId
 from ..chronicle.facts import Kept
-from ..deal.cases import Cases, claim_of, look
+from ..deal.cases import Cases, claim_of
 from ..deal.office import Office
+from ..deal.showing import look, state_most_bytes, waiting_s
 from ..wire.protocols import CLAIM_FILE, SHOW
 
-Save = Callable[[bytes], Awaitable[None]]
+Save = Callable[[Buffer], Awaitable[None]]
 """Puts a result where the user wants it. LocalError when that is impossible: then nothing is signed for it."""
 
 
@@ -34,7 +36,7 @@ class Delivered:
     """The result is here and saved. It ends early where the buyer cancelled, or the order could not go on."""
 
     claim: ClaimFile
-    result: bytes
+    result: Buffer
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +60,7 @@ class Result:
     office: Office
     cases: Cases
     save: Save
-    fetched: bytes | None = None
+    fetched: Buffer | None = None
     ready: bool = False
     _saved: bool = False
 
@@ -96,8 +98,8 @@ class Result:
         claim = await self.claim(contract)
         rest = self.leaves_rest(contract)
         if self.fetched is None:
-            most = min(claim.result_bytes, STATE_MAX_BYTES)
-            result = await self.office.data.fetch(claim.result, sources(contract), job=contract.job, most_bytes=most)
+            most = min(claim.result_bytes, state_most_bytes(contract.terms))
+            result = await self.office.data.view(claim.result, sources(contract), job=contract.job, most_bytes=most)
             if len(result) != claim.result_bytes:
                 raise Refusal(f"the result has {len(result)} bytes, and the claim says {claim.result_bytes}")
             self.fetched = result
@@ -119,13 +121,21 @@ class Result:
             return
         if isinstance(order, TrainOrder):
             asked = ShowRequest(job=contract.job, leaf=claim.units, parts=tuple(part.value for part in STATE))
-            shown = await look(self.office.party.wire, contract.worker, SHOW, asked, claim)
+            shown, most = None, state_most_bytes(contract.terms)
+            with trio.move_on_after(waiting_s(contract.terms)):
+                shown = await look(self.office.party.wire, store, contract.worker, SHOW, asked, claim, most)
             if shown is None:
                 raise TransientError("the worker does not show its last state")
-            state = await store.put(b"".join(shown.parts.values()), until_ms=until_ms)
+            state = await store.put(_chunks(shown.parts.values()), until_ms=until_ms)
         store.keep(state, until_ms)
         self.cases.put(contract.job, replace(self.cases.of(contract.job), leaf=claim.units, state=state))
         self.office.reached(contract.job, "checkpoint", f"{claim.units} units, as soon as jurors have carried them")
+
+
+def _chunks(parts: Iterable[Buffer]) -> Iterator[bytes]:
+    for part in parts:
+        for start in range(0, len(part), CHUNK_BYTES):
+            yield bytes(part[start : start + CHUNK_BYTES])
 
 
 def _checked(file: bytes, contract: Contract) -> ClaimFile:

@@ -7,6 +7,7 @@ away goes on by itself. The buyer is told everything, and needed for nothing.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -26,11 +27,12 @@ from ...protocol.errors import CyxError, ExecutionFailed, LocalError
 from ...protocol.evidence.replies import charged
 from ...protocol.limits.deal import CLAIM_MARGIN_SLOTS, SIGNATURE_AGAIN_S, SIGNATURE_S
 from ...protocol.limits.shared import TEXT_MAX_CHARS
+from ...protocol.limits.verification import OPENINGS_PER_HOUR
 from ...protocol.messages.deal import AcceptAnswer, AcceptRequest, Claimed, ClaimFile
 from ...protocol.order import AnswerOrder, decode_order
 from ...protocol.ports.compute import WorkDone
 from ...protocol.tree import Part, ShownState
-from ...protocol.units import JobId, base58
+from ...protocol.units import JobId, NodeId, base58
 from ..chronicle.facts import ending
 from ..data.service import ask_order
 from ..deal.bench import Bench, redraw, seat
@@ -61,6 +63,7 @@ class Work:
     _done: WorkDone | None = None
     _reports: Reports | None = None
     _told: bool = False
+    _opened: dict[NodeId, deque[tuple[float, tuple[int, int]]]] = field(default_factory=dict)  # when, and what
 
     @property
     def job(self) -> JobId:
@@ -76,10 +79,23 @@ class Work:
         self.office.party.counts[f"jobs_ended/{paid.ending}"] += 1
         self.office.tell(self.job, paid)
 
-    async def show(self, leaf: int, part: Part) -> ShownState | None:
+    async def show_to(self, asker: NodeId, leaf: int, part: Part, slices: bytes) -> ShownState | None:
+        """Each new state costs a replay or a pass over the disk, for which the other jurors wait: so one peer may have
+        OPENINGS_PER_HOUR opened."""
+        recent, now_s = self._opened.setdefault(asker, deque()), trio.current_time()
+        while recent and now_s - recent[0][0] >= 3_600:
+            recent.popleft()
+        asked = leaf, hash(slices)
+        if asked not in [one for _, one in list(recent)[-2:]]:
+            if len(recent) >= OPENINGS_PER_HOUR:
+                return None
+            recent.append((now_s, asked))
+        return await self.show(leaf, part, slices)
+
+    async def show(self, leaf: int, part: Part, slices: bytes = b"") -> ShownState | None:
         case = self.cases.get(self.job)
         claim = case.claim if case is not None else None
-        return None if claim is None else await self.workshop.show(claim, leaf, part)
+        return None if claim is None else await self.workshop.show(claim, leaf, part, slices)
 
     async def _act(self, contract: Contract) -> None:
         if contract != self.contract:
@@ -172,6 +188,7 @@ class Work:
         until_ms = self.office.kept_until_ms()
         self.cases.put(self.job, replace(case, file=codec.encode(claim), fault=fault, until_ms=until_ms))
         self.cases.grant(self.job, result)
+        self._done = None  # the store has its result now
         return claim
 
     # the verdict ----------------------------------------------------------------------------------------------------

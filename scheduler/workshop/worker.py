@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Container
 from dataclasses import dataclass, field
+from functools import partial
 
 import trio
 from msgspec.structs import replace
@@ -16,8 +17,9 @@ from ...protocol.messages.deal import Cancel
 from ...protocol.ports.compute import Compute, Order, WorkSession
 from ...protocol.units import JobId, NodeId, base58
 from ..data.service import gather_order
-from ..deal.cases import Cases, Find, serve_states
+from ..deal.cases import Cases
 from ..deal.office import Office, log
+from ..deal.showing import Find, serve_states
 from ..wire.protocols import CANCEL, SHOW
 from ..wire.supervision import supervised
 from .work import Computed, Work
@@ -89,7 +91,7 @@ class Worker:
 
     async def _shown_to(self, asker: NodeId, job: JobId) -> Find | None:
         work = self.works.get(job)
-        return work.show if work is not None and await self.cases.admits(job, asker) else None
+        return partial(work.show_to, asker) if work is not None and await self.cases.admits(job, asker) else None
 
     async def _cancel(self, signed: Signed[Cancel]) -> None:
         work = self.works.get(JobId(signed.message.job))

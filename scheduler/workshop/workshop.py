@@ -89,7 +89,7 @@ class Workshop:
                     fix="look for what has changed since the claim: driver, device, torch",
                 )
 
-    async def show(self, claim: ClaimFile, leaf: int, part: Part) -> ShownState | None:
+    async def show(self, claim: ClaimFile, leaf: int, part: Part, slices: bytes = b"") -> ShownState | None:
         """One part of a state; None while it cannot be shown."""
         if self._root != claim.root or leaf > claim.units:
             return None
@@ -97,7 +97,7 @@ class Workshop:
             if self.session is None:  # it died of an earlier question
                 return None
             try:
-                return await self.session.show(leaf, part)
+                return await self.session.show(leaf, part, slices)
             except ExecutionFailed:
                 self._close()
                 raise

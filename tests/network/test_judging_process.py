@@ -46,8 +46,8 @@ def claimed(order: Order, done: WorkDone) -> tuple[ClaimFile, Contract]:
 def shown_by(work: WorkSession) -> Show:
     """Without a network between them."""
 
-    async def show(leaf: int, parts: Collection[Part]) -> ShownState:
-        proven = {part: await work.show(leaf, part) for part in parts}
+    async def show(leaf: int, parts: Collection[Part], slices: bytes = b"") -> ShownState:
+        proven = {part: await work.show(leaf, part, slices) for part in parts}
         one = next(iter(proven.values()))
         return replace(one, parts={part: each.parts[part] for part, each in proven.items()})
 

@@ -18,7 +18,7 @@ from deal_world import PRICE, gains, open_deals
 
 
 class NeverShown(SimulatedWork):
-    async def show(self, leaf: int, part: Part) -> ShownState:
+    async def show(self, leaf: int, part: Part, slices: bytes = b"") -> ShownState:
         await trio.sleep_forever()
         raise AssertionError
 
@@ -49,7 +49,7 @@ async def test_jurors_see_the_claims_beside_one_that_is_never_shown(autojump_clo
 
 
 class Dead(SimulatedWork):
-    async def show(self, leaf: int, part: Part) -> ShownState:
+    async def show(self, leaf: int, part: Part, slices: bytes = b"") -> ShownState:
         await trio.sleep(1)
         raise ExecutionFailed("the worker process was ended by SIGKILL")
 

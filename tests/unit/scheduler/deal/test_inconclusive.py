@@ -16,7 +16,7 @@ from cyxnode.protocol.order import decode_order, encode_order
 from cyxnode.protocol.ports.compute import Finding, Order
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.chronicle.facts import CONDEMNED, INCONCLUSIVE, Paid
-from cyxnode.scheduler.deal.cases import look
+from cyxnode.scheduler.deal.showing import look
 from cyxnode.scheduler.purchase.result import Delivered, GoOn
 from cyxnode.scheduler.wire.protocols import SHOW, SHOW_AGAIN
 from deal_world import FEE, PRICE, gains, open_deals, sample_order
@@ -52,7 +52,7 @@ async def obtained(world, job):
     asked = ShowRequest(job=job, leaf=claim.units, parts=("w",))
     for name in ("worker", *JURORS):
         protocol = SHOW if name == "worker" else SHOW_AGAIN
-        if await look(buyer.office.party.wire, world.id(name), protocol, asked, claim):
+        if await look(buyer.office.party.wire, buyer.office.data.store, world.id(name), protocol, asked, claim, 10**6):
             return True
     try:
         sources = [world.id(name) for name in ("worker", *JURORS)]

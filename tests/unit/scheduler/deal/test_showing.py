@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import dataclasses
+import gc
+import mmap
+import struct
 from collections.abc import Mapping
 from dataclasses import replace
 
@@ -12,16 +15,18 @@ import trio
 
 from cyxnode.executor.inprocess.simulated import hashes_of, parts_of, states
 from cyxnode.p2p.memory.stream import MemoryStream
+from cyxnode.p2p.store.store import file_store
 from cyxnode.protocol.envelope.identity import KeyPair
-from cyxnode.protocol.errors import CyxError
+from cyxnode.protocol.errors import CyxError, LocalError
+from cyxnode.protocol.evidence.slices import encode_slices
 from cyxnode.protocol.limits.shared import STATE_MAX_BYTES
 from cyxnode.protocol.messages.deal import ClaimFile, Shown, ShowRequest
 from cyxnode.protocol.ports.transport import Stream
 from cyxnode.protocol.tree import STATE, Part, ShownState, Tree, leaf_hash
 from cyxnode.protocol.units import JobId, NodeId
 from cyxnode.scheduler.data.places import Places
-from cyxnode.scheduler.deal import cases
-from cyxnode.scheduler.deal.cases import Find, look, show
+from cyxnode.scheduler.deal import showing
+from cyxnode.scheduler.deal.showing import Find, look, show
 from cyxnode.scheduler.wire.supervision import plain_nursery
 from cyxnode.scheduler.wire.wire import Wire
 from cyxnode.simulation.world.clock import VirtualClock
@@ -59,7 +64,13 @@ def proven(leaf: int, part: Part = Part.WEIGHTS) -> ShownState:
 
 
 async def seen(
-    answers: Mapping[Part, ShownState | None], *, asker: KeyPair = JUROR, asked: ShowRequest = ASKED
+    answers: Mapping[Part, ShownState | None],
+    *,
+    asker: KeyPair = JUROR,
+    asked: ShowRequest = ASKED,
+    most_bytes: int = STATE_MAX_BYTES,
+    rebuilt_s: float = 0,
+    store=None,
 ) -> ShownState | None:
     """What a juror sees when the worker answers with this."""
     ours, theirs = MemoryStream.pair(
@@ -68,8 +79,8 @@ async def seen(
     wires = [Wire(Line(end), key, bytes(32), VirtualClock()) for end, key in ((ours, WORKER), (theirs, asker))]  # type: ignore[arg-type]
     found: list[ShownState | None] = []
 
-    async def find(_leaf: int, part: Part) -> ShownState | None:
-        await trio.lowlevel.checkpoint()
+    async def find(_leaf: int, part: Part, _slices: bytes) -> ShownState | None:
+        await trio.sleep(rebuilt_s)
         return answers[part]
 
     async def may(_asker: NodeId, _job: JobId) -> Find:
@@ -78,7 +89,7 @@ async def seen(
 
     async with plain_nursery() as nursery:
         nursery.start_soon(_quietly, show, wires[0], ours, may, Places(1))
-        found.append(await look(wires[1], WORKER.node_id, "/show", asked, CLAIM))
+        found.append(await look(wires[1], store, WORKER.node_id, "/show", asked, CLAIM, most_bytes))
     return found[0]
 
 
@@ -112,7 +123,7 @@ async def test_sides_come_without_a_claim() -> None:
 
 
 async def test_sides_have_a_bound_of_their_own(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(cases, "SIDES_MAX_BYTES", 3)
+    monkeypatch.setattr(showing, "SIDES_MAX_BYTES", 3)
     told = dataclasses.replace(proven(4), parts={Part.SIDES: b"long"})
     with pytest.raises(CyxError, match="has 4 bytes"):
         await seen({Part.SIDES: told}, asked=msgspec.structs.replace(ASKED, parts=("s",)))
@@ -135,15 +146,40 @@ async def test_what_is_not_the_claims_is_not_believed(answer: ShownState) -> Non
         await seen({Part.WEIGHTS: answer})
 
 
-async def test_a_state_is_bounded_as_a_whole(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_state_is_bounded_as_a_whole() -> None:
     parts = {part: proven(4, part) for part in STATE}
     whole = msgspec.structs.replace(ASKED, parts=tuple(part.value for part in STATE))
     size = sum(len(one.parts[part]) for part, one in parts.items())
-    monkeypatch.setattr(cases.limits, "STATE_MAX_BYTES", size)
-    assert await seen(parts, asked=whole) is not None
-    monkeypatch.setattr(cases.limits, "STATE_MAX_BYTES", size - 1)
+    assert await seen(parts, asked=whole, most_bytes=size) is not None
     with pytest.raises(CyxError, match="no state has"):
-        await seen(parts, asked=whole)
+        await seen(parts, asked=whole, most_bytes=size - 1)
+
+
+async def test_a_juror_waits_while_a_state_is_rebuilt(autojump_clock) -> None:
+    assert await seen({Part.WEIGHTS: proven(4)}, rebuilt_s=900) == proven(4)
+
+
+async def test_a_large_part_lies_in_a_file_that_goes_with_it(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(showing, "IN_MEMORY_MAX_BYTES", 100)
+    store = file_store(tmp_path, 10_000, VirtualClock())
+    room = store.room()
+    shown = await seen({Part.WEIGHTS: proven(4)}, store=store)
+    assert shown == proven(4) and isinstance(shown.parts[Part.WEIGHTS].obj, mmap.mmap)
+    assert store.room() == room - 256 and not list(tmp_path.iterdir())
+    del shown
+    gc.collect()
+    assert store.room() == room
+    with pytest.raises(LocalError, match="disk"):
+        await seen({Part.WEIGHTS: proven(4)}, store=file_store(tmp_path, 200, VirtualClock()))
+
+
+async def test_slices_are_proven_before_they_are_kept() -> None:
+    asked = msgspec.structs.replace(ASKED, slices=encode_slices([0]))
+    opening = struct.pack("<Q", 256) + proven(4).parts[Part.WEIGHTS]
+    right, wrong = (replace(proven(4), parts={Part.WEIGHTS: one}) for one in (opening, opening[:-1] + b"x"))
+    assert await seen({Part.WEIGHTS: right}, asked=asked) == right
+    with pytest.raises(CyxError, match="not those that were claimed"):
+        await seen({Part.WEIGHTS: wrong}, asked=asked)
 
 
 async def test_nobody_sees_in_anothers_name() -> None:
@@ -158,4 +194,12 @@ async def test_no_state_is_taken_that_is_larger_than_any() -> None:
     )
     await ours.send(Wire(Line(ours), WORKER, bytes(32), VirtualClock()).seal(head))  # type: ignore[arg-type]
     with pytest.raises(CyxError, match="no state has"):
-        await look(Wire(Line(theirs), JUROR, bytes(32), VirtualClock()), WORKER.node_id, "/show", ASKED, CLAIM)  # type: ignore[arg-type]
+        await look(
+            Wire(Line(theirs), JUROR, bytes(32), VirtualClock()),
+            None,
+            WORKER.node_id,
+            "/show",
+            ASKED,
+            CLAIM,
+            STATE_MAX_BYTES,
+        )  # type: ignore[arg-type]
