@@ -57,6 +57,7 @@ class NodeOptions(ServerOptions):
     rate: MicroCyx
     stake: MicroCyx
     uplink: float | None
+    hub: tuple[str, ...]
     region: str
     device: DeviceChoice
     instructions: Instructions
@@ -87,6 +88,13 @@ class NodeOptions(ServerOptions):
     "the rest, 100 at least, is collateral for its own jobs.",
 )
 @uplink_option
+@click.option(
+    "--hub",
+    metavar="URL",
+    multiple=True,
+    show_default="HF_ENDPOINT, else https://huggingface.co",
+    help="Model hub from which this node downloads frozen weights, without a token. Repeatable; `none` allows none.",
+)
 @click.option("--region", default="", help="Region that bids name.")
 @click.option("--device", type=click.Choice(["auto", "cpu", "cuda"]), default="auto", show_default=True)
 @click.option(
@@ -160,6 +168,7 @@ async def serve(
     """Until told to stop; then it claims what is done."""
     from ...bootstrap.discovery import Ways, open_discovery
     from ...client.compose import Place, figured, open_ports
+    from ...client.hub import allowed_hubs
     from ...executor.device.usage import Others
     from ...scheduler.node import open_node
     from .diary import Diary
@@ -171,7 +180,17 @@ async def serve(
 
     (host, port), rpc, program = options.listen, options.profile.rpc, program_id(options.profile.program)
     ways = Ways(lan=wants_lan(host, options.mdns))
-    place = Place(rpc, program, peers, host, port, deny_list=options.deny_list, lan=ways.lan, policy=send_policy())
+    place = Place(
+        rpc,
+        program,
+        peers,
+        host,
+        port,
+        deny_list=options.deny_list,
+        lan=ways.lan,
+        policy=send_policy(),
+        hubs=allowed_hubs(options.hub),
+    )
     async with (
         open_ports(pair, folder, place, faucet=options.faucet) as ports,
         _open_compute(options) as (compute, shelf),

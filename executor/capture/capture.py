@@ -105,7 +105,7 @@ def capture(
 def captured_of(step: Step, document: bytes, tensors: dict[str, Tensor], precision: Precision) -> Captured:
     """The result of a capture, once the step has its own tensors back."""
     if is_shapes_only(step):
-        warnings.warn(NOT_REHEARSED, stacklevel=3)
+        warnings.warn_explicit(NOT_REHEARSED, UserWarning, "cyxnode", 0)  # no line of anybody's code is at fault
     return Captured(document, tensors, precision, {program_name(path): one for path, one in step.named_parameters()})
 
 

@@ -16,6 +16,7 @@ import trio
 from ...protocol.contract.accounts import Contract
 from ...protocol.contract.pools import is_large
 from ...protocol.inference import InferTask
+from ...protocol.limits.data import LOAD_MB_PER_S
 from ...protocol.limits.shared import MICRO
 from ...protocol.messages.deal import ClaimFile
 from ...protocol.ports.compute import Finding, Order, Show
@@ -141,7 +142,11 @@ class ProcessRunner:
 
     def _talk(self, pipe: WorkerPipe, load: object) -> Conversation:
         settings = self._settings
-        return Conversation(pipe, load, silence_max_s=settings.silence_max_s, time_max_s=settings.time_max_s)
+        # a worker checks all of its data before it says anything
+        checking_s = sum(load.sizes.values()) / (LOAD_MB_PER_S * 1e6) if isinstance(load, LoadOrder) else 0.0
+        return Conversation(
+            pipe, load, silence_max_s=settings.silence_max_s + checking_s, time_max_s=settings.time_max_s
+        )
 
     def _worker(self) -> AbstractAsyncContextManager[WorkerPipe]:
         return self._places.hold(self._pool.worker())
