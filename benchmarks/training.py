@@ -62,7 +62,11 @@ def measure(case: Case, device: torch.device, precision: Precision, pairs: int) 
     """The figures of one model."""
     torch.manual_seed(1)
     workload = case.make(case.batch * case.steps)
-    compute = Computation(order_for(workload, case.batch, pairs + 1, precision), device)
+    threads = torch.get_num_threads()
+    torch.set_num_threads(len(os.sched_getaffinity(0)))  # capture runs some steps on the CPU
+    checked = order_for(workload, case.batch, pairs + 1, precision)
+    torch.set_num_threads(threads)
+    compute = Computation(checked, device)
     training = Trainer(compute, bytes_max=CHECKPOINT_BYTES).train()
     plain = plain_loop(workload, case.batch, device, precision)
 

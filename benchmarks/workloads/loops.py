@@ -6,11 +6,12 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 import torch
-from torch import Tensor, nn
+from torch import Tensor
 from torch.nn import functional
 
-from cyxnode.client.jobs.job import Job, prepare
-from cyxnode.client.jobs.order import Recipe
+from cyxnode.client.jobs.order import Recipe, order_of
+from cyxnode.executor.capture.capture import capture
+from cyxnode.executor.data.columns import Columns
 from cyxnode.executor.device.determinism import pin_torch
 from cyxnode.executor.device.transfers import transfers_for
 from cyxnode.executor.steps.order import CheckedOrder, check_order
@@ -26,21 +27,12 @@ def loss_of(output: Tensor, target: Tensor) -> Tensor:
     return functional.cross_entropy(output.flatten(0, -2), target.flatten())
 
 
-def step_of(module: nn.Module, batch: tuple[Tensor, Tensor]) -> Tensor:
-    """The step that is captured."""
-    x, y = batch
-    return loss_of(module(x), y)
-
-
 def order_for(workload: Workload, batch: int, epochs: int, precision: Precision) -> CheckedOrder:
-    """What a worker gets."""
+    """What a worker gets. Whether jurors could verify a job on random data is not asked."""
     recipe = Recipe(epochs=epochs, learning_rate=RATE, weight_decay=DECAY, clip=workload.clip, precision=precision)
-    data = workload.x, workload.y
-    job = Job(
-        model=workload.model, data=data, loss=step_of, metrics=(), validation=None, batch_size=batch, recipe=recipe
-    )
-    prepared = prepare(job)
-    return check_order(prepared.order, prepared.blobs)
+    captured = capture(workload.model, loss_of, (workload.x[:batch], workload.y[:batch]), precision=precision)
+    examples = Columns({"x": workload.x.numpy(), "y": workload.y.numpy()}, as_tuple=True)
+    return check_order(*order_of(captured, examples, None, recipe))
 
 
 def plain_loop(workload: Workload, batch: int, device: torch.device, precision: Precision) -> Callable[[int], None]:
