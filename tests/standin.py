@@ -7,7 +7,8 @@ It is a PrivateUse1 device whose numbers lie in hidden CPU tensors. `install()` 
 - in deterministic mode it refuses the operations that have no deterministic CUDA kernel;
 - `torch.standin` has `Event`, `Stream`, `stream`, `current_stream` and `synchronize`, as `torch.cuda` has;
 - the device lags behind the host as far as CUDA's launch queue allows: an asynchronous copy to the host leaves garbage
-  in its destination until the device has reached it.
+  in its destination until the device has reached it;
+- a copy on another stream than the compute stream happens as late as it may, so a missing wait gives wrong numbers.
 
 `COUNTS` has `launches`, `syncs`, `bytes_to_device` and `bytes_to_host`. A launch is one ATen call that is no view or
 allocation, copies included; a `_foreach` call that CUDA would run tensor by tensor counts for each tensor. A sync is a
@@ -21,7 +22,7 @@ import threading
 import time
 import weakref
 from collections import Counter, deque
-from contextlib import nullcontext
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 
@@ -114,11 +115,12 @@ class StandinTensor(torch.Tensor):
 
 
 class _Queue:
-    """How far the host has launched, and how far the device has got. All streams share one order."""
+    """How far the host has launched, and how far the device has got."""
 
     def __init__(self):
         self.launched = self.done = 0
-        self.downloads = deque()  # position, destination, numbers
+        self.downloads = deque()  # [position, destination, numbers]
+        self.stream = None  # the current one, unless that is the compute stream
         self.pinned = weakref.WeakSet()  # storages
         self.deferred_error = ""
         self.lock = threading.RLock()
@@ -220,15 +222,21 @@ def _transfer(destination, source, non_blocking=False):
     asynchronous = non_blocking and is_pinned(host)
     if not asynchronous:
         _QUEUE.sync(f"copy_{direction}")
-    if up:
+    if up and asynchronous and _QUEUE.stream is not None:
+        _QUEUE.stream.uploads.append((_spoil(destination.held), source))
+    elif up:
         destination.held.copy_(source)
     elif asynchronous and SETTINGS.queue_depth:
         with _QUEUE.lock:
-            _QUEUE.downloads.append((_QUEUE.launched, destination.detach(), source.held.clone()))
-            destination.detach().fill_(float("nan") if destination.is_floating_point() else 0x5A)
+            numbers = source.held.clone() if _QUEUE.stream is None else source.held
+            _QUEUE.downloads.append([_QUEUE.launched, _spoil(destination.detach()), numbers])
     else:
         destination.copy_(source.held)
     return destination
+
+
+def _spoil(tensor):
+    return tensor.fill_(float("nan") if tensor.is_floating_point() else 0x5A)
 
 
 def _perturb(found):
@@ -272,13 +280,18 @@ class Stream:
     """Streams that wait for one another never block the host."""
 
     def __init__(self, device=None):
-        pass
+        self.uploads = []  # destination, source
 
     def wait_stream(self, stream):
-        pass
+        while stream.uploads:
+            destination, source = stream.uploads.pop()
+            destination.copy_(source)
 
     def wait_event(self, event):
-        pass
+        with _QUEUE.lock:
+            for download in _QUEUE.downloads:
+                if download[0] <= event._position:
+                    download[2] = download[2].clone()
 
     def synchronize(self):
         _QUEUE.sync("synchronize")
@@ -292,8 +305,13 @@ class _DeviceModule(backend_registration._DummyBackendModule):
     def current_stream(self, device=None):
         return Stream()
 
+    @contextmanager
     def stream(self, stream):
-        return nullcontext()
+        outer, _QUEUE.stream = _QUEUE.stream, stream
+        try:
+            yield
+        finally:
+            _QUEUE.stream = outer
 
     def synchronize(self, device=None):
         _QUEUE.sync("synchronize")
