@@ -2,6 +2,7 @@
 //
 // Each thread is a coroutine that is suspended at __syncthreads(). Between two barriers the threads of a block run one
 // after another, upwards in even blocks and downwards in odd ones, so that a missing barrier gives a wrong result.
+// A kernel without any barrier would be no coroutine; -Werror=return-type refuses it.
 
 #include <bit>
 #include <coroutine>

@@ -18,7 +18,7 @@ from torch import Tensor
 from .launcher import SOURCE, THREADS, KernelError
 
 HARNESS = SOURCE.with_name("host.cpp")
-FLAGS = ("-std=c++20", "-O2", "-shared", "-fPIC", "-fno-strict-aliasing", "-Wall", "-Wno-unknown-pragmas")
+FLAGS = ("-std=c++20", "-O2", "-shared", "-fPIC", "-fno-strict-aliasing", "-Werror=return-type")
 COMPILE_TIMEOUT_S = 300
 _FAILURES = {1: "no such kernel", 2: "invalid grid or arguments", 3: "some threads of a block skipped a barrier"}
 
