@@ -16,11 +16,13 @@ from torch import Tensor
 from ...protocol.errors import LocalError
 from ..program.calls import Calls
 from ..program.document import Document
+from ..program.precision import product_types
 from .places import place
 from .rehearsal import SEED, STEPS, Rehearsal
 
 _ROUNDING = 1e-3  # Relative. What is lost on the way is of the size of the gradient itself.
 _NOTHING = 1e-6  # of the largest gradient: what may be rounding and nothing else
+_BF16_COARSER = 200  # than both, where frozen weights make a step multiply in bf16
 
 
 def compare_training(
@@ -37,10 +39,10 @@ def compare_training(
         results = calls.run(own, {name: value.clone() for name, value in batch.items()}, None)
         gradients = torch.autograd.grad(results["loss"], [own[name] for name in trained], materialize_grads=True)
     found = {f"the gradient of {name}": value for name, value in zip(trained, gradients, strict=True)}
-    apart = _apart(found, {f"the gradient of {name}": value for name, value in rehearsal.gradients.items()})
+    apart = _apart(document, found, {f"the gradient of {name}": value for name, value in rehearsal.gradients.items()})
     unmoved = {name: tensors[name] for name in written}
-    apart |= _apart({name: own[name] for name in written}, unmoved | rehearsal.buffers)
-    apart |= _apart(results, {name: rehearsal.results[name] for name in results})
+    apart |= _apart(document, {name: own[name] for name in written}, unmoved | rehearsal.buffers)
+    apart |= _apart(document, results, {name: rehearsal.results[name] for name in results})
     if apart:
         raise _explained(apart, rehearsal)
 
@@ -53,23 +55,23 @@ def compare_evaluation(
     torch.default_generator.manual_seed(SEED)
     with torch.no_grad():
         results = Calls(document, document.evaluation, torch.device("cpu")).run(own, batch, None)
-    if apart := _apart(results, {name: wanted[name] for name in results}):
+    if apart := _apart(document, results, {name: wanted[name] for name in results}):
         name, share = max(apart.items(), key=lambda item: item[1])
         message = f"gives another {name} in eval() than its program, by {share:.1%}"
         raise LocalError(message, field="module", fix="look for state that is neither weight nor buffer")
 
 
-def _apart(found: Mapping[str, Tensor], wanted: Mapping[str, Tensor]) -> dict[str, float]:
+def _apart(document: Document, found: Mapping[str, Tensor], wanted: Mapping[str, Tensor]) -> dict[str, float]:
     """How far what was found is from what was wanted, relative, where rounding does not explain it."""
     sizes = {name: _norm(value) for name, value in wanted.items()}
     largest = max(sizes.values(), default=0.0)
-    apart = {}
+    apart, coarser = {}, _BF16_COARSER if "bfloat16" in product_types(document) else 1
     for name, size in sizes.items():
         if name not in found:
             apart[name] = 1.0
         elif not torch.equal(found[name], wanted[name]):
             distance = _norm(found[name].detach().double() - wanted[name].double())
-            if not distance <= _ROUNDING * size + _NOTHING * largest:
+            if not distance <= coarser * (_ROUNDING * size + _NOTHING * largest):
                 apart[name] = distance / size if size else 1.0
     return apart
 

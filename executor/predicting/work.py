@@ -21,7 +21,8 @@ from ..data.mapped import bytes_of
 from ..data.tensors import Array, bytes_of_array, write_tensors
 from ..device.description import CPU
 from ..device.readback import Readback
-from ..judging.outputs import outputs_can_be_judged
+from ..judging.outputs import batch_can_be_judged
+from ..judging.rule import why_unverifiable
 from ..steps.layout import array_of
 from ..steps.predictions import OUTPUTS, Predictions, check_predictions, empty_outputs
 from ..steps.trainer import Pace
@@ -77,8 +78,8 @@ class PredictionWork:
             ):
                 return Attempt(0, size, mflop, why, needed)
             raise
-        clear = yield from outputs_can_be_judged(outputs, outputs(), seed=0)
-        against = "" if clear else "rounding decides about its first batch, so no juror could judge it"
+        clear = yield from batch_can_be_judged(self.predictions, batch, outputs(), seed=0)
+        against = "" if clear else why_unverifiable(checked.order.precision, "batch")
         return Attempt(
             max(1, round(1_000 * took.device_s)), size, mflop, against, needed, memory_bytes=checked.memory_bytes
         )
