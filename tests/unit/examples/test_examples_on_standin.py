@@ -1,4 +1,4 @@
-"""Every example passes the trial on the stand-in GPU, trains there, and is accepted by a CPU juror."""
+"""Every example trains on the stand-in GPU. The small ones also pass the trial, and are accepted by a CPU juror."""
 
 from __future__ import annotations
 
@@ -21,6 +21,7 @@ from cyxnode.executor.training.work import TrainingWork
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import Order
 from predict_orders import asked, assert_outputs, posted
+from small_model import small_gguf
 from standin_process import on_standin
 from training_orders import CPU, result_of
 
@@ -32,7 +33,18 @@ SMALL = [name for name in SOURCES if name not in (*FROM_HUB, "predict_pictures")
 
 def order_of_example(name):
     prepared = prepare(read_job(EXAMPLES / f"{name}.py")[0])
-    return Order(encode_order(prepared.order), prepared.blobs), check_order(prepared.order, prepared.blobs)
+    blobs = dict(prepared.blobs)
+    for file in prepared.order.hub_files:
+        from huggingface_hub import hf_hub_download
+
+        blobs[file.cid] = Path(hf_hub_download(file.repository, file.path, revision=file.revision)).read_bytes()
+    return Order(encode_order(prepared.order), blobs), check_order(prepared.order, blobs)
+
+
+@pytest.fixture
+def _hub():
+    pytest.importorskip("peft", reason="NO PEFT HERE: pip install 'cyxnode[finetune]'")
+    small_gguf()  # skips the test where there is no hub
 
 
 @pytest.mark.long
@@ -45,18 +57,20 @@ def test_an_example_runs_on_a_gpu(device, monkeypatch, tmp_path, name):
         weights = read_job(EXAMPLES / "digits.py")[0].model.state_dict()
         Path("digits.safetensors").write_bytes(write_tensors({key: array_of(one) for key, one in weights.items()}))
     order, checked = order_of_example(name)
-    standin.SETTINGS.rounding = 1e-7
     work = TrainingWork(order, device)
     assert result_of(work.attempt(deadline=0.0)).objection == ""
     done = result_of(work.repeat(3))
     assert (done.units, done.fault) == (3, False)
+    standin.SETTINGS.rounding = 1e-7
     assert judge_steps(checked, device, CPU, 1)[1] == ""
 
 
 @pytest.mark.long
+@pytest.mark.usefixtures("_hub")
+@pytest.mark.parametrize("name", FROM_HUB)
 @on_standin
-def test_the_lora_example_trains_on_a_gpu(device):
-    done = result_of(TrainingWork(order_of_example("lora")[0], device).repeat(2))
+def test_an_example_with_a_pretrained_model_trains_on_a_gpu(device, name):
+    done = result_of(TrainingWork(order_of_example(name)[0], device).repeat(2))
     assert (done.units, done.fault) == (2, False) and standin.LAUNCHES["mm"]
 
 

@@ -29,7 +29,7 @@ def test_a_gpu_is_timed_on_layers_that_launches_do_not_bound(device, monkeypatch
     assert real.order.precision == precision
 
 
-@pytest.mark.parametrize("precision", PRECISIONS)
+@pytest.mark.parametrize("precision", ["float32", pytest.param("bf16", marks=pytest.mark.long)])
 @on_standin
 def test_a_gpu_that_only_rounds_otherwise_and_the_cpu_accept_one_another(device, precision):
     standin.SETTINGS.rounding = 1e-7
