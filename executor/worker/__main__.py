@@ -185,8 +185,8 @@ class Worker(Service):
                 self._order = Order(encoded, {cid: map_file(file, size) for (cid, size), file in blobs})
                 self._in_part = in_part
                 return Alive()
-            case TryUnit():
-                return self._drive(self._working().attempt())
+            case TryUnit(deadline):
+                return self._drive(self._working().attempt(deadline))
             case DoUnits(units):
                 work = self._working()
                 done = self._drive(work.repeat(units) if units else work.work())

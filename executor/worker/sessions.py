@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Awaitable, Callable, Collection
 from dataclasses import replace
 from functools import partial
@@ -37,7 +38,8 @@ class ProcessWork:
 
     async def attempt(self) -> Attempt:
         """Compute the first unit, and forget it. The worker plans by the deadline of the caller's cancel scope."""
-        return await self._talk.ask(TryUnit(trio.current_effective_deadline() - trio.current_time()), Attempt)
+        left_s = trio.current_effective_deadline() - trio.current_time()
+        return await self._talk.ask(TryUnit(time.monotonic() + left_s), Attempt)
 
     async def work(self, emit: Callable[[BatchDone], Awaitable[None]]) -> WorkDone:
         """Hand each event to `emit`; while it waits, the worker soon waits too."""

@@ -73,7 +73,7 @@ class LoadOrder:
 class TryUnit:
     """Node to worker: compute the first unit, and forget it."""
 
-    within_s: float = math.inf  # after which the node gives up the award
+    deadline: float = math.inf  # at which the node gives up the award, by `time.monotonic`
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import math
+import time
 from types import SimpleNamespace
 
 import pytest
+import trio
 
 import standin
 from cyxnode.executor.judging import shaking
 from cyxnode.executor.training import trial
 from cyxnode.executor.training.work import TrainingWork
+from cyxnode.executor.worker.sessions import ProcessWork
+from cyxnode.executor.worker.wire import COMMANDS, decode_frame, encode_frame
 from cyxnode.protocol.errors import DeviceFailed
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import Order
@@ -50,6 +54,17 @@ def test_a_trial_ends_before_the_buyer_stops_waiting(monkeypatch, step_s):
     perturbed = result_of(trial.time_unit(unit, CPU, deadline)).perturbed_runs(deadline)
     assert unit.now_s + (2 + trial.PERTURBED_COST * perturbed) * step_s <= deadline - trial.BINDING_S
     assert 2 <= perturbed <= shaking.REPETITIONS and (step_s > 0.1 or perturbed == shaking.REPETITIONS)
+
+
+async def test_a_worker_process_learns_the_deadline_of_the_trial():
+    class Echo:
+        async def ask(self, command, answer):
+            return decode_frame(encode_frame(command)[4:], COMMANDS)
+
+    work = ProcessWork(Echo(), None)
+    assert (await work.attempt()).deadline == math.inf
+    with trio.move_on_after(1_000):
+        assert 500 < (await work.attempt()).deadline - time.monotonic() < 1_001
 
 
 def test_an_evaluation_that_fails_is_found_before_anything_is_bound():

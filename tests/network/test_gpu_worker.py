@@ -1,0 +1,177 @@
+"""A node with a GPU, in real worker processes on the stand-in device: walls, leases, jurors, and what it reports."""
+
+from __future__ import annotations
+
+import resource
+import runpy
+import subprocess
+import sys
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+import torch
+
+from cyxnode.cli.doctor import gpu as doctor
+from cyxnode.cli.doctor.checkup import Level
+from cyxnode.cli.node.decoys import spoiled
+from cyxnode.cli.node.hardware import slot_lines
+from cyxnode.executor.worker import landlock, launch
+from cyxnode.protocol.contract.statements import Kind
+from cyxnode.protocol.errors import DeviceFailed, LocalError
+from patience import HANG_S
+from predict_orders import asked
+from predict_orders import posted as posted_predictions
+from process_claims import claimed, shown_by
+from standin_process import on_standin
+from standin_worker import as_gpu_machine
+from training_orders import posted
+from worker_processes import ignore, only_worker, runner_without_leaks
+
+pytestmark = pytest.mark.slow
+CHECK_GPU = Path(__file__).parents[2] / "scripts" / "check_gpu.py"
+FAILURE = "cuDNN error: CUDNN_STATUS_INTERNAL_ERROR"
+
+
+async def judged(juror, order, work, done, **terms):
+    claim, contract = claimed(order, done)
+    contract = replace(contract, terms=replace(contract.terms, **terms))
+    return (await juror.judge(order, claim, done.result, contract, shown_by(work))).kind
+
+
+async def test_a_gpu_worker_keeps_its_walls_and_its_lease_and_a_cpu_juror_accepts_it(monkeypatch):
+    as_gpu_machine(monkeypatch, kernels=True, rounding=1e-7)
+    order = posted(epochs=1)
+    async with runner_without_leaks(device="auto", memory_bytes=2 * 10**9) as gpu:
+        assert (gpu.slot.kind, gpu.slot.vram_mb, "kernel_fallback" in gpu.description) == ("cuda", 16_000, False)
+        async with gpu.work(order) as work:
+            assert not (await work.attempt()).objection
+            worker = only_worker()
+            assert "Seccomp:\t2" in Path(f"/proc/{worker.pid}/status").read_text()  # noqa: ASYNC240
+            soft, hard = worker.rlimit(resource.RLIMIT_DATA)
+            assert 0 < soft == hard <= 2 * 10**9 + worker.memory_info().data
+            done = await work.work(ignore)
+            assert gpu.slot.vram_mb == 15_000 and gpu.slot.ram_mb < 1_950
+            async with runner_without_leaks() as cpu:
+                assert await judged(cpu, order, work, done) is Kind.RIGHT
+        assert gpu.slot.vram_mb == 16_000
+
+
+async def test_a_gpu_juror_accepts_an_honest_cpu_worker_and_rejects_a_cheat(monkeypatch):
+    as_gpu_machine(monkeypatch, rounding=1e-7)
+    order, started = posted(epochs=1), []
+    start = launch.start_worker
+    async with runner_without_leaks() as cpu, runner_without_leaks(device="cuda") as gpu:
+        assert "hashed on the host, which is slower: the self-test failed" in slot_lines(gpu.slot, gpu.description)[1]
+        monkeypatch.setattr(launch, "start_worker", lambda path: started.append(path.device) or start(path))
+        async with cpu.work(order) as work:
+            assert (await judged(gpu, order, work, await work.work(ignore)), started) == (Kind.RIGHT, [])
+        async with cpu.work(spoiled(order)) as work:
+            assert (await judged(gpu, order, work, await work.work(ignore)), started) == (Kind.FALSE, ["cpu"])
+
+
+@pytest.mark.long
+async def test_a_gpu_judges_predictions(monkeypatch):
+    as_gpu_machine(monkeypatch, rounding=1e-7)
+    order = posted_predictions(asked()[0])
+    async with runner_without_leaks() as cpu, runner_without_leaks(device="cuda") as gpu, cpu.work(order) as work:
+        assert await judged(gpu, order, work, await work.work(ignore), memory_mb=10**6) is Kind.RIGHT
+
+
+@pytest.mark.long
+async def test_a_gpu_that_fails_or_miscomputes_rejects_nobody_and_blames_no_order(monkeypatch):
+    settings, order = as_gpu_machine(monkeypatch, rounding=1e-3), posted(epochs=1)
+    async with runner_without_leaks() as cpu, runner_without_leaks(device="cuda") as gpu, cpu.work(order) as work:
+        done = await work.work(ignore)
+        assert await judged(gpu, order, work, done) is Kind.RIGHT, "the CPU does not confirm it"
+        settings.update(rounding=0.0, failure=FAILURE, failure_after=100)
+        with pytest.raises(DeviceFailed, match=FAILURE):
+            await judged(gpu, order, work, done, memory_mb=10**6)  # too large for its CPU
+        async with gpu.work(order) as failing:
+            with pytest.raises(DeviceFailed, match=FAILURE):
+                await failing.work(ignore)
+            assert gpu.slot.vram_mb == 16_000, "its successor has the memory"
+
+
+@pytest.mark.skipif(torch.cuda.is_available(), reason="this machine's GPU is usable")
+async def test_a_gpu_that_torch_cannot_use_is_reported_by_run_and_doctor(monkeypatch):
+    """The worker is the real one: torch has no CUDA here, or finds no driver."""
+    monkeypatch.setattr(launch, "find_gpu", lambda: True)
+    monkeypatch.setattr(doctor, "find_gpu", lambda: True)
+    cause = "CUDA cannot use the GPU" if torch.backends.cuda.is_built() else "has no CUDA"
+    async with runner_without_leaks(device="auto") as runner:
+        line = slot_lines(runner.slot, runner.description)[1]
+        assert runner.slot.kind == "cpu" and "the GPU is NOT used" in line and cause in line and "(fix: " in line
+    (finding,) = await doctor.check_gpu()
+    assert finding.level is Level.WARNING and cause in finding.text and finding.fix in line
+
+
+async def test_a_gpu_that_is_demanded_is_never_replaced(monkeypatch):
+    monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "")
+    with pytest.raises(LocalError, match="no CUDA device is visible"):
+        async with runner_without_leaks(device="cuda"):
+            pass
+
+
+DRIVER = """
+import os, sys, threading
+from cyxnode.executor.worker import landlock, sandbox, seccomp
+device, secret = sys.argv[1:]
+sandbox.limit_self(memory_bytes=None, gpu=True)
+assert landlock.keep_to_libraries(gpu_files=[device])
+sandbox.limit_memory(1 << 28, gpu=True)
+assert seccomp.confine(gpu=True)
+import mmap, socket
+def name_thread():
+    with open(f"/proc/self/task/{threading.get_native_id()}/comm", "w") as name:
+        name.write("cuda-EvtHandlr")
+def attempt(name, action):
+    try:
+        action()
+        print(name)
+    except (OSError, MemoryError):
+        pass
+thread = threading.Thread(target=attempt, args=("names its threads", name_thread))
+thread.start(), thread.join()
+attempt("opens the device", lambda: open(device, "r+b"))
+attempt("shares memory", lambda: os.ftruncate(os.memfd_create("driver"), 32 << 20))
+attempt("reserves addresses", lambda: mmap.mmap(-1, 1 << 40, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS, prot=0))
+attempt("exceeds its memory", lambda: bytearray(1 << 29))
+attempt("reads a file", lambda: open(secret))
+attempt("writes a file", lambda: open(secret + ".new", "w"))
+attempt("sees its node", lambda: open(f"/proc/{os.getppid()}/environ"))
+attempt("opens a socket", lambda: socket.socket(socket.AF_UNIX))
+"""
+
+
+@pytest.mark.skipif(not landlock.version(), reason="this kernel has no Landlock")
+def test_the_walls_let_through_what_the_driver_needs_and_no_more(tmp_path):
+    files = tmp_path / "nvidia0", tmp_path / "key.json"
+    for file in files:
+        file.touch()
+    done = subprocess.run([sys.executable, "-c", DRIVER, *files], capture_output=True, text=True, timeout=HANG_S)
+    expected = ["names its threads", "opens the device", "shares memory", "reserves addresses"]
+    assert (done.stdout.splitlines(), done.stderr) == (expected, "")
+
+
+def test_make_gpu_says_so_where_there_is_none(monkeypatch, capsys):
+    monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "")
+    assert runpy.run_path(str(CHECK_GPU))["main"]([]) == 0
+    assert "no GPU" in capsys.readouterr().out
+
+
+@pytest.mark.long
+@on_standin
+def test_make_gpu_writes_a_report(device, monkeypatch, tmp_path):
+    from cyxnode.client.hardware import models, throughput
+
+    as_gpu_machine(monkeypatch, rounding=1e-7)
+    monkeypatch.setattr("cyxnode.executor.device.availability.find_gpu", lambda: True)
+    monkeypatch.setattr("cyxnode.executor.device.determinism.choose_device", lambda wanted: device)
+    monkeypatch.setattr(throughput, "GPU_SHAPE", (32, 64))
+    for name in ("mlp", "cnn"):
+        monkeypatch.delitem(models.MODELS, name)
+    assert runpy.run_path(str(CHECK_GPU))["main"](["--no-benchmark", "--out", str(tmp_path / "report.md")]) == 1
+    rows = [line.split(" | ") for line in (tmp_path / "report.md").read_text().splitlines() if " | " in line][1:]
+    assert len(rows) == 8
+    assert [row for row in rows if row[1] != "ok"] == [["| kernels", "FAILED", "the self-test failed |"]]
