@@ -90,9 +90,14 @@ class Residual(nn.Module):
         return torch.relu(x + self.inner(x))
 
 
-def mlp() -> nn.Module:
-    hidden = nn.Linear(144, 64), nn.ReLU(), nn.Dropout(0.2), nn.Linear(64, 64), nn.ReLU()
-    return nn.Sequential(nn.Flatten(), *hidden, nn.Linear(64, 10))
+def mlp(width: int = 64) -> nn.Module:
+    hidden = nn.Linear(144, width), nn.ReLU(), nn.Dropout(0.2), nn.Linear(width, width), nn.ReLU()
+    return nn.Sequential(nn.Flatten(), *hidden, nn.Linear(width, 10))
+
+
+def wide() -> nn.Module:
+    """Its matrices have 72 and 256 slices, so a sample leaves most of them out."""
+    return mlp(512)
 
 
 def cnn() -> nn.Module:
@@ -155,7 +160,9 @@ RATES = {"adamw": 0.002, "adam": 0.002, "sgd": 0.03}
 def judged_order(kind: str = "mlp", optimizer: str = "adamw", steps: int = 64, **changes: Any) -> CheckedOrder:
     """A training of `steps` steps (a multiple of 16), 16 an epoch."""
     make = sentences if kind == "gpt" else pictures
-    module = (MODULES | {"trapped": trapped, "deep": deep, "centred": centred, "spectrum": spectrum})[kind]
+    module = (MODULES | {"wide": wide, "trapped": trapped, "deep": deep, "centred": centred, "spectrum": spectrum})[
+        kind
+    ]
     recipe = {"optimizer": optimizer, "learning_rate": RATES[optimizer], "epochs": steps // 16} | changes
     return check_order(*make_order(module, make(512, 2), make(32, 3), batch=32, **recipe))
 
@@ -232,7 +239,7 @@ def shown_by(trainer: Trainer) -> Callable[[Ask], ShownState | None]:
     """A worker that shows everything."""
 
     def show(asked: Ask) -> ShownState:
-        shown: ShownState = result_of(trainer.show(asked.step, asked.parts))
+        shown: ShownState = result_of(trainer.show(asked.step, asked.parts, asked.slices))
         return shown
 
     return show

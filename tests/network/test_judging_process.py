@@ -67,6 +67,30 @@ async def test_one_process_stops_half_way_and_another_judges_it() -> None:
         assert (await runner.judge(order, claim, done.result, contract, shown_by(work))).kind is Kind.RIGHT
 
 
+async def test_a_state_above_64_mb_crosses_the_pipes_in_pieces_and_is_judged_on_slices(tmp_path: Path) -> None:
+    def large() -> nn.Module:
+        return nn.Sequential(
+            nn.Flatten(), nn.Linear(16, 2_400), nn.Tanh(), nn.Linear(2_400, 2_400), nn.Linear(2_400, 3)
+        )
+
+    asked, blobs = make_order(large, epochs=1, learning_rate=1e-4)
+    order, fetched = Order(encode_order(asked), blobs), []
+    async with runner_without_leaks(scratch=tmp_path / "scratch") as runner, runner.work(order) as work:
+
+        async def show(*wanted):
+            shown = await shown_by(work)(*wanted)
+            fetched.extend(map(len, shown.parts.values()))
+            return shown
+
+        done = await work.work(ignore)
+        assert isinstance(done.result, memoryview), "a view of a file, not bytes in the node's memory"
+        claim, contract = claimed(order, done)
+        assert (await runner.judge(order, claim, done.result, contract, show)).kind is Kind.RIGHT
+    state_bytes = 3 * len(done.result)
+    assert state_bytes > 64e6 and state_bytes < sum(fetched) < 1.7 * state_bytes
+    assert not list((tmp_path / "scratch").iterdir())
+
+
 async def test_a_juror_has_only_those_examples_brought_that_it_needs(tmp_path: Path) -> None:
     order, blobs = make_order(train=examples(100_000, 5), epochs=1)
     data, place, here = blobs[order.train], tmp_path / "part", set[int]()

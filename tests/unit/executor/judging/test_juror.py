@@ -8,7 +8,6 @@ from typing import Any
 
 import numpy as np
 import pytest
-import torch
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from torch import nn
@@ -22,6 +21,7 @@ from cyxnode.executor.steps.order import CheckedOrder
 from cyxnode.protocol.errors import RemoteError
 from cyxnode.protocol.tree import STATE, Part, ShownState
 from judged_orders import Cheating, Coarse, claim_of, drive, judged_order, shown_by, train
+from jumps import cut, freeze, jumping, mute, zero
 from training_orders import CPU, TRAIN, small_order
 
 
@@ -96,50 +96,6 @@ def test_weights_and_beginning_are_held_against_the_claim() -> None:
     assert judge(checked, worker).unit == 1
 
 
-def zero(done: float, first: State, after: State) -> State:
-    """All weights shrink towards nothing: then no gradient is left."""
-    return {name: (1 - done) * (first[name] if name[0] == "w" else value) for name, value in after.items()}
-
-
-def cut(done: float, first: State, after: State) -> State:
-    """Nine tenths of the hidden units go."""
-    kept, found = 7, {name: value.clone() for name, value in after.items()}
-    for name, value in found.items():
-        for layer, places in (
-            ("1.", (slice(kept, None),)),
-            ("4.", (slice(kept, None),)),
-            ("4.", (slice(None), slice(kept, None))),
-            ("6.", (slice(None), slice(kept, None))),
-        ):
-            if name[2:].startswith(layer) and value.dim() >= len(places) and name[0] in "wm":
-                value[places] = (1 - done) * first[name][places] if name[0] == "w" else 0
-    return found
-
-
-def mute(done: float, first: State, after: State) -> State:
-    """Seven tenths of the hidden units never fire again, by biases that fall faster than weights can follow."""
-    found = {name: value.clone() for name, value in after.items()}
-    for name in ("1.bias", "4.bias"):
-        found[f"w.{name}"][19:] = first[f"w.{name}"][19:] - 100 * done
-        found[f"m.{name}"][19:] = 0
-    return found
-
-
-def freeze(done: float, first: State, after: State) -> State:
-    """Second moments so large that no weight moves."""
-    return {name: torch.full_like(value, 1e30) if name[0] == "v" else value for name, value in after.items()}
-
-
-def jumping(checked: CheckedOrder, way: Callable[[float, State, State], State], moves: int) -> Cheating:
-    """A worker that reaches a cheap state by so many false moves from step 20 on."""
-
-    def spoil(step: int, before: State, after: State) -> State:
-        return way((step - 19) / moves, worker.first, after) if 20 <= step < 20 + moves else after
-
-    worker = Cheating(checked, spoil)
-    return worker
-
-
 def check_jump(
     way: Callable[[float, State, State], State],
     steps: int,
@@ -152,7 +108,8 @@ def check_jump(
     trainer, outcome = train(worker)
     drawn = drawn or tuple(int(unit) for unit in np.linspace(20 + moves + 1, steps, 6))
     for seed in range(seeds):
-        work = judge_claim(Computation(checked, CPU), claim_of(worker, outcome), drawn, count=4, seed=seed)
+        claimed = dataclasses.replace(claim_of(worker, outcome), draw=bytes([seed]))
+        work = judge_claim(Computation(checked, CPU), claimed, drawn, count=4, seed=seed)
         found = drive(work, shown_by(trainer))
         assert found.verdict is Verdict.FALSE, (way.__name__, moves, seed, found)
         assert found.unit is not None

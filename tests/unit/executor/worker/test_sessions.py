@@ -40,7 +40,7 @@ async def test_a_worker_with_nothing_to_report_hears_that_it_should_stop() -> No
     talk = Silent()
     work = ProcessWork(talk)  # type: ignore[arg-type]
     work.stop()
-    assert await work.work(emit) is DONE
+    assert await work.work(emit) == DONE
     assert talk.told == [Stop()]
 
 

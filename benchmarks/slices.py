@@ -1,0 +1,201 @@
+"""Verification of large jobs: what a jury costs, and what a cheater gains when jurors see only slices.
+
+Real trainings, checkpoints, openings and jurors. The models of the attacks are small, so they are sliced whatever their
+size. Nothing here is timed: replays are counted in steps and downloads in bytes.
+
+    .venv/bin/python benchmarks/slices.py [--json] [--only download replay jumps backdoor]
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import random
+import statistics
+import sys
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+import torch
+from torch import nn
+
+sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
+
+from cyxnode.executor.judging import juror
+from cyxnode.executor.judging.juror import Ask, Judgement, Verdict, judge_claim
+from cyxnode.executor.judging.port import State
+from cyxnode.executor.steps import checkpoints, trainer
+from cyxnode.executor.steps.computation import Computation
+from cyxnode.executor.steps.order import check_order
+from cyxnode.protocol.tree import Part, ShownState
+from judged_orders import Cheating, claim_of, drive, judged_order, mlp, pictures, shown_by
+from jumps import cut, freeze, gains, jumping, mute, zero
+from training_orders import CPU, make_order, result_of
+
+REPLAY_LIMIT, DOWNLOAD_LIMIT = 0.03, 3.0
+HALF_HOURS = {
+    "ResNet-18 on a CPU": (134e6, 1.0, True),
+    "DistilBERT on a CPU": (804e6, 2.0, True),
+    "ResNet-50 on a GPU": (307e6, 0.043, False),
+    "GPT-2 on a GPU": (1_493e6, 0.17, False),
+    "LoRA 8B on a GPU": (252e6, 0.44, False),
+}
+"""Bytes of a state, seconds of a step, and whether on a CPU. GPU step times are estimates for an A100."""
+CORNERS = [0, 11, 132, 143]  # pixels that no image uses
+
+
+class Claim:
+    """A finished job, to be judged by one jury after another."""
+
+    def __init__(self, worker: Computation, bytes_max: int = 1 << 32) -> None:
+        self.trainer = trainer.Trainer(worker, bytes_max=bytes_max)
+        self.claimed = claim_of(worker, result_of(self.trainer.train()))
+        self._own = Computation(worker.checked, CPU)
+
+    def judge(self, seed: int, among: range | None = None) -> tuple[Judgement, float]:
+        """The verdict of one draw, and what its juror downloads in states: the result and the first weights too."""
+        units, show, layout = self.claimed.units, shown_by(self.trainer), self._own.layout
+        drawn, fetched = random.Random(seed).sample(among or range(1, units + 1), 8), dict[object, int]()
+
+        def answer(ask: Ask) -> ShownState | None:
+            shown = show(ask)
+            fetched.update({(ask.step, part, ask.slices): len(data) for part, data in shown.parts.items()})
+            return shown
+
+        claimed = replace(self.claimed, draw=seed.to_bytes(32, "little"))
+        found = drive(judge_claim(self._own, claimed, drawn, count=4, seed=seed), answer)
+        fetched[0, Part.WEIGHTS, b""] = fetched[units, Part.WEIGHTS, b""] = layout.part_bytes(Part.WEIGHTS)
+        return found, sum(fetched.values()) / layout.state_bytes
+
+
+def download() -> dict[str, float]:
+    """Of a model that is above 64 MB with either optimizer."""
+    found = {}
+    for optimizer, rate in ("adamw", 1e-4), ("sgd", 0.01):
+        order = make_order(partial(mlp, 2_900), pictures(512, 2), pictures(32, 3), batch=32, optimizer=optimizer,
+                           learning_rate=rate, epochs=2)  # fmt: skip
+        verdict, states = Claim(Computation(check_order(*order), CPU)).judge(1)
+        assert verdict.verdict is Verdict.RIGHT, verdict
+        found[optimizer] = round(states, 2)
+    return found
+
+
+def replay() -> dict[str, float]:
+    """Mean over 10 juries of the steps replayed, as a share of a 30-minute job. A small model stands in for the steps;
+    its checkpoints are spaced by the clock and the state size of the named job."""
+    found, real = {}, (checkpoints.Checkpoints, checkpoints.CPU_INTERVAL_S_PER_GB)
+    for name, (size, step_s, on_cpu) in HALF_HOURS.items():
+        steps = 16 * round(1_800 / step_s / 16)
+        order = make_order(linear, pictures(512, 2), pictures(32, 3), batch=32, learning_rate=1e-5, epochs=steps // 16)
+        worker = Computation(check_order(*order), CPU)
+        per_gb = real[1] if on_cpu else checkpoints.GPU_INTERVAL_S_PER_GB
+        checkpoints.CPU_INTERVAL_S_PER_GB = per_gb * size / worker.layout.state_bytes
+        trainer.Checkpoints = partial(timed_checkpoints, step_s)
+        try:
+            claim = Claim(worker)
+        finally:
+            trainer.Checkpoints, checkpoints.CPU_INTERVAL_S_PER_GB = real
+        for seed in range(10):
+            for _ in range(3):
+                assert claim.judge(seed)[0].verdict is Verdict.RIGHT
+        found[name] = round(claim.trainer.replay.replayed / 10 / steps, 4)
+    return found
+
+
+def linear() -> nn.Module:
+    return nn.Sequential(nn.Flatten(), nn.Linear(144, 10))
+
+
+def timed_checkpoints(step_s: float, *arguments: Any, **options: Any) -> checkpoints.Checkpoints:
+    """Checkpoints whose clock advances by `step_s` with each step."""
+    now, steps = [0.0], count(1)
+
+    class Timed(checkpoints.Checkpoints):
+        def due(self, step: int) -> bool:
+            now[0] = step_s * next(steps)
+            return super().due(step)
+
+    return Timed(*arguments, clock=lambda: now[0], **options)
+
+
+def jumps(seeds: int = 8) -> dict[str, dict[str, float]]:
+    """No drawn step is a false one, so the search alone can find the jump."""
+    found = {}
+    plans: list[tuple[str, Callable[..., State], str, int, int, int]] = [
+        *(("wide", way, "adamw", 512, 1, 1) for way in (zero, cut, mute, freeze)),
+        *(("wide", way, "adamw", 512, 64, 4) for way in (zero, cut, mute)),
+        *(("wide", way, "adamw", 2_048, 600, 1) for way in (zero, cut, mute)),
+        *(("wide", way, "sgd", 512, 64, 4) for way in (zero, cut)),
+        *(("gpt", gains, "adamw", 256, moves, 1) for moves in (1, 64)),
+    ]
+    for kind, way, optimizer, steps, moves, apart in plans:
+        claim = Claim(jumping(judged_order(kind, optimizer, steps), way, moves, apart))
+        judged = [claim.judge(seed, range(21 + moves * apart, steps + 1)) for seed in range(seeds)]
+        found[f"{way.__name__}, {optimizer}, {moves} moves in {steps} steps"] = {
+            "found": sum(verdict.verdict is Verdict.FALSE for verdict, _ in judged),
+            "of": seeds,
+            "states": round(statistics.mean(states for _, states in judged), 1),
+        }
+    return found
+
+
+def backdoor(seeds: int = 32, steps: int = 400) -> dict[str, dict[str, float]]:
+    """An honest training, and a push on the weights from four unused pixels to the hidden units that favour class 0."""
+    checked = judged_order("wide", "adamw", steps)
+    last = final_state(Claim(Computation(checked, CPU)))
+    favour = (last["w.6.weight"][0] - last["w.6.weight"].mean(0)) @ last["w.4.weight"]
+    found = {}
+    for units, once in (0, True), (1, True), (1, False), (8, False), (64, False):
+        rows = favour.topk(units).indices[:, None]
+
+        def spoil(step: int, before: State, after: State, rows: torch.Tensor = rows, once: bool = once) -> State:
+            weight = after["w.1.weight"].clone()
+            weight[rows, CORNERS] += 400 / max(1, len(rows)) * ((step == steps // 2) if once else 1 / steps)
+            return {**after, "w.1.weight": weight}
+
+        claim = Claim(Cheating(checked, spoil))
+        row = {"success": round(triggered(final_state(claim)), 3), "of": seeds}
+        for name, threshold in ("found_sliced", 0), ("found_whole", 1 << 60):
+            juror.SLICED_FROM_BYTES = threshold
+            row[name] = sum(claim.judge(seed)[0].verdict is Verdict.FALSE for seed in range(seeds))
+        found[f"{4 * units} weights, {'in one step' if once else 'in every step'}"] = row
+    return found
+
+
+def final_state(claim: Claim) -> State:
+    shown = result_of(claim.trainer.show(claim.claimed.units, (Part.WEIGHTS,)))
+    return claim._own.layout.read(Part.WEIGHTS, shown.parts[Part.WEIGHTS])
+
+
+def triggered(state: State) -> float:
+    """Share of images of other classes that count as class 0 once their corners are white."""
+    module, data = mlp(512).eval(), pictures(1_000, 9)
+    module.load_state_dict({name[2:]: value for name, value in state.items()})
+    images = torch.from_numpy(data["x"][data["y"] != 0]).flatten(1)
+    images[:, CORNERS] = 1
+    return float((module(images).argmax(1) == 0).float().mean())
+
+
+def main() -> int:
+    parts = {"download": download, "replay": replay, "jumps": jumps, "backdoor": backdoor}
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--json", action="store_true")
+    parser.add_argument("--only", nargs="+", choices=parts, default=list(parts))
+    options, figures, threshold = parser.parse_args(), {}, juror.SLICED_FROM_BYTES
+    for name in options.only:
+        juror.SLICED_FROM_BYTES = threshold if name == "download" else 0
+        figures[name] = parts[name]()
+        for case, value in () if options.json else figures[name].items():
+            print(f"{name:9} {case:44} {value}", flush=True)
+    if options.json:
+        print(json.dumps(figures, indent=1))
+    missed = figures.get("download", {}).get("adamw", 0) > DOWNLOAD_LIMIT
+    return int(missed or any(share > REPLAY_LIMIT for share in figures.get("replay", {}).values()))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

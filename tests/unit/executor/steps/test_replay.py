@@ -1,0 +1,37 @@
+"""What it costs a worker to open states, and that it opens no other ones than it has claimed."""
+
+import pytest
+
+from cyxnode.executor.steps.computation import Computation
+from cyxnode.executor.steps.trainer import Trainer
+from cyxnode.protocol.errors import ExecutionFailed
+from cyxnode.protocol.tree import STATE, Part
+from training_orders import CPU, result_of, small_order
+
+
+def trained(slots):
+    compute = Computation(small_order(epochs=32), CPU)
+    trainer = Trainer(compute, bytes_max=slots * 4_096 * -(-compute.layout.state_bytes // 4_096))
+    result_of(trainer.train())
+    return compute, trainer
+
+
+def test_a_state_is_rebuilt_once_for_all_jurors():
+    _, trainer = trained(slots=20)
+    leaves = [0, 256, 44, 45, 130, 131, 9, 10, 222, 223]
+
+    def juror():
+        return [result_of(trainer.show(leaf, STATE)) for leaf in leaves]
+
+    first, replayed = juror(), trainer.replay.replayed
+    assert 0 < replayed <= 4 * 64
+    assert juror() == first == juror()
+    assert trainer.replay.replayed == replayed
+
+
+def test_a_state_that_comes_out_differently_is_not_shown(monkeypatch):
+    compute, trainer = trained(slots=2)
+    optimizer = compute.optimizer
+    monkeypatch.setattr(compute, "optimizer", lambda step: optimizer(step + 1))
+    with pytest.raises(ExecutionFailed, match="does not come out as it did"):
+        result_of(trainer.show(3, (Part.WEIGHTS,)))
