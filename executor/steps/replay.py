@@ -7,16 +7,19 @@ from __future__ import annotations
 
 from collections.abc import Collection, Generator, Iterator, Sequence
 
+import numpy as np
 from blake3 import blake3
 
 from ...protocol.errors import ExecutionFailed, RemoteError
 from ...protocol.evidence.slices import open_slices
+from ...protocol.evidence.subtrees import Words
 from ...protocol.latest import Latest
 from ...protocol.limits.verification import PIECE_BYTES, REBUILT_KEPT
 from ...protocol.tree import STATE, Part, PartHashes, ShownState, Tree, leaf_hash, part_hash
+from ..kernels.registry import kernels_for
 from .checkpoints import Checkpoints
 from .computation import Computation
-from .layout import Layout
+from .layout import Layout, place
 from .model import State
 
 _OPENINGS_KEPT, _OPENINGS_KEPT_BYTES = 64, 512 * 1024**2  # of slices and of activation masks
@@ -99,7 +102,8 @@ class Replay:
         opening = self._openings.get((step, part, slices))
         if opening is None:
             if part in STATE:
-                opening = yield from open_slices((yield from self._stored(step))[part], slices)
+                data = (yield from self._stored(step))[part]
+                opening = yield from open_slices(data, slices, self._slice_values(data))
             elif step == self._first:
                 opening = b""
             else:
@@ -108,6 +112,15 @@ class Replay:
             while len(self._openings) > 1 and sum(map(len, self._openings.values())) > _OPENINGS_KEPT_BYTES:
                 self._openings.popitem(last=False)
         return opening
+
+    def _slice_values(self, data: memoryview) -> Words | None:
+        """Where the device has a hash kernel; numpy takes four seconds a gigabyte."""
+        device = self._computation.device
+        kernels = kernels_for(device)
+        if kernels is None:
+            return None
+        values: Words = kernels.subtree_values(place(np.frombuffer(data, np.uint8), device)).cpu().numpy()
+        return values
 
     def _stored(self, step: int) -> Generator[None, None, dict[Part, memoryview]]:
         """The parts of a state in the scratch file, where it is put if it is not there."""

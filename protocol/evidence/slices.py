@@ -43,22 +43,27 @@ def decode_slices(request: bytes, size: int) -> Indices:
     return indices
 
 
-def open_slices(part: bytes | memoryview, request: bytes) -> Generator[None, None, bytes]:
-    """The opening of the requested slices. It takes one pass over the part, and yields between pieces of it."""
+def open_slices(part: bytes | memoryview, request: bytes, values: Words | None = None) -> Generator[None, None, bytes]:
+    """The opening of the requested slices. Without the chaining `values` of all slices it takes one pass over the part,
+    and yields between pieces of it."""
     view, indices = memoryview(part), decode_slices(request, len(part))
     chosen = [view[index * SLICE_BYTES : (index + 1) * SLICE_BYTES] for index in indices.tolist()]
     siblings = []
     if len(indices) < slices_in(len(view)):
-        pieces = []
-        for start in range(0, len(view), PIECE_BYTES):
-            piece = view[start : start + PIECE_BYTES]
-            pieces.append(slice_values(piece, start // SLICE_BYTES + np.arange(slices_in(len(piece)))))
-            yield
-        level = np.concatenate(pieces)
+        level = values if values is not None else (yield from _all_values(view))
         while len(level) > 1:
             siblings.append(level[_siblings(indices, len(level))].astype("<u4").tobytes())
             level, indices = parents(level), np.unique(indices // 2)
     return b"".join([_SIZE.pack(len(view)), *chosen, *siblings])
+
+
+def _all_values(part: memoryview) -> Generator[None, None, Words]:
+    pieces = []
+    for start in range(0, len(part), PIECE_BYTES):
+        piece = part[start : start + PIECE_BYTES]
+        pieces.append(slice_values(piece, start // SLICE_BYTES + np.arange(slices_in(len(piece)))))
+        yield
+    return np.concatenate(pieces)
 
 
 def check_slices(opening: bytes | memoryview, request: bytes, part_hash: bytes) -> tuple[int, memoryview]:

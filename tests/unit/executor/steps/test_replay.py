@@ -5,7 +5,11 @@ import pytest
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.trainer import Trainer
 from cyxnode.protocol.errors import ExecutionFailed
+from cyxnode.protocol.evidence import slices
+from cyxnode.protocol.evidence.slices import encode_slices
 from cyxnode.protocol.tree import STATE, Part
+from judged_orders import judged_order
+from standin_process import on_standin
 from training_orders import CPU, result_of, small_order
 
 
@@ -35,3 +39,15 @@ def test_a_state_that_comes_out_differently_is_not_shown(monkeypatch):
     monkeypatch.setattr(compute, "optimizer", lambda step: optimizer(step + 1))
     with pytest.raises(ExecutionFailed, match="does not come out as it did"):
         result_of(trainer.show(3, (Part.WEIGHTS,)))
+
+
+@on_standin
+def test_a_device_opens_the_same_slices_with_its_kernel(device, monkeypatch):
+    def opened(on):
+        trainer = Trainer(Computation(judged_order("mlp", steps=16), on), bytes_max=1 << 20)
+        result_of(trainer.train(3))
+        return result_of(trainer.show(2, STATE[:3], encode_slices([1, 7, 13])))
+
+    on_cpu = opened(CPU)
+    monkeypatch.setattr(slices, "slice_values", None)
+    assert opened(device) == on_cpu

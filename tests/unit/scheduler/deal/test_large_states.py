@@ -61,7 +61,9 @@ async def test_a_juror_that_stalls_the_others_costs_the_worker_nothing(autojump_
 
     async def stall(self, *asked):
         stalling.append(self)
-        return await (trio.sleep_forever() if self is stalling[0] else pass_on(self, *asked))
+        if self is stalling[0]:
+            await trio.sleep_forever()
+        return await pass_on(self, *asked)
 
     monkeypatch.setattr(states.ClaimStates, "pass_on", stall)
     async with open_deals(3, worker=Slow(show_s=45)) as world:
