@@ -53,13 +53,15 @@ PROFILES = {
     ),
 }
 MFLOP_PER_STEP = 250
+MBIT = 125_000  # bytes a second
 WARM_UP_S = 5.0  # virtual seconds before the first job and the first fault
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
     """A world. `cheaters` is a share of nodes and of requesters, spread over the kinds in `cheats` (all kinds when
-    empty). `haste` multiplies the rates of crashes, pauses, departures and splits: short worlds need it to see any."""
+    empty). `haste` multiplies the rates of crashes, pauses, departures and splits: short worlds need it to see any.
+    `real_jobs` is the share of jobs with the sizes of real models, and `gpus` the share of nodes with a GPU."""
 
     seed: int
     peers: int = 12
@@ -72,6 +74,13 @@ class Plan:
     haste: float = 1.0
     decoys: int = 8  # for so many jobs the treasury orders one whose work is false; 0: none
     drop: tuple[int, ...] = ()  # numbers of happenings left out: set by the shrinker
+    real_jobs: float = 0.0
+    gpus: float = 0.0
+
+    @property
+    def gpu_nodes(self) -> int:
+        """The first so many nodes have one."""
+        return round(self.peers * self.gpus)
 
     def command(self) -> str:
         """The one command that plays this world again."""
@@ -80,6 +89,8 @@ class Plan:
             f"--requesters {self.requesters} --faults {self.faults} --haste {self.haste:g}",
             f"--cheaters {self.cheaters * 100:g}% --decoys {self.decoys}",
         ]
+        if self.real_jobs or self.gpus:
+            parts.append(f"--real-jobs {self.real_jobs * 100:g}% --gpus {self.gpus * 100:g}%")
         parts += [f"--cheat {name}" for name in self.cheats]
         parts += [f"--drop {number}" for number in self.drop]
         return " ".join(parts)
@@ -176,17 +187,43 @@ def _times(rng: Random, per_hour: float, end_s: float) -> Iterator[float]:
 
 @dataclass(frozen=True, slots=True)
 class Machine:
-    """What a node is: what it asks for a second (micro-CYX), how fast it is, and how large."""
+    """What a node is: what it asks for a second (micro-CYX), how fast it is, how large, and how well connected."""
 
     rate: int
     mflop_per_s: int
     memory_mb: int
+    bf16_mflop_per_s: int = 0  # 0: float32 alone
+    gpu: bool = False
+    disk_mb: int = 1_000
+    uplink_bytes_per_s: int = 20 * MBIT
+    downlink_bytes_per_s: int = 1_000 * MBIT
+
+
+A100 = Machine(
+    rate=400_000, mflop_per_s=1_000_000, memory_mb=40_000, bf16_mflop_per_s=6_000_000, gpu=True, disk_mb=1_000_000,
+    uplink_bytes_per_s=1_000 * MBIT,
+)  # fmt: skip
+"""A data-centre GPU at the price of 20 CPU cores. Its throughputs are estimates from published step times."""
 
 
 def machine(plan: Plan, number: int) -> Machine:
-    """The machine of peer `number`."""
+    """The machine of peer `number`. Where there are GPUs, the node after the last one, the treasury's, has one too."""
     rng = Random(f"{plan.seed}/machine/{number}")
-    return Machine(rng.randint(10_000, 60_000), rng.choice((2_500, 5_000, 10_000)), rng.choice((8_000, 32_000, 64_000)))
+    cpu = Machine(rng.randint(10_000, 60_000), rng.choice((2_500, 5_000, 10_000)), rng.choice((8_000, 32_000, 64_000)))
+    if number < plan.gpu_nodes or (plan.gpu_nodes and number >= plan.peers):
+        speed = rng.choice((0.5, 1.0, 2.0))  # of an A100's; the price follows it, give or take a quarter
+        return replace(
+            A100, rate=round(A100.rate * speed * rng.uniform(0.75, 1.25)), mflop_per_s=round(A100.mflop_per_s * speed),
+            bf16_mflop_per_s=round(A100.bf16_mflop_per_s * speed), memory_mb=80_000 if speed > 1 else 40_000,
+            disk_mb=rng.choice((100_000, 1_000_000)), uplink_bytes_per_s=rng.choice((100, 1_000)) * MBIT,
+        )  # fmt: skip
+    if not plan.real_jobs:
+        return cpu
+    return replace(
+        cpu, bf16_mflop_per_s=round(cpu.mflop_per_s * rng.choice((0.5, 1.0, 2.0))),
+        disk_mb=rng.choice((20_000, 200_000)), uplink_bytes_per_s=rng.choice((10, 40, 100, 1_000)) * MBIT,
+        downlink_bytes_per_s=200 * MBIT,
+    )  # fmt: skip
 
 
 def job_steps(plan: Plan, number: int) -> int:

@@ -11,6 +11,7 @@ import math
 from collections.abc import Iterable, Mapping, Sequence
 
 from ..protocol.contract.money import earned
+from ..protocol.limits.trade import REFERENCE_MICRO_PER_S
 from .cheaters.decoys import TREASURY
 from .laws import Auditor
 from .world.desk import MarketJob
@@ -39,12 +40,18 @@ def count(world: World, auditor: Auditor, jobs: Iterable[MarketJob]) -> Profits:
             if peer.node_id not in (auditor.contracts[job].worker, auditor.contracts[job].requester)
         )
         gained = sum(moved[key] for moved in auditor.moved.values() for key in (peer.node_id, *peer.friends))
-        add(peer.cheat or HONEST, gained - _cost(peer, peer.compute.worked_s + peer.compute.judged_s))
+        add(peer.cheat or HONEST, gained - _cost(peer, peer.compute.worked_s) - judging_cost(peer))
         if not peer.cheat:
-            add(JUROR, judged - _cost(peer, peer.compute.judged_s))
+            add(JUROR, judged - judging_cost(peer))
     for peer in world.requesters:
         add(peer.cheat or BUYER, _bought(peer, auditor, jobs))
     return found
+
+
+def judging_cost(peer: Peer) -> float:
+    """Micro-CYX that a node has spent as a juror: its device, and a CPU core for what it fetched."""
+    core_cost = peer.compute.judged_core_s * REFERENCE_MICRO_PER_S * COST_PERCENT / 100
+    return _cost(peer, peer.compute.judged_s) + core_cost
 
 
 def _cost(peer: Peer, seconds: float) -> float:

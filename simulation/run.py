@@ -21,7 +21,7 @@ from .profits import Profits, count
 from .world.desk import Desk, MarketJob
 from .world.faults import play
 from .world.trace import Trace
-from .world.world import BALANCE, STAKE, World, open_world
+from .world.world import BALANCE, REAL_BALANCE, WAITS, World, open_world, stake_of, waits_of
 
 Tell = Callable[[float, int], None]
 LAST_S = 7_200.0
@@ -47,6 +47,8 @@ class NodeFacts:
     worked_s: float
     judged_s: float
     earned_micro_cyx: int
+    replayed_s: float = 0.0  # of `worked_s`: to open states for jurors
+    uploaded_mb: float = 0.0
 
 
 @dataclass(slots=True)
@@ -78,7 +80,7 @@ async def _main(plan: Plan, jobs: list[MarketJob]) -> Run:
         for peer in world.peers:
             if peer.node is None:
                 await world.start(peer)
-        with trio.move_on_after(LAST_S):
+        with trio.move_on_after(LAST_S * waits_of(plan).verdict / WAITS.verdict):
             while auditor.open_contracts:  # noqa: ASYNC110
                 await trio.sleep(LOOK_S)
         auditor.final(jobs)
@@ -96,8 +98,9 @@ async def _main(plan: Plan, jobs: list[MarketJob]) -> Run:
 def _populate(world: World) -> tuple[list[Desk], list[Act]]:
     """All nodes and requesters of the plan, funded; its share of them cheats."""
     plan = world.plan
-    world.peers += [world.new_peer(f"peer{at}", machine(plan, at), micro_cyx=STAKE) for at in range(plan.peers)]
-    world.requesters += [world.new_peer(f"requester{at}", micro_cyx=BALANCE) for at in range(plan.requesters)]
+    machines, balance = [machine(plan, at) for at in range(plan.peers)], REAL_BALANCE if plan.gpus else BALANCE
+    world.peers += [world.new_peer(f"peer{at}", one, micro_cyx=stake_of(one)) for at, one in enumerate(machines)]
+    world.requesters += [world.new_peer(f"requester{at}", micro_cyx=balance) for at in range(plan.requesters)]
     return recruit(world)
 
 
@@ -122,6 +125,8 @@ def _facts(world: World, auditor: Auditor) -> list[NodeFacts]:
             worked_s=round(peer.compute.worked_s, 3),
             judged_s=round(peer.compute.judged_s, 3),
             earned_micro_cyx=sum(moved[peer.node_id] for moved in auditor.moved.values()),
+            replayed_s=round(peer.compute.replayed_s, 3),
+            uploaded_mb=round(peer.compute.uplink.sent_mb, 1),
         )
         for peer in world.peers
     ]

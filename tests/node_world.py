@@ -13,11 +13,11 @@ MACHINE = Machine(rate=20_000, mflop_per_s=5_000, memory_mb=16_000)
 TRAIN = b"train" * 1_000
 
 
-async def add_nodes(world: World, count: int) -> list[Node]:
+async def add_nodes(world: World, count: int, machine: Machine = MACHINE) -> list[Node]:
     """They are ready, and not yet known to one another."""
     nodes = []
     for number in range(len(world.peers), len(world.peers) + count):
-        peer = world.new_peer(f"node{number}", MACHINE, micro_cyx=STAKE)
+        peer = world.new_peer(f"node{number}", machine, micro_cyx=STAKE)
         world.peers.append(peer)
         await world.start(peer)
         assert peer.node is not None

@@ -61,6 +61,14 @@ PLAN_OPTIONS = (
         type=click.IntRange(0, 100_000),
         help="Jobs for each decoy of the treasury; 0: none.",
     ),
+    click.option(
+        "--real-jobs",
+        default="0%",
+        show_default=True,
+        type=Share(),
+        help="Share of jobs with the sizes of real models.",
+    ),
+    click.option("--gpus", default="0%", show_default=True, type=Share(), help="Share of nodes with a GPU."),
     click.option("--cheat", "cheats", multiple=True, help="Only this kind of cheat; may be given several times."),
 )
 
@@ -70,7 +78,7 @@ def plan_options(command: Command) -> Command:
 
     @functools.wraps(command)
     def with_plan(*args: Any, cheats: tuple[str, ...], **options: Any) -> Any:
-        names = ("peers", "minutes", "jobs", "requesters", "faults", "haste", "cheaters", "decoys")
+        names = ("peers", "minutes", "jobs", "requesters", "faults", "haste", "cheaters", "decoys", "real_jobs", "gpus")
         fields = {name: options.pop(name) for name in names}
         _check_cheats(cheats)
 

@@ -1,7 +1,8 @@
 """The port Compute without a computation: states that follow from one another by hashes, with real trees and proofs.
 
 A machine takes `unit_s` for a unit of one batch, and claims, shows and judges as a real one does. Its data may break
-an order on the way (`broken_data`), and it may lie (`Lies`). For simulated worlds, for tests, and for trying a network.
+an order on the way (`broken_data`), and it may lie (`Lies`). Replays and, for an order with a `Workload`, steps,
+uploads and judging take the time that `costs.py` gives them. For simulated worlds, tests, and trying a network.
 """
 
 from __future__ import annotations
@@ -21,16 +22,17 @@ from ...protocol.contract.statements import Kind, pool_id
 from ...protocol.envelope import codec
 from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import ExecutionFailed, LocalError
-from ...protocol.limits.shared import SPEC_MAX_BYTES
+from ...protocol.limits.shared import MICRO, SPEC_MAX_BYTES
 from ...protocol.limits.trade import STEPS_CHECKED
 from ...protocol.messages.deal import ClaimFile
 from ...protocol.messages.presence import ModelOffer
 from ...protocol.order import TrainOrder
 from ...protocol.ports.compute import Attempt, BatchDone, Finding, Order, Show, WorkDone
-from ...protocol.slots import DeviceSlot, cpu_slot
+from ...protocol.slots import DeviceSlot
 from ...protocol.tree import STATE, Part, PartHashes, ShownState, Tree, leaf_hash, part_hash
 from ...protocol.units import Buffer
 from ..data.mapped import bytes_of
+from .costs import STATES_SHOWN, Hardware, StoredStates, Uplink, Workload, workload_in
 
 POOL = pool_id("float32")
 STATE_BYTES = 276
@@ -121,6 +123,10 @@ def _broken_unit(order: Order) -> int:
     return int(data.removeprefix(_BROKEN)) if data.startswith(_BROKEN) else 0
 
 
+def _workload(order: Order) -> Workload | None:
+    return workload_in(bytes(bytes_of(order.blobs.get(_decode(order).program, b""))))
+
+
 def _decode(order: Order) -> TrainOrder:
     return codec.decode(order.encoded, TrainOrder, max_bytes=SPEC_MAX_BYTES)
 
@@ -137,12 +143,18 @@ class SimulatedWork:
 
     def __post_init__(self) -> None:
         self.spec = _decode(self.order)
-        self.unit_s = self.compute.unit_s * self.spec.accumulation
+        self.workload = workload = _workload(self.order)
+        hardware = self.compute.hardware
+        batch_s = self.compute.unit_s if workload is None else hardware.step_s(workload.step_mflop, workload.precision)
+        self.unit_s = batch_s * self.spec.accumulation
+        self._stored = StoredStates(1, 0)
+        self._result_mb = 0.0  # that the buyer has still to fetch
 
     async def attempt(self) -> Attempt:
         """See the port."""
         await self._spend(self.unit_s)
-        return Attempt(unit_ms=round(1_000 * self.unit_s), state_bytes=STATE_BYTES, work_mflop=0, objection="")
+        state_bytes = STATE_BYTES if self.workload is None else self.workload.state_mb * MICRO
+        return Attempt(unit_ms=round(1_000 * self.unit_s), state_bytes=state_bytes, work_mflop=0, objection="")
 
     def stop(self) -> None:
         """See the port."""
@@ -187,6 +199,8 @@ class SimulatedWork:
         return self._done(units, "")
 
     def _done(self, units: int, ended: str, *, fault: bool = False) -> WorkDone:
+        self._stored = StoredStates(self.compute.hardware.checkpoint_spacing(self.workload, units, self.unit_s), units)
+        self._result_mb = 0.0 if self.workload is None else self.workload.weights_mb
         self.weights = states(self.order.encoded, units, self.compute.lies)
         self.tree = Tree([leaf_hash(hashes_of(weights)) for weights in self.weights])
         result = b"rubbish" if self.compute.lies.other_result else self.weights[-1] * 8
@@ -197,8 +211,19 @@ class SimulatedWork:
         await trio.lowlevel.checkpoint()
         if self.tree is None or self.compute.lies.hides(leaf):
             raise LocalError("not for you")
+        await self._open(leaf)
         weights = self.weights[leaf]
         return ShownState({part: parts_of(weights)[part]}, hashes_of(weights), self.tree.proof(leaf))
+
+    async def _open(self, leaf: int) -> None:
+        """Wait for as long as rebuilding and uploading a state takes. The buyer's result shares the line."""
+        compute = self.compute
+        replay_s = await self._stored.open(leaf, self.unit_s * compute.lies.costs)
+        compute.worked_s += replay_s
+        compute.replayed_s += replay_s
+        if self.workload is not None:
+            mb, self._result_mb = self.workload.juror_states_mb / STATES_SHOWN + self._result_mb, 0.0
+            await compute.uplink.send(mb, compute.hardware.uplink_bytes_per_s)
 
 
 async def _weights(show: Show, leaf: int) -> bytes | None:
@@ -246,18 +271,22 @@ class SimulatedCompute:
     judged: int = 0
     worked_s: float = 0.0
     judged_s: float = 0.0
+    hardware: Hardware = field(default_factory=Hardware)
+    uplink: Uplink = field(default_factory=Uplink)
+    replayed_s: float = 0.0  # of `worked_s`
+    judged_core_s: float = 0.0  # of a CPU core, beside `judged_s` of the device
 
     pools = (POOL,)
 
     @property
     def slots(self) -> tuple[DeviceSlot, ...]:
         """See the port."""
-        return (cpu_slot(self.memory_mb),)
+        return (self.hardware.slot(self.memory_mb),)
 
     @property
     def description(self) -> dict[str, str]:
         """See the port."""
-        return {"device": "cpu", "memory_mb": str(self.memory_mb), "sandbox": "simulated"}
+        return {"device": self.hardware.kind, "memory_mb": str(self.memory_mb), "sandbox": "simulated"}
 
     def offers(self) -> tuple[ModelOffer, ...]:
         """None."""
@@ -277,8 +306,11 @@ class SimulatedCompute:
         self.judged += 1
         if self.says is not None:
             return await self.says(contract)
-        self.judged_s += self.judge_s
-        await trio.sleep(self.judge_s)
+        workload = _workload(order)
+        judge_s = self.judge_s if workload is None else self.hardware.judging_s(workload)
+        self.judged_s += judge_s
+        self.judged_core_s += self.hardware.judging_core_s(workload)
+        await trio.sleep(judge_s)
         objected = contract.state is State.OBJECTED
         drawn = list(islice(steps_drawn(contract), STEPS_CHECKED))
         for unit in [contract.step] if objected else [*drawn, *([claim.units + 1] if contract.fault else [])]:

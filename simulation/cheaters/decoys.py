@@ -18,7 +18,7 @@ from ...protocol.order import encode_order
 from ...protocol.ports.compute import Order
 from ..plan import WARM_UP_S, machine
 from ..world.desk import simulated_wish
-from ..world.world import BALANCE, STAKE, Peer, World
+from ..world.world import BALANCE, Peer, World, stake_of
 
 TREASURY = "treasury"  # what the operator's node, purses and the treasury itself are called together
 TRIES = 5
@@ -87,9 +87,12 @@ def add_treasury(world: World) -> Treasury | None:
     """The operator's node is one more; none where the plan has no decoys."""
     if not decoys(world):
         return None
-    worker = world.new_peer(TREASURY, machine(world.plan, len(world.peers)), micro_cyx=STAKE)
+    own = machine(world.plan, len(world.peers))
+    worker = world.new_peer(TREASURY, own, micro_cyx=stake_of(own))
     made = worker.compute
-    compute = TwoFacedCompute(unit_s=made.unit_s, judge_s=made.judge_s, memory_mb=made.memory_mb)
+    compute = TwoFacedCompute(
+        unit_s=made.unit_s, judge_s=made.judge_s, memory_mb=made.memory_mb, hardware=made.hardware
+    )
     worker.compute, worker.cheat = compute, TREASURY
     world.peers.append(worker)
     return Treasury(world, worker, compute)

@@ -68,6 +68,8 @@ def report_of(run: Run) -> Report:
         "time_to_paid_ms": spread([job["paid_ms"] for job in jobs if job["paid"] and job["paid_ms"] is not None]),
         "worked_s": round(sum(node.worked_s for node in run.nodes), 1),
         "judged_s": round(sum(node.judged_s for node in run.nodes), 1),
+        "replayed_s": round(sum(node.replayed_s for node in run.nodes), 1),
+        "uploaded_mb": round(sum(node.uploaded_mb for node in run.nodes)),
         "messages": messages,
         "bytes": volume,
         "messages_per_node": spread([node.messages for node in run.nodes]),

@@ -52,6 +52,13 @@ def _by_faults(plan: Plan) -> Iterator[Plan]:
         yield smaller(plan, faults=faults)
 
 
+def _by_sizes(plan: Plan) -> Iterator[Plan]:
+    if plan.real_jobs:
+        yield smaller(plan, real_jobs=0.0)
+    if plan.gpus:
+        yield smaller(plan, gpus=0.0)
+
+
 def _by_cheats(plan: Plan) -> Iterator[Plan]:
     if plan.cheaters:
         yield smaller(plan, cheaters=0.0, cheats=())
@@ -72,6 +79,7 @@ def _by(name: str, least: Callable[[Plan], float]) -> Measure:
 
 MEASURES: tuple[Measure, ...] = (
     _by_faults,
+    _by_sizes,
     _by_cheats,
     _by("minutes", lambda plan: MINUTES_MIN),
     _by("peers", lambda plan: PEERS_MIN),

@@ -8,12 +8,15 @@ from random import Random
 import trio
 
 from ...executor.inprocess.simulated import STATE_BYTES, simulated_order
+from ...protocol.contract.draw import JURORS_MIN
 from ...protocol.contract.statements import job_id
 from ...protocol.errors import CyxError
+from ...protocol.limits.trade import REFERENCE_MFLOP_PER_S
 from ...protocol.units import JobId
 from ...scheduler.job.wish import JobResult, News, Stage, Wish
 from ...scheduler.sale.buying import NUMBER_KEY
-from ..plan import MFLOP_PER_STEP, Plan, job_steps
+from ..plan import A100, MFLOP_PER_STEP, Plan, job_steps
+from ..workloads import CPU_WORKLOADS, GPU_WORKLOADS, workload_wish
 from .world import Peer, World
 
 
@@ -80,8 +83,15 @@ class Desk:
 
 
 def simulated_wish(plan: Plan, number: int, *, batches: int = 1, data: bytes = b"") -> Wish:
-    """A training for simulated machines that follows from the seed and its number: `job_steps` of MFLOP_PER_STEP."""
+    """A training for simulated machines that follows from the seed and its number: `job_steps` of MFLOP_PER_STEP,
+    or a real model for as long: 20 to 120 seconds on the hardware that it is meant for."""
     rng, steps = Random(f"{plan.seed}/job/{number}"), job_steps(plan, number)
+    if Random(f"{plan.seed}/real/{number}").random() < plan.real_jobs:
+        on_gpu = plan.gpu_nodes > JURORS_MIN and rng.random() < plan.gpus
+        workload = rng.choice([*(GPU_WORKLOADS if on_gpu else CPU_WORKLOADS).values()])
+        seconds = steps * MFLOP_PER_STEP // REFERENCE_MFLOP_PER_S
+        steps = seconds * (A100.bf16_mflop_per_s if on_gpu else REFERENCE_MFLOP_PER_S) // workload.step_mflop
+        return workload_wish(workload, steps, data=data or b"data", batches=batches, secret=rng.randbytes(32))
     order, blobs = simulated_order(
         steps,
         data=data or rng.randbytes(128),

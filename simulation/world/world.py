@@ -16,6 +16,7 @@ from typing import Any
 
 import trio
 
+from ...executor.inprocess.costs import Hardware
 from ...executor.inprocess.simulated import SimulatedCompute
 from ...ledger.client.ledger import LedgerClient
 from ...ledger.cluster.cluster import LocalCluster
@@ -39,15 +40,18 @@ from ...scheduler.wire.wire import Wire
 from ..geography import Geography
 from ..plan import MFLOP_PER_STEP, PROFILES, Machine, Plan, place
 from .clock import START_S, SeededRandomness, VirtualClock
+from .hub import SimulatedHub, SimulatedPorts
 from .opened import OpenedMemo
 from .trace import Trace
 
 LAMPORTS = 10**10
 STAKE, BALANCE = 300 * MICRO, 1_000 * MICRO  # of a node, and of a requester
+GPU_STAKE, REAL_BALANCE = 5_000 * MICRO, 20_000 * MICRO  # the same where jobs cost hundreds of CYX
 JUDGES_LEAST = 3
 WAITS = Waits(work_grace=300, verdict=1_500, objection=3_000, redraw=750)
 """10 minutes for what takes 12 hours elsewhere: whoever waits costs a simulation as much as whoever works."""
-STORE_BYTES = 1 << 30
+REAL_WAITS = Waits(work_grace=300, verdict=9_000, objection=18_000, redraw=4_500)
+"""An hour for the same where jobs have real sizes: a worker may upload for half of that."""
 GRAIN_S = 0.002  # arrivals happen at multiples of it: a tick of virtual time serves all nodes at once
 
 
@@ -62,6 +66,7 @@ class Peer:
     store: BlobStore
     settings: NodeSettings
     compute: SimulatedCompute
+    hub: SimulatedHub
     journal: MemoryJournal = field(default_factory=MemoryJournal)
     cheat: str = ""
     dress: Callable[[Ports], Ports] = lambda ports: ports
@@ -101,13 +106,16 @@ class World:
             fund_purse(self.cluster, key.node_id, micro_cyx, LAMPORTS)
         self.geography.region[key.node_id] = where.region
         self.geography.slow[key.node_id] = where.slow
-        clock, unit_s = VirtualClock(where.skew_ms), MFLOP_PER_STEP / made.mflop_per_s
+        clock, hardware = VirtualClock(where.skew_ms), _hardware(made)
+        unit_s = hardware.step_s(MFLOP_PER_STEP)
         settings = NodeSettings(
             bootstrap=self.bootstrap, region=where.region, rate_micro_per_s=made.rate, mflop_per_s=made.mflop_per_s,
-            stake=STAKE, judges_least=JUDGES_LEAST,
+            stake=stake_of(made), judges_least=JUDGES_LEAST,
         )  # fmt: skip
-        compute = SimulatedCompute(unit_s=unit_s, judge_s=0.5 + 8 * unit_s, memory_mb=made.memory_mb)
-        return Peer(name, key, where.region, clock, memory_store(STORE_BYTES, clock), settings, compute)
+        judge_s = (0 if made.gpu else 0.5) + 8 * unit_s  # a GPU juror's process starts on a CPU core
+        compute = SimulatedCompute(unit_s=unit_s, judge_s=judge_s, memory_mb=made.memory_mb, hardware=hardware)
+        store, hub = memory_store(made.disk_mb * MICRO, clock), SimulatedHub(bytes_per_s=made.downlink_bytes_per_s)
+        return Peer(name, key, where.region, clock, store, settings, compute, hub)
 
     def ledger(self, key: KeyPair) -> LedgerClient:
         """The chain as one key sees it."""
@@ -115,7 +123,7 @@ class World:
 
     def ports(self, peer: Peer) -> Ports:
         """A peer's real view of the world, for one life."""
-        return Ports(
+        return SimulatedPorts(
             key=peer.key,
             transport=MemoryTransport(self.network, peer.node_id),
             ledger=self.ledger(peer.key),
@@ -124,6 +132,7 @@ class World:
             clock=peer.clock,
             randomness=SeededRandomness(Random(f"{self.plan.seed}/{peer.name}/{peer.lives}")),
             opener=self.opened,
+            hub=peer.hub,
         )
 
     async def start(self, peer: Peer) -> None:
@@ -172,11 +181,26 @@ class World:
             await trio.sleep_forever()
 
 
+def stake_of(machine: Machine) -> int:
+    """What its operator stakes, in micro-CYX."""
+    return GPU_STAKE if machine.gpu else STAKE
+
+
+def waits_of(plan: Plan) -> Waits:
+    """The deadlines of a world's chain."""
+    return REAL_WAITS if plan.real_jobs else WAITS
+
+
+def _hardware(machine: Machine) -> Hardware:
+    speeds = {"float32": machine.mflop_per_s} | ({"bf16": machine.bf16_mflop_per_s} if machine.bf16_mflop_per_s else {})
+    return Hardware("cuda" if machine.gpu else "cpu", speeds, machine.disk_mb, machine.uplink_bytes_per_s)
+
+
 @asynccontextmanager
 async def open_world(plan: Plan) -> AsyncIterator[World]:
     """A chain, a network and a bootstrap node; peers are added by the caller."""
     cluster = LocalCluster(Random(f"{plan.seed}/world").randbytes, now_unix_s=START_S)
-    await ensure_genesis(cluster, waits=WAITS)
+    await ensure_genesis(cluster, waits=waits_of(plan))
     profile, trace = PROFILES[plan.faults], Trace()
     geography = Geography(jitter=profile.jitter)
     network: MemoryNetwork[MemoryTransport] = MemoryNetwork(
