@@ -11,16 +11,17 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from ...protocol.contract.accounts import Terms
+from ...protocol.contract.accounts import Contract, Terms
 from ...protocol.contract.draw import DRAWS, needed
 from ...protocol.contract.statements import Kind
 from ...protocol.evidence.ranking import GRACE_SLOTS
 from ...protocol.limits.deal import JUROR_AGAIN_S, JUROR_SILENT_S, JUROR_SLOW_S
 from ...protocol.limits.shared import SLOT_MS
-from ...protocol.limits.trade import TRANSFERS_MAX_S
+from ...protocol.limits.trade import REFERENCE_MICRO_PER_S, TRANSFERS_MAX_S
 from ...protocol.units import NodeId
 
 SLOW_TIMES = 3
+PAID_TIMES = 2  # a juror may be so much slower than the CPU core that its fee would pay
 
 
 def judging_allowance_s(terms: Terms) -> float:
@@ -50,6 +51,15 @@ class Panel:
     asked: dict[NodeId, Asked] = field(default_factory=dict)
     hears_all: bool = False  # each juror is asked, whatever the others say
     slow_s: float = JUROR_SLOW_S  # see `judging_allowance_s`
+    paid_s: float = 0.0  # for which no juror is replaced because another was faster
+
+    @classmethod
+    def of(cls, contract: Contract, wanted: Kind) -> Panel:
+        """For the present draw. A GPU, or a juror that has the frozen weights already, answers many times sooner than
+        the others. Those still get the time that the fee pays for, or they would have worked for nothing."""
+        slow_s = judging_allowance_s(contract.terms)
+        paid_s = min(slow_s, PAID_TIMES * contract.terms.fee / REFERENCE_MICRO_PER_S)
+        return cls(contract.jury, contract.draw, wanted, slow_s=slow_s, paid_s=paid_s)
 
     def signers(self, kind: Kind) -> tuple[NodeId, ...]:
         return tuple(juror for juror in self.jury if juror in self.asked and self.asked[juror].kind is kind)
@@ -83,7 +93,8 @@ class Panel:
         keeps nobody from asking others."""
         asked = self.asked[juror]
         took = [one.seen_ms - one.since_ms for one in self.asked.values() if one.kind is not None and one.times]
-        patience_ms = max(1_000 * JUROR_SILENT_S, SLOW_TIMES * min(took)) if took else 1_000 * self.slow_s
+        least_ms = 1_000 * max(JUROR_SILENT_S, self.paid_s)
+        patience_ms = max(least_ms, SLOW_TIMES * min(took)) if took else 1_000 * self.slow_s
         silent = now_ms - asked.seen_ms >= 1_000 * JUROR_SILENT_S
         return not asked.answered and not silent and now_ms - asked.since_ms < patience_ms
 

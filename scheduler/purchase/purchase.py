@@ -115,8 +115,7 @@ class Purchase:
             self.cases.put(self.job, replace(self.cases.of(self.job), seen=contract))
         self.contract = contract
         if self.bench is None or (self.bench.panel.jury, self.bench.panel.draw) != (contract.jury, contract.draw):
-            panel = Panel(contract.jury, contract.draw, Kind.FALSE, slow_s=judging_allowance_s(contract.terms))
-            self.bench = Bench(self.office, contract, panel)
+            self.bench = Bench(self.office, contract, Panel.of(contract, Kind.FALSE))
         self.bench.contract = contract
         return self.bench
 

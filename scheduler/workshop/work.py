@@ -38,7 +38,7 @@ from ..data.service import ask_order
 from ..deal.bench import Bench, redraw, seat
 from ..deal.cases import Cases
 from ..deal.office import Office, log, pauses
-from ..deal.panel import Panel, judging_allowance_s
+from ..deal.panel import Panel
 from ..wire.protocols import ACCEPT, CLAIMED
 from ..wire.supervision import plain_nursery
 from .workshop import Reports, Workshop
@@ -225,7 +225,7 @@ class Work:
         """As soon as they can be shown the states."""
         nursery.start_soon(self._keep_showing)
         await self._restored()
-        panel = Panel(contract.jury, contract.draw, Kind.RIGHT, slow_s=judging_allowance_s(contract.terms))
+        panel = Panel.of(contract, Kind.RIGHT)
         bench = Bench(self.office, contract, panel, self.cases.of(self.job).file)
         nursery.start_soon(bench.run)
         nursery.start_soon(self._end_inconclusive, bench)

@@ -37,4 +37,5 @@ def test_jobs_in_three_pools_are_paid_and_judging_them_pays():
 @pytest.mark.parametrize("cheat", ["cheap-arithmetic", "jumper"])
 def test_a_cheating_worker_loses_money_on_jobs_of_real_sizes(cheat):
     run = run_plan(Plan(seed=17, **MIXED | {"peers": 10, "gpus": 0.7, "cheaters": 0.2, "cheats": (cheat,)}))
-    assert not run.violations and mean(run.profits)[cheat] < 0 < mean(run.profits)[HONEST]
+    earned = [node.earned_micro_cyx for node in run.nodes if node.cheat and node.worked_s]
+    assert not run.violations and earned and max(earned) < 0 < mean(run.profits)[HONEST]

@@ -2,6 +2,7 @@
 
 import pytest
 import trio
+from msgspec.structs import replace as altered
 
 import deal_world
 from cyxnode.executor.inprocess.costs import Hardware
@@ -20,13 +21,15 @@ def machine(**hardware):
     return SimulatedCompute(hardware=Hardware(mflop_per_s={"float32": 5_000}, **hardware))
 
 
-async def trained(monkeypatch, steps, worker, bid_mbit):
+async def trained(monkeypatch, steps, worker, bid_mbit, workload=RESNET18, gpu_jurors=0):
     """Seconds from the start to the payment, and how many jurors computed."""
-    wish = workload_wish(RESNET18, steps)
+    wish = workload_wish(workload, steps)
     monkeypatch.setattr(deal_world, "PRICE", 20_000 * steps)
     monkeypatch.setattr(deal_world, "FEE", wish.fee)
     slots = 5 * (steps + upload_s("train", RESNET18.state_mb, bid_mbit * MBIT)) + GRACE_SLOTS
     jurors = {f"juror{number}": machine() for number in range(7)}
+    for number in range(gpu_jurors):
+        jurors[f"juror{number}"] = SimulatedCompute(hardware=Hardware("cuda", {"float32": 1_000_000}))
     async with deal_world.open_deals(7, worker=worker, **jurors) as world:
         began, order = trio.current_time(), Order(encode_order(wish.order), wish.blobs)
         job, _ = await world.deal(units=steps, slots=slots, order=order)
@@ -49,3 +52,9 @@ async def test_a_worker_with_an_uplink_of_10_mbit_is_paid(bid_mbit, monkeypatch,
     worker = machine(uplink_bytes_per_s=10 * MBIT)
     took_s, jurors = await trained(monkeypatch, 60, worker, bid_mbit)
     assert jurors == 3 and 700 < took_s < 1_000
+
+
+async def test_a_cpu_juror_is_not_replaced_because_a_gpu_has_answered_sooner(monkeypatch, autojump_clock):
+    """It would have computed for nothing. A step takes it ten seconds here."""
+    _, jurors = await trained(monkeypatch, 20, machine(), 1_000, altered(RESNET18, step_mflop=50_000), gpu_jurors=4)
+    assert jurors == 3
