@@ -48,7 +48,7 @@ class Case(NamedTuple):
 
 CPU_CASES = {
     "cnn": Case(models.cnn, 32, 50),
-    "resnet18": Case(models.resnet18, 8, 12),
+    "resnet18": Case(models.resnet18, 8, 24),
     "gpt": Case(models.gpt, 4, 4),
     "cnn_batch4": Case(models.cnn, 4, 100, limited=False),
 }

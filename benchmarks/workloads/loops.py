@@ -36,16 +36,22 @@ def order_for(workload: Workload, batch: int, epochs: int, precision: Precision)
 
 
 def plain_loop(workload: Workload, batch: int, device: torch.device, precision: Precision) -> Callable[[int], None]:
-    """Runs so many steps with fused AdamW. Its batches lie ready in pinned memory, and it never reads its loss."""
+    """Runs so many steps with fused AdamW, and never reads its loss. On a CPU it gathers shuffled batches; for an
+    accelerator they lie ready in pinned memory, as a DataLoader's processes would leave them."""
     model = workload.model.to(device).train()
     weights = [weight for weight in model.parameters() if weight.requires_grad]
     optimizer = torch.optim.AdamW(weights, lr=RATE, weight_decay=DECAY, fused=True)
     pinned = [transfers_for(device).host_empty(one.shape, one.dtype).copy_(one) for one in (workload.x, workload.y)]
-    batches = list(zip(*(column.split(batch) for column in pinned), strict=True))
+
+    def batches(steps: int) -> Iterator[list[Tensor]]:
+        shuffled = torch.randperm(len(workload.x))
+        for first in range(0, steps * batch, batch):
+            rows = slice(first, first + batch)
+            yield [column[shuffled[rows] if device.type == "cpu" else rows] for column in pinned]
 
     def run(steps: int) -> None:
         with _torch_defaults():
-            for x, y in batches[:steps]:
+            for x, y in batches(steps):
                 with torch.autocast(device.type, torch.bfloat16, enabled=precision == "bf16"):
                     loss = loss_of(model(x.to(device, non_blocking=True)), y.to(device, non_blocking=True))
                 optimizer.zero_grad()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -11,6 +12,7 @@ import standin
 from standin_process import on_standin
 
 LONG = pytest.mark.long
+NEEDS_PEFT = pytest.mark.skipif(not find_spec("peft"), reason="NO PEFT HERE: pip install 'cyxnode[finetune]'")
 
 
 def benchmark(monkeypatch):
@@ -28,7 +30,7 @@ def benchmark(monkeypatch):
         ("mlp", "bf16"),
         pytest.param("resnet18", "float32", marks=LONG),
         pytest.param("gpt", "bf16", marks=LONG),
-        pytest.param("lora", "bf16", marks=LONG),
+        pytest.param("lora", "bf16", marks=[LONG, NEEDS_PEFT]),
     ],
 )
 @on_standin
