@@ -13,45 +13,17 @@ from torch import Tensor, nn
 
 from cyxnode.executor.data.columns import Columns
 from cyxnode.executor.device.determinism import Arithmetic
-from cyxnode.protocol.contract.accounts import Contract, State, Terms
+from cyxnode.protocol.contract.accounts import State
 from cyxnode.protocol.contract.statements import Kind
-from cyxnode.protocol.envelope.cid import CHUNK_BYTES, chunks_in, cid_of
-from cyxnode.protocol.messages.deal import ClaimFile
-from cyxnode.protocol.order import as_judged, encode_order, order_hash
-from cyxnode.protocol.ports.compute import BatchDone, Order, Show, WorkDone, WorkSession
+from cyxnode.protocol.envelope.cid import CHUNK_BYTES, chunks_in
+from cyxnode.protocol.order import as_judged, encode_order
+from cyxnode.protocol.ports.compute import BatchDone, Order, WorkDone
 from cyxnode.protocol.ports.machine import Blob, BlobFile
-from cyxnode.protocol.tree import Part, ShownState
-from cyxnode.protocol.units import JobId, MicroCyx, NodeId
+from process_claims import claimed, shown_by
 from training_orders import TRAIN, examples, make_order, posted
 from worker_processes import ignore, runner_without_leaks
 
 pytestmark = pytest.mark.slow
-
-
-def claimed(order: Order, done: WorkDone) -> tuple[ClaimFile, Contract]:
-    """What a worker says on the chain, and the contract with jurors drawn."""
-    claim = ClaimFile(
-        spec_hash=order_hash(order.encoded), units=done.units, charged=done.units, root=done.root, losses=done.losses,
-        result=cid_of(done.result), result_bytes=len(done.result), ended=done.ended,
-    )  # fmt: skip
-    terms = Terms(1, bytes(32), claim.spec_hash, MicroCyx(1), MicroCyx(1), 24, 1, 1, 1)
-    contract = Contract(
-        job=JobId(b"j" * 32), requester=NodeId(b"r" * 32), worker=NodeId(b"w" * 32), terms=terms, state=State.CLAIMED,
-        since=0, units=done.units, fault=done.fault, digest=bytes(32), draw=1, noted_slot=1, roll_length=7,
-        seed=b"s" * 32, step=0, bond=MicroCyx(0), jury=(), right=(), decided=(),
-    )  # fmt: skip
-    return claim, contract
-
-
-def shown_by(work: WorkSession) -> Show:
-    """Without a network between them."""
-
-    async def show(leaf: int, parts: Collection[Part], slices: bytes = b"") -> ShownState:
-        proven = {part: await work.show(leaf, part, slices) for part in parts}
-        one = next(iter(proven.values()))
-        return replace(one, parts={part: each.parts[part] for part, each in proven.items()})
-
-    return show
 
 
 async def test_one_process_stops_half_way_and_another_judges_it() -> None:
