@@ -27,7 +27,11 @@ BF16_MIN_CAPABILITY = 8.0  # older GPUs have no bf16 arithmetic
 
 def default_memory_bytes() -> int:
     """The RAM for jobs, and as much again for judging, unless the operator names a figure."""
-    return host_memory().total_bytes // 2
+    return _rounded(host_memory().total_bytes // 2)
+
+
+def _rounded(count: int) -> int:
+    return count - count % (REGISTERED_STEP_MB * MICRO) or count
 
 
 class SlotCapacity:
@@ -53,13 +57,12 @@ class SlotCapacity:
     def slot(self) -> DeviceSlot:
         """As it is right now."""
         gpu = self._ready.gpu
-        judging_bytes = self._memory_bytes if gpu is None else int(JUDGING_VRAM_SHARE * gpu.total_bytes)
-        judging_mb = judging_bytes // MICRO
+        judging_bytes = self._memory_bytes if gpu is None else _rounded(int(JUDGING_VRAM_SHARE * gpu.total_bytes))
         return DeviceSlot(
             kind="cpu" if gpu is None else "cuda",
             devices=(self._ready.device,),
             ram_mb=self.job_ram_bytes() // MICRO,
-            judging_mb=judging_mb - judging_mb % REGISTERED_STEP_MB or judging_mb,
+            judging_mb=judging_bytes // MICRO,
             vram_mb=self._vram_bytes() // MICRO,
             fingerprint=self._fingerprint,
             mflop_per_s=dict(self.mflop_per_s),
