@@ -39,6 +39,7 @@ class Asked:
     times: int = 0
     answered: bool = False  # it has, or cannot be reached
     kind: Kind | None = None  # that it has signed
+    fetching_ms: int = 0  # when it last asked the worker for a state
 
 
 @dataclass(slots=True)
@@ -94,7 +95,9 @@ class Panel:
         asked = self.asked[juror]
         took = [one.seen_ms - one.since_ms for one in self.asked.values() if one.kind is not None and one.times]
         least_ms = 1_000 * max(JUROR_SILENT_S, self.paid_s)
-        patience_ms = max(least_ms, SLOW_TIMES * min(took)) if took else 1_000 * self.slow_s
+        # an uplink may be slower than was bid: until one juror answers, the time for fetching states does not count
+        first_ms = min(1_000 * TRANSFERS_MAX_S, 1_000 * self.slow_s + max(0, asked.fetching_ms - asked.since_ms))
+        patience_ms = max(least_ms, SLOW_TIMES * min(took)) if took else first_ms
         silent = now_ms - asked.seen_ms >= 1_000 * JUROR_SILENT_S
         return not asked.answered and not silent and now_ms - asked.since_ms < patience_ms
 
@@ -117,6 +120,11 @@ class Panel:
         asked = self.asked.get(juror)
         if asked is not None and not asked.answered:
             asked.seen_ms = now_ms
+
+    def fetches(self, juror: NodeId, now_ms: int) -> None:
+        """It asks the worker for another state."""
+        if juror in self.asked:
+            self.asked[juror].fetching_ms = now_ms
 
     def hear(self, juror: NodeId, kind: Kind | None, now_ms: int) -> None:
         """It has answered, or cannot be reached. Without a kind it has signed nothing."""

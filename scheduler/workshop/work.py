@@ -63,6 +63,7 @@ class Work:
     _done: WorkDone | None = None
     _reports: Reports | None = None
     _told: bool = False
+    _bench: Bench | None = None
     _opened: dict[NodeId, deque[tuple[float, tuple[int, int]]]] = field(default_factory=dict)  # when, and what
 
     @property
@@ -90,6 +91,8 @@ class Work:
             if len(recent) >= OPENINGS_PER_HOUR:
                 return None
             recent.append((now_s, asked))
+            if self._bench is not None:
+                self._bench.panel.fetches(asker, self._bench.now_ms())
         return await self.show(leaf, part, slices)
 
     async def show(self, leaf: int, part: Part, slices: bytes = b"") -> ShownState | None:
@@ -226,7 +229,7 @@ class Work:
         nursery.start_soon(self._keep_showing)
         await self._restored()
         panel = Panel.of(contract, Kind.RIGHT)
-        bench = Bench(self.office, contract, panel, self.cases.of(self.job).file)
+        bench = self._bench = Bench(self.office, contract, panel, self.cases.of(self.job).file)
         nursery.start_soon(bench.run)
         nursery.start_soon(self._end_inconclusive, bench)
         return bench

@@ -46,9 +46,9 @@ async def test_half_an_hour_of_a_resnet18_is_paid(disk_mb, replayed_max, monkeyp
     assert jurors == 3 and 0 < worker.replayed_s <= replayed_max * 1_800
 
 
-@pytest.mark.parametrize("bid_mbit", [10, 20], ids=["stated", "default"])
+@pytest.mark.parametrize("bid_mbit", [10, 20, 1_000], ids=["stated", "default", "overstated"])
 async def test_a_worker_with_an_uplink_of_10_mbit_is_paid(bid_mbit, monkeypatch, autojump_clock):
-    """Also if it has bid for twice that. It calls no further jurors onto its line."""
+    """Also if it has bid for a faster line. It calls no further jurors onto its line."""
     worker = machine(uplink_bytes_per_s=10 * MBIT)
     took_s, jurors = await trained(monkeypatch, 60, worker, bid_mbit)
     assert jurors == 3 and 700 < took_s < 1_000
