@@ -4,7 +4,7 @@ pip install 'cyxnode[finetune]'
 python examples/distilbert.py                  # on a network of this machine; leaves model and receipt in sentiment/
 cyxnode submit train examples/distilbert.py    # or as a job file
 
-The sentences and their labels are model-written. The local network needs 12 GB of memory and 15 GB of disk.
+The sentences and their labels are model-written. The local network needs about 16 GB of memory and 12 GB of disk.
 """
 
 import torch

@@ -27,7 +27,7 @@ LARGE_FLOP, LARGE_QUICKER = 16_000_000, 16
 """What an operation has beyond so many is done so many times as fast: large products keep a whole processor busy. By
 the speed that a machine had measured, steps of eleven models, from tables to transformers, took between a third and
 twice of what was reckoned."""
-STATES_IN_MEMORY = 3  # a juror's: the two that a step lies between, and the one that it computes
+STATES_IN_MEMORY = 4  # a juror's: the first, the two that a step lies between, and what it derives from them
 GRADIENTS_IN_MEMORY = 2  # the sum so far and that of the next batch, or a juror's own and the worker's
 
 

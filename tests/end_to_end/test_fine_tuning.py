@@ -1,6 +1,6 @@
 """Two real fine-tunings, each paid and judged on a local network of real processes.
 
-They take up to 12 GB of memory, so a lock keeps them from running side by side.
+DistilBERT takes about 16 GB of memory, so a lock keeps them from running side by side.
 """
 
 from __future__ import annotations

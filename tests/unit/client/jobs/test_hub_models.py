@@ -12,6 +12,7 @@ from safetensors.torch import load_file, save_file
 from torch import nn
 
 import cyxnode
+from commands import in_process
 from cyxnode.client.jobs.job import Job, prepare
 from cyxnode.client.jobs.job_file import Terms
 from cyxnode.client.jobs.order import Recipe
@@ -96,6 +97,20 @@ def test_the_order_names_the_file_and_survives_packing(hub, tmp_path) -> None:
     assert wish.order.fixed is None and wish.hub_bytes == file.size <= wish.judged_bytes
     write_packed(wish, tmp_path / "order")
     assert read_packed(tmp_path / "order").order == wish.order
+
+
+def test_a_job_file_may_name_a_hub_and_a_dry_run_says_that_no_step_was_tried(hub, tmp_path) -> None:
+    lines = (
+        "import cyxnode, torch",
+        "from torch import nn",
+        "_build = lambda: nn.Sequential(nn.Linear(8, 512), nn.Identity(), nn.Tanh(), nn.Linear(512, 2))",
+        "model = cyxnode.from_hub('me/plain', _build, dtype=torch.float32, load='3.*')",
+        "data, validation = (torch.randn(8, 8), torch.arange(8) % 2), 0",
+    )
+    (tmp_path / "job.py").write_text("\n".join(lines))
+    ended = in_process(tmp_path, "submit", "train", str(tmp_path / "job.py"), "--dry-run")
+    assert ended.returncode == 0, ended.stderr
+    assert "no step was tried here: nodes fetch" in ended.stdout and "it works" not in ended.stdout
 
 
 def test_predictions_use_the_hubs_weights(hub) -> None:
