@@ -23,7 +23,7 @@ from ...protocol.errors import OrderAtFault
 from .finding import Finding
 from .shaking import Dithered
 
-WHOLE_LIMIT = 1.5  # times the rounding error, for the whole gradient or batch
+WHOLE_LIMIT = 1.3  # times the rounding error, for the whole gradient or batch
 PART_LIMIT = 4.0  # the same for each tensor, buffer or example: there are many, and some have few numbers
 ERROR_MIN = 2.0**-9  # of a result's length: rounding it to bf16 once moves a number by up to twice as much
 SAMPLES = 8  # of the error with other rounding, at most

@@ -1,0 +1,1 @@
+"""What `benchmarks/precision.py` calibrates the bf16 limits with."""

@@ -1,0 +1,254 @@
+"""Small models of ten families, with synthetic tasks that they learn within some hundred steps.
+
+Each has switches for the cheats that leave work out: a weight for each example and each position in the loss, and a
+gate on one residual block. They are frozen tensors, so a cheater's graph and dropout masks are the honest ones, and
+BatchNorm still sees the whole batch. A real cheater would be further from the truth.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+
+import torch
+from torch import Tensor, nn
+from torch.nn import functional
+
+Batch = Mapping[str, Tensor]
+CLASSES, TOKENS, LENGTH, SIDE, EXAMPLES = 10, 64, 32, 12, 1_024
+
+
+class Stack(nn.Module):
+    """A stem, residual blocks and a head. Scores have their classes last."""
+
+    def __init__(self, stem: nn.Module, blocks: list[nn.Module], head: nn.Module) -> None:
+        super().__init__()
+        self.stem, self.blocks, self.head = stem, nn.ModuleList(blocks), head
+        self.register_buffer("gate", torch.ones(()))
+
+    def forward(self, x: Tensor) -> Tensor:
+        x = self.stem(x)
+        for number, block in enumerate(self.blocks):
+            x = x + (self.gate * block(x) if number == len(self.blocks) // 2 else block(x))
+        return self.head(x)
+
+
+class Apply(nn.Module):
+    def __init__(self, function: Callable[[Tensor], Tensor]) -> None:
+        super().__init__()
+        self.function = function
+
+    def forward(self, x: Tensor) -> Tensor:
+        return self.function(x)
+
+
+class Attention(nn.Module):
+    def __init__(self, width: int, *, causal: bool, dropout: float = 0.0) -> None:
+        super().__init__()
+        self.norm, self.qkv, self.out = nn.LayerNorm(width), nn.Linear(width, 3 * width), nn.Linear(width, width)
+        self.causal, self.dropout = causal, dropout
+
+    def forward(self, x: Tensor) -> Tensor:
+        q, k, v = self.qkv(self.norm(x)).unflatten(-1, (3, 4, -1)).permute(2, 0, 3, 1, 4)
+        dropout = self.dropout if self.training else 0.0
+        attended = functional.scaled_dot_product_attention(q, k, v, dropout_p=dropout, is_causal=self.causal)
+        return self.out(attended.transpose(1, 2).flatten(2))
+
+
+class Positions(nn.Module):
+    def __init__(self, length: int, width: int) -> None:
+        super().__init__()
+        self.table = nn.Parameter(0.02 * torch.randn(length, width))
+
+    def forward(self, x: Tensor) -> Tensor:
+        return x + self.table
+
+
+class Experts(nn.Module):
+    """Each token goes to one of four experts: rounding can change which."""
+
+    def __init__(self, width: int) -> None:
+        super().__init__()
+        self.router, self.experts = nn.Linear(width, 4), nn.ModuleList(_feed_forward(width, 1) for _ in range(4))
+
+    def forward(self, x: Tensor) -> Tensor:
+        scores = self.router(x).softmax(-1)
+        chosen = scores * functional.one_hot(scores.argmax(-1), 4)
+        return (torch.stack([expert(x) for expert in self.experts], -1) * chosen.unsqueeze(-2)).sum(-1)
+
+
+class Recurrent(nn.Module):
+    def __init__(self, width: int) -> None:
+        super().__init__()
+        self.cell = nn.LSTMCell(width, width)
+
+    def forward(self, x: Tensor) -> Tensor:
+        state, outputs = None, []
+        for one in x.unbind(1):
+            state = self.cell(one, state)
+            outputs.append(state[0])
+        return torch.stack(outputs, 1)
+
+
+class Gated(nn.Module):
+    """A layer of a Transformers model whose update a gate can switch off."""
+
+    def __init__(self, model: nn.Module, layer: nn.Module) -> None:
+        super().__init__()
+        self.model = model
+        self.register_buffer("gate", torch.ones(()))
+        layer.register_forward_hook(lambda _, inputs, output: self.gate * output)
+
+    def forward(self, x: Tensor) -> Tensor:
+        return self.model(input_ids=x, use_cache=False).logits
+
+
+def _feed_forward(width: int, factor: int = 4) -> nn.Module:
+    inner = factor * width
+    return nn.Sequential(nn.LayerNorm(width), nn.Linear(width, inner), nn.GELU(), nn.Linear(inner, width))
+
+
+def mlp(width: int) -> nn.Module:
+    def block() -> nn.Module:
+        return nn.Sequential(nn.Linear(2 * width, 2 * width), nn.ReLU(), nn.Dropout(0.1))
+
+    stem = nn.Sequential(nn.Flatten(), nn.Linear(3 * SIDE * SIDE, 2 * width), nn.ReLU())
+    return Stack(stem, [block(), block()], nn.Linear(2 * width, CLASSES))
+
+
+def resnet(width: int) -> nn.Module:
+    def layer(inputs: int = width // 2) -> list[nn.Module]:
+        return [nn.Conv2d(inputs, width // 2, 3, padding=1, bias=False), nn.BatchNorm2d(width // 2), nn.ReLU()]
+
+    head = nn.Sequential(nn.AdaptiveAvgPool2d(1), nn.Flatten(), nn.Linear(width // 2, CLASSES))
+    return Stack(nn.Sequential(*layer(3), nn.MaxPool2d(2)), [nn.Sequential(*layer(), *layer()) for _ in range(3)], head)
+
+
+def vit(width: int) -> nn.Module:
+    patches = nn.Conv2d(3, width, 3, 3), Apply(lambda x: x.flatten(2).transpose(1, 2))
+    blocks = [one for _ in range(2) for one in (Attention(width, causal=False), _feed_forward(width))]
+    head = nn.Sequential(nn.LayerNorm(width), Apply(lambda x: x.mean(1)), nn.Linear(width, CLASSES))
+    return Stack(nn.Sequential(*patches, Positions((SIDE // 3) ** 2, width)), blocks, head)
+
+
+def _decoder(width: int, blocks: list[nn.Module]) -> nn.Module:
+    embedding, head = nn.Embedding(TOKENS, width), nn.Linear(width, TOKENS, bias=False)
+    nn.init.normal_(embedding.weight, std=0.05)
+    head.weight = embedding.weight
+    return Stack(nn.Sequential(embedding, Positions(LENGTH, width)), blocks, nn.Sequential(nn.LayerNorm(width), head))
+
+
+def gpt(width: int) -> nn.Module:
+    return _decoder(width, [one for _ in range(2) for one in (Attention(width, causal=True), _feed_forward(width))])
+
+
+def mixture_of_experts(width: int) -> nn.Module:
+    return _decoder(width, [Attention(width, causal=True, dropout=0.1), Experts(width), _feed_forward(width)])
+
+
+def lstm(width: int) -> nn.Module:
+    return Stack(nn.Embedding(TOKENS, width), [Recurrent(width), _feed_forward(width)], nn.Linear(width, TOKENS))
+
+
+def llama_lora(width: int) -> nn.Module:
+    """Frozen bf16 weights with float32 adapters."""
+    from peft import LoraConfig, get_peft_model
+    from transformers import LlamaConfig, LlamaForCausalLM
+
+    sizes = {"hidden_size": width, "intermediate_size": 2 * width, "num_hidden_layers": 2, "vocab_size": TOKENS}
+    base = LlamaForCausalLM(LlamaConfig(**sizes, num_attention_heads=4, num_key_value_heads=2, initializer_range=0.1))
+    gated = base.model.layers[1].self_attn.o_proj
+    adapter = LoraConfig(r=8, lora_alpha=16, target_modules=["q_proj", "v_proj", "up_proj", "down_proj"])
+    return Gated(get_peft_model(base.to(torch.bfloat16), adapter), gated)
+
+
+def unet(width: int) -> nn.Module:
+    def layer(inputs: int, outputs: int, stride: int = 1) -> list[nn.Module]:
+        return [nn.Conv2d(inputs, outputs, 3, stride, 1), nn.GroupNorm(2, outputs), nn.SiLU()]
+
+    thin = width // 4
+    lower = nn.Sequential(*layer(thin, 2 * thin, 2), *layer(2 * thin, thin), nn.Upsample(scale_factor=2))
+    head = nn.Sequential(nn.Conv2d(thin, CLASSES, 1), Apply(lambda x: x.flatten(2).transpose(1, 2)))
+    return Stack(nn.Sequential(*layer(3, thin)), [nn.Sequential(*layer(thin, thin)), lower], head)
+
+
+def text_cnn(width: int) -> nn.Module:
+    """A maximum over positions passes the gradient to few of them."""
+    stem = nn.Sequential(nn.Embedding(TOKENS, width), Apply(lambda x: x.transpose(1, 2)))
+    blocks: list[nn.Module] = [nn.Sequential(nn.Conv1d(width, width, 3, padding=1), nn.ReLU()) for _ in range(2)]
+    return Stack(stem, blocks, nn.Sequential(nn.MaxPool1d(LENGTH), nn.Flatten(), nn.Linear(width, CLASSES)))
+
+
+def mixer(width: int) -> nn.Module:
+    """Depthwise convolutions with BatchNorm, as in ConvMixer."""
+
+    def block(size: int, groups: int) -> nn.Module:
+        convolution = nn.Conv2d(width, width, size, padding=size // 2, groups=groups)
+        return nn.Sequential(convolution, nn.GELU(), nn.BatchNorm2d(width))
+
+    head = nn.Sequential(nn.AdaptiveAvgPool2d(1), nn.Flatten(), nn.Linear(width, CLASSES))
+    return Stack(nn.Conv2d(3, width, 3, 3), [block(3, width), block(1, 1), block(3, width), block(1, 1)], head)
+
+
+def _uniform(*shape: int) -> Tensor:
+    return torch.rand(shape) * 2 - 1
+
+
+def pictures() -> dict[str, Tensor]:
+    """One pattern for each class, under much noise."""
+    y = torch.randint(CLASSES, (EXAMPLES,))
+    patterns = functional.interpolate(_uniform(CLASSES, 3, SIDE // 3, SIDE // 3), scale_factor=3)
+    return {"x": patterns[y] + 3 * _uniform(EXAMPLES, 3, SIDE, SIDE), "y": y}
+
+
+def regions() -> dict[str, Tensor]:
+    """A class for each pixel."""
+    y = torch.randint(CLASSES, (EXAMPLES, 3, 3)).repeat_interleave(SIDE // 3, 1).repeat_interleave(SIDE // 3, 2)
+    colours = _uniform(CLASSES, 3)[y].permute(0, 3, 1, 2)
+    return {"x": (colours + 0.5 * _uniform(EXAMPLES, 3, SIDE, SIDE)).contiguous(), "y": y.flatten(1)}
+
+
+def sentences() -> dict[str, Tensor]:
+    """The next token of a Markov chain."""
+    follows, tokens = (6 * _uniform(TOKENS, TOKENS) ** 5).softmax(-1), [torch.randint(TOKENS, (EXAMPLES,))]
+    for _ in range(LENGTH):
+        tokens.append(torch.multinomial(follows[tokens[-1]], 1)[:, 0])
+    text = torch.stack(tokens, 1)
+    return {"x": text[:, :-1].contiguous(), "y": text[:, 1:].contiguous()}
+
+
+def topics() -> dict[str, Tensor]:
+    """Each class prefers other tokens."""
+    y = torch.randint(CLASSES, (EXAMPLES,))
+    return {"x": torch.multinomial((2 * _uniform(CLASSES, TOKENS)).softmax(-1)[y], LENGTH, True), "y": y}
+
+
+@dataclass(frozen=True, slots=True)
+class Family:
+    make: Callable[[int], nn.Module]  # from a width
+    data: Callable[[], dict[str, Tensor]]
+    batch_size: int
+
+
+FAMILIES = {
+    "MLP": Family(mlp, pictures, 32),
+    "ResNet": Family(resnet, pictures, 16),
+    "ViT": Family(vit, pictures, 16),
+    "GPT": Family(gpt, sentences, 8),
+    "Llama LoRA": Family(llama_lora, sentences, 4),
+    "LSTM": Family(lstm, sentences, 8),
+    "U-Net": Family(unet, regions, 8),
+    "mixture of experts": Family(mixture_of_experts, sentences, 8),
+    "text CNN": Family(text_cnn, topics, 16),
+    "ConvMixer": Family(mixer, pictures, 16),
+}
+
+
+def add_loss_weights(module: nn.Module, batch: Batch) -> None:
+    """All ones: of each example, and of each position where there are several."""
+    module.register_buffer("counted", torch.ones(batch["y"].shape))
+
+
+def weighted_loss(module: nn.Module, batch: Batch) -> Tensor:
+    losses = functional.cross_entropy(module(batch["x"]).flatten(0, -2), batch["y"].flatten(), reduction="none")
+    return (losses * module.counted.flatten()).sum() / module.counted.sum()

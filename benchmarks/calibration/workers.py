@@ -1,0 +1,106 @@
+"""Honest workers with other kernels, and cheaters."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from typing import Any
+
+import torch
+from torch import Tensor
+from torch.utils._python_dispatch import TorchDispatchMode
+
+from cyxnode.executor.device.determinism import Arithmetic
+from cyxnode.executor.judging.bf16_tolerance import unfused_attention
+
+aten = torch.ops.aten
+_MATRIX_OPERANDS = {aten.mm.default: (0, 1), aten.bmm.default: (0, 1), aten.addmm.default: (1, 2)}
+_CONVOLUTION_OPERANDS = {aten.convolution.default: (0, 1), aten.convolution_backward.default: (0, 1, 2)}
+
+
+class _Mode(TorchDispatchMode):
+    @classmethod
+    def _should_skip_dynamo(cls) -> bool:
+        return False
+
+
+class SplitSums(_Mode):
+    """Matrix products as four partial sums that are each rounded to bf16, as cuBLAS may do by default."""
+
+    def __torch_dispatch__(self, func: Any, types: Any, args: Sequence[Any] = (), kwargs: Any = None) -> Any:
+        if func not in _MATRIX_OPERANDS or args[0].dtype != torch.bfloat16 or kwargs:
+            return func(*args, **(kwargs or {}))
+        left, right = (args[at].float() for at in _MATRIX_OPERANDS[func])
+        parts = [(a @ b).bfloat16().float() for a, b in zip(left.chunk(4, -1), right.chunk(4, -2), strict=True)]
+        return sum(parts, args[0].float() if func is aten.addmm.default else 0).bfloat16()
+
+
+class Quantized(_Mode):
+    """Products and convolutions, forward and backward, of operands in 8 bits."""
+
+    def __init__(self, quantize: Callable[[Tensor, tuple[int, ...]], Tensor]) -> None:
+        super().__init__()
+        self._quantize = quantize
+
+    def __torch_dispatch__(self, func: Any, types: Any, args: Sequence[Any] = (), kwargs: Any = None) -> Any:
+        args = list(args)
+        summed = [(at, (side,)) for at, side in zip(_MATRIX_OPERANDS.get(func, ()), (-1, -2), strict=False)]
+        summed += [(at, tuple(range(1, args[at].dim()))) for at in _CONVOLUTION_OPERANDS.get(func, ())]
+        for at, sides in summed:
+            args[at] = self._quantize(args[at].float(), sides).to(args[at].dtype)
+        return func(*args, **(kwargs or {}))
+
+
+def fp8(x: Tensor, sides: tuple[int, ...]) -> Tensor:
+    """E4M3, the more exact of the two formats, with a scale for each row."""
+    scale = x.abs().amax(sides, keepdim=True).clamp(min=1e-30) / 448
+    return (x / scale).clamp(-448, 448).to(torch.float8_e4m3fn).float() * scale
+
+
+def int8(x: Tensor, sides: tuple[int, ...]) -> Tensor:
+    """With a scale for each row."""
+    scale = x.abs().amax(sides, keepdim=True).clamp(min=1e-30) / 127
+    return (x / scale).round() * scale
+
+
+Kernel = Callable[[], AbstractContextManager[Any]]
+JUROR = Arithmetic("avx2").environment
+MACHINES: dict[str, tuple[Mapping[str, str], dict[str, Kernel]]] = {
+    "native": (
+        {"ATEN_CPU_CAPABILITY": "", "ONEDNN_MAX_CPU_ISA": "ALL", "MKL_CBWR": "AUTO"},
+        {"native bf16": nullcontext, "native, unfused attention": unfused_attention, "split sums": SplitSums},
+    ),
+    "avx512": (Arithmetic("avx512").environment, {"AVX-512": nullcontext}),
+    "default": (Arithmetic("default").environment, {"SSE": nullcontext}),
+}
+"""The environment of each process, and the kernels that it runs. The juror multiplies through float32 on AVX2."""
+
+
+def _rows_left_out(share: float) -> Callable[[dict[str, Tensor]], bool]:
+    def change(frozen: dict[str, Tensor]) -> bool:
+        frozen["counted"][round((1 - share) * len(frozen["counted"])) :] = 0
+        return True
+
+    return change
+
+
+def _shorter(frozen: dict[str, Tensor]) -> bool:
+    counted = frozen["counted"]
+    if counted.dim() > 1:
+        counted[:, 3 * counted.shape[1] // 4 :] = 0
+    return counted.dim() > 1
+
+
+def _skipped(frozen: dict[str, Tensor]) -> bool:
+    frozen["gate"].zero_()
+    return True
+
+
+SWITCHED: dict[str, Callable[[dict[str, Tensor]], bool]] = {
+    "a quarter of the batch left out": _rows_left_out(0.25),
+    "half of the batch left out": _rows_left_out(0.5),
+    "sequences a quarter shorter": _shorter,
+    "a block skipped": _skipped,
+}
+"""Cheats that change a model's switches; each says whether it applies."""
+QUANTIZED: dict[str, Kernel] = {"fp8": lambda: Quantized(fp8), "int8": lambda: Quantized(int8)}

@@ -1,0 +1,225 @@
+"""The rule for bf16: honest kernels pass, cheats do not, and what cannot be verified is declined."""
+
+from __future__ import annotations
+
+import math
+import sys
+from functools import cache
+from pathlib import Path
+
+import numpy as np
+import pytest
+import torch
+from msgspec.structs import replace
+from torch import nn
+
+from cyxnode.client.jobs.job import Job, prepare
+from cyxnode.client.jobs.job_file import Terms
+from cyxnode.client.jobs.order import Recipe, order_of
+from cyxnode.client.jobs.predictions import PredictJob
+from cyxnode.executor.capture.capture import capture
+from cyxnode.executor.data.columns import Columns
+from cyxnode.executor.judging.bf16_tolerance import unfused_attention
+from cyxnode.executor.judging.outputs import judge_batch
+from cyxnode.executor.judging.rule import attempt_gradient, can_be_judged, judge_step
+from cyxnode.executor.judging.shaking import Dithered, failures
+from cyxnode.executor.steps.computation import Computation
+from cyxnode.executor.steps.order import check_order
+from cyxnode.executor.steps.predictions import Predictions, check_predictions
+from cyxnode.executor.training.trial import try_training
+from cyxnode.protocol.errors import LocalError, OrderAtFault
+from cyxnode.protocol.order import mixed_precision_of
+from standin_process import on_standin
+from training_orders import CPU, TRAIN, classified, result_of, small_module
+
+sys.path.append(str(Path(__file__).parents[4] / "benchmarks"))
+from calibration import jobs, workers
+
+
+def order_for(module, loss=classified, data=TRAIN, rows=8, **recipe):
+    batch = {name: torch.from_numpy(column[:rows].copy()) for name, column in data.items()}
+    return order_of(capture(module, loss, batch, precision="bf16"), data, None, Recipe(**recipe))
+
+
+@cache
+def small_order():
+    torch.manual_seed(0)
+    return order_for(small_module())
+
+
+def judged(compute, gradient, before=None, change=dict):
+    before = before or compute.first
+    after = change(compute.update(before, gradient, 0))
+    return result_of(judge_step(compute, 0, before, after, attempt_gradient(compute, before, 0), 5, None))
+
+
+@pytest.fixture
+def compute():
+    return Computation(check_order(*small_order()), CPU)
+
+
+@pytest.mark.parametrize("family", ["GPT", "ResNet"])
+def test_a_subset_of_the_calibration(family):
+    job = jobs.Job(jobs.Plan(family, 16, Recipe(learning_rate=0.01, seed=3), (20,), 1))
+    judge, before = job.step_judge(20), job.states[20]
+    for kernel in (unfused_attention(), workers.SplitSums(), Dithered(99)):
+        with kernel:
+            gradient = job.compute.gradient(before, 20)
+        assert jobs.outcome_of(judge(gradient)) == "passed"
+    assert jobs.outcome_of(judge(job.compute.variant("float32").gradient(before, 20))) == "passed"
+    outcomes = {name: jobs.outcome_of(judge(gradient)) for name, gradient in job.cheated_gradients(20)}
+    del outcomes["int8"]  # about as exact as bf16: see docs/precision.md
+    assert set(outcomes.values()) <= {"grey", "slashed"}, outcomes
+    assert outcomes["the gradient of another batch"] == "slashed"
+
+
+def test_just_beyond_the_limit_is_grey_and_far_beyond_is_false(compute):
+    exact, own = (one.gradient(compute.first, 0) for one in (compute.variant("float32"), compute))
+
+    def outcome(times):
+        moved = {name: exact[name] + times * (one - exact[name]) for name, one in own.items() if name[0] == "g"}
+        return jobs.outcome_of(judged(compute, own | moved))
+
+    outcomes = [outcome(times) for times in (1, 2, 4, 8, 16, 1_000)]
+    assert list(dict.fromkeys(outcomes)) == ["passed", "grey", "slashed"]
+
+
+def test_the_optimizers_formula_is_exact(compute):
+    def slower(after):
+        return {
+            name: torch.lerp(compute.first[name], one, 0.99) if name[0] == "w" else one for name, one in after.items()
+        }
+
+    finding = judged(compute, compute.gradient(compute.first, 0), change=slower)
+    assert (finding.false, finding.reason) == (True, "the weights do not follow from the moments")
+
+
+@pytest.mark.parametrize("name", ["b.1.running_var", "b.1.num_batches_tracked"])
+def test_a_buffer_that_is_not_updated_is_false(compute, name):
+    finding = judged(compute, compute.gradient(compute.first, 0) | {name: compute.first[name]})
+    assert finding.false
+    assert finding.reason.startswith(f"the buffer {name[2:]} ")
+
+
+def test_a_tensor_without_a_gradient_may_not_be_pushed_but_costs_no_stake():
+    torch.manual_seed(0)
+    module = nn.Sequential(nn.Flatten(), nn.Linear(16, 8), nn.Linear(8, 3))
+    nn.init.zeros_(module[2].weight)  # as an adapter begins
+    compute = Computation(check_order(*order_for(module)), CPU)
+    gradient = compute.gradient(compute.first, 0)
+    assert jobs.outcome_of(judged(compute, gradient)) == "passed"
+    assert jobs.outcome_of(judged(compute, gradient | {"g.1.weight": torch.full((8, 16), 1e-7)})) == "grey"
+
+
+class Cancelling(nn.Module):
+    """Adds and subtracts an offset in bf16: a large one leaves only rounding."""
+
+    def __init__(self, offset=0.0):
+        super().__init__()
+        self.first, self.second = nn.Linear(16, 8), nn.Linear(8, 3)
+        self.offset = nn.Parameter(torch.full((8,), offset))
+
+    def forward(self, x):
+        offset = self.offset.detach().bfloat16()
+        return self.second((self.first(x.flatten(1)) + offset - offset).float() + 0.0001 * self.offset)
+
+
+def test_a_state_with_a_huge_rounding_error_proves_nothing():
+    """So the juror treats it as one that has lost its health, and searches for the jump that led to it."""
+    torch.manual_seed(0)
+    compute = Computation(check_order(*order_for(Cancelling())), CPU)
+    jumped = {**compute.first, "w.offset": torch.full((8,), 1_000.0)}
+    assert result_of(can_be_judged(compute, 0, compute.first, 1))
+    assert not result_of(can_be_judged(compute, 0, jumped, 1))
+    assert judged(compute, compute.variant("half batch").gradient(jumped, 0), jumped).unclear
+
+
+def test_a_gradient_that_hangs_on_float32_rounding_slashes_nobody():
+    def chaotic(module, batch):
+        return classified(module, {"x": torch.sin(3e7 * (batch["x"] + 1).sqrt()), "y": batch["y"]})
+
+    torch.manual_seed(0)
+    compute = Computation(check_order(*order_for(nn.Sequential(nn.Flatten(), nn.Linear(16, 3)), chaotic)), CPU)
+    with Dithered(77):
+        elsewhere = compute.gradient(compute.first, 0)
+    assert judged(compute, elsewhere).unclear
+
+
+def test_a_failure_that_bf16_rounding_decides_is_seen_as_such():
+    def attempt():
+        if not (torch.full((1,), 0.996).bfloat16() + 0 < 1).all():
+            raise OrderAtFault("the logarithm of 0")
+
+    attempt()
+    assert sum(result_of(failures(attempt, seed)) for seed in range(4)) > 0
+
+
+def test_buyer_and_worker_decline_an_order_in_which_half_a_batch_would_pass():
+    alike = Columns({"x": np.ones((16, 1, 4, 4), np.float32), "y": np.arange(16) // 16}, as_tuple=True)
+    module = nn.Sequential(nn.Flatten(), nn.Linear(16, 3))
+    job = Job(model=module, data=alike, loss=classified, validation=0, batch_size=8, recipe=Recipe(precision="bf16"))
+    with pytest.raises(LocalError, match=r'cannot be verified in bf16.*precision="float32"'):
+        prepare(job)
+    compute = Computation(check_order(*order_for(module, data=alike)), CPU)
+    assert "order it in float32" in result_of(try_training(compute, CPU, math.inf)).objection
+    with pytest.raises(LocalError, match="cannot be verified in bf16"):
+        PredictJob(model=module, data=torch.ones(16, 1, 4, 4), precision="bf16").wish(Terms())
+
+
+def test_a_node_refuses_a_bf16_graph_in_a_float32_order():
+    order, blobs = small_order()
+    with pytest.raises(LocalError, match="is float32, and the model computes in bfloat16"):
+        check_order(replace(order, mixed_precision=mixed_precision_of("float32")), blobs)
+
+
+class Scores(nn.Module):
+    def __init__(self, last=lambda scores: scores):
+        super().__init__()
+        self.layers, self.last = nn.Sequential(nn.Linear(6, 32), nn.GELU(), nn.Linear(32, 8)), last
+
+    def forward(self, x):
+        return self.last(self.layers(x))
+
+
+def predictions_of(module, device=CPU):
+    wish = PredictJob(model=module, data=torch.randn(64, 6), batch_size=64, precision="bf16").wish(Terms())
+    return Predictions(check_predictions(wish.order, wish.blobs), device)
+
+
+def test_outputs_are_judged_as_a_whole_and_one_by_one():
+    torch.manual_seed(0)
+    compute = predictions_of(Scores(lambda scores: scores.masked_fill(torch.arange(8) == 7, -math.inf)))
+    own = compute.outputs(0)
+
+    def finding(shown):
+        return result_of(judge_batch(compute, 0, shown, own, 1))
+
+    with Dithered(99):
+        elsewhere = compute.outputs(0)
+    assert not torch.equal(elsewhere, own)
+    assert jobs.outcome_of(finding(elsewhere)) == "passed"
+    assert finding(own.roll(1, 0)).false
+    assert finding(own.index_fill(0, torch.tensor(3), math.nan)).false
+    spoilt = own.clone()
+    spoilt[5, :7] *= 1.035
+    assert jobs.outcome_of(finding(spoilt)) == "grey"
+    assert "example 6 " in finding(spoilt).reason
+
+
+def test_whole_numbers_are_no_bf16_outputs():
+    with pytest.raises(LocalError, match=r"gives int64.*return scores"):
+        predictions_of(Scores(lambda scores: scores.argmax(-1)))
+
+
+@on_standin
+def test_a_juror_on_a_device_judges_a_cpu(device):
+    checked = check_order(*small_order())
+    worker, juror = Computation(checked, CPU), Computation(checked, device)
+    outcomes = []
+    for step in (0, 1):
+        gradient = {name: one.to(device) for name, one in worker.gradient(worker.first, step).items()}
+        outcomes.append(jobs.outcome_of(judged(juror, gradient)))
+    assert outcomes == ["passed", "slashed"]
+    compute = predictions_of(Scores(), device)
+    own = compute.outputs(0)
+    assert [result_of(judge_batch(compute, 0, shown, own, 1)).false for shown in (own, -own)] == [False, True]
