@@ -9,6 +9,8 @@ import torch
 from blake3 import blake3
 from torch import Tensor
 
+from ...protocol.evidence.slices import slices_in
+from ...protocol.evidence.subtrees import slice_values
 from .device import DeviceKernels
 from .launcher import KernelError
 from .philox import PhiloxStream
@@ -27,6 +29,10 @@ def self_test(kernels: DeviceKernels) -> None:
     for (first, size), digest in zip(_RANGES, digests, strict=True):
         if digest.tobytes() != blake3(data[first : first + size].tobytes()).digest():
             raise KernelError(f"the BLAKE3 kernel gives a wrong digest for {size} bytes")
+    part = data[: max(size for _, size in _RANGES)]
+    expected_values = slice_values(part.data, np.arange(slices_in(len(part))))
+    if not np.array_equal(kernels.subtree_values(placed[: len(part)]).cpu().numpy(), expected_values):
+        raise KernelError("the BLAKE3 kernel gives wrong chaining values for slices")
     for (name, found), (_, expected) in zip(_samples(kernels), _samples(None), strict=True):
         if not torch.equal(found.cpu(), expected):
             raise KernelError(f"the Philox kernel differs from numpy in {name}")

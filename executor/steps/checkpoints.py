@@ -23,9 +23,9 @@ from ...protocol.limits.deal import STAGE_S
 from ...protocol.limits.verification import CHECKPOINTS_MAX, REBUILT_KEPT
 
 Pieces = Iterable[bytes | memoryview]
-CPU_INTERVAL_S_PER_GB, GPU_INTERVAL_S_PER_GB = 32.0, 4.0
+CPU_INTERVAL_S_PER_GB, GPU_INTERVAL_S_PER_GB = 16.0, 4.0
 """Least time between two checkpoints, for each GB of state. On a CPU writing takes time from the steps, and this keeps
-it below 2 %; a GPU goes on meanwhile, and the disk only has to keep up."""
+it to about 3 % where no core is free; a GPU goes on meanwhile, and the disk only has to keep up."""
 _SLOTS_MIN = 2  # the last state, and one that is rebuilt
 _FULL = errno.ENOSPC, errno.EDQUOT, errno.EFBIG
 
