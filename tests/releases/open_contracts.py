@@ -21,10 +21,11 @@ from cyxnode.ledger.journal import LevelJournal
 from cyxnode.p2p.store.shelves import Memory
 from cyxnode.p2p.store.store import BlobStore
 from cyxnode.simulation.world import world as world_module
-from cyxnode.simulation.world.world import BALANCE, STAKE, STORE_BYTES, open_world
+from cyxnode.simulation.world.world import BALANCE, STAKE, open_world
 from node_world import MACHINE, PLAN, wish
 
 ARCHIVE = "open-contracts.tar.xz"
+STORE_BYTES = 1 << 30
 NODES = [f"node{number}" for number in range(6)]
 MOMENTS = {"working": "started", "claimed": "claimed", "judging": "juror "}
 """Each snapshot is taken when the buyer reports the first stage that begins like this."""

@@ -269,6 +269,14 @@ class ReceiptFormat:
 
     def verify(self, receipt: dict[str, Any]) -> Settled:
         """Check digests, signature and evidence, and that every derived field follows from the evidence."""
+        self._check_digests(receipt)
+        found = self.open(receipt)
+        for name, value in self.derive(found).items():
+            if receipt[name] != value:
+                raise LocalError("does not follow from the evidence", field=f"receipt.{name}")
+        return found
+
+    def _check_digests(self, receipt: dict[str, Any]) -> None:
         for name in self.fields:
             if receipt["digests"].get(name) != sha256(canonical(receipt[name])).hexdigest():
                 fix = "ask whoever gave it to you for the file as it was written"
@@ -281,11 +289,6 @@ class ReceiptFormat:
             raise LocalError("is not in lower case hexadecimal", field="receipt.signature")
         if not verify(buyer, self._signed_bytes(receipt["digests"]), signature):
             raise LocalError("does not hold over the digests", field="receipt.signature")
-        found = self.open(receipt)
-        for name, value in self.derive(found).items():
-            if receipt[name] != value:
-                raise LocalError("does not follow from the evidence", field=f"receipt.{name}")
-        return found
 
 
 def _claimed(found: Settled) -> dict[str, Any]:
