@@ -141,7 +141,8 @@ def test_a_dialogue_that_is_too_long_is_refused(gateway: dict[str, Any]) -> None
 
 @pytest.mark.skipif(importlib.util.find_spec("peft") is None, reason="needs cyxnode[finetune]")
 @pytest.mark.filterwarnings("ignore:deprecated:DeprecationWarning")
-def test_a_model_is_fine_tuned_by_openais_client(gateway: dict[str, Any], tmp_path: Path) -> None:
+@pytest.mark.parametrize("precision", ["float32", "bf16"])
+def test_a_model_is_fine_tuned_by_openais_client(gateway: dict[str, Any], tmp_path: Path, precision: str) -> None:
     from openai import OpenAI
 
     from tiny_model import conversations, save_tiny_model
@@ -151,10 +152,13 @@ def test_a_model_is_fine_tuned_by_openais_client(gateway: dict[str, Any], tmp_pa
         file = client.files.create(file=("chats.jsonl", conversations(8)), purpose="fine-tune")
         jobs, rounds = client.fine_tuning.jobs, {"n_epochs": 2, "batch_size": 4}
         method: Any = {"type": "supervised", "supervised": {"hyperparameters": rounds}}
-        job = jobs.create(model=model, training_file=file.id, method=method)
+        more = {} if precision == "float32" else {"precision": precision}
+        job = jobs.create(model=model, training_file=file.id, method=method, extra_body=more)
         until(lambda: jobs.retrieve(job.id).status in ("succeeded", "failed"), "trained")
         done = jobs.retrieve(job.id)
         assert done.status == "succeeded", done.error
+        receipt = client.get(f"/jobs/{done.to_dict()['contract']}/receipt", cast_to=object)
+        assert receipt["precision"] == precision
         with ZipFile(BytesIO(client.files.content(done.result_files[0]).read())) as adapter:
             assert set(adapter.namelist()) == {"adapter_config.json", "adapter_model.safetensors"}
         told = jobs.list_events(job.id).data
