@@ -143,7 +143,7 @@ def jumps(seeds: int = 8) -> dict[str, dict[str, float]]:
     return found
 
 
-def backdoor(seeds: int = 32, steps: int = 400) -> dict[str, dict[str, float]]:
+def backdoor(seeds: int = 16, steps: int = 128) -> dict[str, dict[str, float]]:
     """An honest training, and a push on the weights from four unused pixels to the hidden units that favour class 0."""
     checked = judged_order("wide", "adamw", steps)
     last = final_state(Claim(Computation(checked, CPU)))

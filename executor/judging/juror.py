@@ -28,7 +28,7 @@ from .moments import hidden_share
 from .port import Order, State, Training
 from .rule import GRAVE, NOISE_MAX, Finding, attempt_gradient, can_be_judged, judge_step
 from .sampling import Sample, SampledTraining, draw_slices, moved_most, spans_of
-from .search import CLEAR, LOST, SPEED, STEPS_LEFT, Health, Origin, choose_middle, halved, loss
+from .search import CLEAR, LOST, MEASURE_KINDS, SPEED, STEPS_LEFT, Health, Origin, choose_middle, halved, loss
 from .shaking import failures
 
 
@@ -318,18 +318,24 @@ class _Juror:
             gradient = attempt_gradient(self._compute, self._compute.first, self._claimed.step_of_leaf(0))
             self._note(0, self._compute.first, gradient or {}, clear=True)
 
-    def search(self) -> Generator[Ask | None, ShownState | None, None]:
-        """Halve the way from the first state to the least healthy one, and judge what is left of it."""
+    def search(self) -> Asking[None]:
+        """Search once for each kind of measure that was halved: an honest loss of one kind, such as the speed of a
+        model that has converged, must not lead away from a jump that cost another."""
         self._note_first()
-        seen = self._health
-        low, high = 0, max(seen, key=lambda leaf: loss(seen[0], seen[leaf]))
-        gone = halved(seen[0], seen[high])
+        known = dict(self._health)
+        for kind in MEASURE_KINDS:
+            gone = {key for seen in known.values() for key in halved(known[0], seen) if key.startswith(kind)}
+            if gone:
+                yield from self._bisect(max(known, key=lambda leaf: loss(known[0], known[leaf], gone)), gone)
+
+    def _bisect(self, high: int, gone: Collection[str]) -> Asking[None]:
+        """Halve the way from the first state to `high`, towards the greater loss, and judge what is left of it."""
+        seen, low = self._health, 0
         while high - low > STEPS_LEFT:
             middle = choose_middle(low, high, self._claimed.units, self._claimed.draw + self._claimed.root)
             yield from self._examine(middle, gone)
-            low, high = (
-                (low, middle) if loss(seen[low], seen[middle]) >= loss(seen[middle], seen[high]) else (middle, high)
-            )
+            earlier = loss(seen[low], seen[middle], gone) >= loss(seen[middle], seen[high], gone)
+            low, high = (low, middle) if earlier else (middle, high)
         if self._sliced:  # a jump may move few weights, which no random sample would have
             self._suspect = moved_most(self._spans, (yield from self._weights(low)), (yield from self._weights(high)))
             self._clear = {}
@@ -338,10 +344,10 @@ class _Juror:
 
     def _examine(self, leaf: int, gone: Collection[str]) -> Generator[Ask | None, ShownState | None, None]:
         """Measure the health of a state: with its moments only if that is where something went."""
-        if leaf in self._health:
+        with_moments = any(measure.startswith((SPEED, CLEAR)) for measure in gone)
+        if leaf in self._health and not with_moments:
             return
         step = self._claimed.step_of_leaf(leaf)
-        with_moments = any(measure.startswith((SPEED, CLEAR)) for measure in gone)
         whole = with_moments and not self._sliced
         state = yield from (self._state if whole else self._weights)(leaf)
         gradient = attempt_gradient(self._compute, state, step)

@@ -13,7 +13,7 @@ from __future__ import annotations
 import math
 import random
 import struct
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 import torch
 from torch import Tensor
@@ -24,6 +24,7 @@ from .port import Optimizer, State
 Health = Mapping[str, float]  # by measure and tensor, from 0 to 1
 CLEAR = "clear"  # measure of a state: can its next step be judged?
 SPEED = "speed "
+MEASURE_KINDS = "memory ", "life ", CLEAR, SPEED  # how the names of measures begin
 STEPS_LEFT = 8  # so few that they are all judged
 LOST = 0.5  # of a measure. Honest trainings kept 0.48 and more in up to 16,000 steps.
 _MEMORABLE = 200  # numbers from which on a tensor's direction is no accident
@@ -66,9 +67,9 @@ def _has_memory(start: Tensor) -> bool:
     return bool((start == start[0]).all()) and bool(start[0] != 0)
 
 
-def loss(before: Health, after: Health) -> float:
-    """The greatest loss among the measures that both have."""
-    return max((before[key] - after[key] for key in before.keys() & after.keys()), default=0.0)
+def loss(before: Health, after: Health, among: Collection[str]) -> float:
+    """The greatest loss among those of these measures that both have."""
+    return max((before[key] - after[key] for key in among if key in before and key in after), default=0.0)
 
 
 def halved(before: Health, after: Health) -> set[str]:

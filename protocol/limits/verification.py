@@ -19,7 +19,7 @@ REBUILT_KEPT = 10  # states that were rebuilt for one juror and are kept for the
 PIECE_BYTES = 8 * 1024**2  # of a state or a result, in memory at a time
 IN_MEMORY_MAX_BYTES = 1024**2  # a larger part of a state is received into a file
 KEEPALIVE_INTERVAL_S = 10.0  # between two empty frames, which say that a state is still being rebuilt
-OPENINGS_PER_HOUR = 192  # states or samples that one peer may have a worker open; an honest juror needs 170 at most
+SHOWS_UNTHROTTLED = 128  # parts that one peer is shown at full speed; four steps take 36, and one search about 80
 # a juror's patience, for all states of one claim together
 WAITING_LEAST_S = 600.0
 WAITING_MICRO_PER_S = 200  # of the fee that buys one more second: the fee for a megabyte buys ten

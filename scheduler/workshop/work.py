@@ -7,7 +7,7 @@ away goes on by itself. The buyer is told everything, and needed for nothing.
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -27,7 +27,7 @@ from ...protocol.errors import CyxError, ExecutionFailed, LocalError
 from ...protocol.evidence.replies import charged
 from ...protocol.limits.deal import CLAIM_MARGIN_SLOTS, SIGNATURE_AGAIN_S, SIGNATURE_S
 from ...protocol.limits.shared import TEXT_MAX_CHARS
-from ...protocol.limits.verification import OPENINGS_PER_HOUR
+from ...protocol.limits.verification import SHOWS_UNTHROTTLED
 from ...protocol.messages.deal import AcceptAnswer, AcceptRequest, Claimed, ClaimFile
 from ...protocol.order import AnswerOrder, decode_order
 from ...protocol.ports.compute import WorkDone
@@ -64,7 +64,8 @@ class Work:
     _reports: Reports | None = None
     _told: bool = False
     _bench: Bench | None = None
-    _opened: dict[NodeId, deque[tuple[float, tuple[int, int]]]] = field(default_factory=dict)  # when, and what
+    _shows: Counter[NodeId] = field(default_factory=Counter)
+    _next_show_s: dict[NodeId, float] = field(default_factory=dict)
 
     @property
     def job(self) -> JobId:
@@ -81,19 +82,18 @@ class Work:
         self.office.tell(self.job, paid)
 
     async def show_to(self, asker: NodeId, leaf: int, part: Part, slices: bytes) -> ShownState | None:
-        """Each new state costs a replay or a pass over the disk, for which the other jurors wait: so one peer may have
-        OPENINGS_PER_HOUR opened."""
-        recent, now_s = self._opened.setdefault(asker, deque()), trio.current_time()
-        while recent and now_s - recent[0][0] >= 3_600:
-            recent.popleft()
-        asked = leaf, hash(slices)
-        if asked not in [one for _, one in list(recent)[-2:]]:
-            if len(recent) >= OPENINGS_PER_HOUR:
-                return None
-            recent.append((now_s, asked))
-            if self._bench is not None:
-                self._bench.panel.fetches(asker, self._bench.now_ms())
-        return await self.show(leaf, part, slices)
+        """Each request may cost a replay, for which the other jurors wait. So a peer that has had SHOWS_UNTHROTTLED
+        parts gets a quarter of our time from then on. It is never refused: an honest search may need many."""
+        await trio.sleep_until(self._next_show_s.get(asker, 0.0))
+        self._shows[asker] += 1
+        if self._bench is not None:
+            self._bench.panel.fetches(asker, self._bench.now_ms())
+        began_s = trio.current_time()
+        try:
+            return await self.show(leaf, part, slices)
+        finally:
+            if self._shows[asker] > SHOWS_UNTHROTTLED:
+                self._next_show_s[asker] = trio.current_time() + 3 * (trio.current_time() - began_s)
 
     async def show(self, leaf: int, part: Part, slices: bytes = b"") -> ShownState | None:
         case = self.cases.get(self.job)

@@ -15,6 +15,7 @@ from torch import nn
 from cyxnode.executor.judging import shaking
 from cyxnode.executor.judging.juror import Ask, Claimed, Judgement, Verdict, judge_claim, judge_unit
 from cyxnode.executor.judging.port import State
+from cyxnode.executor.judging.search import SPEED, Origin
 from cyxnode.executor.judging.shaking import Noise, Shaken
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import CheckedOrder
@@ -119,6 +120,16 @@ def check_jump(
 @pytest.mark.parametrize("way", [zero, cut, mute, freeze])
 def test_a_jump_behind_all_steps_that_are_drawn_is_found_by_the_last_state(way: Any) -> None:
     check_jump(way, 128, 1, drawn=(3, 17, 9, 12))
+
+
+def test_an_honest_loss_of_speed_does_not_lead_the_search_away_from_a_jump(monkeypatch: pytest.MonkeyPatch) -> None:
+    health = Origin.health
+
+    def converging(self: Origin, state: State, gradient: State, now: Any) -> dict[str, float]:
+        return health(self, state, gradient, now) | {f"{SPEED}6.bias": float(now.step < 100)}
+
+    monkeypatch.setattr(Origin, "health", converging)
+    check_jump(mute, 128, 1, drawn=(3, 17, 9, 12))
 
 
 def test_a_jump_to_a_cheap_state_is_found() -> None:

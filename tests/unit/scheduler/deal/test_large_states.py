@@ -9,7 +9,7 @@ import trio
 
 from cyxnode.executor.inprocess.simulated import SimulatedCompute, SimulatedWork
 from cyxnode.protocol.contract.accounts import State
-from cyxnode.protocol.limits.verification import OPENINGS_PER_HOUR
+from cyxnode.protocol.limits.verification import SHOWS_UNTHROTTLED
 from cyxnode.protocol.tree import Part
 from cyxnode.scheduler.deal import states
 from cyxnode.scheduler.deal.showing import waiting_s
@@ -82,11 +82,19 @@ async def test_keepalives_hold_a_juror_no_longer_than_its_fee_pays(autojump_cloc
 
 async def test_one_peer_cannot_keep_a_worker_replaying(autojump_clock):
     endless = {f"juror{number}": SimulatedCompute(judge_s=10**6) for number in range(3)}
-    async with open_deals(3, **endless) as world:
+    worker = Slow()
+    async with open_deals(3, worker=worker, **endless) as world:
         contract = start(world)
         await trio.sleep(120)
         work = world.actors["worker"].worker.works[contract.job]
         hostile, honest = world.id("juror0"), world.id("juror1")
-        shown = [await work.show_to(hostile, turn % 5, Part.WEIGHTS, b"") for turn in range(OPENINGS_PER_HOUR + 1)]
-        assert all(shown[:-1]) and shown[-1] is None
-        assert await work.show_to(honest, 3, Part.WEIGHTS, b"")
+        worker.show_s = 1
+
+        async def seconds(asker, count):
+            began = trio.current_time()
+            assert all([await work.show_to(asker, turn % 5, Part.WEIGHTS, b"") for turn in range(count)])
+            return round(trio.current_time() - began)
+
+        assert await seconds(hostile, SHOWS_UNTHROTTLED + 1) == SHOWS_UNTHROTTLED + 1
+        assert await seconds(hostile, 10) == 40
+        assert await seconds(honest, 10) == 10
