@@ -14,7 +14,7 @@ import trio
 from ...protocol.contract.statements import job_id
 from ...protocol.errors import CyxError, RemoteError
 from ...protocol.limits.job import ENDED_WITHIN_S, INCONCLUSIVE_MAX, ORDER_KEPT_S, REMAINDERS_MAX
-from ...protocol.limits.shared import SLOT_MS
+from ...protocol.limits.shared import SLOT_MS, STATE_MAX_BYTES
 from ...protocol.messages.deal import Progress
 from ...protocol.messages.trade import Announce
 from ...protocol.order import encode_order, order_hash
@@ -196,7 +196,8 @@ class JobRun:
             record.tell(ending(purchase.contract, office.config.treasury, accepted=True))
         reason = self._patience.reason if self._learnt else delivered.claim.ended
         ended = record.result("cancelled" if self._cancelled else "completed", reason or ALL_DONE)
-        result, accepted = replace(ended, result=delivered.result), purchase.cases.of(purchase.job).accepted
+        data = bytes(delivered.result) if len(delivered.result) <= STATE_MAX_BYTES else delivered.result
+        result, accepted = replace(ended, result=data), purchase.cases.of(purchase.job).accepted
         try:
             receipt = build_receipt(record.told, office, purchase.contract, accepted=accepted)
         except RemoteError as error:

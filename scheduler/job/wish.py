@@ -179,5 +179,5 @@ class JobResult:
     kind: JobKind
     phase: JobPhase
     reason: str
-    result: bytes | memoryview | None = None  # a large one is a view of a file
+    result: bytes | memoryview | None = None  # above 512 MiB a view of a file
     receipt: dict[str, Any] | None = None
