@@ -15,6 +15,7 @@ from pathlib import Path
 
 import cli_reference
 import message_tables
+import precision_tables
 import state_diagrams
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -51,6 +52,8 @@ WRITERS: dict[str, Callable[[], str]] = {
     "metrics": cli_reference.metrics_table,
     "rooms": rooms,
     "program costs": program_costs,
+    "precision calibration": lambda: precision_tables.precision_table("calibration"),
+    "precision unseen": lambda: precision_tables.precision_table("unseen"),
     **{f"{name} diagram": draw for name, draw in state_diagrams.DIAGRAMS.items()},
 }
 _PART = re.compile(r"(<!-- generated: (?P<name>[a-z ]+) -->\n).*?(<!-- end: (?P=name) -->)", re.DOTALL)

@@ -1,6 +1,6 @@
 """Float32 arithmetic on bf16 tensors, without keeping float32 copies of them for the backward pass.
 
-Two cases need it. A CPU without bf16 instructions multiplies bf16 matrices 8 to 40 times slower than float32 ones, so
+Two cases need it. A CPU without bf16 instructions multiplies bf16 matrices some ten times slower than float32, so
 there a product converts its operands, multiplies in float32 and rounds the result, as tensor cores do. And a juror's
 float32 gradient converts each frozen bf16 weight where it is used. Autograd would save all those copies; here it saves
 the bf16 original, and converts it again in the backward pass.
