@@ -84,8 +84,9 @@ format: $(READY)
 	$(BIN)/ruff check --fix .
 
 bench: $(READY)
-	@set -e; for script in benchmarks/*.py; do \
-		test -e "$$script" || continue; echo "== $$script"; $(BIN)/python "$$script"; done
+	@missed=; for script in benchmarks/*.py; do \
+		echo "== $$script"; $(BIN)/python "$$script" || missed="$$missed $$script"; done; \
+		test -z "$$missed" || { echo "missed a target:$$missed"; exit 1; }
 
 gpu: $(READY)
 	@$(BIN)/python scripts/check_gpu.py $(ARGS)

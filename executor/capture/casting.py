@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from ...protocol.units import Precision
 from ..program.dataflow import CASTS, Dataflow, cast_node, is_view, is_write, operands, renumbered
 from ..program.document import Document, Form, Graph, Held, Node, Type
-from ..program.precision import check_precision, product_types
+from ..program.precision import check_precision
 from .autocast import Autocast
 from .autocast_policy import BF16, FLOAT32, FOLLOWING, PROMOTING
 from .flattening import FlatGraph
@@ -29,16 +29,17 @@ def in_precision(
 ) -> tuple[Document, Precision]:
     """A traced document as nodes run it, and its precision. The flat graphs are those that it was encoded from.
 
-    A training that multiplies bf16 tensors is a bf16 job with or without autocast. Raises LocalError.
+    Without autocast, a training with frozen half-precision weights stays float32: nodes widen it. Raises LocalError.
     """
     flats = {name: flat for name, flat in (("training", training), ("evaluation", evaluation)) if flat is not None}
     marks = {name: [one.autocast for one in flat.operations] for name, flat in flats.items()}
-    mixed = any(map(any, marks.values())) or (training is not None and "bfloat16" in product_types(document))
+    mixed = any(map(any, marks.values()))
     precision = autocast.asked or ("bf16" if mixed else "float32")
     if precision == "bf16":
         graphs = {name: with_casts(document.tensors, getattr(document, name), marks[name]) for name in marks}
         document = replace(document, **graphs)
-    check_precision(document, precision)
+    if precision == "bf16" or training is None:
+        check_precision(document, precision)
     return document, precision
 
 

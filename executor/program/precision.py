@@ -1,21 +1,37 @@
 """Whether a checked program fits the precision of its order. No torch.
 
 Jurors choose their rule by the order's precision. A float32 order that multiplied in bf16 would get an honest worker
-slashed, so every node checks this before it bids.
+slashed, so every node widens such a training to float32, and refuses such predictions.
 """
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from ...protocol.errors import LocalError
 from ...protocol.units import Precision
+from .check import Program, read_program
 from .dataflow import is_product, result_forms
-from .document import Document
+from .document import Document, encode_document
+from .variants import HALF_TYPES, variant_graph
 
 
 def product_types(document: Document) -> set[str]:
     """The types in which its graphs multiply matrices."""
     nodes = [node for graph in (document.training, document.evaluation) if graph for node in graph.nodes]
     return {form.dtype for node in nodes if is_product(node) for form in result_forms(node)}
+
+
+def program_in(program: Program, precision: Precision) -> Program:
+    """A training as nodes run it. In float32, frozen half-precision weights are widened for each use, and nothing is
+    rounded to 16 bits. Raises LocalError if it multiplies in a type that jurors of `precision` do not allow for."""
+    document = program.document
+    if precision == "float32" and product_types(document).intersection(HALF_TYPES):
+        graphs = {"training": program.training.graph, "evaluation": program.evaluation.graph}
+        widened = {name: variant_graph(document.tensors, graph, "float32") for name, graph in graphs.items()}
+        program = read_program(encode_document(replace(document, **widened)))
+    check_precision(program.document, precision)
+    return program
 
 
 def check_precision(document: Document, precision: Precision) -> None:

@@ -15,6 +15,7 @@ from .dataflow import CASTS, Dataflow, cast_node, operands, renumbered
 from .document import Form, Graph, Held, Node
 
 Variant = Literal["float32", "half batch"]
+HALF_TYPES = "bfloat16", "float16"
 
 
 def variant_of(program: Program, name: Variant) -> Program:
@@ -46,12 +47,12 @@ class _Rewrite:
 
 
 def _in_float32(new: _Rewrite) -> Graph:
-    """Nothing is rounded to bf16. A frozen bf16 weight is converted for each use, so that no copy outlives its use."""
+    """Nothing is rounded to 16 bits. A frozen half weight is converted for each use, so no copy outlives its use."""
     flow = new.flow
 
     def number(slot: int) -> int:
         form = flow.forms[slot]
-        if slot >= flow.first or form is None or form.dtype != "bfloat16":
+        if slot >= flow.first or form is None or form.dtype not in HALF_TYPES:
             return new.numbers[slot]
         copy = new.add(cast_node(slot, Form("float32", form.shape), None))
         if not flow.is_written(slot):
@@ -62,7 +63,8 @@ def _in_float32(new: _Rewrite) -> Graph:
     for slot, node in enumerate(new.graph.nodes, flow.first):
         result, results = _wide(node.result), node.results and tuple(map(_wide, node.results))
         source = next(iter(operands(node)), slot)
-        if node.operation in CASTS and {flow.dtype(source), flow.dtype(slot)} == {"bfloat16", "float32"}:
+        types = {flow.dtype(source), flow.dtype(slot)}
+        if node.operation in CASTS and len(types) == 2 and types <= {*HALF_TYPES, "float32"}:
             assert result is not None
             # it made a copy, which only matters where one of the two is written to
             if flow.is_written(source) or flow.is_written(slot):
@@ -77,11 +79,11 @@ def _in_float32(new: _Rewrite) -> Graph:
 
 
 def _wide(form: Form | None) -> Form | None:
-    return Form("float32", form.shape) if form is not None and form.dtype == "bfloat16" else form
+    return Form("float32", form.shape) if form is not None and form.dtype in HALF_TYPES else form
 
 
 def _wide_types(value: Any) -> Any:
-    if value == {"dtype": "bfloat16"}:
+    if any(value == {"dtype": half} for half in HALF_TYPES):
         return {"dtype": "float32"}
     if isinstance(value, dict):
         return {key: _wide_types(one) for key, one in value.items()}

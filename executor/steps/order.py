@@ -16,7 +16,7 @@ from ...protocol.order import ProgramOrder, TrainOrder
 from ..data.examples import Bring, Examples, read_examples
 from ..program.check import Pass, Program, read_program
 from ..program.peak import peak_bytes, training_peak_bytes
-from ..program.precision import check_precision
+from ..program.precision import program_in
 from .frozen import FrozenWeights, read_frozen
 
 NODE_MFLOP = 0.25
@@ -112,8 +112,8 @@ def check_order(order: TrainOrder, blobs: Mapping[str, bytes | memoryview], brin
             f"weights and optimizer state take {size >> 30} GiB, and a checkpoint may have {STORED_MAX_BYTES >> 30}"
         )
         raise LocalError(message, field="model", fix="train fewer weights, or an adapter (LoRA)")
+    program = program_in(program, order.precision)
     document = program.document
-    check_precision(document, order.precision)
     train = read_examples(blobs[order.train], document, program.training.graph, part="train", bring=bring)
     held_out = None
     if order.validation is not None:

@@ -131,7 +131,7 @@ def test_frozen_bf16_weights_stay_bf16_and_are_never_converted():
     assert gradients(captured)["1.weight"].any()
 
 
-def test_bf16_products_without_autocast_make_a_bf16_job_and_float16_is_refused():
+def test_half_products_without_autocast_stay_a_float32_job_and_float16_is_refused_in_bf16():
     module = two_layers()
     module[0].requires_grad_(False).bfloat16()
 
@@ -139,10 +139,9 @@ def test_bf16_products_without_autocast_make_a_bf16_job_and_float16_is_refused()
         hidden = module[0](batch["x"].to(module[0].weight.dtype))
         return functional.cross_entropy(module[1](hidden.float()), batch["y"])
 
-    assert capture(module, step, BATCH).precision == "bf16"
-    with pytest.raises(LocalError, match="is float32, and the model computes in bfloat16"):
-        capture(module, step, BATCH, precision="float32")
+    assert capture(module, step, BATCH).precision == "float32"
     module[0].half()
+    assert capture(module, step, BATCH).precision == "float32"
     with pytest.raises(LocalError, match="computes in float16"):
         capture(module, step, BATCH, precision="bf16")
 

@@ -23,6 +23,7 @@ from cyxnode.executor.judging.bf16_tolerance import unfused_attention
 from cyxnode.executor.judging.outputs import judge_batch
 from cyxnode.executor.judging.rule import attempt_gradient, can_be_judged, judge_step
 from cyxnode.executor.judging.shaking import Dithered, failures
+from cyxnode.executor.program.precision import product_types
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.steps.predictions import Predictions, check_predictions
@@ -166,10 +167,10 @@ def test_buyer_and_worker_decline_an_order_in_which_half_a_batch_would_pass():
         PredictJob(model=module, data=torch.ones(16, 1, 4, 4), precision="bf16").wish(Terms())
 
 
-def test_a_node_refuses_a_bf16_graph_in_a_float32_order():
+def test_a_node_widens_a_bf16_graph_in_a_float32_order():
     order, blobs = small_order()
-    with pytest.raises(LocalError, match="is float32, and the model computes in bfloat16"):
-        check_order(replace(order, mixed_precision=mixed_precision_of("float32")), blobs)
+    checked = check_order(replace(order, mixed_precision=mixed_precision_of("float32")), blobs)
+    assert product_types(checked.program.document) == {"float32"}
 
 
 class Scores(nn.Module):
