@@ -138,7 +138,7 @@ async def test_without_walls_between_workers_each_is_started_anew(monkeypatch: p
 async def test_files_of_the_node_are_read_and_never_held(tmp_path: Path) -> None:
     order = posted()
     for cid, blob in order.blobs.items():
-        (tmp_path / cid).write_bytes(bytes_of(blob) + b"what the store keeps behind a blob")
+        (tmp_path / cid).write_bytes(bytes(bytes_of(blob)) + b"what the store keeps behind a blob")
     lent = Order(order.encoded, {cid: BlobFile(tmp_path / cid, len(blob)) for cid, blob in order.blobs.items()})
     async with runner_without_leaks() as runner:
         async with runner.work(lent) as session:
