@@ -23,13 +23,16 @@ journal = LevelJournal(Path(sys.argv[1]))
 for number in range(10**6):
     (journal.note if number % 7 else journal.put)(b"n/%09d" % number, bytes([number % 251]) * 30_000)
     print(number, flush=True)
+    if number % 60 == 59:
+        sys.stdin.readline()
 """
 
 
 @pytest.fixture
 def writer(tmp_path: Path) -> Iterator[subprocess.Popen[bytes]]:
-    """A process that owns a journal and writes as fast as it can; LevelDB changes its files all the time."""
-    with subprocess.Popen([sys.executable, "-c", WRITER, str(tmp_path)], stdout=subprocess.PIPE) as process:
+    """A process that owns a journal and writes 60 records for each line that it reads; LevelDB changes its files."""
+    command = [sys.executable, "-c", WRITER, str(tmp_path)]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
         yield process
         process.kill()
 
@@ -55,6 +58,8 @@ def test_what_was_written_before_the_look_is_in_it_also_after_a_kill(
     for _ in range(12):
         for _ in range(60):
             number = written_at_least(writer)
+        writer.stdin.write(b"\n")  # it writes during the look, but cannot outrun a slow copy for ever
+        writer.stdin.flush()
         assert looked(tmp_path) > number
         assert owner_of(tmp_path) == writer.pid
     writer.send_signal(signal.SIGKILL)
