@@ -117,7 +117,7 @@ class _Look(NamedTuple):
 def _looks(
     optimizer: Optimizer, names: list[str], before: State, after: State, gradient: State, noise: State | None
 ) -> Iterator[_Look]:
-    """At a group, a stretch at a time that fits the processor's cache."""
+    """At a group, a stretch at a time that fits the CPU's cache."""
     slots = "wmv" if optimizer.beta2 else "wm"
     sources = [(state, slot) for slot in slots for state in (before, after)]
     sources += [(table, "g") for table in (gradient, noise) if table is not None]
