@@ -12,6 +12,7 @@ from typing import Any, Literal, TypeVar
 
 from ...executor.capture.capture import Captured
 from ...executor.data.columns import Columns, blob
+from ...executor.data.plan import BatchPlan, training_blob
 from ...executor.data.scratch import joined
 from ...executor.data.tensors import Array
 from ...executor.program.check import read_program
@@ -53,19 +54,21 @@ class Recipe:
 
 
 def order_of(
-    captured: Captured, train: Columns, validation: Columns | None, recipe: Recipe
+    captured: Captured, train: Columns, validation: Columns | None, recipe: Recipe, plan: BatchPlan | None = None
 ) -> tuple[TrainOrder, dict[str, bytes | memoryview]]:
     """The order and its blobs, by CID; not yet checked as a whole. Raises LocalError with the recipe's field."""
     program = read_program(captured.document)
     changing = (held.name for held in program.document.tensors if held.kind != "fixed")
     state = state_of(program.document, {name: array_of(captured.tensors[name]) for name in changing})
     frozen = frozen_sources(program.document, captured.tensors, captured.parameters)
-    parts = (captured.document, state, frozen.upload, blob(train), blob(validation) if validation is not None else None)
+    data = training_blob(train, plan), blob(validation) if validation is not None else None
+    parts = (captured.document, state, frozen.upload, *data)
     cids, blobs = named_blobs(parts)
     document, first, held, trained, tested = cids
     assert document is not None and first is not None and trained is not None
     rows = program.training.rows * _whole("accumulation", recipe.accumulation, 1, ACCUMULATION_MAX)
-    steps = _whole("epochs", recipe.epochs, 1, EPOCHS_MAX) * (train.rows // rows)
+    per_epoch = train.rows // rows if plan is None else plan.batches_per_epoch // recipe.accumulation
+    steps = _whole("epochs", recipe.epochs, 1, EPOCHS_MAX) * per_epoch
     if not 1 <= steps <= STEPS_MAX:
         message = f"{train.rows} examples make {steps} steps of {rows} in {recipe.epochs} epochs"
         raise LocalError(message, field="batch_size", fix=f"take from 1 to {STEPS_MAX} steps")

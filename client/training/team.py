@@ -53,7 +53,7 @@ class Team:
             raise LocalError(message, field="patience", fix="leave it out, or train on one node")
         self._prepared, self._terms, self._nodes = prepared, terms, nodes
         self._program, self._each = read_program(prepared.captured.document), prepared.train.rows // nodes
-        if not steps_of(prepared.order, self._program, self._each):
+        if not steps_of(prepared.order, self._each // self._program.training.rows):
             message = f"leave {self._each} examples for each, and a step takes {self._program.training.rows} or more"
             raise LocalError(message, field="nodes", fix="take fewer, or a smaller batch_size")
         shares = (blob(prepared.train.take(slice(at, self._each * nodes, nodes))) for at in range(nodes))
@@ -104,7 +104,7 @@ class Team:
                 altered(
                     part,
                     train=cid,
-                    steps=steps_of(part, self._program, self._each),
+                    steps=steps_of(part, self._each // self._program.training.rows),
                     seed=(whole.seed + number * self._nodes + place) % 2**53,
                     secret=os.urandom(32),
                 ),

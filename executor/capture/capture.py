@@ -54,7 +54,13 @@ class Captured:
 
 
 def capture(
-    module: nn.Module, loss: Loss, batch: Batch, *, validation: Batch | None = None, precision: Precision | None = None
+    module: nn.Module,
+    loss: Loss,
+    batch: Batch,
+    *,
+    validation: Batch | None = None,
+    precision: Precision | None = None,
+    other_shapes: Sequence[Batch] = (),
 ) -> Captured:
     """The program that trains `module` on batches like this one; evaluation may take another size of batch.
 
@@ -62,6 +68,7 @@ def capture(
     and, for evaluation, larger results. Or it is a pair (x, y), and `loss(output, y)` is any loss of PyTorch's.
     If `module` is in training mode, each part of it stays in the mode that it has, so that norms can be frozen.
     `precision="bf16"` puts the whole step under autocast. Without a precision, the step's own autocast blocks decide.
+    `other_shapes` has a batch of each further shape. All are traced, and the last one is rehearsed too.
 
     Module and batches may lie on a GPU. Of a module with placeholders only shapes are checked, which a warning says.
 
@@ -70,6 +77,7 @@ def capture(
     step = Step(module, loss, paired=not isinstance(batch, Mapping))
     examples = columns(batch, "batch")
     held_out = examples if validation is None else columns(validation, "validation")
+    others = [columns(one, "batch") for one in other_shapes]
     _check_module(module)
     shapes_only = is_shapes_only(step)
     with traceable(step), following_autocast(precision) as autocast, untouched(step) as restore:
@@ -79,6 +87,14 @@ def capture(
         _begin_training(module)
         training = trace(step, examples, rehearsal.answers)
         restore()
+        reshaped = []
+        for other in others:
+            _begin_training(module)
+            answers = evaluate(step, other)[1]
+            restore()
+            _begin_training(module)
+            reshaped.append((trace(step, other, answers), other))
+            restore()
         module.eval()
         results, answers = evaluate(step, held_out)
         restore()
@@ -86,17 +102,23 @@ def capture(
         evaluation = trace(step, held_out, answers)
         restore()
         metrics = single_numbers(rehearsal.results) & single_numbers(results)
-        outputs = metrics, metrics | {name for name, value in results.items() if value.dim()}
-        graphs = (training, examples), (evaluation, held_out)
+        outputs = metrics, metrics | {name for name, value in results.items() if value.dim()}, *[metrics] * len(others)
+        graphs = (training, examples), (evaluation, held_out), *reshaped
         trained = set(rehearsal.gradients)
         document, tensors, flat = _assemble(Holding.of(step), graphs, outputs, trained)
         if not shapes_only:
             compare_training(document, tensors, examples, rehearsal)
             compare_evaluation(document, tensors, held_out, results)
+        if document.other_shapes and not shapes_only:
+            _begin_training(module)
+            rehearsal = rehearse(step, others[-1])
+            restore()
+            last = msgspec.structs.replace(document, training=document.other_shapes[-1])
+            compare_training(last, tensors, others[-1], rehearsal)
         still = () if shapes_only else still_numbers(document, tensors, examples)
         if any(map(may_decompose, flat)):
             document, tensors, flat = _assemble(Holding.of(step), graphs, outputs, trained, decomposed=True)
-    document, precision = in_precision(document, autocast, training=flat[0], evaluation=flat[1])
+    document, precision = in_precision(document, autocast, training=flat[0], evaluation=flat[1], other_shapes=flat[2:])
     blob = encode_document(msgspec.structs.replace(document, still=still))
     read_program(blob)
     return captured_of(step, blob, tensors, precision)
@@ -122,20 +144,20 @@ def _assemble(
     *,
     decomposed: bool = False,
 ) -> tuple[Document, dict[str, Tensor], list[FlatGraph]]:
-    """Both graphs over one set of tensors."""
+    """All graphs over one set of tensors: training, evaluation, and training for other shapes."""
     flat, names = list[FlatGraph](), list[dict[str, str]]()
     for (graph, batch), wanted in zip(traced, outputs, strict=True):
         one, made = fold(flatten(graph, batch, wanted))
         held = {**graph.held, **made}
         if decomposed:
-            one, held = decompose(one, held, batch, training=not flat)
+            one, held = decompose(one, held, batch, training=len(flat) != 1)
         flat.append(one)
         names.append(holding.add(held, one.used()))
     written: dict[str, str] = {}
     for own, one in zip(names, flat, strict=True):
         written |= {own[target]: place for target, place in one.written().items()}
     slots = {name: slot for slot, name in enumerate(holding.tensors)}
-    training, evaluation = (
+    training, evaluation, *others = (
         encode(one, batch, {target: slots[name] for target, name in own.items()}, len(slots))
         for one, (_, batch), own in zip(flat, traced, names, strict=True)
     )
@@ -146,6 +168,7 @@ def _assemble(
         evaluation=evaluation,
         training=training,
         aliases={alias: name for alias, name in holding.aliases.items() if name in slots},
+        other_shapes=tuple(others) or msgspec.UNSET,
     )
     return document, holding.tensors, flat
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from ...protocol.units import Precision
@@ -25,7 +26,12 @@ _BF16_MAX = (2 - 2**-7) * 2.0**127
 
 
 def in_precision(
-    document: Document, autocast: Autocast, *, evaluation: FlatGraph, training: FlatGraph | None = None
+    document: Document,
+    autocast: Autocast,
+    *,
+    evaluation: FlatGraph,
+    training: FlatGraph | None = None,
+    other_shapes: Sequence[FlatGraph] = (),
 ) -> tuple[Document, Precision]:
     """A traced document as nodes run it, and its precision. The flat graphs are those that it was encoded from.
 
@@ -37,7 +43,11 @@ def in_precision(
     precision = autocast.asked or ("bf16" if mixed else "float32")
     if precision == "bf16":
         graphs = {name: with_casts(document.tensors, getattr(document, name), marks[name]) for name in marks}
-        document = replace(document, **graphs)
+        others = tuple(
+            with_casts(document.tensors, graph, [one.autocast for one in flat.operations])
+            for graph, flat in zip(document.other_shapes or (), other_shapes, strict=True)
+        )
+        document = replace(document, **graphs, other_shapes=others or UNSET)
     if precision == "bf16" or training is None:
         check_precision(document, precision)
     return document, precision

@@ -36,6 +36,9 @@ class Columns(Mapping[str, Array]):
     as_tuple: bool = False  # whether the source gave tuples, so that its batches are tuples, too
     inputs: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     """Of an x that was made of a table: its columns in their order, with the names of their classes."""
+    notes: tuple[str, ...] = ()
+    """What the reader changed or left out, as sentences for the user."""
+    size: tuple[int, int] | None = None  # height and width to which its pictures were resized
 
     def __post_init__(self) -> None:
         if not 1 <= len(self.arrays) <= COLUMNS_MAX:
@@ -143,6 +146,7 @@ def join(parts: Sequence[Columns]) -> Columns:
         classes={name: tuple(labels) for name, labels in named.items()},
         places=np.concatenate(places) if len(places) == len(parts) else None,
         held_out=sum(part.held_out for part in parts),
+        notes=tuple(dict.fromkeys(note for part in parts for note in part.notes)),
     )
 
 
@@ -190,14 +194,15 @@ def check_finite(columns: Columns, names: Iterable[str] | None = None) -> None:
         raise columns.refusal(message, "fill it, or leave the example or the column out")
 
 
-def blob(columns: Columns) -> bytes | memoryview:
+def blob(columns: Columns, **more: Array) -> bytes | memoryview:
     """What nodes get: canonical safetensors, one tensor a column. Raises LocalError for what no node would take."""
     check_finite(columns)
-    size = sum(array.nbytes for array in columns.values())
+    tensors = {**columns, **more}
+    size = sum(array.nbytes for array in tensors.values())
     if size > DATASET_MAX_BYTES:
         raise columns.refusal(f"has {size >> 20} MiB", f"at most {DATASET_MAX_BYTES >> 20} MiB")
     try:
-        return write_tensors(columns) if size <= LOADED_MAX_BYTES else spread(columns)
+        return write_tensors(tensors) if size <= LOADED_MAX_BYTES else spread(tensors)
     except BadTensors as error:
         raise columns.refusal(str(error), "store it in another type") from None
 

@@ -9,13 +9,14 @@ from __future__ import annotations
 import os
 import shutil
 from collections.abc import Iterable, Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
 
 from ...protocol.envelope.cid import CHUNK_BYTES, cid_of_leaves, leaf_of
 from ...protocol.errors import ExecutionFailed, LocalError
-from ..limits import DATASET_MAX_BYTES, EXAMPLES_MAX
+from ..limits import DATASET_MAX_BYTES, EXAMPLES_MAX, NOTE_MAX_CHARS, NOTES_MAX
 from .columns import Columns, check_alike
 from .manifest import Column, Manifest, decode_manifest, encode_manifest
 from .mapped import map_file
@@ -45,8 +46,10 @@ def write_dataset(folder: Path, pieces: Iterable[Columns]) -> Manifest:
 def _write(folder: Path, pieces: Iterable[Columns]) -> Manifest:
     first: Columns | None = None
     tallies, rows, size, held_out = dict[str, Tally](), 0, 0, 0
+    notes = dict[str, None]()
     for piece in pieces:
         first = first or piece
+        notes |= dict.fromkeys(note[:NOTE_MAX_CHARS].encode(errors="replace").decode() for note in piece.notes)
         check_alike(first, piece)
         if dict(piece.classes) != dict(first.classes):
             raise piece.refusal("has texts that come up late", "turn them into class numbers first")
@@ -71,6 +74,8 @@ def _write(folder: Path, pieces: Iterable[Columns]) -> Manifest:
         splits={"train": (0, rows - held_out)} | ({"validation": (rows - held_out, rows)} if held_out else {}),
         as_tuple=first.as_tuple,
         columns=tuple(columns),
+        notes=tuple(notes)[:NOTES_MAX],
+        picture_size=first.size,
     )
 
 
@@ -101,7 +106,8 @@ class Dataset:
         arrays = {column.name: self._array(number, column) for number, column in enumerate(manifest.columns)}
         classes = {column.name: column.classes for column in manifest.columns if column.classes}
         held_out = manifest.rows - manifest.splits.get("validation", (manifest.rows,))[0]
-        return Columns(arrays, manifest.source, classes, held_out=held_out, as_tuple=manifest.as_tuple)
+        columns = Columns(arrays, manifest.source, classes, held_out=held_out, as_tuple=manifest.as_tuple)
+        return replace(columns, notes=manifest.notes, size=manifest.picture_size)
 
     def _array(self, number: int, column: Column) -> Array:
         path, size = self._folder / _file(number), column.row_bytes * self.manifest.rows

@@ -3,12 +3,15 @@
 A blob is checked against the program before any of it is computed with. What does not fit is a LocalError that names
 the column and the fix, because the requester packed the wrong dataset for the model. It may be larger than any memory:
 rows are read from the disk when a batch takes them. Who needs few of them, as a juror, has them brought by then.
+
+Training data may also hold a batch plan (`plan.py`), which is read in the same way.
 """
 
 from __future__ import annotations
 
+import operator
 from collections.abc import Callable, Collection, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Literal, NoReturn
 
 import numpy as np
@@ -20,6 +23,7 @@ from ...protocol.limits.compute import TENSOR_HEADER_MAX_BYTES
 from ..limits import DATASET_MAX_BYTES, EXAMPLES_MAX
 from ..program.document import Document, Graph, Input
 from ..program.ranges import Range, input_ranges
+from .plan import PLAN
 from .scratch import in_pieces
 from .tensors import Array, BadTensors, read_tensors, type_name
 
@@ -37,6 +41,9 @@ class Examples:
     _starts: Mapping[str, int]  # where each column begins in its blob
     _bring: Bring | None
     _here: set[int] = field(default_factory=set)
+    plan: Examples | None = None
+    """The batch plan as one column, with a row for each batch of all its epochs."""
+    plan_epochs: int = 0
 
     def __len__(self) -> int:
         return len(next(iter(self.columns.values())))
@@ -113,22 +120,44 @@ def read_examples(
         columns = read_tensors(blob, TENSOR_HEADER_MAX_BYTES)
     except BadTensors as error:
         _refuse(field, str(error), "import the dataset again")
-    _check_form(columns, graph, field)
     begin = np.frombuffer(blob, np.uint8).ctypes.data
+    starts = {name: column.ctypes.data - begin for name, column in columns.items()}
+    planned = part == "train" and all(one.name != PLAN for one in graph.inputs)
+    plan = columns.pop(PLAN, None) if planned else None
+    if part == "train" and plan is None and document.other_shapes:
+        _refuse(field, "has no batch plan, and the program has several shapes of batch", "capture it again")
+    graphs = (graph, *(document.other_shapes or ())) if plan is not None else (graph,)
+    for one in graphs:
+        _check_form(columns, one, field, padded=plan is not None)
     examples = Examples(
         {one.name: columns[one.name] for one in graph.inputs},
         field,
         input_ranges(document, graph),
-        {name: column.ctypes.data - begin for name, column in columns.items()},
+        starts,
         bring,
     )
     if bring is None:
         examples.check()
-    return examples
+    return examples if plan is None else _with_plan(examples, plan, graphs)
 
 
-def _check_form(columns: Mapping[str, Array], graph: Graph, field: str) -> None:
-    """Whether these columns are the graph's inputs."""
+def _with_plan(examples: Examples, plan: Array, graphs: tuple[Graph, ...]) -> Examples:
+    width = 1 + max(graph.inputs[0].shape[0] for graph in graphs)
+    if plan.dtype != np.int32 or plan.ndim != 3 or plan.shape[2] != width or not plan.size:
+        message = f"is {type_name(plan)} {list(plan.shape)}, not int32 [epochs, batches, {width}]"
+        _refuse(f"{examples.called}.{PLAN}", message, "capture it again")
+    ranges = (
+        Range(len(graphs), None, "shapes of batch", (slice(1),)),
+        Range(len(examples), None, "examples", (slice(1, None),)),
+    )
+    batches = replace(examples, columns={PLAN: plan.reshape(-1, width)}, _ranges={PLAN: ranges})
+    if examples._bring is None:
+        batches.check()
+    return replace(examples, plan=batches, plan_epochs=len(plan))
+
+
+def _check_form(columns: Mapping[str, Array], graph: Graph, field: str, *, padded: bool) -> None:
+    """Whether these columns are the graph's inputs. `padded`: the graph may take only the start of each example."""
     wanted = [one.name for one in graph.inputs]
     if set(columns) != set(wanted):
         found = ", ".join(ascii(name[:40]) for name in sorted(columns)[:4])
@@ -137,16 +166,16 @@ def _check_form(columns: Mapping[str, Array], graph: Graph, field: str) -> None:
     if len(lengths) > 1 or not 1 <= min(lengths) <= EXAMPLES_MAX:
         _refuse(field, f"has columns of {sorted(lengths)} rows", f"as many in each, from 1 to {EXAMPLES_MAX}")
     for one in graph.inputs:
-        _check_column(columns[one.name], one, f"{field}.{one.name}")
+        _check_column(columns[one.name], one, f"{field}.{one.name}", padded=padded)
 
 
 def _refuse(field: str, message: str, fix: str) -> NoReturn:
     raise LocalError(message, field=field, fix=fix)
 
 
-def _check_column(column: Array, wanted: Input, field: str) -> None:
-    if column.shape[1:] != wanted.shape[1:]:
-        have, want = list(column.shape[1:]), list(wanted.shape[1:])
+def _check_column(column: Array, wanted: Input, field: str, *, padded: bool) -> None:
+    have, want = list(column.shape[1:]), list(wanted.shape[1:])
+    if len(have) != len(want) or not all(map(operator.ge if padded else operator.eq, have, want)):
         _refuse(field, f"has examples of shape {have}, the model takes {want}", "pack the data that it was tried with")
     if type_name(column) != wanted.dtype:
         _refuse(field, f"is {type_name(column)}, the model takes {wanted.dtype}", f"store it as {wanted.dtype}")

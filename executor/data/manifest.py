@@ -18,12 +18,15 @@ from ..limits import (
     DATASET_MAX_BYTES,
     EXAMPLES_MAX,
     MANIFEST_MAX_BYTES,
+    NOTE_MAX_CHARS,
+    NOTES_MAX,
 )
 from .tensors import TYPES
 
 Name = Annotated[str, Meta(min_length=1, max_length=CLASS_NAME_MAX_CHARS)]
 Label = Annotated[str, Meta(max_length=CLASS_NAME_MAX_CHARS)]
 Side = Annotated[int, Meta(ge=0, le=2**40)]
+Pixels = Annotated[int, Meta(ge=1, le=2**16)]
 Count = Annotated[int, Meta(ge=0, le=EXAMPLES_MAX)]
 
 
@@ -63,6 +66,9 @@ class Manifest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     """Part -> its first row, and the first behind it."""
     as_tuple: bool
     columns: Annotated[tuple[Column, ...], Meta(min_length=1, max_length=COLUMNS_MAX)]
+    notes: Annotated[tuple[Annotated[str, Meta(max_length=NOTE_MAX_CHARS)], ...], Meta(max_length=NOTES_MAX)] = ()
+    """What was changed or left out when it was added."""
+    picture_size: tuple[Pixels, Pixels] | None = None  # height and width to which its pictures were resized
 
     @property
     def size(self) -> int:

@@ -14,7 +14,7 @@ from typing import NoReturn
 
 from ...protocol.errors import LocalError
 from ...protocol.limits.compute import METRICS_MAX
-from ..limits import ACTIVATION_MAX_BYTES, ELEMENTS_MAX, LIST_MAX, OPERATIONS_MAX
+from ..limits import ACTIVATION_MAX_BYTES, ELEMENTS_MAX, LIST_MAX, OPERATIONS_MAX, SHAPES_NODES_MAX
 from .document import Document, Form, Graph, Held, Input, Node, decode_document
 from .operations import SIZES, Operation, fits, operations, references
 
@@ -43,14 +43,25 @@ class Pass:
         """Examples of a batch."""
         return self.graph.inputs[0].shape[0]
 
+    @property
+    def shapes(self) -> tuple[tuple[int, ...], ...]:
+        """The shape of each input."""
+        return tuple(one.shape for one in self.graph.inputs)
+
 
 @dataclass(frozen=True, slots=True)
 class Program:
-    """A checked document that can be trained. Both of its passes have the same metrics."""
+    """A checked document that can be trained. All of its passes have the same metrics."""
 
     document: Document
     training: Pass
     evaluation: Pass
+    other_shapes: tuple[Pass, ...] = ()
+
+    @property
+    def passes(self) -> tuple[Pass, ...]:
+        """The training pass for each shape of batch, by the number that a batch plan gives it."""
+        return self.training, *self.other_shapes
 
     def bytes_of(self, *kinds: str) -> int:
         """Size of the tensors of these kinds."""
@@ -64,12 +75,26 @@ def read_program(blob: bytes | memoryview) -> Program:
         _refuse("training", "is missing", "capture the module with its loss")
     training = _check_graph(document.training, document, "training")
     evaluation = _check_graph(document.evaluation, document, "evaluation")
-    for name, one in (("training", training), ("evaluation", evaluation)):
+    others = _check_other_shapes(document, training)
+    for name, one in (("training", training), ("evaluation", evaluation), *(("other_shapes", one) for one in others)):
         if "loss" not in one.metrics:
             _refuse(f"{name}.outputs", "has no loss that is one float32 number", "return the mean loss of the batch")
         if set(one.metrics) != set(training.metrics):
             _refuse(f"{name}.outputs", f"measures {', '.join(one.metrics)[:99]}, training other things")
-    return Program(document, training, evaluation)
+    return Program(document, training, evaluation, others)
+
+
+def _check_other_shapes(document: Document, training: Pass) -> tuple[Pass, ...]:
+    graphs = document.other_shapes or ()
+    if (nodes := sum(len(graph.nodes) for graph in graphs)) > SHAPES_NODES_MAX:
+        _refuse("other_shapes", f"has {nodes} operations, and {SHAPES_NODES_MAX} are allowed", "pad to fewer lengths")
+    kinds = [[(one.name, one.dtype, len(one.shape)) for one in graph.inputs] for graph in (training.graph, *graphs)]
+    if any(kind != kinds[0] for kind in kinds):
+        _refuse("other_shapes", "has a graph with other inputs than training")
+    others = tuple(_check_graph(graph, document, f"other_shapes.{at}") for at, graph in enumerate(graphs))
+    if len({one.shapes for one in (training, *others)}) <= len(others):
+        _refuse("other_shapes", "has two graphs for one shape of batch")
+    return others
 
 
 def read_model(blob: bytes | memoryview) -> tuple[Document, Pass]:

@@ -3,7 +3,8 @@
 `training` leads from a batch to its loss, `evaluation` does the same as in `module.eval()`; a model that is only used
 has no training. Values of a graph are numbered: the tensors, its inputs, then one for each node; arguments refer to
 them as `{"v": 3}`, and only backwards.
-Shapes are fixed, so nothing is ever computed from them. Decoding bounds every count; `check.py` does the rest.
+Shapes are fixed, so nothing is ever computed from them, and each shape of batch has its own training graph. Decoding
+bounds every count; `check.py` does the rest.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from __future__ import annotations
 from typing import Annotated, Any, Literal
 
 import msgspec
-from msgspec import Meta
+from msgspec import UNSET, Meta, UnsetType
 
 from ...protocol.errors import LocalError
 from ..limits import (
@@ -23,6 +24,7 @@ from ..limits import (
     OUTPUTS_MAX,
     PROGRAM_MAX_BYTES,
     RANK_MAX,
+    SHAPES_MAX,
     SIDE_MAX,
 )
 
@@ -99,6 +101,13 @@ class Document(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     still: Annotated[tuple[Still, ...], Meta(max_length=HELD_MAX)] = ()
     aliases: Annotated[dict[Name, Name], Meta(max_length=HELD_MAX)] = {}
     """Further names of tensors that the module has in several places."""
+    other_shapes: Annotated[tuple[Graph, ...], Meta(min_length=1, max_length=SHAPES_MAX - 1)] | UnsetType = UNSET
+    """`training` again for each further shape of batch. Absent if all batches have one shape."""
+
+    @property
+    def graphs(self) -> tuple[Graph, ...]:
+        """All of its graphs."""
+        return self.evaluation, *([self.training] if self.training else []), *(self.other_shapes or ())
 
     def names(self, kind: Literal["trained", "written", "fixed"]) -> list[str]:
         """The tensors of one kind, in order."""

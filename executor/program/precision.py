@@ -6,6 +6,7 @@ slashed, so every node widens such a training to float32, and refuses such predi
 
 from __future__ import annotations
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from ...protocol.errors import LocalError
@@ -18,7 +19,7 @@ from .variants import HALF_TYPES, variant_graph
 
 def product_types(document: Document) -> set[str]:
     """The types in which its graphs multiply matrices."""
-    nodes = [node for graph in (document.training, document.evaluation) if graph for node in graph.nodes]
+    nodes = [node for graph in document.graphs for node in graph.nodes]
     return {form.dtype for node in nodes if is_product(node) for form in result_forms(node)}
 
 
@@ -29,7 +30,8 @@ def program_in(program: Program, precision: Precision) -> Program:
     if precision == "float32" and product_types(document).intersection(HALF_TYPES):
         graphs = {"training": program.training.graph, "evaluation": program.evaluation.graph}
         widened = {name: variant_graph(document.tensors, graph, "float32") for name, graph in graphs.items()}
-        program = read_program(encode_document(replace(document, **widened)))
+        others = tuple(variant_graph(document.tensors, one.graph, "float32") for one in program.other_shapes)
+        program = read_program(encode_document(replace(document, **widened, other_shapes=others or UNSET)))
     check_precision(program.document, precision)
     return program
 

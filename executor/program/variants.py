@@ -19,9 +19,10 @@ HALF_TYPES = "bfloat16", "float16"
 
 
 def variant_of(program: Program, name: Variant) -> Program:
-    """`program` with a variant of its training graph."""
-    graph = variant_graph(program.document.tensors, program.training.graph, name)
-    return replace(program, training=replace(program.training, graph=graph))
+    """`program` with a variant of each training graph."""
+    tensors = program.document.tensors
+    first, *others = (replace(one, graph=variant_graph(tensors, one.graph, name)) for one in program.passes)
+    return replace(program, training=first, other_shapes=tuple(others))
 
 
 def variant_graph(tensors: Sequence[Held], graph: Graph, name: Variant) -> Graph:

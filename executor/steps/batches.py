@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
 
@@ -12,6 +12,7 @@ from numpy.typing import NDArray
 from torch import Tensor
 
 from ..data.examples import Examples
+from ..data.plan import PLAN, cut
 from ..data.shuffle import permutation
 from ..data.tensors import TYPES
 from ..device.transfers import byte_view, transfers_for
@@ -21,15 +22,21 @@ Batch = dict[str, Tensor]
 _DTYPES = {kind: getattr(torch, name) for name, kind in TYPES.items()}
 
 
-def gather(examples: Examples, rows: NDArray[np.int64], device: torch.device) -> Batch:
-    """Some rows of every column, in host memory from which `upload` can copy them to `device`."""
+def gather(
+    examples: Examples, rows: NDArray[np.int64], device: torch.device, shapes: Sequence[tuple[int, ...]] | None = None
+) -> Batch:
+    """Some rows of every column, in host memory from which `upload` can copy them to `device`. With `shapes`, one for
+    each column, examples are cut to them."""
     examples.need(rows)
     transfers, batch = transfers_for(device), {}
-    for name, column in examples.columns.items():
-        shape = (len(rows), *column.shape[1:])
+    for at, (name, column) in enumerate(examples.columns.items()):
+        shape = (len(rows), *column.shape[1:]) if shapes is None else shapes[at]
         batch[name] = transfers.host_empty(shape, _DTYPES[column.dtype])
         target = byte_view(batch[name]).numpy().view(column.dtype).reshape(shape)
-        np.take(column, rows, axis=0, out=target, mode="clip")  # all rows exist, and "raise" would buffer the output
+        if shape[1:] == column.shape[1:]:
+            np.take(column, rows, axis=0, out=target, mode="clip")  # all rows exist, and "raise" would buffer them
+        else:
+            target[...] = cut(column, rows, shape[1:])
     return batch
 
 
@@ -43,8 +50,8 @@ class TrainingBatches:
 
     def __init__(self, checked: CheckedOrder, device: torch.device) -> None:
         self._examples, self._seed, self._device = checked.train, checked.order.seed, device
-        self._rows = checked.program.training.rows
-        self.steps_per_epoch = len(checked.train) // (self._rows * checked.order.accumulation)
+        self._checked, self._rows = checked, checked.program.training.rows
+        self.steps_per_epoch = checked.batches_per_epoch // checked.order.accumulation
         self._per_epoch = self.steps_per_epoch * checked.order.accumulation
         self._shuffled = -1, np.empty(0, np.int64)
         self._thread: ThreadPoolExecutor | None = None
@@ -70,6 +77,12 @@ class TrainingBatches:
 
     def _gather(self, number: int) -> Batch:
         epoch, place = divmod(number, self._per_epoch)
+        if (plan := self._examples.plan) is not None:
+            at = epoch % self._examples.plan_epochs * self._checked.batches_per_epoch + place
+            plan.need(np.array([at]))
+            entry = plan.columns[PLAN][at]
+            one = self._checked.program.passes[entry[0]]
+            return gather(self._examples, entry[1 : 1 + one.rows].astype(np.int64), self._device, one.shapes)
         shuffled = self._shuffled  # read once: the thread may replace it
         if shuffled[0] != epoch:
             shuffled = self._shuffled = epoch, permutation(self._seed, epoch, len(self._examples))

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 import torch
 from torch import Tensor
 
+from ...protocol.errors import LocalError, OrderAtFault
 from ..program.calls import Calls
 from ..program.check import Program
 from ..program.draws import Draws
@@ -30,15 +31,16 @@ REFUSALS = (
 
 
 class Model:
-    """Both graphs over one set of tensors."""
+    """All graphs over one set of tensors."""
 
     def __init__(self, program: Program, fixed: Mapping[str, Tensor], device: torch.device) -> None:
         document = program.document
-        self._training = Calls(document, program.training.graph, device)
+        self._training = {one.shapes: Calls(document, one.graph, device) for one in program.passes}
+        self._inputs = [one.name for one in program.training.graph.inputs]
         self._evaluation = Calls(document, program.evaluation.graph, device)
         self._fixed = dict(fixed)
         self.names, self.buffers = document.names("trained"), document.names("written")
-        self.edged = self._training.edged
+        self.edged = any(calls.edged for calls in self._training.values())
         shapes = {held.name: held.shape for held in document.tensors}
         whole = {still.name for still in document.still if still.end - still.first == math.prod(shapes[still.name])}
         self._zeros = {name: torch.zeros(shapes[name], device=device) for name in whole}
@@ -75,8 +77,19 @@ class Model:
         leaves = {name: state[f"w.{name}"].detach().requires_grad_() for name in self.names}
         buffers = self._buffers_of(state)
         with torch.enable_grad():
-            outputs = self._training.run(leaves | buffers | self._fixed, batch, draws, edges)
+            outputs = self._run(leaves | buffers | self._fixed, batch, draws, edges)
         return outputs, list(leaves.values()), {f"b.{name}": value.detach() for name, value in buffers.items()}
+
+    def _run(self, tensors: State, batch: Mapping[str, Tensor], draws: Draws, edges: Edges | None) -> dict[str, Tensor]:
+        """The training graph for the shape of this batch."""
+        calls = self._training[tuple(tuple(batch[name].shape) for name in self._inputs)]
+        try:
+            return calls.run(tensors, batch, draws, edges)
+        except LocalError as error:
+            if len(self._training) == 1:
+                raise
+            # the trial has not run every graph, so a false claim in one must not cost the worker its pay
+            raise OrderAtFault(str(error)) from None
 
     def _buffers_of(self, state: State) -> dict[str, Tensor]:
         """Copies, because graphs write to their buffers."""

@@ -8,12 +8,18 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+import numpy as np
+from numpy.typing import NDArray
+
 from ...protocol.errors import LocalError
 from ...protocol.limits.data import STORED_MAX_BYTES
 from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import UNITS_COMPUTED
 from ...protocol.order import ProgramOrder, TrainOrder
 from ..data.examples import Bring, Examples, read_examples
+from ..data.plan import PLAN
+from ..data.scratch import in_pieces
+from ..limits import BATCH_COST_SPREAD_MAX
 from ..program.check import Pass, Program, read_program
 from ..program.peak import peak_bytes, training_peak_bytes
 from ..program.precision import program_in
@@ -42,6 +48,12 @@ class CheckedOrder:
     validation: Examples | None
     first_state: bytes | memoryview  # as `Layout.save` wrote it
 
+    @property
+    def batches_per_epoch(self) -> int:
+        """As the batch plan has them, or as many whole batches as the examples make."""
+        plan = self.train.plan
+        return len(self.train) // self.program.training.rows if plan is None else len(plan) // self.train.plan_epochs
+
 
 def state_bytes(program: Program, optimizer: str) -> int:
     """Size of one state, moments included."""
@@ -51,22 +63,34 @@ def state_bytes(program: Program, optimizer: str) -> int:
 def memory_bytes(checked: CheckedOrder) -> int:
     """The peak memory of the device that trains or judges it. Data stays on the disk, and is not counted."""
     program, document = checked.program, checked.program.document
-    activations = training_peak_bytes(document, program.training.graph)
+    activations = max(training_peak_bytes(document, one.graph) for one in program.passes)
     if checked.validation is not None:
         activations = max(activations, peak_bytes(document, program.evaluation.graph))
     states = STATES_IN_MEMORY * state_bytes(program, checked.order.optimizer)
     return checked.frozen.memory_bytes + states + GRADIENTS_IN_MEMORY * program.bytes_of("trained") + activations
 
 
-def steps_of(order: TrainOrder, program: Program, examples: int) -> int:
+def steps_of(order: TrainOrder, batches_per_epoch: int) -> int:
     """How many steps the whole training has."""
-    return order.epochs * (examples // (program.training.rows * order.accumulation))
+    return order.epochs * (batches_per_epoch // order.accumulation)
 
 
 def pass_mflop(one: Pass) -> float:
     """10^6 floating-point operations of a pass from a batch to its outputs, weighed by the time that they take."""
     small = sum(min(cost, LARGE_FLOP) for cost in one.costs)
     return (small + (one.operations - small) / LARGE_QUICKER) / MICRO + NODE_MFLOP / 3 * len(one.graph.nodes)
+
+
+def step_mflop(checked: CheckedOrder) -> NDArray[np.float64]:
+    """The forward passes of each step that is left to do. It reads the whole batch plan, which jurors do not have."""
+    order, plan = checked.order, checked.train.plan
+    costs = np.array([pass_mflop(one) for one in checked.program.passes])
+    if plan is None or len(costs) == 1:
+        return np.broadcast_to(costs[0] * order.accumulation, order.units)
+    per_epoch = min(order.steps, checked.batches_per_epoch // order.accumulation)
+    shapes = plan.columns[PLAN][:, 0].reshape(checked.train.plan_epochs, -1)[: order.epochs]
+    steps = (costs[epoch[: per_epoch * order.accumulation]].reshape(per_epoch, -1).sum(1) for epoch in shapes)
+    return np.resize(np.concatenate(list(steps)), order.steps)[order.first_step :]
 
 
 def work_mflop(checked: CheckedOrder) -> int:
@@ -76,7 +100,7 @@ def work_mflop(checked: CheckedOrder) -> int:
     """
     order, program = checked.order, checked.program
     steps = order.steps - order.first_step
-    batches = steps * order.accumulation * 3 * pass_mflop(program.training)
+    batches = 3 * float(step_mflop(checked).sum())
     beside = steps * (STEP_MFLOP + WEIGHT_FLOP * (program.bytes_of("trained") // 4) / MICRO)
     return max(1, round(batches + beside + held_out_batches(checked) * pass_mflop(program.evaluation)))
 
@@ -91,8 +115,9 @@ def held_out_batches(checked: CheckedOrder) -> int:
 
 def judged_bytes(checked: CheckedOrder) -> int:
     """What a juror fetches of the data at most: each example from another place."""
-    rows = UNITS_COMPUTED * checked.program.training.rows * checked.order.accumulation
-    return checked.frozen.fetched_bytes + checked.train.fetched_bytes(rows, 1)
+    batches, plan = UNITS_COMPUTED * checked.order.accumulation, checked.train.plan
+    data = checked.train.fetched_bytes(batches * max(one.rows for one in checked.program.passes), 1)
+    return checked.frozen.fetched_bytes + data + (0 if plan is None else plan.fetched_bytes(batches, 1))
 
 
 def check_blobs(order: ProgramOrder, blobs: Mapping[str, bytes | memoryview]) -> None:
@@ -118,10 +143,25 @@ def check_order(order: TrainOrder, blobs: Mapping[str, bytes | memoryview], brin
     held_out = None
     if order.validation is not None:
         held_out = read_examples(blobs[order.validation], document, program.evaluation.graph, part="validation")
-    steps = steps_of(order, program, len(train))
+    checked = CheckedOrder(
+        order, program, read_frozen(order, document, blobs), train, held_out, blobs[order.first_state]
+    )
+    steps = steps_of(order, checked.batches_per_epoch)
     if not steps:
         need = program.training.rows * order.accumulation
         raise LocalError(f"has {len(train)} examples, and a step takes {need}", field="data", fix="take fewer a step")
     if order.steps != steps:
         raise LocalError(f"is {order.steps}, and this dataset gives {steps}", field="steps", fix=f"set it to {steps}")
-    return CheckedOrder(order, program, read_frozen(order, document, blobs), train, held_out, blobs[order.first_state])
+    if bring is None and program.other_shapes:
+        _check_spread(checked)
+    return checked
+
+
+def _check_spread(checked: CheckedOrder) -> None:
+    assert checked.train.plan is not None, "read_examples demands it of several shapes"
+    shapes, passes = checked.train.plan.columns[PLAN][:, 0], checked.program.passes
+    costs = np.array([pass_mflop(one) for one in passes])
+    counts = np.sum([np.bincount(shapes[piece], minlength=len(passes)) for piece in in_pieces(shapes)], axis=0)
+    if (spread := costs[counts > 0].max() * len(shapes) / (costs * counts).sum()) > BATCH_COST_SPREAD_MAX:
+        message = f"has a batch that costs {spread:.0f} times the mean, and {BATCH_COST_SPREAD_MAX} times are allowed"
+        raise LocalError(message, field="data", fix="truncate the longest examples, or pad the others further")

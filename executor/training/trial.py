@@ -23,7 +23,7 @@ from ..device.description import CPU
 from ..judging.rule import can_be_judged, why_unverifiable
 from ..judging.shaking import REPETITIONS
 from ..steps.computation import Computation
-from ..steps.order import held_out_batches, judged_bytes, memory_bytes, work_mflop
+from ..steps.order import held_out_batches, judged_bytes, memory_bytes, step_mflop, work_mflop
 
 TIMED_RUNS = 2  # after the warm-up; one only if a second would take more than TIMING_SHARE of the time that is left
 TIMING_SHARE = 0.2
@@ -80,6 +80,11 @@ def try_training(compute: Computation, device: torch.device, deadline: float) ->
     try:
         step = yield from time_unit(lambda: first_leaf(compute), device, deadline)
         unit_s = step.device_s
+        if checked.program.other_shapes:  # steps differ: time the dearest one, which also needs the most memory
+            costs = step_mflop(checked)
+            dearest = order.first_step + int(costs.argmax())
+            timed = yield from time_unit(lambda: _leaf_after(compute, dearest), device, deadline)
+            unit_s = max(min(unit_s, timed.device_s), timed.device_s * float(costs.mean() / costs.max()))
         if compute.held_out:  # each step's share of the evaluations; repr, because a metric may be NaN
             batch = yield from time_unit(lambda: repr(compute.look(compute.first, 0)), device, deadline)
             unit_s += batch.device_s * held_out_batches(checked) / order.units
@@ -99,7 +104,10 @@ def try_training(compute: Computation, device: torch.device, deadline: float) ->
 
 def first_leaf(compute: Computation) -> bytes:
     """Do the first step and hash its state."""
-    step = compute.order.first_step
+    return _leaf_after(compute, compute.order.first_step)
+
+
+def _leaf_after(compute: Computation, step: int) -> bytes:
     return leaf_hash(compute.layout.hashes(compute.update(compute.first, compute.gradient(compute.first, step), step)))
 
 

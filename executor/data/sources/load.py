@@ -19,6 +19,7 @@ from ....protocol.errors import LocalError
 from ...limits import LOADED_MAX_BYTES
 from ..columns import Columns, join
 from ..dataset import MANIFEST, Dataset, write_dataset
+from ..notes import warn
 from ..scratch import folder
 from ..targets import pair
 from .arrays import bunch_columns, columns_of, digits
@@ -58,6 +59,7 @@ def load(source: Any, *, target: str | None = None, inputs: Sequence[str] | None
     Reading. Raises LocalError in the words of the source."""
     keep = [*inputs, *([target] if target else [])] if inputs is not None else None
     columns = _whole(pieces(source, Reading(keep, **choices)), source)
+    warn(columns.source, columns.notes)
     return columns if target is None else pair(columns, target, inputs)
 
 
