@@ -1,4 +1,4 @@
-"""What `cyxnode chain run` runs: the cluster, its genesis, a ticker of 400 ms slots, RPC and pub/sub servers."""
+"""What `cyxnode chain run` runs: the cluster, its genesis, a ticker of slots, RPC and pub/sub servers."""
 
 from __future__ import annotations
 
@@ -13,14 +13,16 @@ import trio
 
 from ..protocol.contract.accounts import Waits
 from ..protocol.errors import LocalError, first_error
-from ..protocol.limits.shared import SLOT_MS
 from ..protocol.units import base58
 from .cluster.cluster import LocalCluster
 from .cluster.group_commit import GroupCommit
 from .contracts.layout import LOCAL_PROGRAM_ID
 from .deployment.genesis import ensure_genesis
+from .endpoint.behavior import EndpointBehavior
+from .endpoint.endpoint import PublicEndpoint
+from .endpoint.subscriptions import LeveledSubscriptions
 from .runtime.addresses import LOCAL_MINT
-from .server.http import open_port_pair, serve_rpc
+from .server.http import open_port_pair, serve_http, serve_rpc
 from .server.methods import RpcMethods
 from .server.pubsub import serve_pubsub
 from .server.subscriptions import Subscriptions
@@ -38,13 +40,15 @@ async def serve_chain(
     *,
     bare: bool = False,
     waits: Waits | None = None,
+    behavior: EndpointBehavior | None = None,
+    seed: int = 0,
     task_status: TaskStatus[str] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Serve a local chain until cancelled; starts with the URL once nodes can register.
 
     `data_dir` None forgets everything at the end; port 0 picks a free one, and the next one serves websockets; a `bare`
-    chain has the mint but no program; `waits` as in `ensure_genesis`. LocalError names
-    `port`, `host` or `data dir` when it cannot be had.
+    chain has the mint but no program; `waits` as in `ensure_genesis`. With a `behavior` it is served as by a public
+    endpoint, whose faults follow from `seed`. LocalError names `port`, `host` or `data dir` when it cannot be had.
     """
     began = time.monotonic()
     path = data_dir / "chain" if data_dir is not None else None
@@ -55,8 +59,16 @@ async def serve_chain(
         commit = GroupCommit(cluster.store)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(commit.run)
-            pubsub = await nursery.start(serve_pubsub, Subscriptions(cluster), socket_listeners, commit.durable)
-            nursery.start_soon(serve_rpc, RpcMethods(cluster).call, listeners, pubsub.handler, commit.durable)
+            if behavior is None:
+                pubsub = await nursery.start(serve_pubsub, Subscriptions(cluster), socket_listeners, commit.durable)
+                nursery.start_soon(serve_rpc, RpcMethods(cluster).call, listeners, pubsub.handler, commit.durable)
+            else:
+                endpoint = PublicEndpoint(cluster, behavior, seed)
+                subscriptions = LeveledSubscriptions(endpoint)
+                pubsub = await nursery.start(
+                    serve_pubsub, subscriptions, socket_listeners, commit.durable, endpoint.outage
+                )
+                nursery.start_soon(serve_http, endpoint.post, listeners, pubsub.handler, commit.durable)
             nursery.start_soon(tick, cluster, _wall_unix_s)
             url = f"http://{f'[{host}]' if ':' in host else host}:{bound}"
             _log.info(
@@ -80,10 +92,10 @@ async def serve_chain(
 
 
 async def tick(cluster: LocalCluster, unix_s: Callable[[], int]) -> None:
-    """Advance one slot every SLOT_MS of trio's clock. Time lost in a pause is not caught up: slots are not owed."""
+    """Advance one slot every `cluster.slot_ms` of trio's clock. Time lost in a pause is not caught up."""
     due = trio.current_time()
     while True:
-        due = max(due + SLOT_MS / 1000, trio.current_time())
+        due = max(due + cluster.slot_ms / 1000, trio.current_time())
         await trio.sleep_until(due)
         cluster.advance(unix_s())
 

@@ -12,6 +12,7 @@ import trio
 from ...client.profile import identity, program_id
 from ...protocol.contract.accounts import Waits
 from ...protocol.units import MicroCyx, base58, format_cyx, parse_id
+from ..options.endpoint import endpoint_option
 from ..options.paying import paying_options, send_policy
 from ..options.serving import ready_options, run_until_stopped, say_ready
 from ..options.settings import CHAIN_PORT, chain_options, cyx_option, home_option, key_options, rpc_option
@@ -42,6 +43,8 @@ chain.add_command(deploy)
 @click.option("--in-memory", is_flag=True, help="Forget everything at the end.")
 @click.option("--quick", is_flag=True, help="A new chain whose days are minutes, to see every ending of a contract.")
 @click.option("--bare", is_flag=True, help="Leave the program out, for `cyxnode chain deploy`.")
+@endpoint_option
+@click.option("--seed", default=0, show_default=True, help="Seed of the faults that --endpoint adds.")
 @ready_options
 def run_chain(
     home: Path,
@@ -50,18 +53,32 @@ def run_chain(
     in_memory: bool,
     quick: bool,
     bare: bool,
+    endpoint: str | None,
+    seed: int,
     as_json: bool,
     until_stdin_closes: bool,
 ) -> None:
     """Serve a local chain: LiteSVM behind Solana's JSON-RPC, with the program, CYX and a faucet."""
     from ...ledger.contracts.layout import LOCAL_PROGRAM_ID
+    from ...ledger.endpoint.behavior import parse_behavior
     from ...ledger.local_chain import serve_chain
     from ...ledger.runtime.addresses import LOCAL_MINT
+
+    behavior = None if endpoint is None else parse_behavior(endpoint)
 
     async def serve() -> None:
         async with trio.open_nursery() as nursery:
             data_dir = None if in_memory else home
-            serving = partial(serve_chain, host, port, data_dir, bare=bare, waits=QUICK if quick else None)
+            serving = partial(
+                serve_chain,
+                host,
+                port,
+                data_dir,
+                bare=bare,
+                waits=QUICK if quick else None,
+                behavior=behavior,
+                seed=seed,
+            )
             url = await nursery.start(serving)
             program, mint = base58(LOCAL_PROGRAM_ID), base58(LOCAL_MINT)
             say_ready(

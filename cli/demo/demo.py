@@ -23,6 +23,7 @@ from ...client.local.network import balances, open_network
 from ...protocol.errors import LocalError
 from ...protocol.units import base58
 from ...scheduler.wire.supervision import plain_nursery
+from ..options.endpoint import endpoint_option
 from ..options.serving import interruptible
 from .ending import show_balances, show_checks, stay
 from .examples import example, example_order
@@ -46,8 +47,11 @@ NODES_MAX = 32
 )
 @click.option("--infer", is_flag=True, help="Train a tiny language model first, then ask it.")
 @click.option("--prompt", default=None, help="What --infer asks; the model knows examples/tiny_lm.txt.")
+@endpoint_option
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object on standard output.")
-def demo(nodes: int, keep: bool, order: Path | None, infer: bool, prompt: str | None, as_json: bool) -> int:
+def demo(
+    nodes: int, keep: bool, order: Path | None, infer: bool, prompt: str | None, endpoint: str | None, as_json: bool
+) -> int:
     """A whole network on this machine, and one paid job."""
     if prompt is not None and not infer:
         raise LocalError("is asked by --infer only", field="prompt", fix="add --infer")
@@ -57,7 +61,7 @@ def demo(nodes: int, keep: bool, order: Path | None, infer: bool, prompt: str | 
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
     home = Path(tempfile.mkdtemp(prefix="cyxnode-demo-"))
     try:
-        return trio.run(interruptible, partial(_demo, home, nodes, keep, job, as_json))
+        return trio.run(interruptible, partial(_demo, home, nodes, keep, job, endpoint, as_json))
     finally:
         _clear(home)
 
@@ -84,7 +88,7 @@ def _clear(home: Path) -> None:
             folder.rmdir()  # fails, as it should, where there are results
 
 
-async def _demo(home: Path, nodes: int, keep: bool, job: Path | InferTask, as_json: bool) -> int:
+async def _demo(home: Path, nodes: int, keep: bool, job: Path | InferTask, endpoint: str | None, as_json: bool) -> int:
     """`job` is a job file, or what a model is to be asked."""
     from rich.console import Console
 
@@ -107,7 +111,7 @@ async def _demo(home: Path, nodes: int, keep: bool, job: Path | InferTask, as_js
     async with AsyncExitStack() as stack:
         async with plain_nursery() as nursery:
             nursery.start_soon(capture)  # meanwhile: both take seconds
-            network = await stack.enter_async_context(open_network(home, nodes, say))
+            network = await stack.enter_async_context(open_network(home, nodes, say, endpoint))
         if not network.sandboxed:
             say(click.style("no sandbox", fg="yellow") + ": bubblewrap is missing or may not be used here")
         pair, folder = identity(home, "requester", None)

@@ -27,8 +27,8 @@ NODES_MIN, NODES_MAX = 4, 32  # one works, three judge
 class LocalNetwork:
     """See `local_network`. `start` and `stop` do the same as `with`, for notebooks."""
 
-    def __init__(self, nodes: int, say: Callable[[str], None]) -> None:
-        self._count, self._say = nodes, say
+    def __init__(self, nodes: int, say: Callable[[str], None], endpoint: str | None = None) -> None:
+        self._count, self._say, self._endpoint = nodes, say, endpoint
         self._network: Kept[Network] | None = None
 
     @property
@@ -78,7 +78,7 @@ class LocalNetwork:
             raise LocalError("is up already", field="network", fix="make another one")
         home = Path(tempfile.mkdtemp(prefix="cyxnode-"))
         try:
-            self._network = await keep(open_network(home, self._count, self._say))
+            self._network = await keep(open_network(home, self._count, self._say, self._endpoint))
         except BaseException:
             shutil.rmtree(home, ignore_errors=True)
             raise
@@ -99,8 +99,10 @@ class LocalNetwork:
             shutil.rmtree(network.value.home, ignore_errors=True)
 
 
-def local_network(nodes: int = 5) -> LocalNetwork:
+def local_network(nodes: int = 5, *, endpoint: str | None = None) -> LocalNetwork:
     """A whole network on this machine, with play money, for `with` and `async with`.
+
+    With `endpoint="public"` its chain behaves like a public RPC endpoint; see `cyxnode chain run --endpoint`.
 
     >>> with cyxnode.local_network() as network:
     ...     print(cyxnode.Client().balance())
@@ -110,7 +112,7 @@ def local_network(nodes: int = 5) -> LocalNetwork:
         raise LocalError(
             f"{nodes} nodes", field="nodes", fix=f"from {NODES_MIN} to {NODES_MAX}: one works, three judge"
         )
-    return LocalNetwork(nodes, _teller())
+    return LocalNetwork(nodes, _teller(), endpoint)
 
 
 def _teller() -> Callable[[str], None]:

@@ -30,11 +30,20 @@ class Network:
 
 
 @asynccontextmanager
-async def open_network(home: Path, nodes: int, say: Any) -> AsyncIterator[Network]:
-    """Chain, bootstrap node and `nodes` staked nodes as processes, while the context is open."""
+async def open_network(home: Path, nodes: int, say: Any, endpoint: str | None = None) -> AsyncIterator[Network]:
+    """Chain, bootstrap node and `nodes` staked nodes as processes, while the context is open.
+
+    `endpoint` makes the chain behave like a public RPC endpoint, as `cyxnode chain run --endpoint` does.
+    """
+    from ...ledger.endpoint.behavior import parse_behavior
+
+    behaving = []
+    if endpoint is not None:
+        parse_behavior(endpoint)
+        behaving = ["--endpoint", endpoint]
     async with AsyncExitStack() as stack:
         chain = await stack.enter_async_context(
-            open_child("chain", ["chain", "run", "--in-memory", "--port", "0", "--home", str(home)], home)
+            open_child("chain", ["chain", "run", "--in-memory", "--port", "0", "--home", str(home), *behaving], home)
         )
         rpc = chain.facts["url"]
         say(f"chain      {rpc}  (program {chain.facts['program']})")

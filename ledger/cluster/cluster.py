@@ -11,21 +11,24 @@ from __future__ import annotations
 
 import json
 from collections import OrderedDict, deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from hashlib import sha256
 from pathlib import Path
+from typing import Protocol
 
 from solders.account import Account
 from solders.clock import Clock
 from solders.hash import Hash
 from solders.keypair import Keypair
 from solders.litesvm import LiteSVM
+from solders.message import to_bytes_versioned
 from solders.pubkey import Pubkey
 from solders.transaction import VersionedTransaction
 from solders.transaction_metadata import FailedTransactionMetadata, SimulatedTransactionInfo
 
 from ...protocol.errors import LocalError
 from ...protocol.limits.shared import SLOT_HASHES_MAX
+from ..client.policy import Level
 from ..client.token import read_token_account
 from ..client.transaction import TransactionRefused, parse_transaction, transaction_addresses
 from ..limits import BLOCKHASHES_MAX, TRANSACTION_MAX_BYTES
@@ -33,9 +36,25 @@ from ..runtime.addresses import SYSTEM_PROGRAM, TOKEN_PROGRAM, local_keypair
 from .history import Balances, History, TokenBalance, TransactionRecord, record_of
 from .store import ClusterStore
 
+LOCAL_SLOT_MS = 400
 SLOTS_PER_EPOCH = 432_000
 FAUCET_LAMPORTS = 500_000_000 * 10**9
+VERSION_1_MAX_BYTES = 4096
 _RENT_EXEMPT_EPOCH = 2**64 - 1
+_ABSENT = Account(0, b"", SYSTEM_PROGRAM, False, 0)
+
+
+class ClusterObserver(Protocol):
+    """Follows every change of a cluster, synchronously."""
+
+    def before_transaction(self, writable: Sequence[Pubkey]) -> None:
+        """A transaction that may write these accounts is about to be executed."""
+
+    def after_transaction(self, record: TransactionRecord) -> None:
+        """A transaction has been executed."""
+
+    def after_slot(self) -> None:
+        """A new slot has begun."""
 
 
 class LocalCluster:
@@ -55,11 +74,14 @@ class LocalCluster:
         self._last_digest = bytes(32)
         self._broken = False
         self.slot = 0
+        self.slot_ms = LOCAL_SLOT_MS
+        """The slot time that it reports, and at which `tick` advances it."""
         self.unix_s = now_unix_s
         self.after_transaction: Callable[[TransactionRecord], None] = lambda record: None
         """Told of each executed transaction: for whoever audits the chain from within the process."""
         self.after_slot: Callable[[], None] = lambda: None
         """Told of each new slot."""
+        self.observers: list[ClusterObserver] = []
         self.faucet: Keypair = local_keypair("faucet")
         self.genesis_hash = self._begin() if self.store is None else self._load(self.store)
         self.advance(now_unix_s)
@@ -83,6 +105,8 @@ class LocalCluster:
         self.unix_s = max(self.unix_s, now_unix_s)
         self._svm.set_clock(Clock(self.slot, 0, self.epoch, self.epoch, self.unix_s))
         self._svm.set_slot_hashes(list(self._slot_hashes))
+        for observer in self.observers:
+            observer.after_slot()
         self.after_slot()
 
     @property
@@ -108,6 +132,15 @@ class LocalCluster:
     def latest_blockhash(self) -> tuple[bytes, int]:
         """The newest blockhash, and the last slot in which it is accepted."""
         return next(reversed(self._blockhashes)), self.slot + BLOCKHASHES_MAX - 1
+
+    def recent_blockhashes(self) -> dict[bytes, int]:
+        """The blockhashes that are accepted, oldest first, each with the slot in which it was the latest."""
+        first = self.slot - len(self._blockhashes) + 1
+        return {blockhash: slot for slot, blockhash in enumerate(self._blockhashes, first)}
+
+    def finality(self, slot: int) -> tuple[Level, int | None]:
+        """The commitment level of a slot, and its confirmations, None once it is finalized: here, at once."""
+        return "finalized", None
 
     def is_blockhash_valid(self, blockhash: bytes) -> bool:
         """Whether a transaction on `blockhash` could land now."""
@@ -139,10 +172,22 @@ class LocalCluster:
             transaction, _ = self._admit(raw, check_blockhash=check_blockhash)
         except TransactionRefused as refusal:
             return refusal
+        return self.simulate_on(transaction, {}, verify=verify)
+
+    def simulate_on(
+        self, transaction: VersionedTransaction, accounts: Mapping[bytes, Account | None], *, verify: bool = True
+    ) -> SimulatedTransactionInfo | TransactionRefused:
+        """Simulate with `accounts` in place of the cluster's own, programs excepted. The blockhash is not checked."""
+        own = {address: self.account(address) or _ABSENT for address in accounts}
+        own = {address: account for address, account in own.items() if not account.executable}
         self._svm.with_sigverify(verify)
         try:
+            for address in own:
+                self._svm.set_account(Pubkey.from_bytes(address), accounts[address] or _ABSENT)
             result = self._svm.simulate_transaction(transaction)
         finally:
+            for address, account in own.items():
+                self._svm.set_account(Pubkey.from_bytes(address), account)
             self._svm.with_sigverify(True)
         return _refusal(result) if isinstance(result, FailedTransactionMetadata) else result
 
@@ -160,15 +205,22 @@ class LocalCluster:
             if isinstance(simulated, FailedTransactionMetadata):
                 raise _refusal(simulated)
         addresses, writable = transaction_addresses(transaction, self.account)
+        for observer in self.observers:
+            observer.before_transaction(writable)
         before = self._balances(addresses)
         result = self._svm.send_transaction(transaction)
         after = self._balances(addresses)
         if isinstance(result, FailedTransactionMetadata) and before[0][0] == after[0][0]:
             raise _refusal(result)
-        seen.add(_message_digest(raw, transaction))
+        seen.add(_message_digest(transaction))
+        index = len(self._slot_signatures)
         self._slot_signatures.append(bytes(transaction.signatures[0]))
-        record = record_of(raw, transaction, result, addresses, before, after, slot=self.slot, unix_s=self.unix_s)
+        record = record_of(
+            raw, transaction, result, addresses, before, after, slot=self.slot, unix_s=self.unix_s, index=index
+        )
         self._keep(record, writable)
+        for observer in self.observers:
+            observer.after_transaction(record)
         self.after_transaction(record)
         return record.signature
 
@@ -192,6 +244,10 @@ class LocalCluster:
     def transactions_in(self, slot: int) -> list[TransactionRecord]:
         """Executed transactions of a slot, in their order, as far as the bounded history reaches."""
         return [record for record in self._history if record.slot == slot]
+
+    def count_transactions_since(self, slot: int) -> int:
+        """Executed transactions of `slot` and later ones, as far as the bounded history reaches."""
+        return sum(record.slot >= slot for record in self._history)
 
     @property
     def transaction_count(self) -> int:
@@ -233,15 +289,13 @@ class LocalCluster:
         return genesis
 
     def _admit(self, raw: bytes, *, check_blockhash: bool = True) -> tuple[VersionedTransaction, set[bytes]]:
-        if len(raw) > TRANSACTION_MAX_BYTES:
-            raise TransactionRefused(f"transaction has {len(raw)} bytes, more than {TRANSACTION_MAX_BYTES}", "")
-        transaction = parse_transaction(raw)
+        transaction = parse_submitted(raw)
         seen = self._blockhashes.get(bytes(transaction.message.recent_blockhash))
         if seen is None:
             if check_blockhash:
                 raise TransactionRefused("Blockhash not found", "BlockhashNotFound")
             seen = set()
-        if _message_digest(raw, transaction) in seen:
+        if _message_digest(transaction) in seen:
             raise TransactionRefused("This transaction has already been processed", "AlreadyProcessed")
         return transaction, seen
 
@@ -269,12 +323,20 @@ class LocalCluster:
             raise
 
 
+def parse_submitted(raw: bytes) -> VersionedTransaction:
+    """Decode a client's bytes. TransactionRefused unless they are one signed transaction within its version's size."""
+    size_max = VERSION_1_MAX_BYTES if raw[:1] == b"\x81" else TRANSACTION_MAX_BYTES
+    if len(raw) > size_max:
+        raise TransactionRefused(f"transaction has {len(raw)} bytes, more than {size_max}", "")
+    return parse_transaction(raw)
+
+
 def _blockhash(digest: bytes) -> bytes:
     return sha256(b"cyx/blockhash" + digest).digest()
 
 
-def _message_digest(raw: bytes, transaction: VersionedTransaction) -> bytes:
-    return sha256(raw[1 + 64 * len(transaction.signatures) :]).digest()
+def _message_digest(transaction: VersionedTransaction) -> bytes:
+    return sha256(to_bytes_versioned(transaction.message)).digest()
 
 
 def _refusal(result: FailedTransactionMetadata) -> TransactionRefused:

@@ -39,6 +39,7 @@ class TransactionRecord(msgspec.Struct, frozen=True, array_like=True):
     lamports_after: list[int]
     tokens_before: list[TokenBalance]
     tokens_after: list[TokenBalance]
+    index: int = 0  # among the transactions of its slot
 
 
 Balances = list[tuple[int, TokenBalance | None]]
@@ -55,6 +56,7 @@ def record_of(
     *,
     slot: int,
     unix_s: int,
+    index: int,
 ) -> TransactionRecord:
     """What became of a transaction."""
     failed = isinstance(result, FailedTransactionMetadata)
@@ -73,6 +75,7 @@ def record_of(
         lamports_after=[lamports for lamports, _ in after],
         tokens_before=[token for _, token in before if token],
         tokens_after=[token for _, token in after if token],
+        index=index,
     )
 
 

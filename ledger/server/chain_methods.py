@@ -7,6 +7,7 @@ from typing import Any
 
 from ...protocol.units import base58
 from ..cluster.cluster import FAUCET_LAMPORTS, SLOTS_PER_EPOCH, LocalCluster
+from ..cluster.state import ClusterState
 from ..limits import BLOCKS_PAGE_MAX
 from ..runtime.addresses import local_keypair
 from ..shapes.accounts import decimals_of
@@ -21,21 +22,22 @@ _DETAILS = ("full", "signatures", "none")
 class ChainMethods:
     """Handlers for `RpcMethods`, in `table`."""
 
-    def __init__(self, cluster: LocalCluster) -> None:
-        self._cluster = cluster
+    def __init__(self, cluster: LocalCluster, state: ClusterState) -> None:
+        self._cluster, self._state = cluster, state
         self._node = str(local_keypair("node").pubkey())
         self.table: dict[str, Callable[[Params], Any]] = {
             "getHealth": lambda _: "ok",
             "getVersion": lambda _: {"solana-core": CORE_VERSION, "feature-set": 0},
             "getIdentity": lambda _: {"identity": self._node},
             "getGenesisHash": lambda _: base58(cluster.genesis_hash),
-            "getSlot": lambda _: cluster.slot,
-            "getBlockHeight": lambda _: cluster.slot,
+            "getSlot": lambda _: state.slot,
+            "getBlockHeight": lambda _: state.slot,
             "getSlotLeader": lambda _: self._node,
             "getClusterNodes": self._cluster_nodes,
             "getVoteAccounts": lambda _: {"current": [], "delinquent": []},
             "getEpochInfo": self._epoch_info,
             "getEpochSchedule": self._epoch_schedule,
+            "getRecentPerformanceSamples": self._performance_samples,
             "getSupply": self._supply,
             "getTransactionCount": lambda _: cluster.transaction_count,
             "getBlock": self._block,
@@ -55,7 +57,7 @@ class ChainMethods:
         ]  # fmt: skip
 
     def _epoch_info(self, _: Params) -> Json:
-        slot = self._cluster.slot
+        slot = self._state.slot
         return {
             "absoluteSlot": slot, "blockHeight": slot, "epoch": self._cluster.epoch,
             "slotIndex": slot % SLOTS_PER_EPOCH, "slotsInEpoch": SLOTS_PER_EPOCH,
@@ -68,17 +70,27 @@ class ChainMethods:
             "firstNormalEpoch": 0, "firstNormalSlot": 0,
         }  # fmt: skip
 
+    def _performance_samples(self, params: Params) -> list[Json]:
+        """One sample of a minute at the nominal slot time, available from the first slot on."""
+        slots = round(60_000 / self._cluster.slot_ms)
+        count = self._cluster.count_transactions_since(self._state.slot - slots)
+        sample = {
+            "slot": self._state.slot, "numSlots": slots, "samplePeriodSecs": 60,
+            "numTransactions": count, "numNonVoteTransactions": count,
+        }  # fmt: skip
+        return [sample][: params.at(0, int, 1)]
+
     def _supply(self, params: Params) -> Json:
         """What the faucet holds does not circulate. Fees, which nobody earns here, are still counted."""
         params.options(0)
         faucet = self._cluster.faucet.pubkey()
-        account = self._cluster.account(bytes(faucet))
+        account = self._state.account(bytes(faucet))
         held = account.lamports if account else 0
         value = {
             "total": FAUCET_LAMPORTS, "circulating": FAUCET_LAMPORTS - held, "nonCirculating": held,
             "nonCirculatingAccounts": [str(faucet)],
         }  # fmt: skip
-        return {"context": {"slot": self._cluster.slot, "apiVersion": CORE_VERSION}, "value": value}
+        return {"context": {"slot": self._state.slot, "apiVersion": CORE_VERSION}, "value": value}
 
     def _block(self, params: Params) -> Json:
         slot, wish = params.natural(0), params.at(1, object, {})
@@ -86,7 +98,7 @@ class ChainMethods:
         encoding, details = transaction_encoding(options.get("encoding")), options.get("transactionDetails") or "full"
         if details not in _DETAILS:
             raise RpcFault(INVALID_PARAMS, f"Invalid params: transactionDetails is not one of {', '.join(_DETAILS)}")
-        if slot >= self._cluster.slot:
+        if slot >= self._state.slot:
             raise RpcFault(BLOCK_NOT_AVAILABLE, f"Block not available for slot {slot}")
         blockhash = self._cluster.blockhash_of(slot)
         if blockhash is None:
@@ -113,7 +125,7 @@ class ChainMethods:
 
     def _blocks(self, params: Params) -> list[int]:
         end = params.at(1, object, {})
-        last = self._cluster.slot - 1 if isinstance(end, dict) else params.natural(1)
+        last = self._state.slot - 1 if isinstance(end, dict) else params.natural(1)
         return self._slots(params.natural(0), last)
 
     def _blocks_with_limit(self, params: Params) -> list[int]:
@@ -122,5 +134,5 @@ class ChainMethods:
 
     def _slots(self, first: int, last: int) -> list[int]:
         """Slots that have a block, at most BLOCKS_PAGE_MAX: none is ever skipped."""
-        first, last = max(first, self._cluster.first_slot), min(last, self._cluster.slot - 1)
+        first, last = max(first, self._cluster.first_slot), min(last, self._state.slot - 1)
         return list(range(first, min(last + 1, first + BLOCKS_PAGE_MAX)))

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass, field
 from typing import Any
 
 import h11
@@ -40,6 +41,18 @@ Call = Callable[[str, Any], Any]
 Listening = tuple[Sequence[trio.SocketListener], int]  # listeners and the port that they are bound to
 Upgrade = Callable[[trio.abc.Stream], Awaitable[None]]
 Durable = Callable[[], Awaitable[None]]  # returns once all that was accepted is on disk
+
+
+@dataclass(frozen=True, slots=True)
+class HttpReply:
+    """The reply to one request. The body is JSON unless `headers` name another content type."""
+
+    status: int
+    body: bytes
+    headers: dict[str, str] = field(default_factory=dict)
+
+
+Post = Callable[[str, bytes], Awaitable[HttpReply]]  # takes the client's IP address and the request's body
 
 
 class _Upgraded(Exception):
@@ -137,6 +150,17 @@ async def serve_rpc(
     upgrade: Upgrade | None = None,
     durable: Durable = trio.lowlevel.checkpoint,
 ) -> None:
+    """`serve_http` for a server that answers every request at once with `call`."""
+
+    async def post(address: str, body: bytes) -> HttpReply:
+        return HttpReply(200, answer(call, body))
+
+    await serve_http(post, listeners, upgrade, durable)
+
+
+async def serve_http(
+    post: Post, listeners: Sequence[trio.SocketListener], upgrade: Upgrade | None, durable: Durable
+) -> None:
     """Serve connections until cancelled; closes the listeners.
 
     `upgrade` takes connections that become websockets; `durable` is awaited before an answer is sent.
@@ -151,7 +175,7 @@ async def serve_rpc(
                 _log.warning("chain.too_many_connections", limit=RPC_CONNECTIONS_MAX)
                 return
             try:
-                await _Connection(stream, call, upgrade, durable).run()
+                await _Connection(stream, post, upgrade, durable).run()
             except Exception:
                 _log.exception("chain.connection_failed")  # our bug, not to be paid for by other connections
             finally:
@@ -168,8 +192,8 @@ def _require_loopback(host: str) -> None:
 class _Connection:
     """One HTTP/1.1 connection, kept alive."""
 
-    def __init__(self, stream: trio.SocketStream, call: Call, upgrade: Upgrade | None, durable: Durable) -> None:
-        self._stream, self._call, self._upgrade, self._durable = stream, call, upgrade, durable
+    def __init__(self, stream: trio.SocketStream, post: Post, upgrade: Upgrade | None, durable: Durable) -> None:
+        self._stream, self._post, self._upgrade, self._durable = stream, post, upgrade, durable
         self._origin = ""
         self._http = h11.Connection(h11.SERVER, max_incomplete_event_size=RPC_HEADERS_MAX_BYTES)
 
@@ -181,9 +205,9 @@ class _Connection:
                     body = await self._request()
                     if body is None:
                         return
-                    reply = answer(self._call, body) if body else b""
+                    reply = await self._post(self._address(), body) if body else HttpReply(204, b"")
                     await self._durable()
-                    await self._respond(200 if reply else 204, reply, "application/json")
+                    await self._respond(reply if reply.body else HttpReply(204, b""))
                 if self._http.our_state is h11.MUST_CLOSE:
                     return
                 self._http.start_next_cycle()
@@ -196,6 +220,12 @@ class _Connection:
             await self._refuse(error.error_status_hint, "bad request")
         except (trio.BrokenResourceError, trio.TooSlowError, h11.LocalProtocolError):
             return  # gone, silent, or asking for what this server cannot say, like a tunnel
+
+    def _address(self) -> str:
+        try:
+            return str(self._stream.socket.getpeername()[0])
+        except OSError as error:
+            raise trio.BrokenResourceError from error
 
     async def _event(self) -> Any:
         while True:
@@ -241,14 +271,15 @@ class _Connection:
             return
         with trio.move_on_after(1):
             try:
-                await self._respond(status, text.encode(), "text/plain", close=True)
+                await self._respond(HttpReply(status, text.encode(), {"content-type": "text/plain"}), close=True)
             except (trio.BrokenResourceError, h11.LocalProtocolError):
                 return  # gone, or a HEAD, whose answer has no body
 
-    async def _respond(self, status: int, body: bytes, kind: str, *, close: bool = False) -> None:
+    async def _respond(self, reply: HttpReply, *, close: bool = False) -> None:
+        status, body = reply.status, reply.body
         headers: list[tuple[str, str]] = [("content-length", str(len(body)))] if status != 204 else []
         if body:
-            headers.append(("content-type", kind))
+            headers += {"content-type": "application/json", **reply.headers}.items()
         if self._origin:
             headers += [("access-control-allow-origin", self._origin), ("vary", "Origin"), *_CORS]
         if close:

@@ -1,6 +1,7 @@
 """The methods of the local chain's JSON-RPC: those that solana-py, wallets and our own client call.
 
-The chain is final at once, so every commitment level is honoured. Not served: votes, stakes, leader schedules.
+The plain chain is final at once; `ledger.endpoint` answers from older slots instead. Not served: votes, stakes,
+leader schedules.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from ...protocol.units import base58
 from ..client.transaction import TransactionRefused
 from ..cluster.cluster import LocalCluster
 from ..cluster.faucet import airdrop, fund_purse, give_tokens
+from ..cluster.state import ClusterState
 from ..contracts.layout import LOCAL_PROGRAM_ID
 from ..limits import SIGNATURE_STATUSES_MAX, SIGNATURES_PAGE_MAX
 from ..runtime.addresses import LOCAL_MINT
@@ -40,14 +42,23 @@ LAMPORTS_PER_SIGNATURE = 5000
 
 
 class RpcMethods:
-    """Answers calls from a cluster. `call` raises RpcFault for what the client has to hear."""
+    """Answers calls from a cluster. `call` raises RpcFault for what the client has to hear.
 
-    def __init__(self, cluster: LocalCluster) -> None:
-        self._cluster = cluster
+    Reads go to `state`, and `submit(raw, preflight)` takes transactions. Both default to the cluster itself.
+    """
+
+    def __init__(
+        self,
+        cluster: LocalCluster,
+        state: ClusterState | None = None,
+        submit: Callable[[bytes, bool], str] | None = None,
+    ) -> None:
+        self._cluster, self._state = cluster, state or cluster
+        self._submit = submit or (lambda raw, preflight: cluster.send(raw, preflight=preflight))
         self._decimals = decimals_of(cluster)
-        tokens = TokenMethods(cluster)
+        tokens = TokenMethods(self._state)
         self._methods: dict[str, Callable[[Params], Any]] = {
-            **ChainMethods(cluster).table,
+            **ChainMethods(cluster, self._state).table,
             "getLatestBlockhash": self._latest_blockhash,
             "isBlockhashValid": self._is_blockhash_valid,
             "getBalance": self._balance,
@@ -60,7 +71,7 @@ class RpcMethods:
             "getTokenSupply": tokens.supply,
             "getMinimumBalanceForRentExemption": lambda params: cluster.rent(min(params.natural(0), 2**32)),
             "getFeeForMessage": self._fee_for_message,
-            "getRecentPrioritizationFees": lambda _: [{"slot": cluster.slot, "prioritizationFee": 0}],
+            "getRecentPrioritizationFees": lambda _: [{"slot": self._state.slot, "prioritizationFee": 0}],
             "simulateTransaction": self._simulate,
             "sendTransaction": self._send,
             "getSignatureStatuses": self._signature_statuses,
@@ -77,8 +88,12 @@ class RpcMethods:
         handler = self._methods.get(method)
         if handler is None:
             raise RpcFault(METHOD_NOT_FOUND, f"Method not found: {method[:64]}. {self._hint(method[:64])}")
-        require_context(params, self._cluster.slot)
+        require_context(params, self._state.slot)
         return handler(Params(params))
+
+    def serves(self, method: str) -> bool:
+        """Whether `method` is one of those that it answers."""
+        return method in self._methods
 
     def _hint(self, method: str) -> str:
         if method.endswith(("Subscribe", "Unsubscribe")):
@@ -87,26 +102,26 @@ class RpcMethods:
         return f"Did you mean {near[0]}?" if near else f"Served: {', '.join(sorted(self._methods))}"
 
     def _with_context(self, value: Any) -> Json:
-        return {"context": {"slot": self._cluster.slot, "apiVersion": CORE_VERSION}, "value": value}
+        return {"context": {"slot": self._state.slot, "apiVersion": CORE_VERSION}, "value": value}
 
     def _latest_blockhash(self, _: Params) -> Json:
-        blockhash, last = self._cluster.latest_blockhash()
+        blockhash, last = self._state.latest_blockhash()
         return self._with_context({"blockhash": base58(blockhash), "lastValidBlockHeight": last})
 
     def _is_blockhash_valid(self, params: Params) -> Json:
-        return self._with_context(self._cluster.is_blockhash_valid(params.address(0)))
+        return self._with_context(self._state.is_blockhash_valid(params.address(0)))
 
     def _balance(self, params: Params) -> Json:
-        account = self._cluster.account(params.address(0))
+        account = self._state.account(params.address(0))
         return self._with_context(account.lamports if account else 0)
 
     def _account_info(self, params: Params) -> Json:
         form = AccountFormat.of(params.options(1))
-        return self._with_context(form.write(self._cluster.account(params.address(0)), self._decimals))
+        return self._with_context(form.write(self._state.account(params.address(0)), self._decimals))
 
     def _multiple_accounts(self, params: Params) -> Json:
         form = AccountFormat.of(params.options(1))
-        accounts = (self._cluster.account(address) for address in params.addresses(0))
+        accounts = (self._state.account(address) for address in params.addresses(0))
         return self._with_context([form.write(account, self._decimals) for account in accounts])
 
     def _fee_for_message(self, params: Params) -> Json:
@@ -115,11 +130,11 @@ class RpcMethods:
             message = from_bytes_versioned(raw)
         except ValueError as error:
             raise RpcFault(INVALID_PARAMS, f"invalid message: {error}") from error
-        if not self._cluster.is_blockhash_valid(bytes(message.recent_blockhash)):
+        if not self._state.is_blockhash_valid(bytes(message.recent_blockhash)):
             return self._with_context(None)
         signatures = message.header.num_required_signatures
         unsigned = VersionedTransaction.populate(message, [Signature.default()] * signatures)
-        result = self._cluster.simulate(bytes(unsigned), verify=False)
+        result = self._state.simulate(bytes(unsigned), verify=False)
         if isinstance(result, TransactionRefused):
             return self._with_context(LAMPORTS_PER_SIGNATURE * signatures)
         return self._with_context(result.meta().fee())
@@ -128,8 +143,8 @@ class RpcMethods:
         options = params.options(1)
         raw = params.transaction(0, options.get("encoding"))
         replace = bool(options.get("replaceRecentBlockhash"))
-        result = self._cluster.simulate(raw, verify=bool(options.get("sigVerify")), check_blockhash=not replace)
-        blockhash, last = self._cluster.latest_blockhash()
+        result = self._state.simulate(raw, verify=bool(options.get("sigVerify")), check_blockhash=not replace)
+        blockhash, last = self._state.latest_blockhash()
         replacement = {"blockhash": base58(blockhash), "lastValidBlockHeight": last} if replace else None
         if isinstance(result, TransactionRefused):
             _malformed(result)
@@ -152,7 +167,7 @@ class RpcMethods:
         options = params.options(1)
         raw = params.transaction(0, options.get("encoding"))
         try:
-            return self._cluster.send(raw, preflight=not options.get("skipPreflight"))
+            return self._submit(raw, not options.get("skipPreflight"))
         except TransactionRefused as refusal:
             _malformed(refusal)
             data = _simulation(refusal.error, list(refusal.logs), refusal.units, None)
@@ -160,8 +175,9 @@ class RpcMethods:
 
     def _signature_statuses(self, params: Params) -> Json:
         names = params.texts(0, SIGNATURE_STATUSES_MAX)
-        records = [self._cluster.transaction(name) if isinstance(name, str) else None for name in names]
-        return self._with_context([status_json(record) if record else None for record in records])
+        records = [self._state.transaction(name) if isinstance(name, str) else None for name in names]
+        statuses = [status_json(record, *self._state.finality(record.slot)) if record else None for record in records]
+        return self._with_context(statuses)
 
     def _signatures_for_address(self, params: Params) -> list[Json]:
         options = params.options(1)
@@ -171,13 +187,14 @@ class RpcMethods:
             raise RpcFault(INVALID_PARAMS, f"Invalid limit; max {SIGNATURES_PAGE_MAX}")
         if not isinstance(before, str | None):
             raise RpcFault(INVALID_PARAMS, "Invalid param: before is not a signature")
-        records = self._cluster.transactions_of(params.address(0), before=before)
+        records = self._state.transactions_of(params.address(0), before=before)
         names = [record.signature for record in records]
         last = names.index(until) if until in names else len(names)
         return [
             {
                 "signature": record.signature, "slot": record.slot, "blockTime": record.unix_s, "memo": None,
-                "err": status_json(record)["err"], "confirmationStatus": "finalized",
+                "err": status_json(record)["err"], "confirmationStatus": self._state.finality(record.slot)[0],
+                "transactionIndex": record.index,
             }
             for record in records[:last][:limit]
         ]  # fmt: skip
@@ -186,16 +203,16 @@ class RpcMethods:
         wish = params.at(1, object, {})
         options: dict[str, Any] = wish if isinstance(wish, dict) else {"encoding": wish}
         encoding, newest = transaction_encoding(options.get("encoding")), options.get("maxSupportedTransactionVersion")
-        record = self._cluster.transaction(params.at(0, str))
+        record = self._state.transaction(params.at(0, str))
         return landed_json(record, encoding, self._decimals, newest_version=newest) if record else None
 
     def _info(self, _: Params) -> Json:
-        mint = self._cluster.account(LOCAL_MINT)
+        mint = self._state.account(LOCAL_MINT)
         supply = int.from_bytes(bytes(mint.data)[36:44], "little") if mint else 0
         return {
             "program": base58(LOCAL_PROGRAM_ID), "mint": base58(LOCAL_MINT),
             "genesis": base58(self._cluster.genesis_hash),
-            "faucet": str(self._cluster.faucet.pubkey()), "slot": self._cluster.slot,
+            "faucet": str(self._cluster.faucet.pubkey()), "slot": self._state.slot,
             "unixTimestamp": self._cluster.unix_s, "supply": token_amount(supply),
         }  # fmt: skip
 

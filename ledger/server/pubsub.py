@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import http
 import logging
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING
 
 import structlog
@@ -28,27 +28,29 @@ from ..limits import (
 )
 from .http import Durable, answer
 from .outbox import Outbox
-from .subscriptions import Subscriber, Subscriptions
+from .subscriptions import Subscriber, SubscriptionRegistry
 
 if TYPE_CHECKING:
     from trio_typing import TaskStatus
 
 _log = structlog.get_logger()
 _POLICY_VIOLATION = 1008
+_SERVICE_RESTART = 1012
 _REQUESTS_QUEUED = 16
 _TOO_SLOW = f"too slow: more than {OUTBOX_MESSAGES_MAX} messages were waiting"
 
 
 async def serve_pubsub(
-    subscriptions: Subscriptions,
+    subscriptions: SubscriptionRegistry,
     listeners: Sequence[trio.SocketListener],
     durable: Durable = trio.lowlevel.checkpoint,
+    outage: Callable[[], Awaitable[None]] = trio.sleep_forever,
     *,
     task_status: TaskStatus[Server] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Serve websockets until cancelled; starts with the server, whose `handler` takes streams of other ports too.
 
-    `durable` is awaited before anything is told.
+    `durable` is awaited before anything is told. A connection is closed when its call of `outage` returns.
     """
     sockets = trio.CapacityLimiter(SOCKETS_MAX)
 
@@ -60,7 +62,10 @@ async def serve_pubsub(
             await socket.aclose(_POLICY_VIOLATION, f"more than {SOCKETS_MAX} websockets")
             return
         try:
-            await _converse(socket, subscriptions, durable)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(_close_at, outage, socket)
+                await _converse(socket, subscriptions, durable)
+                nursery.cancel_scope.cancel()
         finally:
             sockets.release_on_behalf_of(socket)
 
@@ -79,12 +84,17 @@ async def serve_pubsub(
     )
 
 
+async def _close_at(outage: Callable[[], Awaitable[None]], socket: ServerConnection) -> None:
+    await outage()
+    await socket.aclose(_SERVICE_RESTART, "the node restarts")
+
+
 def _refuse_strangers(socket: ServerConnection, request: Request) -> Response | None:
     reason = why_not(request.headers.get("Host", ""), request.headers.get("Origin", ""))
     return socket.respond(http.HTTPStatus.FORBIDDEN, f"{reason}\n") if reason else None
 
 
-async def _converse(socket: ServerConnection, subscriptions: Subscriptions, durable: Durable) -> None:
+async def _converse(socket: ServerConnection, subscriptions: SubscriptionRegistry, durable: Durable) -> None:
     outbox = Outbox()
     subscriber = Subscriber(subscriptions, outbox.put)
     try:

@@ -1,18 +1,18 @@
 """Who subscribed to what on the local chain, and what a subscriber is told (shapes as agave's pub/sub gives them).
 
 The cluster tells of each transaction and each slot; a notification is written once per subscription and handed to its
-subscriber's `deliver`, which must not wait. The chain is final at once, so there is one notification per change, at
-whatever commitment. A signature is told of once, and its subscription ends with that; one that had landed before it was
+subscriber's `deliver`, which must not wait. The plain chain is final at once, so there is one notification per change,
+at any commitment. A signature is told of once, and its subscription ends with that; one that had landed before it was
 subscribed to is told of when a whole slot has passed, and the client surely knows the number of its subscription.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from itertools import count
-from typing import Any
+from typing import Any, Protocol
 
 import msgspec
 from solders.account import Account
@@ -20,8 +20,8 @@ from solders.pubkey import Pubkey
 from solders.transaction import VersionedTransaction
 
 from ..client.transaction import transaction_addresses
-from ..cluster.cluster import LocalCluster
 from ..cluster.history import TransactionRecord
+from ..cluster.state import ClusterState
 from ..limits import SUBSCRIPTIONS_PER_SOCKET_MAX
 from ..runtime.addresses import CLOCK_SYSVAR, SLOT_HASHES_SYSVAR, SYSTEM_PROGRAM
 from ..shapes.accounts import AccountFormat, Filters, decimals_of
@@ -55,12 +55,25 @@ class Subscription:
         self.deliver(msgspec.json.encode(notification))
 
 
+class SubscriptionRegistry(Protocol):
+    """What a connection needs of `Subscriptions`, where the methods are documented."""
+
+    @property
+    def cluster(self) -> ClusterState: ...
+
+    def add(
+        self, topic: Topic, deliver: Callable[[bytes], None], options: dict[str, Any], *, tell_received: bool = False
+    ) -> Subscription: ...
+
+    def remove(self, subscription: Subscription) -> None: ...
+
+
 class Subscriptions:
     """All subscriptions of all subscribers, by topic. Hooks itself into `cluster`."""
 
-    def __init__(self, cluster: LocalCluster) -> None:
+    def __init__(self, cluster: ClusterState, numbers: Iterator[int] | None = None) -> None:
         self.cluster = cluster
-        self._numbers = count(1)
+        self._numbers = numbers or count(1)
         self._topics: dict[Topic, dict[int, Subscription]] = {}
         self._late: list[tuple[int, Subscription, TransactionRecord]] = []  # with the slot that has to be over
         self._decimals = decimals_of(cluster)
@@ -148,12 +161,17 @@ class Subscriptions:
             if not subscription.ended:
                 self._tell_outcome(subscription, record)
         for subscription in self._of("slot", b""):
-            subscription.notify({"slot": slot, "parent": slot - 1, "root": slot - 1})
+            subscription.notify({"slot": slot, "parent": slot - 1, "root": self._root()})
         for subscription in self._of("root", b""):
-            subscription.notify(slot - 1)
+            subscription.notify(self._root())
         for sysvar in (CLOCK_SYSVAR, SLOT_HASHES_SYSVAR):
             if ("account", bytes(sysvar)) in self._topics:
                 self._tell_account(sysvar)
+
+    def _root(self) -> int:
+        """The newest finished slot that is finalized."""
+        slots = range(self.cluster.slot - 1, 0, -1)
+        return next((slot for slot in slots if self.cluster.finality(slot)[0] == "finalized"), 0)
 
     def _of(self, kind: str, key: bytes | str) -> list[Subscription]:
         return list(self._topics.get((kind, key), {}).values())
@@ -166,7 +184,7 @@ class Subscriptions:
 class Subscriber:
     """One connection: its subscriptions, and the methods that it may call. RpcFault is what it has to hear."""
 
-    subscriptions: Subscriptions
+    subscriptions: SubscriptionRegistry
     deliver: Callable[[bytes], None]
     _own: dict[int, Subscription] = field(default_factory=dict)
 

@@ -9,7 +9,7 @@ from solders.account import Account
 from solders.pubkey import Pubkey
 
 from ..client.token import TokenAccount, read_mint, read_token_account
-from ..cluster.cluster import LocalCluster
+from ..cluster.state import ClusterState
 from ..limits import LARGEST_ACCOUNTS_MAX
 from ..runtime.addresses import TOKEN_PROGRAM
 from ..shapes.accounts import AccountFormat, Filters, decimals_of
@@ -20,7 +20,7 @@ from ..shapes.values import Json, token_amount
 class TokenMethods:
     """Handlers for `RpcMethods`."""
 
-    def __init__(self, cluster: LocalCluster) -> None:
+    def __init__(self, cluster: ClusterState) -> None:
         self._cluster = cluster
         self._decimals = decimals_of(cluster)
 

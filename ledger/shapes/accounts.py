@@ -13,7 +13,7 @@ from typing import Any
 from solders.account import Account
 
 from ..client.token import read_mint, read_token_account
-from ..cluster.cluster import LocalCluster
+from ..cluster.state import ClusterState
 from ..limits import ACCOUNT_FILTERS_MAX
 from ..runtime.addresses import TOKEN_PROGRAM
 from .params import INVALID_PARAMS, RpcFault, base58_bytes
@@ -83,7 +83,7 @@ class Filters:
         )
 
 
-def decimals_of(cluster: LocalCluster) -> Decimals:
+def decimals_of(cluster: ClusterState) -> Decimals:
     """Reads decimals from the mints of `cluster`."""
 
     def look_up(mint: bytes) -> int:

@@ -11,13 +11,16 @@ from solders.signature import Signature
 
 from ...protocol.errors import CyxError, LocalError
 from ...protocol.units import parse_id
+from ..client.policy import LEVELS, Level
 from ..limits import RPC_ACCOUNTS_MAX, TRANSACTION_MAX_BYTES
 
 PARSE_ERROR, INVALID_REQUEST, METHOD_NOT_FOUND, INVALID_PARAMS = -32700, -32600, -32601, -32602
 INTERNAL_ERROR, PREFLIGHT_FAILURE, MIN_CONTEXT_SLOT = -32603, -32002, -32016
 BLOCK_CLEANED_UP, BLOCK_NOT_AVAILABLE, VERSION_UNSUPPORTED = -32001, -32004, -32015
+KEY_EXCLUDED, HISTORY_UNAVAILABLE = -32010, -32011
 COMMITMENTS = ("processed", "confirmed", "finalized")
 _BASE58_TEXT_MAX_CHARS = 2 * TRANSACTION_MAX_BYTES
+_BASE64_TEXT_MAX_CHARS = 5464  # a version 1 transaction of 4096 bytes
 
 
 class RpcFault(CyxError):
@@ -29,7 +32,7 @@ class RpcFault(CyxError):
 
 
 def require_context(params: Any, slot: int) -> None:
-    """Check `commitment` and `minContextSlot` wherever they are given: the chain is final at once and honours any."""
+    """Check `commitment` and `minContextSlot` wherever they are given, against the slot that answers."""
     for options in params if isinstance(params, list) else ():
         if not isinstance(options, dict):
             continue
@@ -45,6 +48,13 @@ def require_context(params: Any, slot: int) -> None:
             raise RpcFault(INVALID_PARAMS, "Invalid params: minContextSlot must be an unsigned integer")
         if least > slot:
             raise RpcFault(MIN_CONTEXT_SLOT, "Minimum context slot has not been reached", {"contextSlot": slot})
+
+
+def commitment_of(method: str, params: Any) -> Level:
+    """The commitment level that a call asks for: `finalized` unless it names another, as on Solana."""
+    name = "preflightCommitment" if method == "sendTransaction" else "commitment"
+    asked = [options.get(name) for options in (params if isinstance(params, list) else ()) if isinstance(options, dict)]
+    return next((level for level in LEVELS if level in asked), "finalized")
 
 
 class Params:
@@ -107,7 +117,7 @@ class Params:
         text: str = self.at(index, str)
         if encoding not in (None, "base58", "base64"):
             raise RpcFault(INVALID_PARAMS, f"unsupported encoding: {encoding}. Supported encodings: base58, base64")
-        if len(text) > _BASE58_TEXT_MAX_CHARS:
+        if len(text) > (_BASE64_TEXT_MAX_CHARS if encoding == "base64" else _BASE58_TEXT_MAX_CHARS):
             raise RpcFault(INVALID_PARAMS, f"{encoding} encoded transaction too large: {len(text)} characters")
         if encoding == "base64":
             try:

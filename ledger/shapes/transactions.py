@@ -11,7 +11,7 @@ from base64 import b64encode
 from typing import Any
 
 from solders.instruction import CompiledInstruction
-from solders.message import Message, MessageV0
+from solders.message import Message, MessageV0, MessageV1
 from solders.transaction import VersionedTransaction
 
 from ...protocol.units import base58
@@ -33,15 +33,15 @@ def transaction_encoding(wish: Any) -> str:
 
 
 def transaction_json(record: TransactionRecord, encoding: str, decimals: Decimals, *, newest_version: Any) -> Json:
-    """Transaction, meta and version. RpcFault: it is of version 0 and `newest_version` is not a number."""
+    """Transaction, meta and version. RpcFault: its version is newer than `newest_version`."""
     transaction = VersionedTransaction.from_bytes(record.raw)
     message = transaction.message
-    assert isinstance(message, Message | MessageV0), "the cluster accepts no other"
-    if not isinstance(message, Message) and not isinstance(newest_version, int):
+    version = 1 if isinstance(message, MessageV1) else 0
+    if not isinstance(message, Message) and not (isinstance(newest_version, int) and newest_version >= version):
         raise RpcFault(
             VERSION_UNSUPPORTED,
-            "Transaction version (0) is not supported by the requesting client. Please try the request again with the"
-            ' following configuration parameter: "maxSupportedTransactionVersion": 0',
+            f"Transaction version ({version}) is not supported by the requesting client. Please try the request again"
+            f' with the following configuration parameter: "maxSupportedTransactionVersion": {version}',
         )
     written: Any
     if encoding == "base64":
@@ -51,17 +51,17 @@ def transaction_json(record: TransactionRecord, encoding: str, decimals: Decimal
     else:
         parsed = _parsed(record, message) if encoding == "jsonParsed" else _message(message)
         written = {"signatures": [str(signature) for signature in transaction.signatures], "message": parsed}
-    version = "legacy" if isinstance(message, Message) else 0
-    return {"transaction": written, "meta": _meta(record, message, decimals), "version": version}
+    named = "legacy" if isinstance(message, Message) else version
+    return {"transaction": written, "meta": _meta(record, message, decimals), "version": named}
 
 
 def landed_json(record: TransactionRecord, encoding: str, decimals: Decimals, *, newest_version: Any) -> Json:
     """The answer of getTransaction: the same with slot and time."""
     written = transaction_json(record, encoding, decimals, newest_version=newest_version)
-    return {"slot": record.slot, "blockTime": record.unix_s, **written}
+    return {"slot": record.slot, "blockTime": record.unix_s, "transactionIndex": record.index, **written}
 
 
-def _meta(record: TransactionRecord, message: Message | MessageV0, decimals: Decimals) -> Json:
+def _meta(record: TransactionRecord, message: Message | MessageV0 | MessageV1, decimals: Decimals) -> Json:
     error = json.loads(record.error) if record.error else None
     static, writable = len(message.account_keys), _loaded_writable(message)
     loaded = [base58(address) for address in record.addresses[static:]]
@@ -81,12 +81,12 @@ def _meta(record: TransactionRecord, message: Message | MessageV0, decimals: Dec
     }
 
 
-def _loaded_writable(message: Message | MessageV0) -> int:
+def _loaded_writable(message: Message | MessageV0 | MessageV1) -> int:
     lookups = message.address_table_lookups if isinstance(message, MessageV0) else []
     return sum(len(bytes(lookup.writable_indexes)) for lookup in lookups)
 
 
-def _message(message: Message | MessageV0) -> Json:
+def _message(message: Message | MessageV0 | MessageV1) -> Json:
     header = message.header
     written: Json = {
         "header": {
@@ -101,7 +101,7 @@ def _message(message: Message | MessageV0) -> Json:
     return {**written, **_lookups(message)}
 
 
-def _lookups(message: Message | MessageV0) -> Json:
+def _lookups(message: Message | MessageV0 | MessageV1) -> Json:
     if not isinstance(message, MessageV0):
         return {}
     return {
@@ -125,7 +125,7 @@ def _instruction(instruction: CompiledInstruction) -> Json:
     }
 
 
-def _parsed(record: TransactionRecord, message: Message | MessageV0) -> Json:
+def _parsed(record: TransactionRecord, message: Message | MessageV0 | MessageV1) -> Json:
     header, static = message.header, len(message.account_keys)
     signers, loaded_writable = header.num_required_signatures, _loaded_writable(message)
     names = [base58(address) for address in record.addresses]

@@ -98,10 +98,11 @@ def _optional_key(raw: bytes, at: int) -> str | None:
     return base58(raw[at + 4 : at + 36]) if raw[at] else None
 
 
-def status_json(record: TransactionRecord) -> Json:
-    """One entry of getSignatureStatuses; the local chain is final at once."""
+def status_json(record: TransactionRecord, level: str = "finalized", confirmations: int | None = None) -> Json:
+    """One entry of getSignatureStatuses."""
     error = json.loads(record.error) if record.error else None
     status = {"Err": error} if error else {"Ok": None}
     return {
-        "slot": record.slot, "confirmations": None, "err": error, "status": status, "confirmationStatus": "finalized",
+        "slot": record.slot, "confirmations": confirmations, "err": error, "status": status,
+        "confirmationStatus": level,
     }  # fmt: skip

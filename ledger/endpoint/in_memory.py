@@ -1,0 +1,20 @@
+"""A client's connection to a `PublicEndpoint` in the same process: real JSON-RPC without a socket, in virtual time."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from ..server.http import HttpReply
+from .endpoint import PublicEndpoint
+
+
+@dataclass(frozen=True, slots=True)
+class InMemoryTransport:
+    """The transport of a JSON-RPC client. Clients with the same `address` share a rate limit."""
+
+    endpoint: PublicEndpoint
+    address: str = "127.0.0.1"
+
+    async def post(self, body: bytes) -> HttpReply:
+        """One HTTP exchange."""
+        return await self.endpoint.post(self.address, body)
