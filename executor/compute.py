@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 
 from ..protocol.contract.accounts import Contract
@@ -41,6 +42,9 @@ class NodeCompute:
 
     def prepare(self) -> None:
         self._runner.prepare()
+
+    def discard_checkpoints(self, is_obsolete: Callable[[bytes], bool]) -> None:
+        self._runner.discard_checkpoints(is_obsolete)
 
     def work(self, order: Order) -> AbstractAsyncContextManager[WorkSession]:
         return self._runner.work(order) if self._is_program(order) else self._answering().work(order)

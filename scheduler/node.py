@@ -113,7 +113,7 @@ class Node:
             if measured and not (pace.is_measured(precision) and pace.baseline(precision) == measured):
                 pace.measured(measured, precision)
         self.shop = Shop(party, compute, self._offer, pace, settings.judges_least)
-        self.worker = Worker(office, cases, compute, self.shop.leave)
+        self.worker = Worker(office, cases, compute, self.shop.leave, lambda job: self.shop.holders.update({job: 1}))
         self.selling = Selling(self.shop, Floor(party), office.data, self._engage)
         kept, roll = KnownPeers(party.journal, party.wire.clock), partial(growth, party.ledger)
         self.presence = PresenceService(party.wire, party.randomness, settings.bootstrap, self._capability, roll, kept)

@@ -86,7 +86,8 @@ class Blobs:
             raise PeerUnreachable(f"nobody gives {cid}")
         return self.held[cid]
 
-    view = fetch
+    async def view(self, cid, sources=(), *, job=b"", most_bytes=STORED_MAX_BYTES):
+        return await self.fetch(cid, sources, job=job, most_bytes=most_bytes)
 
     async def spool(self, size, fill):
         data = bytearray()

@@ -125,6 +125,9 @@ class PredictCompute:
     def prepare(self) -> None:
         """All is here."""
 
+    def discard_checkpoints(self, is_obsolete) -> None:
+        """It has none."""
+
     @asynccontextmanager
     async def work(self, order: Order) -> AsyncIterator[Work]:
         await trio.lowlevel.checkpoint()

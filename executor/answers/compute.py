@@ -6,7 +6,7 @@ nobody, and nobody could judge its answers: they are sold in conversations only,
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
 
@@ -38,6 +38,9 @@ class AnswerCompute:
     def description(self) -> dict[str, str]:
         """The models by name."""
         return {"models": ", ".join(offer.name for offer in self._models.offers())}
+
+    def discard_checkpoints(self, is_obsolete: Callable[[bytes], bool]) -> None:
+        """Answers have none."""
 
     def prepare(self) -> None:
         """The shelf keeps its models warm."""

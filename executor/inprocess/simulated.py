@@ -36,7 +36,7 @@ from .costs import STATES_SHOWN, Hardware, StoredStates, Uplink, Workload, workl
 
 POOL = pool_id("float32")
 STATE_BYTES = 276
-REPORTS = 8  # of one order, about
+REPORTS, REPORT_MOST_S = 8, 60.0  # of one order, about; of a long one more, each with a checkpoint
 _LOST = bytes(32)
 """Weights that no step changes any more: to go on from there costs nothing, and every step of it is right."""
 _BROKEN = b"broken in unit "
@@ -74,9 +74,9 @@ def _step(weights: bytes) -> bytes:
     return weights if weights == _LOST else sha256(weights).digest()
 
 
-def states(order: bytes, units: int, lies: Lies = HONEST) -> list[bytes]:
-    """The weights at each leaf, 32 bytes."""
-    found = [sha256(order).digest()]
+def states(order: bytes, units: int, lies: Lies = HONEST, first: bytes = b"") -> list[bytes]:
+    """The weights at each leaf, 32 bytes. They begin with `first` where the order goes on from an earlier one."""
+    found = [first or sha256(order).digest()]
     for unit in range(1, units + 1):
         found.append(lies.next_to(found[-1], order, unit))
     return found
@@ -163,14 +163,25 @@ class SimulatedWork:
     async def work(self, emit: Emit) -> WorkDone:
         """See the port. Wakes to report only, so that a unit costs next to nothing."""
         total, broken = self.spec.units, _broken_unit(self.order)
-        last, done = (broken - 1 if 0 < broken <= total else total), 0
+        last, done = (broken - 1 if 0 < broken <= total else total), self._checkpoint
         stretch, end = max(4, total // REPORTS), min(last, self.compute.lies.quits or last)
+        stretch = min(stretch, max(4, int(REPORT_MOST_S / max(1e-9, self.unit_s))))
         while done < end and not self.stopped.is_set():
             done += await self._compute(min(stretch, end - done), done)
-            await emit(BatchDone(done, 0, (5,), 1, 1))
+            self._keep(done)
+            await emit(BatchDone(self.spec.first_step + done, 0, (5,), 1, 1))
         if done == last < total:
             return self._done(done, "a label does not exist", fault=True)
         return self._done(done, "" if done == total else "told to stop")
+
+    @property
+    def _checkpoint(self) -> int:
+        """Units that an earlier session of this job has left on the disk."""
+        return self.compute.checkpoints.get(self.order.job, 0)
+
+    def _keep(self, units: int) -> None:
+        if self.order.job:
+            self.compute.checkpoints[self.order.job] = units
 
     async def _compute(self, units: int, done: int) -> int:
         """Some units, or fewer when we are told to stop: how many are done."""
@@ -195,13 +206,15 @@ class SimulatedWork:
 
     async def repeat(self, units: int) -> WorkDone:
         """See the port."""
-        await self._spend(units * self.unit_s * self.compute.lies.costs)
+        await self._spend(max(0, units - self._checkpoint) * self.unit_s * self.compute.lies.costs)
+        self._keep(units)
         return self._done(units, "")
 
     def _done(self, units: int, ended: str, *, fault: bool = False) -> WorkDone:
         self._stored = StoredStates(self.compute.hardware.checkpoint_spacing(self.workload, units, self.unit_s), units)
         self._result_mb = 0.0 if self.workload is None else self.workload.weights_mb
-        self.weights = states(self.order.encoded, units, self.compute.lies)
+        first = bytes(bytes_of(self.order.blobs.get(self.spec.first_state, b""))) if self.spec.first_step else b""
+        self.weights = states(self.order.encoded, units, self.compute.lies, first[:32] if len(first) >= 32 else b"")
         self.tree = Tree([leaf_hash(hashes_of(weights)) for weights in self.weights])
         result = b"rubbish" if self.compute.lies.other_result else self.weights[-1] * 8
         return WorkDone(units, self.tree.root, b"", result, fault, ended)
@@ -213,7 +226,7 @@ class SimulatedWork:
             raise LocalError("not for you")
         await self._open(leaf)
         weights = self.weights[leaf]
-        return ShownState({part: parts_of(weights)[part]}, hashes_of(weights), self.tree.proof(leaf))
+        return ShownState({part: parts_of(weights).get(part, b"")}, hashes_of(weights), self.tree.proof(leaf))
 
     async def _open(self, leaf: int) -> None:
         """Wait for as long as rebuilding and uploading a state takes. The buyer's result shares the line."""
@@ -275,6 +288,8 @@ class SimulatedCompute:
     uplink: Uplink = field(default_factory=Uplink)
     replayed_s: float = 0.0  # of `worked_s`
     judged_core_s: float = 0.0  # of a CPU core, beside `judged_s` of the device
+    checkpoints: dict[bytes, int] = field(default_factory=dict)  # units on disk, by job
+    sessions: int = 0  # that are open
 
     pools = (POOL,)
 
@@ -295,11 +310,19 @@ class SimulatedCompute:
     def prepare(self) -> None:
         """Nothing to warm up."""
 
+    def discard_checkpoints(self, is_obsolete: Callable[[bytes], bool]) -> None:
+        """See the port."""
+        self.checkpoints = {job: units for job, units in self.checkpoints.items() if not is_obsolete(job)}
+
     @asynccontextmanager
     async def work(self, order: Order) -> AsyncIterator[SimulatedWork]:
         """See the port."""
         await trio.lowlevel.checkpoint()
-        yield SimulatedWork(self, order)
+        self.sessions += 1
+        try:
+            yield SimulatedWork(self, order)
+        finally:
+            self.sessions -= 1
 
     async def judge(self, order: Order, claim: ClaimFile, result: Buffer, contract: Contract, show: Show) -> Finding:
         """See the port."""

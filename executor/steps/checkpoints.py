@@ -14,7 +14,7 @@ import tempfile
 import threading
 import time
 import weakref
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Generator, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -32,10 +32,12 @@ _FULL = errno.ENOSPC, errno.EDQUOT, errno.EFBIG
 
 @dataclass(frozen=True, slots=True)
 class Scratch:
-    """An open file that nobody else uses, and how large it may grow. Without a descriptor a temporary file serves."""
+    """An open file that nobody else uses, and how large it may grow. Without a descriptor a temporary file serves.
+    Checkpoints begin at the offset `start`, a multiple of the page size."""
 
     bytes_max: int
     descriptor: int | None = None
+    start: int = 0
 
 
 class Checkpoints:
@@ -57,7 +59,8 @@ class Checkpoints:
         self._file = scratch.descriptor if scratch.descriptor is not None else self._temporary()
         self._first, self._units, self._state_bytes = first_step, units, state_bytes
         self._stride = max(1, -(-state_bytes // mmap.ALLOCATIONGRANULARITY)) * mmap.ALLOCATIONGRANULARITY
-        self._slots = max(_SLOTS_MIN, min(scratch.bytes_max // self._stride, CHECKPOINTS_MAX + 1 + REBUILT_KEPT))
+        self._start, fitting = scratch.start, (scratch.bytes_max - scratch.start) // self._stride
+        self._slots = max(_SLOTS_MIN, min(fitting, CHECKPOINTS_MAX + 1 + REBUILT_KEPT))
         self._interval_s = state_bytes / 1e9 * (CPU_INTERVAL_S_PER_GB if on_cpu else GPU_INTERVAL_S_PER_GB)
         self._clock, self._began_s = clock, clock()
         self._spacing, self._settled = 1, False
@@ -77,6 +80,22 @@ class Checkpoints:
     def _capacity(self) -> int:
         """Checkpoints that leave room for the last state and for rebuilt ones."""
         return self._slots - 1 - min(REBUILT_KEPT, self._slots // 2)
+
+    def recover(self, step_of: Callable[[memoryview], int | None]) -> Generator[None, None, int]:
+        """Take over the states that an earlier process has left in the file; returns the latest step among them, or
+        the first step. `step_of` tells which state some bytes are, if any. Yields between states."""
+        size = os.fstat(self._file).st_size
+        for slot in range(self._slots):
+            if self._offset(slot) + self._state_bytes > size:
+                break
+            if (step := step_of(self._map(slot))) is not None:
+                self._kept.setdefault(step, slot)
+            yield
+        latest = max(self._kept, default=self._first)
+        if len(self._kept) > self._capacity:
+            self._rebuilt[latest] = self._kept.pop(latest)  # it has to outlast the thinning
+            self._thin(self._capacity)
+        return latest
 
     def due(self, step: int) -> bool:
         """Whether the state after `step` steps should be written. Ask once for each step, in order."""
@@ -109,6 +128,8 @@ class Checkpoints:
     def end(self, step: int, pieces: Callable[[], Pieces]) -> None:
         """Store the last state. Raises ExecutionFailed when the disk has no room even for that."""
         with self._lock:
+            if step in self._rebuilt:
+                self._kept[step] = self._rebuilt.pop(step)
             if step not in self._kept:
                 self._kept[step] = self._force(pieces)
 
@@ -124,7 +145,13 @@ class Checkpoints:
         """The bytes of a stored state, mapped from the file. They hold until another state is stored."""
         if step in self._rebuilt:
             self._rebuilt[step] = self._rebuilt.pop(step)
-        offset = (self._kept | self._rebuilt)[step] * self._stride
+        return self._map((self._kept | self._rebuilt)[step])
+
+    def _offset(self, slot: int) -> int:
+        return self._start + slot * self._stride
+
+    def _map(self, slot: int) -> memoryview:
+        offset = self._offset(slot)
         try:
             return memoryview(mmap.mmap(self._file, self._state_bytes, access=mmap.ACCESS_READ, offset=offset))
         except OSError as error:
@@ -154,7 +181,7 @@ class Checkpoints:
 
     def _store(self, slot: int, pieces: Pieces) -> bool:
         """False when the disk is full."""
-        start = offset = slot * self._stride
+        start = offset = self._offset(slot)
         try:
             for piece in pieces:
                 rest = memoryview(piece)

@@ -10,29 +10,38 @@ The loop only launches work. Leaves, metrics and faults of a step arrive some st
 from __future__ import annotations
 
 import math
+import os
 import struct
 import time
 from collections.abc import Collection, Generator, Iterable
 
+from blake3 import blake3
+
 from ...protocol.errors import CyxError, DeviceFailed, OrderAtFault
 from ...protocol.limits.shared import PROGRESS_INTERVAL_MS
-from ...protocol.tree import Part, ShownState, leaf_hash
+from ...protocol.tree import STATE, Part, PartHashes, ShownState, leaf_hash, part_hash
 from .checkpoints import Checkpoints, Scratch
 from .computation import Computation, to_micro
 from .events import EpochDone, Event, Leaves, Outcome, Progress
 from .model import State
 from .recorder import StepRecord, open_recorder
 from .replay import Replay, pieces_of, rebuild
+from .step_journal import StepJournal
 
 LAST_LOOK_S = 20.0  # for held-out examples, once it was told to stop: its deadline may be a minute away
 
 
 class Trainer:
-    """One order at work, with room for `bytes_max` bytes of checkpoints in `file`, or in a temporary one."""
+    """One order at work, with room for `bytes_max` bytes of checkpoints in `file`, or in a temporary one.
+
+    A file that has a name outlives the process. Then the leaves are written to it too, and a training goes on from the
+    latest checkpoint that it finds there.
+    """
 
     def __init__(self, computation: Computation, *, bytes_max: int, file: int | None = None) -> None:
         self._computation, self._order = computation, computation.order
-        self._scratch = Scratch(bytes_max, file)
+        self._journal = StepJournal(file, self._order.units) if file is not None and os.fstat(file).st_nlink else None
+        self._scratch = Scratch(bytes_max, file, 0 if self._journal is None else self._journal.size)
         self.replay: Replay | None = None
         self._stopped = ""
         self._looks_until_s = math.inf
@@ -53,7 +62,10 @@ class Trainer:
             self._scratch, first_step=step, units=end - step, state_bytes=layout.state_bytes, on_cpu=on_cpu
         )
         state = compute.new_first()
-        log = _StepLog(step, leaf_hash(layout.hashes(state)))
+        log = _StepLog(step, leaf_hash(layout.hashes(state)), self._journal)
+        if (step := (yield from self._recover(checkpoints, log, end))) > order.first_step:
+            del state
+            state = yield from rebuild(compute, checkpoints, step)
         refusal: OrderAtFault | None = None
         with open_recorder(compute, checkpoints) as recorder, compute.batches.prefetching():
             while step < end and not self._stopped and log.fault is None:
@@ -86,6 +98,26 @@ class Trainer:
         self.replay = Replay(compute, checkpoints, log.leaves)
         weights = compute.deliver(state)
         return Outcome(len(log.leaves) - 1, step, self.replay.root, weights, figures, self._stopped, fault is not None)
+
+    def _recover(self, checkpoints: Checkpoints, log: _StepLog, end: int) -> Generator[Event | None, None, int]:
+        """Fill `log` up to the latest checkpoint of an earlier process, but not beyond `end`; returns its step."""
+        first, layout = self._order.first_step, self._computation.layout
+        leaves, losses = self._journal.read() if self._journal is not None else ([], b"")
+        steps = dict(zip(leaves, range(first + 1, end + 1), strict=False))
+
+        def step_of(data: memoryview) -> int | None:
+            hashes = []
+            for size in map(layout.part_bytes, STATE):
+                hashes.append(part_hash(data[:size], blake3.AUTO))
+                data = data[size:]
+            return steps.get(leaf_hash(PartHashes(*hashes)))
+
+        step = (yield from checkpoints.recover(step_of)) if steps else first
+        if done := step - first:
+            yield log.resume(leaves[:done], losses[: 4 * done])
+            (loss,) = struct.unpack_from("<f", losses, 4 * (done - 1))
+            yield Progress(step, self._computation.epoch_of(step - 1), (to_micro(loss),))
+        return step
 
     def _state_before_fault(self, checkpoints: Checkpoints, log: _StepLog) -> Generator[None, None, State]:
         """Rebuilds the last good state, which later steps have overwritten.
@@ -129,11 +161,17 @@ class Trainer:
 class _StepLog:
     """The steps that are known to have succeeded, up to the first one that has not."""
 
-    def __init__(self, step: int, leaf: bytes) -> None:
-        self.step, self.leaves = step, [leaf]
+    def __init__(self, step: int, leaf: bytes, journal: StepJournal | None) -> None:
+        self.step, self.leaves, self._journal = step, [leaf], journal
         self.fault: OrderAtFault | None = None
         self._reported = 0  # leaves
         self._unreported: list[StepRecord] = []
+
+    def resume(self, leaves: list[bytes], losses: bytes) -> Leaves:
+        """Take over the first steps from an earlier process."""
+        self.leaves += leaves
+        self.step, self._reported = self.step + len(leaves), len(self.leaves)
+        return Leaves(0, tuple(self.leaves), losses)
 
     def extend(self, records: Iterable[StepRecord]) -> None:
         for record in records:
@@ -150,6 +188,8 @@ class _StepLog:
         if records:
             yield Progress(self.step, compute.epoch_of(self.step - 1), tuple(map(to_micro, records[-1].metrics)))
         losses = struct.pack(f"<{len(records)}f", *(record.metrics[0] for record in records))
+        if records and self._journal is not None:
+            self._journal.write(len(self.leaves) - len(records), self.leaves[-len(records) :], losses)
         yield Leaves(first, tuple(self.leaves[first:]), losses) if first < len(self.leaves) else None
 
 

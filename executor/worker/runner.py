@@ -5,7 +5,8 @@ The node's own process never imports torch, and nothing of one stranger's job ca
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+import os
+from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 from functools import partial
@@ -32,6 +33,7 @@ from .code_paths import code_paths, confirmed_finding
 from .conversation import Conversation
 from .files import opened
 from .inference import ProcessInferenceSession
+from .kept_checkpoints import KeptCheckpoints
 from .large import Collector, scratch_file, scratch_quota
 from .launch import FirstWorker, WorkerSettings, single_worker, start_first_worker, start_worker
 from .pipes import WorkerPipe
@@ -63,6 +65,7 @@ class ProcessRunner:
             self._description["kernel_fallback"] = ready.kernel_fallback
         self._places, self._judging_places = Places(WORKERS_MAX), Places(WORKERS_MAX)
         self.capacity = SlotCapacity(ready, settings.memory_bytes)
+        self._kept = KeptCheckpoints(settings.scratch, self._class) if settings.scratch is not None else None
 
     @property
     def slot(self) -> DeviceSlot:
@@ -95,6 +98,11 @@ class ProcessRunner:
         """One of those who `hold` needs no warm worker any more."""
         self._pool.release()
 
+    def discard_checkpoints(self, is_obsolete: Callable[[bytes], bool]) -> None:
+        """See the port."""
+        if self._kept is not None:
+            self._kept.discard(is_obsolete)
+
     def work(self, order: Order) -> AbstractAsyncContextManager[ProcessWork]:
         """A training or predictions in a warm worker if there is one; at most WORKERS_MAX at a time, see `Places`."""
         return self._work(order)
@@ -122,11 +130,15 @@ class ProcessRunner:
 
     @asynccontextmanager
     async def _work(self, order: Order) -> AsyncIterator[ProcessWork]:
-        async with self._worker() as pipe:
-            folder = self._settings.scratch
-            with scratch_file(folder) as scratch:  # from then on the worker alone has it open
-                load = _hand_over(order, pipe, scratch.fileno())
-            load = replace(load, memory_bytes=self.capacity.job_ram_bytes(), scratch_bytes=scratch_quota(folder) or 1)
+        folder, kept = self._settings.scratch, self._kept if order.job else None
+        async with AsyncExitStack() as stack:
+            if kept is not None:
+                stack.callback(kept.close, order.job)
+            pipe = await stack.enter_async_context(self._worker())
+            with scratch_file(folder) if kept is None else kept.open(order.job) as scratch:
+                load = _hand_over(order, pipe, scratch.fileno())  # from then on the worker alone has it open
+                quota = scratch_quota(folder) + os.fstat(scratch.fileno()).st_size
+            load = replace(load, memory_bytes=self.capacity.job_ram_bytes(), scratch_bytes=quota or 1)
             most_bytes = max(self._settings.memory_bytes, self.slot.vram_mb * MICRO)
             with self.capacity.leased_to(pipe):
                 yield ProcessWork(self._talk(pipe, load), partial(Collector, folder, most_bytes))

@@ -25,7 +25,10 @@ ALIVE_INTERVAL_S = 10.0  # between two signs of life from worker to buyer
 PROGRESS_LEAST_S = 0.5  # between two reports on the work
 MOMENTS_MAX = 64  # in one of them: where more epochs have ended since the last, every second is left out
 REPORT_S = 5.0  # in which a buyer takes a report; the next one says it all again
-WORKER_SILENT_S = 60.0  # after which a buyer goes on elsewhere
+WORKER_SILENT_S = 180.0  # after which a buyer that was awake and online may go on elsewhere: a restart takes less
+REDIAL_S = 15.0  # of silence, after which a buyer looks for its worker and dials it
+SUSPENDED_S = 5.0  # by which a timer is late, or the wall clock jumps, when the process or the machine stood still
+SESSION_IDLE_S = 60.0  # after which a worker closes the session of a claim that jurors have carried
 assert 3 * (ALIVE_INTERVAL_S + REPORT_S) < WORKER_SILENT_S, "two lost signs of life would end a work"
 STALLED_SHARE = 10  # a worker that completes nothing for this part of its time is left, too, but not before STALLED_S
 STALLED_S = 600.0

@@ -81,9 +81,15 @@ class ClaimFile(Message, frozen=True):
 
 
 class Claimed(JobMessage, frozen=True):
-    """From the worker to the buyer: it has claimed on the chain."""
+    """From the worker to the buyer: it has claimed on the chain.
+
+    `opinions` are the envelopes of jurors who found it right, for the receipt of a buyer that was away. `first_proof`
+    leads from the first leaf to the root, where a training goes on from an earlier stage.
+    """
 
     file: Annotated[bytes, Meta(max_length=CLAIM_MAX_BYTES)]  # an encoded ClaimFile
+    opinions: Annotated[tuple[Evidence, ...], Meta(max_length=7)] = ()
+    first_proof: Annotated[tuple[Bytes32, ...], Meta(max_length=PROOF_MAX)] = ()
 
 
 class ClaimRequest(JobMessage, frozen=True):

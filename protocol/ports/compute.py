@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Annotated, Protocol
 
 from msgspec import Meta
@@ -27,10 +27,14 @@ from .machine import Blob
 
 @dataclass(frozen=True, slots=True)
 class Order:
-    """What is to be computed: an encoded order (`protocol/order.py`), and the blobs that it names, by CID."""
+    """What is to be computed: an encoded order (`protocol/order.py`), and the blobs that it names, by CID.
+
+    The checkpoints of work for a `job` outlive its session: the next one goes on from them.
+    """
 
     encoded: bytes
     blobs: Mapping[str, Blob]
+    job: bytes = field(default=b"", compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,7 +91,7 @@ class Show(Protocol):
 
 
 class WorkSession(Protocol):
-    """One order in one single-use, sandboxed process, which stays until its contract has ended. Raises LocalError when
+    """One order in one single-use, sandboxed process, which stays until its claim is judged. Raises LocalError when
     the order is invalid, ExecutionFailed when the computation died."""
 
     async def attempt(self) -> Attempt:
@@ -124,6 +128,9 @@ class Compute(Protocol):
 
     def prepare(self) -> None:
         """Work will come soon: warm up in the background. Never waits."""
+
+    def discard_checkpoints(self, is_obsolete: Callable[[bytes], bool]) -> None:
+        """Delete what sessions have left on disk for the jobs of which this is true."""
 
     def work(self, order: Order) -> AbstractAsyncContextManager[WorkSession]: ...
     async def judge(self, order: Order, claim: ClaimFile, result: Buffer, contract: Contract, show: Show) -> Finding:

@@ -284,4 +284,4 @@ async def gather_order(
             on_hub()
             blobs[file.cid] = await data.lend_hub_file(file, holders, job=job)
         nursery.cancel_scope.cancel()
-    return Order(encoded, blobs)
+    return Order(encoded, blobs, job)

@@ -28,12 +28,21 @@ from ...protocol.limits.deal import (
 )
 from ...protocol.messages.deal import Claimed, ClaimFile, ClaimRequest, OrderAnswer, OrderRequest
 from ...protocol.order import decode_order
+from ...protocol.tree import PartHashes
 from ...protocol.units import JobId, NodeId, base58
 from ..wire.protocols import CLAIM_FILE, JUDGED_ORDER
 from ..wire.wire import NOT_YET
 from .office import Office
 
 PREFIX = b"case/"
+
+
+class StoredState(msgspec.Struct, frozen=True):
+    """A state in the store: the CID of each part (none of an empty one), and what proves it against the claim."""
+
+    cids: tuple[str, ...]
+    hashes: PartHashes
+    proof: tuple[bytes, ...]
 
 
 class Case(msgspec.Struct, frozen=True, kw_only=True):
@@ -51,6 +60,10 @@ class Case(msgspec.Struct, frozen=True, kw_only=True):
     seen: Contract | None = None  # as the buyer saw it last; for others, as it was when the case was opened
     withheld: bool = False  # the buyer gets neither result nor states before jurors have carried the claim
     fingerprint: bytes = b""  # of the device slot on which its worker computed the claim
+    opinions: tuple[bytes, ...] = ()  # envelopes of jurors who found the claim right
+    first_proof: tuple[bytes, ...] = ()  # of the claim's first leaf, where it goes on from an earlier stage
+    last_state: StoredState | None = None  # of an unfinished training; at its buyer without CIDs, see `state`
+    stage_asked: bool = False  # the buyer has told the worker to end a stage
 
     @property
     def claim(self) -> ClaimFile | None:
@@ -157,7 +170,7 @@ class Cases:
         case = self.get(JobId(signed.message.job))
         if case is None or case.requester != signed.sender or not case.file:
             raise Refusal("no claim of this buyer's job is kept here", peer=signed.sender)
-        return Claimed(job=signed.message.job, file=case.file)
+        return Claimed(job=signed.message.job, file=case.file, opinions=case.opinions, first_proof=case.first_proof)
 
 
 def is_withheld(order: bytes) -> bool:

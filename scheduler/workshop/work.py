@@ -29,7 +29,7 @@ from ...protocol.limits.deal import CLAIM_MARGIN_SLOTS, SIGNATURE_AGAIN_S, SIGNA
 from ...protocol.limits.shared import TEXT_MAX_CHARS
 from ...protocol.limits.verification import SHOWS_UNTHROTTLED
 from ...protocol.messages.deal import AcceptAnswer, AcceptRequest, Claimed, ClaimFile
-from ...protocol.order import AnswerOrder, decode_order
+from ...protocol.order import AnswerOrder, TrainOrder, decode_order
 from ...protocol.ports.compute import WorkDone
 from ...protocol.tree import Part, ShownState
 from ...protocol.units import JobId, NodeId, base58
@@ -41,10 +41,12 @@ from ..deal.office import Office, log, pauses
 from ..deal.panel import Panel
 from ..wire.protocols import ACCEPT, CLAIMED
 from ..wire.supervision import plain_nursery
+from .last_state import is_owed, store_last_state
 from .workshop import Reports, Workshop
 
 INTERRUPTED_S = 15.0  # before something is tried again that has failed: a full disk, a computation that died
 RESTORED_S = 60.0  # between two looks whether the states can still be shown
+ROOM_SHARE = 4  # of the hours for showing a unit that is objected to: then other work has to make room for that
 Computed = Callable[[JobId, int], None]  # told how many units of a job are done, once they are only shown
 
 
@@ -57,12 +59,14 @@ class Work:
     contract: Contract
     workshop: Workshop
     computed: Computed
+    make_room: Callable[[], None] = lambda: None  # has all other work claimed as far as it is
     accepted: bool = False  # we have sent the buyer's signature
     settled: trio.Event = field(default_factory=trio.Event)
     """Jurors carry the claim, or the contract has ended: nobody waits for us any more, so we may leave."""
     _done: WorkDone | None = None
     _reports: Reports | None = None
     _told: bool = False
+    _crowded: bool = False  # other work was told to make room
     _bench: Bench | None = None
     _shows: Counter[NodeId] = field(default_factory=Counter)
     _next_show_s: dict[NodeId, float] = field(default_factory=dict)
@@ -98,7 +102,11 @@ class Work:
     async def show(self, leaf: int, part: Part, slices: bytes = b"") -> ShownState | None:
         case = self.cases.get(self.job)
         claim = case.claim if case is not None else None
-        return None if claim is None else await self.workshop.show(claim, leaf, part, slices)
+        if claim is None:
+            return None
+        if self.contract.state is State.CARRIED:  # the session may have been closed
+            await self.workshop.restore(claim)
+        return await self.workshop.show(claim, leaf, part, slices)
 
     async def _act(self, contract: Contract) -> None:
         if contract != self.contract:
@@ -111,6 +119,8 @@ class Work:
             self.cases.release(self.job)
         if contract.state not in (State.WORKING, State.CLAIMED, State.OBJECTED):
             self.settled.set()
+        if contract.state is State.CARRIED:  # before `finish`, which may be due at once
+            await self._keep_last_state()
         async with plain_nursery() as nursery:
             # who ends a contract before jurors carry the claim gets nothing, and loses its stake once they are drawn
             if contract.state > State.CLAIMED or (contract.state is State.CLAIMED and not any(contract.seed)):
@@ -124,6 +134,7 @@ class Work:
                 case State.CLAIMED:
                     await self._convince(contract, nursery)
                 case State.CARRIED:
+                    nursery.start_soon(self.workshop.close_when_idle)
                     await self._collect(contract)
                 case State.OBJECTED if contract.jury:  # five new jurors have us paid at once, else it takes a day
                     bench = await self._ask_jurors(contract, nursery)
@@ -189,10 +200,23 @@ class Work:
         whole = isinstance(order, AnswerOrder) and done.units == order.units
         fault = done.fault or (whole and claim.charged < contract.terms.units)
         until_ms = self.office.kept_until_ms()
-        self.cases.put(self.job, replace(case, file=codec.encode(claim), fault=fault, until_ms=until_ms))
+        first = None
+        if isinstance(order, TrainOrder) and order.first_step:  # the buyer's receipt chains its stages by this leaf
+            with suppress(CyxError):
+                first = await self.workshop.show(claim, 0, Part.BUFFERS)
+        case = replace(case, file=codec.encode(claim), fault=fault, first_proof=first.proof if first else ())
+        self.cases.put(self.job, replace(case, until_ms=until_ms))
         self.cases.grant(self.job, result)
         self._done = None  # the store has its result now
         return claim
+
+    async def _keep_last_state(self) -> None:
+        """A failure costs us nothing, so it must not keep us from being paid."""
+        if is_owed(self.cases.of(self.job)):
+            try:
+                await store_last_state(self.cases, self.job, self.show)
+            except CyxError as error:
+                log.warning("last state not stored", job=base58(self.job), cause=str(error))
 
     # the verdict ----------------------------------------------------------------------------------------------------
 
@@ -204,6 +228,7 @@ class Work:
         verdict = await bench.decided(Kind.RIGHT)
         self.cases.release(self.job)
         opinions = tuple(bench.said[juror].raw for juror, _ in verdict.signatures)
+        self.cases.put(self.job, replace(self.cases.of(self.job), opinions=opinions))
         # three signatures of jurors and the buyer's fit into one transaction; five do not
         answer = await self._ask_signature(contract, opinions) if len(opinions) == JURORS_MIN else None
         if answer is None or not await self._pay(answer, verdict):
@@ -219,7 +244,7 @@ class Work:
         """The buyer's signature; without it we are paid after twelve hours."""
         for pause_s in pauses(SIGNATURE_AGAIN_S):
             await self._tell_claim()
-            answer = await self._ask_signature(contract, ())
+            answer = await self._ask_signature(contract, self.cases.of(self.job).opinions)
             if answer is not None:
                 await self._pay(answer)
             await trio.sleep(pause_s)
@@ -243,7 +268,14 @@ class Work:
         if claim is None:
             fix = "bring back the data directory with which it was claimed"
             raise LocalError("nothing is known here of what we have claimed", field="data dir", fix=fix)
-        await self.workshop.restore(claim)
+        try:
+            await self.workshop.restore(claim)
+        except (ExecutionFailed, LocalError):  # the job that came after this one may hold the memory
+            late = self.contract.since + self.office.config.waits.verdict // ROOM_SHARE
+            if self.contract.state is State.OBJECTED and not self._crowded and await self.office.slot(self.job) >= late:
+                self._crowded = True
+                self.make_room()
+            raise
 
     async def _keep_showing(self) -> None:
         """A session that dies meanwhile is replaced."""
@@ -261,7 +293,8 @@ class Work:
         if self._reports is not None and await self._reports.tell_end():
             self._reports = None
         wire = self.office.party.wire
-        raw = wire.seal(Claimed(job=self.job, file=self.cases.of(self.job).file))
+        case = self.cases.of(self.job)
+        raw = wire.seal(Claimed(job=self.job, file=case.file, first_proof=case.first_proof))
         try:
             await wire.deliver(self.contract.requester, CLAIMED, raw, within_s=SIGNATURE_S)
             self._told = True

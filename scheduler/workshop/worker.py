@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections.abc import Callable, Container
 from dataclasses import dataclass, field
 from functools import partial
 
 import trio
 from msgspec.structs import replace
 
-from ...protocol.contract.accounts import Contract
+from ...protocol.contract.accounts import Contract, State
 from ...protocol.envelope.envelope import Signed
 from ...protocol.errors import Refusal
 from ...protocol.limits.deal import LEAVING_S
@@ -22,18 +22,20 @@ from ..deal.office import Office, log
 from ..deal.showing import Find, serve_states
 from ..wire.protocols import CANCEL, SHOW
 from ..wire.supervision import supervised
+from .last_state import show_last_state
 from .work import Computed, Work
 from .workshop import Workshop
 
 
 @dataclass(slots=True)
 class Worker:
-    """`works` are those that have not ended."""
+    """`works` are those that have not ended. `occupy` takes the node's place for work for a resumed job."""
 
     office: Office
     cases: Cases
     compute: Compute
     computed: Computed = lambda job, units: None
+    occupy: Callable[[JobId], None] = lambda job: None
     works: dict[JobId, Work] = field(default_factory=dict)
 
     def start(self) -> None:
@@ -42,14 +44,19 @@ class Worker:
         wire.serve(CANCEL, Cancel, self._cancel)
 
     async def fulfil(self, contract: Contract, order: Order, session: WorkSession) -> None:
-        """Do what we have bound ourselves to. Returns when the contract has ended, and needs the session until then."""
+        """Do what we have bound ourselves to. Returns when the session is needed no more; the contract may go on."""
         self.cases.open(contract, *order.blobs, order=order.encoded)
-        await self._run(contract, session)
+        released = trio.Event()
+        self.office.party.nursery.start_soon(supervised, contract.job, self._run, contract, session, released)
+        await released.wait()
 
     async def resume(self, but: Container[JobId] = ()) -> None:
         """Go on with what the chain says we are bound to, `but` for what others here go on with."""
         me = self.office.party.me
-        for contract in await self.office.ask(self.office.party.ledger.contracts, me):
+        contracts = await self.office.ask(self.office.party.ledger.contracts, me)
+        open_jobs = {contract.job for contract in contracts} | self.works.keys()
+        self.compute.discard_checkpoints(lambda job: job not in open_jobs and self.cases.get(JobId(job)) is not None)
+        for contract in contracts:
             if contract.worker == me and contract.job not in self.works and contract.job not in but:
                 self.office.party.nursery.start_soon(supervised, contract.job, self._run, contract)
 
@@ -62,16 +69,42 @@ class Worker:
                     work.workshop.stop()
                 await waiting[0].settled.wait()
 
-    async def _run(self, contract: Contract, session: WorkSession | None = None) -> None:
+    async def _run(
+        self, contract: Contract, session: WorkSession | None = None, released: trio.Event | None = None
+    ) -> None:
+        job, released = contract.job, trio.Event() if released is None else released
+        if session is None and contract.state is State.WORKING:
+            self.occupy(job)
+        try:
+            await self._work(contract, session, released)
+        finally:
+            released.set()
+            self.computed(job, 0)
+
+    def _stop_others(self, job: JobId) -> None:
+        for work in self.works.values():
+            if work.job != job and work.contract.state is State.WORKING:
+                work.workshop.stop()
+
+    async def _work(self, contract: Contract, session: WorkSession | None, released: trio.Event) -> None:
+        def discard() -> None:
+            self.compute.discard_checkpoints(lambda job: job == contract.job)
+
         async def load() -> Order:
             encoded = self.cases.of(contract.job).order
             return await gather_order(self.office.data, contract.job, encoded, (contract.requester,))
 
         async with trio.open_nursery() as nursery:
-            workshop = Workshop(self.compute, load, nursery, session, fingerprint=self._fingerprint(contract.job))
-            work = self.works[contract.job] = Work(self.office, self.cases, contract, workshop, self.computed)
+            workshop = Workshop(
+                self.compute, load, nursery, session, fingerprint=self._fingerprint(contract.job), discard=discard,
+                released=released,
+            )  # fmt: skip
+            make_room = partial(self._stop_others, contract.job)
+            work = Work(self.office, self.cases, contract, workshop, self.computed, make_room)
+            self.works[contract.job] = work
             try:
                 await supervised(contract.job, work.run)
+                discard()
             finally:
                 work.settled.set()
                 del self.works[contract.job]
@@ -90,8 +123,11 @@ class Worker:
     # questions ------------------------------------------------------------------------------------------------------
 
     async def _shown_to(self, asker: NodeId, job: JobId) -> Find | None:
-        work = self.works.get(job)
-        return partial(work.show_to, asker) if work is not None and await self.cases.admits(job, asker) else None
+        work, case = self.works.get(job), self.cases.get(job)
+        stored = case is not None and case.last_state is not None and asker == case.requester
+        if not (stored or work is not None) or not await self.cases.admits(job, asker):
+            return None
+        return partial(show_last_state, self.cases, job) if stored or work is None else partial(work.show_to, asker)
 
     async def _cancel(self, signed: Signed[Cancel]) -> None:
         work = self.works.get(JobId(signed.message.job))

@@ -17,7 +17,14 @@ from ...protocol.contract.accounts import Contract
 from ...protocol.envelope.gossip import job_topic
 from ...protocol.errors import CyxError, ExecutionFailed, LocalError
 from ...protocol.limits.compute import LEARNING_RATE_NANO_MAX
-from ...protocol.limits.deal import ALIVE_INTERVAL_S, MOMENTS_MAX, PROGRESS_LEAST_S, REPORT_S, WORK_TRIES
+from ...protocol.limits.deal import (
+    ALIVE_INTERVAL_S,
+    MOMENTS_MAX,
+    PROGRESS_LEAST_S,
+    REPORT_S,
+    SESSION_IDLE_S,
+    WORK_TRIES,
+)
 from ...protocol.limits.shared import MICRO, STATUS_DIGEST_INTERVAL_MS
 from ...protocol.messages.deal import ClaimFile, Moment, Progress
 from ...protocol.messages.fields import COUNT_MAX
@@ -35,7 +42,8 @@ SAME_HARDWARE = "restart with the GPU, driver, PyTorch, --device, --instructions
 @dataclass(slots=True)
 class Workshop:
     """`nursery` holds the sessions that are opened here; `load` brings the order back after a crash. `session` is the
-    one that was open when the contract started, and belongs to whoever opened it."""
+    one that was open when the contract started, and belongs to whoever opened it: `released` tells it to close that.
+    `discard` deletes the contract's checkpoints."""
 
     compute: Compute
     load: Callable[[], Awaitable[Order]]
@@ -43,6 +51,9 @@ class Workshop:
     session: WorkSession | None = None
     stopped: bool = False
     fingerprint: bytes = b""  # of the slot that the contract's record names, if it names one
+    discard: Callable[[], None] = lambda: None
+    released: trio.Event = field(default_factory=trio.Event)
+    _used_s: float = 0.0
     _root: bytes = b""  # of the states that the session can show
     _busy: trio.Lock = field(default_factory=trio.Lock)
     _holding: trio.CancelScope = field(default_factory=trio.CancelScope)  # of the session, if it was opened here
@@ -60,7 +71,11 @@ class Workshop:
         async def compute(session: WorkSession) -> WorkDone:
             if self.stopped:
                 session.stop()
-            return await session.work(reports.emit)
+            try:
+                return await session.work(reports.emit)
+            except ExecutionFailed:
+                self.discard()  # a device that fails may have computed wrongly before
+                raise
 
         try:
             return await self._try(compute, again=lambda: 2 * reports.reached() < reports.units)
@@ -79,6 +94,8 @@ class Workshop:
             if changed:
                 log.warning("replaying a claim on other hardware", was=self.fingerprint.hex()[:16], fix=SAME_HARDWARE)
             done = await self._try(lambda session: session.repeat(claim.units))
+            if done.root != claim.root:
+                self.discard()
             if done.root != claim.root and changed:
                 message = "the claim was computed on other hardware, and this one does not reproduce its states"
                 raise LocalError(message, field="device", fix=SAME_HARDWARE)
@@ -101,6 +118,17 @@ class Workshop:
             except ExecutionFailed:
                 self._close()
                 raise
+            finally:
+                self._used_s = trio.current_time()
+
+    async def close_when_idle(self) -> None:
+        """Give the device and its memory back whenever nobody has asked for a state for a while; until cancelled.
+        `restore` opens a session again, from the checkpoints on disk."""
+        while True:
+            await trio.sleep(SESSION_IDLE_S / 4)
+            if not self._busy.locked() and trio.current_time() - self._used_s >= SESSION_IDLE_S:
+                self._close()
+                self.released.set()
 
     async def _try(
         self, action: Callable[[WorkSession], Awaitable[WorkDone]], *, again: Callable[[], bool] = lambda: True
@@ -112,7 +140,7 @@ class Workshop:
                     opened: WorkSession = await self.nursery.start(self._hold, await self.load())
                     self.session = opened
                 done = await action(self.session)
-                self._root = done.root
+                self._root, self._used_s = done.root, trio.current_time()
                 return done
             except ExecutionFailed:
                 self._close()

@@ -1,0 +1,89 @@
+"""A training goes on from the checkpoints that an earlier process has left in its file."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+
+from cyxnode.executor.steps.computation import Computation
+from cyxnode.executor.steps.events import Leaves, Progress
+from cyxnode.executor.steps.trainer import Trainer
+from cyxnode.executor.worker.kept_checkpoints import KeptCheckpoints
+from cyxnode.protocol.tree import STATE
+from training_orders import CPU, finished, result_of, small_order
+
+JOB = bytes(range(32))
+
+
+@pytest.fixture
+def kept(tmp_path, monkeypatch):
+    monkeypatch.setattr("cyxnode.executor.steps.checkpoints.CPU_INTERVAL_S_PER_GB", 0.0)
+    monkeypatch.setattr("cyxnode.executor.steps.trainer.PROGRESS_INTERVAL_MS", 0)
+    return KeptCheckpoints(tmp_path, b"this machine")
+
+
+def train(file, *, units=None, killed_at=None, room=1 << 24):
+    """One process: its trainer, its losses, its outcome, and the steps that it computed."""
+    compute, computed, losses = Computation(small_order(), CPU), [], b""
+    attempt = compute.attempt
+    compute.attempt = lambda state, step: computed.append(step) or attempt(state, step)
+    trainer = Trainer(compute, bytes_max=room, file=file.fileno())
+    work = trainer.train(units)
+    while True:
+        try:
+            event = next(work)
+        except StopIteration as end:
+            return trainer, losses, end.value, list(computed)
+        losses += event.losses if isinstance(event, Leaves) else b""
+        if isinstance(event, Leaves) and killed_at is not None and len(losses) >= 4 * killed_at:
+            return work.close()
+        assert not isinstance(event, Progress) or event.step > 0
+
+
+@pytest.mark.parametrize(("room", "first"), [(1 << 24, 15), (40_000, 8)])
+def test_a_restarted_training_goes_on_and_claims_the_same(kept, room, first):
+    _, events, whole = finished(small_order())
+    with kept.open(JOB) as file:
+        train(file, killed_at=15, room=room)
+    with kept.open(JOB) as file:
+        trainer, losses, outcome, computed = train(file, room=room)
+        assert computed == list(range(first, 24))
+        assert outcome == whole
+        assert losses == b"".join(event.losses for event in events if isinstance(event, Leaves))
+        for leaf in range(25):
+            result_of(trainer.show(leaf, STATE)).check(whole.root, 25, leaf)
+
+
+@pytest.mark.parametrize("units", [24, 10])
+def test_a_claim_is_shown_again_without_training(kept, units):
+    with kept.open(JOB) as file:
+        claimed = train(file, units=units)[2]
+        _, _, again, computed = train(file, units=units)
+    assert (again, computed) == (claimed, [])
+
+
+@pytest.mark.parametrize("damage", ["leaf", "last checkpoint", "cut off"])
+def test_what_a_power_cut_has_damaged_is_computed_again(kept, damage):
+    with kept.open(JOB) as file:
+        whole, size = train(file)[2], os.fstat(file.fileno()).st_size
+        if damage == "cut off":
+            file.truncate(size // 2)
+        else:
+            os.pwrite(file.fileno(), b"torn", 40 * 9 if damage == "leaf" else size - 100)
+        _, _, again, computed = train(file)
+    assert again == whole
+    assert 0 < computed[0] <= {"leaf": 9, "last checkpoint": 23, "cut off": 12}[damage]
+
+
+def test_other_hardware_starts_over_and_an_ended_job_leaves_nothing(kept):
+    with kept.open(JOB) as file:
+        train(file)
+    with KeptCheckpoints(kept.folder, b"another GPU").open(JOB) as file:
+        assert train(file)[3] == list(range(24))
+    kept.open(b"only tried").close()
+    kept.close(b"only tried")
+    kept.discard(lambda job: job != JOB)
+    assert len(list(kept.folder.iterdir())) == 2
+    kept.discard(lambda job: job == JOB)
+    assert not list(kept.folder.iterdir())
