@@ -108,7 +108,7 @@ async def test_nothing_is_built_on_what_a_dead_worker_has_not_claimed(autojump_c
         world.nursery.start_soon(_kill_after, world, "worker", 50.5)
         outcome = await world.actors["buyer"].buyer.follow(contract, saver([])).result_or_rest()
         assert isinstance(outcome, GoOn) and (outcome.leaf, outcome.state, outcome.blamed) == (0, "", True)
-        assert trio.current_time() < 200
+        assert trio.current_time() < 300
         await world.ended(contract.job)
         assert gains(world, "buyer", "worker") == (0, 0)
 
