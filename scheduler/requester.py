@@ -17,8 +17,6 @@ import trio
 
 from ..protocol.contract.accounts import Contract
 from ..protocol.contract.draw import JURORS_MIN
-from ..protocol.contract.instructions import Finish
-from ..protocol.contract.money import due
 from ..protocol.contract.pools import is_large
 from ..protocol.contract.statements import FLOAT32
 from ..protocol.errors import LocalError
@@ -31,10 +29,13 @@ from ..protocol.units import JobId, MicroCyx, NodeId
 from .chronicle.facts import AnyFact, Kept, ending
 from .conversation.buyer import Conversation, open_conversation
 from .deal.cases import Cases
+from .deal.office import NO_JOB
+from .job.bookkeeper import Bookkeeper
 from .job.capacity import shortfall
 from .job.purse import Funds
 from .job.record import JobRecord
 from .job.run import JobRun
+from .job.spending import check_max_cost, within_limits
 from .job.wish import JobResult, News, Wish
 from .node import Ports, growth
 from .peers.known import KnownPeers
@@ -47,7 +48,7 @@ from .sale.buying import Buying
 from .sale.floor import Floor
 from .sale.sellers import Sellers
 from .wire.party import Party
-from .wire.supervision import plain_nursery, supervised
+from .wire.supervision import contained, plain_nursery, supervised
 
 
 async def _keep_nothing(result: bytes | memoryview) -> None:
@@ -78,7 +79,6 @@ class BuyerService:
         """A conversation, open while the context is. Raises the same, and LocalError when nobody sells it."""
         order, office = wish.order, self.buyer.office
         assert isinstance(order, ConversationOrder)
-        await self._end_overdue()
         with self.running(_keep_nothing) as run:
             wish = await self.priced(wish)
             self.buying.ignored.spare(self._sellers(wish), self.party.wire.clock.monotonic_ms())
@@ -92,18 +92,10 @@ class BuyerService:
                 yield conversation
             finally:
                 await conversation.close()
+                self.funds.books.closed(sold.contract.job, conversation.tab.units)
                 last = replace(sold.contract, units=conversation.tab.units)
                 run.record.tell(ending(last, office.config.treasury, accepted=True))
                 run.record.stage("completed", f"{conversation.tab.number} answers are signed for")
-
-    async def _end_overdue(self) -> None:
-        """Have back what lies in contracts whose workers never came for their pay: nobody else ends those."""
-        me, office = self.party.me, self.buyer.office
-        slot = await office.slot()
-        for contract in await office.ask(self.party.ledger.contracts, me):
-            # in whatever state: a worker may have claimed what nobody judges
-            if contract.requester == me and due(contract, office.config.waits) < slot:
-                self.party.nursery.start_soon(supervised, contract.job, office.send, contract.job, Finish(contract.job))
 
     async def set_decoy(self, wish: Wish, worker: NodeId) -> Contract | None:
         """Order false work from `worker`. Returns the contract as it ended; None when that did not start."""
@@ -162,7 +154,10 @@ class BuyerService:
             return wish
         highest = min(max(prices), PRICES_APART * median_low(prices))
         budget = wish.budget or MicroCyx(highest + highest // PRICES_RISE)
-        return replace(wish, budget=budget, going_price=MicroCyx(min(budget, median_low(prices))))
+        going_price = MicroCyx(min(budget, median_low(prices)))
+        return replace(
+            wish, budget=budget, going_price=going_price, default_budget=wish.default_budget or not wish.budget
+        )
 
     def shortfall(self, wish: Wish) -> LocalError | None:
         """Why no live node can hold a training or predictions, with the numbers; None if one can, or none is known."""
@@ -171,8 +166,13 @@ class BuyerService:
         return shortfall(wish.requirements, nodes)
 
     async def priced(self, wish: Wish) -> Wish:
-        """`quoted`, after a look at who is there. LocalError when no node can hold the job, or when there is neither a
-        budget nor a live price."""
+        """`quoted` after a look at who is there, with the job's limits fixed. LocalError when no node can hold the job,
+        when there is neither a budget nor a live price, or when `max_cost` is too low for every live node."""
+        wish = await self._surveyed(wish)
+        check_max_cost(wish, min(self.prices(wish), default=1))
+        return within_limits(wish)
+
+    async def _surveyed(self, wish: Wish) -> Wish:
         is_program = isinstance(wish.order, ProgramOrder)
         if wish.budget and (wish.going_price or not is_program):
             return wish
@@ -205,9 +205,10 @@ class BuyerService:
 async def open_requester(
     ports: Ports, bootstrap: tuple[str, ...], observe: Callable[[News], None]
 ) -> AsyncIterator[BuyerService]:
-    runs = list[JobRun]()
+    runs, books = list[JobRun](), Bookkeeper(ports.ledger, ports.journal, ports.clock)
 
     def tell(job: JobId, news: AnyFact | Progress) -> None:
+        contained(books.hear, job, news)
         for run in tuple(runs):
             run.hear(job, news)
 
@@ -220,5 +221,6 @@ async def open_requester(
         buyer, buying = Buyer(office, cases), Buying(party, Floor(party))
         for service in (office.data, cases, buyer, buying):
             service.start()
-        yield BuyerService(party, presence, buyer, buying, observe, Funds(party.ledger), runs)
+        nursery.start_soon(supervised, NO_JOB, books.run)
+        yield BuyerService(party, presence, buyer, buying, observe, Funds(party.ledger, books), runs)
         nursery.cancel_scope.cancel()

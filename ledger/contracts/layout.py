@@ -87,12 +87,12 @@ def decode_config(data: bytes) -> Config:
 def decode_purse(data: bytes, config: Config, *, slot: int, lamports: int) -> Purse:
     """Read a purse as it is in `slot`; `lamports` are those beyond its rent. RemoteError when it is not one."""
     _check("Purse", data, PURSE_BYTES, PURSE_TAG)
-    owner, balance, stake, at_risk, done, failed, newest, _, *ends = _PURSE.unpack(data)
+    owner, balance, stake, at_risk, done, failed, newest, used, *ends = _PURSE.unpack(data)
     held = sum(end > 0 and end + config.waits.place_kept >= slot for end in ends)
     return Purse(
         owner=NodeId(owner), balance=MicroCyx(balance), stake=MicroCyx(stake), at_risk=MicroCyx(at_risk),
         free_stake=MicroCyx(stake - at_risk - held * config.place_stake), done=MicroCyx(done), failed=MicroCyx(failed),
-        newest_number=newest, lamports=Lamports(lamports),
+        newest_number=newest, lamports=Lamports(lamports), used=used,
     )  # fmt: skip
 
 

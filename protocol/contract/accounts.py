@@ -6,10 +6,12 @@ worker. Times on the chain are slots of 0.4 s, so a chain that stands still move
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import IntEnum
 
 from ..units import JobId, MicroCyx, NodeId
+
+NUMBERS_KEPT = 64
 
 
 class State(IntEnum):
@@ -65,6 +67,12 @@ class Purse:
     failed: MicroCyx
     newest_number: int  # highest job number used so far; they begin with 1
     lamports: int  # beyond the rent: pays for contracts and for transactions of workers
+    used: int = field(default=0, compare=False)  # a bit for each of the last 64 job numbers, the newest lowest
+
+    def has_used(self, number: int) -> bool | None:
+        """Whether a contract of this number has ever started; None for one that is too old to tell."""
+        age = self.newest_number - number
+        return None if age >= NUMBERS_KEPT else age >= 0 and bool(self.used >> age & 1)
 
 
 @dataclass(frozen=True, slots=True)

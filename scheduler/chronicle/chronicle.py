@@ -18,6 +18,8 @@ from ...protocol.errors import DamagedRecord, LocalError
 from ...protocol.limits.job import CHRONICLE_NOTES_MAX, CHRONICLES_MAX
 from ...protocol.ports.machine import Journal
 from ...protocol.units import JobId, base58, parse_id
+from .account import Account, Limits
+from .costs import ContractRecord, CostRecords, Settlement, forget_costs, read_costs
 from .facts import AnyFact, Bound, Declined, Kept, Named, Paid, Placed, Record, Sent, Troubled, Worked, stage_of
 from .phases import ALL_DONE, FINAL, JobPhase, phase_after
 
@@ -54,6 +56,9 @@ class Chronicle:
     trouble: tuple[int, str] | None = None
     worked: tuple[int, Worked] | None = None
     notes: int = 0
+    costs: CostRecords = field(default_factory=CostRecords)  # as of the last `read_costs`
+    _by_facts: dict[bytes, ContractRecord] = field(default_factory=dict)
+    """What the facts say of each contract. It stands in where an earlier release kept no record of the cost."""
 
     @property
     def shortcoming(self) -> str:
@@ -62,8 +67,23 @@ class Chronicle:
 
     @property
     def cost(self) -> int | None:
-        """Micro-CYX paid over all its contracts; None when a record is unreadable, since that may be a payment."""
-        return None if self.damaged else sum(one.cost for one in self.paid)
+        """Micro-CYX paid over all its contracts; None when that cannot be known."""
+        return self.account.money.cost_micro_cyx
+
+    @property
+    def account(self) -> Account:
+        contracts = self._by_facts | self.costs.contracts
+        damaged = bool(self.damaged or self.costs.damaged)
+        return Account(tuple(contracts.values()), tuple(self.costs.fees.values()), damaged)
+
+    @property
+    def limits(self) -> Limits:
+        placed = self.placed
+        return Limits(placed.budget or placed.price_limit, placed.max_cost) if placed is not None else Limits()
+
+    def read_costs(self) -> None:
+        """Any program of the wallet may have updated them."""
+        self.costs = read_costs(self.journal, self.number)
 
     @property
     def job(self) -> JobId | None:
@@ -145,6 +165,18 @@ class Chronicle:
         if (phase := phase_after(self.phase, stage)) is not None:
             self.phase, self.since_ms, self.cause = phase, at_ms, detail
             self.moves.append((self.place, at_ms, phase, detail))
+        if self.jobs:
+            self._follow_contract(self.jobs[-1].job, fact)
+
+    def _follow_contract(self, job: bytes, fact: AnyFact) -> None:
+        match fact:
+            case Named():
+                self._by_facts[job] = ContractRecord(job=job, status="offered")
+            case Bound():
+                self._by_facts[job] = ContractRecord(job=job, status="unknown", price=fact.price)
+            case Paid():
+                settled = Settlement(ending=fact.ending, cost=fact.cost)
+                self._by_facts[job] = ContractRecord(job=job, status="ended", settlement=settled)
 
 
 def begin_chronicle(journal: Journal) -> Chronicle:
@@ -156,6 +188,7 @@ def begin_chronicle(journal: Journal) -> Chronicle:
             journal.note(BY_ID + named.job, b"")
         for key, _ in list(journal.items(_prefix(old.number))):
             journal.note(key, b"")
+        forget_costs(journal, old.number)
     return Chronicle(journal, number)
 
 
@@ -181,7 +214,13 @@ def read_chronicle(journal: Journal, number: int) -> Chronicle | None:
         except DamagedRecord:
             chronicle.damaged += 1
             chronicle.place = max(chronicle.place, place)
+    chronicle.read_costs()
     return chronicle if found else None
+
+
+def number_of(journal: Journal, job: JobId) -> int:
+    """Of the job that has, or had, this id; 0 when there is none."""
+    return _number(journal.get(BY_ID + job))
 
 
 def read_chronicles(journal: Journal, limit: int) -> Iterator[Chronicle]:

@@ -30,13 +30,16 @@ class Fact(msgspec.Struct, frozen=True, tag_field="fact"):
 
 class Placed(Fact, frozen=True, kw_only=True, tag="placed"):
     """The order. `results` is the folder for what it brings, empty when the caller keeps it itself; `process` is the
-    one that waits for it."""
+    one that waits for it. `price_limit` is of its first contract; `budget` and `max_cost` bound the whole job."""
 
     kind: JobKind
     what: Text
     price_limit: Amount
     results: Annotated[str, Meta(max_length=4096)]
     process: Count = 0
+    budget: Amount = 0
+    max_cost: Amount = 0
+    adapter: str = ""  # see `Wish.adapter`
 
 
 class Named(Fact, frozen=True, kw_only=True, tag="named"):

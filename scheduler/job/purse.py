@@ -6,17 +6,21 @@ when its worker starts, so what all of them will take has to be there.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
 
 import trio
 
 from ...protocol.contract.instructions import Deposit, Stake
-from ...protocol.contract.money import FEES_LAID
-from ...protocol.errors import LocalError
-from ...protocol.limits.job import CONTRACT_LAMPORTS
+from ...protocol.errors import CyxError, LocalError, TransientError
+from ...protocol.limits.job import ACCOUNTED_WITHIN_S, ACCOUNTS_AGAIN_S, CONTRACT_LAMPORTS
 from ...protocol.ports.ledger import Ledger
 from ...protocol.units import Lamports, MicroCyx, base58, format_cyx, format_sol
-from .wish import Wish
+from ..chronicle.account import worst_cost
+from .bookkeeper import Bookkeeper
+from .record import JobRecord
+from .spending import exhausted, likely_price, waiting_text
+from .wish import JobResult, Wish
 
 FEES_KEPT_LAMPORTS = 1_000_000  # that stay in the wallet, for transactions
 
@@ -24,6 +28,7 @@ FEES_KEPT_LAMPORTS = 1_000_000  # that stay in the wallet, for transactions
 @dataclass(slots=True)
 class Funds:
     ledger: Ledger
+    books: Bookkeeper
     _for_sale: dict[int, int] = field(default_factory=dict)  # what each order may cost, by its number
     _filling: trio.Lock = field(default_factory=trio.Lock)
 
@@ -31,25 +36,63 @@ class Funds:
         """Have enough in our purse for one more contract beside what is `reserved` and for sale; returns the
         transaction, or nothing if there was enough. LocalError when the wallet does not have it."""
         async with self._filling:
-            cost = wish.budget + FEES_LAID * wish.fee
+            cost = worst_cost(wish.budget, wish.fee, objectable=False)
+            bond = worst_cost(wish.budget, wish.fee, objectable=wish.kind != "converse") - cost
             sales = {**self._for_sale, number: cost}
             balance, rent = sum(sales.values()) + reserved, len(sales) * CONTRACT_LAMPORTS
-            transaction = await fill_purse(self.ledger, "budget", "price and fees come to", balance=balance, rent=rent)
+            what = "price and fees come to"
+            transaction = await fill_purse(self.ledger, "budget", what, balance=balance, rent=rent, spare=bond)
             self._for_sale[number] = cost  # others may be gone by now
+            if transaction:
+                self.books.sent(number, transaction)
             return transaction
+
+    async def afford(self, record: JobRecord, rest: Wish) -> Wish:
+        """`rest` with the highest price that the job's limits leave for its next contract. Waits while that is too low
+        only because of open contracts. LocalError when nothing is left."""
+        told = record.told
+        while True:
+            with suppress(TransientError):  # what is not known to have ended counts in full
+                await self.books.update(told.number)
+            told.read_costs()
+            account, limits = told.account, told.limits
+            allowance, likely = account.allowance(limits, rest.fee), likely_price(rest, account)
+            if not allowance.after_refunds:
+                raise exhausted(account, limits, allowance, likely)
+            if allowance.now >= min(likely, allowance.after_refunds):
+                if allowance.now < likely:  # a cheap node may still take it
+                    record.trouble(str(exhausted(account, limits, allowance, likely)))
+                highest = min(allowance.now, rest.budget) if rest.default_budget else allowance.now
+                return replace(rest, budget=MicroCyx(max(1, highest)))
+            record.stage("waiting for refund", waiting_text(account, limits, allowance, likely))
+            await trio.sleep(ACCOUNTS_AGAIN_S)
+
+    async def accounted(self, record: JobRecord, result: JobResult) -> JobResult:
+        """`result` with the job's money as the chain has it now."""
+        with trio.move_on_after(ACCOUNTED_WITHIN_S):
+            try:
+                await self.books.update(record.told.number)
+            except CyxError as error:
+                record.trouble(f"its cost is as it was last read from the chain: {error}")
+        record.told.read_costs()
+        return replace(result, money=record.told.account.money)
 
     def release(self, number: int) -> None:
         """The order is for sale no more: its contract has the money, or nobody wanted it."""
         self._for_sale.pop(number, None)
 
 
-async def fill_purse(ledger: Ledger, field: str, what: str, *, balance: int = 0, stake: int = 0, rent: int = 0) -> str:
+async def fill_purse(
+    ledger: Ledger, field: str, what: str, *, balance: int = 0, stake: int = 0, rent: int = 0, spare: int = 0
+) -> str:
     """Have so much in our purse; what it lacks comes out of the wallet of the same key. Returns the transaction, or
-    nothing if there was enough. LocalError when the wallet does not have it: `field` names whose fault that is."""
+    nothing if there was enough. LocalError when the wallet does not have it: `field` names whose fault that is.
+    `spare` is added if the wallet has that too: an objection needs its bond in the purse."""
     purse, wallet = await ledger.purse(ledger.signer), await ledger.wallet(ledger.signer)
     held, staked, lamports = (0, 0, 0) if purse is None else (purse.balance, purse.stake, purse.lamports)
     stake, rent = max(0, stake - staked), max(0, rent - lamports)
     needed = balance + stake
+    needed += spare if needed + spare <= held + wallet.micro_cyx else 0
     if needed <= held and not stake and not rent:
         return ""
     address = base58(ledger.signer)

@@ -24,6 +24,7 @@ from ..chronicle.chronicle import Chronicle, begin_chronicle
 from ..chronicle.facts import AnyFact, Placed, Reached, Troubled, Worked, clipped, stage_of
 from ..deal.office import Office
 from ..wire.wire import Wire
+from .spending import likely_price
 from .wish import JobResult, Measured, News, Stage, Wish
 
 log = structlog.get_logger()
@@ -78,7 +79,17 @@ class JobRecord:
         """The order is accepted here: its chronicle begins."""
         self.told, self.metrics = begin_chronicle(self.journal), wish.metrics
         what, process = clipped(wish.what), os.getpid()
-        self.tell(Placed(kind=wish.kind, what=what, price_limit=wish.budget, results=results, process=process))
+        placed = Placed(
+            kind=wish.kind, what=what, price_limit=wish.budget, results=results, process=process,
+            budget=wish.limits.budget, max_cost=wish.max_cost, adapter=wish.adapter,
+        )  # fmt: skip
+        self.tell(placed)
+
+    def can_afford(self, rest: Wish) -> bool:
+        """Whether the job's limits leave the likely price of `rest`, even if no open contract is refunded."""
+        self.told.read_costs()
+        account = self.told.account
+        return account.allowance(self.told.limits, rest.fee).now >= likely_price(rest, account)
 
     def tell(self, fact: AnyFact) -> None:
         """The next fact. LocalError when the disk refuses one without which the job cannot go on."""
@@ -127,7 +138,8 @@ class JobRecord:
         if last:
             self.stage(*last)
         kind = self.told.placed.kind if self.told.placed is not None else "train"
-        return JobResult(self.told.name, kind, self.told.phase, self.told.shortcoming)
+        self.told.read_costs()
+        return JobResult(self.told.name, kind, self.told.phase, self.told.shortcoming, money=self.told.account.money)
 
 
 def build_receipt(told: Chronicle, office: Office, contract: Contract, *, accepted: bool) -> dict[str, Any]:

@@ -17,6 +17,7 @@ from ...protocol.limits.shared import MICRO
 from ...protocol.messages.presence import Capability
 from ...protocol.order import AnswerOrder, AnyOrder, ConversationOrder, PredictOrder, ProgramOrder, TrainOrder
 from ...protocol.units import JobKind, MicroCyx
+from ..chronicle.account import Limits, Money
 from ..chronicle.phases import JobPhase
 from ..sale.quoting import pool_of_order
 from ..sale.sellers import ANYBODY, Sellers
@@ -30,7 +31,9 @@ def in_mb(size: int) -> int:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Wish:
-    """An order, and under which terms. `budget` is the highest price; 0 stands for the highest live one."""
+    """An order, and under which terms. `budget` bounds the prices of all its contracts together, and 0 leaves it
+    to the live prices; `max_cost` bounds fees and bonds too. Once the job is priced, that bound is `job_budget`, and
+    `budget` is the highest price of the next contract."""
 
     order: AnyOrder
     blobs: Mapping[str, bytes | memoryview]  # of the order, by CID
@@ -38,6 +41,9 @@ class Wish:
     state_bytes: int  # of one state, or of all predictions: what jurors fetch
     judged_bytes: int = 0  # of the data: what a juror fetches beside them, at most
     budget: MicroCyx = MicroCyx(0)  # noqa: RUF009
+    max_cost: int = 0
+    job_budget: int = 0
+    default_budget: bool = False  # the user named none
     going_price: MicroCyx = MicroCyx(0)  # noqa: RUF009  what a typical node asks for it; 0: not known
     memory_mb: int = 1_024
     region: str = ""
@@ -48,10 +54,15 @@ class Wish:
     patience: int | None = None  # epochs without a better held-out loss after which no more of a training is bought
     weighed_tokens: int = 0  # that a conversation may come to
     sellers: Sellers = ANYBODY
+    adapter: str = ""  # of a fine-tuning: how its result becomes a PEFT adapter, as JSON; never sent to a node
 
     @property
     def kind(self) -> JobKind:
         return self.order.kind
+
+    @property
+    def limits(self) -> Limits:
+        return Limits(self.job_budget or self.budget, self.max_cost)
 
     @property
     def hub_bytes(self) -> int:
@@ -181,3 +192,4 @@ class JobResult:
     reason: str
     result: bytes | memoryview | None = None  # above 512 MiB a view of a file
     receipt: dict[str, Any] | None = None
+    money: Money = Money()  # noqa: RUF009 - frozen

@@ -55,4 +55,4 @@ async def test_with_a_budget_it_is_announced_if_the_chain_shows_larger_nodes_tha
         await world.open_requester(buyer, lambda news: None)
         await trio.sleep(3)
         job = replace(wish(), memory_mb=90_000, budget=10**6)
-        assert await buyer.service.priced(job) == job
+        assert await buyer.service.priced(job) == replace(job, job_budget=job.budget)

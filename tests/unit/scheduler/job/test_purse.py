@@ -9,6 +9,7 @@ from typing import Any, cast
 import pytest
 import trio
 
+from cyxnode.ledger.journal import MemoryJournal
 from cyxnode.protocol.contract.accounts import Wallet
 from cyxnode.protocol.contract.instructions import Deposit
 from cyxnode.protocol.contract.money import FEES_LAID
@@ -16,11 +17,14 @@ from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.limits.job import CONTRACT_LAMPORTS
 from cyxnode.protocol.ports.ledger import Ledger
 from cyxnode.protocol.units import MicroCyx, NodeId
+from cyxnode.scheduler.job.bookkeeper import Bookkeeper
 from cyxnode.scheduler.job.purse import Funds
+from cyxnode.simulation.world.clock import VirtualClock
 from node_world import wish
 
 WISH = replace(wish(), budget=MicroCyx(1_000))
 EACH = WISH.budget + FEES_LAID * WISH.fee
+BOND = WISH.budget // 5 + FEES_LAID * WISH.fee
 
 
 class TwoPockets:
@@ -46,20 +50,25 @@ class TwoPockets:
         return "sent"
 
 
+def funds_of(pockets: TwoPockets) -> Funds:
+    ledger = cast(Ledger, pockets)
+    return Funds(ledger, Bookkeeper(ledger, MemoryJournal(), VirtualClock(0)))
+
+
 async def test_orders_that_are_for_sale_together_are_covered_together() -> None:
     pockets = TwoPockets(10 * EACH)
-    funds = Funds(cast(Ledger, pockets))
+    funds = funds_of(pockets)
     async with trio.open_nursery() as nursery:
         for number in (1, 2):
             nursery.start_soon(funds.cover, number, WISH, MicroCyx(5))
-    assert (pockets.purse_cyx, pockets.purse_sol) == (2 * EACH + 5, 2 * CONTRACT_LAMPORTS)
+    assert (pockets.purse_cyx, pockets.purse_sol) == (2 * EACH + BOND + 5, 2 * CONTRACT_LAMPORTS)
     funds.release(1)
     assert await funds.cover(3, WISH, MicroCyx(5)) == ""
 
 
 async def test_an_order_that_cannot_be_paid_binds_no_money() -> None:
     pockets = TwoPockets(EACH)
-    funds = Funds(cast(Ledger, pockets))
+    funds = funds_of(pockets)
     assert await funds.cover(1, WISH, MicroCyx(0))
     with pytest.raises(LocalError, match="price and fees"):
         await funds.cover(2, WISH, MicroCyx(0))

@@ -16,9 +16,11 @@ from cyxnode.client.requester.explanation import explain
 from cyxnode.client.requester.summary import summarise
 from cyxnode.executor.text.model import model_id
 from cyxnode.protocol.contract.instructions import Claim
+from cyxnode.protocol.contract.money import due
 from cyxnode.protocol.errors import LocalError, TransientError
 from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.limits.conversation import PLACE_HELD_S, SIGNED_WITHIN_S
+from cyxnode.protocol.limits.job import OVERDUE_SLOTS
 from cyxnode.protocol.limits.shared import SLOT_MS
 from cyxnode.protocol.ports.transport import Stream
 from cyxnode.protocol.units import JobId
@@ -104,11 +106,12 @@ async def test_what_a_worker_that_died_has_bound_comes_back(autojump_clock: Mock
             with pytest.raises(TransientError, match="gone"):
                 await conversation.ask(InferTask(prompts=("a",)))
         ledger = here.service.party.ledger
-        await trio.sleep((contract.terms.slots + WAITS.work_grace + WAITS.verdict + 10) * SLOT_MS / 1_000)
-        assert await ledger.contract(contract.job) is not None
-        async with here.service.converse(WISH):
-            await trio.sleep(5)
-            assert await ledger.contract(contract.job) is None
+        standing = await ledger.contract(contract.job)
+        assert standing is not None
+        await trio.sleep((due(standing, WAITS) - await ledger.slot() + OVERDUE_SLOTS + 10) * SLOT_MS / 1_000)
+        assert await ledger.contract(contract.job) is None
+        (told,) = read_chronicles(here.buyer.journal, 9)
+        assert (told.cost, told.account.money.locked_micro_cyx) == (0, 0)
 
 
 async def test_nobody_sells_a_conversation_who_serves_no_models(autojump_clock: MockClock) -> None:

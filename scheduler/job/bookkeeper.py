@@ -1,0 +1,244 @@
+"""Keeps the accounts of a buyer's jobs equal to the chain, and finishes its overdue contracts.
+
+It needs a ledger and a journal but no network, so every command of the wallet can run it. Several processes may do so
+at once: a record is read again after every request to the chain, and an ending that is known is never overwritten.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, field
+from typing import Any
+
+import structlog
+import trio
+from msgspec.structs import replace
+
+from ...protocol import stored
+from ...protocol.contract.accounts import Contract, Purse, State
+from ...protocol.contract.instructions import Finish
+from ...protocol.contract.money import due
+from ...protocol.errors import ChainRejected, CyxError, DamagedRecord
+from ...protocol.limits.job import (
+    ACCOUNTS_AGAIN_S,
+    ACCOUNTS_LOOK_S,
+    HISTORY_LAG_S,
+    ORDER_KEPT_S,
+    OVERDUE_SLOTS,
+    PAY_TAKEN_S,
+)
+from ...protocol.limits.shared import SLOT_MS
+from ...protocol.messages.deal import Progress
+from ...protocol.messages.trade import Announce
+from ...protocol.ports.ledger import Ledger
+from ...protocol.ports.machine import Clock, Journal
+from ...protocol.units import JobId, base58
+from ..chronicle.chronicle import Chronicle, number_of, read_chronicle
+from ..chronicle.costs import ContractRecord, pending_numbers, set_pending, write_contract, write_fee
+from ..chronicle.facts import AnyFact, Paid, Sent
+from ..chronicle.settlement import certain_ending, deduced_ending, settlement
+from ..deal.cases import PREFIX as CASES
+from ..deal.cases import Case
+
+log = structlog.get_logger()
+
+
+@dataclass(slots=True)
+class Bookkeeper:
+    """For the key that signs on `ledger`. Its coroutines raise what the ledger raises, except `run`."""
+
+    ledger: Ledger
+    journal: Journal
+    clock: Clock
+    _reading: trio.Lock = field(default_factory=trio.Lock)
+    _changed: dict[int, float] = field(default_factory=dict)  # when `run` is to read a job, by its number
+    _wake: trio.Event = field(default_factory=trio.Event)
+
+    # what the buyer does ----------------------------------------------------------------------------------------------
+
+    def offered(self, job: JobId, announce: Announce) -> None:
+        """Call before the announce: from then on a worker may start the contract, whatever becomes of this process."""
+        record = ContractRecord(
+            job=job, status="offered", number=announce.number, price=announce.price_limit, fee=announce.fee,
+            offered_ms=self.clock.unix_ms(), conversation=announce.kind == "converse",
+        )  # fmt: skip
+        if number := number_of(self.journal, job):
+            write_contract(self.journal, number, record)
+
+    def unsold(self, job: JobId) -> None:
+        """Every award is void, and nobody has started."""
+        self._change(job, status="unsold")
+
+    def started(self, contract: Contract) -> None:
+        self._see(contract, contract.since - contract.terms.slots if contract.state is State.WORKING else 0)
+
+    def closed(self, job: JobId, signed_units: int) -> None:
+        """A conversation is over, and its worker is about to take its pay."""
+        self._change(job, signed_units=signed_units)
+        self._read_soon(job, PAY_TAKEN_S)
+
+    def sent(self, number: int, signature: str) -> None:
+        """The buyer has paid for a transaction of job `number`."""
+        write_fee(self.journal, number, signature, None)
+
+    def hear(self, job: JobId, news: AnyFact | Progress) -> None:
+        """Told of all that happens to any contract of the buyer."""
+        if isinstance(news, Sent) and (number := number_of(self.journal, job)):
+            self.sent(number, news.signature)
+            if news.name in ("object", "finish"):
+                self._change(job, **{"objected" if news.name == "object" else "finished": True})
+        if isinstance(news, Sent | Paid):
+            self._read_soon(job)
+
+    # what the chain says ----------------------------------------------------------------------------------------------
+
+    async def update(self, number: int) -> None:
+        """Read all contracts of a job that are not known to have ended."""
+        async with self._reading:
+            if (told := read_chronicle(self.journal, number)) is None:
+                return set_pending(self.journal, number, pending=False)
+            network = (await self.ledger.config()).genesis, self.ledger.program
+            here = {named.job for named in told.jobs if (named.genesis, named.program) == network}
+            for record in told.account.contracts:
+                if record.status not in ("ended", "unsold") and record.job in here:
+                    await (self._settle(record) if record.gone_ms else self._read(record))
+            self._review(told)
+
+    async def finish_overdue(self, *, late_by: int = 0) -> tuple[list[Contract], float]:
+        """Finish the buyer's contracts that were due `late_by` slots ago. Returns them, and in how many slots the next
+        one will be so late."""
+        me, waits = self.ledger.signer, (await self.ledger.config()).waits
+        purse = await self.ledger.purse(me)
+        if purse is None or not purse.newest_number:  # it has never bought anything
+            return [], math.inf
+        slot, finished, next_slots = await self.ledger.slot(), [], math.inf
+        for contract in await self.ledger.contracts(me):
+            if contract.requester != me:
+                continue
+            self._see(contract, slot)
+            if (left := due(contract, waits) + late_by - slot) > 0:
+                next_slots = min(next_slots, left)
+                continue
+            try:
+                signature = await self.ledger.submit(Finish(contract.job))
+            except ChainRejected as error:  # somebody was quicker, or the worker has just claimed
+                log.info("overdue contract not finished", job=base58(contract.job), cause=str(error))
+                continue
+            log.info("overdue contract finished", job=base58(contract.job), state=contract.state.name)
+            finished.append(contract)
+            self.hear(contract.job, Sent("finish", signature))
+        return finished, next_slots
+
+    async def update_pending(self) -> None:
+        for number in pending_numbers(self.journal):
+            await self.update(number)
+
+    async def run(self) -> None:
+        """Until cancelled. A contract that is being followed is finished by its purchase, so this comes a little
+        later."""
+        look_at = trio.current_time()
+        while True:
+            try:
+                if trio.current_time() >= look_at:
+                    _, next_slots = await self.finish_overdue(late_by=OVERDUE_SLOTS)
+                    await self.update_pending()
+                    look_at = trio.current_time() + min(ACCOUNTS_LOOK_S, max(1.0, next_slots * SLOT_MS / 1_000))
+                for number in [number for number, at in self._changed.items() if at <= trio.current_time()]:
+                    del self._changed[number]
+                    await self.update(number)
+                    if number in pending_numbers(self.journal):
+                        look_at = min(look_at, trio.current_time() + ACCOUNTS_AGAIN_S)
+            except CyxError as error:
+                log.info("accounts not updated", cause=str(error))
+                look_at = trio.current_time() + ACCOUNTS_AGAIN_S
+                self._changed.clear()  # they are pending, so that look reads them
+            self._wake = trio.Event()
+            with trio.move_on_at(min([look_at, *self._changed.values()])):
+                await self._wake.wait()
+
+    async def _read(self, record: ContractRecord) -> None:
+        ledger, job = self.ledger, JobId(record.job)
+        # The purse first: an endpoint that lags behind the start shows no contract either.
+        used = _is_used(await ledger.purse(ledger.signer), record.number)
+        if used is False:
+            if record.status == "offered" and self.clock.unix_ms() > record.offered_ms + 1_000 * ORDER_KEPT_S:
+                self.unsold(job)
+            return
+        slot = await ledger.slot()
+        if (contract := await ledger.contract(job)) is not None:
+            return self._see(contract, slot)
+        if await ledger.genesis() == (await ledger.config()).genesis:
+            await self._settle(record)
+
+    async def _settle(self, record: ContractRecord) -> None:
+        """Find out how a contract ended that is not on the chain."""
+        ledger, job = self.ledger, JobId(record.job)
+        config, gone_slot = await ledger.config(), await ledger.slot()
+        record = self._with_case(self._record(job) or record)
+        last = certain_ending(record, gone_slot, config.waits)
+        if last is None:
+            seen = record.seen
+            if seen is None and record.status == "offered" and not record.number:
+                return self.unsold(job)  # of an earlier release, which noted no start either
+            last = await ledger.ended(seen) if seen is not None else None
+            last = last or deduced_ending(record, gone_slot, config.waits)
+        if last is None:
+            gone_ms = record.gone_ms or self.clock.unix_ms()
+            return self._change(job, status="unknown", seen=record.seen, accepted=record.accepted, gone_ms=gone_ms)
+        terms, settled = last.terms, settlement(last, config.treasury)
+        self._change(job, status="ended", seen=last, price=terms.price, fee=terms.fee, settlement=settled)
+
+    def _review(self, told: Chronicle) -> None:
+        """Stop asking about a job by ourselves once nothing is open. The history may lag, so it gets some time."""
+        told.read_costs()
+        account, number = told.account, told.number
+        if any(one.status in ("offered", "open") for one in account.contracts):
+            return
+        last_ms = max([told.last_ms, *(one.gone_ms for one in account.contracts)])
+        complete = None not in account.fees and all(one.status != "unknown" for one in account.contracts)
+        if complete or self.clock.unix_ms() > last_ms + 1_000 * HISTORY_LAG_S:
+            set_pending(self.journal, number, pending=False)
+
+    def _see(self, contract: Contract, slot: int) -> None:
+        record, terms = self._record(contract.job), contract.terms
+        if record is not None and slot >= record.seen_slot:
+            accepted = self._with_case(record).accepted
+            about = {"number": terms.number, "price": terms.price, "fee": terms.fee, "accepted": accepted}
+            self._change(contract.job, status="open", seen=contract, seen_slot=slot, gone_ms=0, **about)
+
+    def _with_case(self, record: ContractRecord) -> ContractRecord:
+        """With what the purchase has seen and signed: it looks at the chain more often."""
+        if not (value := self.journal.get(CASES + record.job)):
+            return record
+        try:
+            case = stored.decode(value, Case, "the record of a contract")
+        except DamagedRecord:  # it may have held a signature, so nothing can be deduced
+            return replace(record, seen=None, finished=False)
+        seen = max(filter(None, (record.seen, case.seen)), key=_progress, default=None)
+        return replace(record, seen=seen, accepted=record.accepted or case.accepted)
+
+    def _record(self, job: JobId) -> ContractRecord | None:
+        told = read_chronicle(self.journal, number_of(self.journal, job))
+        return next((one for one in told.account.contracts if one.job == job), None) if told is not None else None
+
+    def _change(self, job: JobId, **changes: Any) -> None:
+        record = self._record(job)
+        if record is not None and record.status != "ended":
+            write_contract(self.journal, number_of(self.journal, job), replace(record, **changes))
+
+    def _read_soon(self, job: JobId, after_s: float = 0.0) -> None:
+        if number := number_of(self.journal, job):
+            self._changed[number] = trio.current_time() + after_s
+            self._wake.set()
+
+
+def _is_used(purse: Purse | None, number: int) -> bool | None:
+    """Whether a contract of this number has ever started; None where the purse cannot tell."""
+    if not number:
+        return None
+    return purse.has_used(number) if purse is not None else False
+
+
+def _progress(contract: Contract) -> tuple[int, int, int]:
+    """Grows with every change of a contract."""
+    return contract.state, contract.draw, len(contract.jury)
