@@ -87,6 +87,7 @@ class BuyerService:
             if isinstance(sold, Unsold):
                 raise LocalError(f"nobody took it: {sold.why}", field="model", fix="offer more, or try again later")
             run.record.tell(Kept("order", encode_order(order)))  # for the receipts of its answers
+            self.funds.books.started(sold.contract)
             conversation = open_conversation(office, sold.contract, order)
             try:
                 yield conversation
