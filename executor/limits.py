@@ -17,6 +17,7 @@ NOTES_MAX = 64  # about one dataset
 NOTE_MAX_CHARS = 1_024
 PIECE_MAX_BYTES = 16 * 1024**2  # of data that is read piece by piece; one example may exceed it
 TEXT_MAX_BYTES = 32 * 1024**2  # of a file of text: its windows take 128 times as much
+CHAT_RECORD_MAX_CHARS = 16 * 1024**2  # of one line or cell with a conversation
 MANIFEST_MAX_BYTES = 64 * 1024**2
 DATASETS_SHELVED_MAX = 1_024
 DATASET_NAME_MAX_CHARS = 96

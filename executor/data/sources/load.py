@@ -23,7 +23,7 @@ from ..notes import warn
 from ..scratch import folder
 from ..targets import pair
 from .arrays import bunch_columns, columns_of, digits
-from .chats import ChatTokenizer, chat_pieces
+from .chats import ChatTokenizer, chat_pieces, is_chats
 from .csv import csv_pieces
 from .examples import batch_pieces, example_pieces
 from .npz import npy_pieces, npz_pieces
@@ -47,7 +47,6 @@ _FILES: dict[str, Callable[[Path, Reading], Iterator[Columns]]] = {
     ".csv": lambda path, reading: csv_pieces(path, reading.keep),
     ".tsv": lambda path, reading: csv_pieces(path, reading.keep),
     ".parquet": lambda path, reading: parquet_pieces(path, reading.keep, reading.size),
-    ".jsonl": lambda path, reading: chat_pieces(path, reading.tokenizer, reading.length),
     ".npz": lambda path, _: npz_pieces(path),
     ".npy": lambda path, _: npy_pieces(path),
     ".txt": lambda path, reading: text_pieces(path, reading.window),
@@ -86,6 +85,8 @@ def pieces(source: Any, reading: Reading | None = None) -> Iterator[Columns]:
         return iter([source.columns()])
     if isinstance(source, Columns):
         return iter([source])
+    if is_chats(source, reading.tokenizer):
+        return chat_pieces(source, reading.tokenizer, reading.length)
     if isinstance(source, str | Path):
         return _path_pieces(source, reading)
     if _is(source, "sklearn.utils", "Bunch"):
@@ -132,6 +133,6 @@ def _path_pieces(source: str | Path, reading: Reading) -> Iterator[Columns]:
         return picture_pieces(path, reading.size)
     read = _FILES.get(path.suffix.lower())
     if read is None:
-        fix = f"digits, a folder of pictures, or a file that ends with {', '.join(_FILES)}"
+        fix = f"digits, a folder of pictures, or a file that ends with {', '.join(_FILES)}, .jsonl, .json"
         raise LocalError("is no dataset", field=str(source)[:80] or "data", fix=fix)
     return read(path, reading)

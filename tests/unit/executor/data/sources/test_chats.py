@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from cyxnode.executor.data.notes import DataWarning
 from cyxnode.executor.data.sources import chats
 from cyxnode.executor.data.sources.chats import Message
 from cyxnode.executor.data.sources.load import Reading, load, pieces
@@ -21,10 +22,10 @@ class Letters:
 
     def apply_chat_template(
         self, conversation: list[Message], *, add_generation_prompt: bool, tokenize: bool, return_dict: bool
-    ) -> list[int]:
+    ) -> list[int] | str:
         turns = conversation[-1:] if self._forgets else conversation
         text = "".join(f"{turn['role'][0]}{turn['content']}." for turn in turns)
-        return [ord(letter) for letter in text + "a" * add_generation_prompt]
+        return [ord(letter) for letter in text + "a" * add_generation_prompt] if tokenize else text
 
 
 def write(path: Path, *chats: list[str]) -> Path:
@@ -49,10 +50,18 @@ def test_only_answers_are_learnt(tmp_path: Path) -> None:
     assert [spelled(row) for row in columns["labels"].tolist()] == ["_____Yo._____No.", "_____Ja." + "_" * 8]
     assert columns.place(1) == "line 3"
     assert not columns.as_tuple
-    assert [spelled(row) for row in load(path, tokenizer=Letters(), length=7)["labels"].tolist()] == [
-        "_____Yo",
-        "_____Ja",
-    ]
+
+
+def test_conversations_that_lose_an_answer_to_the_length_are_named(tmp_path: Path) -> None:
+    path = write(tmp_path / "chats.jsonl", ["Hi", "Y"], ["Hi", "Yes"], ["Hello", "Yo"], ["?", "Y", "?", "No"])
+    with pytest.warns(DataWarning) as heard:
+        columns = load(path, tokenizer=Letters(), length=7)
+    assert [spelled(row) for row in columns["labels"].tolist()] == ["_____Y.", "_____Ye", "____Y._"]
+    cut, skipped = (str(one.message) for one in heard)
+    assert "2 of 4 conversations (line 3, line 7): cut after 7 tokens" in cut
+    assert "1 of 4 conversations (line 5): left out" in skipped
+    with pytest.raises(LocalError, match=r"no answer begins within the first 3 tokens \(line 1, .*above 4"):
+        load(path, tokenizer=Letters(), length=3)
 
 
 def test_many_come_in_pieces(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -87,5 +96,5 @@ def test_tokenizers_that_do_not_serve(tmp_path: Path) -> None:
     path = write(tmp_path / "chats.jsonl", ["Hi", "Yo", "2?", "No"])
     with pytest.raises(LocalError, match="needs a tokenizer"):
         load(path)
-    with pytest.raises(LocalError, match="writes earlier turns anew"):
+    with pytest.raises(LocalError, match="does not show the text of message 1"):
         load(path, tokenizer=Letters(forgets=True))

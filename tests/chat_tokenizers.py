@@ -1,0 +1,42 @@
+"""Real tokenizers of transformers around the chat templates of real models, with a vocabulary of bytes."""
+
+import re
+from functools import cache
+from itertools import groupby
+from pathlib import Path
+
+TEMPLATES = Path(__file__).with_name("chat_templates")
+MERGES = [("Ċ", "Ċ"), ("Ċ", "Ġ"), ("Ġ", "a"), (".", "Ċ")]  # across the borders of an answer, as in real vocabularies
+CONTROL_TOKEN = re.compile(r"<[|｜][\w▁]+[|｜]>|</?think>|\[/?INST\]")
+
+
+@cache
+def tokenizer_with(template):
+    from tokenizers import Tokenizer, decoders, models, pre_tokenizers
+    from transformers import PreTrainedTokenizerFast
+
+    words = [*sorted(pre_tokenizers.ByteLevel.alphabet()), *map("".join, MERGES)]
+    inner = Tokenizer(models.BPE({word: number for number, word in enumerate(words)}, MERGES))
+    inner.pre_tokenizer = pre_tokenizers.ByteLevel(add_prefix_space=False, use_regex=False)
+    inner.decoder = decoders.ByteLevel()
+    tokenizer = PreTrainedTokenizerFast(tokenizer_object=inner, bos_token="<s>", eos_token="</s>")
+    tokenizer.add_tokens(sorted(set(CONTROL_TOKEN.findall(template or ""))))
+    tokenizer.chat_template = template
+    return tokenizer
+
+
+def tokenizer_of(family):
+    return tokenizer_with((TEMPLATES / f"{family}.jinja").read_text(encoding="utf-8"))
+
+
+def trained_texts(tokenizer, labels):
+    """Each run of tokens that the loss falls on."""
+    return [tokenizer.decode(list(run)) for trained, run in groupby(labels, lambda label: label != -100) if trained]
+
+
+def user(content, **more):
+    return {"role": "user", "content": content, **more}
+
+
+def assistant(content, **more):
+    return {"role": "assistant", "content": content, **more}
