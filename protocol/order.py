@@ -40,8 +40,8 @@ class _Order(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag_field=
     @property
     def blobs(self) -> tuple[str, ...]:
         """CIDs of all that the buyer uploads, each once."""
-        fields = ("program", "fixed", "train", "validation", "data", "first_state", "first_outputs")
-        return tuple(dict.fromkeys(cid for name in fields if (cid := getattr(self, name, None)) is not None))
+        fields = ("program", "fixed", "train", "validation", "data", "first_state", "first_outputs", "optimizer_table")
+        return tuple(dict.fromkeys(cid for name in fields if isinstance(cid := getattr(self, name, None), str)))
 
     @property
     def hub_files(self) -> tuple[HubFile, ...]:
@@ -82,13 +82,16 @@ class TrainOrder(_Order, frozen=True, kw_only=True, tag="train"):
     clip_micro: Annotated[int, Meta(ge=0, le=10**12)] = 0  # longest gradient that is not shortened; 0: any
     accumulation: Annotated[int, Meta(ge=1, le=ACCUMULATION_MAX)] = 1  # batches whose gradients make one step
     epochs: Annotated[int, Meta(ge=1, le=10_000)]
-    steps: Annotated[int, Meta(ge=1, le=STEPS_MAX)]  # in all: epochs * (examples // (batch size * accumulation))
+    steps: Annotated[int, Meta(ge=1, le=STEPS_MAX)]  # in all; the last epoch may end early
     first_step: Annotated[int, Meta(ge=0, lt=STEPS_MAX)] = 0  # steps that are done already
     first_state: CidText  # the state that they led to. At step 0 its moments are zero, and left out.
     seed: Annotated[int, Meta(ge=0, le=2**53)]
     secret: Bytes32
     mixed_precision: Literal["bf16"] | UnsetType = UNSET  # absent for float32; read it as `precision`
     hub: HubFiles | UnsetType = UNSET  # absent if all frozen weights are in `fixed`; read it as `hub_files`
+    optimizer_table: CidText | UnsetType = UNSET
+    """Settings by parameter group and step (`executor/steps/optimizer_table.py`). They replace the fields from
+    `learning_rate_nano` to `beta2_micro`."""
 
     def __post_init__(self) -> None:
         if self.first_step >= self.steps:

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from contextlib import AbstractAsyncContextManager, contextmanager
 from pathlib import Path
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from ...executor.compute import NodeCompute
@@ -35,7 +36,7 @@ def spoiled(order: Order) -> Order:
     """With half of its learning rate: the states are real ones, and no step follows from the one before."""
     asked = decode_order(order.encoded)
     assert isinstance(asked, TrainOrder), "only trainings are ordered as decoys"
-    changed = replace(asked, learning_rate_nano=asked.learning_rate_nano // 2 or 2)
+    changed = replace(asked, learning_rate_nano=asked.learning_rate_nano // 2 or 2, optimizer_table=UNSET)
     return Order(encode_order(changed), order.blobs)
 
 

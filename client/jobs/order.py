@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
-from typing import Any, Literal, TypeVar
+from typing import Literal
+
+from msgspec import UNSET
 
 from ...executor.capture.capture import Captured
 from ...executor.data.columns import Columns, blob
@@ -21,36 +22,18 @@ from ...executor.steps.layout import array_of
 from ...executor.steps.order import check_order, judged_bytes, memory_bytes, state_bytes, work_mflop
 from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import LocalError
-from ...protocol.limits.compute import ACCUMULATION_MAX, LEARNING_RATE_NANO_MAX, STEPS_MAX
+from ...protocol.limits.compute import ACCUMULATION_MAX, STEPS_MAX
 from ...protocol.limits.shared import MICRO
 from ...protocol.order import TrainOrder, mixed_precision_of
-from ...protocol.units import MicroCyx, Precision
+from ...protocol.units import MicroCyx
 from ...scheduler.job.wish import Wish
 from .hub_weights import frozen_sources
+from .optimization import optimization_of
+from .recipe import Recipe as Recipe
+from .recipe import number, whole
 
-Word = TypeVar("Word", bound=str)
-NANO = 1_000_000_000
 EPOCHS_MAX = 10_000
 MEMORY_LEAST_MB = 1_024
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Recipe:
-    """How a module is trained. Numbers as PyTorch has them."""
-
-    epochs: int = 1
-    optimizer: Literal["adamw", "adam", "sgd"] = "adamw"
-    learning_rate: float = 1e-3  # the highest one
-    schedule: Literal["constant", "linear", "cosine"] = "constant"
-    warmup: int = 0  # steps in which the learning rate rises
-    weight_decay: float = 0.0
-    betas: tuple[float, float] = (0.9, 0.999)  # of Adam and AdamW
-    momentum: float = 0.0  # of SGD
-    clip: float | None = None  # longest gradient that is not shortened
-    accumulation: int = 1  # batches whose gradients make one step
-    seed: int = 0
-    precision: Precision | None = None
-    """Mixed precision if "bf16". None: float32, unless the step itself uses autocast or multiplies in bf16."""
 
 
 def order_of(
@@ -61,18 +44,21 @@ def order_of(
     changing = (held.name for held in program.document.tensors if held.kind != "fixed")
     state = state_of(program.document, {name: array_of(captured.tensors[name]) for name in changing})
     frozen = frozen_sources(program.document, captured.tensors, captured.parameters)
+    accumulation = whole("accumulation", recipe.accumulation, 1, ACCUMULATION_MAX)
+    rows = program.training.rows * accumulation
+    per_epoch = train.rows // rows if plan is None else plan.batches_per_epoch // accumulation
+    if not per_epoch:
+        message = f"{train.rows} examples make 0 steps of {rows} in {recipe.epochs} epochs"
+        raise LocalError(message, field="batch_size", fix="take a smaller batch_size or accumulation")
+    epochs, steps = _length_of(recipe, per_epoch)
+    parameters = [captured.parameters.get(name) for name in program.document.names("trained")]
+    optimization, table = optimization_of(recipe, parameters, steps, per_epoch)
     data = training_blob(train, plan), blob(validation) if validation is not None else None
-    parts = (captured.document, state, frozen.upload, *data)
-    cids, blobs = named_blobs(parts)
-    document, first, held, trained, tested = cids
+    cids, blobs = named_blobs(
+        (captured.document, state, frozen.upload, *data, None if table is None else table.encode())
+    )
+    document, first, held, trained, tested, settings = cids
     assert document is not None and first is not None and trained is not None
-    rows = program.training.rows * _whole("accumulation", recipe.accumulation, 1, ACCUMULATION_MAX)
-    per_epoch = train.rows // rows if plan is None else plan.batches_per_epoch // recipe.accumulation
-    steps = _whole("epochs", recipe.epochs, 1, EPOCHS_MAX) * per_epoch
-    if not 1 <= steps <= STEPS_MAX:
-        message = f"{train.rows} examples make {steps} steps of {rows} in {recipe.epochs} epochs"
-        raise LocalError(message, field="batch_size", fix=f"take from 1 to {STEPS_MAX} steps")
-    first_beta = ("momentum", recipe.momentum) if recipe.optimizer == "sgd" else ("betas", recipe.betas[0])
     order = TrainOrder(
         program=document,
         fixed=held,
@@ -80,22 +66,32 @@ def order_of(
         train=trained,
         validation=tested,
         first_state=first,
-        optimizer=_word("optimizer", recipe.optimizer, ("adamw", "adam", "sgd")),
-        learning_rate_nano=_scaled("learning_rate", recipe.learning_rate, NANO, 1, LEARNING_RATE_NANO_MAX),
-        schedule=_word("schedule", recipe.schedule, ("constant", "linear", "cosine")),
-        warmup=_whole("warmup", recipe.warmup, 0, steps - 1),
-        weight_decay_micro=_scaled("weight_decay", recipe.weight_decay, MICRO, 0, MICRO),
-        beta1_micro=_scaled(*first_beta, MICRO, 0, 999_999),
-        beta2_micro=_scaled("betas", recipe.betas[1], MICRO, 1, 999_999),
-        clip_micro=0 if recipe.clip is None else _scaled("clip", recipe.clip, MICRO, 1, 10**12),
-        accumulation=recipe.accumulation,
-        epochs=recipe.epochs,
+        **optimization,
+        optimizer_table=settings or UNSET,
+        clip_micro=0 if recipe.clip is None else round(MICRO * number("clip", recipe.clip, 1e-6, 1e6)),
+        accumulation=accumulation,
+        epochs=epochs,
         steps=steps,
-        seed=_whole("seed", recipe.seed, 0, 2**53),
+        seed=whole("seed", recipe.seed, 0, 2**53),
         secret=os.urandom(32),
         mixed_precision=mixed_precision_of(captured.precision),
     )
     return order, blobs
+
+
+def _length_of(recipe: Recipe, steps_per_epoch: int) -> tuple[int, int]:
+    """Epochs, of which the last may end early, and steps."""
+    epochs = whole("epochs", recipe.epochs, 1, EPOCHS_MAX)
+    if recipe.max_steps is None:
+        if epochs * steps_per_epoch > STEPS_MAX:
+            message = f"{epochs} epochs have {epochs * steps_per_epoch} steps, and {STEPS_MAX} are allowed"
+            raise LocalError(message, field="batch_size", fix="take a larger batch_size, or fewer epochs")
+        return epochs, epochs * steps_per_epoch
+    steps = whole("max_steps", recipe.max_steps, 1, min(STEPS_MAX, EPOCHS_MAX * steps_per_epoch))
+    if recipe.gives("epochs") and steps > epochs * steps_per_epoch:  # Trainer would go on, and Lightning would stop
+        message = f"is {steps}, and epochs={epochs} ends after {epochs * steps_per_epoch} steps"
+        raise LocalError(message, field="max_steps", fix="give only one of the two")
+    return -(-steps // steps_per_epoch), steps
 
 
 def named_blobs(parts: Sequence[bytes | memoryview | None]) -> tuple[list[str | None], dict[str, bytes | memoryview]]:
@@ -142,27 +138,5 @@ def wish_of(
         device=device,
         worth_micro_per_s=worth_micro_per_s,
         metrics=program.training.metrics,
-        patience=None if patience is None else _whole("patience", patience, 1, EPOCHS_MAX),
+        patience=None if patience is None else whole("patience", patience, 1, EPOCHS_MAX),
     )
-
-
-def _whole(field: str, value: Any, low: int, high: int) -> int:
-    if type(value) is not int or not low <= value <= high:
-        raise LocalError(f"{value!r} is not allowed", field=field, fix=f"a whole number from {low} to {high}")
-    return int(value)
-
-
-def _scaled(field: str, value: Any, scale: int, low: int, high: int) -> int:
-    scaled = round(value * scale) if isinstance(value, (int, float)) and abs(value) <= high else -1
-    if not low <= scaled <= high:
-        raise LocalError(
-            f"{value!r} is not allowed", field=field, fix=f"a number from {low / scale:g} to {high / scale:g}"
-        )
-    return scaled
-
-
-def _word(field: str, value: Word, known: tuple[Word, ...]) -> Word:
-    if value not in known:
-        said = repr(value) if isinstance(value, str) else getattr(value, "__name__", type(value).__name__)
-        raise LocalError(f"{said} is unknown", field=field, fix=f"one of {', '.join(map(repr, known))}")
-    return value

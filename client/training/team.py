@@ -12,22 +12,26 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 
 import numpy as np
+from msgspec import UNSET
 from msgspec.structs import replace as altered
+from numpy.typing import NDArray
 
 from ...executor.capture.placeholders import is_shapes_only
 from ...executor.data.columns import blob
 from ...executor.data.tensors import Array, read_tensors, write_tensors
 from ...executor.program.check import read_program
-from ...executor.steps import optimizer
-from ...executor.steps.order import steps_of
+from ...executor.steps.optimizer import table_of
+from ...executor.steps.optimizer_table import OptimizerTable, read_table
+from ...executor.steps.order import check_order, steps_of
 from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import ExecutionFailed, LocalError
+from ...protocol.order import TrainOrder
 from ...protocol.units import MicroCyx
 from ...scheduler.job.record import Patience
 from ...scheduler.job.wish import Measured, News, Wish
 from ..jobs.job import Prepared
 from ..jobs.job_file import Terms
-from ..jobs.order import NANO, state_of, wish_of
+from ..jobs.order import state_of, wish_of
 from ..requester.client import Client
 from ..requester.result import Result
 from .following import Diary
@@ -58,15 +62,20 @@ class Team:
             raise LocalError(message, field="nodes", fix="take fewer, or a smaller batch_size")
         shares = (blob(prepared.train.take(slice(at, self._each * nodes, nodes))) for at in range(nodes))
         self._shares = [(cid_of(share), share) for share in shares]
+        self._whole_per_epoch = (
+            check_order(prepared.order, prepared.blobs).batches_per_epoch // prepared.order.accumulation
+        )
+        self._table = _schedule_of(prepared, len(self._program.document.names("trained")))
         self._wishes = self._round(0, prepared.blobs[prepared.order.first_state])
 
     def run(self, client: Client, diary: Diary) -> tuple[Result, list[Result]]:
         """The whole training, and the jobs that it was made of. Ctrl-C cancels those of the present round, and what
         they bring counts. Raises ExecutionFailed when a round brings nothing."""
         patience = None if self._terms.patience is None else Patience(self._terms.patience)
-        jobs, reason = list[Result](), ""
+        jobs, reason, done = list[Result](), "", 0
         for number in range(self.rounds):
-            heard = _Heard(diary, number, self.rounds, self._wishes[0])
+            heard = _Heard(diary, number, self.rounds, done, self._wishes[0].units)
+            done += self._wishes[0].units
             ended, stopped = _side_by_side(client, self._wishes, heard.hear)
             jobs += ended
             found = [read_tensors(one.weights) for one in ended if one.weights is not None]
@@ -84,27 +93,30 @@ class Team:
         return Result(last.job, status, reason, cost, write_tensors(weights), (), last.receipt), jobs
 
     def _round(self, number: int, state: bytes | memoryview) -> list[Wish]:
-        """An order for each share. The learning rate is the one that the whole training has in the middle of the
-        round, since moments begin anew each time."""
+        """An order for each share. It goes through its part of the whole training's schedule, in fewer steps."""
         whole, terms, prepared = self._prepared.order, self._terms, self._prepared
-        middle = (2 * number + 1) * whole.steps // (2 * self.rounds)
+        epochs = whole.epochs // self.rounds
+        per_epoch = self._each // self._program.training.rows // whole.accumulation
+        steps = _steps_of_round(whole, self._whole_per_epoch, per_epoch, number * epochs, epochs)
+        table = None if self._table is None else self._table.at_steps(steps).encode()
         part = altered(
             whole,
             first_state=cid_of(state),
             validation=None,
-            epochs=whole.epochs // self.rounds,
+            epochs=epochs,
+            steps=len(steps),
             schedule="constant",
             warmup=0,
-            learning_rate_nano=max(1, round(NANO * optimizer.Recipe(whole).at(middle).rate)),
+            optimizer_table=UNSET if table is None else cid_of(table),
         )
         common = {cid: prepared.blobs[cid] for cid in (whole.program, whole.fixed) if cid is not None}
+        common |= {} if table is None else {cid_of(table): table}
         budget = max(1, terms.budget // (self._nodes * self.rounds)) if terms.budget else 0
         return [
             wish_of(
                 altered(
                     part,
                     train=cid,
-                    steps=steps_of(part, self._each // self._program.training.rows),
                     seed=(whole.seed + number * self._nodes + place) % 2**53,
                     secret=os.urandom(32),
                 ),
@@ -119,12 +131,28 @@ class Team:
         ]
 
 
+def _schedule_of(prepared: Prepared, tensors: int) -> OptimizerTable | None:
+    """The optimizer's settings over the whole training; None if the order's own fields hold for every step."""
+    order = prepared.order
+    if isinstance(order.optimizer_table, str):
+        return read_table(prepared.blobs[order.optimizer_table], order.optimizer, tensors=tensors, steps=order.steps)
+    return table_of(order, tensors) if order.warmup or order.schedule != "constant" else None
+
+
+def _steps_of_round(
+    whole: TrainOrder, whole_per_epoch: int, per_epoch: int, first_epoch: int, epochs: int
+) -> NDArray[np.int64]:
+    """For each step of a node, the step of the whole training at which as much of the data has been seen."""
+    steps = np.arange(first_epoch * per_epoch, (first_epoch + epochs) * per_epoch) * whole_per_epoch // per_epoch
+    return steps[steps < whole.steps]
+
+
 class _Heard:
     """What the first node of a round tells, as news of the whole training."""
 
-    def __init__(self, diary: Diary, number: int, rounds: int, wish: Wish) -> None:
-        self._diary, self._before, self._rounds, self._steps = diary, number, rounds, wish.units
-        self._last = Measured((number + 1) / rounds, (number + 1) * wish.units, number, {}, {}, 0.0, 0.0)
+    def __init__(self, diary: Diary, number: int, rounds: int, steps_before: int, steps: int) -> None:
+        self._diary, self._before, self._rounds, self._steps_before = diary, number, rounds, steps_before
+        self._last = Measured((number + 1) / rounds, steps_before + steps, number, {}, {}, 0.0, 0.0)
 
     def hear(self, news: News) -> None:
         """The next one. That its job is done does not say so of the training."""
@@ -132,7 +160,7 @@ class _Heard:
             self._last = replace(
                 news,
                 share=(self._before + news.share) / self._rounds,
-                step=self._before * self._steps + news.step,
+                step=self._steps_before + news.step,
                 epoch=self._before,
             )
             self._diary.hear(self._last)

@@ -61,6 +61,7 @@ def capture(
     validation: Batch | None = None,
     precision: Precision | None = None,
     other_shapes: Sequence[Batch] = (),
+    train_loss: bool = False,
 ) -> Captured:
     """The program that trains `module` on batches like this one; evaluation may take another size of batch.
 
@@ -69,12 +70,13 @@ def capture(
     If `module` is in training mode, each part of it stays in the mode that it has, so that norms can be frozen.
     `precision="bf16"` puts the whole step under autocast. Without a precision, the step's own autocast blocks decide.
     `other_shapes` has a batch of each further shape. All are traced, and the last one is rehearsed too.
+    `train_loss` also trains the parameters of modules that the loss uses, unless they are frozen.
 
     Module and batches may lie on a GPU. Of a module with placeholders only shapes are checked, which a warning says.
 
     Raises LocalError with the user's line and what to write instead. The module is afterwards as it was.
     """
-    step = Step(module, loss, paired=not isinstance(batch, Mapping))
+    step = Step(module, loss, paired=not isinstance(batch, Mapping), train_loss=train_loss)
     examples = columns(batch, "batch")
     held_out = examples if validation is None else columns(validation, "validation")
     others = [columns(one, "batch") for one in other_shapes]

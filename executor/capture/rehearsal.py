@@ -57,7 +57,7 @@ def rehearse(step: Step, batch: dict[str, Tensor]) -> Rehearsal:
     _check_chance(before, step, batch)
     return Rehearsal(
         {name: value.detach().clone() for name, value in results.items()},
-        {name: value.grad.to_dense() for name, value in step.module.named_parameters() if value.grad is not None},
+        {name: value.grad.to_dense() for name, value in step.trainable().items() if value.grad is not None},
         {
             program_name(name): value.detach().clone()
             for name, value in written(step).items()
@@ -82,7 +82,7 @@ def rehearse_shapes(step: Step, batch: dict[str, Tensor]) -> Rehearsal:
     _check_gradient(loss)
     _check_chance(before, step, batch)
     reached = {id(node.variable) for node in _autograd_nodes(loss) if hasattr(node, "variable")}
-    trained = {name: value for name, value in step.module.named_parameters() if id(value) in reached}
+    trained = {name: value for name, value in step.trainable().items() if id(value) in reached}
     lost = [f"the custom backward of {function.__name__}" for function in _functions(loss)]
     lost += [f"the gradient hook of {name}" for name, value in trained.items() if value._backward_hooks]
     lost += [f"the backward hook of {type(one).__name__}" for one in step.modules() if one._backward_hooks]

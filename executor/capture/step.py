@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import torch
@@ -18,13 +19,19 @@ Batch = Mapping[str, Tensor] | Sequence[Tensor]
 
 
 class Step(nn.Module):
-    """`module` and `loss` are what the user gave; `paired` says that a batch is one `x` and its `y`."""
+    """`module` and `loss` are what the user gave; `paired` says that a batch is one `x` and its `y`. With
+    `train_loss`, parameters that the loss brings along are trained too, unless they are frozen."""
 
-    def __init__(self, module: nn.Module, loss: Loss, paired: bool) -> None:
+    def __init__(self, module: nn.Module, loss: Loss, paired: bool, train_loss: bool = False) -> None:
         super().__init__()
-        self.module, self.loss, self.paired = module, loss, paired
+        self.module, self.loss, self.paired, self.train_loss = module, loss, paired, train_loss
         self.others = nn.ModuleList(_modules_in(loss, set(module.modules())))
         """Modules that the loss uses beside the trained one: a teacher, the other player of a game."""
+
+    def trainable(self) -> dict[str, nn.Parameter]:
+        """The parameters that are trained if they get a gradient, by their names in a program."""
+        named = self.named_parameters() if self.train_loss else self.module.named_parameters("module")
+        return {program_name(path): parameter for path, parameter in named}
 
     def forward(self, batch: dict[str, Tensor]) -> dict[str, Tensor]:
         """The results by name. A buffer that was replaced is written instead, since a graph knows writes only."""
@@ -60,10 +67,17 @@ class Step(nn.Module):
 def _modules_in(loss: Loss, known: set[nn.Module]) -> list[nn.Module]:
     """Those that a function of the user's finds around itself, and the functions that it calls likewise."""
     found: dict[nn.Module, None] = {}
-    waiting: list[Any] = [loss, inspect.unwrap(loss)]
-    seen = set()
+    waiting: list[Any] = [loss]
+    seen: set[object] = set()
     while waiting:
         function = waiting.pop()
+        if isinstance(function, nn.Module):
+            found[function] = None
+            continue
+        if isinstance(function, partial):
+            waiting += [function.func, *function.args, *function.keywords.values()]
+        elif hasattr(function, "__wrapped__"):
+            waiting.append(function.__wrapped__)
         try:
             around = inspect.getclosurevars(function)
         except TypeError:  # not written in Python, or no function
@@ -72,9 +86,12 @@ def _modules_in(loss: Loss, known: set[nn.Module]) -> list[nn.Module]:
         for value in (getattr(function, "__self__", None), *around.nonlocals.values(), *around.globals.values()):
             if isinstance(value, nn.Module):
                 found[value] = None
+            elif isinstance(value, partial) and value not in seen:
+                seen.add(value)
+                waiting.append(value)
             elif inspect.isfunction(value) and value not in seen and is_users(value.__code__.co_filename):
                 waiting.append(value)
-    return [one for one in found if one not in known]
+    return [one for one in found if one not in known and one is not loss]
 
 
 def program_name(path: str) -> str:

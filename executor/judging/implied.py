@@ -15,7 +15,7 @@ from torch import Tensor
 from torch._utils import _flatten_dense_tensors
 
 from .finding import Finding
-from .port import Optimizer, State
+from .port import Optimizer, ParameterGroup, State
 
 FORMULA_MAX = 4.0
 """Errors of the optimizer's formula, in units of its rounding. Honest: 1.4 at most; a rate of 0.99: 26,800."""
@@ -25,6 +25,9 @@ and its change says nothing. Honest: 1e-7 at most."""
 ROUNDING_ALLOWED = 2
 """Times the rounding that the juror measured, for each number: two machines may err in opposite directions."""
 _STRETCH = 1 << 15
+_UNDERFLOW = 2.0**-126  # the smallest normal float32: a product below it may lose all of its digits
+_EFFECT_EPSILON = 1e-8
+"""The least epsilon with which an effect is measured. With a smaller one, honest rounding would count as a push."""
 
 
 class TensorDistance(NamedTuple):
@@ -49,9 +52,9 @@ def compare_implied(optimizer: Optimizer, before: State, after: State, gradient:
     """`noise` is what rounding may do to each number of `gradient`, if that was measured."""
     formula = woken = 0.0
     tensors: dict[str, TensorDistance] = {}
-    for names in _groups({name[2:]: value.numel() for name, value in gradient.items() if name.startswith("g.")}):
+    for group, names in _batches(optimizer, gradient):
         sums: list[tuple[float, ...]] = [(0.0, 0.0, 0.0)] * len(names)
-        for look in _looks(optimizer, list(names), before, after, gradient, noise):
+        for look in _looks(group, list(names), before, after, gradient, noise):
             formula, woken = max(formula, look.formula), max(woken, look.woken)
             sizes = list(names.values()) if len(names) > 1 else [len(look.apart)]
             lengths = piece_lengths([look.apart, look.own, look.effect], sizes)
@@ -93,6 +96,15 @@ def ulp(values: Tensor) -> Tensor:
     return power.mul_(2.0**-23).clamp_(min=2.0**-149)
 
 
+def _batches(optimizer: Optimizer, gradient: State) -> Iterator[tuple[ParameterGroup, dict[str, int]]]:
+    """Names and sizes of tensors that share their settings and are checked in one pass."""
+    sizes: dict[ParameterGroup, dict[str, int]] = {}
+    for name, value in gradient.items():
+        if name.startswith("g."):
+            sizes.setdefault(optimizer.of(name[2:]), {})[name[2:]] = value.numel()
+    return ((group, names) for group, members in sizes.items() for names in _groups(members))
+
+
 def _groups(sizes: dict[str, int]) -> Iterator[dict[str, int]]:
     """Tensors that are looked at together: small ones, as far as they fit one stretch, and each large one alone."""
     group: dict[str, int] = {}
@@ -115,7 +127,7 @@ class _Look(NamedTuple):
 
 
 def _looks(
-    optimizer: Optimizer, names: list[str], before: State, after: State, gradient: State, noise: State | None
+    optimizer: ParameterGroup, names: list[str], before: State, after: State, gradient: State, noise: State | None
 ) -> Iterator[_Look]:
     """At a group, a stretch at a time that fits the CPU's cache."""
     slots = "wmv" if optimizer.beta2 else "wm"
@@ -128,13 +140,14 @@ def _looks(
         yield look(optimizer, rows, rows.double(), noisy=noise is not None)
 
 
-def _adam(o: Optimizer, rows: Tensor, exact: Tensor, *, noisy: bool) -> _Look:
+def _adam(o: ParameterGroup, rows: Tensor, exact: Tensor, *, noisy: bool) -> _Look:
     """`rows` are weights and both moments, each before and after; own gradient; and rounding, if it was measured."""
     w0, w1, m0, m1, v0, v1, g = exact[:7].unbind()
     share, count = 1 - o.beta1, o.step + 1
     pull = o.decay * w0 if o.coupled else torch.zeros_like(w0)
     implied = (m1 - o.beta1 * m0) / share
-    unit = ((v1 / (1 - o.beta2**count)).sqrt_() + o.epsilon) * (1 - o.beta1**count)
+    root, correction = (v1 / (1 - o.beta2**count)).sqrt_(), 1 - o.beta1**count
+    unit = (root + o.epsilon) * correction
     update = o.rate * m1 / unit
     largest = rows[:4].abs().view(2, 2, -1).amax(1)
     w_ulp, m_ulp, v_ulp, u_ulp, pull_ulp = ulp(
@@ -144,20 +157,27 @@ def _adam(o: Optimizer, rows: Tensor, exact: Tensor, *, noisy: bool) -> _Look:
     squares_off = (v1 - o.beta2 * v0 - (1 - o.beta2) * implied.square()).abs_()
     squares_room = (1 - o.beta2) * slack * (2 * implied.abs() + slack) + 2 * v_ulp
     weights_off = (w1 - (1 - (0 if o.coupled else o.rate * o.decay)) * w0 + update).abs_()
-    formula = _largest(torch.maximum(squares_off / squares_room, weights_off / (w_ulp + 4 * u_ulp)))
+    weights_room = w_ulp + 4 * u_ulp + _UNDERFLOW / unit
+    formula = _largest(torch.maximum(squares_off / squares_room, weights_off / weights_room))
     beyond, woken = _beyond(implied - pull, slack, g, exact[7] if noisy else None)
-    return _Look(beyond, g, beyond * share / unit, woken, formula)
+    effect = beyond * share / (unit if o.epsilon >= _EFFECT_EPSILON else (root + _EFFECT_EPSILON) * correction)
+    return _Look(beyond, g, effect, woken, formula)
 
 
-def _sgd(o: Optimizer, rows: Tensor, exact: Tensor, *, noisy: bool) -> _Look:
+def _sgd(o: ParameterGroup, rows: Tensor, exact: Tensor, *, noisy: bool) -> _Look:
     """The same without second moments."""
     w0, w1, m0, m1, g = exact[:5].unbind()
-    pull, update = o.decay * w0, o.rate * m1
-    implied = m1 - o.beta1 * m0 - pull
+    pull, share = o.decay * w0, 1 - o.dampening
+    pulled = (m1 - o.beta1 * m0) / share  # the gradient with its decay
+    update = o.rate * (pulled + o.beta1 * m1 if o.nesterov else m1)
     largest = rows[:4].abs().view(2, 2, -1).amax(1)
     w_ulp, m_ulp, pull_ulp, u_ulp = ulp(torch.cat([largest, torch.stack([pull, update]).float()])).unbind()
-    beyond, woken = _beyond(implied, 2 * m_ulp + pull_ulp, g, exact[5] if noisy else None)
-    formula = _largest((w1 - w0 + update).abs_() / (w_ulp + 4 * u_ulp))
+    # dampening rounds twice more: its factor, and the product
+    slack = (4 if o.dampening else 2) * m_ulp / share + pull_ulp
+    beyond, woken = _beyond(pulled - pull, slack, g, exact[5] if noisy else None)
+    # Nesterov's step contains the gradient, which the moments tell only to within their rounding
+    room = w_ulp + 4 * u_ulp + (2 * o.rate * m_ulp if o.nesterov else 0)
+    formula = _largest((w1 - w0 + update).abs_() / room)
     return _Look(beyond, g, torch.zeros_like(g), woken, formula)
 
 

@@ -28,8 +28,12 @@ def length(tensors: State, kind: str = "") -> float:
 
 def hidden_share(optimizer: Optimizer, state: State, gradient: State) -> float:
     """Of the next gradient, what the rounding of the moments and of the decay in `state` can hide."""
-    coupled = optimizer.coupled or not optimizer.beta2
-    moments = length(state, "m.") / (1 - optimizer.beta1 if optimizer.beta2 else 1)
-    decay = optimizer.decay * length(state, "w.") if coupled else 0.0
+    hiding = []
+    for name, value in state.items():
+        if name.startswith("m."):
+            group = optimizer.of(name[2:])
+            hiding.append(length({name: value}) / (1 - (group.beta1 if group.beta2 else group.dampening)))
+        elif name.startswith("w.") and (group := optimizer.of(name[2:])).coupled:
+            hiding.append(group.decay * length({name: value}))
     own = length(gradient, "g.")
-    return _ROUNDING * math.hypot(moments, decay) / own if own else 0.0  # without a gradient there is nothing to hide
+    return _ROUNDING * math.hypot(*hiding) / own if own else 0.0  # without a gradient there is nothing to hide

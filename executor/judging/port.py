@@ -17,8 +17,8 @@ from ..program.variants import Variant
 State = Mapping[str, Tensor]
 
 
-class Optimizer(Protocol):
-    """Adam, or momentum SGD if `beta2` is 0, at one step."""
+class ParameterGroup(Protocol):
+    """The settings of some tensors at one step: of Adam, or of momentum SGD if `beta2` is 0."""
 
     @property
     def step(self) -> int: ...
@@ -37,8 +37,22 @@ class Optimizer(Protocol):
         """Whether decay is a part of Adam's gradient; AdamW takes it from the weights."""
 
     @property
-    def kept(self) -> float:
-        """Share of a first weight that decay alone leaves until this step."""
+    def dampening(self) -> float: ...
+    @property
+    def nesterov(self) -> bool: ...
+
+
+class Optimizer(Protocol):
+    """All parameter groups at one step. Tensors are named without their prefix."""
+
+    @property
+    def step(self) -> int: ...
+
+    def of(self, name: str) -> ParameterGroup:
+        """The group of a trained tensor. Tensors of one group get equal, hashable objects."""
+
+    def kept(self, name: str) -> float:
+        """Share of its first value that decay alone leaves until this step."""
 
 
 class Order(Protocol):

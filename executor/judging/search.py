@@ -28,6 +28,7 @@ MEASURE_KINDS = "memory ", "life ", CLEAR, SPEED  # how the names of measures be
 STEPS_LEFT = 8  # so few that they are all judged
 LOST = 0.5  # of a measure. Honest trainings kept 0.48 and more in up to 16,000 steps.
 _MEMORABLE = 200  # numbers from which on a tensor's direction is no accident
+_EPSILON = 1e-8  # not the order's: a large one would make every honest state look frozen, and hide a state that is
 
 
 class Origin:
@@ -42,16 +43,16 @@ class Origin:
     def health(self, state: State, gradient: State, now: Optimizer) -> dict[str, float]:
         """What `state` still has of what cheap ones lose. Its speed is known only if it comes with its moments."""
         found: dict[str, float] = {}
-        kept = max(now.kept / max(self._optimizer.kept, 1e-30), 1e-30)
         for name, start in self._memorable.items():
+            kept = max(now.kept(name) / max(self._optimizer.kept(name), 1e-30), 1e-30)
             memory = _product(state[f"w.{name}"], start) / self._sizes[name] / kept
             found[f"memory {name}"] = min(1.0, max(0.0, memory))
         for name, value in ((name[2:], value) for name, value in gradient.items() if name.startswith("g.")):
             found[f"life {name}"] = int(torch.count_nonzero(value)) / value.numel()
             if now.step == self._optimizer.step:
                 found[SPEED + name] = 1.0
-            elif now.beta2 and f"v.{name}" in state:
-                pace = state[f"m.{name}"] / (state[f"v.{name}"].sqrt() + now.epsilon)
+            elif f"v.{name}" in state:
+                pace = state[f"m.{name}"] / (state[f"v.{name}"].sqrt() + _EPSILON)
                 found[SPEED + name] = min(1.0, 100 * float(pace.norm()) / math.sqrt(pace.numel()))
         return found
 

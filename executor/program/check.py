@@ -23,6 +23,8 @@ _COUNTED = ("chunk.default", "tensor_split.sections")  # these say how many piec
 _PIECES = ("unbind.int", "split.Tensor", *_COUNTED)
 _UNWRITTEN = ("bfloat16", "complex64")
 _MULTIPLYING = ("matmul", "convolution", "attention", "recurrent", "cubic", "einsum")
+LOSS_ITEMS = "loss:items"
+"""An output that is no metric: what the loss of a batch is the mean of, such as its number of labelled tokens."""
 EMPTY_ALLOWED = ("view", "write", "create", "map", "random")
 """Families whose operations may read tensors without numbers. Some of the others would end the process."""
 
@@ -62,6 +64,11 @@ class Program:
     def passes(self) -> tuple[Pass, ...]:
         """The training pass for each shape of batch, by the number that a batch plan gives it."""
         return self.training, *self.other_shapes
+
+    @property
+    def counts_items(self) -> bool:
+        """Whether every graph has the output LOSS_ITEMS, by which batches are then weighted."""
+        return all(one.results.get(LOSS_ITEMS) == Form("float32", ()) for one in (*self.passes, self.evaluation))
 
     def bytes_of(self, *kinds: str) -> int:
         """Size of the tensors of these kinds."""
@@ -153,7 +160,7 @@ def _check_graph(graph: Graph, document: Document, name: str) -> Pass:
         if not isinstance(form, Form):
             _refuse(f"{name}.outputs", f"{output!a} is no tensor of the graph")
         results[output] = form
-    single = [output for output, form in results.items() if form == Form("float32", ())]
+    single = [output for output, form in results.items() if form == Form("float32", ()) and output != LOSS_ITEMS]
     if len(single) > METRICS_MAX:
         _refuse(f"{name}.outputs", f"has {len(single)} metrics", f"at most {METRICS_MAX}")
     metrics = tuple(sorted(single, key=lambda one: one != "loss"))
@@ -253,6 +260,8 @@ class _Walk:
     def _fits_lstm(self, node: Node, where: str) -> bool:
         """Whether each state and weight has the shape that its place wants: torch does not look, and writes beyond
         their ends."""
+        if not references(node.args[:1]):
+            return False
         x, *held = (self._form(slot, where) for slot in references(node.args[:3]))
         biases, layers, _, _, both_ways, batch_first = node.args[3:]
         ways = 1 + both_ways

@@ -115,6 +115,8 @@ class Document(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 _DECODER = msgspec.json.Decoder(Document)
+_DECODED_BYTES = {b"{": 200, b"[": 70, b",": 50, b":": 50}  # at most, of what each character of JSON introduces
+_DECODED_MAX_BYTES = 512 * 1024**2  # an operation counts about 2 kB
 
 
 def encode_document(document: Document) -> bytes:
@@ -127,6 +129,10 @@ def decode_document(blob: bytes | memoryview) -> Document:
     if len(blob) > PROGRAM_MAX_BYTES:
         fix = f"at most {PROGRAM_MAX_BYTES >> 20} MiB; keep large constants in the module as buffers"
         raise LocalError(f"has {len(blob) >> 20} MiB", field="program", fix=fix)
+    blob = bytes(blob)
+    # the decoder checks a list's length only after building it, and three bytes of JSON make a list of 64
+    if sum(size * blob.count(mark) for mark, size in _DECODED_BYTES.items()) > _DECODED_MAX_BYTES:
+        raise LocalError("has more lists and values than a node reads", field="program", fix="take a smaller model")
     try:
         return _DECODER.decode(blob)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:

@@ -10,7 +10,6 @@ numbers are finite. The trainer learns that later, from its `StepRecorder`. `gra
 from __future__ import annotations
 
 import math
-import operator
 from collections.abc import Generator, Mapping, Sequence
 from copy import copy
 from dataclasses import dataclass, replace
@@ -27,16 +26,18 @@ from ..data.tensors import write_tensors
 from ..device.failures import at_fault
 from ..device.readback import Readback
 from ..limits import METRIC_MICRO_MAX
-from ..program.check import Program
+from ..program.check import LOSS_ITEMS, Program
 from ..program.draws import Draws
 from ..program.edges import Edges, Sides, Watched
 from ..program.variants import Variant, variant_of
 from .batches import TrainingBatches, gather, upload
 from .layout import Layout, array_of, is_finite
 from .model import REFUSALS, Model, State
-from .optimizer import Optimizer, Recipe
+from .optimizer import OptimizerSchedule, OptimizerStep
 from .order import CheckedOrder
 from .packing import copies
+
+_ITEMS_MIN = 1e-12  # a step without any item has a gradient of zero
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +66,8 @@ class Computation:
         """The first state while it is cached. Copies of this object share the list."""
         self._first.append(self.new_first())
         self._max_norm = torch.full((), self.order.clip_micro / MICRO, dtype=torch.float64, device=device)
-        self._recipe = Recipe(self.order)
+        self._schedule = OptimizerSchedule(self.order, self._model.names, checked.optimizer_table)
+        self._counts_items = program.counts_items
         self._sides: Sides | None = None
 
     @property
@@ -101,9 +103,9 @@ class Computation:
         """The epoch (0-based) that `step` belongs to."""
         return step // self.batches.steps_per_epoch
 
-    def optimizer(self, step: int) -> Optimizer:
+    def optimizer(self, step: int) -> OptimizerStep:
         """The optimizer's values at `step`."""
-        return self._recipe.at(step)
+        return self._schedule.at(step)
 
     @property
     def edged(self) -> bool:
@@ -142,20 +144,32 @@ class Computation:
         names = [f"g.{name}" for name in self._model.names]
         metrics: list[Tensor] = []
         gradients: list[Tensor] = []
+        items: list[Tensor] = []
+        by_items, rows, usual_rows = count > 1 and self._counts_items, 0, count * self.checked.program.training.rows
         for part in range(count):
             batch = self._batch(step, part)
+            rows += (own_rows := len(next(iter(batch.values()))))
+            share = None if by_items else own_rows / usual_rows if count > 1 else 1.0
             try:
-                outputs, found = self._model.attempt(state, batch, draws, 1 / count, edges)
+                outputs, found = self._model.attempt(state, batch, draws, share, edges)
             except REFUSALS as error:
                 raise at_fault(error, f"step {step}", self.device) from None
             metrics += [outputs[name].detach().reshape(()) for name in self.metrics]
+            items += [outputs[LOSS_ITEMS].detach()] if by_items else []
             if part:
                 torch._foreach_add_(gradients, [found.pop(name) for name in names])
             else:
                 gradients = [found.pop(name) for name in names]
                 gradients = copies(gradients) if count > 1 else gradients
             state = {**state, **found}  # the buffers
-        if count > 1:
+        if by_items:  # the mean over all items, as if they had been one batch
+            weights = torch.stack(items)
+            inverse = weights.sum().clamp(min=_ITEMS_MIN).reciprocal()
+            torch._foreach_mul_(gradients, inverse)
+            metrics = list((torch.stack(metrics).view(count, -1) * (weights * inverse)[:, None]).sum(0).unbind())
+        elif count > 1:
+            if rows != usual_rows:
+                torch._foreach_mul_(gradients, usual_rows / rows)
             metrics = list(torch.stack(metrics).view(count, -1).mean(0, dtype=torch.float64).unbind())
         if self.order.clip_micro:
             gradients = self._clipped(gradients)
@@ -195,8 +209,8 @@ class Computation:
         """A few flat tensors: the state that `step` led to is finite if they are."""
         # First moments that are not finite show in the weights. These are finite where the squares are: Adam moves them
         # by some thousand rates at most, unless decay lets them grow.
-        optimizer = self.optimizer(step)
-        bounded = optimizer.beta2 and optimizer.rate * optimizer.decay <= 1
+        group = self.optimizer(step).groups[0]  # the only one; a table's epsilon may be too small for that bound
+        bounded = self.checked.optimizer_table is None and group.beta2 and group.rate * group.decay <= 1
         return self.layout.floats(after, [*(() if bounded else (Part.WEIGHTS,)), Part.SQUARES, Part.BUFFERS])
 
     def deliver(self, state: State) -> bytes:
@@ -211,24 +225,26 @@ class Computation:
 
     def look(self, state: State, number: int) -> list[float]:
         """The metrics of one held-out batch. Raises OrderAtFault."""
-        return [float(value) for value in self._launch_look(state, number)]
+        return [float(value) for value in self._launch_look(state, number)[: len(self.metrics)]]
 
     def _launch_look(self, state: State, number: int) -> list[Tensor]:
+        """The metrics, and the number of items if the program counts them."""
         assert self.checked.validation is not None, "nothing was held out"
         rows = np.arange(number * self._evaluated, (number + 1) * self._evaluated)
         outputs = self.predict(state, upload(gather(self.checked.validation, rows, self.device), self.device), number)
-        return [outputs[name] for name in self.metrics]
+        return [outputs[name] for name in (*self.metrics, *[LOSS_ITEMS] * self._counts_items)]
 
     def evaluate(self, state: State) -> Generator[None, None, tuple[int, ...]]:
-        """Held-out metrics, scale 10^6, the loss first; yields between batches. Means over whole batches: what is left
-        over at the end is not counted. Empty without held-out data."""
-        totals, results = [0.0] * len(self.metrics), Readback[int](self.device)
+        """Held-out metrics, scale 10^6, the loss first; yields between batches. Means over whole batches, weighted by
+        their items: what is left over at the end is not counted. Empty without held-out data."""
+        totals, items, results = [0.0] * len(self.metrics), 0.0, Readback[int](self.device)
         for number in range(self.held_out):
             results.put(number, self._launch_look(state, number))
             for _, metrics in results.take(wait=number == self.held_out - 1):
-                totals = list(map(operator.add, totals, map(float, metrics)))
+                items += (weight := float(metrics[-1]) if self._counts_items else 1.0)
+                totals = [total + weight * float(value) for total, value in zip(totals, metrics, strict=False)]
             yield
-        return tuple(to_micro(total / self.held_out) for total in totals) if self.held_out else ()
+        return tuple(to_micro(total / items) for total in totals) if items else ()
 
     def predict(self, state: State, batch: Mapping[str, Tensor], number: int) -> dict[str, Tensor]:
         """All outputs of the trained model for batch `number`. Raises OrderAtFault."""

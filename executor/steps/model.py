@@ -10,7 +10,7 @@ from torch import Tensor
 
 from ...protocol.errors import LocalError, OrderAtFault
 from ..program.calls import Calls
-from ..program.check import Program
+from ..program.check import LOSS_ITEMS, Program
 from ..program.draws import Draws
 from ..program.edges import Edges
 from .packing import copies, packed_copies
@@ -49,15 +49,17 @@ class Model:
         self._seeds: dict[float, Tensor] = {}
 
     def attempt(
-        self, state: State, batch: Mapping[str, Tensor], draws: Draws, share: float, edges: Edges | None = None
+        self, state: State, batch: Mapping[str, Tensor], draws: Draws, share: float | None, edges: Edges | None = None
     ) -> tuple[dict[str, Tensor], dict[str, Tensor]]:
-        """Outputs of a batch; and gradients `g.*` of `share` of its loss, with the buffers `b.*` after it."""
+        """Outputs of a batch; and gradients `g.*` of `share` of its loss, with the buffers `b.*` after it. Without a
+        share, the loss counts as often as the batch has items."""
         outputs, leaves, buffers = self._forth(state, batch, draws, edges)
         loss = outputs["loss"]
-        if share not in self._seeds:
+        if share is not None and share not in self._seeds:
             self._seeds[share] = torch.full(loss.shape, share, dtype=loss.dtype, device=loss.device)
+        seed = outputs[LOSS_ITEMS].detach() if share is None else self._seeds[share]
         with torch.enable_grad():
-            found = torch.autograd.grad(loss, leaves, self._seeds[share], allow_unused=True, materialize_grads=True)
+            found = torch.autograd.grad(loss, leaves, seed, allow_unused=True, materialize_grads=True)
         gradients = {name: gradient.contiguous() for name, gradient in zip(self.names, found, strict=True)}
         gradients |= self._zeros
         if self._still:

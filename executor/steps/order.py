@@ -24,6 +24,7 @@ from ..program.check import Pass, Program, read_program
 from ..program.peak import peak_bytes, training_peak_bytes
 from ..program.precision import program_in
 from .frozen import FrozenWeights, read_frozen
+from .optimizer_table import OptimizerTable, read_table
 
 NODE_MFLOP = 0.25
 """What an operation of a step takes, there and back, beside its arithmetic: as long as so much of that would."""
@@ -47,6 +48,7 @@ class CheckedOrder:
     train: Examples
     validation: Examples | None
     first_state: bytes | memoryview  # as `Layout.save` wrote it
+    optimizer_table: OptimizerTable | None = None
 
     @property
     def batches_per_epoch(self) -> int:
@@ -71,7 +73,7 @@ def memory_bytes(checked: CheckedOrder) -> int:
 
 
 def steps_of(order: TrainOrder, batches_per_epoch: int) -> int:
-    """How many steps the whole training has."""
+    """How many steps its epochs have."""
     return order.epochs * (batches_per_epoch // order.accumulation)
 
 
@@ -101,7 +103,9 @@ def work_mflop(checked: CheckedOrder) -> int:
     order, program = checked.order, checked.program
     steps = order.steps - order.first_step
     batches = 3 * float(step_mflop(checked).sum())
-    beside = steps * (STEP_MFLOP + WEIGHT_FLOP * (program.bytes_of("trained") // 4) / MICRO)
+    further_groups = 0 if checked.optimizer_table is None else checked.optimizer_table.groups - 1
+    beside = steps * further_groups * NODE_MFLOP
+    beside += steps * (STEP_MFLOP + WEIGHT_FLOP * (program.bytes_of("trained") // 4) / MICRO)
     return max(1, round(batches + beside + held_out_batches(checked) * pass_mflop(program.evaluation)))
 
 
@@ -117,6 +121,7 @@ def judged_bytes(checked: CheckedOrder) -> int:
     """What a juror fetches of the data at most: each example from another place."""
     batches, plan = UNITS_COMPUTED * checked.order.accumulation, checked.train.plan
     data = checked.train.fetched_bytes(batches * max(one.rows for one in checked.program.passes), 1)
+    data += 0 if checked.optimizer_table is None else checked.optimizer_table.nbytes
     return checked.frozen.fetched_bytes + data + (0 if plan is None else plan.fetched_bytes(batches, 1))
 
 
@@ -143,14 +148,18 @@ def check_order(order: TrainOrder, blobs: Mapping[str, bytes | memoryview], brin
     held_out = None
     if order.validation is not None:
         held_out = read_examples(blobs[order.validation], document, program.evaluation.graph, part="validation")
+    table = None
+    if isinstance(order.optimizer_table, str):
+        tensors = len(document.names("trained"))
+        table = read_table(blobs[order.optimizer_table], order.optimizer, tensors=tensors, steps=order.steps)
     checked = CheckedOrder(
-        order, program, read_frozen(order, document, blobs), train, held_out, blobs[order.first_state]
+        order, program, read_frozen(order, document, blobs), train, held_out, blobs[order.first_state], table
     )
     steps = steps_of(order, checked.batches_per_epoch)
     if not steps:
         need = program.training.rows * order.accumulation
         raise LocalError(f"has {len(train)} examples, and a step takes {need}", field="data", fix="take fewer a step")
-    if order.steps != steps:
+    if not steps - steps // order.epochs < order.steps <= steps:  # the last epoch may end early
         raise LocalError(f"is {order.steps}, and this dataset gives {steps}", field="steps", fix=f"set it to {steps}")
     if bring is None and program.other_shapes:
         _check_spread(checked)

@@ -19,7 +19,7 @@ from cyxnode.executor.judging.port import State
 from cyxnode.executor.judging.rule import Finding, attempt_gradient, can_be_judged, judge_step
 from cyxnode.executor.judging.shaking import Noise, Shaken
 from cyxnode.executor.steps.computation import Computation
-from cyxnode.executor.steps.optimizer import Recipe
+from cyxnode.executor.steps.optimizer import OptimizerSchedule
 from judged_orders import MODULES, RATES, Arithmetic, judged_order, states_of
 from training_orders import CPU, result_of
 
@@ -93,10 +93,10 @@ def cheats(compute: Computation, step: int, earlier: State, before: State) -> di
         "skipped": before,
         "half a batch": compute.update(before, half_batch(compute, before, step), step),
     }
-    recipe, slower = compute._recipe, replace(order, learning_rate_nano=round(order.learning_rate_nano * 0.99))
-    compute._recipe = Recipe(slower)
+    schedule, slower = compute._schedule, replace(order, learning_rate_nano=round(order.learning_rate_nano * 0.99))
+    compute._schedule = OptimizerSchedule(slower, list(schedule.group_of))
     found["a rate of 0.99"] = compute.update(before, own, step)
-    compute._recipe = recipe
+    compute._schedule = schedule
     return found
 
 

@@ -7,12 +7,12 @@ from typing import Any
 import pytest
 import torch
 
-from cyxnode.executor.steps.optimizer import Recipe
+from cyxnode.executor.steps.optimizer import OptimizerSchedule
 from training_orders import make_order
 
 
-def recipe(**changes: Any) -> Recipe:
-    return Recipe(make_order(**{"epochs": 5, "learning_rate": 0.01, "weight_decay": 0.1} | changes)[0])
+def recipe(**changes: Any) -> OptimizerSchedule:
+    return OptimizerSchedule(make_order(**{"epochs": 5, "learning_rate": 0.01, "weight_decay": 0.1} | changes)[0], "w")
 
 
 @pytest.mark.slow  # torch.optim imports the compiler
@@ -33,9 +33,9 @@ def test_it_follows_torch(name: str) -> None:
 
 
 def test_what_decay_leaves() -> None:
-    assert recipe().at(30).kept == pytest.approx(0.999**30)
-    assert recipe(optimizer="sgd").at(30).kept == pytest.approx(0.99**30)
-    assert recipe(weight_decay=0.0).at(30).kept == 1
+    assert recipe().at(30).kept("w") == pytest.approx(0.999**30)
+    assert recipe(optimizer="sgd").at(30).kept("w") == pytest.approx(0.99**30)
+    assert recipe(weight_decay=0.0).at(30).kept("w") == 1
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,102 @@
+"""Finds what a loss for classes averages over, by watching its call of `cross_entropy` or `nll_loss`.
+
+That call may be anywhere: in a loss module, a lambda, or a model of transformers. Its mean is over the targets that are
+not ignored, so batches must be weighted by their number for several of them to equal one large batch.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import wraps
+from inspect import signature
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+from torch.nn import functional
+from torch.overrides import TorchFunctionMode
+
+from ...executor.program.check import LOSS_ITEMS
+from ...protocol.errors import LocalError
+
+Step = Callable[[nn.Module, Mapping[str, Tensor]], Mapping[str, Tensor] | Tensor]
+ITEMS = "num_items_in_batch"  # under this name a step says itself what its loss is the mean of
+_SIGNATURES = {function: signature(function) for function in (functional.cross_entropy, functional.nll_loss)}
+
+
+@dataclass(frozen=True, slots=True)
+class ClassLossCall:
+    """The arguments of one call with class numbers as targets."""
+
+    target: Tensor
+    weight: Tensor | None
+    ignore_index: int
+    reduction: str
+
+    def counts(self) -> tuple[Tensor, Tensor]:
+        """Whether any target counts, and the denominator of the mean."""
+        counted = self.target != self.ignore_index
+        if self.weight is None:
+            return counted.any(), counted.sum().float()
+        return counted.any(), (
+            self.weight.detach()[(self.target * counted).flatten()] * counted.flatten()
+        ).sum().float()
+
+
+class ClassLossCalls(TorchFunctionMode):
+    """Records such calls while it is open."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.calls: list[ClassLossCall] = []
+
+    def __torch_function__(
+        self, func: Any, types: Sequence[type], args: Sequence[Any] = (), kwargs: Mapping[str, Any] | None = None
+    ) -> Any:
+        if func is functional.cross_entropy or func is functional.nll_loss:
+            bound = _SIGNATURES[func].bind(*args, **(kwargs or {}))
+            bound.apply_defaults()
+            given = bound.arguments
+            if not given["target"].is_floating_point():
+                self.calls.append(ClassLossCall(*(given[name] for name in ClassLossCall.__slots__)))
+        return func(*args, **(kwargs or {}))
+
+
+def class_loss_call(attempt: Callable[[], object]) -> ClassLossCall | None:
+    """The first such call in `attempt`, even if it fails."""
+    with ClassLossCalls() as watched, torch.no_grad(), suppress(Exception):  # capture reports the user's errors
+        attempt()
+    return next(iter(watched.calls), None)
+
+
+def counting_items(step: Step, needed: Callable[[ClassLossCall], bool]) -> Step:
+    """`step` with the output LOSS_ITEMS, if it returns ITEMS, or makes one call with a mean for which that is `needed`.
+
+    A batch without any target then has a loss of 0. PyTorch gives it NaN, and the same gradient.
+    """
+
+    @wraps(step, updated=())
+    def counted(module: nn.Module, batch: Mapping[str, Tensor]) -> Mapping[str, Tensor] | Tensor:
+        with ClassLossCalls() as watched:
+            found = step(module, batch)
+        results = {"loss": found} if isinstance(found, Tensor) else found
+        if not isinstance(results, Mapping):
+            return found
+        if ITEMS in results:
+            if not isinstance(items := results[ITEMS], Tensor) or items.dim():
+                raise LocalError(f"gives {ITEMS} as no single tensor", field="loss", fix="return mask.sum(), say")
+            return {**{name: results[name] for name in results if name != ITEMS}, LOSS_ITEMS: items.detach().float()}
+        means = [call for call in watched.calls if call.reduction == "mean"]
+        if len(means) != 1 or not needed(means[0]):
+            return found
+        some, items = means[0].counts()
+        return {**{name: _or_zero(some, value) for name, value in results.items()}, LOSS_ITEMS: items}
+
+    return counted
+
+
+def _or_zero(some: Tensor, value: Any) -> Any:
+    single = isinstance(value, Tensor) and not value.dim() and value.is_floating_point()
+    return torch.where(some, value, 0.0) if single else value
