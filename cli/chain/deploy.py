@@ -12,16 +12,16 @@ import click
 import trio
 
 from ...client.profile import load_key, make_key
-from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import LocalError
-from ...protocol.units import MicroCyx, NodeId, base58, parse_cyx, parse_id
+from ...protocol.units import NodeId, base58, parse_cyx, parse_id
 from ..options.paying import paying_options, send_policy
 from ..options.settings import bundled, home_option, rpc_option
 
 if TYPE_CHECKING:
-    from ...ledger.client.rpc import Rpc
+    from ...ledger.deployment.network import DeploymentPlan, DeploymentResult, NetworkTerms
 
 PROGRAM_KEY = "program.json"
+DEFAULT_SUPPLY = "1000000"
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,24 +35,13 @@ class DeployOptions:
     upgrade: bool
     initialise: bool
     mint: str | None
+    create_mint: bool
+    supply: str | None
     treasury: str | None
     place_stake: str
     final: bool
     yes: bool
     as_json: bool
-
-
-@dataclass(frozen=True, slots=True)
-class Wish:
-    """What a deployment shall do."""
-
-    payer: KeyPair
-    program: KeyPair
-    mint: bytes | None
-    treasury: NodeId
-    place_stake: MicroCyx
-    upgrade: bool
-    final: bool
 
 
 @click.command()
@@ -72,8 +61,14 @@ class Wish:
     help=f"Key file of the program's address, made when missing (default: {PROGRAM_KEY} in --home).",
 )
 @click.option("--upgrade", is_flag=True, help="Replace the code of a program that is there already.")
-@click.option("--initialise", is_flag=True, help="Make Config, with the three options below.")
+@click.option("--initialise", is_flag=True, help="Create Config, with the options below.")
 @click.option("--mint", default=None, help="CYX mint in base58.")
+@click.option(
+    "--create-mint",
+    is_flag=True,
+    help="Create the CYX mint, with the payer as its mint authority. Implies --initialise.",
+)
+@click.option("--supply", default=None, help=f"CYX that --create-mint mints to the payer (default: {DEFAULT_SUPPLY}).")
 @click.option(
     "--treasury",
     default=None,
@@ -87,77 +82,73 @@ class Wish:
 def deploy(options: DeployOptions) -> None:
     """Deploy the program onto any cluster. After an interruption the same command goes on where it stopped."""
     from ...ledger.client.http import open_http_rpc
+    from ...ledger.deployment.network import deploy_network
 
-    wish = _wish(options)
-    if wish.final and not options.yes:
+    plan = _plan(options)
+    if plan.final and not options.yes:
         text = "--final: nobody will be able to correct or upgrade this program, ever. Go on?"
         click.confirm(text, abort=True, err=True)
 
-    async def run() -> dict[str, Any]:
+    async def run() -> DeploymentResult:
         async with open_http_rpc(options.rpc, send_policy()) as client:
-            return await _deploy(client, wish)
+            return await deploy_network(client, plan, progress=_progress, warn=_warn)
 
-    facts = trio.run(run)
-    lines = [f"{name:20} {value}" for name, value in facts.items()]
+    facts = _facts(plan, trio.run(run))
+    lines = [f"{name:21} {value}" for name, value in facts.items()]
     click.echo(json.dumps(facts) if options.as_json else "\n".join(lines))
 
 
-def _wish(options: DeployOptions) -> Wish:
-    payer, path = load_key(options.payer), options.program_key or options.home / PROGRAM_KEY
-    if options.initialise and options.mint is None:
-        raise LocalError("is missing", field="mint", fix="name the CYX mint: --mint ADDRESS")
-    if options.initialise and options.treasury is None:
-        raise LocalError("is missing", field="treasury", fix="name a key that does nothing else: --treasury ADDRESS")
+def _plan(options: DeployOptions) -> DeploymentPlan:
+    from solders.keypair import Keypair
+
+    from ...ledger.deployment.founding import program_elf
+    from ...ledger.deployment.network import DeploymentPlan
+
+    payer, path, terms = load_key(options.payer), options.program_key or options.home / PROGRAM_KEY, _terms(options)
     if options.upgrade and not path.exists():
         fix = "give --program-key the file that the program was deployed with"
         raise LocalError(f"{path} does not exist", field="program-key", fix=fix)
-    return Wish(
-        payer=payer,
-        program=load_key(path) if path.exists() else make_key(path),
-        mint=parse_id(options.mint, field="mint") if options.initialise and options.mint else None,
-        treasury=NodeId(parse_id(options.treasury, field="treasury") if options.treasury else payer.node_id),
+    program = load_key(path) if path.exists() else make_key(path)
+    keys = Keypair.from_seed(payer.seed), Keypair.from_seed(program.seed)
+    return DeploymentPlan(*keys, program_elf(), terms, upgrade=options.upgrade, final=options.final)
+
+
+def _terms(options: DeployOptions) -> NetworkTerms | None:
+    from ...ledger.deployment.network import NetworkTerms
+
+    if options.create_mint and options.mint is not None:
+        raise LocalError("names an existing mint", field="mint", fix="leave out either --mint or --create-mint")
+    if options.supply is not None and not options.create_mint:
+        raise LocalError("applies only to a new mint", field="supply", fix="add --create-mint, or leave it out")
+    if not options.initialise and not options.create_mint:
+        return None
+    if options.mint is None and not options.create_mint:
+        raise LocalError("is missing", field="mint", fix="name the CYX mint with --mint ADDRESS, or add --create-mint")
+    if options.treasury is None:
+        raise LocalError("is missing", field="treasury", fix="name a key that does nothing else: --treasury ADDRESS")
+    return NetworkTerms(
+        mint=None if options.mint is None else parse_id(options.mint, field="mint"),
+        treasury=NodeId(parse_id(options.treasury, field="treasury")),
         place_stake=parse_cyx(options.place_stake, field="place-stake"),
-        upgrade=options.upgrade,
-        final=options.final,
+        supply=parse_cyx(DEFAULT_SUPPLY if options.supply is None else options.supply, field="supply"),
     )
 
 
-async def _deploy(rpc: Rpc, wish: Wish) -> dict[str, Any]:
-    from solders.keypair import Keypair
-
-    from ...ledger.deployment import deploy as steps
-    from ...ledger.deployment.founding import found, founding_cost, program_elf, read_config, require_mint
-    from ...protocol.contract.accounts import Config, Waits
-
-    elf, payer, program = program_elf(), Keypair.from_seed(wish.payer.seed), Keypair.from_seed(wish.program.seed)
-    address = program.pubkey()
-    terms: Config | None = None
-    if wish.mint is not None:
-        await require_mint(rpc, wish.mint)  # before anything is paid for
-        terms = Config(wish.mint, wish.treasury, await rpc.genesis_hash(), wish.place_stake, Waits())
-    elif wish.final and await read_config(rpc, address) is None:
-        fix = "add --initialise: only the upgrade authority may, and it is about to be given up"
-        raise LocalError("the program is not initialised", field="final", fix=fix)
-    reserve = await founding_cost(rpc) if terms is not None else 0
-    sent = await steps.install_or_upgrade(
-        rpc, payer, program, elf, upgrade=wish.upgrade, reserve=reserve, told=_progress
-    )  # fmt: skip
-    there = await steps.verify_program(rpc, address, elf)
-    await steps.wait_for_slot_after(rpc, there.slot)  # only then can it be called
-    made = terms is not None and await found(rpc, payer, address, terms)
-    if wish.final and there.authority is not None:
-        await steps.give_up_authority(rpc, payer, address)
-        there = await steps.verify_program(rpc, address, elf)
-    config = await read_config(rpc, address)
+def _facts(plan: DeploymentPlan, result: DeploymentResult) -> dict[str, Any]:
     return {
-        "program": str(address),
-        "verified_sha256": sha256(elf).hexdigest(),
-        "bytes": len(elf),
-        "transactions": sent,
-        "upgrade_authority": base58(there.authority) if there.authority else None,
-        "initialised": "now" if made else "before" if config else "no",
-        "mint": base58(config.mint) if config else None,
+        "program": str(plan.program.pubkey()),
+        "verified_sha256": sha256(plan.elf).hexdigest(),
+        "bytes": len(plan.elf),
+        "transactions": result.transactions,
+        "upgrade_authority": base58(result.upgrade_authority) if result.upgrade_authority else None,
+        "initialised": "now" if result.initialised_now else "before" if result.config else "no",
+        "mint": base58(result.config.mint) if result.config else None,
+        "mint_freeze_authority": base58(result.freeze_authority) if result.freeze_authority else None,
     }
+
+
+def _warn(text: str) -> None:
+    click.echo(f"warning: {text}", err=True)
 
 
 def _progress(done: int, of: int) -> None:

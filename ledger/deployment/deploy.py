@@ -15,7 +15,7 @@ import trio
 from solders.keypair import Keypair
 from solders.pubkey import Pubkey
 
-from ...protocol.errors import ChainRejected, ChainUnreachable, LocalError
+from ...protocol.errors import ChainRejected, ChainUnreachable, LocalError, first_error
 from ...protocol.units import base58
 from ..client.rpc import Rpc, TransactionFault
 from ..client.sender import LAMPORTS_PER_SIGNATURE, send_and_confirm
@@ -195,15 +195,31 @@ async def upload(
     if parallel == 1:
         await write_chunks()
     else:
-        async with trio.open_nursery() as nursery:
-            for _ in range(min(parallel, DEPLOY_PARALLEL_MAX)):
-                nursery.start_soon(write_chunks)
+        try:
+            async with trio.open_nursery() as nursery:
+                for _ in range(min(parallel, DEPLOY_PARALLEL_MAX)):
+                    nursery.start_soon(write_chunks)
+        except ExceptionGroup as group:
+            raise first_error(group) from None
     return sent + len(missing)
 
 
 async def give_up_authority(rpc: Rpc, authority: Keypair, program: Pubkey) -> None:
     """Make `program` unchangeable for ever."""
     await send_and_confirm(rpc, [loader.give_up_authority(authority.pubkey(), program)], [authority])
+
+
+async def close_program(rpc: Rpc, authority: Keypair, program: Pubkey, elf: bytes) -> None:
+    """Delete a test deployment, or its unfinished upload of `elf`, and return the rent to `authority`.
+
+    The address can never be deployed to again, and what the program's accounts hold is locked for ever.
+    """
+    owner, buffer = authority.pubkey(), buffer_key(authority, program, elf).pubkey()
+    uploaded, installed = await rpc.get_accounts([bytes(buffer), bytes(program_data_address(program))])
+    if uploaded is not None:
+        await send_and_confirm(rpc, [loader.close(buffer, owner)], [authority])
+    if installed is not None:
+        await send_and_confirm(rpc, [loader.close(program_data_address(program), owner, program)], [authority])
 
 
 async def verify_program(rpc: Rpc, program: Pubkey, elf: bytes) -> ProgramData:

@@ -38,16 +38,21 @@ async def found(rpc: Rpc, authority: Keypair, program: Pubkey, config: Config) -
     """
     there = await read_config(rpc, program)
     if there is not None:
-        if there == config:
-            return False
-        text = f"{program} was initialised with other terms, which never change"
-        raise LocalError(text, field="terms", fix="deploy under a new program key, or keep the old terms")
+        require_same_terms(program, there, config)
+        return False
     try:
         await send_and_confirm(rpc, [initialise(program, authority.pubkey(), config)], [authority])
     except TransactionFault as fault:
         _, code = instruction_error(fault.error) or (0, None)
         raise TransactionFault(fault.error, message=ERRORS.get(code or 0, ""), logs=fault.logs) from fault
     return True
+
+
+def require_same_terms(program: Pubkey, existing: Config, wished: Config) -> None:
+    """LocalError unless the program's Config is the wished one."""
+    if existing != wished:
+        text = f"{program} was initialised with other terms, which never change"
+        raise LocalError(text, field="terms", fix="deploy under a new program key, or keep the old terms")
 
 
 async def read_config(rpc: Rpc, program: Pubkey) -> Config | None:

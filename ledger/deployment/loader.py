@@ -21,6 +21,7 @@ PROGRAM_BYTES = 36
 PROGRAM_DATA_HEADER_BYTES = 45
 _BUFFER_STATE, _PROGRAM_STATE, _DATA_STATE = 1, 2, 3
 _INITIALIZE_BUFFER, _WRITE, _DEPLOY, _UPGRADE, _SET_AUTHORITY, _EXTEND, _EXTEND_CHECKED = 0, 1, 2, 3, 4, 6, 9
+_CLOSE = 5
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,6 +117,18 @@ def extend(authority: Pubkey, program: Pubkey, more: int, *, checked: bool) -> I
     payer = [AccountMeta(SYSTEM_PROGRAM, False, False), AccountMeta(authority, True, True)]
     number = _EXTEND_CHECKED if checked else _EXTEND
     return Instruction(LOADER_PROGRAM, struct.pack("<II", number, more), [*data_and_program, *signer, *payer])
+
+
+def close(account: Pubkey, authority: Pubkey, program: Pubkey | None = None) -> Instruction:
+    """Delete a buffer, or the program data of `program`. Its lamports go to `authority`."""
+    accounts = [
+        AccountMeta(account, False, True),
+        AccountMeta(authority, False, True),
+        AccountMeta(authority, True, False),
+    ]
+    if program is not None:
+        accounts.append(AccountMeta(program, False, True))
+    return Instruction(LOADER_PROGRAM, struct.pack("<I", _CLOSE), accounts)
 
 
 def give_up_authority(authority: Pubkey, program: Pubkey) -> Instruction:

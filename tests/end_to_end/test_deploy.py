@@ -101,6 +101,11 @@ def test_nothing_is_paid_for_a_deployment_that_cannot_end_well(bare: Bare) -> No
     assert_one_line(bare.deploy("--initialise"), "mint", 2)
     assert_one_line(bare.deploy("--initialise", "--mint", bare.mint), "treasury", 2)
     assert_one_line(bare.deploy("--initialise", "--mint", "1" * 32, "--treasury", bare.treasury), "mint", 2)
+    assert_one_line(bare.deploy("--create-mint"), "treasury", 2)
+    assert_one_line(bare.deploy("--create-mint", "--mint", bare.mint, "--treasury", bare.treasury), "mint", 2)
+    assert_one_line(bare.deploy("--create-mint", "--supply", "-1", "--treasury", bare.treasury), "supply", 2)
+    assert_one_line(bare.deploy("--supply", "5"), "supply", 2)
+    assert_one_line(bare.deploy("--create-mint", "--treasury", bare.treasury), "payer", 2)
     assert_one_line(bare.deploy("--final", "--yes"), "final", 2)
     assert_one_line(
         bare.deploy("--upgrade"), "program-key" if not (bare.home / "program.json").exists() else "upgrade", 2

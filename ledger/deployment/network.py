@@ -1,0 +1,128 @@
+"""A whole deployment: checks, the program, the mint, Config and the upgrade authority, in that order.
+
+Each step first reads what the chain already holds. The same plan therefore resumes after an interruption, and after an
+outage of the RPC server it is simply run again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+
+import trio
+from solders.keypair import Keypair
+
+from ...protocol.contract.accounts import Config, Waits
+from ...protocol.errors import ChainUnreachable, LocalError
+from ...protocol.units import MicroCyx, NodeId, base58
+from ..client.rpc import Rpc, TransactionFault
+from .deploy import Told, give_up_authority, install_or_upgrade, verify_program, wait_for_slot_after
+from .founding import found, founding_cost, read_config, require_mint, require_same_terms
+from .mint import ensure_mint, freeze_authority, mint_cost, mint_key
+
+ATTEMPTS_MAX = 6
+RETRY_PAUSE_S = 5.0
+
+
+@dataclass(frozen=True, slots=True)
+class NetworkTerms:
+    """What goes into Config. Without a `mint`, one is created and `supply` goes to the payer."""
+
+    mint: bytes | None
+    treasury: NodeId
+    place_stake: MicroCyx
+    supply: MicroCyx = MicroCyx(0)  # noqa: RUF009 - an integer
+
+
+@dataclass(frozen=True, slots=True)
+class DeploymentPlan:
+    """The state that a deployment brings about. Without `terms`, Config is left as it is."""
+
+    payer: Keypair
+    program: Keypair
+    elf: bytes
+    terms: NetworkTerms | None = None
+    upgrade: bool = False
+    final: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class DeploymentResult:
+    """The state on the chain afterwards. `transactions` counts those of the last attempt's upload and installation."""
+
+    transactions: int
+    upgrade_authority: bytes | None
+    config: Config | None
+    initialised_now: bool
+    freeze_authority: bytes | None
+
+
+async def deploy_network(
+    rpc: Rpc, plan: DeploymentPlan, *, warn: Callable[[str], None], progress: Told = lambda done, of: None
+) -> DeploymentResult:
+    """Carry `plan` out. A plan that cannot succeed raises LocalError before anything is paid.
+
+    After ATTEMPTS_MAX attempts that ended in an outage, the last ChainUnreachable is raised.
+    """
+    before = await read_config(rpc, plan.program.pubkey())
+    config, freezer = await _check(rpc, plan, before)
+    if freezer is not None:
+        warn(
+            f"the mint has the freeze authority {base58(freezer)}, which can freeze the program's vault and with it "
+            "every balance and stake (fix: use a mint without one, or have its holder remove it)"
+        )
+    outages, rejected_before = 0, False
+    while True:
+        try:
+            sent, authority = await _apply(rpc, plan, config, progress)
+        except ChainUnreachable as error:
+            outages, rejected_before = outages + 1, False
+            if outages == ATTEMPTS_MAX:
+                raise
+            warn(f"{error}; resuming from what the chain holds")
+        except TransactionFault:
+            # A transaction of an interrupted attempt may have landed after the step read the chain.
+            if rejected_before:
+                raise
+            rejected_before = True
+        else:
+            return DeploymentResult(sent, authority, config, config is not None and before is None, freezer)
+        await trio.sleep(RETRY_PAUSE_S)
+
+
+async def _check(rpc: Rpc, plan: DeploymentPlan, existing: Config | None) -> tuple[Config | None, bytes | None]:
+    """The Config that the program will have, and its mint's freeze authority."""
+    terms, program, config = plan.terms, plan.program.pubkey(), existing
+    if terms is not None:
+        if terms.mint is not None:
+            await require_mint(rpc, terms.mint)
+        mint = terms.mint or bytes(mint_key(plan.payer, program).pubkey())
+        config = Config(mint, terms.treasury, await rpc.genesis_hash(), terms.place_stake, Waits())
+        if existing is not None:
+            config = replace(config, waits=existing.waits)
+            require_same_terms(program, existing, config)
+    elif plan.final and existing is None:
+        fix = "add --initialise: only the upgrade authority may, and it is about to be given up"
+        raise LocalError("the program is not initialised", field="final", fix=fix)
+    return config, await freeze_authority(rpc, config.mint) if config else None
+
+
+async def _apply(rpc: Rpc, plan: DeploymentPlan, config: Config | None, progress: Told) -> tuple[int, bytes | None]:
+    """One attempt at all steps; returns the number of the program's transactions, and the upgrade authority."""
+    payer, address, terms = plan.payer, plan.program.pubkey(), plan.terms
+    reserve = 0
+    if terms is not None and await read_config(rpc, address) is None:
+        reserve = await founding_cost(rpc) + (await mint_cost(rpc) if terms.mint is None else 0)
+    sent = await install_or_upgrade(
+        rpc, payer, plan.program, plan.elf, upgrade=plan.upgrade, reserve=reserve, told=progress
+    )
+    installed = await verify_program(rpc, address, plan.elf)
+    await wait_for_slot_after(rpc, installed.slot)  # only then can it be called
+    if terms is not None and config is not None:
+        if terms.mint is None:
+            await ensure_mint(rpc, payer, mint_key(payer, address), terms.supply)
+        await found(rpc, payer, address, config)
+    if plan.final and installed.authority is not None:
+        await give_up_authority(rpc, payer, address)
+        return sent, None
+    return sent, installed.authority
