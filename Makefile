@@ -14,7 +14,7 @@ PYTEST = $(BIN)/python -m pytest -n $(JOBS) --dist loadfile --no-loadscope-reord
 # Networks of processes are played here: each would compile everything anew.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup demo test test-long check static formatted linted typed layered program-rebuilt format bench gpu sim-soak program \
+.PHONY: help setup demo test test-long test-cluster check static formatted linted typed layered program-rebuilt format bench gpu sim-soak program \
 	mutate-program fuzz clean distclean
 
 help:
@@ -22,6 +22,7 @@ help:
 	@echo 'make setup      set up .venv only'
 	@echo 'make test       every test but the long ones (ARGS="-m \"not slow and not long\"" leaves out what takes over half a second)'
 	@echo 'make test-long  the long ones: what takes minutes and rarely finds anything'
+	@echo 'make test-cluster RPC=URL  deploy to a Solana test cluster and run real nodes on it (KEY=FILE pays instead of the faucet)'
 	@echo 'make check      format, lint, types, import contracts, program rebuild, tests; CI also runs the long ones'
 	@echo 'make format     rewrite the code in the checked format'
 	@echo 'make bench      run every script of benchmarks/'
@@ -59,6 +60,9 @@ test: $(READY) $(MODELS_READY)
 
 test-long: $(READY) $(MODELS_READY)
 	$(PYTEST) -m long $(ARGS)
+
+test-cluster: $(READY)
+	@$(BIN)/python scripts/check_cluster.py --rpc "$(RPC)" $(if $(KEY),--key "$(KEY)") $(ARGS)
 
 static: formatted linted typed layered program-rebuilt
 

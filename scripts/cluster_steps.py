@@ -1,0 +1,195 @@
+"""The steps of `make test-cluster`. Each runs the commands that a user would, and checks the outcome on the chain."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from collections.abc import Callable
+from contextlib import AsyncExitStack
+from dataclasses import dataclass
+from pathlib import Path
+
+import trio
+from cluster_funds import fund, top_up
+
+from cyxnode.client.local.processes import last_error, open_child
+from cyxnode.client.profile import identity, load_key
+from cyxnode.ledger.client.ledger import LedgerClient
+from cyxnode.ledger.client.rpc import FaucetRpc
+from cyxnode.ledger.deployment.founding import program_elf
+from cyxnode.protocol.envelope.identity import KeyPair
+from cyxnode.protocol.errors import CyxError
+from cyxnode.protocol.limits.shared import MICRO
+from cyxnode.protocol.units import base58, format_cyx, format_sol
+
+EXAMPLES = Path(__file__).resolve().parent.parent / "examples"
+NODES, BUYER, TREASURY = ("node1", "node2", "node3", "node4"), "buyer", "treasury"
+CHEATER = NODES[-1]
+MODEL, PROMPT = "tiny-lm", "A harbour at "
+PARTICIPANT_LAMPORTS, PARTICIPANT_MICRO_CYX = 50_000_000, 1_000 * MICRO
+OTHER_COSTS_LAMPORTS = 50_000_000  # Config, the vault, the mint, token accounts and fees
+COMMAND_TIMEOUT_S = 900.0
+SETTLED_WITHIN_S = 120.0
+
+
+class StepFailed(CyxError):
+    """A command failed, or the chain does not show what it should."""
+
+
+@dataclass(frozen=True, slots=True)
+class Holdings:
+    """What a key owns, in micro-CYX. `liquid` is its wallet and its purse's balance together."""
+
+    liquid: int
+    stake: int
+
+
+@dataclass(slots=True)
+class ClusterRun:
+    """One run. `home` holds its keys and logs; `stack` its processes."""
+
+    url: str
+    rpc: FaucetRpc
+    payer_file: Path
+    home: Path
+    stack: AsyncExitStack
+    say: Callable[[str], None]
+
+    def key(self, name: str) -> KeyPair:
+        """A participant's key, created on first use."""
+        return identity(self.home, name, None)[0]
+
+    @property
+    def ledger(self) -> LedgerClient:
+        """The run's program, for reading."""
+        return LedgerClient(self.rpc, load_key(self.payer_file), self.key("program").node_id)
+
+    async def fund_payer(self) -> str:
+        """Make sure that the payer can afford the run."""
+        needed = (
+            await self.rpc.rent(len(program_elf())) + (len(NODES) + 1) * PARTICIPANT_LAMPORTS + OTHER_COSTS_LAMPORTS
+        )
+        payer = load_key(self.payer_file).node_id
+        await top_up(self.rpc, payer, needed, self.say)
+        return f"{base58(payer)} holds the {format_sol(needed)} SOL that a run needs"
+
+    async def deploy(self) -> str:
+        """Deploy the program, create the mint, and fund the nodes and the buyer."""
+        program, treasury = self.key("program"), self.key(TREASURY)
+        keys = ("--payer", str(self.payer_file), "--program-key", str(self.home / "program" / "key.json"))
+        terms = ("--create-mint", "--treasury", base58(treasury.node_id))
+        facts = json.loads(await self._command("deploy", "chain", "deploy", *keys, *terms, "--json"))
+        participants, mint = [self.key(name) for name in (*NODES, BUYER)], (await self.ledger.config()).mint
+        await fund(self.rpc, load_key(self.payer_file), mint, participants, PARTICIPANT_LAMPORTS, PARTICIPANT_MICRO_CYX)
+        return (
+            f"program {base58(program.node_id)}, {facts['bytes']} bytes, SHA-256 {facts['verified_sha256']}, "
+            f"mint {facts['mint']}"
+        )
+
+    async def start_nodes(self) -> str:
+        """Start a bootstrap node and the staked nodes, which find the cluster through the environment."""
+        listen = ("--listen", "127.0.0.1:0")
+        await self.stack.enter_async_context(open_child("bootstrap", ["bootstrap", "run", *listen], self.home))
+
+        async def start(name: str) -> None:
+            role = ("--decoys", "--rate", "0.04") if name == CHEATER else ()
+            arguments = [
+                "run",
+                *listen,
+                "--name",
+                name,
+                "--judges-least",
+                "3",
+                "--stake",
+                "500",
+                "--hub",
+                "none",
+                *role,
+            ]
+            await self.stack.enter_async_context(open_child(name, arguments, self.home))
+
+        async with trio.open_nursery() as nursery:
+            for name in NODES:
+                nursery.start_soon(start, name)
+        stakes = [held.stake for name, held in (await self._holdings()).items() if name in NODES]
+        _require(stakes == [500 * MICRO] * len(NODES), f"the nodes' stakes are {stakes} micro-CYX")
+        return f"{len(NODES)} nodes staked 500 CYX each"
+
+    async def train(self) -> str:
+        """Buy the training of a small language model, and compare its receipt with the chain."""
+        before, job = await self._holdings(), str(EXAMPLES / "tiny_lm.py")
+        ended = json.loads(await self._command("train", "submit", "train", job, "--name", BUYER, "--json"))
+        _require(ended["status"] == "settled", f"the job ended as {ended['status']}")
+        await self._command(
+            "verify", "receipt", "verify", ended["receipt"], "--rpc", self.url, "--program", base58(self.ledger.program)
+        )
+        paid = json.loads(await trio.Path(ended["receipt"]).read_text())["paid"]
+        cost = paid["worker"] + paid["jurors"] + paid["treasury"]
+        gains, stakes = await self._changes(before)
+        _require(gains[BUYER] == -cost, f"the receipt says {cost} micro-CYX, and the buyer paid {-gains[BUYER]}")
+        _require(gains[TREASURY] == paid["treasury"] and not any(stakes.values()), f"gains {gains}, stakes {stakes}")
+        await self._command("model", "models", "add", MODEL, "--torch", job, ended["weights"], "--no-try")
+        return f"the buyer paid {format_cyx(cost)} CYX, as its receipt says, and the receipt verifies against the chain"
+
+    async def converse(self) -> str:
+        """Ask the trained model one question under a conversation contract."""
+        before = await self._holdings()
+        arguments = ("chat", "--model", MODEL, "--name", BUYER, "--num-predict", "32")
+        answer = (await self._command("chat", *arguments, stdin=PROMPT + "\n")).strip()
+        gains, stakes = await self._changes(before)
+        _require(bool(answer), "the answer is empty")
+        earned = max(gains[name] for name in NODES)
+        _require(gains[BUYER] < 0 < earned and not any(stakes.values()), f"gains {gains}, stakes {stakes}")
+        return f"{PROMPT!r} was continued with {answer!r} for {format_cyx(-gains[BUYER])} CYX"
+
+    async def cheat(self) -> str:
+        """Have one node train with the wrong learning rate, and see the jurors slash it."""
+        before, job = await self._holdings(), str(EXAMPLES / "digits.py")
+        said = await self._command("cheat", "treasury", "decoy", job, "--worker", CHEATER, "--name", BUYER)
+        gains, stakes = await self._changes(before)
+        slashed = -stakes.pop(CHEATER)
+        _require(slashed > 0 and gains[CHEATER] <= 0, f"the cheater was not slashed: {said.strip()}")
+        _require(not any(stakes.values()) and gains[BUYER] >= 0, f"gains {gains}, stakes {stakes}")
+        return f"the cheater lost {format_cyx(slashed)} CYX of its stake; the buyer and the jurors lost nothing"
+
+    async def _holdings(self) -> dict[str, Holdings]:
+        ledger, found = self.ledger, {}
+        for name in (*NODES, BUYER, TREASURY):
+            owner = self.key(name).node_id
+            wallet, purse = await ledger.wallet(owner), await ledger.purse(owner)
+            found[name] = Holdings(wallet.micro_cyx + (purse.balance if purse else 0), purse.stake if purse else 0)
+        return found
+
+    async def _changes(self, before: dict[str, Holdings]) -> tuple[dict[str, int], dict[str, int]]:
+        """What each participant gained, and how its stake changed, once the step's contracts are finished.
+
+        An open contract holds money, so they are finished when the participants again hold the total of `before`.
+        """
+        with trio.move_on_after(SETTLED_WITHIN_S):
+            while True:
+                after = await self._holdings()
+                gains = {name: after[name].liquid - before[name].liquid for name in after}
+                stakes = {name: after[name].stake - before[name].stake for name in after}
+                if after != before and sum(gains.values()) + sum(stakes.values()) == 0:
+                    return gains, stakes
+                await trio.sleep(2)
+        raise StepFailed(f"the chain shows no finished contract after {SETTLED_WITHIN_S:.0f} s")
+
+    async def _command(self, name: str, *arguments: str, stdin: str = "") -> str:
+        """The standard output of a cyxnode command. Its standard error goes to NAME.log."""
+        log, command = self.home / f"{name}.log", [sys.executable, "-m", "cyxnode.cli.main", *arguments]
+        with log.open("wb") as sink, trio.move_on_after(COMMAND_TIMEOUT_S):
+            ended = await trio.run_process(
+                command, stdin=stdin.encode(), capture_stdout=True, stderr=sink, check=False,
+                env={**os.environ, "CYXNODE_HOME": str(self.home)},
+            )  # fmt: skip
+            last = last_error(log)
+            _require(ended.returncode == 0, f"cyxnode {arguments[0]} exited with {ended.returncode}: {last}")
+            return ended.stdout.decode()
+        raise StepFailed(f"cyxnode {arguments[0]} did not end within {COMMAND_TIMEOUT_S:.0f} s")
+
+
+def _require(condition: bool, otherwise: str) -> None:
+    if not condition:
+        raise StepFailed(otherwise)
