@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -20,26 +20,34 @@ from ..ledger.client.http import open_http_rpc
 from ..ledger.client.ledger import LedgerClient
 from ..ledger.client.policy import SendPolicy
 from ..ledger.client.same_chain import on_one_chain
-from ..ledger.journal import LevelJournal
+from ..ledger.journal import JournalInUse, LevelJournal
+from ..ledger.shared_journal import SharedJournal
 from ..ledger.wallet.faucet import request_airdrop, request_tokens
 from ..p2p.addresses import parse_address
 from ..p2p.door.bans import Bans
 from ..p2p.door.deny_list import DenyList
 from ..p2p.limits.reach import REACH_PATIENCE_S
 from ..p2p.reach.reachability import ReachVerdict, is_public
+from ..p2p.sharing.transport import SharedTransport, Sharing
 from ..p2p.store.store import file_store
 from ..p2p.transport import Libp2pTransport
+from ..protocol.envelope.gossip import TRADE_KINDS, check_gossip
 from ..protocol.envelope.identity import KeyPair
 from ..protocol.limits.shared import MICRO
 from ..protocol.ports.hub import WeightHub
-from ..protocol.ports.transport import Transport
+from ..protocol.ports.machine import Journal
+from ..protocol.ports.transport import GossipMessage, GossipVerdict, Transport
 from ..protocol.units import base58
 from ..scheduler.node import Ports
 from ..scheduler.peers.known import KnownPeers
+from ..scheduler.wire.supervision import plain_nursery, supervised
+from .programs import ProgramFiles
 from .seeds import nobody_known
 from .world import SystemClock, SystemRandomness
 
 if TYPE_CHECKING:
+    from trio_typing import TaskStatus
+
     from ..scheduler.job.wish import News
     from ..scheduler.requester import BuyerService
 
@@ -47,6 +55,7 @@ FAUCET_LAMPORTS = 1_000_000_000
 FAUCET_MICRO_CYX = 500 * MICRO
 STORE_QUOTA_BYTES = 50 * 1024**3  # at least; on a larger disk STORE_DISK_SHARE of it
 STORE_DISK_SHARE = 0.75
+CANCEL_POLL_S = 0.25
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,50 +76,123 @@ class Place:
 
 @asynccontextmanager
 async def open_ports(key: KeyPair, folder: Path, place: Place, *, faucet: bool) -> AsyncIterator[Ports]:
-    """All real ports of one identity. `faucet` asks the local chain for SOL and CYX where they are short."""
-    journal = LevelJournal(folder / "journal")
+    """All real ports of an identity that no other process uses. `faucet` asks the local chain for SOL and CYX where
+    they are short."""
+    lock = ProgramFiles(folder).host_lock
+    if not lock.acquire():
+        raise JournalInUse(folder / "journal")
     try:
-        if not place.bootstrap and not place.lan and not KnownPeers(journal, SystemClock()).latest():
-            raise nobody_known(folder.parent)
-        async with open_http_rpc(place.rpc, place.policy) as rpc:
-            ledger, clock = LedgerClient(rpc, key, place.program), SystemClock()
-            await ledger.config()
-            if faucet:
-                wallet = await ledger.wallet(key.node_id)
-                if wallet.lamports < FAUCET_LAMPORTS // 2:
-                    await request_airdrop(rpc, key.node_id, FAUCET_LAMPORTS)
-                if wallet.micro_cyx < FAUCET_MICRO_CYX // 2 and await ledger.purse(key.node_id) is None:
-                    await request_tokens(rpc, key.node_id, FAUCET_MICRO_CYX)
-            quota_bytes = max(STORE_QUOTA_BYTES, int(STORE_DISK_SHARE * shutil.disk_usage(folder).total))
-            store = file_store(folder / "data", quota_bytes, clock)
-            transport = Libp2pTransport(
-                key,
-                host=place.host,
-                port=place.port,
-                announce=place.announce,
-                deny_list=place.deny_list,
-                bans=Bans(journal),
-            )
-            async with on_one_chain(ledger), transport.run():
-                yield Ports(key, transport, ledger, store, journal, clock, SystemRandomness(), hubs=place.hubs)
+        with closing(LevelJournal(folder / "journal")) as journal:
+            _check_peers(folder, place, journal)
+            async with _open_ledger(key, place, faucet=faucet) as ledger:
+                store = file_store(folder / "data", _store_quota(folder), clock := SystemClock())
+                async with on_one_chain(ledger), _libp2p(key, place, journal, place.port).run() as transport:
+                    yield Ports(key, transport, ledger, store, journal, clock, SystemRandomness(), hubs=place.hubs)
     finally:
-        journal.close()
+        lock.release()
 
 
 @asynccontextmanager
 async def open_client(
     key: KeyPair, folder: Path, place: Place, observe: Callable[[News], None], *, faucet: bool = False
 ) -> AsyncIterator[BuyerService]:
-    """A requester on the real network, which looks into the DHT when it is short of peers, and serves nobody there."""
+    """A requester on the real network, which looks into the DHT when it is short of peers, and serves nobody there.
+    Any number of programs may open the same identity at once (docs/adr/0045)."""
     from ..scheduler.requester import open_requester
 
-    async with (
-        open_ports(key, folder, place, faucet=faucet) as ports,
-        open_requester(ports, place.bootstrap, observe) as service,
-        open_discovery(figured(ports.transport), service.presence, Ways(serves=False)),
-    ):
-        await _be_reachable(figured(ports.transport), place.bootstrap)
-        yield service
+    with closing(SharedJournal(folder / "journal")) as journal, ProgramFiles(folder).joined() as programs:
+        _check_peers(folder, place, journal)
+        async with _open_ledger(key, place, faucet=faucet) as ledger:
+            programs.collect_stores()
+            clock = SystemClock()
+            store = file_store(programs.store_folder(programs.slot), _store_quota(folder), clock, programs.other_stores)
+            transport = _shared_transport(key, place, journal, programs, (await ledger.config()).genesis)
+            ports = Ports(
+                key, transport, ledger, store, journal, clock, SystemRandomness(), hubs=place.hubs, programs=programs
+            )
+            async with (
+                on_one_chain(ledger),
+                transport.run(),
+                open_requester(ports, place.bootstrap, observe) as service,
+                plain_nursery() as nursery,
+            ):
+                transport.jobs = lambda: _jobs_of(service)
+                nursery.start_soon(_obey_cancel_requests, service)
+                await nursery.start(_discover, transport, service, place.bootstrap)
+                yield service
+                nursery.cancel_scope.cancel()
+
+
+def _check_peers(folder: Path, place: Place, journal: Journal) -> None:
+    if not place.bootstrap and not place.lan and not KnownPeers(journal, SystemClock()).latest():
+        raise nobody_known(folder.parent)
+
+
+def _store_quota(folder: Path) -> int:
+    return max(STORE_QUOTA_BYTES, int(STORE_DISK_SHARE * shutil.disk_usage(folder).total))
+
+
+@asynccontextmanager
+async def _open_ledger(key: KeyPair, place: Place, *, faucet: bool) -> AsyncIterator[LedgerClient]:
+    async with open_http_rpc(place.rpc, place.policy) as rpc:
+        ledger = LedgerClient(rpc, key, place.program)
+        await ledger.config()
+        if faucet:
+            wallet = await ledger.wallet(key.node_id)
+            if wallet.lamports < FAUCET_LAMPORTS // 2:
+                await request_airdrop(rpc, key.node_id, FAUCET_LAMPORTS)
+            if wallet.micro_cyx < FAUCET_MICRO_CYX // 2 and await ledger.purse(key.node_id) is None:
+                await request_tokens(rpc, key.node_id, FAUCET_MICRO_CYX)
+        yield ledger
+
+
+def _libp2p(key: KeyPair, place: Place, journal: Journal, port: int) -> Libp2pTransport:
+    return Libp2pTransport(
+        key, host=place.host, port=port, announce=place.announce, deny_list=place.deny_list, bans=Bans(journal)
+    )
+
+
+def _shared_transport(
+    key: KeyPair, place: Place, journal: Journal, programs: ProgramFiles, genesis: bytes
+) -> SharedTransport:
+    def validate(message: GossipMessage) -> GossipVerdict:
+        return check_gossip(message.data, genesis, TRADE_KINDS, SystemClock().unix_ms())[0]
+
+    sharing = Sharing(programs.folder, f"program-{programs.slot}", key.node_id + genesis, programs.host_lock)
+    return SharedTransport(sharing, lambda port: _libp2p(key, place, journal, port or place.port), validate)
+
+
+def _jobs_of(service: BuyerService) -> set[bytes]:
+    """The contracts and sales about which peers may call this program."""
+    latest = (run.record.told.job for run in service.runs)
+    return {*(job for job in latest if job is not None), *service.buyer.purchases}
+
+
+async def _obey_cancel_requests(service: BuyerService) -> None:
+    """`cyxnode job cancel`, and other programs, ask the program that follows a job."""
+    party, obeyed = service.party, set[int]()
+    while True:
+        await trio.sleep(CANCEL_POLL_S)
+        obeyed &= {run.record.told.number for run in service.runs}
+        for run in service.runs:
+            told = run.record.told
+            if told.number not in obeyed and told.job is not None and party.programs.cancel_requested(told.number):
+                obeyed.add(told.number)
+                party.nursery.start_soon(supervised, told.job, run.cancel)
+
+
+async def _discover(
+    transport: SharedTransport, service: BuyerService, bootstrap: tuple[str, ...], task_status: TaskStatus[None]
+) -> None:
+    """Only the program that runs the libp2p host looks into the DHT. Another one begins when it takes over."""
+    if transport.hosted is None:
+        task_status.started()
+        task_status = trio.TASK_STATUS_IGNORED
+    hosted = await transport.wait_hosted()
+    async with open_discovery(hosted, service.presence, Ways(serves=False)):
+        await _be_reachable(hosted, bootstrap)
+        task_status.started()
+        await trio.sleep_forever()
 
 
 async def _be_reachable(transport: Libp2pTransport, bootstrap: tuple[str, ...]) -> None:

@@ -15,6 +15,7 @@ from pathlib import Path
 from ..protocol.envelope.identity import KeyPair
 from ..protocol.errors import LocalError
 from ..protocol.units import parse_id
+from .files import write_atomically
 
 DEFAULT_RPC = "http://127.0.0.1:8899"
 
@@ -63,7 +64,11 @@ def identity(home: Path, name: str, key: Path | None) -> tuple[KeyPair, Path]:
         raise LocalError(f"{folder}: {error.strerror}", field="home", fix="choose a writable --home") from None
     path = key or folder / "key.json"
     if key is None and not path.exists():
-        make_key(path)
+        try:
+            make_key(path)
+        except LocalError:
+            if not path.exists():  # else another program of this identity has just made it
+                raise
     return load_key(path), folder
 
 
@@ -81,12 +86,10 @@ def save_key(path: Path, key: KeyPair) -> None:
     """Write a new key file with mode 0600; refuses to replace one that is there."""
     path.parent.mkdir(parents=True, exist_ok=True)
     try:
-        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        # No format of our own: wallets and `solana-keygen` take this file as it is (docs/adr/0005).
+        write_atomically(path, json.dumps(list(key.seed + key.node_id)).encode(), mode=0o600, replace=False)
     except FileExistsError:
         raise LocalError(f"{path} exists", field="key", fix="choose another path, or move the old key away") from None
-    with os.fdopen(descriptor, "w") as file:
-        # No format of our own: wallets and `solana-keygen` take this file as it is (docs/adr/0005).
-        json.dump(list(key.seed + key.node_id), file)
 
 
 def load_key(path: Path) -> KeyPair:

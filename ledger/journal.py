@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections.abc import Iterator
+from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 
 import plyvel
@@ -19,6 +20,13 @@ PROBE_BYTES = 256 * 1024  # more than LevelDB needs to open
 _FIELD = "data dir"
 JOURNAL_FORMAT = StoreFormat("journal", (records_unchanged,))
 """Version 2 holds envelopes of protocol version 2, and records with more fields."""
+
+
+class JournalInUse(LocalError):
+    """Another process has the database open."""
+
+    def __init__(self, path: Path, fix: str = "end that process, or use another identity with --name") -> None:
+        super().__init__(f"{path} is in use by another process", field=_FIELD, fix=fix)
 
 
 def open_database(path: Path, store_format: StoreFormat) -> plyvel.DB:
@@ -39,8 +47,7 @@ def open_database(path: Path, store_format: StoreFormat) -> plyvel.DB:
     except (plyvel.IOError, OSError) as error:
         text = str(error)
         if "lock" in text:
-            fix = "wait for the other process, or be somebody else, with --name"
-            raise LocalError(f"{path} is in use by another process", field=_FIELD, fix=fix) from error
+            raise JournalInUse(path) from error
         if "No such file" in text or "Corruption" in text or "missing" in text:
             raise _damaged(path, error) from error
         raise LocalError(f"{path} cannot be opened: {text}", field=_FIELD, fix="check owner, mode and space") from error
@@ -108,6 +115,10 @@ class LevelJournal:
         except (plyvel.CorruptionError, plyvel.IOError) as error:
             raise _damaged(self._path, error) from error
 
+    def exclusive(self) -> AbstractContextManager[object]:
+        """No other process has the directory open."""
+        return nullcontext()
+
     def close(self) -> None:
         """Release the directory; harmless when repeated."""
         self._database.close()
@@ -143,6 +154,10 @@ class MemoryJournal:
             if not key.startswith(prefix):
                 return
             yield key, self._values[key]
+
+    def exclusive(self) -> AbstractContextManager[object]:
+        """No other process can see it."""
+        return nullcontext()
 
     def close(self) -> None:
         """Nothing to release."""

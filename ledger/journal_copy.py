@@ -7,10 +7,7 @@ just writing may be missing in it, and nothing else.
 
 from __future__ import annotations
 
-import fcntl
 import shutil
-import struct
-import sys
 import tempfile
 import time
 from collections.abc import Iterator
@@ -24,8 +21,6 @@ from .limits import JOURNAL_COPY_RETRY_S, JOURNAL_COPY_TRIES_MAX
 APPENDED = ".log"
 SKIPPED = {"LOCK", "LOG", "LOG.old"}
 _FIELD = "data dir"
-_FLOCK = "hhqqi"
-"""Linux's struct flock: asking who holds a lock takes none, so that no owner that starts now finds it taken by us."""
 
 
 @contextmanager
@@ -47,23 +42,6 @@ def open_copy(path: Path) -> Iterator[LevelJournal]:
             yield journal
         finally:
             journal.close()
-
-
-def owner_of(path: Path) -> int | None:
-    """The process that has the journal at `path` open; 0 when the system does not tell which, None when there is
-    none."""
-    try:
-        with (path / "LOCK").open("rb") as lock:
-            if sys.platform != "linux":
-                fcntl.lockf(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
-                return None
-            asked = struct.pack(_FLOCK, fcntl.F_WRLCK, 0, 0, 0, 0)
-            held, *_, process = struct.unpack(_FLOCK, fcntl.fcntl(lock, fcntl.F_GETLK, asked))
-            return None if held == fcntl.F_UNLCK else max(0, process)
-    except FileNotFoundError:
-        return None
-    except BlockingIOError:
-        return 0
 
 
 def _copy(path: Path, copy: Path) -> None:

@@ -167,6 +167,10 @@ class Libp2pTransport:
         if dropped:
             _log.info("addresses_dropped", peer=base58(node), count=dropped)
 
+    def known_addresses(self, node: NodeId) -> tuple[str, ...]:
+        """Where `node` can be dialled, the newest address first."""
+        return tuple(map(str, self._dialler.book.of(node)))
+
     async def connect(self, address: str) -> NodeId:
         """Dial `address`, unless its node is connected already."""
         target = parse_address(address)

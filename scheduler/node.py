@@ -27,6 +27,7 @@ from ..protocol.ports.compute import Compute, Models, Order, WorkSession
 from ..protocol.ports.hub import WeightHub
 from ..protocol.ports.ledger import Ledger
 from ..protocol.ports.machine import Clock, Journal, Randomness, Store
+from ..protocol.ports.programs import Programs, SingleProgram
 from ..protocol.ports.transport import Transport
 from ..protocol.precision import PRECISIONS
 from ..protocol.units import NodeId, base58
@@ -65,11 +66,12 @@ class Ports:
     randomness: Randomness
     opener: Opener = open_any  # opens envelopes; simulated nodes share the work
     hubs: tuple[WeightHub, ...] = ()  # from which frozen weights may be downloaded, in this order
+    programs: Programs = field(default_factory=SingleProgram)
 
     async def office(self, nursery: trio.Nursery, tell: Tell = write_down) -> Office:
         """On the network whose chain this is."""
         wire = Wire(self.transport, self.key, (await self.ledger.config()).genesis, self.clock, self.opener)
-        party = Party(wire, self.ledger, self.journal, self.randomness, nursery)
+        party = Party(wire, self.ledger, self.journal, self.randomness, nursery, programs=self.programs)
         return await open_office(party, DataService(wire, self.store, HubFetcher(self.hubs)), tell)
 
 

@@ -123,14 +123,18 @@ class BuyerService:
     @contextmanager
     def running(self, save: Save, observe: Callable[[News], None] | None = None) -> Iterator[JobRun]:
         """A job that the caller leads, and hears of by `observe`; of its contract while the context is open."""
-        record = JobRecord(self.party.wire.clock, self.party.journal, observe or self.observe)
+        record = JobRecord(
+            self.party.wire.clock, self.party.journal, observe or self.observe, programs=self.party.programs
+        )
         run = JobRun(self.buying, self.buyer, self.funds, record, save)
         self.runs.append(run)
         try:
             yield run
         finally:
             self.runs.remove(run)
-            self.funds.release(record.told.number)
+            self.funds.forget(record.told.number)
+            if not any(other.record.told.number == record.told.number for other in self.runs):
+                self.party.programs.unfollow(record.told.number)
 
     def prices(self, wish: Wish) -> list[int]:
         """What live nodes that fit would ask, in micro-CYX."""
@@ -223,5 +227,5 @@ async def open_requester(
         for service in (office.data, cases, buyer, buying):
             service.start()
         nursery.start_soon(supervised, NO_JOB, books.run)
-        yield BuyerService(party, presence, buyer, buying, observe, Funds(party.ledger, books), runs)
+        yield BuyerService(party, presence, buyer, buying, observe, Funds(party.ledger, books, party.programs), runs)
         nursery.cancel_scope.cancel()

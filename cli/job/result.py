@@ -12,7 +12,6 @@ import trio
 from ...client.profile import Profile, program_id
 from ...client.seeds import SeedSources, seeds
 from ...client.text import plain
-from ...protocol.errors import LocalError
 from ..options.paying import send_policy
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import profile_options
@@ -40,7 +39,7 @@ def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool)
 
     with open_book(profile.home, profile.name) as book:
         told = book.find(job_id)
-        running, owner, files = book.running(told), book.owner, book.results(told)
+        running, files = book.running(told), book.results(told)
         folder = book.results_folder(told)
     reason, phase = told.cause, told.phase
     if "receipt" in files and len(files) > 1:
@@ -50,9 +49,6 @@ def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool)
     elif told.job is None:
         reason = reason if told.ended else "its `submit` ended before it was announced: submit it again"
     elif not told.ended or phase is JobPhase.SETTLED:
-        if owner is not None:
-            fix = "try again when it has ended"
-            raise LocalError("another command of this requester is at work", field="data dir", fix=fix)
         pair, own = profile.identity()
         address = told.jobs[-1].program if profile.program is None else program_id(profile.program)
         place = Place(profile.rpc, address, seeds(profile.home, bootstrap, own), policy=send_policy())

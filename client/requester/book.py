@@ -1,7 +1,7 @@
 """A requester's jobs as its journal has them: read from a copy, so that a running `submit` is not in the way.
 
-LevelDB lets one process in. A second file beside it could be read at any time, but then two records of one job would
-have to agree after every kill; the copy is what the journal itself would say after a kill now.
+The copy is what the journal itself would say after a kill now. It can be read while the journal's owner is suspended,
+and it is never migrated in place.
 """
 
 from __future__ import annotations
@@ -12,13 +12,14 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from ...ledger.journal_copy import open_copy, owner_of
+from ...ledger.journal_copy import open_copy
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import CyxError, LocalError
 from ...protocol.ports.machine import Journal
 from ...scheduler.chronicle.chronicle import Chronicle, numbers_named, read_chronicle, read_chronicles
 from ..limits import CANDIDATES_SHOWN_MAX
 from ..profile import identity_folder, program_id
+from ..programs import ProgramFiles
 from ..text import plain
 from .explanation import OnChain
 
@@ -27,17 +28,14 @@ FIX_ID = "see cyxnode job list; --home and --name choose whose; cyxnode job watc
 
 @dataclass(frozen=True, slots=True)
 class Book:
-    """The jobs of one identity. `journal` is None when it never placed one; `owner` is the process that has the journal
-    open, see `owner_of`."""
+    """The jobs of one identity. `journal` is None when it never placed one."""
 
     folder: Path
     journal: Journal | None
-    owner: int | None
 
     def running(self, told: Chronicle) -> bool:
-        """Whether the process that placed a job is up: one at a time owns the journal."""
-        process = told.placed.process if told.placed is not None else 0
-        return self.owner is not None and (not process or not self.owner or process == self.owner)
+        """Whether a program is following the job."""
+        return ProgramFiles(self.folder).follows_elsewhere(told.number)
 
     def latest(self, limit: int) -> list[Chronicle]:
         """Newest first."""
@@ -81,11 +79,10 @@ def open_book(home: Path, name: str) -> Iterator[Book]:
     folder = identity_folder(home, name)
     path = folder / "journal"
     if not path.is_dir():
-        yield Book(folder, None, None)
+        yield Book(folder, None)
         return
-    owner = owner_of(path)
     with open_copy(path) as journal:
-        yield Book(folder, journal, owner if owner is not None else owner_of(path))
+        yield Book(folder, journal)
 
 
 async def ask_chain(rpc: str, program: str | None, told: Chronicle) -> OnChain | None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import os
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
@@ -21,7 +20,7 @@ from ...scheduler.wire.supervision import plain_nursery
 from ..account import Account
 from ..cache import Cache
 from ..compose import Place, open_client
-from ..limits import FOLLOWED_MAX, JOBS_LISTED_MAX, STATUS_KEPT_S
+from ..limits import FOLLOWED_MAX, JOBS_LISTED_MAX, OTHER_PROGRAM_POLL_S, STATUS_KEPT_S
 from ..profile import program_id
 from ..seeds import seeds
 from .book import Book
@@ -91,18 +90,23 @@ class Desk:
         return summary
 
     async def news(self, name: str, heard: int) -> tuple[int, list[News]]:
-        """See `Followed.news`. Of a job that had ended before this life, and of a conversation, there are none."""
+        """See `Followed.news`. Of a job that had ended before this life, and of a conversation, there are none. One
+        that another program follows is waited for."""
+        await self._wait_for_other_program(name)
         job = self._found(name)
         return await job.news(heard) if job is not None else (heard, [])
 
     async def cancel(self, name: str) -> None:
         """Buy no more of it. What is done already is claimed and paid."""
+        if self._is_elsewhere(told := self.book.find(name)):
+            return self.service.party.programs.request_cancel(told.number)
         job = self._found(name)
         if job is not None and job.run is not None and not job.ended:
             await job.run.cancel()
 
     async def ended(self, name: str) -> Chronicle:
         """Wait for the end of a job, and for its files. Raises why nobody could follow it to its end."""
+        await self._wait_for_other_program(name)
         job = self._found(name)
         if job is not None:
             await job.finished()
@@ -127,7 +131,7 @@ class Desk:
     @property
     def book(self) -> Book:
         """All jobs, as the journal has them."""
-        return Book(self.folder, self.service.party.journal, os.getpid())
+        return Book(self.folder, self.service.party.journal)
 
     def _found(self, name: str) -> Followed | None:
         """A job of this life, or an earlier one that is taken up again; None when that had ended, and for a
@@ -147,7 +151,17 @@ class Desk:
         return self._follow(lambda run: run.resume(told))
 
     def _is_running(self, told: Chronicle) -> bool:
-        return any(run.record.told.number == told.number for run in self.service.runs)
+        return any(run.record.told.number == told.number for run in self.service.runs) or self._is_elsewhere(told)
+
+    def _is_elsewhere(self, told: Chronicle) -> bool:
+        return self.service.party.programs.follows_elsewhere(told.number)
+
+    async def _wait_for_other_program(self, name: str) -> None:
+        """While another program follows a job, that one fetches its result."""
+        told = self.book.find(name)
+        if told.placed is None or told.placed.kind != "converse":
+            while self._is_elsewhere(told):  # noqa: ASYNC110 -- a lock file has no event
+                await trio.sleep(OTHER_PROGRAM_POLL_S)
 
     def _follow(self, work: Callable[[JobRun], Awaitable[JobResult]]) -> Followed:
         for old in [job for job in self.jobs if job.ended][:-FOLLOWED_MAX]:

@@ -17,6 +17,7 @@ from ...protocol.errors import LocalError
 from ...protocol.evidence.replies import open_replies
 from ...protocol.units import JobKind
 from ...scheduler.job.wish import JobResult
+from ..files import write_atomically
 from ..text import size_text
 from .book import RESULT_FILES, RESULTS
 
@@ -47,7 +48,7 @@ def saver(folder: Path) -> Callable[[bytes | memoryview], Awaitable[None]]:
     async def save(result: bytes | memoryview) -> None:
         with _told(folder):
             await trio.Path(folder).mkdir(parents=True, exist_ok=True)
-            await trio.to_thread.run_sync(lambda: _held(folder, result).write_bytes(result))
+            await trio.to_thread.run_sync(lambda: write_atomically(_held(folder, result), result))
 
     return save
 
@@ -64,9 +65,11 @@ def save_result(result: JobResult, folder: Path) -> dict[str, str]:
                 _write_json(path, {"answers": replies_of(result)})
                 held.unlink(missing_ok=True)
             else:
-                if not held.exists():
-                    held.write_bytes(result.result)
-                held.replace(path)
+                if held.exists() and held.stat().st_size == len(result.result):
+                    held.replace(path)
+                else:
+                    write_atomically(path, result.result)
+                    held.unlink(missing_ok=True)
             files[what] = str(path)
         if result.receipt is not None:
             path = folder / f"{result.name}.receipt.json"
@@ -77,7 +80,7 @@ def save_result(result: JobResult, folder: Path) -> dict[str, str]:
 
 def _write_json(path: Path, value: Any) -> None:
     """In UTF-8, whatever the terminal speaks: what is paid for is not lost for its letters."""
-    path.write_bytes(json.dumps(value, indent=1, ensure_ascii=False).encode())
+    write_atomically(path, json.dumps(value, indent=1, ensure_ascii=False).encode())
 
 
 def _held(folder: Path, result: bytes | memoryview) -> Path:

@@ -8,8 +8,8 @@ from __future__ import annotations
 import mmap
 import os
 import shutil
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Protocol
 
@@ -46,13 +46,15 @@ class Shelf(Protocol):
 
     def rename(self, name: str, to: str) -> None: ...
     def remove(self, name: str) -> None: ...
+    def adopt(self, name: str) -> int | None:
+        """Take over an array that another program of the same identity holds. Returns its length, if one does."""
 
 
 class Folder:
-    """Files in a folder of their own."""
+    """Files in a folder of their own. `others` lists the folders of other programs of the same identity."""
 
-    def __init__(self, path: Path) -> None:
-        self._path = path
+    def __init__(self, path: Path, others: Callable[[], Iterable[Path]] = tuple) -> None:
+        self._path, self._others = path, others
         with _told():
             path.mkdir(parents=True, exist_ok=True)
 
@@ -117,6 +119,14 @@ class Folder:
         with _told():
             (self._path / name).unlink(missing_ok=True)
 
+    def adopt(self, name: str) -> int | None:
+        """As a hard link, which takes no space and outlasts the other program's file."""
+        for folder in self._others():
+            with suppress(OSError):
+                os.link(folder / name, self._path / name)
+                return (self._path / name).stat().st_size
+        return None
+
 
 class Memory:
     """The same without a file system."""
@@ -164,6 +174,10 @@ class Memory:
     def remove(self, name: str) -> None:
         """Gone, also when it was before."""
         self._arrays.pop(name, None)
+
+    def adopt(self, name: str) -> int | None:
+        """There is no other program."""
+        return None
 
 
 @contextmanager

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import hashlib
 import weakref
-from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from collections.abc import Set as AbstractSet
 from contextlib import aclosing, asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
@@ -107,6 +107,8 @@ class BlobStore:
 
     def size(self, cid: str) -> int | None:
         """Bytes of a whole blob."""
+        if cid not in self._held and is_cid(cid) and (length := self._shelf.adopt(cid)) is not None:
+            self._find(cid, length)
         held = self._held.get(cid)
         return held.size if held is not None and held.whole else None
 
@@ -395,9 +397,9 @@ class BlobStore:
             raise LocalError(said, field="disk", fix="make room there, or choose another --home")
 
 
-def file_store(folder: Path, quota_bytes: int, clock: Clock) -> BlobStore:
-    """A store whose blobs are files of a folder that nobody else uses."""
-    return BlobStore(Folder(folder), quota_bytes, clock)
+def file_store(folder: Path, quota_bytes: int, clock: Clock, others: Callable[[], Iterable[Path]] = tuple) -> BlobStore:
+    """A store whose blobs are files of a folder that nobody else writes to. It also finds whole blobs in `others`."""
+    return BlobStore(Folder(folder, others), quota_bytes, clock)
 
 
 def memory_store(quota_bytes: int, clock: Clock) -> BlobStore:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterable, Awaitable, Callable, Collection, Iterable, Iterator
 from collections.abc import Set as AbstractSet
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
@@ -20,6 +20,9 @@ class Journal(Protocol):
     def get(self, key: bytes) -> bytes | None: ...
     def items(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Records whose key starts with `prefix`, in key order."""
+
+    def exclusive(self) -> AbstractContextManager[object]:
+        """No other process writes while the context is open, so a `get` and a `put` are atomic. Never await in it."""
 
 
 class Clock(Protocol):

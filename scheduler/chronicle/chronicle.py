@@ -181,8 +181,9 @@ class Chronicle:
 
 def begin_chronicle(journal: Journal) -> Chronicle:
     """The next number; the chronicle that is CHRONICLES_MAX older is emptied."""
-    number = last_number(journal) + 1
-    journal.note(LAST, number.to_bytes(NUMBER_BYTES, "big"))
+    with journal.exclusive():
+        number = last_number(journal) + 1
+        journal.note(LAST, number.to_bytes(NUMBER_BYTES, "big"))
     if number > CHRONICLES_MAX and (old := read_chronicle(journal, number - CHRONICLES_MAX)) is not None:
         for named in old.jobs:
             journal.note(BY_ID + named.job, b"")

@@ -15,6 +15,7 @@ from ...protocol.contract.instructions import Deposit, Stake
 from ...protocol.errors import CyxError, LocalError, TransientError
 from ...protocol.limits.job import ACCOUNTED_WITHIN_S, ACCOUNTS_AGAIN_S, CONTRACT_LAMPORTS
 from ...protocol.ports.ledger import Ledger
+from ...protocol.ports.programs import Programs, Reservation, SingleProgram
 from ...protocol.units import Lamports, MicroCyx, base58, format_cyx, format_sol
 from ..chronicle.account import worst_cost
 from .bookkeeper import Bookkeeper
@@ -29,6 +30,8 @@ FEES_KEPT_LAMPORTS = 1_000_000  # that stay in the wallet, for transactions
 class Funds:
     ledger: Ledger
     books: Bookkeeper
+    programs: Programs = field(default_factory=SingleProgram)
+    _bonds: dict[int, int] = field(default_factory=dict)  # that each running job may need for an objection
     _for_sale: dict[int, int] = field(default_factory=dict)  # what each order may cost, by its number
     _filling: trio.Lock = field(default_factory=trio.Lock)
 
@@ -38,11 +41,15 @@ class Funds:
         async with self._filling:
             cost = worst_cost(wish.budget, wish.fee, objectable=False)
             bond = worst_cost(wish.budget, wish.fee, objectable=wish.kind != "converse") - cost
-            sales = {**self._for_sale, number: cost}
-            balance, rent = sum(sales.values()) + reserved, len(sales) * CONTRACT_LAMPORTS
-            what = "price and fees come to"
-            transaction = await fill_purse(self.ledger, "budget", what, balance=balance, rent=rent, spare=bond)
-            self._for_sale[number] = cost  # others may be gone by now
+            self._for_sale[number], self._bonds[number] = cost, bond
+            try:
+                total = self._reserve()
+                balance, rent = total.micro_cyx + reserved, total.sales * CONTRACT_LAMPORTS
+                what, spare = "price and fees come to", max(bond, total.bonds - reserved)
+                transaction = await fill_purse(self.ledger, "budget", what, balance=balance, rent=rent, spare=spare)
+            except BaseException:
+                self.forget(number)
+                raise
             if transaction:
                 self.books.sent(number, transaction)
             return transaction
@@ -79,7 +86,21 @@ class Funds:
 
     def release(self, number: int) -> None:
         """The order is for sale no more: its contract has the money, or nobody wanted it."""
+        if self._for_sale.pop(number, None) is not None:
+            with suppress(LocalError):  # other programs then deposit more than they need
+                self._reserve()
+
+    def forget(self, number: int) -> None:
+        """This program no longer follows the job."""
         self._for_sale.pop(number, None)
+        if self._bonds.pop(number, None) is not None:
+            with suppress(LocalError):
+                self._reserve()
+
+    def _reserve(self) -> Reservation:
+        """Tell the wallet's other programs what this one needs. Returns what all of them need."""
+        own = Reservation(sum(self._for_sale.values()), len(self._for_sale), sum(self._bonds.values()))
+        return self.programs.reserve(own)
 
 
 async def fill_purse(

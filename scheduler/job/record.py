@@ -20,7 +20,8 @@ from ...protocol.limits.job import PROGRESS_KEPT_MS
 from ...protocol.limits.shared import MICRO
 from ...protocol.messages.deal import Moment, Progress
 from ...protocol.ports.machine import Clock, Journal
-from ..chronicle.chronicle import Chronicle, begin_chronicle
+from ...protocol.ports.programs import Programs, SingleProgram
+from ..chronicle.chronicle import Chronicle, begin_chronicle, read_chronicle
 from ..chronicle.facts import AnyFact, Placed, Reached, Troubled, Worked, clipped, stage_of
 from ..deal.office import Office
 from ..wire.wire import Wire
@@ -69,6 +70,7 @@ class JobRecord:
     journal: Journal
     observe: Callable[[News], None]
     metrics: tuple[str, ...] = ("loss",)
+    programs: Programs = field(default_factory=SingleProgram)
     told: Chronicle = field(init=False)
     _worked_ms: int = -PROGRESS_KEPT_MS
 
@@ -78,12 +80,21 @@ class JobRecord:
     def place(self, wish: Wish, results: str) -> None:
         """The order is accepted here: its chronicle begins."""
         self.told, self.metrics = begin_chronicle(self.journal), wish.metrics
+        self.programs.follow(self.told.number)
         what, process = clipped(wish.what), os.getpid()
         placed = Placed(
             kind=wish.kind, what=what, price_limit=wish.budget, results=results, process=process,
             budget=wish.limits.budget, max_cost=wish.max_cost, adapter=wish.adapter,
         )  # fmt: skip
         self.tell(placed)
+
+    def take_up(self, told: Chronicle) -> None:
+        """Go on with a job that was placed earlier. LocalError while another program follows it."""
+        if not self.programs.follow(told.number):
+            fix = f"that program saves the result; see cyxnode job explain {told.name}"
+            raise LocalError("another program of this identity is following it", field="job", fix=fix)
+        # Another program may have added to it since `told` was read.
+        self.told = read_chronicle(self.journal, told.number) or replace(told, journal=self.journal)
 
     def can_afford(self, rest: Wish) -> bool:
         """Whether the job's limits leave the likely price of `rest`, even if no open contract is refunded."""

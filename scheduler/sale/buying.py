@@ -57,9 +57,10 @@ class Buying:
     async def next_number(self) -> int:
         """A job number that was never given out: what this returns is on disk."""
         purse = await self.party.ledger.purse(self.party.me)
-        kept = int.from_bytes(self.party.journal.get(NUMBER_KEY) or b"", "big")
-        number = 1 + max(kept, 0 if purse is None else purse.newest_number)
-        self.party.journal.put(NUMBER_KEY, number.to_bytes(8, "big"))
+        with self.party.journal.exclusive():
+            kept = int.from_bytes(self.party.journal.get(NUMBER_KEY) or b"", "big")
+            number = 1 + max(kept, 0 if purse is None else purse.newest_number)
+            self.party.journal.put(NUMBER_KEY, number.to_bytes(8, "big"))
         return number
 
     async def _hand_out(self, request: Signed[OrderRequest]) -> OrderAnswer:

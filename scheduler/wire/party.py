@@ -9,6 +9,7 @@ import trio
 
 from ...protocol.ports.ledger import Ledger
 from ...protocol.ports.machine import Journal, Randomness
+from ...protocol.ports.programs import Programs, SingleProgram
 from ...protocol.units import NodeId
 from .wire import Wire
 
@@ -23,6 +24,7 @@ class Party:
     randomness: Randomness
     nursery: trio.Nursery
     counts: Counter[str] = field(default_factory=Counter)  # what happened since the start, for the operator's metrics
+    programs: Programs = field(default_factory=SingleProgram)
 
     @property
     def me(self) -> NodeId:

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from cyxnode.ledger.journal import LevelJournal
-from cyxnode.ledger.journal_copy import open_copy, owner_of
+from cyxnode.ledger.journal_copy import open_copy
 from cyxnode.ledger.limits import JOURNAL_COPY_TRIES_MAX
 from cyxnode.protocol.errors import LocalError
 
@@ -61,10 +61,8 @@ def test_what_was_written_before_the_look_is_in_it_also_after_a_kill(
         writer.stdin.write(b"\n")  # it writes during the look, but cannot outrun a slow copy for ever
         writer.stdin.flush()
         assert looked(tmp_path) > number
-        assert owner_of(tmp_path) == writer.pid
     writer.send_signal(signal.SIGKILL)
     writer.wait()
-    assert owner_of(tmp_path) is None
     assert looked(tmp_path) > number
 
 

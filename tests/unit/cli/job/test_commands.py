@@ -13,6 +13,7 @@ import pytest
 
 from chronicles import JOB, PLACED, QUEUED, SETTLED, STATES, WORKER, tell, write
 from cyxnode.cli.main import main
+from cyxnode.client.programs import ProgramFiles
 from cyxnode.ledger.journal import LevelJournal
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.chronicle.chronicle import BY_ID, RECORDS, begin_chronicle
@@ -63,9 +64,11 @@ def journal(tmp_path: Path) -> Iterator[LevelJournal]:
 
 
 @pytest.fixture
-def submit_is_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A process never finds itself in its own way: of locks, POSIX tells only those of others."""
-    monkeypatch.setattr("cyxnode.client.requester.book.owner_of", lambda path: SUBMIT)
+def submit_is_up(tmp_path: Path) -> Iterator[None]:
+    """A program follows the first two jobs."""
+    with ProgramFiles(tmp_path / "requester").joined() as program:
+        assert program.follow(1) and program.follow(2)
+        yield
 
 
 def refused(ended: Ended, field: str, text: str) -> None:
@@ -217,13 +220,13 @@ def test_all_jobs_of_a_process_that_is_up_are_running(job: Command, journal: Lev
         assert "`submit` ended" not in job("explain", name, *CHAIN_DOWN).out
 
 
-@pytest.mark.parametrize(("process", "running"), [(0, True), (SUBMIT, True), (SUBMIT + 1, False)])
-def test_another_command_that_owns_the_journal_is_not_the_submit_of_a_job(
-    job: Command, journal: LevelJournal, submit_is_up: None, process: int, running: bool
+def test_a_program_that_follows_other_jobs_is_not_the_submit_of_a_job(
+    job: Command, journal: LevelJournal, submit_is_up: None
 ) -> None:
-    placed = msgspec.structs.replace(PLACED, process=process)
-    write(journal, tuple(placed if one is PLACED else one for one in STATES["running"]))
-    assert ("`submit` ended" not in job("explain", NAME, *CHAIN_DOWN).out) == running
+    for _ in range(2):
+        tell(begin_chronicle(journal), 1, PLACED)
+    write(journal, STATES["running"])
+    assert "`submit` ended" in job("explain", NAME, *CHAIN_DOWN).out
 
 
 def test_a_result_that_is_here_is_named(job: Command, journal: LevelJournal, tmp_path: Path) -> None:
@@ -272,15 +275,12 @@ def test_where_there_can_be_no_result_the_reason_is_told(
     assert job("result", "draft-1", "--json").json["weights"] == ""
 
 
-def test_a_result_is_not_fetched_while_its_submit_or_another_command_is_at_work(
+def test_a_result_is_not_fetched_while_its_submit_is_at_work(
     job: Command, journal: LevelJournal, submit_is_up: None
 ) -> None:
     write(journal, STATES["running"])
     ended = job("result", NAME)
     assert ended.code == 7 and "`submit` is up" in ended.out
-    placed = msgspec.structs.replace(PLACED, process=SUBMIT + 1)
-    write(journal, tuple(placed if one is PLACED else one for one in STATES["running"]))
-    refused(job("result", NAME), "data dir", "another command")
 
 
 def test_a_result_cannot_be_fetched_from_nobody(job: Command, journal: LevelJournal) -> None:

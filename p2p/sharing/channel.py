@@ -1,0 +1,213 @@
+"""Messages over a Unix socket, and a peer's stream carried over one."""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, TypeVar
+
+import msgspec
+import structlog
+import trio
+
+from ...protocol.errors import CyxError, LocalError, PeerUnreachable
+from ...protocol.limits.shared import FRAME_MAX_BYTES
+from ...protocol.ports.transport import Stream
+from ...protocol.units import NodeId
+from .messages import End, Frame, Message
+
+if TYPE_CHECKING:
+    from trio_typing import TaskStatus
+
+M = TypeVar("M")
+SOCKET_PATH_MAX_BYTES = 100
+_LENGTH_BYTES = 4
+_DECODER = msgspec.msgpack.Decoder(Message)
+_LOST = "the connection to another cyxnode program of this identity was lost"
+_log = structlog.get_logger()
+
+
+class Channel:
+    """One connection between two processes of the same user. When it is broken, its methods raise PeerUnreachable."""
+
+    def __init__(self, stream: trio.SocketStream) -> None:
+        self._stream, self._buffer, self._sending = stream, bytearray(), trio.Lock()
+
+    def __enter__(self) -> Channel:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    async def send(self, message: Message) -> None:
+        """A cancelled send closes the channel, since part of the message may have left."""
+        data = msgspec.msgpack.encode(message)
+        async with self._sending:
+            try:
+                await self._stream.send_all(len(data).to_bytes(_LENGTH_BYTES, "big") + data)
+            except (trio.BrokenResourceError, trio.ClosedResourceError):
+                raise PeerUnreachable(_LOST) from None
+            except trio.Cancelled:
+                self.close()
+                raise
+
+    async def receive(self) -> Message:
+        """Loses nothing when it is cancelled."""
+        while len(self._buffer) < (end := _LENGTH_BYTES + int.from_bytes(self._buffer[:_LENGTH_BYTES], "big")):
+            try:
+                data = await self._stream.receive_some(FRAME_MAX_BYTES)
+            except (trio.BrokenResourceError, trio.ClosedResourceError):
+                data = b""
+            if not data:
+                raise PeerUnreachable(_LOST)
+            self._buffer += data
+        body, self._buffer = self._buffer[_LENGTH_BYTES:end], self._buffer[end:]
+        try:
+            message: Message = _DECODER.decode(body)
+        except msgspec.DecodeError as error:
+            raise PeerUnreachable(f"{_LOST}: {error}") from None
+        return message
+
+    async def expect(self, kind: type[M]) -> M:
+        message = await self.receive()
+        if not isinstance(message, kind):
+            raise PeerUnreachable(f"{_LOST}: it sent {type(message).__name__}")
+        return message
+
+    async def wait_closed(self) -> None:
+        """For a connection on which the other side sends nothing more."""
+        with suppress(PeerUnreachable):
+            await self.receive()
+
+    def close(self) -> None:
+        with suppress(OSError):
+            self._stream.socket.shutdown(socket.SHUT_RDWR)  # also where a forked child holds a copy
+        self._stream.socket.close()
+
+
+class ChannelStream:
+    """The port Stream in a guest. The host relays its frames to the peer."""
+
+    def __init__(self, channel: Channel, peer: NodeId, first: bytes | None = None) -> None:
+        self._channel, self.peer, self._first = channel, peer, first
+        self._sent_end = self._received_end = False
+
+    async def send(self, frame: bytes) -> None:
+        if len(frame) > FRAME_MAX_BYTES:
+            raise LocalError(f"{len(frame)} bytes are more than {FRAME_MAX_BYTES}", field="frame", fix="split it")
+        await self._channel.send(Frame(frame))
+
+    async def receive(self) -> bytes | None:
+        if self._first is not None:
+            first, self._first = self._first, None
+            return first
+        if not self._received_end:
+            try:
+                message = await self._channel.receive()
+            except PeerUnreachable:
+                self._channel.close()
+                raise
+            if isinstance(message, Frame):
+                return message.data
+            self._received_end = True
+            self._close_when_over()
+        return None
+
+    async def close(self) -> None:
+        if not self._sent_end:
+            with suppress(PeerUnreachable):
+                await self._channel.send(End())
+            self._sent_end = True
+            self._close_when_over()
+
+    async def reset(self) -> None:
+        self._channel.close()
+
+    def _close_when_over(self) -> None:
+        if self._sent_end and self._received_end:
+            self._channel.close()
+
+
+async def relay(channel: Channel, stream: Stream) -> None:
+    """Carry frames in both directions until the guest closes the channel or the peer's stream breaks."""
+
+    async def from_peer(scope: trio.CancelScope) -> None:
+        try:
+            while (frame := await stream.receive()) is not None:
+                await channel.send(Frame(frame))
+            await channel.send(End())
+        except CyxError:
+            scope.cancel()
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(from_peer, nursery.cancel_scope)
+        with suppress(CyxError):
+            while True:
+                message = await channel.receive()
+                await (stream.send(message.data) if isinstance(message, Frame) else stream.close())
+        nursery.cancel_scope.cancel()
+
+
+async def connect(path: Path) -> Channel:
+    """Raises PeerUnreachable when nobody listens there."""
+    connection = trio.socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+    try:
+        with _short(path) as address:
+            await connection.connect(address)
+    except BaseException as error:
+        connection.close()
+        if isinstance(error, OSError):
+            raise PeerUnreachable(f"{_LOST}: {error.strerror}") from None
+        raise
+    return Channel(trio.SocketStream(connection))
+
+
+async def listen(path: Path, serve: Callable[[Channel], Awaitable[None]], task_status: TaskStatus[None]) -> None:
+    """Serve connections until cancelled. The caller holds the lock that entitles it to `path`."""
+
+    async def served(stream: trio.SocketStream) -> None:
+        try:
+            with Channel(stream) as channel:
+                await serve(channel)
+        except CyxError as error:
+            _log.info("local_call_ended", cause=str(error))
+        except Exception:
+            # A handler's defect must cost this call, not the process.
+            _log.exception("local_call_raised")
+
+    with trio.socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as server:
+        try:
+            _remove(path)
+            with _short(path) as address:
+                await server.bind(address)
+            server.listen(socket.SOMAXCONN)
+        except OSError as error:
+            # Some file systems have no sockets. A program that runs alone does not need one.
+            _log.warning("other programs of this identity cannot reach this one", path=str(path), cause=str(error))
+            task_status.started()
+            await trio.sleep_forever()
+        try:
+            task_status.started()
+            await trio.serve_listeners(served, [trio.SocketListener(server)])
+        finally:
+            _remove(path)
+
+
+def _remove(path: Path) -> None:
+    path.unlink(missing_ok=True)
+
+
+@contextmanager
+def _short(path: Path) -> Iterator[str]:
+    """A socket's address has about 100 bytes. On Linux a deeper path is reached through its open directory."""
+    if len(os.fsencode(path)) <= SOCKET_PATH_MAX_BYTES:
+        yield str(path)
+        return
+    directory = os.open(path.parent, os.O_RDONLY)
+    try:
+        yield f"/proc/self/fd/{directory}/{path.name}"
+    finally:
+        os.close(directory)

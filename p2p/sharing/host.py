@@ -1,0 +1,193 @@
+"""The side of the process that runs the libp2p host: it carries out its guests' calls and routes peers' messages.
+
+Every message to a buyer names its job. One that names a guest's job goes to that guest, and all others stay here. A
+peer that adds another job's id to its own message only has that message refused by a process that does not know it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+
+import trio
+
+from ...protocol.errors import CyxError, LocalError, PeerUnreachable
+from ...protocol.limits.shared import REQUEST_TIMEOUT_S
+from ...protocol.ports.transport import GossipMessage, RequestHandler, Stream, StreamHandler
+from ...protocol.units import NodeId
+from ..streams.inbound import stream_over
+from ..transport import Libp2pTransport
+from . import messages
+from .channel import Channel, connect, relay
+from .messages import Call, Failure, Gossip, Incoming, Reply
+from .topics import SharedTopics
+
+GOSSIP_QUEUE_MAX = 1_024  # messages that wait for one guest; a suspended guest loses the rest
+Jobs = Callable[[], Collection[bytes]]
+
+
+@dataclass(slots=True)
+class Host:
+    """`folder` holds the guests' sockets, and `jobs` tells which jobs this process follows itself."""
+
+    transport: Libp2pTransport
+    topics: SharedTopics
+    folder: Path
+    identity: bytes
+    jobs: Jobs
+    _guests: dict[str, frozenset[bytes]] = field(default_factory=dict)
+    _busy: int = 0
+    _changed: trio.Event = field(default_factory=trio.Event)
+
+    async def wait_idle(self) -> None:
+        """Until no guest is in the middle of a request, a stream or an auction."""
+        while self._busy:
+            await self._changed.wait()
+
+    def _count(self, calls: int) -> None:
+        self._busy += calls
+        self._changed.set()
+        self._changed = trio.Event()
+
+    # from peers
+
+    def serve(self, protocol: str, handler: RequestHandler) -> None:
+        self.transport.serve(protocol, partial(self._route_request, protocol, handler))
+
+    def serve_stream(self, protocol: str, handler: StreamHandler) -> None:
+        self.transport.serve_stream(protocol, partial(self._route_stream, protocol, handler))
+
+    def _guest_for(self, payload: bytes) -> Path | None:
+        if not self._guests or any(job in payload for job in self.jobs()):
+            return None
+        named = (guest for guest, jobs in self._guests.items() if any(job in payload for job in jobs))
+        return next((self.folder / guest for guest in named), None)
+
+    async def _route_request(self, protocol: str, handler: RequestHandler, peer: NodeId, payload: bytes) -> bytes:
+        if (guest := self._guest_for(payload)) is None:
+            return await handler(peer, payload)
+        self._count(1)
+        try:
+            with await connect(guest) as channel:
+                await channel.send(Incoming(peer, protocol, payload))
+                reply = await channel.expect(Reply)
+        finally:
+            self._count(-1)
+        if reply.failure is not None:
+            raise reply.failure.error()
+        return reply.value
+
+    async def _route_stream(self, protocol: str, handler: StreamHandler, stream: Stream) -> None:
+        if not self._guests:
+            return await handler(stream)
+        first = None
+        with trio.move_on_after(REQUEST_TIMEOUT_S):
+            first = await stream.receive()
+        if first is None:
+            raise PeerUnreachable("the peer opened a stream and sent nothing")
+        if (guest := self._guest_for(first)) is None:
+            return await handler(_ReplayedStream(stream, first))
+        self._count(1)
+        try:
+            with await connect(guest) as channel:
+                await channel.send(Incoming(stream.peer, protocol, first))
+                await _relay(channel, stream)
+        finally:
+            self._count(-1)
+
+    # from guests
+
+    async def answer(self, channel: Channel) -> None:
+        """One call of a guest."""
+        call = await channel.expect(Call)
+        for node, addresses in call.learned.items():
+            self.transport.learn(NodeId(node), addresses)
+        if isinstance(call.operation, messages.Attach):
+            return await self._attach(channel, call, call.operation)
+        if call.guest in self._guests:
+            self._guests[call.guest] = call.jobs
+        self._count(1)
+        try:
+            await self._carry_out(channel, call.operation)
+        except CyxError as error:
+            await channel.send(self._reply(failure=Failure.of(error)))
+        finally:
+            self._count(-1)
+
+    async def _attach(self, channel: Channel, call: Call, attach: messages.Attach) -> None:
+        if attach != messages.Attach(messages.VERSION, self.identity):
+            text = f"{self.folder.parent} is in use by a program with another key, network or cyxnode release"
+            error = LocalError(text, field="data dir", fix="end that program, or use another identity with --name")
+            return await channel.send(self._reply(failure=Failure.of(error)))
+        self._guests[call.guest] = call.jobs
+        try:
+            await channel.send(self._reply(peers=True))
+            await channel.wait_closed()
+        finally:
+            self._guests.pop(call.guest, None)
+
+    async def _carry_out(self, channel: Channel, operation: messages.Operation) -> None:
+        match operation:
+            case messages.Subscribe(topic):
+                await self._forward_gossip(channel, topic)
+            case messages.OpenStream(node, protocol):
+                stream = await self.transport.open_stream(node, protocol)
+                await _relay(channel, stream, self._reply())
+            case messages.Request(node, protocol, payload, timeout_s):
+                value = await self.transport.request(node, protocol, payload, timeout_s=timeout_s)
+                await channel.send(self._reply(value))
+            case messages.Connect(address):
+                await channel.send(self._reply(await self.transport.connect(address)))
+            case messages.Publish(topic, data):
+                await self.transport.publish(topic, data)
+                await channel.send(self._reply())
+            case _:
+                await channel.send(self._reply(peers=True))
+
+    async def _forward_gossip(self, channel: Channel, topic: str) -> None:
+        sender, receiver = trio.open_memory_channel[Gossip](GOSSIP_QUEUE_MAX)
+
+        def listener(message: GossipMessage) -> None:
+            with suppress(trio.WouldBlock):
+                sender.send_nowait(Gossip(message.author, message.forwarder, message.data))
+
+        async def forward() -> None:
+            with suppress(PeerUnreachable):
+                await channel.send(self._reply())
+                async for gossip in receiver:
+                    await channel.send(gossip)
+
+        async with self.topics.subscribe(topic, listener), trio.open_nursery() as nursery:
+            nursery.start_soon(forward)
+            await channel.wait_closed()
+            nursery.cancel_scope.cancel()
+
+    def _reply(self, value: bytes = b"", failure: Failure | None = None, *, peers: bool = False) -> Reply:
+        """With `peers` it also says where the connected peers are, for the guest that becomes the next host."""
+        known = self.transport.known_addresses
+        connected = {bytes(node): known(node) if peers else () for node in self.transport.connected()}
+        return Reply(value, failure, self.transport.addresses(), connected)
+
+
+async def _relay(channel: Channel, stream: Stream, opening: Reply | None = None) -> None:
+    try:
+        if opening is not None:
+            await channel.send(opening)
+        await relay(channel, stream)
+    finally:
+        if not stream_over(stream):
+            await stream.reset()
+
+
+class _ReplayedStream:
+    """A stream whose first frame was read to route it."""
+
+    def __init__(self, stream: Stream, first: bytes) -> None:
+        self._stream, self._unread, self.peer = stream, [first], stream.peer
+        self.send, self.close, self.reset = stream.send, stream.close, stream.reset
+
+    async def receive(self) -> bytes | None:
+        return self._unread.pop() if self._unread else await self._stream.receive()

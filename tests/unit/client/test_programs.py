@@ -1,0 +1,51 @@
+"""What the programs of one identity know of each other."""
+
+from __future__ import annotations
+
+from cyxnode.client.programs import ProgramFiles
+from cyxnode.client.world import SystemClock
+from cyxnode.p2p.store.store import file_store
+from cyxnode.protocol.ports.programs import Reservation
+
+FOREVER_MS = 2**62
+
+
+def store_of(programs):
+    programs.collect_stores()
+    return file_store(programs.store_folder(programs.slot), 2**30, SystemClock(), programs.other_stores)
+
+
+def test_one_program_at_a_time_follows_a_job(tmp_path):
+    with ProgramFiles(tmp_path).joined() as first:
+        with ProgramFiles(tmp_path).joined() as second:
+            assert second.follow(7) and not first.follow(7) and first.follow(8)
+            assert first.follows_elsewhere(7) and not second.follows_elsewhere(7)
+            first.request_cancel(7)
+            assert second.cancel_requested(7) and not first.cancel_requested(8)
+        assert not first.follows_elsewhere(7) and first.follow(7) and not first.cancel_requested(7)
+    assert not list((tmp_path / "run").glob("job-*"))
+
+
+def test_reservations_add_up_and_end_with_their_program(tmp_path):
+    with ProgramFiles(tmp_path).joined() as first:
+        assert first.reserve(Reservation(100, 1, 7)) == (100, 1, 7)
+        with ProgramFiles(tmp_path).joined() as second:
+            assert second.reserve(Reservation(30, 2, 1)) == (130, 3, 8)
+            assert first.reserve(Reservation(5, 0)) == (35, 2, 1)
+        assert first.reserve(Reservation(5, 0)) == (5, 0, 0)
+        with ProgramFiles(tmp_path).joined():
+            assert first.reserve(Reservation(5, 0)) == (5, 0, 0)
+
+
+async def test_a_program_finds_the_data_of_a_job_that_another_has_placed(tmp_path):
+    with ProgramFiles(tmp_path).joined() as first:
+        own = store_of(first)
+        with ProgramFiles(tmp_path).joined() as second:
+            other = store_of(second)
+            while_up, later = [await other.put(data, until_ms=FOREVER_MS) for data in (b"while it runs", b"later")]
+            assert await own.read(while_up) == b"while it runs"
+            other.drop(while_up)
+            assert await own.read(while_up) == b"while it runs"
+    with ProgramFiles(tmp_path).joined() as next_day:
+        assert await store_of(next_day).read(later) == b"later"
+        assert not next_day.other_stores()
