@@ -20,7 +20,7 @@ from ...scheduler.wire.supervision import plain_nursery
 from ..account import Account
 from ..cache import Cache
 from ..compose import Place, open_client
-from ..limits import FOLLOWED_MAX, JOBS_LISTED_MAX, OTHER_PROGRAM_POLL_S, STATUS_KEPT_S
+from ..limits import FOLLOWED_MAX, JOBS_LISTED_MAX, STATUS_KEPT_S
 from ..profile import program_id
 from ..seeds import seeds
 from .book import Book
@@ -28,6 +28,8 @@ from .followed import Followed
 from .result import Result, read_result
 from .results import check_room, save_result, saver, writable
 from .summary import JobSummary, summarise
+
+OTHER_PROGRAM_POLL_S = 0.2  # for the end of a job that another program of the identity follows
 
 
 @dataclass(frozen=True, slots=True)

@@ -108,6 +108,9 @@ class Store(Protocol):
     def write(self, cid: str, index: int, chunk: bytes) -> bool:
         """A chunk of a blob that is being brought; False when it is another one."""
 
+    def drop(self, cid: str) -> None:
+        """Delete a blob now, whoever wanted it kept."""
+
     def keep(self, cid: str, until_ms: int) -> None:
         """Hold a blob until then at least."""
 

@@ -103,7 +103,7 @@ def test_records_survive_a_restart(tmp_path: Path) -> None:
 
 def test_a_directory_in_use_is_refused(tmp_path: Path) -> None:
     owner = LevelJournal(tmp_path)
-    with pytest.raises(LocalError, match=r"^data dir: .* in use by another process \(fix: wait for the other.*--name"):
+    with pytest.raises(LocalError, match=r"^data dir: .* in use by another process \(fix: end that process.*--name"):
         LevelJournal(tmp_path)
     owner.close()
 
