@@ -62,7 +62,7 @@ async def test_orders_that_are_for_sale_together_are_covered_together() -> None:
         for number in (1, 2):
             nursery.start_soon(funds.cover, number, WISH, MicroCyx(5))
     assert (pockets.purse_cyx, pockets.purse_sol) == (2 * (EACH + BOND), 2 * CONTRACT_LAMPORTS)
-    funds.release(1)
+    funds.forget(1)
     assert await funds.cover(3, WISH, MicroCyx(5)) == ""
 
 
