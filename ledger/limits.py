@@ -34,6 +34,33 @@ AIRDROP_MAX_LAMPORTS = 1_000 * 10**9
 FAUCET_MAX_MICRO_CYX = 1_000_000 * MICRO
 # chain client
 CHAIN_REQUEST_TIMEOUT_S = 15.0
+RPC_ANSWER_MAX_BYTES = 64 * 1024**2
+RPC_KEEPALIVE_S = 30.0
+BEHIND_PAUSES_S = (0.2, 0.4, 0.8, 1.6)  # before a server that is behind is asked again; then the read fails
+CATCH_UP_TIMEOUT_S = 600.0  # at a start, for a server that is behind the slot in the journal
+SLOT_LEAP_MAX = 1_000  # an answer that is further ahead may come from another chain
+ROLLBACK_SLOTS = 9_000  # a chain that is further behind the journal was restored from a backup, and is not catching up
+CHAINS_KNOWN_MAX = 8
+STATUS_CACHE_SLOTS = 280  # a server knows the statuses of 300 slots without searching its history
+RENT_KEPT_S = 600.0
+SLOT_SAMPLES, SLOT_SAMPLES_KEPT_S = 5, 600.0
+SLOT_TIMING_S = 8.0  # over which slots are timed where an endpoint has no performance samples
+SLOT_MS_STEP = 25  # to which a measured slot time is rounded
+FINALIZE_POLL_S, FINALIZE_TIMEOUT_S = 1.0, 90.0
+ENDING_PAUSES_S = (0.5, 1.0)  # a server's history may trail its accounts
+# rate limits
+RATE_WINDOW_S = 10.0
+PUBLIC_CALLS_MAX, PUBLIC_METHOD_CALLS_MAX = 100, 40  # of Solana's public endpoints, for one IP address
+RATE_USED_SHARE = 0.95  # the rest is for first calls, which a process makes before it knows of a limit
+RATE_PACED_SHARE, RATE_BURST_SHARE = 0.82, 0.1  # of a limit: spread evenly over the window, and sent at once
+ADVERTISED_LIMIT_KEPT_S, INFERRED_LIMIT_KEPT_S = 60.0, 600.0  # for other processes: from headers, and from a 429
+RATE_LIMITED_TRIES = 3
+RETRY_AFTER_DEFAULT_S, RETRY_AFTER_MAX_S = 1.0, 60.0
+BUDGET_FILE_MAX_BYTES = 16 * 1024**2
+BUDGET_LOCK_TRIES, BUDGET_LOCK_RETRY_S = 200, 0.005
+LIMITED_POLL_S = 0.8  # between two looks at the same thing, on an endpoint with a rate limit
+SLOT_FRESH_S, FEES_KEPT_S = 0.4, 20.0  # for how long such an endpoint's last slot and priority fees are reused
+# sending
 SUBMIT_ATTEMPTS_MAX = 5  # how often a transaction is signed anew after its blockhash expired
 SIGNED_KNOWN_MAX = 1_024  # transactions of one key, so that none is taken for an earlier one
 GENESIS_READ_S, GENESIS_LOOKS = 10.0, 2
@@ -41,8 +68,11 @@ GENESIS_READ_S, GENESIS_LOOKS = 10.0, 2
 CONFIRM_POLL_S = 0.1  # first pause between two looks at a status; each pause is a quarter longer than the last
 CONFIRM_POLL_MAX_S = 0.5
 CHAIN_RETRY_MAX_S = 2.0  # longest pause of a sender whose cluster does not answer; pauses double
+LIMITED_RESEND_POLLS = 3  # as RESEND_POLLS, on an endpoint with a rate limit
 RESEND_POLLS = 8  # polls of a transaction's status before the same bytes are sent again: after about two seconds
 PRIORITY_FEE_MAX_LAMPORTS = 100_000  # of one transaction, unless the policy says otherwise: 0.0001 SOL
+PRICE_AFTER_MISS = 50_000  # micro-lamports a compute unit, at least, once a transaction has expired
+PRICE_RAISE_FACTOR = 4  # for each one that has
 PRIORITY_FEE_ACCOUNTS_MAX = 128
 COMPUTE_UNITS_MAX = 1_400_000
 COMPUTE_UNITS_MARGIN_PERCENT = 120
@@ -55,4 +85,5 @@ JOURNAL_COPY_RETRY_S = 0.05
 # sizes (bytes)
 TRANSACTION_MAX_BYTES = 1232
 # client retries (seconds)
-CONFIRM_TIMEOUT_S = 30.0
+CONFIRM_TIMEOUT_S = 30.0  # for which a sender goes on without any answer about its transaction
+SEND_TIMEOUT_S = 200.0  # for which it goes on at all: three blockhashes at 400 ms a slot

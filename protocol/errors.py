@@ -90,6 +90,27 @@ class ChainUnreachable(TransientError):
     """The RPC server did not answer."""
 
 
+class RpcRefused(ChainUnreachable):
+    """The RPC server does not serve this request, such as history or getProgramAccounts. Another one might."""
+
+    def __init__(self, message: str, *, code: int | None = None) -> None:
+        self.code = code
+        super().__init__(message)
+
+
+class TransactionUnknown(ChainUnreachable):
+    """A transaction was sent, and whether it has landed or will land is not known. Sending another may pay twice."""
+
+    def __init__(self, signature: str, cause: str) -> None:
+        self.signature = signature
+        text = f"the outcome of transaction {signature} is unknown ({cause}); it may have landed or may still land"
+        super().__init__(f"{text}. Do not pay again before you have looked it up: cyxnode wallet history")
+
+
+class NotFinalYet(ChainUnreachable):
+    """Something is confirmed, and the cluster has not finalized it in time."""
+
+
 class ChainRejected(CyxError):
     """The cluster executed a transaction and it failed. `code` is the program's custom error, if any."""
 

@@ -18,7 +18,7 @@ from ..options.paying import send_policy
 from ..options.settings import Command
 
 if TYPE_CHECKING:
-    from ...ledger.client.http import HttpRpc
+    from ...ledger.client.json_rpc import JsonRpc
     from ...ledger.client.ledger import LedgerClient
 
 
@@ -27,7 +27,7 @@ class Wallet:
     """A key, and the chain through which it acts."""
 
     key: KeyPair
-    rpc: HttpRpc
+    rpc: JsonRpc
     ledger: LedgerClient
 
     @property

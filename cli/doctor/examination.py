@@ -11,7 +11,8 @@ from ...client.profile import Profile, load_key, program_id
 from ...client.seeds import SeedSources, seeds
 from ...client.world import SystemClock
 from ...executor.limits import WORKER_START_MAX_S
-from ...ledger.client.http import HttpRpc, open_http_rpc
+from ...ledger.client.http import open_http_rpc
+from ...ledger.client.json_rpc import JsonRpc
 from ...ledger.client.ledger import LedgerClient
 from ...p2p.transport import Libp2pTransport
 from ...protocol.envelope.identity import KeyPair
@@ -56,7 +57,7 @@ class Examination:
         """Whom the node would dial first."""
         return seeds(self.profile.home, self.bootstrap, self.folder)
 
-    def open_rpc(self) -> AbstractAsyncContextManager[HttpRpc]:
+    def open_rpc(self) -> AbstractAsyncContextManager[JsonRpc]:
         """The chain's server."""
         return open_http_rpc(self.profile.rpc, send_policy())
 

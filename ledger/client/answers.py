@@ -19,9 +19,6 @@ class Question(msgspec.Struct):
     jsonrpc: str = "2.0"
     id: int = 0
 
-    def to_json(self) -> str:
-        return msgspec.json.encode(self).decode()
-
 
 class Error(msgspec.Struct):
     code: int
@@ -56,7 +53,7 @@ class Listed(msgspec.Struct):
     account: Account
 
 
-class Latest(msgspec.Struct):
+class LatestBlockhash(msgspec.Struct):
     blockhash: str
 
 
@@ -70,6 +67,11 @@ class Outcome(msgspec.Struct, rename="camel"):
     err: Any = None
     logs: tuple[str, ...] | None = None
     units_consumed: Count | None = None
+
+
+class PerformanceSample(msgspec.Struct, rename="camel"):
+    num_slots: Annotated[int, msgspec.Meta(ge=0, le=2**32)]
+    sample_period_secs: Annotated[int, msgspec.Meta(ge=0, le=2**32)]
 
 
 class Fee(msgspec.Struct, rename="camel"):

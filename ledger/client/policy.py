@@ -1,25 +1,57 @@
-"""How firmly a transaction has to stand before it counts, and what may be paid for haste."""
+"""The user's choices for an RPC endpoint: when money counts as final, the maximum priority fee, and the rate limit."""
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 from typing import Final, Literal
 
-from ..limits import PRIORITY_FEE_MAX_LAMPORTS
+from ...protocol.errors import LocalError
+from ..limits import PRIORITY_FEE_MAX_LAMPORTS, PUBLIC_CALLS_MAX, PUBLIC_METHOD_CALLS_MAX
 
 Level = Literal["processed", "confirmed", "finalized"]
 LEVELS: Final[tuple[Level, ...]] = ("processed", "confirmed", "finalized")
 """Solana's commitment levels, each including those before it. What is only processed can be undone."""
 WaitedFor = Literal["confirmed", "finalized"]
+RATE_LIMIT_VARIABLE = "CYXNODE_RPC_RATE_LIMIT"
+
+
+@dataclass(frozen=True, slots=True)
+class RateLimit:
+    """Calls that an endpoint takes within RATE_WINDOW_S: in all, and of one method."""
+
+    calls: int
+    method_calls: int
+
+
+PUBLIC_RATE_LIMIT = RateLimit(PUBLIC_CALLS_MAX, PUBLIC_METHOD_CALLS_MAX)
+RateSetting = RateLimit | Literal["auto", "off"]
 
 
 @dataclass(frozen=True, slots=True)
 class SendPolicy:
-    """Part of an `Rpc`. `priority_fee_max_lamports` bounds what one transaction offers beside its base fee."""
+    """Part of an `Rpc`.
+
+    Reads and transactions always go by `confirmed`; `commitment` is what `finality.wait_until_final` waits for.
+    `priority_fee_max_lamports` bounds what one transaction offers beside its base fee. `compute_limit` is off only for
+    a chain in this process, which schedules nothing. A `rate_limit` of None is taken from RATE_LIMIT_VARIABLE.
+    """
 
     commitment: WaitedFor = "confirmed"
     priority_fee_max_lamports: int = PRIORITY_FEE_MAX_LAMPORTS
+    compute_limit: bool = True
+    rate_limit: RateSetting | None = None
 
-    def reached(self, level: Level) -> bool:
-        """Whether a transaction at `level` may be relied on."""
-        return LEVELS.index(level) >= LEVELS.index(self.commitment)
+
+def parse_rate_limit(text: str) -> RateSetting:
+    """`auto`, `off`, `CALLS` or `CALLS,METHOD_CALLS`, per 10 seconds. LocalError for anything else."""
+    word = text.strip().lower()
+    if word == "auto":
+        return "auto"
+    if word == "off":
+        return "off"
+    found = re.fullmatch(r"([1-9][0-9]{0,6})(?:\s*,\s*([1-9][0-9]{0,6}))?", word)
+    if found is None or int(found[2] or 0) > int(found[1]):
+        fix = "write auto, off, the calls allowed in 10 s (500), or those and the fewer calls of one method (100,40)"
+        raise LocalError(f"{text!r} is not a rate limit", field="rpc-rate-limit", fix=fix)
+    return RateLimit(int(found[1]), int(found[2] or found[1]))

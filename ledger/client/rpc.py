@@ -1,7 +1,7 @@
 """The seam between the chain client and a cluster: a small part of Solana's JSON-RPC, as typed calls.
 
-Two adapters: `HttpRpc` speaks to any cluster over HTTP, `DirectRpc` to a `LocalCluster` in this
-process, which is what virtual time needs. Addresses, hashes and owners are 32 raw bytes; signatures are base58 text.
+Two adapters: `JsonRpc` speaks to any cluster, `DirectRpc` to a `LocalCluster` in this process without any encoding.
+Addresses, hashes and owners are 32 raw bytes; signatures are base58 text.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-from ...protocol.errors import ChainRejected
+from ...protocol.errors import ChainRejected, ChainUnreachable
 from ..runtime.clock import read_clock
 from .policy import Level, SendPolicy
 from .transaction import error_text
@@ -46,6 +46,11 @@ class TransactionStatus:
     error: Any
     level: Level = "finalized"
 
+    @property
+    def confirmed(self) -> bool:
+        """Whether it may be relied on."""
+        return self.level != "processed"
+
 
 @dataclass(frozen=True, slots=True)
 class Blockhash:
@@ -72,8 +77,26 @@ class TransactionFault(ChainRejected):
         super().__init__(message or error_text(error), code=code, logs=logs)
 
 
+class RpcBehind(ChainUnreachable):
+    """The server has not reached a slot that the request needs, and has done nothing with it."""
+
+
 class Rpc(Protocol):
-    """What the chain client asks of a cluster. Every call raises ChainUnreachable when there is no answer."""
+    """What the chain client asks of a cluster. Every call raises ChainUnreachable when there is no answer.
+
+    Reads are at `confirmed` and monotonic: none is answered from a slot before `seen_slot`.
+    """
+
+    @property
+    def poll_s(self) -> float:
+        """The shortest pause between two looks at the same thing: 0 unless the endpoint has a rate limit."""
+
+    @property
+    def seen_slot(self) -> int:
+        """The newest slot of any answer or confirmed transaction."""
+
+    def require_slot(self, slot: int) -> None:
+        """The chain is known to have reached `slot`: take no answer from before it."""
 
     @property
     def policy(self) -> SendPolicy:
@@ -85,6 +108,9 @@ class Rpc(Protocol):
     async def get_accounts(self, addresses: Sequence[bytes]) -> list[AccountData | None]:
         """At most RPC_ACCOUNTS_MAX accounts, read in one slot."""
 
+    async def get_finalized_accounts(self, addresses: Sequence[bytes]) -> list[AccountData | None]:
+        """The same at `finalized`, which is older than what other reads have shown."""
+
     async def get_program_accounts(
         self, program: bytes, *, tag: int, size: int, holding: tuple[int, bytes] | None = None
     ) -> list[tuple[bytes, AccountData]]:
@@ -93,6 +119,15 @@ class Rpc(Protocol):
 
     async def time(self) -> ChainTime:
         """Slot and Unix seconds of the Clock sysvar, as a program would read them."""
+
+    async def slot(self) -> int:
+        """The present slot. Every later read is from this slot or a later one."""
+
+    async def finalized_slot(self) -> int:
+        """The newest slot that is final."""
+
+    async def slot_ms(self) -> int:
+        """How long a slot takes, as measured lately. Never raises."""
 
     async def genesis_hash(self) -> bytes:
         """Names the cluster."""
@@ -118,10 +153,11 @@ class Rpc(Protocol):
     async def simulate(self, transaction: bytes) -> Simulation:
         """Execute without keeping anything."""
 
-    async def status(self, signature: str, *, since_slot: int = 0) -> TransactionStatus | None:
+    async def status(self, signature: str, *, since_slot: int = 0, signed_slot: int = 0) -> TransactionStatus | None:
         """The outcome of a transaction at whatever level; None while it is unknown.
 
-        Raises ChainUnreachable when the server is behind `since_slot`: several may stand behind one URL.
+        With `since_slot`, None is certain: the transaction, signed in `signed_slot` or later, had not landed by then.
+        Raises ChainUnreachable when the server is behind that slot, or would need a history that it lacks.
         """
 
     async def prioritization_fees(self, addresses: Sequence[bytes]) -> list[int]:

@@ -10,6 +10,7 @@ import trio
 from solders.account import Account
 
 from ...protocol.errors import ChainRejected, LocalError
+from ...protocol.limits.shared import SLOT_MS, SLOT_MS_MIN
 from ..client.policy import SendPolicy
 from ..client.rpc import AccountData, Blockhash, ChainTime, Simulation, TransactionFault, TransactionStatus
 from ..client.transaction import TransactionRefused
@@ -22,10 +23,19 @@ from ..shapes.transactions import landed_json
 class DirectRpc:
     """Every call is a checkpoint, then a direct call into the cluster. Several clients may share one cluster."""
 
-    policy = SendPolicy(priority_fee_max_lamports=0)
+    policy = SendPolicy(priority_fee_max_lamports=0, compute_limit=False)
+    poll_s = 0.0
 
     def __init__(self, cluster: LocalCluster) -> None:
         self._cluster = cluster
+
+    @property
+    def seen_slot(self) -> int:
+        """See Rpc."""
+        return self._cluster.slot
+
+    def require_slot(self, slot: int) -> None:
+        """See Rpc. This cluster is never behind itself."""
 
     async def get_account(self, address: bytes) -> AccountData | None:
         """See Rpc."""
@@ -36,6 +46,10 @@ class DirectRpc:
         """See Rpc."""
         await trio.lowlevel.checkpoint()
         return [_data(self._cluster.account(address)) for address in addresses]
+
+    async def get_finalized_accounts(self, addresses: Sequence[bytes]) -> list[AccountData | None]:
+        """See Rpc."""
+        return await self.get_accounts(addresses)
 
     async def get_program_accounts(
         self, program: bytes, *, tag: int, size: int, holding: tuple[int, bytes] | None = None
@@ -55,6 +69,18 @@ class DirectRpc:
         """See Rpc."""
         await trio.lowlevel.checkpoint()
         return ChainTime(self._cluster.slot, self._cluster.unix_s)
+
+    async def slot(self) -> int:
+        """See Rpc."""
+        return (await self.time()).slot
+
+    async def finalized_slot(self) -> int:
+        """See Rpc."""
+        return await self.slot()
+
+    async def slot_ms(self) -> int:
+        """See Rpc."""
+        return max(SLOT_MS_MIN, min(SLOT_MS, self._cluster.slot_ms))
 
     async def genesis_hash(self) -> bytes:
         """See Rpc."""
@@ -97,7 +123,7 @@ class DirectRpc:
         await trio.lowlevel.checkpoint()
         return [0]
 
-    async def status(self, signature: str, *, since_slot: int = 0) -> TransactionStatus | None:
+    async def status(self, signature: str, *, since_slot: int = 0, signed_slot: int = 0) -> TransactionStatus | None:
         """See Rpc."""
         await trio.lowlevel.checkpoint()
         record = self._cluster.transaction(signature)
@@ -116,7 +142,7 @@ class DirectRpc:
         await trio.lowlevel.checkpoint()
         record = self._cluster.transaction(signature)
         decimals = decimals_of(self._cluster)
-        return landed_json(record, "base64", decimals, newest_version=0) if record is not None else None
+        return landed_json(record, "base64", decimals, newest_version=1) if record is not None else None
 
     async def request_airdrop(self, address: bytes, lamports: int) -> str:
         """See FaucetRpc."""

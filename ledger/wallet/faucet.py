@@ -9,12 +9,12 @@ from solders.pubkey import Pubkey
 from solders.system_program import TransferParams, transfer
 
 from ...protocol.envelope.identity import KeyPair
-from ...protocol.errors import ChainRejected, ChainUnreachable
+from ...protocol.errors import ChainRejected, ChainUnreachable, TransactionUnknown
 from ..client.rpc import FaucetRpc, Rpc
 from ..client.sender import send_and_confirm
 from ..client.token import transfer_tokens as transfer_instruction
 from ..client.transaction import error_text
-from ..limits import CONFIRM_POLL_S, CONFIRM_TIMEOUT_S
+from ..limits import CONFIRM_POLL_MAX_S, CONFIRM_POLL_S, CONFIRM_TIMEOUT_S
 from ..runtime.addresses import MEMO_PROGRAM, associated_token_address
 from ..runtime.parts import create_associated
 
@@ -59,10 +59,17 @@ def _memo(reference: str) -> Instruction:
 
 
 async def _confirmed(rpc: Rpc, signature: str) -> str:
+    trouble = f"the faucet's transaction was not confirmed within {CONFIRM_TIMEOUT_S:.0f} s"
     with trio.move_on_after(CONFIRM_TIMEOUT_S):
-        while (status := await rpc.status(signature)) is None or not rpc.policy.reached(status.level):  # noqa: ASYNC110
-            await trio.sleep(CONFIRM_POLL_S)  # a remote cluster has no event
-        if status.error is not None:
-            raise ChainRejected(error_text(status.error))
-        return signature
-    raise ChainUnreachable(f"the faucet's transaction was not confirmed within {CONFIRM_TIMEOUT_S:.0f} s")
+        while True:
+            try:
+                status = await rpc.status(signature)
+            except ChainUnreachable as error:
+                status, trouble = None, str(error)
+                await trio.sleep(CONFIRM_POLL_MAX_S)
+            if status is not None and status.confirmed:
+                if status.error is not None:
+                    raise ChainRejected(error_text(status.error))
+                return signature
+            await trio.sleep(CONFIRM_POLL_S)
+    raise TransactionUnknown(signature, trouble)

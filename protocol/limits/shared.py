@@ -44,4 +44,8 @@ STREAM_IDLE_TIMEOUT_S = 30.0
 SHUTDOWN_TIMEOUT_S = 2.0
 # chain
 SLOT_MS = 400
+"""Solana's original slot time: that of the local chain, and of an announce that names none. Waits go by the measured
+`Ledger.slot_ms`, which takes slower slots for this, the safe error."""
+SLOT_MS_MIN = 50
+SLOT_MS_UNMEASURED = 200  # the shortest that Solana plans (SIMD-0525)
 SLOT_HASHES_MAX = 512

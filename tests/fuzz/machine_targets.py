@@ -18,16 +18,14 @@ from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 
-import httpx2
 import trio
 from google.protobuf.message import DecodeError
 from libp2p.stream_muxer.exceptions import MuxedStreamError
 from libp2p.stream_muxer.yamux import yamux
-from solana.rpc.async_http_provider import AsyncHTTPProvider
 from trio.testing import MockClock
 
-from cyxnode.ledger.client.http import HttpRpc
-from cyxnode.ledger.client.policy import SendPolicy
+from cyxnode.ledger.client.json_rpc import JsonRpc
+from cyxnode.ledger.client.transport import Reply
 from cyxnode.p2p.cures.gossip import _bounded
 from cyxnode.p2p.gossip import fast as fast_pubsub
 from cyxnode.p2p.gossip.gossip import Gossip
@@ -259,18 +257,16 @@ def frame_reader(data: bytes) -> None:
     assert held <= len(data) and all(len(one) <= 1 << 18 for one in (sunk, *connection.stream_buffers.values()))
 
 
-_ANSWER: dict[str, bytes] = {"body": b""}
+_ANSWER: dict[str, bytes] = {"body": b"", "first": b""}
 
 
-@cache
-def _rpc() -> HttpRpc:
-    provider = AsyncHTTPProvider("http://127.0.0.1:1", timeout=5)
-    transport = httpx2.MockTransport(lambda _request: httpx2.Response(200, content=_ANSWER["body"]))
-    provider.session = httpx2.AsyncClient(transport=transport)
-    return HttpRpc(provider, "server", SendPolicy())
+class _Answering:
+    async def post(self, body: bytes) -> Reply:
+        genesis = b'{"result": "11111111111111111111111111111111"}'
+        return Reply(200, genesis if b"getGenesisHash" in body and _ANSWER["first"] else _ANSWER["body"])
 
 
-_ASKED: tuple[Callable[[HttpRpc], Awaitable[Any]], ...] = (
+_ASKED: tuple[Callable[[JsonRpc], Awaitable[Any]], ...] = (
     lambda rpc: rpc.get_account(bytes(32)),
     lambda rpc: rpc.get_accounts([bytes(32), bytes(32)]),
     lambda rpc: rpc.get_program_accounts(bytes(32), tag=1, size=8),
@@ -284,6 +280,8 @@ _ASKED: tuple[Callable[[HttpRpc], Awaitable[Any]], ...] = (
     lambda rpc: rpc.prioritization_fees([bytes(32)]),
     lambda rpc: rpc.signatures(bytes(32), limit=5),
     lambda rpc: rpc.transaction("1" * 64),
+    lambda rpc: rpc.slot_ms(),
+    lambda rpc: rpc.simulate(b"transaction"),
 )
 
 
@@ -291,4 +289,5 @@ def rpc_answer(data: bytes) -> None:
     """Whatever an RPC server answers to any of our calls: a value, or an error of ours."""
     _ANSWER["body"] = data[1:]
     asked = _ASKED[data[0] % len(_ASKED)] if data else _ASKED[0]
-    _run(lambda: asked(_rpc()), CyxError)
+    _ANSWER["first"] = data[:1] if asked is not _ASKED[4] else b""  # reads ask for the genesis hash first
+    _run(lambda: asked(JsonRpc(_Answering(), "server")), CyxError)

@@ -14,7 +14,8 @@ from solders.keypair import Keypair
 from solders.system_program import TransferParams, transfer
 
 from commands import ready_line, started
-from cyxnode.ledger.client.http import HttpRpc, open_http_rpc
+from cyxnode.ledger.client.http import open_http_rpc
+from cyxnode.ledger.client.json_rpc import JsonRpc
 from cyxnode.ledger.client.rpc import TransactionFault
 from cyxnode.ledger.client.sender import sign, signature_of
 from cyxnode.ledger.wallet.faucet import request_airdrop
@@ -65,7 +66,7 @@ async def under_load(url: str, kill: int) -> Load:
     return load
 
 
-async def balance(rpc: HttpRpc) -> int:
+async def balance(rpc: JsonRpc) -> int:
     account = await rpc.get_account(bytes(RECEIVER.pubkey()))
     return account.lamports if account else 0
 

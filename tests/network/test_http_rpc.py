@@ -23,6 +23,12 @@ from patience import HANG_S
 ALICE, BOB = wallet("alice"), wallet("bob").pubkey()
 
 
+@pytest.fixture(autouse=True)
+def own_budget_folder(tmp_path, monkeypatch) -> None:
+    """A 429 is remembered for its port, which another test may get."""
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+
+
 async def test_a_proxy_of_the_environment_is_not_used_for_this_machine(
     url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -46,7 +52,7 @@ async def test_a_chain_that_is_down_is_unreachable_at_once() -> None:
 
 
 async def test_a_chain_that_is_silent_is_unreachable_within_the_bound(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("cyxnode.ledger.client.http.CHAIN_REQUEST_TIMEOUT_S", 0.05)
+    monkeypatch.setattr("cyxnode.ledger.client.caller.CHAIN_REQUEST_TIMEOUT_S", 0.05)
     assert CHAIN_REQUEST_TIMEOUT_S <= 15
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))
@@ -60,7 +66,7 @@ async def test_a_chain_that_is_silent_is_unreachable_within_the_bound(monkeypatc
     ("answer", "charset"),
     [
         ("hello", "utf-8"),
-        ('{"error": {"code": -32002, "data": {"logs": 5}}}', "utf-8"),
+        ('{"error": {"code": "many"}}', "utf-8"),
         ('{"result": "+2AA-"}', "utf-7"),
         ('{"result": {}}', "rot13"),
         ('{"result": {}}', "hex"),
@@ -112,7 +118,10 @@ async def test_a_fault_of_the_preflight_keeps_error_and_logs(url: str) -> None:
 @pytest.mark.parametrize(
     ("answer", "text"),
     [
-        (b"HTTP/1.1 429 Too Many Requests\r\ncontent-length: 0\r\n\r\n", "HTTP 429: it limits how often"),
+        (
+            b"HTTP/1.1 429 Slow Down\r\nretry-after: 3600\r\ncontent-length: 0\r\n\r\n",
+            "HTTP 429: it limits how often",
+        ),
         (b"HTTP/1.1 403 Forbidden\r\ncontent-length: 0\r\n\r\n", "HTTP 403: it refuses this client"),
         (b"HTTP/1.1 502 Bad Gateway\r\ncontent-length: 0\r\n\r\n", "HTTP 502"),
     ],

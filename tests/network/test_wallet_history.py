@@ -11,7 +11,8 @@ from solders.keypair import Keypair
 from solders.pubkey import Pubkey
 from solders.system_program import TransferParams, transfer
 
-from cyxnode.ledger.client.http import HttpRpc, open_http_rpc
+from cyxnode.ledger.client.http import open_http_rpc
+from cyxnode.ledger.client.json_rpc import JsonRpc
 from cyxnode.ledger.client.ledger import LedgerClient
 from cyxnode.ledger.client.sender import sign
 from cyxnode.ledger.cluster.cluster import LocalCluster
@@ -38,7 +39,7 @@ BY_ID = {key.node_id: key for key in KEYS}
 class Town:
     """A chain, and who reads of it over HTTP."""
 
-    def __init__(self, cluster: LocalCluster, rpc: HttpRpc) -> None:
+    def __init__(self, cluster: LocalCluster, rpc: JsonRpc) -> None:
         self.cluster, self.rpc = cluster, rpc
         self.reader = LedgerClient(rpc, BUYER, LOCAL_PROGRAM_ID)
 
@@ -75,9 +76,10 @@ async def town(nursery: trio.Nursery) -> AsyncIterator[Town]:
 
     def call(method: str, params: list[Any]) -> Any:
         """Each transaction in a slot of its own: a server lists no order between addresses within one."""
+        result = methods.call(method, params)
         if method in ("sendTransaction", "requestAirdrop", "cyx_fundPurse"):
             cluster.advance(cluster.unix_s + 1)
-        return methods.call(method, params)
+        return result
 
     nursery.start_soon(serve_rpc, call, listeners)
     async with open_http_rpc(f"http://127.0.0.1:{port}") as rpc:

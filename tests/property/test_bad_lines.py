@@ -74,7 +74,7 @@ class FaultyLine(DirectRpc):
         await self._travel()
         return await super().blockhash_expired(blockhash)
 
-    async def status(self, signature: str, *, since_slot: int = 0) -> TransactionStatus | None:
+    async def status(self, signature: str, *, since_slot: int = 0, signed_slot: int = 0) -> TransactionStatus | None:
         await self._travel()
         seen = self._seen_slot()
         if seen < since_slot:

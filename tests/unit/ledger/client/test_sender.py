@@ -29,7 +29,8 @@ from cyxnode.ledger.limits import (
 )
 from cyxnode.ledger.runtime.addresses import MEMO_PROGRAM
 from cyxnode.ledger.server.direct import DirectRpc
-from cyxnode.protocol.errors import ChainUnreachable, LocalError
+from cyxnode.protocol.errors import ChainRejected, ChainUnreachable, LocalError, RpcRefused, TransactionUnknown
+from cyxnode.protocol.latest import Latest
 from ledger_world import SOL, START_S, lamports_of, make_cluster, wallet
 
 ALICE = wallet("alice").pubkey()
@@ -60,7 +61,7 @@ class BadLine(DirectRpc):
             self.after.pop(0)()
         return signature
 
-    async def status(self, signature: str, *, since_slot: int = 0) -> TransactionStatus | None:
+    async def status(self, signature: str, *, since_slot: int = 0, signed_slot: int = 0) -> TransactionStatus | None:
         if self.hidden:
             self.hidden -= 1
             return None
@@ -172,7 +173,7 @@ class Lagging(BadLine):
 
     behind = 3
 
-    async def status(self, signature: str, *, since_slot: int = 0) -> TransactionStatus | None:
+    async def status(self, signature: str, *, since_slot: int = 0, signed_slot: int = 0) -> TransactionStatus | None:
         if self.behind:
             if since_slot:
                 self.behind -= 1
@@ -249,14 +250,58 @@ async def test_haste_is_paid_for_at_the_going_price_and_within_the_cap(
     assert paid.units <= units
 
 
-async def test_nothing_is_added_where_nobody_pays_or_the_policy_forbids_it(autojump_clock: MockClock) -> None:
+async def test_the_limit_is_set_also_where_no_price_is_paid(autojump_clock: MockClock) -> None:
     line = Market(make_cluster())
     line.fees = (0, 0, 0)
     await pay(line)
     line.fees, line.policy = (1_000,), SendPolicy(priority_fee_max_lamports=0)
     line.cluster.advance(START_S)
     await pay(line)
-    assert [budget_of(raw) for raw in line.sent] == [[], []]
+    assert [budget_of(raw) for raw in line.sent] == [[struct.pack("<BI", 2, 150 * 120 // 100 + BUDGET_UNITS)]] * 2
+
+
+@pytest.mark.parametrize(("maximum", "fees"), [(0, [0] * 4), (100, [0, 24, 96, 100]), (1_000, [0, 24, 96, 384])])
+async def test_the_price_rises_after_each_miss_within_the_maximum(maximum, fees, autojump_clock) -> None:
+    line, signed = Market(make_cluster()), Latest(10)
+    line.fees, line.policy = (0,), SendPolicy(priority_fee_max_lamports=maximum)
+    line.before = [expire(line.cluster)] * 3
+    signature = await send_and_confirm(line, gift(line.cluster), [line.cluster.faucet], signed)
+    assert [fee - 5_000 for fee in signed.values()] == fees
+    assert line.cluster.transaction(signature).fee == signed[signature]
+    assert lamports_of(line.cluster, ALICE) == SOL
+
+
+async def test_a_limit_that_has_become_too_low_is_raised(autojump_clock: MockClock) -> None:
+    class Optimist(Market):
+        async def simulate(self, transaction):
+            outcome = await super().simulate(transaction)
+            return replace(outcome, units=outcome.units // 2)
+
+    line = Optimist(make_cluster())
+    await send_and_confirm(line, [*gift(line.cluster), Instruction(MEMO_PROGRAM, b"x" * 50, [])], [line.cluster.faucet])
+    assert (len(line.sent), lamports_of(line.cluster, ALICE)) == (2, SOL)
+
+
+@pytest.mark.parametrize("error", [ChainUnreachable("lost"), RpcRefused("no history", code=-32011)])
+async def test_any_error_after_sending_is_unknown_and_names_the_signature(error, autojump_clock) -> None:
+    class Blind(BadLine):
+        async def status(self, signature, **_):
+            raise error
+
+    line = Blind(make_cluster())
+    with pytest.raises(TransactionUnknown, match="Do not pay again") as caught:
+        await pay(line)
+    assert {signature_of(raw) for raw in line.sent} == {caught.value.signature}
+    assert caught.value.signature in str(caught.value) and str(error) in str(caught.value)
+    assert lamports_of(line.cluster, ALICE) == SOL
+
+
+async def test_an_error_from_a_proxy_that_forwarded_the_transaction_is_no_failure(line, autojump_clock) -> None:
+    def upstream_error() -> None:
+        raise ChainRejected("upstream timed out")
+
+    line.after = [upstream_error]
+    assert await pay(line) == signature_of(line.sent[0])
 
 
 async def test_errors_name_the_instructions_that_were_wished(autojump_clock: MockClock) -> None:
@@ -281,8 +326,11 @@ async def test_a_transaction_without_room_goes_without_haste(autojump_clock: Moc
 
 
 async def test_a_dead_line_gives_up_in_bounded_time(line: BadLine, autojump_clock: MockClock) -> None:
-    line.before = [lost] * 10_000
-    with pytest.raises(ChainUnreachable, match="not confirmed within"):
+    async def no_status(signature, **_):
+        lost()
+
+    line.before, line.status = [lost] * 10_000, no_status
+    with pytest.raises(TransactionUnknown, match="lost"):
         await pay(line)
     assert trio.current_time() == pytest.approx(CONFIRM_TIMEOUT_S, abs=0.2)
     assert len(line.before) > 10_000 - 2 * CONFIRM_TIMEOUT_S / CHAIN_RETRY_MAX_S, "asked more and more seldom"

@@ -1,0 +1,146 @@
+"""One JSON-RPC call: its turn in the rate limit, retries after HTTP 429, and every failure as one of our errors."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from email.utils import parsedate_to_datetime
+from typing import TypeVar
+
+import msgspec
+import trio
+
+from ...protocol.errors import ChainRejected, ChainUnreachable, CyxError, LocalError, RpcRefused
+from ..limits import CHAIN_REQUEST_TIMEOUT_S, RATE_LIMITED_TRIES, RETRY_AFTER_DEFAULT_S, RETRY_AFTER_MAX_S
+from .answers import Answer, Error, Outcome, Question
+from .endpoint import REDACTED
+from .rate_limit import METHOD_CALLS_HEADER, RateLimiter
+from .rpc import RpcBehind, TransactionFault
+from .transport import Reply, RpcTransport
+
+T = TypeVar("T")
+_METHOD_NOT_FOUND, _PREFLIGHT_FAILURE = -32601, -32002
+_BEHIND = (-32004, -32014, -32016)
+_UNHEALTHY = (-32603, -32005, -32019)
+_RATE_LIMITED = (429, -32429)  # some providers say it inside an HTTP 200
+_GIFTS = ("cyx_requestTokens", "cyx_fundPurse")
+_WRITES = ("sendTransaction", "requestAirdrop", *_GIFTS)
+_HTTP_REFUSALS = (400, 401, 402, 403, 405, 410, 413, 501)
+_HTTP_HINTS = {
+    401: "it does not know this client; check the key in --rpc",
+    403: "it refuses this client; check the key in --rpc",
+    404: "there is nothing at this path; check --rpc",
+    413: "the request is too large for it; choose another RPC server",
+    429: "it limits how often one may ask; give its limit with --rpc-rate-limit, or choose another RPC server",
+}
+_MESSAGE_MAX_CHARS = 300
+
+
+class RpcCaller:
+    """`name` stands for the endpoint in messages, and `secrets` are removed from them."""
+
+    def __init__(self, transport: RpcTransport, name: str, limiter: RateLimiter, secrets: tuple[str, ...] = ()) -> None:
+        self._transport, self._name, self._limiter, self._secrets = transport, name, limiter, secrets
+
+    async def call(self, build: Callable[[], Question], kind: type[T], *, urgent: bool = False) -> T:
+        """The result, which is of this kind. `build` is called when it is the call's turn, so batches grow till then.
+
+        Raises ChainUnreachable or one of its kinds; ChainRejected only for a transaction or the faucet.
+        """
+        tries, may_repeat = 0, True
+        while True:
+            await self._limiter.wait_turn(urgent=urgent)
+            question = build()
+            try:
+                reply = await self._post(question)
+            except _ConnectionFailed as failed:
+                # A kept-alive connection may have been closed just now. What writes is never repeated behind its
+                # sender's back: the first copy may have arrived.
+                if not may_repeat or question.method in _WRITES:
+                    raise ChainUnreachable(self._clean(f"{self._name} {failed}")) from None
+                may_repeat = False
+                continue
+            await self._limiter.observe(question.method, reply.headers)
+            try:
+                return self._result(question.method, reply, kind)
+            except _RateLimited:
+                wait_s, tries = _retry_after_s(reply.headers, RETRY_AFTER_DEFAULT_S * 2**tries), tries + 1
+                await self._limiter.back_off(min(wait_s, RETRY_AFTER_MAX_S))
+                if tries == RATE_LIMITED_TRIES or wait_s > RETRY_AFTER_MAX_S:
+                    raise ChainUnreachable(self._http_text(429)) from None
+
+    def strange(self) -> ChainUnreachable:
+        return ChainUnreachable(f"{self._name} answered something else than Solana's JSON-RPC")
+
+    async def _post(self, question: Question) -> Reply:
+        async with self._limiter.counted(question.method):
+            with trio.move_on_after(CHAIN_REQUEST_TIMEOUT_S):
+                try:
+                    return await self._transport.post(msgspec.json.encode(question))
+                except ChainUnreachable as error:
+                    raise _ConnectionFailed(error) from None
+        raise ChainUnreachable(f"no answer from {self._name} within {CHAIN_REQUEST_TIMEOUT_S:.0f} s")
+
+    def _result(self, method: str, reply: Reply, kind: type[T]) -> T:
+        if reply.status == 429:
+            if reply.headers.get(METHOD_CALLS_HEADER) == "0":  # how public endpoints close a method
+                raise RpcRefused(f"{self._name} does not serve {method}")
+            raise _RateLimited
+        if reply.status in _HTTP_REFUSALS:
+            raise RpcRefused(self._http_text(reply.status), code=reply.status)
+        if reply.status != 200:
+            raise ChainUnreachable(self._http_text(reply.status))
+        try:
+            answer = msgspec.json.decode(reply.body, type=Answer)
+            if answer.error is None:
+                return msgspec.json.decode(answer.result, type=kind)
+            refusal = self._refusal(answer.error, method)
+        except (msgspec.MsgspecError, RecursionError, TypeError, ValueError):
+            raise self.strange() from None
+        raise refusal
+
+    def _refusal(self, error: Error, method: str) -> CyxError | _RateLimited:
+        message = self._clean(error.message)[:_MESSAGE_MAX_CHARS]
+        if error.code in _RATE_LIMITED:
+            return _RateLimited()
+        if error.code in _BEHIND:
+            return RpcBehind(f"{self._name} is behind: {message}")
+        if error.code in _UNHEALTHY:
+            return ChainUnreachable(f"{self._name} is not well: {message}")
+        if error.code == _METHOD_NOT_FOUND and method in _GIFTS:
+            text = f"{self._name} gives no CYX away: only a local chain does"
+            return LocalError(text, field="cyx", fix="ask for SOL alone: --cyx 0")
+        if method not in _WRITES:
+            return RpcRefused(f"{self._name} refuses {method}: {message}", code=error.code)
+        if error.code == _PREFLIGHT_FAILURE and error.data is not None:
+            outcome = msgspec.convert(error.data, Outcome)
+            return TransactionFault(outcome.err, logs=outcome.logs or ())
+        return ChainRejected(message)
+
+    def _http_text(self, status: int) -> str:
+        hint = _HTTP_HINTS.get(status, "")
+        return f"{self._name} answered HTTP {status}{hint and ': ' + hint}"
+
+    def _clean(self, text: str) -> str:
+        for secret in self._secrets:
+            text = text.replace(secret, REDACTED)
+        return text
+
+
+class _RateLimited(Exception):
+    """The endpoint did not look at the request."""
+
+
+class _ConnectionFailed(Exception):
+    """The transport got no response."""
+
+
+def _retry_after_s(headers: Mapping[str, str], default_s: float) -> float:
+    """Retry-After is seconds or a date. A date is compared with the response's own, since clocks differ."""
+    text = headers.get("retry-after", "")
+    with suppress(ValueError):
+        if (seconds := float(text)) >= 0:
+            return seconds
+    with suppress(ValueError, TypeError, OverflowError):
+        return max(0.0, (parsedate_to_datetime(text) - parsedate_to_datetime(headers.get("date", ""))).total_seconds())
+    return default_s

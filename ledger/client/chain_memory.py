@@ -1,0 +1,53 @@
+"""What a signer remembers of one chain across restarts: the newest slot that it acted on, and its open contracts.
+
+The slot keeps a server that replays old slots from making an open contract look finished. The contracts stand in for
+getProgramAccounts where an endpoint refuses it.
+"""
+
+from __future__ import annotations
+
+from hashlib import sha256
+
+from ...protocol.ports.machine import Journal
+from ...protocol.units import JobId
+
+PREFIX = b"chain/"
+SEEN = 0  # in place of a last slot: the contract has been on the chain
+
+
+class ChainMemory:
+    """Without a journal it lasts as long as the process."""
+
+    def __init__(self, journal: Journal | None = None, network: bytes = b"") -> None:
+        prefix = PREFIX + sha256(network).digest()[:8]
+        self._journal, self._slot_key, self._jobs_prefix = journal, prefix + b"/slot", prefix + b"/open/"
+        self.slot = 0
+        self.jobs: dict[JobId, int] = {}
+        """Contracts that may be open, each with SEEN or with the last slot in which it can still be started."""
+        if journal is not None:
+            self.slot = int.from_bytes(journal.get(self._slot_key) or b"", "big")
+            for key, value in journal.items(self._jobs_prefix):
+                if value:
+                    self.jobs[JobId(key.removeprefix(self._jobs_prefix))] = int.from_bytes(value, "big")
+
+    def saw_slot(self, slot: int) -> None:
+        if slot > self.slot:
+            self.slot = slot
+            if self._journal is not None:
+                self._journal.note(self._slot_key, slot.to_bytes(8, "big"))
+
+    def keep(self, job: JobId, last_slot: int = SEEN) -> None:
+        """On disk when this returns, and the slot with it."""
+        if self.jobs.get(job) not in (SEEN, last_slot):
+            self.jobs[job] = last_slot
+            if self._journal is not None:
+                self._journal.put(self._jobs_prefix + job, last_slot.to_bytes(8, "big"))
+
+    def missing(self, job: JobId, slot: int) -> None:
+        """The chain had no such contract in `slot` or later."""
+        if self.jobs.get(job, slot) < slot:
+            self.forget(job)
+
+    def forget(self, job: JobId) -> None:
+        if self.jobs.pop(job, None) is not None and self._journal is not None:
+            self._journal.note(self._jobs_prefix + job, b"")

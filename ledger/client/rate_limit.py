@@ -1,0 +1,156 @@
+"""Keeps the calls to one endpoint within its rate limit.
+
+Two rules work together. Pacing spreads calls evenly, so that polling slows down under load and nobody waits for a whole
+window. The sliding window is the guarantee: a call counts until RATE_WINDOW_S after its *response*, which is later than
+the endpoint can have counted it, however long the request was on its way.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import asynccontextmanager, suppress
+from typing import TypeVar
+
+import trio
+
+from ..limits import (
+    ADVERTISED_LIMIT_KEPT_S,
+    BUDGET_LOCK_RETRY_S,
+    BUDGET_LOCK_TRIES,
+    CHAIN_REQUEST_TIMEOUT_S,
+    INFERRED_LIMIT_KEPT_S,
+    RATE_BURST_SHARE,
+    RATE_PACED_SHARE,
+    RATE_USED_SHARE,
+    RATE_WINDOW_S,
+)
+from .budget_store import Budget, BudgetStore
+from .policy import PUBLIC_RATE_LIMIT, RateLimit, RateSetting
+
+T = TypeVar("T")
+ALL = ""  # in place of a method
+CALLS_HEADER, METHOD_CALLS_HEADER = "x-ratelimit-rps-limit", "x-ratelimit-method-limit"
+
+
+class RateLimiter:
+    """`setting` is the user's. With `auto`, the limit is what the endpoint's response headers say, else the public one
+    when `assume_public` is set or after a 429, else none. Without a limit nothing is counted and no file is touched."""
+
+    def __init__(
+        self, setting: RateSetting = "auto", store: BudgetStore | None = None, *, assume_public: bool = False
+    ) -> None:
+        self._setting = setting
+        self._store = store or BudgetStore()
+        self._assume_public = assume_public
+
+    @property
+    def limited(self) -> bool:
+        """Whether calls are scarce."""
+        return self._limit(ALL) is not None
+
+    def least_busy(self, *methods: str) -> str:
+        """Of methods that would do the same, the one that waits least; the first where nothing waits."""
+        now = self._store.now()
+        return min(methods, key=lambda method: max(now, self._store.budget.paced_until.get(method, now)))
+
+    async def wait_turn(self, *, urgent: bool = False) -> None:
+        """Queue behind the other calls. An urgent call goes at once, and the others wait longer for it."""
+        wait_s = await self._change(lambda budget, now: self._pace(budget, now, ALL)) if self.limited else 0
+        await trio.sleep(0 if urgent else wait_s)
+
+    @asynccontextmanager
+    async def counted(self, method: str) -> AsyncIterator[None]:
+        """Around one request, after `wait_turn`. Entering waits until the endpoint takes it."""
+        if not self.limited:
+            if (paused_s := self._store.budget.paused_until - self._store.now()) > 0:
+                await trio.sleep(paused_s)
+            yield
+            return
+        await trio.sleep(await self._change(lambda budget, now: self._pace(budget, now, method)))
+        while True:
+            entry = await self._change(lambda budget, now: self._admit(budget, now, method))
+            if isinstance(entry, tuple):
+                break
+            await trio.sleep(entry)
+        try:
+            yield
+        finally:
+            with trio.CancelScope(shield=True):
+                await self._change(lambda budget, now: _answered(budget, now, entry))
+
+    async def observe(self, method: str, headers: Mapping[str, str]) -> None:
+        """Learn the limits from the headers of a response, as Solana's public endpoints send them."""
+        named = {ALL: headers.get(CALLS_HEADER, ""), method: headers.get(METHOD_CALLS_HEADER, "")}
+        limits = {key: int(text) for key, text in named.items() if text.isdecimal() and len(text) < 9 and int(text)}
+        if not limits or self._setting != "auto":
+            return
+        uncounted, known = not self.limited, self._store.budget
+        if limits.items() <= known.limits.items() and known.limits_until > self._store.now() + RATE_WINDOW_S:
+            return
+
+        def learn(budget: Budget, now: float) -> None:
+            budget.limits = (budget.limits if budget.limits_until > now else {}) | limits
+            budget.limits_until = max(budget.limits_until, now + ADVERTISED_LIMIT_KEPT_S)
+            if uncounted:
+                budget.calls.append((now + RATE_WINDOW_S, method))
+
+        await self._change(learn)
+
+    async def back_off(self, seconds: float) -> None:
+        """After a 429: no client of this budget calls for so long, and the endpoint counts as limited."""
+
+        def pause(budget: Budget, now: float) -> None:
+            budget.paused_until = max(budget.paused_until, now + seconds)
+            budget.limits_until = max(budget.limits_until, now + INFERRED_LIMIT_KEPT_S)
+
+        self._assume_public = True
+        await self._change(pause)
+
+    def _limit(self, method: str) -> int | None:
+        if self._setting == "off":
+            return None
+        if isinstance(self._setting, RateLimit):
+            return self._setting.method_calls if method else self._setting.calls
+        budget = self._store.budget
+        public = PUBLIC_RATE_LIMIT.method_calls if method else PUBLIC_RATE_LIMIT.calls
+        if budget.limits_until > self._store.now():
+            return budget.limits.get(method, public)
+        return public if self._assume_public else None
+
+    def _pace(self, budget: Budget, now: float, method: str) -> float:
+        """Take the next place in the queue; returns the seconds until then (the generic cell rate algorithm)."""
+        limit = self._limit(method)
+        if limit is None:
+            return 0.0
+        interval_s = RATE_WINDOW_S / (RATE_PACED_SHARE * limit)
+        due = max(now, budget.paced_until.get(method, now))
+        budget.paced_until[method] = due + interval_s
+        return max(0.0, due - now - RATE_BURST_SHARE * limit * interval_s)
+
+    def _admit(self, budget: Budget, now: float, method: str) -> tuple[float, str] | float:
+        """Count a call and return its entry, or the seconds after which to ask again."""
+        budget.calls = [call for call in budget.calls if call[0] > now]
+        free_at = budget.paused_until
+        for key in (ALL, method):
+            limit = self._limit(key)
+            ends = sorted(until for until, name in budget.calls if key in (ALL, name))
+            if limit is not None and len(ends) >= (allowed := max(1, int(RATE_USED_SHARE * limit))):
+                free_at = max(free_at, min(ends[-allowed], now + RATE_WINDOW_S))
+        if free_at > now:
+            return free_at - now + BUDGET_LOCK_RETRY_S
+        budget.calls.append((now + CHAIN_REQUEST_TIMEOUT_S + RATE_WINDOW_S, method))
+        return budget.calls[-1]
+
+    async def _change(self, change: Callable[[Budget, float], T]) -> T:
+        for _ in range(BUDGET_LOCK_TRIES):
+            with self._store.locked() as ours:
+                if ours:
+                    return change(self._store.budget, self._store.now())
+            await trio.sleep(BUDGET_LOCK_RETRY_S)
+        return change(self._store.budget, self._store.now())  # the holder is stopped: go by what was last read
+
+
+def _answered(budget: Budget, now: float, entry: tuple[float, str]) -> None:
+    with suppress(ValueError):
+        budget.calls.remove(entry)
+    budget.calls.append((now + RATE_WINDOW_S, entry[1]))
