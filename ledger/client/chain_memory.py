@@ -12,7 +12,6 @@ from ...protocol.ports.machine import Journal
 from ...protocol.units import JobId
 
 PREFIX = b"chain/"
-SEEN = 0  # in place of a last slot: the contract has been on the chain
 
 
 class ChainMemory:
@@ -23,7 +22,7 @@ class ChainMemory:
         self._journal, self._slot_key, self._jobs_prefix = journal, prefix + b"/slot", prefix + b"/open/"
         self.slot = 0
         self.jobs: dict[JobId, int] = {}
-        """Contracts that may be open, each with SEEN or with the last slot in which it can still be started."""
+        """Contracts that may be open, each with the slot from which its absence means that it is gone for good."""
         if journal is not None:
             self.slot = int.from_bytes(journal.get(self._slot_key) or b"", "big")
             for key, value in journal.items(self._jobs_prefix):
@@ -36,16 +35,16 @@ class ChainMemory:
             if self._journal is not None:
                 self._journal.note(self._slot_key, slot.to_bytes(8, "big"))
 
-    def keep(self, job: JobId, last_slot: int = SEEN) -> None:
-        """On disk when this returns, and the slot with it."""
-        if self.jobs.get(job) not in (SEEN, last_slot):
-            self.jobs[job] = last_slot
+    def keep(self, job: JobId, slot: int) -> None:
+        """On disk when this returns, and the newest slot with it."""
+        if job not in self.jobs or slot < self.jobs[job]:
+            self.jobs[job] = slot
             if self._journal is not None:
-                self._journal.put(self._jobs_prefix + job, last_slot.to_bytes(8, "big"))
+                self._journal.put(self._jobs_prefix + job, slot.to_bytes(8, "big"))
 
     def missing(self, job: JobId, slot: int) -> None:
         """The chain had no such contract in `slot` or later."""
-        if self.jobs.get(job, slot) < slot:
+        if self.jobs.get(job, slot) <= slot:
             self.forget(job)
 
     def forget(self, job: JobId) -> None:
