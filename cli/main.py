@@ -18,7 +18,7 @@ import click
 
 from .. import __version__
 from ..client.text import plain
-from ..protocol.errors import ChainUnreachable, CyxError, first_error
+from ..protocol.errors import ChainUnreachable, CyxError, NotFinalYet, RpcRefused, TransactionUnknown, first_error
 
 COMMANDS = {
     "demo": ("demo.demo:demo", "A whole network on this machine, and one paid job."),
@@ -107,6 +107,10 @@ def cli(ctx: click.Context, log_level: str, log_format: str) -> None:
 
 def one_line(error: CyxError) -> str:
     """What is wrong, where, and what to do about it."""
+    if isinstance(error, TransactionUnknown | NotFinalYet):
+        return f"error: {plain(str(error))}"
+    if isinstance(error, RpcRefused):
+        return f"error: rpc: {plain(str(error))} (fix: give --rpc the URL of an endpoint that serves this)"
     if isinstance(error, ChainUnreachable):
         return f"error: rpc: {plain(str(error))} (fix: start a network with `cyxnode demo --keep`, or give --rpc URL)"
     return f"error: {plain(str(error))}"

@@ -23,7 +23,6 @@ if TYPE_CHECKING:
 
 HUGGING_FACE = "https://huggingface.co"
 _STORAGE_DOMAINS = {"huggingface.co": "hf.co"}  # where a hub redirects to for large files
-_LOOPBACK = ("127.0.0.1", "::1", "localhost")
 _SHA256 = re.compile(r"[0-9a-f]{64}")
 
 
@@ -71,9 +70,12 @@ class HttpHub:
         """See the port. A broken connection is resumed where it broke."""
         import httpx2
 
+        from ..proxies import AsyncRoutedTransport
+
         received = failures = 0
-        local = urlsplit(self.url).hostname in _LOOPBACK  # no proxy stands between this machine and itself
-        async with httpx2.AsyncClient(timeout=HUB_TIMEOUT_S, trust_env=not local) as client:
+        async with httpx2.AsyncClient(
+            timeout=HUB_TIMEOUT_S, transport=AsyncRoutedTransport(), trust_env=False
+        ) as client:
             while received < file.size:
                 try:
                     async with aclosing(await self._open(client, file, received)) as response:
@@ -81,6 +83,8 @@ class HttpHub:
                             received += len(piece)
                             yield piece
                     return
+                except LocalError as error:  # a proxy that cannot be used; peers may still have the file
+                    raise HubFailed(f"{self.url} cannot be reached: {error}") from None
                 except (httpx2.HTTPError, httpx2.InvalidURL) as error:
                     failures += 1
                     if failures >= TRIES_MAX + received // 1024**3:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import click
@@ -9,7 +10,7 @@ import trio
 
 from ...client.profile import Profile
 from ...protocol.contract.instructions import Deposit, Instruction, Stake, Withdraw
-from ...protocol.errors import LocalError
+from ...protocol.errors import CyxError, LocalError
 from ...protocol.units import Lamports, MicroCyx, format_cyx, parse_cyx, parse_sol
 from ..options.settings import profile_options
 from .session import ask, open_wallet, say_done, yes_option
@@ -73,8 +74,9 @@ def _send(profile: Profile, wished: list[Instruction], text: str, *, yes: bool, 
             ask(f"{text}?", yes=yes)
             filled = [Deposit(MicroCyx(missing), NO_SOL)] if missing else []
             signature = await wallet.ledger.submit(*filled, *wished)
-            after = await wallet.ledger.purse(pair.node_id)
-            facts = await wallet.facts(signature)
+            facts, after = await wallet.facts(signature), None
+            with suppress(CyxError):  # the transaction has landed, whatever becomes of this read
+                after = await wallet.ledger.purse(pair.node_id)
         said = f"\npurse      {format_cyx(after.balance)} CYX, stake {format_cyx(after.stake)} CYX" if after else ""
         say_done(as_json, f"done: {text}{said}", {**facts, "purse": purse_json(after)})
 

@@ -5,14 +5,16 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 import click
+import trio
 
 from ...client.profile import program_id
 from ...protocol.envelope.identity import KeyPair
+from ...protocol.errors import CyxError, TransactionUnknown
 from ...protocol.units import base58, format_cyx, format_sol
 from ..options.paying import send_policy
 from ..options.settings import Command
@@ -20,6 +22,7 @@ from ..options.settings import Command
 if TYPE_CHECKING:
     from ...ledger.client.json_rpc import JsonRpc
     from ...ledger.client.ledger import LedgerClient
+    from ...ledger.client.rpc import Rpc
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,16 +39,24 @@ class Wallet:
         return self.key.node_id
 
     async def facts(self, signature: str) -> dict[str, Any]:
-        """What a transaction cost, when the server says so, and what is left."""
-        from ...ledger.client.past_transaction import read_transaction
+        """What a confirmed transaction cost and what is left, once it is as final as --commitment asks. The payment is
+        made, so what the server does not tell is None and no error."""
+        await wait_for_finality(self.rpc, signature)
+        facts = {"signature": signature, "fee_lamports": None, "balance_micro_cyx": None, "balance_lamports": None}
+        known: dict[str, Any] = {}
+        with suppress(CyxError):
+            balance = await self.ledger.wallet(self.address)
+            known = {"balance_micro_cyx": balance.micro_cyx, "balance_lamports": balance.lamports}
+            known["fee_lamports"] = await self.ledger.fee(signature)
+        return facts | known
 
-        past, balance = await read_transaction(self.rpc, signature), await self.ledger.wallet(self.address)
-        return {
-            "signature": signature,
-            "fee_lamports": past.fee if past else None,
-            "balance_micro_cyx": balance.micro_cyx,
-            "balance_lamports": balance.lamports,
-        }
+
+async def wait_for_finality(rpc: Rpc, signature: str = "") -> None:
+    """With --commitment finalized: wait for a transaction, or for all that the command did, and say so."""
+    from ...ledger.client.finality import wait_until_final
+
+    text = f"{signature and signature + ' is '}confirmed, not final yet: waiting for finality"
+    await wait_until_final(rpc, signature, waiting=lambda: click.echo(text, err=True))
 
 
 @asynccontextmanager
@@ -53,9 +64,15 @@ async def open_wallet(rpc: str, program: str | None, key: KeyPair) -> AsyncItera
     """Connections close with the context; `program` in base58, that of the local chain when None."""
     from ...ledger.client.http import open_http_rpc
     from ...ledger.client.ledger import LedgerClient
+    from ...ledger.client.sender import signature_of
 
     async with open_http_rpc(rpc, send_policy()) as client:
-        yield Wallet(key, client, LedgerClient(client, key, program_id(program)))
+        try:
+            yield Wallet(key, client, LedgerClient(client, key, program_id(program)))
+        except (KeyboardInterrupt, trio.Cancelled):
+            if client.last_sent:
+                click.echo(f"\n{TransactionUnknown(signature_of(client.last_sent), 'interrupted')}", err=True)
+            raise
 
 
 def yes_option(command: Command) -> Command:
@@ -86,7 +103,9 @@ def say_done(as_json: bool, text: str, facts: dict[str, Any]) -> None:
     click.echo(text)
     click.echo(f"signature  {facts['signature']}")
     click.echo(f"fee        {format_sol(fee) + ' SOL' if fee is not None else 'not known yet'}")
-    click.echo(f"balance    {format_cyx(facts['balance_micro_cyx'])} CYX, {format_sol(facts['balance_lamports'])} SOL")
+    tokens, lamports = facts["balance_micro_cyx"], facts["balance_lamports"]
+    balance = "not known yet" if tokens is None else f"{format_cyx(tokens)} CYX, {format_sol(lamports)} SOL"
+    click.echo(f"balance    {balance}")
 
 
 def named(address: bytes, own: bytes) -> str:

@@ -1,4 +1,4 @@
-"""The options of every command that opens a chain: how transactions are confirmed, and what haste may cost.
+"""The options of every command that opens a chain: when money is final, priority fees, and the rate limit.
 
 They are kept in click's context instead of being handed through each command, and read by `send_policy`.
 """
@@ -10,7 +10,7 @@ from typing import Any
 
 import click
 
-from ...ledger.client.policy import SendPolicy
+from ...ledger.client.policy import RATE_LIMIT_VARIABLE, SendPolicy, parse_rate_limit
 from ...ledger.limits import PRIORITY_FEE_MAX_LAMPORTS
 from ...protocol.errors import LocalError
 from ...protocol.units import format_sol, parse_sol
@@ -18,10 +18,11 @@ from ..limits import LAMPORTS_PER_SOL
 
 PRIORITY_FEE_LIMIT_SOL = 1
 _COMMITMENT, _PRIORITY_FEE = "cyxnode.commitment", "cyxnode.priority_fee_max_lamports"
+_RATE_LIMIT = "cyxnode.rpc_rate_limit"
 
 
 def paying_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """--commitment, --priority-fee-max"""
+    """--commitment, --priority-fee-max, --rpc-rate-limit"""
     for option in (
         click.option(
             "--commitment",
@@ -31,7 +32,7 @@ def paying_options(command: Callable[..., Any]) -> Callable[..., Any]:
             show_default=True,
             expose_value=False,
             callback=_keep_commitment,
-            help="How firmly a transaction must stand before it counts.",
+            help="With finalized, wait for finality before money is reported as paid. Jobs are followed at confirmed.",
         ),
         click.option(
             "--priority-fee-max",
@@ -40,7 +41,17 @@ def paying_options(command: Callable[..., Any]) -> Callable[..., Any]:
             show_default=True,
             expose_value=False,
             callback=_keep_priority_fee,
-            help="SOL that one transaction may offer for haste where others do; 0 never offers any.",
+            help="Maximum priority fee per transaction, in SOL; 0 never pays one.",
+        ),
+        click.option(
+            "--rpc-rate-limit",
+            default="auto",
+            metavar="LIMIT",
+            envvar=RATE_LIMIT_VARIABLE,
+            show_default=True,
+            expose_value=False,
+            callback=_keep_rate_limit,
+            help="Calls in 10 s that the RPC endpoint allows this machine: CALLS, CALLS,OF_ONE_METHOD, off or auto.",
         ),
     ):
         command = option(command)
@@ -54,11 +65,16 @@ def send_policy() -> SendPolicy:
     return SendPolicy(
         commitment=meta.get(_COMMITMENT, "confirmed"),
         priority_fee_max_lamports=meta.get(_PRIORITY_FEE, PRIORITY_FEE_MAX_LAMPORTS),
+        rate_limit=meta.get(_RATE_LIMIT),
     )
 
 
 def _keep_commitment(context: click.Context, _: click.Parameter, value: str) -> None:
     context.meta[_COMMITMENT] = value
+
+
+def _keep_rate_limit(context: click.Context, _: click.Parameter, value: str) -> None:
+    context.meta[_RATE_LIMIT] = parse_rate_limit(value)
 
 
 def _keep_priority_fee(context: click.Context, _: click.Parameter, value: str) -> None:

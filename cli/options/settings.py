@@ -56,7 +56,11 @@ def home_option(command: Command) -> Command:
 def rpc_option(command: Command) -> Command:
     """--rpc, which may also be written --url"""
     return click.option(
-        "--rpc", "--url", default=DEFAULT_RPC, envvar="CYXNODE_RPC", show_default=True, help="Solana RPC URL."
+        "--rpc",
+        "--url",
+        default=DEFAULT_RPC,
+        envvar="CYXNODE_RPC",
+        help=f"Solana RPC URL.  [default: {DEFAULT_RPC}]",  # show_default would print a URL of config.toml with its key
     )(command)
 
 

@@ -22,6 +22,7 @@ from ...executor.limits import WEIGHTS_HEADER_MAX_BYTES
 from ...protocol.errors import LocalError, TransientError
 from ...protocol.hub import PATH_PATTERN, REPOSITORY_PATTERN
 from ...protocol.limits.data import HUB_FILES_MAX, HUB_TIMEOUT_S, STORED_MAX_BYTES
+from ...proxies import route_hugging_face
 
 try:
     import huggingface_hub as hf
@@ -182,6 +183,7 @@ def _unreadable(name: str, cause: object) -> LocalError:
 
 @contextmanager
 def _errors_explained(repository: str) -> Iterator[None]:
+    route_hugging_face()
     try:
         yield
     except errors.GatedRepoError:

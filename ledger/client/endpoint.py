@@ -10,7 +10,7 @@ from ipaddress import ip_address
 from urllib.parse import unquote, urlsplit
 
 from ...protocol.errors import LocalError
-from ...protocol.proxies import is_loopback
+from ...proxies import is_loopback
 
 REDACTED = "[redacted]"
 _SECRET_MIN_CHARS = 8  # shorter parts of a URL, such as "v2" or "api-key", are words and may stand in any message

@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 import httpx2
 
 from ...protocol.errors import ChainUnreachable
-from ...protocol.proxies import async_transport
+from ...proxies import async_transport
 from ..limits import RPC_ANSWER_MAX_BYTES, RPC_KEEPALIVE_S
 from .budget_store import SharedBudgetStore
 from .endpoint import check_url, is_own_validator, origin, secrets_in

@@ -66,8 +66,8 @@ class JsonRpc:
         secrets: tuple[str, ...] = (),
     ) -> None:
         self.policy = policy or SendPolicy()
-        self.last_sent = ""
-        """The newest transaction that was handed to the endpoint, in base64."""
+        self.last_sent = b""
+        """The newest transaction that was handed to the endpoint."""
         self._name = name
         self._limiter = limiter or RateLimiter(self.policy.rate_limit or "auto")
         self._caller = RpcCaller(transport, name, self._limiter, secrets)
@@ -176,8 +176,8 @@ class JsonRpc:
     async def send(self, transaction: bytes, *, since_slot: int = 0) -> str:
         """See Rpc."""
         options = {**_BASE64, "preflightCommitment": "confirmed", "minContextSlot": since_slot}
-        self.last_sent = b64encode(transaction).decode()
-        return await self._call("sendTransaction", [self.last_sent, options], str, urgent=True)
+        self.last_sent = transaction
+        return await self._call("sendTransaction", [b64encode(transaction).decode(), options], str, urgent=True)
 
     async def simulate(self, transaction: bytes) -> Simulation:
         """See Rpc."""

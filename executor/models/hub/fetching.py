@@ -19,6 +19,7 @@ from huggingface_hub.errors import (
 from huggingface_hub.utils.tqdm import disable_progress_bars
 
 from ....protocol.errors import LocalError, TransientError
+from ....proxies import route_hugging_face
 from ...limits import MODEL_FILE_MAX_BYTES
 
 MIB = 1024**2
@@ -28,6 +29,7 @@ logging.getLogger("huggingface_hub").setLevel(logging.ERROR)  # what matters of 
 def fetched(repository: str, patterns: list[str], say: Callable[[str], None]) -> Path:
     """The folder with those files that match. `say` hears what will be downloaded, and how large it is. Without a
     network what came before will do. Raises LocalError, field 'from', or TransientError."""
+    route_hugging_face()
     try:
         missing = _missing(repository, patterns)
         if missing > MODEL_FILE_MAX_BYTES:

@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 from ipaddress import ip_address
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import urlsplit
+from urllib.request import getproxies, proxy_bypass
 
-from .errors import LocalError
+import httpx2
 
-if TYPE_CHECKING:
-    import httpx2
+from .protocol.errors import LocalError
 
 
 def is_loopback(host: str) -> bool:
@@ -34,8 +34,6 @@ def proxy_for(url: str) -> tuple[str, str] | None:
     parts = urlsplit(url)
     if is_loopback(parts.hostname or ""):
         return None
-    from urllib.request import getproxies, proxy_bypass  # slow to import
-
     proxies = getproxies()
     kind = next((kind for kind in (parts.scheme, "all") if proxies.get(kind)), None)
     if kind is None or proxy_bypass(parts.netloc.rpartition("@")[2]) or proxy_bypass(parts.hostname or ""):
@@ -45,25 +43,64 @@ def proxy_for(url: str) -> tuple[str, str] | None:
 
 def async_transport(url: str, **options: Any) -> httpx2.AsyncHTTPTransport:
     """A connection pool for the origin of `url`. LocalError when its proxy cannot be used."""
-    import httpx2
-
     with _route(url) as route:
         return httpx2.AsyncHTTPTransport(**route, **options)
 
 
-def blocking_transport(url: str) -> httpx2.HTTPTransport:
-    """As `async_transport`, for code that blocks."""
-    import httpx2
+class AsyncRoutedTransport(httpx2.AsyncBaseTransport):
+    """For a client that follows redirects: each origin gets its own proxy, or none."""
 
-    with _route(url) as route:
-        return httpx2.HTTPTransport(**route)
+    def __init__(self) -> None:
+        self._pools: dict[str, httpx2.AsyncHTTPTransport] = {}
+
+    async def handle_async_request(self, request: httpx2.Request) -> httpx2.Response:
+        origin = _origin(request)
+        if origin not in self._pools:
+            self._pools[origin] = async_transport(origin)
+        return await self._pools[origin].handle_async_request(request)
+
+    async def aclose(self) -> None:
+        for pool in self._pools.values():
+            await pool.aclose()
+
+
+class RoutedTransport(httpx2.BaseTransport):
+    """The same for code that blocks."""
+
+    def __init__(self) -> None:
+        self._pools: dict[str, httpx2.HTTPTransport] = {}
+
+    def handle_request(self, request: httpx2.Request) -> httpx2.Response:
+        origin = _origin(request)
+        if origin not in self._pools:
+            with _route(origin) as route:
+                self._pools.setdefault(origin, httpx2.HTTPTransport(**route))
+        return self._pools[origin].handle_request(request)
+
+    def close(self) -> None:
+        for pool in self._pools.values():
+            pool.close()
+
+
+def route_hugging_face() -> None:
+    """Make huggingface_hub, and transformers with it, choose proxies in this way. Nothing changes where no proxy is
+    set, or where the program has given huggingface_hub a client of its own."""
+    from huggingface_hub.utils import _http as hub
+
+    if not getproxies().keys() & {"http", "https", "all"}:
+        return
+    if getattr(hub, "_GLOBAL_CLIENT_FACTORY", None) is hub.default_client_factory:
+        options: dict[str, Any] = {"event_hooks": {"request": [hub.hf_request_event_hook]}, "follow_redirects": True}
+        hub.set_client_factory(lambda: httpx2.Client(transport=RoutedTransport(), timeout=None, **options))
+
+
+def _origin(request: httpx2.Request) -> str:
+    return f"{request.url.scheme}://{request.url.netloc.decode()}"
 
 
 @contextmanager
 def _route(url: str) -> Iterator[dict[str, Any]]:
     """The options of a transport. Errors never repeat the variable's value, which may hold a password."""
-    import httpx2
-
     variable, proxy = proxy_for(url) or ("", None)
     otherwise = f"unset {variable}, or add {urlsplit(url).hostname} to NO_PROXY"
     try:
