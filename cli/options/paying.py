@@ -45,10 +45,9 @@ def paying_options(command: Callable[..., Any]) -> Callable[..., Any]:
         ),
         click.option(
             "--rpc-rate-limit",
-            default="auto",
             metavar="LIMIT",
             envvar=RATE_LIMIT_VARIABLE,
-            show_default=True,
+            show_default="auto",
             expose_value=False,
             callback=_keep_rate_limit,
             help="Calls in 10 s that the RPC endpoint allows this machine: CALLS, CALLS,OF_ONE_METHOD, off or auto.",
@@ -73,8 +72,8 @@ def _keep_commitment(context: click.Context, _: click.Parameter, value: str) -> 
     context.meta[_COMMITMENT] = value
 
 
-def _keep_rate_limit(context: click.Context, _: click.Parameter, value: str) -> None:
-    context.meta[_RATE_LIMIT] = parse_rate_limit(value)
+def _keep_rate_limit(context: click.Context, _: click.Parameter, value: str | None) -> None:
+    context.meta[_RATE_LIMIT] = None if value is None else parse_rate_limit(str(value))
 
 
 def _keep_priority_fee(context: click.Context, _: click.Parameter, value: str) -> None:

@@ -65,6 +65,7 @@ def is_own_validator(url: str) -> bool:
 
 def _split(url: str) -> tuple[str, str, str, str]:
     """Scheme with its "://", user part, host with port, and the rest."""
-    found = re.fullmatch(r"([A-Za-z+]*://)?(?:([^/?#]*)@)?([^/?#&\s]*)(.*)", url, re.DOTALL)
+    host = r"(?:\[[^\]/]*\]|[^/?#&:\s]*)(?::[0-9]{1,5}(?![^/?#]))?"
+    found = re.fullmatch(rf"([A-Za-z+]*://)?(?:([^/?#]*)@)?({host})(.*)", url, re.DOTALL)
     assert found is not None, "every text matches"
     return found[1] or "", found[2] or "", found[3], found[4]

@@ -58,7 +58,7 @@ class LedgerClient:
         self._program = Pubkey.from_bytes(program)
         self._config: Config | None = None
         self._purse_rent = 0
-        self._signed = Latest[str, int](SIGNED_KNOWN_MAX)
+        self._signed = Latest[str, None](SIGNED_KNOWN_MAX)
 
     @property
     def program(self) -> bytes:
@@ -87,7 +87,7 @@ class LedgerClient:
 
     async def slot(self) -> int:
         """See the port."""
-        return await self._rpc.slot()
+        return (await self._rpc.time()).slot
 
     async def purse(self, owner: NodeId) -> Purse | None:
         """See the port."""
