@@ -60,7 +60,8 @@ def rpc_option(command: Command) -> Command:
         "--url",
         default=DEFAULT_RPC,
         envvar="CYXNODE_RPC",
-        help=f"Solana RPC URL.  [default: {DEFAULT_RPC}]",  # show_default would print a URL of config.toml with its key
+        show_default=DEFAULT_RPC,  # True would print a URL from config.toml, with its API key
+        help="Solana RPC URL.",
     )(command)
 
 
