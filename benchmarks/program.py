@@ -26,7 +26,7 @@ from cyxnode.ledger.deployment.genesis import ensure_genesis
 from cyxnode.ledger.limits import TRANSACTION_MAX_BYTES
 from cyxnode.ledger.server.direct import DirectRpc
 from cyxnode.protocol.contract import instructions as ix
-from cyxnode.protocol.contract.accounts import Contract, Terms
+from cyxnode.protocol.contract.accounts import Contract, Terms, Vote
 from cyxnode.protocol.contract.draw import needed
 from cyxnode.protocol.contract.statements import Kind, award_message, job_id, pool_id, verdict_message
 from cyxnode.protocol.envelope.identity import KeyPair
@@ -143,6 +143,11 @@ async def _contracts(play: Play) -> None:
     doubting, right = (play.verdict(seated, kind).signatures for kind in (Kind.INCONCLUSIVE, Kind.RIGHT))
     split = ix.JudgeInconclusive(seated.job, doubting[:1], right[1:])
     await play.send("judge_inconclusive, 3 signatures", play.worker, split)
+    seated = await play.seated()
+    await play.send("vote", play.by_id[seated.jury[0]], ix.CastVote(seated.job, Vote.WAITING))
+    play.pass_slots(4_500)
+    await play.send("evict", play.worker, ix.Evict(seated.job, list(play.by_id).index(seated.jury[-1])))
+    await play.send("withdraw_claim", play.worker, ix.WithdrawClaim(seated.job))
 
 
 async def measure() -> dict[str, Any]:

@@ -25,6 +25,9 @@ ACCOUNTS: dict[str, list[str]] = {
     "object": ["requester sw", "contract w", "purse w", "roll"],
     "finish": ["contract w", "config", "requester_purse w", "worker_purse w", "treasury_purse w"],
     "judge_inconclusive": ["worker sw", "contract w", "config", "instructions_sysvar"],
+    "vote": ["juror sw", "contract w", "config"],
+    "withdraw_claim": ["worker sw", "contract w", "purse w"],
+    "evict": ["contract w", "roll w", "config"],
 }  # fmt: skip
 
 MORE: dict[str, tuple[str, bool]] = {

@@ -89,6 +89,9 @@ class Blobs:
     async def view(self, cid, sources=(), *, job=b"", most_bytes=STORED_MAX_BYTES):
         return await self.fetch(cid, sources, job=job, most_bytes=most_bytes)
 
+    def size(self, cid):
+        return len(self.held[cid]) if cid in self.held else None
+
     async def spool(self, size, fill):
         data = bytearray()
         await fill(data.extend)

@@ -38,9 +38,9 @@ class FailingWork(SimulatedWork):
         self.check()
         return await super().repeat(units)
 
-    async def show(self, *asked, **options):
+    async def copy(self, leaf, part):
         self.check()
-        return await super().show(*asked, **options)
+        return await super().copy(leaf, part)
 
 
 @dataclass

@@ -115,7 +115,7 @@ def chain_info(rpc: str, program: str | None, as_json: bool) -> None:
                 "treasury": base58(config.treasury),
                 "place_stake_cyx": format_cyx(config.place_stake),
                 "verdict_slots": config.waits.verdict,
-                "jurors": sum(place.until >= slot for place in roll.places),
+                "jurors": sum(place.until >= slot and place.memory_mb > 0 for place in roll.places),
             }
 
     facts = trio.run(read)

@@ -81,6 +81,10 @@ class AnswerWork:
         """End `work` after the answer that it is at."""
         self._stopped = True
 
+    async def copy(self, leaf: int, part: Part) -> ShownState:
+        """See the port."""
+        return await self.show(leaf, part)
+
     async def show(self, leaf: int, part: Part, slices: bytes = b"") -> ShownState:
         """An answer, with what proves it. Raises LocalError when there is none."""
         await trio.lowlevel.checkpoint()

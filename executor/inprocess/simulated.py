@@ -221,19 +221,25 @@ class SimulatedWork:
 
     async def show(self, leaf: int, part: Part, slices: bytes = b"") -> ShownState:
         """See the port."""
-        await trio.lowlevel.checkpoint()
-        if self.tree is None or self.compute.lies.hides(leaf):
-            raise LocalError("not for you")
-        await self._open(leaf)
-        weights = self.weights[leaf]
-        return ShownState({part: parts_of(weights).get(part, b"")}, hashes_of(weights), self.tree.proof(leaf))
+        shown = await self.copy(leaf, part)
+        await self._upload()
+        return shown
 
-    async def _open(self, leaf: int) -> None:
-        """Wait for as long as rebuilding and uploading a state takes. The buyer's result shares the line."""
+    async def copy(self, leaf: int, part: Part) -> ShownState:
+        """See the port. Takes as long as rebuilding the state does."""
+        await trio.lowlevel.checkpoint()
         compute = self.compute
+        if self.tree is None or compute.lies.hides(leaf):
+            raise LocalError("not for you")
         replay_s = await self._stored.open(leaf, self.unit_s * compute.lies.costs)
         compute.worked_s += replay_s
         compute.replayed_s += replay_s
+        weights = self.weights[leaf]
+        return ShownState({part: parts_of(weights).get(part, b"")}, hashes_of(weights), self.tree.proof(leaf))
+
+    async def _upload(self) -> None:
+        """Wait for as long as uploading a state takes. The buyer's result shares the line."""
+        compute = self.compute
         if self.workload is not None:
             mb, self._result_mb = self.workload.juror_states_mb / STATES_SHOWN + self._result_mb, 0.0
             await compute.uplink.send(mb, compute.hardware.uplink_bytes_per_s)

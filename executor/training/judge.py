@@ -80,4 +80,4 @@ def _finding(judgement: Judgement, case: Case) -> Finding:
         case Verdict.INCONCLUSIVE:
             return Finding(Kind.INCONCLUSIVE, judgement.unit or case.units, judgement.reason)
         case _:
-            return Finding(None, judgement.unit or 0, judgement.reason)
+            return Finding(None, judgement.unit or 0, judgement.reason, judgement.verdict is Verdict.NOT_SHOWN)

@@ -83,6 +83,10 @@ class ProcessWork:
             large = collector.collected()
         return shown if large is None else replace(shown, parts={part: large})
 
+    async def copy(self, leaf: int, part: Part) -> ShownState:
+        """See the port."""
+        return await self.show(leaf, part)
+
 
 def case_of(claim: ClaimFile, contract: Contract, delivered: Buffer) -> Case:
     """What a juror is told."""

@@ -8,12 +8,12 @@ from itertools import pairwise
 
 from solders.pubkey import Pubkey
 
-from ...protocol.contract.accounts import Contract, State
-from ...protocol.contract.money import bond
+from ...protocol.contract.accounts import Contract, State, Vote
+from ...protocol.contract.money import bond, withdrawal_penalty
 from ...protocol.contract.statements import NO_DIGEST, Kind
 from ...protocol.units import MicroCyx, NodeId
 from ..contracts import instructions as ours
-from ..contracts.layout import contract_address
+from ..contracts.layout import contract_address, purse_address
 from ..limits import SIGNATURES_PAGE_MAX
 from ..runtime.addresses import ED25519_PRECOMPILE
 from ..runtime.precompile import statements_in
@@ -29,15 +29,29 @@ async def read_ending(rpc: HistoryRpc, program: bytes, seen: Contract) -> Contra
     """`seen` as its last transactions left it, but for the jury; None when the server does not have them all. Raises
     RemoteError when the server answers nonsense."""
     ending: Contract | None = None
+    votes = dict[NodeId, int]()
     for checked, one in await _instructions(rpc, program, seen):
         if one.data[0] == ours.START:
             fresh = replace(seen, state=State.WORKING, units=0, fault=False, digest=NO_DIGEST, seed=NO_DIGEST)
             ending = replace(fresh, bond=MicroCyx(0), right=(), decided=())
         elif one.data[0] == ours.FINISH:
-            return ending
+            return ending and _decided_by_votes(ending, votes, one)
+        elif one.data[0] == ours.VOTE:
+            votes[NodeId(one.account(0))] = one.data[1]
         elif ending is not None:
+            votes = {} if one.data[0] == ours.REDRAW else votes
             ending = _after(ending, one.data, tuple(NodeId(said.signer) for said in statements_in(checked.data)))
     return None
+
+
+def _decided_by_votes(contract: Contract, votes: dict[NodeId, int], finish: PastInstruction) -> Contract:
+    """No transaction says how many votes it took. But `finish` names the purses of those who are paid for theirs."""
+    program = Pubkey.from_bytes(finish.program)
+    paid = tuple(juror for juror in votes if bytes(purse_address(program, juror)) in finish.accounts)
+    if not paid or contract.state not in (State.CLAIMED, State.WITHDRAWN):
+        return contract
+    verdict = State.WITHHELD if Vote.WITHHELD in votes.values() else State.FALSE
+    return replace(contract, state=verdict if contract.state is State.CLAIMED else contract.state, decided=paid)
 
 
 async def _instructions(
@@ -71,6 +85,8 @@ def _after(contract: Contract, data: bytes, signers: tuple[NodeId, ...]) -> Cont
             return replace(contract, state=ended[Kind(data[1])], decided=signers)
         case ours.JUDGE_INCONCLUSIVE:
             return replace(contract, state=State.DISMISSED if objected else State.INCONCLUSIVE, decided=signers)
+        case ours.WITHDRAW_CLAIM:
+            return replace(contract, state=State.WITHDRAWN, bond=withdrawal_penalty(contract.terms))
         case ours.ACCEPT:
             return replace(contract, state=State.PAID, units=_UNITS.unpack(data)[1])
         case ours.OBJECT:

@@ -119,10 +119,10 @@ class LedgerClient:
         """See the port."""
         return await read_ending(self._rpc, self.program, seen)
 
-    async def unseated(self, pool: bytes) -> tuple[Contract, ...]:
+    async def under_review(self, pool: bytes) -> tuple[Contract, ...]:
         """See the port."""
         waiting = (State.CLAIMED, State.OBJECTED)
-        return tuple(one for one in await self._holding(POOL_AT, pool) if one.state in waiting and not one.jury)
+        return tuple(one for one in await self._holding(POOL_AT, pool) if one.state in waiting)
 
     async def _holding(self, at: int, key: bytes) -> tuple[Contract, ...]:
         """Contracts with these 32 bytes at this place."""

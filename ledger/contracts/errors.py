@@ -72,6 +72,8 @@ ERRORS: dict[int, str] = {
     243: "fewer than three jurors can be drawn (fix: redraw when more nodes have checked in)",
     244: "the last draw is not half an hour old (fix: wait)",
     245: "three draws are all (fix: wait until the contract can be finished)",
+    246: "it is too late for other jurors (fix: ask these again; redraw within nine hours of a claim)",
+    247: "these jurors are at work, or against the claim (fix: show them what they ask for)",
     260: "not the Instructions sysvar (fix: pass Sysvar1nstructions1111111111111111111111111)",
     261: "no Ed25519 precompile stands right before this instruction (fix: put it there)",
     262: "a signed message has not 40 bytes (fix: sign what protocol/contract/statements.py makes)",
@@ -81,4 +83,7 @@ ERRORS: dict[int, str] = {
     266: "a signature is of somebody else (fix: jurors of the present draw, or the requester)",
     267: "a juror signed twice (fix: one signature per juror)",
     268: "not as many signatures as it takes (fix: three for RIGHT in the first draw, else all but two of the jurors)",
+    280: "unknown vote (fix: use the client that ships with this program)",
+    281: "the worker still has time to show its claim (fix: vote WAITING until twelve hours after the claim)",
+    282: "this is no registration of a juror who stayed away (fix: read the contract and the Roll again)",
 }

@@ -32,8 +32,11 @@ from ..runtime.precompile import Statement, ed25519
 from .layout import config_address, contract_address, purse_address, roll_address, vault_address
 
 (INITIALISE, DEPOSIT, WITHDRAW, STAKE, CHECK_IN, START, CLAIM, SEAT, REDRAW, JUDGE, ACCEPT, OBJECT, FINISH) = range(13)
-JUDGE_INCONCLUSIVE = 13
-CONTRACT_AT = {START: 1, CLAIM: 1, SEAT: 0, REDRAW: 1, JUDGE: 0, ACCEPT: 1, OBJECT: 1, FINISH: 0, JUDGE_INCONCLUSIVE: 1}
+JUDGE_INCONCLUSIVE, VOTE, WITHDRAW_CLAIM, EVICT = range(13, 17)
+CONTRACT_AT = {
+    START: 1, CLAIM: 1, SEAT: 0, REDRAW: 1, JUDGE: 0, ACCEPT: 1, OBJECT: 1, FINISH: 0, JUDGE_INCONCLUSIVE: 1, VOTE: 1,
+    WITHDRAW_CLAIM: 1, EVICT: 0,
+}  # fmt: skip
 """Place of the contract among an instruction's accounts."""
 NEW_PLACE = 2**32 - 1  # as the number of a place on a Roll: one more at its end
 
@@ -74,6 +77,8 @@ class Encoder:
                 return self._judge_inconclusive(wish)
             case wishes.Accept():
                 return self._accept(wish)
+            case wishes.CastVote() | wishes.Evict() | wishes.WithdrawClaim():
+                return [self._about_votes(wish)]
             case wishes.Seat():
                 job, roll = self._contract(wish.job), self._roll(wish.job)
                 return [self._make(bytes([SEAT]), job, roll, meta(SLOT_HASHES_SYSVAR))]
@@ -174,6 +179,16 @@ class Encoder:
         signers = {statement.signer for statement in statements}
         self.contracts[wish.job] = replace(contract, decided=tuple(one for one in contract.jury if one in signers))
         return [ed25519(statements), self._make(bytes([JUDGE_INCONCLUSIVE]), *accounts)]
+
+    def _about_votes(self, wish: wishes.CastVote | wishes.Evict | wishes.WithdrawClaim) -> Instruction:
+        """`Finish` cannot follow in the same transaction: whom it pays depends on votes that may still land."""
+        job = self._contract(wish.job)
+        if isinstance(wish, wishes.CastVote):
+            return self._make(pack("<BB", VOTE, wish.vote), self._signs(), job, self._config())
+        if isinstance(wish, wishes.Evict):
+            roll = meta(self._roll(wish.job).pubkey, writable=True)
+            return self._make(pack("<B3xI", EVICT, wish.place), job, roll, self._config())
+        return self._make(bytes([WITHDRAW_CLAIM]), self._signs(), job, self._purse(self.signer))
 
     def _accept(self, wish: wishes.Accept) -> list[Instruction]:
         contract, data = self.contracts[wish.job], pack("<B3xI", ACCEPT, wish.units)

@@ -12,8 +12,8 @@ from typing import Final
 
 from solders.pubkey import Pubkey
 
-from ...protocol.contract.accounts import Config, Contract, Place, Purse, Roll, State, Terms, Waits
-from ...protocol.contract.draw import JURORS_MAX
+from ...protocol.contract.accounts import Config, Contract, Place, Purse, Roll, State, Terms, Vote, Waits
+from ...protocol.contract.draw import DRAWS, JURORS_MAX
 from ...protocol.errors import RemoteError
 from ...protocol.units import JobId, Lamports, MicroCyx, NodeId
 from ..runtime.addresses import local_keypair
@@ -113,6 +113,13 @@ def decode_terms(data: bytes) -> Terms:
     return Terms(number, pool, spec_hash, MicroCyx(price), MicroCyx(fee), units, memory_mb, slots, last_slot)
 
 
+def _votes(bits: int, jurors: int) -> tuple[Vote, ...]:
+    cast = [bits >> 4 * at & 15 for at in range(jurors)]
+    if any(vote > max(Vote) for vote in cast):
+        raise RemoteError("Contract account has an unknown vote")
+    return tuple(map(Vote, cast)) if any(cast) else ()
+
+
 def decode_contract(data: bytes) -> Contract:
     """Read a contract; RemoteError when it is not one. Who signed stands in the order of the draw."""
     _check("Contract", data, CONTRACT_BYTES, CONTRACT_TAG)
@@ -123,10 +130,12 @@ def decode_contract(data: bytes) -> Contract:
         raise RemoteError("Contract account is in an unknown state")
     if not 0 < agreed.units >= units or (state in (State.CLAIMED, State.CARRIED, State.OBJECTED) and not units):
         raise RemoteError(f"Contract account has {units} of {agreed.units} units")
-    drawn = _keys(jury, jurors)
+    drawn, votes, extended = _keys(jury, jurors), tuple[Vote, ...](), False
+    if draw <= DRAWS:  # until an objection the field holds the votes
+        step, votes, extended = 0, _votes(step, jurors), bool(step >> 4 * JURORS_MAX)
     return Contract(
         job=JobId(job), requester=NodeId(requester), worker=NodeId(worker), terms=agreed, state=State(state),
         since=since, units=units, fault=bool(fault), digest=digest, draw=draw, noted_slot=noted, roll_length=length,
         seed=seed, step=step, bond=MicroCyx(bond), jury=drawn, right=_keys(right, carried),
-        decided=tuple(juror for at, juror in enumerate(drawn) if decided >> at & 1),
+        decided=tuple(juror for at, juror in enumerate(drawn) if decided >> at & 1), votes=votes, extended=extended,
     )  # fmt: skip

@@ -1,6 +1,6 @@
 /* The program of cyxnode: purses, Rolls and contracts, and the only judge of who is paid. One translation unit; read in
  * this order, all in contracts/: layout.h (accounts, instructions), errors.h, checks.h, then purse.h and roll.h, and the
- * files of a contract's life: start.h -> claim.h -> verdict.h -> finish.h, with signatures.h and
+ * files of a contract's life: start.h -> claim.h -> verdict.h -> finish.h, with signatures.h, votes.h and
  * inconclusive.h.
  * Underneath: sol.h (runtime), invoke.h (addresses, calls).
  */
@@ -11,6 +11,7 @@
 #include "contracts/roll.h"
 #include "contracts/start.h"
 #include "contracts/verdict.h"
+#include "contracts/votes.h"
 
 u64 entrypoint(u8 *input) {
   Input *in = &WORK->input;
@@ -31,6 +32,9 @@ u64 entrypoint(u8 *input) {
     case OBJECT: return object(in);
     case FINISH: return finish(in);
     case JUDGE_INCONCLUSIVE: return judge_inconclusive(in);
+    case VOTE: return vote(in);
+    case WITHDRAW_CLAIM: return withdraw_claim(in);
+    case EVICT: return evict(in);
     default: return E_INSTRUCTION_UNKNOWN;
   }
 }

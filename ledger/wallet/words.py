@@ -13,6 +13,7 @@ from itertools import pairwise
 
 from solders.compute_budget import ID as COMPUTE_BUDGET_PROGRAM
 
+from ...protocol.contract.accounts import Vote
 from ...protocol.contract.statements import Kind, job_id
 from ...protocol.units import JobId, NodeId, base58, format_cyx, format_sol
 from ..client.past_transaction import PastInstruction, PastTransaction
@@ -193,6 +194,19 @@ def _judge_inconclusive(view: View, past: PastTransaction, one: PastInstruction)
     return f"jurors found {view.job(one.account(1))} INCONCLUSIVE: no stake is slashed"
 
 
+def _vote(view: View, past: PastTransaction, one: PastInstruction) -> str:
+    said = one.data[1] if len(one.data) > 1 else 0
+    return f"a juror voted {Vote(said).name if said in set(Vote) else said} on {view.job(one.account(1))}"
+
+
+def _withdraw_claim(view: View, past: PastTransaction, one: PastInstruction) -> str:
+    return f"withdrew the claim of {view.job(one.account(1))}: a penalty is paid, and no stake is slashed"
+
+
+def _evict(view: View, past: PastTransaction, one: PastInstruction) -> str:
+    return f"ended the registration of a juror who stayed away from {view.job(one.account(0))}"
+
+
 def _accept(view: View, past: PastTransaction, one: PastInstruction) -> str:
     return f"the buyer accepted {view.job(one.account(1))}"
 
@@ -217,6 +231,9 @@ _OURS: dict[int, Callable[[View, PastTransaction, PastInstruction], str]] = {
     ours.REDRAW: _seat,
     ours.JUDGE: _judge,
     ours.JUDGE_INCONCLUSIVE: _judge_inconclusive,
+    ours.VOTE: _vote,
+    ours.WITHDRAW_CLAIM: _withdraw_claim,
+    ours.EVICT: _evict,
     ours.ACCEPT: _accept,
     ours.OBJECT: _object,
     ours.FINISH: _finish,

@@ -24,11 +24,25 @@ class State(IntEnum):
     OBJECTED = 4  # object: after CARRIED, or before it to what some jurors have found right
     PAID = 5  # accept: from each state before OBJECTED
     UPHELD = 6  # judge: RIGHT, after an objection
-    FALSE = 7  # judge: FALSE, before or after one
+    FALSE = 7  # judge: FALSE, before or after one; or vote
     OVERLOOKED = 8  # judge: OVERLOOKED, after one
     GIVEN_UP = 9  # claim of nothing
     INCONCLUSIVE = 10  # judge_inconclusive, before an objection: the worker is neither paid nor slashed
     DISMISSED = 11  # judge_inconclusive, after one: the worker is paid, and the bond pays only the jurors
+    WITHHELD = 12  # vote: enough jurors were not shown what they asked for, or found it false
+    WITHDRAWN = 13  # withdraw_claim: the worker pays a penalty, and keeps its stake
+
+
+class Vote(IntEnum):
+    """Where a juror stands on a claim that is still open. The order counts: rules ask for ranges of votes."""
+
+    NONE = 0
+    PRESENT = 1  # has nothing against the claim: it has signed RIGHT, or cannot judge for reasons of its own
+    INCONCLUSIVE = 2
+    JUDGING = 3  # is being shown states, or recomputes steps
+    WAITING = 4  # is not shown what it asks for, so far
+    WITHHELD = 5  # nor by the end of the time for that
+    INVALID = 6  # has found a false unit
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,10 +138,17 @@ class Contract:
     roll_length: int
     seed: bytes  # that drew the first jury, and names the steps to check; zeros before
     step: int  # that the buyer objects to
-    bond: MicroCyx
+    bond: MicroCyx  # the buyer's, for an objection; in WITHDRAWN, the worker's penalty
     jury: tuple[NodeId, ...]
     right: tuple[NodeId, ...]  # who carried the claim
     decided: tuple[NodeId, ...]  # who signed the verdict that ended it
+    votes: tuple[Vote, ...] = field(default=(), compare=False)
+    """In the order of the jury; empty while nobody has voted, and after an objection. A vote alone is no change of the
+    contract, so it interrupts nobody who follows one."""
+    extended: bool = False  # a juror was still being shown states after the time for that, so the claim lapses later
+
+    def vote_of(self, juror: NodeId) -> Vote:
+        return dict(zip(self.jury, self.votes, strict=False)).get(juror, Vote.NONE)
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,16 +6,20 @@ The program draws the jurors; everybody else computes them here, to know beforeh
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from hashlib import sha256
 
 from ..limits.shared import SLOT_HASHES_MAX
+from ..limits.trade import JUROR_COST_MICRO
 from ..units import NodeId
-from .accounts import Contract, Roll, Waits
+from .accounts import Contract, Roll, State, Vote, Waits
 
 JURORS_MAX = 7
 JURORS_MIN = 3
 DRAWS = 3  # for a claim, and as many again for an objection
 STEPS_DRAWN_MAX = 256  # of a draw, doubles among them
+VOTING_SHARE = 4  # of the wait for a verdict: what jurors get before and after the time for showing a claim ends
+EXTENDED_TIMES = 8  # that wait, for a claim whose states are still being uploaded
 
 
 def jury(seed: bytes, contract: Contract, roll: Roll) -> tuple[NodeId, ...]:
@@ -63,4 +67,56 @@ def can_seat(contract: Contract, slot: int) -> bool:
 
 def redraw_from(contract: Contract, waits: Waits) -> int | None:
     """First slot in which whoever needs the verdict may have other jurors drawn; None when this draw is the last."""
-    return contract.noted_slot + waits.redraw if contract.draw % DRAWS else None
+    return overdue_from(contract, waits) if contract.draw % DRAWS else None
+
+
+def overdue_from(contract: Contract, waits: Waits) -> int:
+    """First slot in which a juror of the present draw that has not voted counts as absent."""
+    return contract.noted_slot + waits.redraw
+
+
+def shown_by(contract: Contract, waits: Waits) -> int:
+    """First slot in which jurors may call an open claim withheld."""
+    return contract.since + waits.verdict
+
+
+def count_votes(contract: Contract, least: Vote) -> int:
+    """How many jurors have cast this vote or a later one."""
+    return sum(vote >= least for vote in contract.votes)
+
+
+def quorum(contract: Contract) -> int:
+    """Jurors that it takes to slash."""
+    return needed(len(contract.jury), contract.draw, right=False)
+
+
+def can_redraw(contract: Contract, waits: Waits, slot: int) -> bool:
+    """Whether the program would draw other jurors now."""
+    first = redraw_from(contract, waits)
+    if first is None or slot < first:
+        return False
+    in_time = slot + waits.verdict // VOTING_SHARE <= shown_by(contract, waits)
+    return contract.state is not State.CLAIMED or (in_time and count_votes(contract, Vote.JUDGING) < quorum(contract))
+
+
+def candidates(contract: Contract, roll: Roll, slot: int) -> tuple[NodeId, ...]:
+    """A jury that could be drawn in `slot`; empty when the pool has too few jurors for one."""
+    return jury(b"", replace(contract, noted_slot=slot, roll_length=len(roll.places)), roll)
+
+
+def majority(contract: Contract, waits: Waits, slot: int) -> int | None:
+    """Signatures of RIGHT that approve a claim once the other jurors have had their time; None before that, and while
+    any juror's vote says something else."""
+    unopposed = contract.state is State.CLAIMED and not count_votes(contract, Vote.INCONCLUSIVE)
+    return len(contract.jury) // 2 + 1 if unopposed and slot >= overdue_from(contract, waits) else None
+
+
+def absent_places(contract: Contract, roll: Roll, waits: Waits, slot: int) -> tuple[int, ...]:
+    """The numbers of the registrations that may be evicted because of this claim."""
+    owed = contract.state is State.CLAIMED and contract.terms.fee >= JUROR_COST_MICRO
+    absent = {juror for juror in contract.jury if contract.vote_of(juror) is Vote.NONE}
+    return tuple(
+        number
+        for number, place in enumerate(roll.places[: contract.roll_length])
+        if place.key in absent and place.memory_mb and place.since <= contract.noted_slot
+    ) if owed and slot >= overdue_from(contract, waits) else ()  # fmt: skip

@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from ..units import JobId, Lamports, MicroCyx, NodeId
-from .accounts import Terms
+from .accounts import Terms, Vote
 from .statements import Kind
 
 Signatures = tuple[tuple[NodeId, bytes], ...]  # who signed, and the 64 bytes
@@ -99,6 +99,29 @@ class JudgeInconclusive:
 
 
 @dataclass(frozen=True, slots=True)
+class CastVote:
+    """The signer, a juror of an open claim, says where it stands. It replaces the juror's earlier vote."""
+
+    job: JobId
+    vote: Vote
+
+
+@dataclass(frozen=True, slots=True)
+class Evict:
+    """End the registration with this number on the Roll: its owner was drawn for the claim and has not voted."""
+
+    job: JobId
+    place: int
+
+
+@dataclass(frozen=True, slots=True)
+class WithdrawClaim:
+    """The signer cannot show its claim, and pays `money.withdrawal_penalty` from its balance to keep its stake."""
+
+    job: JobId
+
+
+@dataclass(frozen=True, slots=True)
 class Accept:
     """The signer shows that the buyer accepts `units` of its work."""
 
@@ -126,5 +149,5 @@ class Finish:
 
 Instruction = (
     Deposit | Withdraw | Stake | CheckIn | Start | Claim | Seat | Redraw | Judge | JudgeInconclusive | Accept | Object
-    | Finish
+    | Finish | CastVote | Evict | WithdrawClaim
 )  # fmt: skip

@@ -15,6 +15,7 @@ from collections import Counter
 from ..limits import trade as limits
 from ..units import MicroCyx, NodeId
 from .accounts import Contract, State, Terms, Waits
+from .draw import EXTENDED_TIMES, VOTING_SHARE
 from .footprint import juror_states_mb
 from .pools import is_large, precision_of
 from .statements import FLOAT32
@@ -22,7 +23,9 @@ from .statements import FLOAT32
 FEES_LAID = 5  # fees of a juror that each side lays down beside the price, and the buyer once more with an objection
 FINE_FEES = 200  # fees that a juror is fined who overlooked a false step
 BOND_SHARE = 5  # an objection costs a fifth of the price, and FEES_LAID fees
+WITHDRAWAL_SHARE = 2  # withdrawing a claim costs half of the price, and FEES_LAID fees
 PAYING = (State.CARRIED, State.OBJECTED, State.PAID, State.UPHELD, State.DISMISSED)
+SLASHING = (State.FALSE, State.OVERLOOKED, State.WITHHELD)
 
 
 def laid(terms: Terms) -> MicroCyx:
@@ -35,6 +38,16 @@ def bond(terms: Terms) -> MicroCyx:
     return MicroCyx(terms.price // BOND_SHARE + FEES_LAID * terms.fee)
 
 
+def buyers_bond(contract: Contract) -> MicroCyx:
+    """What the buyer has put into a contract by objecting."""
+    return MicroCyx(0 if contract.state is State.WITHDRAWN else contract.bond)
+
+
+def withdrawal_penalty(terms: Terms) -> MicroCyx:
+    """What a worker pays from its balance to take back a claim that it cannot show."""
+    return MicroCyx(terms.price // WITHDRAWAL_SHARE + FEES_LAID * terms.fee)
+
+
 def earned(terms: Terms, units: int) -> MicroCyx:
     """What `units` of all are worth."""
     return MicroCyx(terms.price * units // terms.units)
@@ -44,6 +57,9 @@ def due(contract: Contract, waits: Waits) -> int:
     """First slot in which anybody may finish the contract as it stands."""
     if contract.state > State.OBJECTED:
         return 0
+    if contract.state is State.CLAIMED:
+        usual = waits.verdict + waits.verdict // VOTING_SHARE
+        return contract.since + (waits.verdict * EXTENDED_TIMES if contract.extended else usual)
     wait = {State.WORKING: waits.work_grace, State.OBJECTED: waits.objection}.get(contract.state, waits.verdict)
     return contract.since + wait
 
@@ -70,6 +86,16 @@ def payments(contract: Contract, treasury: NodeId) -> Counter[NodeId]:
             paid[juror] += fee
         paid[treasury] += contract.bond - len(contract.decided) * fee
     return paid
+
+
+def slashing(contract: Contract, treasury: NodeId) -> dict[NodeId, int]:
+    """What a slashed or withdrawn claim takes from its worker (negative), and gives to jurors and treasury. Fines of
+    jurors who overlooked a false step are not in it: they depend on their stakes."""
+    if contract.state not in (*SLASHING, State.WITHDRAWN):
+        return {}
+    taken = contract.bond if contract.state is State.WITHDRAWN else laid(contract.terms)
+    fees = dict.fromkeys(contract.decided, contract.terms.fee)
+    return {contract.worker: -taken, **fees, treasury: taken - sum(fees.values())}
 
 
 def fee_least(

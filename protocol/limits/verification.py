@@ -26,3 +26,14 @@ WAITING_MICRO_PER_S = 200  # of the fee that buys one more second: the fee for a
 WAITING_MOST_S = 3 * 3_600.0
 PASSED_ON_FROM_BYTES = 16 * 10**6  # of a result: jurors ask one another for such weights before they ask the worker
 PASSED_ON_S = 600.0  # for which a juror still gives other jurors the states that it has verified
+UPLOAD_LEAST_BYTES_PER_S = 32_000  # from a worker to one juror: at this rate, waiting uses up none of its patience
+# votes on a claim that stays open
+UNASKED_SHARE = 3  # of the time between two draws: then a juror judges unasked, and votes
+VOTE_DELAY_S = 20.0  # for which it waits for its own finding before it votes that it is at work
+VOTES_READ_S = 15.0  # between a worker's looks at the votes, once it could be slashed
+WITHDRAWAL_MARGIN_SHARE = 48  # of the time for showing: so long before its end a worker may withdraw its claim
+DRAWN_SAVED_AFTER_S = 5.0  # a claim that is approved sooner needs no copy of its drawn states
+# work that costs more than its bid
+OVERRUN_TIMES = 4
+OVERRUN_LEAST_S = 60.0  # that it must be behind: more than a busy machine, a checkpoint or a validation explains
+OVERRUN_CHECK_S = 5.0

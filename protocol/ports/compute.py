@@ -82,6 +82,7 @@ class Finding:
     kind: Kind | None  # RIGHT, FALSE, OVERLOOKED or INCONCLUSIVE; None: not shown, so nothing is signed
     unit: Leaf  # the false or inconclusive one; 0 when there is none
     reason: str
+    withheld: bool = False  # nothing is signed because of the worker, and not of the order or the juror
 
 
 class Show(Protocol):
@@ -108,6 +109,9 @@ class WorkSession(Protocol):
 
     async def show(self, leaf: int, part: Part, slices: bytes = b"") -> ShownState:
         """Any part of any state that was worked through, made again if it is not kept. Only trainings know slices."""
+
+    async def copy(self, leaf: int, part: Part) -> ShownState:
+        """As `show`, whole, for the worker's own disk instead of a peer."""
 
 
 class Compute(Protocol):

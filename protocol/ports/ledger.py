@@ -35,8 +35,8 @@ class Ledger(Protocol):
         """A contract that is no longer there, as it stood when it was finished, but for its jury; None when the cluster
         has forgotten that."""
 
-    async def unseated(self, pool: bytes) -> tuple[Contract, ...]:
-        """Contracts of `pool` that wait for jurors: CLAIMED or OBJECTED, and none drawn."""
+    async def under_review(self, pool: bytes) -> tuple[Contract, ...]:
+        """Contracts of `pool` that wait for jurors or their verdict: CLAIMED or OBJECTED."""
 
     async def slot_hash(self, slot: int) -> bytes | None:
         """The hash of `slot` from SlotHashes; None when it is too old or still to come."""

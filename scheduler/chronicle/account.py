@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from ...protocol.contract.accounts import State
-from ...protocol.contract.money import BOND_SHARE, FEES_LAID, PAYING, earned
+from ...protocol.contract.money import BOND_SHARE, FEES_LAID, PAYING, buyers_bond, earned
 from ...protocol.units import base58, format_cyx, format_sol
 from .costs import ContractRecord
 
@@ -190,7 +190,7 @@ def _cost_bound(record: ContractRecord) -> int:
     price, seen = _price_bound(record), record.seen
     if record.conversation:  # no jurors are drawn for what the buyer has signed
         return price if record.signed_units is not None else worst_cost(price, record.fee, objectable=False)
-    objectable = not record.accepted and (seen is None or seen.state <= State.CARRIED or seen.bond > 0)
+    objectable = not record.accepted and (seen is None or seen.state <= State.CARRIED or buyers_bond(seen) > 0)
     return worst_cost(record.price, record.fee, objectable=objectable) - (record.price - price)
 
 
@@ -216,6 +216,6 @@ def _money(record: ContractRecord) -> Money:
     if record.status == "unknown":
         line = ContractMoney(name, worker, "unknown", None, 0, most)
         return Money(None, None, None, None, None, None, 0, 0, most, None, (line,))
-    locked = worst_cost(record.price, record.fee, objectable=False) + (seen.bond if seen is not None else 0)
+    locked = worst_cost(record.price, record.fee, objectable=False) + (buyers_bond(seen) if seen is not None else 0)
     line = ContractMoney(name, worker, "open", 0, locked, most)
     return Money(locked_micro_cyx=locked, at_most_micro_cyx=most, contracts=(line,))

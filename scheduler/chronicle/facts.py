@@ -12,7 +12,7 @@ import msgspec
 from msgspec import Meta
 
 from ...protocol.contract.accounts import Contract, State
-from ...protocol.contract.money import PAYING, payments
+from ...protocol.contract.money import PAYING, SLASHING, payments
 from ...protocol.limits.job import CHRONICLE_RECORD_MAX_BYTES
 from ...protocol.limits.shared import ID_BYTES, TEXT_MAX_CHARS
 from ...protocol.messages.fields import Amount, Count, Micro, Millis, Ppm, Text, Word
@@ -129,8 +129,7 @@ def ending(last: Contract, treasury: NodeId, *, accepted: bool) -> Paid:
     """Of a contract that is no longer on the chain, from how it stood there last. `accepted`: the buyer has signed."""
     if last.state is State.INCONCLUSIVE:
         return Paid(INCONCLUSIVE, sum(payments(last, treasury).values()))
-    lapsed = last.state is State.CLAIMED and any(last.seed) and not accepted
-    if lapsed or last.state in (State.FALSE, State.OVERLOOKED):
+    if last.state in SLASHING:
         return Paid(CONDEMNED, 0)
     if not accepted and last.state not in PAYING:
         return Paid(REFUNDED, 0)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from ...protocol.contract.accounts import Contract, State, Waits
-from ...protocol.contract.money import PAYING, earned, laid, payments
+from ...protocol.contract.money import PAYING, SLASHING, buyers_bond, earned, laid, payments
 from ...protocol.contract.pools import precision_of
 from ...protocol.limits.job import WORKER_LAMPORTS
 from ...protocol.units import NodeId
@@ -18,10 +18,10 @@ def settlement(last: Contract, treasury: NodeId) -> Settlement:
     paid, pays = sum(payments(last, treasury).values()), last.state in PAYING
     price = earned(last.terms, last.units) if pays else 0
     bond = last.bond if last.state is State.UPHELD else 0
-    endings = {State.INCONCLUSIVE: INCONCLUSIVE, State.FALSE: CONDEMNED, State.OVERLOOKED: CONDEMNED}
+    endings = {State.INCONCLUSIVE: INCONCLUSIVE, **dict.fromkeys(SLASHING, CONDEMNED)}
     return Settlement(
         ending=PAID if pays else endings.get(last.state, REFUNDED), cost=paid, price=price, fees=paid - price - bond,
-        bond=bond, returned=laid(last.terms) + last.bond - paid, lamports=WORKER_LAMPORTS if pays else 0,
+        bond=bond, returned=laid(last.terms) + buyers_bond(last) - paid, lamports=WORKER_LAMPORTS if pays else 0,
     )  # fmt: skip
 
 

@@ -9,19 +9,21 @@ was before.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from collections.abc import Set as AbstractSet
 from contextlib import AsyncExitStack, asynccontextmanager
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from enum import Enum
 
 import trio
 
 from ...protocol.envelope import codec
-from ...protocol.envelope.cid import LEAF_BYTES, chunks_in, cid_of_leaves, leaf_of
+from ...protocol.envelope.cid import CHUNK_BYTES, LEAF_BYTES, chunks_in, cid_of_leaves, leaf_of
 from ...protocol.errors import PeerUnreachable, RemoteError, TransientError
 from ...protocol.limits.data import ANSWER_S, RANGE_CHUNKS, SLOW_AFTER_S, SLOW_TICK_S, TRIES_MAX
 from ...protocol.limits.trade import DATA_LEAST_BYTES_PER_S
+from ...protocol.limits.verification import UPLOAD_LEAST_BYTES_PER_S
 from ...protocol.messages.deal import DataAnswer, DataRange, DataRequest, Given
 from ...protocol.ports.machine import Store
 from ...protocol.ports.transport import Stream
@@ -29,6 +31,18 @@ from ...protocol.units import JobId, NodeId, base58
 from ..wire.supervision import plain_nursery
 from ..wire.wire import DATA, Wire
 from .places import Places
+
+
+@dataclass(frozen=True, slots=True)
+class SlowSource:
+    """A peer that may be much slower than others, because giving up on it would get it slashed: a juror's worker."""
+
+    node: NodeId
+    on_chunk: Callable[[], None]  # told of each new chunk that it gives
+
+
+slow_source = ContextVar[SlowSource | None]("slow_source", default=None)
+"""For all fetches of one task and its children."""
 
 
 class Cause(Enum):
@@ -128,6 +142,13 @@ class Source:
     _came: int = 0  # chunks since the last failure
     _waiting: bool = False
     _behind_s: float = 0.0
+    _behind_most_s: float = SLOW_AFTER_S
+    _on_chunk: Callable[[], None] = lambda: None
+
+    def __post_init__(self) -> None:
+        if (slow := slow_source.get()) is not None and slow.node == self.node:
+            self.least_bytes_per_s, self._on_chunk = UPLOAD_LEAST_BYTES_PER_S, slow.on_chunk
+            self._behind_most_s = SLOW_AFTER_S + 2 * CHUNK_BYTES / UPLOAD_LEAST_BYTES_PER_S
 
     @property
     def given_up(self) -> bool:
@@ -174,6 +195,7 @@ class Source:
                     raise _Failed(Cause.WRONG, f"chunk {asked[0]} is another one")
                 asked.popleft()
                 self._came += 1
+                self._on_chunk()
         finally:
             arrival.todo.extendleft(reversed(asked))
 
@@ -224,7 +246,7 @@ class Source:
         return bytes(leaves)
 
     async def _watch(self) -> None:
-        while self._behind_s <= SLOW_AFTER_S:
+        while self._behind_s <= self._behind_most_s:
             await trio.sleep(SLOW_TICK_S)
             self._behind_s += SLOW_TICK_S * self._waiting
         raise _Failed(Cause.SLOW, f"less than {self.least_bytes_per_s} bytes a second")

@@ -7,21 +7,22 @@ from dataclasses import dataclass, field
 import trio
 
 from ...protocol.contract.accounts import Contract, State
-from ...protocol.contract.draw import can_seat, redraw_from
+from ...protocol.contract.draw import can_redraw, can_seat, candidates, majority, redraw_from
 from ...protocol.contract.instructions import Judge, JudgeInconclusive, Redraw, Seat, Signatures
 from ...protocol.contract.money import due
 from ...protocol.contract.statements import Kind, verdict_message
 from ...protocol.envelope.envelope import Signed, open_as
 from ...protocol.envelope.identity import verify
 from ...protocol.errors import CyxError, RemoteError
-from ...protocol.limits.deal import CHAIN_AGAIN_S, JUROR_SILENT_S, LAST_SHARE
+from ...protocol.limits.deal import CHAIN_AGAIN_S, JUROR_AGAIN_S, JUROR_SILENT_S, LAST_SHARE
 from ...protocol.messages.deal import Looking, Opinion, Summons
 from ...protocol.messages.fields import Message
 from ...protocol.units import NodeId, base58
 from ..chronicle.facts import Kept, Troubled, clipped
 from ..wire.protocols import SUMMONS
-from .office import Office
+from .office import Office, pauses
 from .panel import Panel
+from .voting import evict_absent
 
 LOOK_S, IDLE_S = 1.0, 30.0
 """Between two looks whether somebody else has to be asked: while jurors may answer, and while none does."""
@@ -60,6 +61,17 @@ class Bench:
                 if signers := self.panel.verdict(kind):
                     return Judge(self.contract.job, kind, self._signatures(signers))
             await self.changed.wait()
+
+    async def majority(self) -> Judge | None:
+        """For the worker: the approval of a bare majority, if the other jurors stay away and the program takes it."""
+        panel, job = self.panel, self.contract.job
+        signers = panel.signers(Kind.RIGHT)
+        unopposed = all(one.kind in (None, Kind.RIGHT) for one in panel.asked.values())
+        if 2 * len(signers) <= len(panel.jury) or not unopposed or not panel.hopeless(self.now_ms()):
+            return None
+        contract, slot = await self.office.read(job), await self.office.slot(job)
+        count = None if contract is None else majority(contract, self.office.config.waits, slot)
+        return None if count is None else Judge(job, Kind.RIGHT, self._signatures(signers[:count]))
 
     async def inconclusive(self) -> JudgeInconclusive:
         """For the worker: the inconclusive verdict, once it has the signatures and RIGHT is not worth waiting for."""
@@ -168,7 +180,22 @@ async def redraw(office: Office, contract: Contract, bench: Bench | None = None)
     first = redraw_from(contract, office.config.waits)
     if first is not None:
         await office.until(contract.job, first)
-        while bench is not None and not bench.panel.needs_redraw(bench.now_ms()):
-            await bench.changed.wait()
-        await office.insist(contract.job, Redraw(contract.job))
+        for pause_s in pauses((CHAIN_AGAIN_S[0], JUROR_AGAIN_S)):
+            while bench is not None and not bench.panel.needs_redraw(bench.now_ms()):
+                await bench.changed.wait()
+            approved = bench is not None and await bench.majority() is not None
+            if not approved and await _has_other_jurors(office, contract):
+                await office.send(contract.job, Redraw(contract.job))
+            await trio.sleep(pause_s)
     await trio.sleep_forever()
+
+
+async def _has_other_jurors(office: Office, known: Contract) -> bool:
+    """Whether another draw is allowed, and would find a jury without those who stayed away. If not, they may still come
+    back, and the signatures of this draw are worth keeping."""
+    contract = await office.read(known.job)
+    if contract is None or not can_redraw(contract, office.config.waits, await office.slot(known.job)):
+        return False
+    await evict_absent(office, contract)
+    roll = await office.ask(office.party.ledger.roll, contract.terms.pool, job=known.job)
+    return bool(candidates(contract, roll, await office.slot(known.job)))

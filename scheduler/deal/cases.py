@@ -6,7 +6,7 @@ result from the worker or a juror, up to a week after the contract has ended.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from hashlib import sha256
@@ -75,6 +75,8 @@ class Cases:
     """All that this key has a part in."""
 
     office: Office
+    has_enough_jurors: Callable[[JobId, NodeId], bool] = lambda job, juror: False
+    """Whether our own claim does without this juror for now, which would only share our uplink."""
     _history_read_s: Latest[JobId, float] = field(default_factory=lambda: Latest(CONTRACTS_KNOWN_MAX))
 
     def start(self) -> None:
@@ -110,14 +112,16 @@ class Cases:
         return case
 
     def open(
-        self, contract: Contract, *cids: str, order: bytes = b"", file: bytes = b"", seen: Contract | None = None,
-        withheld: bool = False,
-    ) -> None:  # fmt: skip
-        """Keep what is known of a contract, and let its parties and jurors fetch blobs of ours."""
-        withheld = withheld or (bool(order) and is_withheld(order))
+        self, contract: Contract, *cids: str, order: bytes = b"", file: bytes = b"", seen: Contract | None = None
+    ) -> None:
+        """Keep what is known of a contract, and let its parties and jurors fetch blobs of ours.
+
+        A claim that lapses or is inconclusive refunds its buyer, who could bring that about with an order that jurors
+        cannot judge. So the result is withheld from the buyer until jurors have approved it.
+        """
         case = Case(
             requester=contract.requester, worker=contract.worker, until_ms=self.office.kept_until_ms(),
-            order=order, file=file, seen=contract if withheld else seen, withheld=withheld,
+            order=order, file=file, seen=seen or contract, withheld=True,
         )  # fmt: skip
         self.put(contract.job, case)
         self.grant(contract.job, *cids)
@@ -167,16 +171,14 @@ class Cases:
         return OrderAnswer(order=case.order)
 
     async def _give_claim(self, signed: Signed[ClaimRequest]) -> Claimed:
-        case = self.get(JobId(signed.message.job))
-        if case is None or case.requester != signed.sender or not case.file:
+        job, case = JobId(signed.message.job), self.get(JobId(signed.message.job))
+        if case is not None and case.file and case.requester == signed.sender:
+            return Claimed(job=job, file=case.file, opinions=case.opinions, first_proof=case.first_proof)
+        if case is None or not case.file or not await self.admits(job, signed.sender):
             raise Refusal("no claim of this buyer's job is kept here", peer=signed.sender)
-        return Claimed(job=signed.message.job, file=case.file, opinions=case.opinions, first_proof=case.first_proof)
-
-
-def is_withheld(order: bytes) -> bool:
-    """Whether the result of an order is kept from its buyer until the claim is carried. Only mixed precision can end
-    inconclusive, which refunds the buyer: one that held the result by then would have the work for free."""
-    return decode_order(order).precision != "float32"
+        if self.has_enough_jurors(job, signed.sender):
+            raise Refusal("enough other jurors are at work", peer=signed.sender)
+        return Claimed(job=job, file=case.file)
 
 
 def _read_case(job: JobId, value: bytes) -> Case:

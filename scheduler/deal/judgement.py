@@ -13,26 +13,30 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Literal
 
+import msgspec
 import trio
 
 from ...protocol.contract.accounts import Contract, State
 from ...protocol.contract.money import judging_most_s
 from ...protocol.contract.statements import Kind, verdict_message
-from ...protocol.errors import CyxError, ExecutionFailed, Refusal, RemoteError
+from ...protocol.envelope.envelope import open_as, seal_again
+from ...protocol.errors import CyxError, ExecutionFailed, LocalError, Refusal, RemoteError
 from ...protocol.evidence.replies import charged
 from ...protocol.limits.deal import LAST_SHARE
 from ...protocol.limits.shared import MICRO, SLOT_MS, TEXT_MAX_CHARS
 from ...protocol.messages.deal import ClaimFile, Opinion
-from ...protocol.order import decode_order
+from ...protocol.order import ConversationOrder, decode_order
 from ...protocol.ports.compute import Compute, Finding, Order
 from ...protocol.ports.hub import HubFailed
 from ...protocol.tree import Part, ShownState
 from ...protocol.units import Buffer, JobId, NodeId
 from ..data.service import ask_order, gather_order
-from .cases import Cases, is_withheld
+from ..data.source import SlowSource, slow_source
+from .cases import Cases
 from .office import Office
-from .showing import state_most_bytes
+from .showing import state_most_bytes, waiting_s
 from .states import ClaimStates
+from .upload import UploadProgress, upload_most_s
 
 SIGNED = b"juror/"
 KINDS: dict[Kind | None, Literal[0, 2, 3, 4, 5]] = {
@@ -60,11 +64,12 @@ class Judgement:
     unpaid: bool = False  # it took longer than the fee pays, and would again
     since_s: float = 0.0  # when we began to ask for what this claim should show; 0 before
     rate_micro_per_s: int = 0  # the juror's, by which the fee pays for its time
+    upload: UploadProgress = field(default_factory=UploadProgress)
     states: ClaimStates = field(init=False)
     _patience: trio.CancelScope = field(default_factory=trio.CancelScope)  # ends with the computing that the fee pays
 
     def __post_init__(self) -> None:
-        self.states = ClaimStates(self.office, self.contract, self.claim, self.accused)
+        self.states = ClaimStates(self.office, self.contract, self.claim, self.accused, self.upload)
 
     @property
     def job(self) -> JobId:
@@ -73,8 +78,9 @@ class Judgement:
     async def run(self) -> Finding:
         self.since_s = self.since_s or trio.current_time()
         try:
-            finding = await self._find()
-            if finding.kind is None and await self._stays_hidden():
+            finding = await self._find_in_time()
+            self.upload.missed = finding.kind is None and (finding.withheld or self.states.missed)
+            if self.upload.missed and await self._stays_hidden():
                 finding = Finding(Kind.FALSE, self.contract.step, f"not shown for 12 h: {finding.reason}")
             self.opinion = await self._sign(finding)
             self.signed = finding.kind is not None
@@ -82,21 +88,33 @@ class Judgement:
         finally:
             self.done.set()
 
+    async def _find_in_time(self) -> Finding:
+        """A worker may upload slowly, but only as many bytes as the fee pays for."""
+        terms = self.contract.terms
+        most_s = 3 * waiting_s(terms) + upload_most_s(terms) + judging_most_s(terms.fee, self.rate_micro_per_s)
+        self.upload.begin_attempt()
+        slow_source.set(SlowSource(self.contract.worker, self.upload.advance))
+        with trio.move_on_after(math.inf if self.contract.state is State.OBJECTED else most_s):
+            return await self._find()
+        return Finding(None, 0, f"the claim was not shown within {most_s:.0f} s", withheld=True)
+
     async def _find(self) -> Finding:
         contract, claim = self.contract, self.claim
-        parties = contract.requester, contract.worker
+        parties = contract.worker, contract.requester
         try:
             encoded = await ask_order(self.office.party.wire, self.job, contract.terms.spec_hash, parties)
             asked, patience = decode_order(encoded), self._patience
+            if isinstance(asked, ConversationOrder):
+                return Finding(Kind.FALSE, 1, "a conversation is paid by its buyer's signature, never by a claim")
             if asked.hub_bytes > contract.terms.memory_mb * MICRO:
-                raise RemoteError("the order names more bytes on a hub than its contract's memory")
+                return Finding(None, 0, "the order names more bytes on a hub than its contract's memory")
             holders = contract.worker, *contract.right, *self.accused
             order = await gather_order(self.office.data, self.job, encoded, parties, juror=patience, holders=holders)
             most_bytes = min(claim.result_bytes, state_most_bytes(contract.terms))
             result = await self.office.data.view(claim.result, holders, job=self.job, most_bytes=most_bytes)
             # a buyer that is gone may have it from us, too
             kept = claim.result, *(file.cid for file in asked.hub_files)
-            self.cases.open(contract, *kept, file=self.file, withheld=is_withheld(encoded))
+            self.cases.open(contract, *kept, file=self.file)
             # after an objection silence pays the worker, so nobody may be tired out
             objected = contract.state is State.OBJECTED
             paid_s = judging_most_s(contract.terms.fee, self.rate_micro_per_s)
@@ -108,8 +126,8 @@ class Judgement:
         except (ExecutionFailed, HubFailed) as error:
             self.since_s = trio.current_time()  # our own failure is no evidence that the worker withholds anything
             return Finding(None, 0, str(error))
-        except CyxError as error:
-            return Finding(None, 0, str(error))
+        except CyxError as error:  # a local one is our disk, or an order that we cannot load
+            return Finding(None, 0, str(error), withheld=not isinstance(error, LocalError))
 
     async def _judge(self, order: Order, result: Buffer) -> Finding:
         claim, contract = self.claim, self.contract
@@ -161,7 +179,17 @@ class Judgement:
         raw = wire.seal(opinion)
         if kind is not None:
             self.office.party.journal.put(signed_key(contract), raw)
+        if kind is Kind.RIGHT and (case := self.cases.get(self.job)) is not None:
+            self.cases.put(self.job, msgspec.structs.replace(case, opinions=(raw,)))  # for a buyer that is away
         return raw
+
+
+def signed_kind(office: Office, contract: Contract) -> Kind | None:
+    """What we have signed in this draw."""
+    wire, kept = office.party.wire, office.party.journal.get(signed_key(contract))
+    if not kept:
+        return None
+    return Kind(open_as(seal_again(wire.key, wire.genesis, kept, Opinion), wire.genesis, Opinion).message.kind)
 
 
 def signed_key(contract: Contract) -> bytes:

@@ -1,28 +1,29 @@
 """A node that may be drawn: checks in, comes when it is summoned, looks at what other jurors condemn, and says what it
-found. Drawn and not seated it earns nothing, so it sends `Seat` itself when the parties do not.
+found. It sends `Seat` itself when the parties do not, and votes on a claim that stays open (`voting`).
 
 Only contracts count that are on the chain, whose jury we are in, and whose claim is the one that we are shown; for each
-draw there is one judgement at a time, and one signature for ever. So a stranger costs us a look at the chain. Only a
-party makes us compute: three are paid for a claim, and an accusation that called all seven would cost the others their
-work. Who condemns what is right is not listened to for a while.
+draw there is one judgement at a time, and one signature for ever. So a stranger costs us a look at the chain. In the
+first minutes only a party makes us compute: three are paid for a claim, and an accusation that called all seven would
+cost the others their work. Who condemns what is right is not listened to for a while.
 """
 
 from __future__ import annotations
 
 import weakref
 from dataclasses import dataclass, field
+from functools import partial
 
 import trio
 
 from ...protocol.contract.accounts import Contract, Place, State
-from ...protocol.contract.draw import can_seat, jury
-from ...protocol.contract.instructions import CheckIn, Seat
+from ...protocol.contract.draw import can_redraw, can_seat, candidates, jury
+from ...protocol.contract.instructions import CheckIn, Redraw, Seat
 from ...protocol.contract.statements import Kind
 from ...protocol.envelope.envelope import Signed, seal_again
 from ...protocol.errors import CyxError, Refusal, RemoteError
 from ...protocol.latest import Latest
 from ...protocol.limits import deal as limits
-from ...protocol.limits.shared import REQUEST_TIMEOUT_S, SLOT_MS
+from ...protocol.limits.shared import REQUEST_TIMEOUT_S
 from ...protocol.limits.trade import JUROR_COST_MICRO, REFERENCE_MICRO_PER_S
 from ...protocol.limits.verification import PASSED_ON_S
 from ...protocol.messages.deal import Accusation, Looking, Opinion, Summons
@@ -39,6 +40,8 @@ from .judgement import Judgement, signed_key
 from .office import NO_JOB, Office, log, pauses
 from .showing import Find, serve_states
 from .states import ClaimStates
+from .upload import UploadProgress
+from .voting import Ballot, is_vote_due
 
 JUDGED = (State.CLAIMED, State.CARRIED, State.OBJECTED)
 CHAIN_BEHIND_S = 5.0  # for which we wait until our view of the chain shows that we are drawn
@@ -61,6 +64,8 @@ class Juror:
     """The states at both ends of a unit that we have found false. The other jurors can have them from here."""
     _shared: Latest[JobId, ClaimStates] = field(default_factory=lambda: Latest(2 * limits.JUDGED_AT_ONCE))
     """Large states that we are judging, or have just judged: we pass them on, to spare the worker's uplink."""
+    _uploads: Latest[Draw, UploadProgress] = field(default_factory=lambda: Latest(limits.CONTRACTS_KNOWN_MAX))
+    _ballots: Latest[Draw, Ballot] = field(default_factory=lambda: Latest(limits.CONTRACTS_KNOWN_MAX))
     _judging: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(limits.JUDGED_AT_ONCE))
 
     @property
@@ -99,17 +104,43 @@ class Juror:
         while True:
             place, slot = await self._place(pool), await self.office.slot()
             if place is not None and place.memory_mb == self.memory_mb and place.until - slot > half:
-                await trio.sleep((place.until - slot - half) * SLOT_MS / 1_000)
+                await trio.sleep(limits.CHECK_IN_AGAIN_S)  # no longer: we may be evicted while we cannot be reached
             elif not await self.office.send(NO_JOB, CheckIn(pool, self.memory_mb)):
                 await trio.sleep(limits.CHECK_IN_AGAIN_S)
 
     async def _watch_draws(self, pool: bytes) -> None:
         await trio.sleep(limits.DRAWS_READ_S * self.office.party.randomness.bytes(1)[0] / 256)
         while True:
-            for contract in await self.office.ask(self.office.party.ledger.unseated, pool):
-                if await self._is_ours(contract):
+            for contract in await self.office.ask(self.office.party.ledger.under_review, pool):
+                owed = contract.state is State.CLAIMED and contract.terms.fee >= JUROR_COST_MICRO
+                if contract.jury:
+                    if owed and self.office.party.me in contract.jury:
+                        await self._vote(contract)
+                elif await self._is_ours(contract):
                     await self.office.send(contract.job, Seat(contract.job))
+                elif owed and await self._is_ours_to_redraw(contract):
+                    await self.office.send(contract.job, Redraw(contract.job))
             await trio.sleep(limits.DRAWS_READ_S)
+
+    async def _is_ours_to_redraw(self, contract: Contract) -> bool:
+        """Whether nobody has seated a jury while that was possible. Seven jurors of the pool take care of it."""
+        office, slot = self.office, await self.office.slot(contract.job)
+        if can_seat(contract, slot) or not can_redraw(contract, office.config.waits, slot):
+            return False
+        roll = await office.ask(office.party.ledger.roll, contract.terms.pool)
+        return office.party.me in candidates(contract, roll, slot)
+
+    async def _vote(self, contract: Contract) -> None:
+        """In the background: a worker that is slow to answer must not keep us from other claims."""
+        draw = contract.job, contract.draw
+        if draw not in self._ballots:
+            if not is_vote_due(self.office, contract, await self.office.slot(contract.job)):
+                return
+            upload, latest = self._uploads.setdefault(draw, UploadProgress()), partial(self.judgements.get, draw)
+            self._ballots[draw] = Ballot(self.office, self.cases, upload, self._judge, latest)
+        if not (ballot := self._ballots[draw]).busy:
+            ballot.busy = True
+            self.office.party.nursery.start_soon(supervised, contract.job, ballot.attend, contract)
 
     async def _is_ours(self, contract: Contract) -> bool:
         """Whether we are drawn, and nobody has seated the jury in time."""
@@ -167,7 +198,8 @@ class Juror:
         if sum(not one.done.is_set() for one in self.judgements.values()) >= limits.JUDGEMENTS_OPEN_MAX:
             raise Refusal("too many claims wait for us: ask others")
         accused = self._accused.setdefault(draw, {})
-        judgement = Judgement(self.office, self.cases, self.compute, contract, file, claim, accused)
+        upload = self._uploads.setdefault(draw, UploadProgress())
+        judgement = Judgement(self.office, self.cases, self.compute, contract, file, claim, accused, upload=upload)
         judgement.rate_micro_per_s = self.rate_micro_per_s
         judgement.since_s = 0.0 if before is None else before.since_s
         self.judgements[draw] = judgement

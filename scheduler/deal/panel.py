@@ -116,6 +116,11 @@ class Panel:
         """A worker that can have the inconclusive verdict does not risk its stake on another draw."""
         return self.hopeless(now_ms) and not (self.wanted is Kind.RIGHT and any(self.inconclusive()))
 
+    def does_without(self, juror: NodeId, now_ms: int) -> bool:
+        """Whether this juror was not asked, and those who were can still sign enough."""
+        at_work = sum(self.at_work(one, now_ms) for one in self.asked)
+        return juror not in self.asked and len(self.signers(self.wanted)) + at_work >= self.needed(self.wanted)
+
     def seen(self, juror: NodeId, now_ms: int) -> None:
         asked = self.asked.get(juror)
         if asked is not None and not asked.answered:

@@ -97,9 +97,11 @@ async def _keep_alive(stream: Stream, done: trio.Event) -> None:
 
 
 async def look(
-    wire: Wire, store: Store, node: NodeId, protocol: str, asked: ShowRequest, claim: ClaimFile, most_bytes: int
-) -> ShownState | None:
+    wire: Wire, store: Store, node: NodeId, protocol: str, asked: ShowRequest, claim: ClaimFile, most_bytes: int,
+    on_bytes: Callable[[int], None] = lambda count: None,
+) -> ShownState | None:  # fmt: skip
     """Ask `node` for parts of `most_bytes` together at most; None when it does not show them.
+    `on_bytes` is told of each piece that arrives.
 
     The caller bounds the time. Raises RemoteError when what is shown is not the claim's, and LocalError when our disk
     has no room for it.
@@ -114,7 +116,7 @@ async def look(
             room = most_bytes - sum(map(len, parts.values())) if part in STATE else SIDES_MAX_BYTES
             _check_place(claim, asked.leaf, head, room)
             hashes = PartHashes(*head.parts)
-            parts[part], digest = await _receive(stream, head.size, store)
+            parts[part], digest = await _receive(stream, head.size, store, on_bytes)
             if part in STATE and asked.slices:
                 from ...protocol.evidence.slices import check_slices  # numpy: an idle node does without it
 
@@ -145,7 +147,7 @@ def _check_place(claim: ClaimFile, leaf: int, head: Shown, room: int) -> None:
     check_proof(claim.root, claim.units + 1, leaf, leaf_hash(PartHashes(*head.parts)), head.proof)
 
 
-async def _receive(stream: Stream, size: int, store: Store) -> tuple[Buffer, bytes]:
+async def _receive(stream: Stream, size: int, store: Store, on_bytes: Callable[[int], None]) -> tuple[Buffer, bytes]:
     """The next `size` bytes, and their hash."""
     hasher = blake3()
 
@@ -158,6 +160,7 @@ async def _receive(stream: Stream, size: int, store: Store) -> tuple[Buffer, byt
             hasher.update(chunk)
             write(chunk)
             left -= len(chunk)
+            on_bytes(len(chunk))
 
     if size > IN_MEMORY_MAX_BYTES:
         return await store.spool(size, fill), hasher.digest()

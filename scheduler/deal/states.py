@@ -15,13 +15,14 @@ from ...protocol.contract.accounts import Contract
 from ...protocol.errors import ExecutionFailed, LocalError, PeerUnreachable, RemoteError, TransientError
 from ...protocol.latest import Latest
 from ...protocol.limits.deal import CHAIN_AGAIN_S, SHOW_TRIES, SHOWN_AGAIN_LEAVES
-from ...protocol.limits.verification import PASSED_ON_FROM_BYTES
+from ...protocol.limits.verification import PASSED_ON_FROM_BYTES, UPLOAD_LEAST_BYTES_PER_S
 from ...protocol.messages.deal import ClaimFile, ShowRequest
 from ...protocol.tree import Part, ShownState
 from ...protocol.units import NodeId, base58
 from ..wire.protocols import SHOW, SHOW_AGAIN
 from .office import Office, log
 from .showing import look, state_most_bytes, waiting_s
+from .upload import UploadProgress
 
 FELLOWS_ASKED = 3  # the first ones of the draw: the worker summons them in that order
 Key = tuple[Part, bytes]  # a part, and its slices if it is not whole
@@ -47,7 +48,13 @@ class _Allowance:
 class ClaimStates:
     """`accusers` are jurors that reject a step: they have its states even if the worker hides them."""
 
-    def __init__(self, office: Office, contract: Contract, claim: ClaimFile, accusers: Iterable[NodeId]) -> None:
+    def __init__(
+        self, office: Office, contract: Contract, claim: ClaimFile, accusers: Iterable[NodeId],
+        upload: UploadProgress | None = None,
+    ) -> None:  # fmt: skip
+        self._upload = upload or UploadProgress()
+        self.missed = False
+        """Whether a state was asked for in vain."""
         self._office, self._contract, self._claim, self._accusers = office, contract, claim, accusers
         self._kept: Latest[int, dict[Key, ShownState]] = Latest(SHOWN_AGAIN_LEAVES)
         self._download: _Download | None = None
@@ -70,6 +77,7 @@ class ClaimStates:
             try:
                 found = await self._fetch(asked, download)
                 if found is None:
+                    self.missed = True
                     return None
                 kept = kept | {(part, slices): found for part in missing}
                 self._kept[leaf] = kept
@@ -113,14 +121,22 @@ class ClaimStates:
     async def _ask(
         self, protocol: str, node: NodeId, asked: ShowRequest, allowance: _Allowance, tries: int = SHOW_TRIES
     ) -> ShownState | None:
-        """One broken connection convicts nobody."""
+        """One broken connection convicts nobody, and bytes that arrive buy back the time that a slow line takes."""
         wire, store, most = self._office.party.wire, self._office.data.store, state_most_bytes(self._contract.terms)
         names, began_s = {"job": base58(self._contract.job), "peer": base58(node)}, trio.current_time()
+        patience, most_s = trio.CancelScope(deadline=began_s + allowance.left_s), waiting_s(self._contract.terms)
+
+        def on_bytes(count: int) -> None:
+            if node == self._contract.worker:
+                earned = patience.deadline + count / UPLOAD_LEAST_BYTES_PER_S
+                patience.deadline = min(earned, trio.current_time() + most_s)
+                self._upload.receive(count)
+
         try:
-            with trio.move_on_after(allowance.left_s):
+            with patience:
                 for _ in range(tries):
                     try:
-                        return await look(wire, store, node, protocol, asked, self._claim, most)
+                        return await look(wire, store, node, protocol, asked, self._claim, most, on_bytes)
                     except (PeerUnreachable, TransientError) as error:
                         log.info("state not shown", **names, cause=str(error))
                         await trio.sleep(CHAIN_AGAIN_S[0])
@@ -130,4 +146,4 @@ class ClaimStates:
             self._fellows = [fellow for fellow in self._fellows if fellow != node]
             return None
         finally:
-            allowance.left_s = max(0.0, allowance.left_s - (trio.current_time() - began_s))
+            allowance.left_s = max(0.0, patience.deadline - trio.current_time())

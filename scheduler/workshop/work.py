@@ -11,13 +11,14 @@ from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from hashlib import sha256
 
 import trio
 from msgspec.structs import replace
 
 from ...protocol.contract.accounts import Contract, State
-from ...protocol.contract.draw import JURORS_MIN
+from ...protocol.contract.draw import JURORS_MIN, overdue_from
 from ...protocol.contract.instructions import Accept, Claim, Finish, Judge
 from ...protocol.contract.money import PAYING
 from ...protocol.contract.statements import NO_DIGEST, Kind, verdict_message
@@ -25,23 +26,27 @@ from ...protocol.envelope import codec
 from ...protocol.envelope.identity import verify
 from ...protocol.errors import CyxError, ExecutionFailed, LocalError
 from ...protocol.evidence.replies import charged
-from ...protocol.limits.deal import CLAIM_MARGIN_SLOTS, SIGNATURE_AGAIN_S, SIGNATURE_S
+from ...protocol.limits.deal import CLAIM_MARGIN_SLOTS, CONTRACT_READ_S, SIGNATURE_AGAIN_S, SIGNATURE_S
 from ...protocol.limits.shared import TEXT_MAX_CHARS
-from ...protocol.limits.verification import SHOWS_UNTHROTTLED
+from ...protocol.limits.verification import DRAWN_SAVED_AFTER_S, SHOWS_UNTHROTTLED
 from ...protocol.messages.deal import AcceptAnswer, AcceptRequest, Claimed, ClaimFile
 from ...protocol.order import AnswerOrder, TrainOrder, decode_order
 from ...protocol.ports.compute import WorkDone
 from ...protocol.tree import Part, ShownState
 from ...protocol.units import JobId, NodeId, base58
-from ..chronicle.facts import ending
+from ..chronicle.facts import Troubled, clipped, ending
 from ..data.service import ask_order
 from ..deal.bench import Bench, redraw, seat
 from ..deal.cases import Cases
 from ..deal.office import Office, log, pauses
 from ..deal.panel import Panel
+from ..deal.voting import evict_absent
 from ..wire.protocols import ACCEPT, CLAIMED
 from ..wire.supervision import plain_nursery
+from .drawn_states import DrawnStates
 from .last_state import is_owed, store_last_state
+from .overrun import wait_for_overrun
+from .withdrawal import withdraw_before_slashing
 from .workshop import Reports, Workshop
 
 INTERRUPTED_S = 15.0  # before something is tried again that has failed: a full disk, a computation that died
@@ -68,6 +73,7 @@ class Work:
     _told: bool = False
     _crowded: bool = False  # other work was told to make room
     _bench: Bench | None = None
+    _claimed: trio.Event = field(default_factory=trio.Event)  # the chain has shown an open claim
     _shows: Counter[NodeId] = field(default_factory=Counter)
     _next_show_s: dict[NodeId, float] = field(default_factory=dict)
 
@@ -75,15 +81,32 @@ class Work:
     def job(self) -> JobId:
         return self.contract.job
 
+    @property
+    def _drawn(self) -> DrawnStates:
+        return DrawnStates(self.office, self.job)
+
     async def run(self) -> None:
         """Until the contract has ended. Raises LocalError when the chain has begun anew."""
-        await self.office.follow(self.job, self._act, again_s=INTERRUPTED_S)
+        async with plain_nursery() as nursery:
+            nursery.start_soon(self._keep_stake)
+            await self.office.follow(self.job, self._act, again_s=INTERRUPTED_S)
+            nursery.cancel_scope.cancel()
+        self._drawn.discard()
         if self.contract.state is State.CLAIMED and not self.accepted:  # it was judged and finished between two looks
             last = await self.office.ask(self.office.party.ledger.ended, self.contract, job=self.job)
             self.contract = last or self.contract
         paid = ending(self.contract, self.office.config.treasury, accepted=self.accepted)
         self.office.party.counts[f"jobs_ended/{paid.ending}"] += 1
         self.office.tell(self.job, paid)
+
+    async def _keep_stake(self) -> None:
+        """Beside all else, so that no failure of device or disk can interrupt it."""
+        await self._claimed.wait()
+        await withdraw_before_slashing(self.office, self.contract)
+
+    def does_without(self, juror: NodeId) -> bool:
+        """Whether a juror that comes unasked should wait for the others."""
+        return self._bench is not None and self._bench.panel.does_without(juror, self._bench.now_ms())
 
     async def show_to(self, asker: NodeId, leaf: int, part: Part, slices: bytes) -> ShownState | None:
         """Each request may cost a replay, for which the other jurors wait. So a peer that has had SHOWS_UNTHROTTLED
@@ -106,12 +129,18 @@ class Work:
             return None
         if self.contract.state is State.CARRIED:  # the session may have been closed
             await self.workshop.restore(claim)
-        return await self.workshop.show(claim, leaf, part, slices)
+        if not self.workshop.is_restoring:  # which may take hours
+            with suppress(ExecutionFailed):
+                if shown := await self.workshop.show(claim, leaf, part, slices):
+                    return shown
+        return await self._drawn.show(leaf, part, slices) or await self.workshop.show(claim, leaf, part, slices)
 
     async def _act(self, contract: Contract) -> None:
         if contract != self.contract:
             log.info("contract changed", job=base58(self.job), state=contract.state.name, draw=contract.draw)
         self.contract = contract
+        if contract.state is State.CLAIMED:
+            self._claimed.set()
         if self.cases.get(self.job) is None:  # we crashed between the start and the first record: the buyer has it
             order = await ask_order(self.office.party.wire, self.job, contract.terms.spec_hash, (contract.requester,))
             self.cases.open(contract, order=order)
@@ -121,9 +150,9 @@ class Work:
             self.settled.set()
         if contract.state is State.CARRIED:  # before `finish`, which may be due at once
             await self._keep_last_state()
+            self._drawn.discard()
         async with plain_nursery() as nursery:
-            # who ends a contract before jurors carry the claim gets nothing, and loses its stake once they are drawn
-            if contract.state > State.CLAIMED or (contract.state is State.CLAIMED and not any(contract.seed)):
+            if contract.state >= State.CLAIMED:  # a claim that lapses pays nothing, and frees our stake
                 nursery.start_soon(self.office.finish, contract)
             match contract.state:
                 case State.WORKING:
@@ -171,11 +200,18 @@ class Work:
             await self.office.until(self.job, contract.since - CLAIM_MARGIN_SLOTS)
             self.workshop.stop()
 
+        async def stop_at_overrun() -> None:
+            cause = await wait_for_overrun(contract.terms, reports.units, reports.reached)
+            self.office.tell(self.job, Troubled(f"stopping early: {cause}"))
+            self.workshop.stop()
+
         case = self.cases.of(self.job)
         reports = self._reports = Reports(self.office, contract, decode_order(case.order))
         async with plain_nursery() as nursery:
             nursery.start_soon(stop_in_time)
             nursery.start_soon(reports.run)
+            if not isinstance(reports.order, AnswerOrder):  # answers are paid by the token, and differ in length
+                nursery.start_soon(stop_at_overrun)
             try:
                 done = await self.workshop.work(reports)
                 units, cause = done.units, done.ended
@@ -224,15 +260,49 @@ class Work:
         """Show the claim to three jurors, and have them paid with us."""
         nursery.start_soon(self._tell_claim)
         bench = await self._ask_jurors(contract, nursery)
+        nursery.start_soon(self._save_drawn, contract)
         nursery.start_soon(redraw, self.office, contract, bench)
+        nursery.start_soon(self._approve_by_majority, contract, bench)
         verdict = await bench.decided(Kind.RIGHT)
         self.cases.release(self.job)
-        opinions = tuple(bench.said[juror].raw for juror, _ in verdict.signatures)
-        self.cases.put(self.job, replace(self.cases.of(self.job), opinions=opinions))
+        opinions = self._keep_opinions(bench, verdict)
         # three signatures of jurors and the buyer's fit into one transaction; five do not
         answer = await self._ask_signature(contract, opinions) if len(opinions) == JURORS_MIN else None
         if answer is None or not await self._pay(answer, verdict):
             await self.office.insist(self.job, verdict)
+
+    def _keep_opinions(self, bench: Bench, verdict: Judge) -> tuple[bytes, ...]:
+        opinions = tuple(bench.said[juror].raw for juror, _ in verdict.signatures)
+        self.cases.put(self.job, replace(self.cases.of(self.job), opinions=opinions))
+        return opinions
+
+    async def _approve_by_majority(self, contract: Contract, bench: Bench) -> None:
+        """Jurors who stay away do not keep us from being paid."""
+        await self.office.until(self.job, overdue_from(contract, self.office.config.waits))
+        while True:
+            if (verdict := await bench.majority()) is not None:
+                self._keep_opinions(bench, verdict)
+                await evict_absent(self.office, await self.office.read(self.job) or contract)
+                await self.office.send(self.job, verdict)
+            await trio.sleep(CONTRACT_READ_S[1])
+
+    def _needs_device(self, contract: Contract) -> bool:
+        """Jurors of answers read the result alone. An objection may name any unit."""
+        case = self.cases.of(self.job)
+        if contract.state is not State.CLAIMED or case.claim is None:
+            return True
+        return not isinstance(decode_order(case.order), AnswerOrder) and bool(self._drawn.missing(contract))
+
+    async def _save_drawn(self, contract: Contract) -> None:
+        """Until the jurors need no device any more. Without room on the disk they are served as before."""
+        await trio.sleep(DRAWN_SAVED_AFTER_S)
+        while self._needs_device(contract) and (claim := self.cases.of(self.job).claim) is not None:
+            try:
+                with suppress(ExecutionFailed):
+                    await self._drawn.save(contract, partial(self.workshop.copy, claim))
+            except LocalError as error:
+                return self.office.tell(self.job, Troubled(clipped(f"the drawn states are not stored: {error}")))
+            await trio.sleep(INTERRUPTED_S)
 
     async def _pay(self, answer: AcceptAnswer, *before: Judge) -> bool:
         self.accepted = True
@@ -252,7 +322,8 @@ class Work:
     async def _ask_jurors(self, contract: Contract, nursery: trio.Nursery) -> Bench:
         """As soon as they can be shown the states."""
         nursery.start_soon(self._keep_showing)
-        await self._restored()
+        if self._needs_device(contract):
+            await self._restored()
         panel = Panel.of(contract, Kind.RIGHT)
         bench = self._bench = Bench(self.office, contract, panel, self.cases.of(self.job).file)
         nursery.start_soon(bench.run)
@@ -280,8 +351,13 @@ class Work:
     async def _keep_showing(self) -> None:
         """A session that dies meanwhile is replaced."""
         while True:
-            with suppress(ExecutionFailed):
-                await self._restored()
+            try:
+                with suppress(ExecutionFailed):
+                    await self._restored()
+            except CyxError:  # it computes other bits now, and would again
+                if self._needs_device(self.contract):
+                    raise
+                return
             await trio.sleep(RESTORED_S)
 
     # the buyer ------------------------------------------------------------------------------------------------------

@@ -22,6 +22,7 @@ from ..deal.office import Office, log
 from ..deal.showing import Find, serve_states
 from ..wire.protocols import CANCEL, SHOW
 from ..wire.supervision import supervised
+from .drawn_states import discard_drawn_states
 from .last_state import show_last_state
 from .work import Computed, Work
 from .workshop import Workshop
@@ -42,6 +43,7 @@ class Worker:
         wire = self.office.party.wire
         serve_states(wire, SHOW, self._shown_to)
         wire.serve(CANCEL, Cancel, self._cancel)
+        self.cases.has_enough_jurors = lambda job, juror: job in self.works and self.works[job].does_without(juror)
 
     async def fulfil(self, contract: Contract, order: Order, session: WorkSession) -> None:
         """Do what we have bound ourselves to. Returns when the session is needed no more; the contract may go on."""
@@ -56,6 +58,7 @@ class Worker:
         contracts = await self.office.ask(self.office.party.ledger.contracts, me)
         open_jobs = {contract.job for contract in contracts} | self.works.keys()
         self.compute.discard_checkpoints(lambda job: job not in open_jobs and self.cases.get(JobId(job)) is not None)
+        discard_drawn_states(self.office, but=open_jobs)
         for contract in contracts:
             if contract.worker == me and contract.job not in self.works and contract.job not in but:
                 self.office.party.nursery.start_soon(supervised, contract.job, self._run, contract)

@@ -58,6 +58,10 @@ class Workshop:
     _busy: trio.Lock = field(default_factory=trio.Lock)
     _holding: trio.CancelScope = field(default_factory=trio.CancelScope)  # of the session, if it was opened here
 
+    @property
+    def is_restoring(self) -> bool:
+        return self._busy.locked() and not self._root
+
     def stop(self) -> None:
         """Enough: what is done is claimed."""
         self.stopped = True
@@ -108,13 +112,22 @@ class Workshop:
 
     async def show(self, claim: ClaimFile, leaf: int, part: Part, slices: bytes = b"") -> ShownState | None:
         """One part of a state; None while it cannot be shown."""
+        return await self._open(claim, leaf, lambda session: session.show(leaf, part, slices))
+
+    async def copy(self, claim: ClaimFile, leaf: int, part: Part) -> ShownState | None:
+        """The same, whole, for our own disk."""
+        return await self._open(claim, leaf, lambda session: session.copy(leaf, part))
+
+    async def _open(
+        self, claim: ClaimFile, leaf: int, ask: Callable[[WorkSession], Awaitable[ShownState]]
+    ) -> ShownState | None:
         if self._root != claim.root or leaf > claim.units:
             return None
         async with self._busy:
             if self.session is None:  # it died of an earlier question
                 return None
             try:
-                return await self.session.show(leaf, part, slices)
+                return await ask(self.session)
             except ExecutionFailed:
                 self._close()
                 raise

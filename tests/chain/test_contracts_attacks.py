@@ -9,7 +9,7 @@ from solders.pubkey import Pubkey
 from contract_world import CYX, MEMORY_MB, POOL, PROGRAM, World, refused, signs
 from cyxnode.ledger.contracts import layout
 from cyxnode.protocol.contract import instructions as ix
-from cyxnode.protocol.contract.accounts import Contract, State
+from cyxnode.protocol.contract.accounts import Contract, State, Vote
 from cyxnode.protocol.contract.draw import jury
 from cyxnode.protocol.contract.statements import Kind
 from cyxnode.protocol.envelope.identity import KeyPair
@@ -81,12 +81,12 @@ def test_a_buyer_cannot_announce_late_and_choose_the_committee() -> None:
     world = World(9)
     contract = world.claimed()
     stake = world.purse(world.worker)
-    with refused(222):
+    with refused(244):
         world.submit(world.buyer, ix.Redraw(contract.job))
     world.advance(slots=513)
     with refused(242):
         world.submit(world.buyer, ix.Seat(contract.job))
-    world.advance(slots=108_000)
+    world.advance(slots=135_000)
     world.submit(world.buyer, ix.Finish(contract.job))
     after = world.purse(world.worker)
     assert (after.stake, after.at_risk) == (stake.stake, 0)
@@ -126,7 +126,7 @@ def _five_say(world: World, contract: Contract, kind: Kind) -> None:
 
 
 def test_hiding_a_state_does_not_make_fraud_cheaper() -> None:
-    """Who is shown nothing signs nothing: the claim lapses, and takes the same stake as a false one."""
+    """Jurors who are shown nothing vote so, and that takes the same stake as a false claim."""
     lost = []
     for found in (True, False):
         world = World(9)
@@ -136,6 +136,8 @@ def test_hiding_a_state_does_not_make_fraud_cheaper() -> None:
             _five_say(world, contract, Kind.FALSE)
         else:
             world.advance(slots=108_000)
+            for juror in contract.jury[:5]:
+                world.submit(world.by_id[juror], ix.CastVote(contract.job, Vote.WITHHELD))
         world.submit(world.buyer, ix.Finish(contract.job))
         after = world.purse(world.worker)
         assert (after.failed, after.balance) == (50 * CYX, before.balance)

@@ -12,7 +12,7 @@ from contract_model.game import POOLS
 from contract_model.twins import Twins
 from contract_world import CYX, HOUR
 from cyxnode.protocol.contract import instructions as ix
-from cyxnode.protocol.contract.accounts import Contract
+from cyxnode.protocol.contract.accounts import Contract, Vote
 from cyxnode.protocol.contract.draw import needed
 from cyxnode.protocol.contract.statements import Kind
 from cyxnode.protocol.units import MicroCyx
@@ -58,6 +58,14 @@ class Play(Twins):
         self.program.now += 4_500
         self.execute(self.worker, [ix.Redraw(self.contract.job)])
         self.seat()
+
+    def vote(self, vote, jurors, after=0):
+        self.program.now += after
+        for juror in self.contract.jury[-jurors:]:
+            self.execute(self.key_of(juror), [ix.CastVote(self.contract.job, vote)])
+
+    def withdraw(self):
+        self.execute(self.worker, [ix.WithdrawClaim(self.contract.job)])
 
     def object(self) -> None:
         self.execute(self.buyer, [ix.Object(self.contract.job, self.contract.units + self.contract.fault)])
@@ -109,8 +117,11 @@ ENDS: dict[str, Callable[[Play], None]] = {
     ),
     "objected, and nobody judges": _then(_carried, Play.object, lambda play: play.finish(216_000)),
     "found false": _then(Play.claim, Play.seat, lambda play: play.judge(Kind.FALSE), Play.finish),
-    "silent jurors": _then(Play.claim, Play.seat, lambda play: play.finish(108_000)),
-    "no jurors": _then(Play.claim, lambda play: play.finish(108_000)),
+    "silent jurors": _then(Play.claim, Play.seat, lambda play: play.finish(135_000)),
+    "no jurors": _then(Play.claim, lambda play: play.finish(135_000)),
+    "voted false": _then(Play.claim, Play.seat, lambda play: play.vote(Vote.INVALID, 5), Play.finish),
+    "withheld": _then(Play.claim, Play.seat, lambda play: play.vote(Vote.WITHHELD, 5, after=108_000), Play.finish),
+    "withdrawn": _then(Play.claim, Play.seat, lambda play: play.vote(Vote.WAITING, 7), Play.withdraw, Play.finish),
     "upheld": _judged_again(Kind.RIGHT),
     "false after all": _judged_again(Kind.FALSE),
     "overlooked": _judged_again(Kind.OVERLOOKED),

@@ -10,6 +10,7 @@ from solders.instruction import Instruction
 from contract_world import POOL, PROGRAM, Rejected, World, refused
 from cyxnode.ledger.contracts.errors import ERRORS
 from cyxnode.protocol.contract import instructions as ix
+from cyxnode.protocol.contract.accounts import Vote
 from cyxnode.protocol.contract.statements import Kind
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.units import Lamports, MicroCyx
@@ -18,6 +19,7 @@ from refusals.accounts import initialisation
 from refusals.table import DEPOSIT, Attempt, send
 
 UNREACHABLE = {108: "the runtime always has a clock: the system call cannot fail"}
+VOTED = {246, 247, 280, 281, 282}  # in test_contracts_votes.py
 SIGNED_ELSEWHERE = {103, 262, 263, 264}
 """Their tests are in this file below, and in test_contracts_signatures.py: one for each instruction or field."""
 
@@ -33,7 +35,7 @@ def test_refused(code: int, jurors: int, attempt: Attempt) -> None:
 
 
 def test_every_code_is_met_or_cannot_be() -> None:
-    assert TABLE.keys() | UNREACHABLE.keys() | SIGNED_ELSEWHERE == ERRORS.keys()
+    assert TABLE.keys() | UNREACHABLE.keys() | SIGNED_ELSEWHERE | VOTED == ERRORS.keys()
     assert not TABLE.keys() & UNREACHABLE.keys()
 
 
@@ -44,7 +46,8 @@ def _every_instruction(world: World) -> list[tuple[KeyPair, list[Instruction]]]:
         DEPOSIT, ix.Withdraw(MicroCyx(1), Lamports(1)), ix.Stake(1), ix.CheckIn(POOL, 1), world.award(world.terms()),
         ix.Claim(contract.job, 1, False, bytes(32)), ix.Seat(contract.job), ix.Redraw(contract.job),
         world.verdict(contract, Kind.FALSE), world.acceptance(contract), ix.Object(contract.job, 1),
-        ix.Finish(contract.job), world.inconclusive(contract, 5),
+        ix.Finish(contract.job), world.inconclusive(contract, 5), ix.CastVote(contract.job, Vote.PRESENT),
+        ix.WithdrawClaim(contract.job), ix.Evict(contract.job, 0),
     ]  # fmt: skip
     return [(world.worker, world.encode(world.worker, wish)) for wish in wishes]
 
@@ -53,7 +56,7 @@ def test_wrong_lengths_and_counts_of_every_instruction() -> None:
     world = World(14)
     tried = _every_instruction(world)
     tried.append((KeyPair(world.admin.secret()), [initialisation(world)]))
-    assert sorted(bytes(made.data)[0] for _, (*_, made) in tried) == list(range(14))
+    assert sorted(bytes(made.data)[0] for _, (*_, made) in tried) == list(range(17))
     for signer, (*before, made) in tried:
         data, accounts = bytes(made.data), made.accounts
         for wrong in (data + b"\0", data[:-1]):

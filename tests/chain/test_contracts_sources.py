@@ -17,7 +17,7 @@ from solders.pubkey import Pubkey
 from contract_world import POOL, PROGRAM, World
 from cyxnode.ledger.contracts import errors, instructions, layout
 from cyxnode.protocol.contract import draw, money
-from cyxnode.protocol.contract.accounts import State, Waits
+from cyxnode.protocol.contract.accounts import State, Vote, Waits
 from cyxnode.protocol.contract.statements import Kind, terms_bytes
 from cyxnode.protocol.errors import RemoteError
 from cyxnode.protocol.limits import shared, trade
@@ -66,11 +66,14 @@ def test_numbers_agree_with_the_protocol() -> None:
         assert c[name] == getattr(layout, name), name
     assert [c[state.name] for state in State] == list(State)
     assert [c[f"SAYS_{kind.name}"] for kind in Kind] == list(Kind)
+    assert [c[f"VOTE_{vote.name}"] for vote in Vote] == list(Vote)
+    assert c["JUROR_FEE_MIN"] == trade.JUROR_COST_MICRO
     for name in ("INITIALISE", "DEPOSIT", "WITHDRAW", "STAKE", "CHECK_IN", "START", "CLAIM", "SEAT", "REDRAW", "JUDGE",
-                 "ACCEPT", "OBJECT", "FINISH", "JUDGE_INCONCLUSIVE"):  # fmt: skip
+                 "ACCEPT", "OBJECT", "FINISH", "JUDGE_INCONCLUSIVE", "VOTE", "WITHDRAW_CLAIM", "EVICT"):  # fmt: skip
         assert c[name] == getattr(instructions, name), name
     for module, names in (
-        (draw, ("JURORS_MAX", "JURORS_MIN")), (money, ("FEES_LAID", "FINE_FEES", "BOND_SHARE")),
+        (draw, ("JURORS_MAX", "JURORS_MIN", "VOTING_SHARE", "EXTENDED_TIMES")),
+        (money, ("FEES_LAID", "FINE_FEES", "BOND_SHARE", "WITHDRAWAL_SHARE")),
         (trade, ("SLOTS_MAX",)),
     ):  # fmt: skip
         for name in names:
@@ -88,7 +91,7 @@ def test_offsets_in_comments_are_true() -> None:
     """Field by field: /* offset */ type names; against the sizes of the types."""
     text = (OWN / "layout.h").read_text()
     blocks = re.findall(r"typedef struct \{[^\n]*\n(.*?)\}[^;]* (\w+); /\* (\d+)", text, re.S)
-    assert len(blocks) == 16
+    assert len(blocks) == 18
     constants = _constants("layout.h")
     for block, name, end in blocks:
         at = 0
@@ -131,7 +134,7 @@ def test_decoders_refuse_foreign_bytes(kind: str) -> None:
     spoilt = {
         "roll": [(4, 6), (4, 8)],
         # state, fault, jurors, how many carried, who decided, units of the terms, units
-        "contract": [(2, 0), (2, 12), (3, 2), (5, 8), (6, 6), (7, 0x80), (192, 0), (212, 0), (212, 11)],
+        "contract": [(2, 0), (2, 14), (3, 2), (5, 8), (6, 6), (7, 0x80), (192, 0), (212, 0), (212, 11), (236, 7)],
     }
     for at, value in spoilt.get(kind, []):
         with pytest.raises(RemoteError):

@@ -80,11 +80,11 @@ class ModelLedger:
         await self.slot()
         return self.chain.program.ended.get(seen.job)
 
-    async def unseated(self, pool: bytes) -> tuple[Contract, ...]:
+    async def under_review(self, pool: bytes) -> tuple[Contract, ...]:
         await self.slot()
         waiting = (State.CLAIMED, State.OBJECTED)
         found = self.chain.program.contracts.values()
-        return tuple(one for one in found if one.state in waiting and one.terms.pool == pool and not one.jury)
+        return tuple(one for one in found if one.state in waiting and one.terms.pool == pool)
 
     async def slot_hash(self, slot: int) -> bytes | None:
         now = await self.slot()

@@ -6,7 +6,7 @@ import random
 from collections.abc import Sequence
 
 from cyxnode.protocol.contract import instructions as ix
-from cyxnode.protocol.contract.accounts import Contract, Terms
+from cyxnode.protocol.contract.accounts import Contract, Terms, Vote
 from cyxnode.protocol.contract.draw import needed
 from cyxnode.protocol.contract.statements import Kind, award_message, pool_id, verdict_message
 from cyxnode.protocol.envelope.identity import KeyPair
@@ -29,6 +29,7 @@ class Game:
         self.vault = 900 * CYX * len(self.keys)
         self.once: list[object] = []
         self.juries_split = seed % 2 == 0  # in the other games more claims live to be carried and objected to
+        self.jurors_vote = seed % 3 == 1
         for key in self.keys:
             checks = [ix.CheckIn(pool, 1) for pool in POOLS]
             self.execute(key, [ix.Deposit(MicroCyx(900 * CYX), Lamports(0)), ix.Stake(300 * CYX), *checks])
@@ -66,7 +67,7 @@ class Game:
         units = dice.choice((contract.terms.units, dice.randrange(contract.terms.units + 1)))
         kind = dice.choice((Kind.RIGHT, Kind.RIGHT, Kind.FALSE, Kind.OVERLOOKED))
         message = verdict_message(self.program.config.genesis, program.program, contract, kind)
-        jurors = [self.key_of(juror) for juror in contract.jury[: dice.choice((3, 3, 4, 5, 5, 7))]]
+        jurors = [self.key_of(juror) for juror in contract.jury[: dice.choice((2, 3, 3, 3, 4, 5, 5, 5, 7))]]
         accepted = verdict_message(self.program.config.genesis, program.program, contract, Kind.RIGHT, units=1)
         judged = ix.Judge(job, kind, tuple((juror.node_id, juror.sign(message)) for juror in jurors))
         moves: list[ix.Instruction] = [ix.Claim(job, units, dice.random() < 0.1, b"f" * 32), ix.Seat(job), judged] * 3
@@ -75,7 +76,19 @@ class Game:
         moves += [ix.Accept(job, dice.choice((1, units)), self.key_of(contract.requester).sign(accepted))]
         if self.juries_split:
             moves += [self.split(contract)] * 4
+        if self.jurors_vote and contract.jury and dice.random() < 0.7:
+            return self.voted(contract)
         return sender, dice.choice(moves)
+
+    def voted(self, contract):
+        """Mostly a juror's vote, else what parties do about votes."""
+        dice, job = self.dice, contract.job
+        if dice.random() < 0.8:
+            vote = dice.choice((*Vote, Vote.WITHHELD, Vote.WITHHELD, Vote.INVALID, Vote.INVALID, Vote.INVALID))
+            return self.key_of(dice.choice((*contract.jury, contract.worker))), ix.CastVote(job, vote)
+        evict = ix.Evict(job, dice.randrange(len(self.keys) + 1))
+        sender = self.key_of(dice.choice((contract.worker, contract.requester)))
+        return sender, dice.choice((evict, evict, evict, ix.Redraw(job), ix.Redraw(job), ix.WithdrawClaim(job)))
 
     def split(self, contract: Contract) -> ix.JudgeInconclusive:
         """Some jurors sign INCONCLUSIVE, or none, and others RIGHT; mostly as many together as it takes."""

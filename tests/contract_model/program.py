@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from hashlib import sha256
 
 from cyxnode.protocol.contract import instructions as ix
-from cyxnode.protocol.contract.accounts import Config, Contract, Place, Purse, Roll, State, Terms
+from cyxnode.protocol.contract.accounts import Config, Contract, Place, Purse, Roll, State, Terms, Vote
 from cyxnode.protocol.contract.draw import jury, needed
 from cyxnode.protocol.contract.money import BOND_SHARE, FEES_LAID, FINE_FEES, PAYING, laid, payments
 from cyxnode.protocol.contract.statements import NO_DIGEST, Kind, award_message, job_id, verdict_message
@@ -102,6 +102,12 @@ class Program:
                 self.object(signer, one)
             case ix.Finish():
                 self.finish(one.job)
+            case ix.CastVote():
+                self.vote(signer, one)
+            case ix.Evict():
+                self.evict(one)
+            case ix.WithdrawClaim():
+                self.withdraw_claim(signer, one.job)
 
     # purses and places ----------------------------------------------------------------------------------------------
 
@@ -176,7 +182,7 @@ class Program:
 
     def _note(self, contract: Contract, draw: int) -> Contract:
         length = len(self.rolls[contract.terms.pool])
-        return replace(contract, draw=draw, noted_slot=self.now, roll_length=length, jury=())
+        return replace(contract, draw=draw, noted_slot=self.now, roll_length=length, jury=(), votes=(), extended=False)
 
     def claim(self, signer: NodeId, one: ix.Claim) -> None:
         contract = self._contract(one.job, State.WORKING)
@@ -197,10 +203,13 @@ class Program:
     def redraw(self, signer: NodeId, job: JobId) -> None:
         contract = self._contract(job, State.CLAIMED, State.OBJECTED)
         needs = contract.worker if contract.state is State.CLAIMED else contract.requester
-        need(
-            signer == needs and self.now >= contract.noted_slot + self.config.waits.redraw and contract.draw % 3,
-            "redraw",
-        )
+        need(self._overdue(contract) and contract.draw % 3, "redraw")
+        need(signer == needs or (contract.state is State.CLAIMED and not contract.jury), "redraw")
+        if contract.state is State.CLAIMED:
+            verdict = self.config.waits.verdict
+            need(self.now - contract.since <= verdict - verdict // 4, "too late")
+            busy = [vote for vote in contract.votes if vote not in (Vote.NONE, Vote.PRESENT, Vote.INCONCLUSIVE)]
+            need(len(busy) < needed(len(contract.jury), contract.draw, right=False), "the jury is there")
         self.contracts[job] = self._note(contract, contract.draw + 1)
 
     def judge(self, one: ix.Judge) -> None:
@@ -209,7 +218,11 @@ class Program:
         need(contract.state is State.OBJECTED or one.kind is not Kind.OVERLOOKED, "kind")
         signers = tuple(signer for signer, _ in one.signatures)
         need(len(set(signers)) == len(signers) and set(signers) <= set(contract.jury), "jurors")
-        need(len(signers) == needed(len(contract.jury), contract.draw, right=one.kind is Kind.RIGHT), "number")
+        enough = {needed(len(contract.jury), contract.draw, right=one.kind is Kind.RIGHT)}
+        unopposed = set(contract.votes) <= {Vote.NONE, Vote.PRESENT} and self._overdue(contract)
+        if one.kind is Kind.RIGHT and contract.state is State.CLAIMED and unopposed:
+            enough.add(len(contract.jury) // 2 + 1)
+        need(len(signers) in enough, "number")
         message = verdict_message(self.config.genesis, self.program, contract, one.kind)
         need(all(verify(signer, message, signature) for signer, signature in one.signatures), "signature")
         if one.kind is Kind.RIGHT and contract.state is State.CLAIMED:
@@ -229,6 +242,40 @@ class Program:
             need(all(verify(juror, message, signature) for juror, signature in signatures), "signature")
         state = State.INCONCLUSIVE if contract.state is State.CLAIMED else State.DISMISSED
         self.contracts[one.job] = replace(contract, state=state, decided=signers)
+
+    def _overdue(self, contract):
+        return self.now >= contract.noted_slot + self.config.waits.redraw
+
+    def vote(self, signer, one):
+        contract = self._contract(one.job, State.CLAIMED)
+        late = self.now >= contract.since + self.config.waits.verdict
+        need(signer in contract.jury and one.vote is not Vote.NONE, "vote")
+        need(late or one.vote is not Vote.WITHHELD, "too early")
+        votes = {juror: contract.vote_of(juror) for juror in contract.jury} | {signer: one.vote}
+        extended = contract.extended or (late and one.vote is Vote.JUDGING)
+        contract = replace(contract, votes=tuple(votes.values()), extended=extended)
+        against = tuple(juror for juror, vote in votes.items() if vote in (Vote.WITHHELD, Vote.INVALID))
+        if len(against) == needed(len(contract.jury), contract.draw, right=False):
+            state = State.WITHHELD if Vote.WITHHELD in contract.votes else State.FALSE
+            contract = replace(contract, state=state, decided=against)
+        self.contracts[one.job] = contract
+
+    def evict(self, one):
+        contract = self._contract(one.job, State.CLAIMED)
+        need(self._overdue(contract) and contract.terms.fee >= 50_000 and one.place < contract.roll_length, "evict")
+        roll = self.rolls[contract.terms.pool]
+        place = roll[one.place]
+        need(place.key in contract.jury and contract.vote_of(place.key) is Vote.NONE, "not absent")
+        need(place.memory_mb and place.since <= contract.noted_slot, "evicted, or back")
+        roll[one.place] = replace(place, memory_mb=0)
+
+    def withdraw_claim(self, signer, job):
+        contract = self._contract(job, State.CLAIMED)
+        penalty = contract.terms.price // 2 + FEES_LAID * contract.terms.fee
+        need(signer == contract.worker and self.purses[signer].balance >= penalty, "penalty")
+        self.purses[signer].balance -= penalty
+        voters = tuple(juror for juror in contract.jury if contract.vote_of(juror))[:SIGNERS_MAX]
+        self.contracts[job] = replace(contract, state=State.WITHDRAWN, bond=MicroCyx(penalty), decided=voters)
 
     def accept(self, signer: NodeId, one: ix.Accept) -> None:
         contract = self._contract(one.job, State.WORKING, State.CLAIMED, State.CARRIED)
@@ -261,6 +308,7 @@ class Program:
         """First slot in which anybody may finish it."""
         waits = self.config.waits
         wait = {State.WORKING: waits.work_grace, State.OBJECTED: waits.objection}
+        wait[State.CLAIMED] = 8 * waits.verdict if contract.extended else waits.verdict + waits.verdict // 4
         return contract.since + wait.get(contract.state, waits.verdict) if contract.state <= State.OBJECTED else 0
 
     def finish(self, job: JobId) -> None:
@@ -276,10 +324,10 @@ class Program:
             worker.failed += 0 if contract.state is State.PAID or contract.fault else terms.price - earned
         else:
             worker.failed += terms.price
-            silent = contract.state is State.CLAIMED and contract.seed != NO_DIGEST
-            if silent or contract.state in (State.FALSE, State.OVERLOOKED):
-                taken = self._take(contract, both)
-                left += taken
+            slashed = contract.state in (State.FALSE, State.OVERLOOKED, State.WITHHELD)
+            if slashed or contract.state is State.WITHDRAWN:
+                taken = self._take(contract, both) if slashed else contract.bond
+                left += taken if slashed else 0
                 for juror in contract.decided:
                     paid[juror] += terms.fee
                 paid[self.config.treasury] += taken - terms.fee * len(contract.decided)

@@ -54,7 +54,7 @@ class Twins(Game):
             assert self.world.roll(pool).places == tuple(self.program.rolls[pool])
         for job, contract in self.program.contracts.items():
             kept = self.world.find(job)
-            assert kept is not None and _sorted(kept) == _sorted(contract)
+            assert kept is not None and _sorted(kept) == _sorted(contract) and kept.votes == contract.votes
         assert self.world.vault() == self.elsewhere + self.program.total()
 
 

@@ -118,7 +118,7 @@ def _as_buyer(wish: Callable[[World, JobId], ix.Instruction], prepare: str) -> A
 
 refuses(222)(_as_buyer(lambda _, job: ix.Claim(job, 1, False, bytes(32)), "started"))
 refuses(222)(_as_buyer(lambda world, _: world.acceptance(world.contract()), "started"))
-refuses(222)(_as_buyer(lambda _, job: ix.Redraw(job), "claimed"))
+refuses(222, 7)(_as_buyer(lambda _, job: ix.Redraw(job), "seated"))
 
 
 @refuses(223, 7)

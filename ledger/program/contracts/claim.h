@@ -2,7 +2,7 @@
  * or object noted, which nobody knew before that slot was over. redraw: others, for whoever needs their verdict.
  */
 #pragma once
-#include "checks.h"
+#include "votes.h"
 
 /* The next `seat` draws by the present slot, from the Roll as it is now. Of a pool that nobody ever checked in to there
  * is no Roll: its address, derived, proves that. */
@@ -40,6 +40,16 @@ NOINLINE u64 claim(const Input *in) {
   return note(k, 1, &in->accounts[2], in);
 }
 
+/* A worker gets no other jurors while enough of these are at work or against it, nor so late that the next ones could
+ * not vote. Jurors that were never drawn anybody may have drawn, or a worker could avoid them for good. */
+NOINLINE u64 reopen_claim(Contract *k, const Config *c, const Key *sender) {
+  REQUIRE(!k->jurors || same(sender, &k->worker), E_WORKER);
+  REQUIRE(now() + c->verdict / VOTING_SHARE <= k->since + c->verdict, E_REDRAW_LATE);
+  REQUIRE(count_votes(k, VOTE_JUDGING, VOTE_INVALID) < quorum(k), E_JURY_PRESENT);
+  k->step = 0;
+  return 0;
+}
+
 /* Accounts: whoever needs the verdict (signer), contract, Roll, config. */
 NOINLINE u64 redraw(const Input *in) {
   Config *c;
@@ -49,11 +59,11 @@ NOINLINE u64 redraw(const Input *in) {
   TRY(load_config(&in->accounts[3], in, &c));
   REQUIRE(k->state == CLAIMED || k->state == OBJECTED, E_STATE);
   REQUIRE(in->accounts[0].is_signer, E_SIGNER_MISSING);
-  if (k->state == CLAIMED) REQUIRE(same(in->accounts[0].key, &k->worker), E_WORKER);
+  TRY(read_clock());
+  if (k->state == CLAIMED) TRY(reopen_claim(k, c, in->accounts[0].key));
   else REQUIRE(same(in->accounts[0].key, &k->requester), E_REQUESTER);
   REQUIRE(k->draw % REDRAWS, E_REDRAWS);
-  TRY(read_clock());
-  REQUIRE(now() >= k->noted + c->redraw, E_REDRAW_EARLY);
+  REQUIRE(is_overdue(k, c), E_REDRAW_EARLY);
   return note(k, k->draw + 1, &in->accounts[2], in);
 }
 

@@ -2,7 +2,7 @@
  * account ends. Everything moves between numbers in purses, so nothing that strangers own can stand in the way.
  */
 #pragma once
-#include "checks.h"
+#include "votes.h"
 
 #define PARTIES 5 /* accounts before the jurors' */
 
@@ -47,14 +47,15 @@ NOINLINE void pay_work(Ending *e) {
   if (k->state != PAID && !k->fault) grow(&e->worker->failed, k->terms.price - whole);
 }
 
-/* The buyer gets all back. The worker's stake goes to the treasury if jurors found the claim false or never carried it;
- * so do the fines of those who overlooked what was shown to them. After an inconclusive verdict the worker keeps its
- * stake, and the jurors are paid from the buyer's fees. */
+/* The buyer gets all back. The worker is slashed only if jurors found the claim false or withheld; its stake pays them,
+ * and the rest goes to the treasury, as do the fines of those who overlooked what was shown to them. The penalty for a
+ * withdrawn claim goes the same way. After an inconclusive verdict the jurors are paid from the buyer's fees. */
 NOINLINE void refund(Ending *e) {
   const Contract *k = e->k;
   u64 laid_down = e->rest, fine = FINE_FEES * k->terms.fee;
   grow(&e->worker->failed, k->terms.price);
-  if (k->state == WORKING || k->state == GIVEN_UP || k->state == INCONCLUSIVE || is_zero(&k->seed)) return;
+  if (k->state == WITHDRAWN) pay(e, e->treasury, k->bond - e->deciders * k->terms.fee);
+  if (k->state != FALSE && k->state != OVERLOOKED && k->state != WITHHELD) return;
   take(e, e->worker, laid(&k->terms));
   for (int i = 0; i < k->carried && k->state == OVERLOOKED; i++) {
     u64 most = e->right[i]->stake - e->right[i]->at_risk;
@@ -65,9 +66,11 @@ NOINLINE void refund(Ending *e) {
 
 INLINE int pays(const Contract *k) { return (k->state >= CARRIED && k->state <= UPHELD) || k->state == DISMISSED; }
 
-/* First slot in which it may be finished. */
+/* First slot in which it may be finished. A claim outlasts the time for showing it, so that jurors can still vote. */
 INLINE u64 due(const Contract *k, const Config *c) {
   if (k->state >= PAID) return 0;
+  if (k->state == CLAIMED && k->step & EXTENDED) return k->since + (u64)c->verdict * EXTENDED_TIMES;
+  if (k->state == CLAIMED) return k->since + c->verdict + c->verdict / VOTING_SHARE;
   return k->since + (k->state == WORKING ? c->work_grace : k->state == OBJECTED ? c->objection : c->verdict);
 }
 

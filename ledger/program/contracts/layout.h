@@ -10,13 +10,18 @@
 enum { CONFIG_TAG = 0xD1, PURSE_TAG = 0xD2, ROLL_TAG = 0xD3, CONTRACT_TAG = 0xD4, LAYOUT_VERSION = 1 };
 enum {
   INITIALISE = 0, DEPOSIT = 1, WITHDRAW = 2, STAKE = 3, CHECK_IN = 4, START = 5, CLAIM = 6, SEAT = 7, REDRAW = 8,
-  JUDGE = 9, ACCEPT = 10, OBJECT = 11, FINISH = 12, JUDGE_INCONCLUSIVE = 13,
+  JUDGE = 9, ACCEPT = 10, OBJECT = 11, FINISH = 12, JUDGE_INCONCLUSIVE = 13, VOTE = 14, WITHDRAW_CLAIM = 15, EVICT = 16,
 };
 enum {
   WORKING = 1, CLAIMED = 2, CARRIED = 3, OBJECTED = 4, /* from PAID on the contract has ended */
-  PAID = 5, UPHELD = 6, FALSE = 7, OVERLOOKED = 8, GIVEN_UP = 9, INCONCLUSIVE = 10, DISMISSED = 11,
+  PAID = 5, UPHELD = 6, FALSE = 7, OVERLOOKED = 8, GIVEN_UP = 9, INCONCLUSIVE = 10, DISMISSED = 11, WITHHELD = 12,
+  WITHDRAWN = 13,
 };
 enum { SAYS_AWARD = 1, SAYS_RIGHT = 2, SAYS_FALSE = 3, SAYS_OVERLOOKED = 4, SAYS_INCONCLUSIVE = 5 };
+enum { /* the order counts: rules ask for ranges of them */
+  VOTE_NONE = 0, VOTE_PRESENT = 1, VOTE_INCONCLUSIVE = 2, VOTE_JUDGING = 3, VOTE_WAITING = 4, VOTE_WITHHELD = 5,
+  VOTE_INVALID = 6,
+};
 
 #define PLACES_MAX 8
 #define ROLL_MAX 4096
@@ -27,6 +32,10 @@ enum { SAYS_AWARD = 1, SAYS_RIGHT = 2, SAYS_FALSE = 3, SAYS_OVERLOOKED = 4, SAYS
 #define FEES_LAID 5   /* beside the price, by each side */
 #define FINE_FEES 200
 #define BOND_SHARE 5
+#define WITHDRAWAL_SHARE 2     /* of the price, which a worker pays for taking its claim back */
+#define JUROR_FEE_MIN 50000    /* for which a juror has to come */
+#define VOTING_SHARE 4         /* of the wait for a verdict: what jurors get before and after the time for showing ends */
+#define EXTENDED_TIMES 8       /* that wait, for a claim whose states are still being uploaded */
 #define SLOTS_MAX 6480000      /* for the work: 30 days */
 #define WORKER_LAMPORTS 60000  /* to a worker that is paid, for its transactions */
 #define AMOUNT_MAX ((1UL << 63) / 10000) /* no sum or product here overflows 64 bits */
@@ -87,8 +96,9 @@ typedef struct {
   /* 212 */ u32 units; /* claimed, or paid */
   /* 216 */ u64 since; /* the deadline; later the slot of claim, verdict, objection */
   /* 224 */ u64 noted; /* slot whose hash draws the jurors */
-  /* 232 */ u32 roll_length, step;
-  /* 240 */ u64 bond;
+  /* 232 */ u32 roll_length;
+  /* 236 */ u32 step; /* that the buyer objects to; before an objection, the jurors' votes */
+  /* 240 */ u64 bond; /* the buyer's, for an objection; the worker's penalty, for a withdrawn claim */
   /* 248 */ Key digest;
   /* 280 */ Key seed; /* of the first jury; zero before */
   /* 312 */ Key jury[JURORS_MAX];
@@ -154,7 +164,16 @@ typedef struct {
   /*   4 */ u32 step;
 } ObjectData; /* 8 */
 
+typedef struct {
+  /*   0 */ u8 tag, vote;
+} VoteData; /* 2 */
+
+typedef struct {
+  /*   0 */ u8 tag, pad[3];
+  /*   4 */ u32 place; /* its number on the Roll */
+} EvictData; /* 8 */
+
 _Static_assert(sizeof(InitialiseData) == 104 && sizeof(DepositData) == 56 && sizeof(WithdrawData) == 24, "layout");
 _Static_assert(sizeof(StakeData) == 16 && sizeof(CheckInData) == 44 && sizeof(StartData) == 112, "layout");
 _Static_assert(sizeof(ClaimData) == 40 && sizeof(JudgeData) == 2 && sizeof(AcceptData) == 8, "layout");
-_Static_assert(sizeof(ObjectData) == 8, "layout");
+_Static_assert(sizeof(ObjectData) == 8 && sizeof(VoteData) == 2 && sizeof(EvictData) == 8, "layout");

@@ -113,7 +113,8 @@ NOINLINE u64 withdraw(const Input *in) {
   if (d->amount) TRY(check_token_account(&in->accounts[3], owner, c));
   REQUIRE(d->amount <= p->balance, E_BALANCE);
   TRY(rent_minimum(sizeof(Purse), &rent));
-  REQUIRE(*purse->lamports >= rent && d->lamports <= *purse->lamports - rent, E_RENT_STAYS);
+  /* where the cluster's rent has risen, tokens can still leave */
+  if (d->lamports) REQUIRE(*purse->lamports >= rent && d->lamports <= *purse->lamports - rent, E_RENT_STAYS);
   p->balance -= d->amount;
   SEEDS("config", 0, &c->bump);
   TRY(token_transfer(&in->accounts[4], &in->accounts[3], config, d->amount, 1));

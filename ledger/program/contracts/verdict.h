@@ -8,8 +8,13 @@
 
 /* Signatures that decide: three for RIGHT in the first draw, else all but two, at least three. */
 INLINE u64 needed(const Contract *k, u8 kind) {
-  if (kind == SAYS_RIGHT && k->draw == 1) return JURORS_MIN;
-  return k->jurors > JURORS_MIN + 2 ? k->jurors - 2 : JURORS_MIN;
+  return kind == SAYS_RIGHT && k->draw == 1 ? JURORS_MIN : quorum(k);
+}
+
+/* Whether a bare majority approves a claim: the others have had their time, and none of them has voted otherwise. */
+NOINLINE int is_unopposed(const Contract *k, const Config *c, u8 kind) {
+  if (kind != SAYS_RIGHT || k->state != CLAIMED || !is_overdue(k, c)) return 0;
+  return WORK->statements == k->jurors / 2 + 1UL && !count_votes(k, VOTE_INCONCLUSIVE, VOTE_INVALID);
 }
 
 /* Signature `i` is of a juror who has no bit in `signed_by` yet, and gets one. */
@@ -53,14 +58,14 @@ NOINLINE u64 judge(const Input *in) {
   TRY(find_precompile(&in->accounts[2]));
   build_verdict(c, in, k, d->kind, &k->units);
   TRY(read_jurors(k, &signed_by));
-  REQUIRE(WORK->statements == needed(k, d->kind), E_SIGNATURES);
+  TRY(read_clock());
+  REQUIRE(WORK->statements == needed(k, d->kind) || is_unopposed(k, c, d->kind), E_SIGNATURES);
   if (d->kind != SAYS_RIGHT || k->state == OBJECTED) {
     k->state = d->kind == SAYS_RIGHT ? UPHELD : d->kind == SAYS_FALSE ? FALSE : OVERLOOKED;
     k->decided = signed_by;
     return 0;
   }
   carry(k, signed_by);
-  TRY(read_clock());
   k->state = CARRIED;
   k->since = now();
   return 0;

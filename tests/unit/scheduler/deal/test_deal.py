@@ -39,7 +39,7 @@ async def test_work_is_judged_signed_and_paid_within_seconds(autojump_clock: Moc
         assert [paid.ending for paid in world.heard("worker", Paid)] == ["paid"]
 
 
-async def test_the_result_is_fetched_as_soon_as_it_is_claimed(autojump_clock: MockClock) -> None:
+async def test_the_result_is_fetched_as_soon_as_jurors_approve_it(autojump_clock: MockClock) -> None:
     async with open_deals() as world:
         contract, order = world.start("buyer", "worker", units=100)
         world.begin("worker", contract, order)
@@ -47,6 +47,8 @@ async def test_the_result_is_fetched_as_soon_as_it_is_claimed(autojump_clock: Mo
         while world.chain.program.contracts[contract.job].state is State.WORKING:
             await world.chain.changed.wait()
         await trio.sleep(1)
+        assert not world.reached("buyer", "fetched")
+        await trio.sleep(3)
         assert world.reached("buyer", "fetched")
 
 
