@@ -28,6 +28,7 @@ ACCOUNTS: dict[str, list[str]] = {
     "vote": ["juror sw", "contract w", "config"],
     "withdraw_claim": ["worker sw", "contract w", "purse w"],
     "evict": ["contract w", "roll w", "config"],
+    "cancel_awards": ["owner sw", "purse w"],
 }  # fmt: skip
 
 MORE: dict[str, tuple[str, bool]] = {

@@ -9,7 +9,7 @@ from solders.keypair import Keypair
 from solders.pubkey import Pubkey
 
 from ...protocol.contract.accounts import Config, Contract, Purse, Roll, State, Wallet
-from ...protocol.contract.instructions import CheckIn, Deposit, Instruction, Stake, Start, Withdraw
+from ...protocol.contract.instructions import CancelAwards, CheckIn, Deposit, Instruction, Stake, Start, Withdraw
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import ChainRejected, LocalError, RemoteError
 from ...protocol.latest import Latest
@@ -160,7 +160,11 @@ class LedgerClient:
 
     async def _encoder(self, wished: Sequence[Instruction]) -> Encoder:
         config = await self.config()
-        jobs = {wish.job for wish in wished if not isinstance(wish, Deposit | Withdraw | Stake | CheckIn | Start)}
+        jobs = {
+            wish.job
+            for wish in wished
+            if not isinstance(wish, Deposit | Withdraw | Stake | CheckIn | Start | CancelAwards)
+        }
         contracts = await self._contracts(sorted(jobs))
         for job in jobs - contracts.keys():
             raise ChainRejected(f"contract {base58(job)} is not on the chain: finished, or never started")

@@ -32,7 +32,7 @@ from ..runtime.precompile import Statement, ed25519
 from .layout import config_address, contract_address, purse_address, roll_address, vault_address
 
 (INITIALISE, DEPOSIT, WITHDRAW, STAKE, CHECK_IN, START, CLAIM, SEAT, REDRAW, JUDGE, ACCEPT, OBJECT, FINISH) = range(13)
-JUDGE_INCONCLUSIVE, VOTE, WITHDRAW_CLAIM, EVICT = range(13, 17)
+JUDGE_INCONCLUSIVE, VOTE, WITHDRAW_CLAIM, EVICT, CANCEL_AWARDS = range(13, 18)
 CONTRACT_AT = {
     START: 1, CLAIM: 1, SEAT: 0, REDRAW: 1, JUDGE: 0, ACCEPT: 1, OBJECT: 1, FINISH: 0, JUDGE_INCONCLUSIVE: 1, VOTE: 1,
     WITHDRAW_CLAIM: 1, EVICT: 0,
@@ -69,6 +69,8 @@ class Encoder:
                 return [self._check_in(wish)]
             case wishes.Start():
                 return self._start(wish)
+            case wishes.CancelAwards():
+                return [self._make(pack("<B7xQ", CANCEL_AWARDS, wish.number), self._signs(), self._purse(self.signer))]
             case wishes.Claim():
                 return [self._claim(wish)]
             case wishes.Judge():

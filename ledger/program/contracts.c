@@ -35,6 +35,7 @@ u64 entrypoint(u8 *input) {
     case VOTE: return vote(in);
     case WITHDRAW_CLAIM: return withdraw_claim(in);
     case EVICT: return evict(in);
+    case CANCEL_AWARDS: return cancel_awards(in);
     default: return E_INSTRUCTION_UNKNOWN;
   }
 }

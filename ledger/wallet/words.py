@@ -175,6 +175,11 @@ def _start(view: View, past: PastTransaction, one: PastInstruction) -> str:
     return f"started {job} for {price} CYX"
 
 
+def _cancel_awards(view: View, past: PastTransaction, one: PastInstruction) -> str:
+    job = job_id(NodeId(one.account(0)), _AMOUNT.unpack_from(one.data)[1])
+    return f"cancelled the awards of job {base58(job)}"
+
+
 def _claim(view: View, past: PastTransaction, one: PastInstruction) -> str:
     units = _UNITS.unpack_from(one.data)[2]
     return f"claimed {units} units of {view.job(one.account(1))}" if units else f"gave up {view.job(one.account(1))}"
@@ -226,6 +231,7 @@ _OURS: dict[int, Callable[[View, PastTransaction, PastInstruction], str]] = {
     ours.STAKE: _stake,
     ours.CHECK_IN: _check_in,
     ours.START: _start,
+    ours.CANCEL_AWARDS: _cancel_awards,
     ours.CLAIM: _claim,
     ours.SEAT: _seat,
     ours.REDRAW: _seat,

@@ -56,6 +56,13 @@ class Start:
 
 
 @dataclass(frozen=True, slots=True)
+class CancelAwards:
+    """The signer, who buys, voids all awards that it has signed for this job number. Refused once one has started."""
+
+    number: int
+
+
+@dataclass(frozen=True, slots=True)
 class Claim:
     """The signer has done `units`; `digest` is the sha256 of its claim's file. No units: it gives up."""
 
@@ -149,5 +156,5 @@ class Finish:
 
 Instruction = (
     Deposit | Withdraw | Stake | CheckIn | Start | Claim | Seat | Redraw | Judge | JudgeInconclusive | Accept | Object
-    | Finish | CastVote | Evict | WithdrawClaim
+    | Finish | CastVote | Evict | WithdrawClaim | CancelAwards
 )  # fmt: skip

@@ -55,7 +55,7 @@ def test_structs_of_the_idl_have_the_sizes_of_the_layout() -> None:
         layout.CONFIG_BYTES, layout.PURSE_BYTES, layout.ROLL_HEAD_BYTES, layout.CONTRACT_BYTES,
     ]  # fmt: skip
     lengths = [sum(_size(one["type"]) for one in made["arguments"]) for made in program["instructions"]]
-    assert lengths == [104, 56, 24, 16, 44, 112, 40, 1, 1, 2, 8, 8, 1, 1, 2, 1, 8]
+    assert lengths == [104, 56, 24, 16, 44, 112, 40, 1, 1, 2, 8, 8, 1, 1, 2, 1, 8, 16]
 
 
 def _sent(world: World) -> dict[str, Instruction]:
@@ -70,6 +70,7 @@ def _sent(world: World) -> dict[str, Instruction]:
         "object": ix.Object(job, 1, world.verdict(contract, Kind.RIGHT).signatures),
         "finish": ix.Finish(job), "judge_inconclusive": world.inconclusive(contract, 3),
         "vote": ix.CastVote(job, Vote.PRESENT), "withdraw_claim": ix.WithdrawClaim(job), "evict": ix.Evict(job, 0),
+        "cancel_awards": ix.CancelAwards(1),
     }  # fmt: skip
     sent = {name: world.encode(world.worker, wish)[-1] for name, wish in wishes.items()}
     return {"initialise": initialise(PROGRAM, world.admin.pubkey(), world.config)} | sent

@@ -47,7 +47,7 @@ def _every_instruction(world: World) -> list[tuple[KeyPair, list[Instruction]]]:
         ix.Claim(contract.job, 1, False, bytes(32)), ix.Seat(contract.job), ix.Redraw(contract.job),
         world.verdict(contract, Kind.FALSE), world.acceptance(contract), ix.Object(contract.job, 1),
         ix.Finish(contract.job), world.inconclusive(contract, 5), ix.CastVote(contract.job, Vote.PRESENT),
-        ix.WithdrawClaim(contract.job), ix.Evict(contract.job, 0),
+        ix.WithdrawClaim(contract.job), ix.Evict(contract.job, 0), ix.CancelAwards(9),
     ]  # fmt: skip
     return [(world.worker, world.encode(world.worker, wish)) for wish in wishes]
 
@@ -56,7 +56,7 @@ def test_wrong_lengths_and_counts_of_every_instruction() -> None:
     world = World(14)
     tried = _every_instruction(world)
     tried.append((KeyPair(world.admin.secret()), [initialisation(world)]))
-    assert sorted(bytes(made.data)[0] for _, (*_, made) in tried) == list(range(17))
+    assert sorted(bytes(made.data)[0] for _, (*_, made) in tried) == list(range(18))
     for signer, (*before, made) in tried:
         data, accounts = bytes(made.data), made.accounts
         for wrong in (data + b"\0", data[:-1]):

@@ -69,7 +69,8 @@ def test_numbers_agree_with_the_protocol() -> None:
     assert [c[f"VOTE_{vote.name}"] for vote in Vote] == list(Vote)
     assert c["JUROR_FEE_MIN"] == trade.JUROR_COST_MICRO
     for name in ("INITIALISE", "DEPOSIT", "WITHDRAW", "STAKE", "CHECK_IN", "START", "CLAIM", "SEAT", "REDRAW", "JUDGE",
-                 "ACCEPT", "OBJECT", "FINISH", "JUDGE_INCONCLUSIVE", "VOTE", "WITHDRAW_CLAIM", "EVICT"):  # fmt: skip
+                 "ACCEPT", "OBJECT", "FINISH", "JUDGE_INCONCLUSIVE", "VOTE", "WITHDRAW_CLAIM", "EVICT",
+                 "CANCEL_AWARDS"):  # fmt: skip
         assert c[name] == getattr(instructions, name), name
     for module, names in (
         (draw, ("JURORS_MAX", "JURORS_MIN", "VOTING_SHARE", "EXTENDED_TIMES")),
@@ -91,7 +92,7 @@ def test_offsets_in_comments_are_true() -> None:
     """Field by field: /* offset */ type names; against the sizes of the types."""
     text = (OWN / "layout.h").read_text()
     blocks = re.findall(r"typedef struct \{[^\n]*\n(.*?)\}[^;]* (\w+); /\* (\d+)", text, re.S)
-    assert len(blocks) == 18
+    assert len(blocks) == 19
     constants = _constants("layout.h")
     for block, name, end in blocks:
         at = 0

@@ -86,6 +86,9 @@ class Program:
                 self.check_in(signer, one)
             case ix.Start():
                 self.start(signer, one)
+            case ix.CancelAwards():
+                need(signer in self.purses and one.number > 0, "number")
+                self._use(self.purses[signer], one.number)
             case ix.Claim():
                 self.claim(signer, one)
             case ix.Seat():
@@ -159,12 +162,9 @@ class Program:
         need(self.now <= terms.last_slot and 0 < terms.slots <= SLOTS_MAX, "time")
         need(signer != one.requester and self.config.treasury not in (signer, one.requester), "parties")
         need(terms.units > 0 and terms.memory_mb > 0 and terms.number > 0, "terms")
-        age, both = buyer.newest - terms.number, laid(terms)
-        need(age < 0 or (age < 64 and not buyer.used >> age & 1), "number")
+        both = laid(terms)
         need(buyer.balance >= both and self.free_stake(signer) >= both, "money")
-        if age < 0:
-            buyer.newest, buyer.used, age = terms.number, (buyer.used << -age) % 2**64, 0
-        buyer.used |= 1 << age
+        self._use(buyer, terms.number)
         buyer.balance -= both
         worker.at_risk += both
         job = job_id(one.requester, terms.number)
@@ -173,6 +173,13 @@ class Program:
             since=self.now + terms.slots, units=0, fault=False, digest=NO_DIGEST, draw=0, noted_slot=0, roll_length=0,
             seed=NO_DIGEST, step=0, bond=MicroCyx(0), jury=(), right=(), decided=(),
         )  # fmt: skip
+
+    def _use(self, buyer, number):
+        age = buyer.newest - number
+        need(age < 0 or (age < 64 and not buyer.used >> age & 1), "number")
+        if age < 0:
+            buyer.newest, buyer.used, age = number, (buyer.used << -age) % 2**64, 0
+        buyer.used |= 1 << age
 
     def _contract(self, job: JobId, *states: State) -> Contract:
         contract = self.contracts.get(job)

@@ -22,7 +22,7 @@ from refusals.table import DEPOSIT, Attempt, other, own, refuses, send
 
 @refuses(100)
 def _(world: World) -> None:
-    send(world, world.buyer, Instruction(PROGRAM, b"\x11", []))
+    send(world, world.buyer, Instruction(PROGRAM, b"\x12", []))
 
 
 @refuses(101)

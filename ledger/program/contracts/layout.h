@@ -11,6 +11,7 @@ enum { CONFIG_TAG = 0xD1, PURSE_TAG = 0xD2, ROLL_TAG = 0xD3, CONTRACT_TAG = 0xD4
 enum {
   INITIALISE = 0, DEPOSIT = 1, WITHDRAW = 2, STAKE = 3, CHECK_IN = 4, START = 5, CLAIM = 6, SEAT = 7, REDRAW = 8,
   JUDGE = 9, ACCEPT = 10, OBJECT = 11, FINISH = 12, JUDGE_INCONCLUSIVE = 13, VOTE = 14, WITHDRAW_CLAIM = 15, EVICT = 16,
+  CANCEL_AWARDS = 17,
 };
 enum {
   WORKING = 1, CLAIMED = 2, CARRIED = 3, OBJECTED = 4, /* from PAID on the contract has ended */
@@ -173,7 +174,13 @@ typedef struct {
   /*   4 */ u32 place; /* its number on the Roll */
 } EvictData; /* 8 */
 
+typedef struct {
+  /*   0 */ u8 tag, pad[7];
+  /*   8 */ u64 number;
+} CancelAwardsData; /* 16 */
+
 _Static_assert(sizeof(InitialiseData) == 104 && sizeof(DepositData) == 56 && sizeof(WithdrawData) == 24, "layout");
 _Static_assert(sizeof(StakeData) == 16 && sizeof(CheckInData) == 44 && sizeof(StartData) == 112, "layout");
 _Static_assert(sizeof(ClaimData) == 40 && sizeof(JudgeData) == 2 && sizeof(AcceptData) == 8, "layout");
 _Static_assert(sizeof(ObjectData) == 8 && sizeof(VoteData) == 2 && sizeof(EvictData) == 8, "layout");
+_Static_assert(sizeof(CancelAwardsData) == 16, "layout");

@@ -36,6 +36,17 @@ NOINLINE u64 use_number(Purse *p, u64 number) {
   return 0;
 }
 
+/* A buyer uses a job number up itself, which voids all awards for it. Accounts: owner (signer), its purse. */
+NOINLINE u64 cancel_awards(const Input *in) {
+  const CancelAwardsData *d = (const CancelAwardsData *)in->data;
+  Purse *p;
+  TRY(check_form(in, sizeof(CancelAwardsData), 2));
+  REQUIRE(in->accounts[0].is_signer, E_SIGNER_MISSING);
+  TRY(load_purse(&in->accounts[1], in, in->accounts[0].key, &p));
+  REQUIRE(d->number, E_NUMBER_ZERO);
+  return use_number(p, d->number);
+}
+
 /* The contract's account, at the address of its job; its lamports come from the buyer's purse. */
 NOINLINE u64 create_contract(const Account *a, const Account *purse, const Input *in, const Key *job) {
   u64 rent, kept;

@@ -76,7 +76,7 @@ async def test_keepalives_hold_a_juror_no_longer_than_its_fee_pays(autojump_cloc
         contract = start(world)
         await trio.sleep(waiting_s(contract.terms) + 100)
         looks = [look for actor in world.actors.values() if actor.juror for look in actor.juror.judgements.values()]
-        assert len(looks) == 3 and all(look.done.is_set() and not look.signed for look in looks)
+        assert len(looks) == 3 and all(look.upload.missed and not look.signed for look in looks)
         assert world.chain.program.contracts[contract.job].state is State.CLAIMED
 
 

@@ -26,7 +26,8 @@ async def trained(monkeypatch, steps, worker, bid_mbit, workload=RESNET18, gpu_j
     wish = workload_wish(workload, steps)
     monkeypatch.setattr(deal_world, "PRICE", 20_000 * steps)
     monkeypatch.setattr(deal_world, "FEE", wish.fee)
-    slots = 5 * (steps + upload_s("train", RESNET18.state_mb, bid_mbit * MBIT)) + GRACE_SLOTS
+    work_s = steps * workload.step_mflop // 5_000
+    slots = 5 * (work_s + upload_s("train", RESNET18.state_mb, bid_mbit * MBIT)) + GRACE_SLOTS
     jurors = {f"juror{number}": machine() for number in range(7)}
     for number in range(gpu_jurors):
         jurors[f"juror{number}"] = SimulatedCompute(hardware=Hardware("cuda", {"float32": 1_000_000}))

@@ -1,0 +1,31 @@
+"""A buyer voids the awards of a job that nobody has started."""
+
+from __future__ import annotations
+
+from solders.instruction import AccountMeta, Instruction
+
+from contract_world import PROGRAM, World, refused, signs
+from cyxnode.protocol.contract import instructions as ix
+
+
+def test_whichever_comes_first_uses_the_number_up():
+    world = World()
+    world.submit(world.buyer, ix.CancelAwards(2))
+    with refused(202):
+        world.started(number=2)
+    world.started(number=1)
+    with refused(202):
+        world.submit(world.buyer, ix.CancelAwards(1))
+    with refused(201):
+        world.submit(world.buyer, ix.CancelAwards(0))
+
+
+def test_only_the_buyer_can_cancel():
+    world = World()
+    [made] = world.encode(world.buyer, ix.CancelAwards(1))
+    [own] = world.encode(world.worker, ix.CancelAwards(1))
+    unsigned = AccountMeta(made.accounts[0].pubkey, is_signer=False, is_writable=True)
+    for code, owner in (104, unsigned), (162, own.accounts[0]):
+        with refused(code):
+            world.send([Instruction(PROGRAM, bytes(made.data), [owner, made.accounts[1]])], [signs(world.worker)])
+    world.started()
