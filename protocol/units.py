@@ -63,6 +63,16 @@ def parse_cyx(text: str, *, field: str) -> MicroCyx:
     return MicroCyx(amount)
 
 
+def parse_max_cost(given: object) -> MicroCyx:
+    """5, "5" or "5 CYX"; 0 if it is None. A limit of zero is an error, since it would read as no limit."""
+    if given is None:
+        return MicroCyx(0)
+    amount = parse_cyx(str(given).removesuffix("CYX").strip(), field="max_cost")
+    if not amount:
+        raise LocalError("is zero, and no job is free", field="max_cost", fix="allow more, or leave it out")
+    return amount
+
+
 def parse_sol(text: str, *, field: str) -> Lamports:
     """Parse '0.05' SOL into lamports; at most nine decimals, no sign, no exponent."""
     return Lamports(_parse(text, "SOL", 9, field, "write it like 0.05, at most nine decimals"))

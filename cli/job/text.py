@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import asdict
 from typing import Any
 
 from rich.console import Console
@@ -49,8 +50,9 @@ def wide_console() -> Console:
 def show_list(console: Console, jobs: list[JobSummary]) -> None:
     """One row a job."""
     table = Table(box=None, padding=(0, 2, 0, 0))
-    for heading in ("id", "kind", "state", "placed", "cost (CYX)", "what", "why"):
-        table.add_column(heading, justify="right" if heading.startswith("cost") else "left", overflow="fold")
+    locked = ("locked (CYX)",) if any(one.locked_micro_cyx for one in jobs) else ()
+    for heading in ("id", "kind", "state", "placed", "cost (CYX)", *locked, "what", "why"):
+        table.add_column(heading, justify="right" if heading.endswith("(CYX)") else "left", overflow="fold")
     for one in jobs:
         state = f"{one.status}, left" if one.left else one.status
         cells = (
@@ -58,7 +60,8 @@ def show_list(console: Console, jobs: list[JobSummary]) -> None:
             one.kind,
             state,
             when(one.submitted_at_ms),
-            "unreadable" if one.cost_micro_cyx is None else format_cyx(one.cost_micro_cyx),
+            _cost_cell(one),
+            *(format_cyx(one.locked_micro_cyx) for _ in locked),
             one.what,
             one.reason,
         )
@@ -66,13 +69,22 @@ def show_list(console: Console, jobs: list[JobSummary]) -> None:
     console.print(table)
 
 
+def _cost_cell(one: JobSummary) -> str:
+    if one.cost_micro_cyx is not None:
+        return format_cyx(one.cost_micro_cyx)
+    most = one.money.at_most_micro_cyx
+    return "unreadable" if one.notes else "unknown" if most is None else f"unknown, at most {format_cyx(most)}"
+
+
 def status_lines(one: JobSummary, files: dict[str, str]) -> list[str]:
     """The six final lines, as far as they are settled, and what is known beyond them."""
     reason = f": {one.reason}" if one.reason else ""
     done = span(one.completed_in_ms) if one.completed_in_ms is not None else "-"
-    cost = "unreadable" if one.cost_micro_cyx is None else f"{format_cyx(one.cost_micro_cyx)} CYX"
-    if one.cost_micro_cyx == 0 and one.completed_at_ms is None:
-        cost += f" so far, at most {format_cyx(one.budget_micro_cyx)} CYX"
+    (_, cost), *money = [("cost", "unreadable")] if one.notes else one.money.rows
+    if one.completed_at_ms is None and not one.notes:
+        cost += f" so far; prices at most {format_cyx(one.budget_micro_cyx)} CYX"
+    if one.max_cost_micro_cyx:
+        money.append(("max cost", f"{format_cyx(one.max_cost_micro_cyx)} CYX"))
     lines = [
         f"job id        {one.job_id}",
         f"status        {one.status}{reason}",
@@ -83,6 +95,7 @@ def status_lines(one: JobSummary, files: dict[str, str]) -> list[str]:
     ]
     if one.verified_by:
         lines.append(f"verified by   {', '.join(one.verified_by)}")
+    lines += [f"{name:13} {text}" for name, text in money]
     lines.append(f"order         {one.what}, placed {when(one.submitted_at_ms)}")
     if one.worker and one.price_micro_cyx is not None:
         lines.append(f"worker        {one.worker} for at most {format_cyx(one.price_micro_cyx)} CYX")
@@ -113,6 +126,7 @@ def explanation_lines(name: str, one: Explanation, now_ms: int) -> list[str]:
     for cause in one.causes:
         said = f" (one says: {cause.said})" if cause.said else ""
         lines.append(f"nodes      {cause.count} {cause.reason}{said}: {cause.advice}")
+    lines += [f"{name:10} {text}" for name, text in one.money.rows]
     lines += [f"you can    {text}" for text in one.advice]
     lines += [f"note       {text}" for text in one.notes]
     return [plain(line) for line in lines]
@@ -134,6 +148,9 @@ def explanation_json(name: str, one: Explanation) -> dict[str, Any]:
         ],
         "advice": list(one.advice),
         "notes": list(one.notes),
+        "cost_micro_cyx": one.money.cost_micro_cyx,
+        "locked_micro_cyx": one.money.locked_micro_cyx,
+        "money": asdict(one.money),
     }
 
 

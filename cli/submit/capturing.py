@@ -15,6 +15,9 @@ from ...protocol.errors import LocalError
 from ...protocol.order import ProgramOrder, encode_order
 from ...protocol.ports.compute import Attempt, Order
 from ...protocol.precision import guarantee
+from ...protocol.units import format_cyx
+from ...scheduler.chronicle.account import highest_price
+from ...scheduler.job.spending import check_max_cost
 from ...scheduler.job.wish import Wish
 
 
@@ -24,6 +27,7 @@ def try_here(wish: Wish, *, as_json: bool, pack: Path | None = None) -> int:
     order = wish.order
     assert isinstance(order, ProgramOrder)
     units, unit = ("steps", "step") if wish.kind == "train" else ("batches", "batch")
+    check_max_cost(wish, 1)  # prices are not known here, but the least fee of a juror is
     unit_ms = None if order.hub_files else _tried(wish).unit_ms
     if pack is not None:
         write_packed(wish, pack)
@@ -38,6 +42,9 @@ def try_here(wish: Wish, *, as_json: bool, pack: Path | None = None) -> int:
         "metrics": list(wish.metrics),
         "precision": order.precision,
         "guarantee": guarantee(order.precision),
+        "budget_micro_cyx": wish.budget or None,
+        "max_cost_micro_cyx": wish.max_cost or None,
+        "juror_fee_micro_cyx": wish.fee,
     }
     if as_json:
         click.echo(json.dumps(facts))
@@ -54,9 +61,19 @@ def try_here(wish: Wish, *, as_json: bool, pack: Path | None = None) -> int:
         f"{outcome}\n"
         f"a node would get {size_text(wish.data_bytes - wish.hub_bytes)} of model and data, and tell {told}\n"
         f"precision {order.precision}: {facts['guarantee']}\n"
+        f"{_limits(wish)}\n"
         f"Nothing was sent{f'; {pack} holds all of it' if pack else ''}"
     )
     return 0
+
+
+def _limits(wish: Wish) -> str:
+    budget = f"{format_cyx(wish.budget)} CYX for all prices" if wish.budget else "by live prices"
+    text = f"budget {budget}; each paid juror gets {format_cyx(wish.fee)} CYX or more"
+    if wish.max_cost:
+        price = format_cyx(highest_price(wish.max_cost, wish.fee))
+        text += f"; a max_cost of {format_cyx(wish.max_cost)} CYX allows a price of {price} CYX at most"
+    return text
 
 
 def _tried(wish: Wish) -> Attempt:

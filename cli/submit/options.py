@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -13,7 +13,7 @@ import click
 
 from ...client.profile import Profile, program_id
 from ...client.seeds import SeedSources, seeds
-from ...protocol.units import NodeId, parse_id
+from ...protocol.units import NodeId, parse_id, parse_max_cost
 from ..options.paying import send_policy
 from ..options.settings import Command
 
@@ -32,6 +32,17 @@ def node_option(command: Command) -> Command:
 
     text = "Buy from this node and no other, or from these."
     return click.option("--node", metavar="ID", multiple=True, callback=parse, help=text)(command)
+
+
+def max_cost_option(command: Command) -> Command:
+    """--max-cost"""
+
+    def check(_: click.Context, __: click.Parameter, text: str | None) -> str | None:
+        parse_max_cost(text)  # before the model is captured
+        return text
+
+    text = "Most that the job may cost in CYX, with jurors' fees and the bond of an objection."
+    return click.option("--max-cost", default=None, callback=check, help=text)(command)
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,6 +71,7 @@ class SubmitOptions(BuyerOptions):
     output: Path | None
     estimate: bool
     as_json: bool
+    max_cost: str | None = field(default=None, kw_only=True)
 
     def client(self) -> tuple[Opened, Path]:
         """What joins the network, and the folder for results."""

@@ -13,7 +13,7 @@ import trio
 from ...client.text import plain_lines
 from ...protocol.units import format_cyx
 from .options import SubmitOptions
-from .prices import live_prices, price_text, say_estimate
+from .prices import limits_text, live_prices, price_text, say_estimate
 
 if TYPE_CHECKING:
     from ...scheduler.job.wish import JobResult, Wish
@@ -31,7 +31,9 @@ def place(options: SubmitOptions, make_wish: MakeWish, measure: Measure | None =
     further held-out metrics of the result; predictions also go to `file`."""
     from rich.console import Console
 
+    from ...client.requester.orders import limited
     from ...client.requester.results import check_room, saver
+    from ...scheduler.job.spending import check_max_cost
     from .cancelling import cancelling
     from .render import JobView
 
@@ -41,15 +43,18 @@ def place(options: SubmitOptions, make_wish: MakeWish, measure: Measure | None =
 
     async def work() -> JobResult | None:
         async with view.shown(), opened(view.observe) as service:
-            wish = await make_wish(service)
+            wish = limited(await make_wish(service), options.max_cost)
             for folder in (results, *([file.parent] if file is not None else [])):
                 check_room(folder, wish.state_bytes)
             prices = await live_prices(service, wish)
             quoted, starts_in_s = service.quoted(wish), service.starts_in_s(wish)
             console.print(price_text(prices, quoted, starts_in_s, service.shortfall(wish)), highlight=False)
+            if prices[1] and options.estimate:
+                console.print(limits_text(prices, quoted), highlight=False)
             if 0 < wish.budget < prices[0]:
                 console.print(f"the budget is less: {format_cyx(wish.budget)} CYX", highlight=False)
             if options.estimate:
+                check_max_cost(quoted, max(1, prices[0]))
                 say_estimate(prices, quoted, starts_in_s, as_json=options.as_json)
                 return None
             async with cancelling(service.cancel, console):

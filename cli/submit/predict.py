@@ -13,7 +13,7 @@ from ...protocol.precision import PRECISIONS
 from ...protocol.units import Precision
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import bundled, profile_options
-from .options import SubmitOptions
+from .options import SubmitOptions, max_cost_option
 from .placing import place
 from .prices import parse_budget
 
@@ -46,7 +46,8 @@ class PredictOptions(SubmitOptions):
 @click.option("--size", type=click.IntRange(1, 4096), default=None, help="Height and width that pictures get.")
 @profile_options("requester")
 @seed_options(IN_HOME)
-@click.option("--budget", default=None, help="CYX; replaces the job's own.")
+@click.option("--budget", default=None, help="Most CYX for the prices of all its contracts; replaces the job's own.")
+@max_cost_option
 @click.option(
     "--precision",
     type=click.Choice(PRECISIONS),
@@ -69,6 +70,7 @@ def submit_predict(job: Path, options: PredictOptions) -> int:
     for `submit train`; it runs here alone. Module, examples and outputs can be read by the worker and by seven jurors,
     and by as many again where somebody else has to go on."""
     from ...client.jobs.predictions import read_predictions
+    from ...client.requester.orders import limited
     from ...client.requester.results import writable
 
     budget = None if options.budget is None else parse_budget(options.budget)
@@ -76,7 +78,7 @@ def submit_predict(job: Path, options: PredictOptions) -> int:
     if options.dry_run:
         from .capturing import try_here
 
-        return try_here(wish, as_json=options.as_json)
+        return try_here(limited(wish, options.max_cost), as_json=options.as_json)
 
     async def make_wish(_: BuyerService) -> Wish:
         await trio.lowlevel.checkpoint()

@@ -11,6 +11,7 @@ import trio
 from ...protocol.contract.draw import JURORS_MIN
 from ...protocol.errors import LocalError
 from ...protocol.units import MicroCyx, format_cyx, parse_cyx
+from ...scheduler.chronicle.account import worst_cost
 
 if TYPE_CHECKING:
     from ...scheduler.job.wish import Wish
@@ -57,9 +58,20 @@ def price_text(
     return f"live prices: {low} to {high} CYX, and up to {fees} for jurors{starts}"
 
 
+def limits_text(prices: tuple[int, int], wish: Wish) -> str:
+    """What bounds a quoted job, and which `max_cost` it needs."""
+    from ...scheduler.job.spending import within_limits
+
+    budget = format_cyx(within_limits(wish).job_budget)
+    default = " (the default, which leaves room to replace two workers)" if wish.default_budget else ""
+    low, high = (format_cyx(worst_cost(price, wish.fee)) for price in prices)
+    return f"budget: {budget} CYX{default}; a max_cost has to cover {low} to {high} CYX"
+
+
 def say_estimate(prices: tuple[int, int], wish: Wish, starts_in_s: int | None, *, as_json: bool) -> None:
     """For a program; a person has read it already."""
     if as_json:
         low, high = prices
         told = {"price_low_micro_cyx": low, "price_high_micro_cyx": high, "fees_micro_cyx": JURORS_MIN * wish.fee}
-        click.echo(json.dumps({**told, "starts_in_s": starts_in_s}))
+        least = worst_cost(low, wish.fee) if low else None
+        click.echo(json.dumps({**told, "starts_in_s": starts_in_s, "least_max_cost_micro_cyx": least}))

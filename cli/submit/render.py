@@ -11,9 +11,7 @@ from rich.console import Console
 from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
 from rich.table import Table
 
-from ...client.requester.results import cost_of
 from ...client.text import plain, unmarked
-from ...protocol.units import format_cyx
 from ...scheduler.job.wish import JobResult, Measured, News, Stage
 
 WATERFALL = (
@@ -38,6 +36,7 @@ WAITS = {
     "seated": "three signatures of jurors; half an hour after this draw others are drawn",
     "signed": "the payment",
     "left": "another worker",
+    "waiting for refund": "an earlier contract to end, since the budget does not cover both",
 }
 """What a job waits for after each stage."""
 COLOURS = {"trouble": "red", "declined": "dim", "objected": "red", "left": "yellow"}
@@ -159,13 +158,14 @@ def last_lines(result: JobResult, files: Mapping[str, str], held_out: Mapping[st
         f"job id        {result.name}",
         f"status        {result.phase.value}" + (f": {plain(result.reason)}" if result.reason else ""),
     ]
+    money = [f"{name:13} {text}" for name, text in result.money.rows]
     if not files:
-        return [*lines, f"more          cyxnode job explain {result.name}"]
+        return [*lines, *(money if result.money.contracts else ()), f"more          cyxnode job explain {result.name}"]
     lines += [
         f"result        {next((path for what, path in files.items() if what != 'receipt'), '-')}",
         f"receipt       {files.get('receipt') or '-'}",
         f"completed in  {receipt.get('completed_in_ms', 0) / 1000:.2f} s",
-        f"cost          {format_cyx(cost_of(receipt))} CYX",
+        *money,
     ]
     if held_out:
         lines.insert(3, f"held out      {_measures(held_out)}")

@@ -16,7 +16,7 @@ from ...protocol.units import Precision
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import bundled, profile_options
 from .infer import submit_infer
-from .options import SubmitOptions
+from .options import SubmitOptions, max_cost_option
 from .placing import place
 from .predict import submit_predict
 
@@ -45,7 +45,8 @@ class TrainOptions(SubmitOptions):
 @click.argument("job", type=click.Path(path_type=Path, dir_okay=False))
 @profile_options("requester")
 @seed_options(IN_HOME)
-@click.option("--budget", default=None, help="CYX; replaces the job's own.")
+@click.option("--budget", default=None, help="Most CYX for the prices of all its contracts; replaces the job's own.")
+@max_cost_option
 @click.option(
     "--precision",
     type=click.Choice(PRECISIONS),
@@ -72,7 +73,7 @@ def submit_train(job: Path, options: TrainOptions) -> int:
     """Train a PyTorch module on the network. JOB is a Python file that names `model`, `data` and how to train; it runs
     here alone. What was captured of it can be read by the worker and by seven jurors, and by as many again where
     somebody else has to go on."""
-    from ...client.requester.orders import read_order
+    from ...client.requester.orders import limited, read_order
 
     if job.is_file() and not (options.dry_run or options.pack or options.show or options.picture):
         options.client()  # a wrong key is told before the model is captured, which takes a while
@@ -84,7 +85,7 @@ def submit_train(job: Path, options: TrainOptions) -> int:
     if options.dry_run or options.pack:
         from .capturing import try_here
 
-        return try_here(wish, as_json=options.as_json, pack=options.pack)
+        return try_here(limited(wish, options.max_cost), as_json=options.as_json, pack=options.pack)
 
     async def make_wish(_: BuyerService) -> Wish:
         await trio.lowlevel.checkpoint()

@@ -16,13 +16,13 @@ from types import ModuleType
 from typing import Any, Literal
 
 from ...protocol.errors import LocalError
-from ...protocol.units import MicroCyx, Precision, parse_cyx
+from ...protocol.units import MicroCyx, Precision, parse_cyx, parse_max_cost
 from .job import Job
 from .order import Recipe
 
 _RECIPE = {field.name for field in fields(Recipe)}
 _JOB = {field.name for field in fields(Job)} - {"recipe"}
-TERMS = {"budget", "second_is_worth", "memory_mb", "region", "required_device", "patience"}
+TERMS = {"budget", "max_cost", "second_is_worth", "memory_mb", "region", "required_device", "patience"}
 KNOWN = _JOB | _RECIPE | TERMS
 DEVICES = ("", "cpu", "cuda")
 _PLAIN = (int, float, str, bool)
@@ -38,7 +38,7 @@ _ELSEWHERE = {"nodes": _TEAM, "replicas": _TEAM, "device": "leave it out, or cal
 
 @dataclass(frozen=True, slots=True)
 class Terms:
-    """Under which a job is sold. `budget` is the highest price; 0 stands for the highest live one."""
+    """Under which a job is sold. `budget` bounds its prices (0: by the live ones), `max_cost` all of its cost."""
 
     budget: MicroCyx = MicroCyx(0)  # noqa: RUF009
     second_is_worth: MicroCyx = MicroCyx(0)  # noqa: RUF009
@@ -46,6 +46,7 @@ class Terms:
     region: str = ""
     device: Literal["", "cpu", "cuda"] = ""
     patience: int | None = None  # epochs without a better held-out loss after which no more is bought
+    max_cost: MicroCyx = MicroCyx(0)  # noqa: RUF009
 
 
 def read_job(path: Path, precision: Precision | None = None) -> tuple[Job, Terms]:
@@ -74,7 +75,7 @@ def terms_of(given: Mapping[str, Any]) -> Terms:
     if device not in DEVICES:
         raise LocalError(f"{device!r} is not allowed", field="required_device", fix="cpu or cuda, or none for any")
     amounts = amount(given, "budget"), amount(given, "second_is_worth")
-    return Terms(*amounts, memory, region, device, given.get("patience"))
+    return Terms(*amounts, memory, region, device, given.get("patience"), parse_max_cost(given.get("max_cost")))
 
 
 def amount(given: Mapping[str, Any], field: str) -> MicroCyx:

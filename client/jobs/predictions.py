@@ -151,6 +151,7 @@ def wish_of_predictions(
         state_bytes=checked.result_bytes,
         judged_bytes=checked.judged_bytes,
         budget=terms.budget,
+        max_cost=terms.max_cost,
         memory_mb=announced_memory_mb(checked.memory_bytes, terms.memory_mb),
         region=terms.region,
         device=terms.device,

@@ -15,7 +15,7 @@ from ..account import find_account
 from ..limits import JOBS_LISTED_MAX
 from ..loop import Kept, call, call_async, share
 from .desk import Balance, Desk, open_desk
-from .orders import wish_for
+from .orders import limited, wish_for
 from .result import Result
 from .summary import JobSummary
 
@@ -68,10 +68,13 @@ class Client(Joining):
         """Leave the network. Jobs that have not ended are left to themselves: `result` takes them up again."""
         call(self._leave)
 
-    def submit(self, order: Orderable, *, budget: str | float | None = None) -> str:
-        """Place an order: a `Job`, or the path of a job file. `budget` is the most that it may cost, in CYX. Returns
-        the job's id when it is announced. Raises LocalError when it cannot be."""
-        return self._at(Desk.submit, wish_for(order, budget))
+    def submit(
+        self, order: Orderable, *, budget: str | float | None = None, max_cost: str | float | None = None
+    ) -> str:
+        """Place an order: a `Job`, or the path of a job file. `budget` bounds the prices of all its contracts, and
+        `max_cost` all that it can cost, in CYX. Returns the job's id when it is announced. Raises LocalError when
+        it cannot be."""
+        return self._at(Desk.submit, limited(wish_for(order, budget), max_cost))
 
     def list(self, limit: int = JOBS_LISTED_MAX) -> tuple[JobSummary, ...]:
         """The jobs of this identity, newest first."""
@@ -118,9 +121,11 @@ class AsyncClient(Joining):
         """See `Client.close`."""
         await call_async(self._leave)
 
-    async def submit(self, order: Orderable, *, budget: str | float | None = None) -> str:
+    async def submit(
+        self, order: Orderable, *, budget: str | float | None = None, max_cost: str | float | None = None
+    ) -> str:
         """See `Client.submit`. The loop stands still while a job is captured."""
-        return await self._at(Desk.submit, wish_for(order, budget))
+        return await self._at(Desk.submit, limited(wish_for(order, budget), max_cost))
 
     async def list(self, limit: int = JOBS_LISTED_MAX) -> tuple[JobSummary, ...]:
         """See `Client.list`."""

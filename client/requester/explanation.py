@@ -13,6 +13,7 @@ from ...protocol.contract.accounts import Contract, State
 from ...protocol.limits.deal import WORKER_SILENT_S
 from ...protocol.limits.trade import SILENT_WINNER_S, UNSOLD_AFTER_S
 from ...protocol.units import format_cyx
+from ...scheduler.chronicle.account import Money
 from ...scheduler.chronicle.chronicle import Chronicle
 from ...scheduler.chronicle.facts import INCONCLUSIVE
 from ...scheduler.chronicle.phases import JobPhase
@@ -70,6 +71,7 @@ class Explanation:
     since_ms: int = 0
     causes: tuple[Cause, ...] = ()
     notes: tuple[str, ...] = ()
+    money: Money = Money()  # noqa: RUF009 - frozen
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,6 +95,7 @@ def explain(told: Chronicle, now_ms: int, *, running: bool, chain: OnChain | Non
     if told.phase in UNDECIDED and not left:
         advice += tuple(one for one in dict.fromkeys(cause.advice for cause in causes) if one not in advice)
     state, notes = told.phase.value, _notes(told, now_ms)
+    found = replace(found, money=told.account.money)
     return replace(found, state=state, since_ms=told.since_ms, causes=causes, advice=advice, notes=notes)
 
 
@@ -112,7 +115,7 @@ def _notes(told: Chronicle, now_ms: int) -> tuple[str, ...]:
         notes.append(f"last trouble{ago}: {detail}")
     if len(told.jobs) > 1:
         notes.append(f"it was announced {len(told.jobs)} times: each worker that was left ends its own contract")
-    if unpaid := [one.cost for one in told.paid if one.ending == INCONCLUSIVE]:
+    if unpaid := _inconclusive_costs(told):
         fees = f"their workers were not paid, and the jurors' fees were {format_cyx(sum(unpaid))} CYX"
         notes.append(f"jurors found {len(unpaid)} of its claims inconclusive: {fees}")
     if told.damaged:
@@ -120,6 +123,17 @@ def _notes(told: Chronicle, now_ms: int) -> tuple[str, ...]:
     if told.shortened:
         notes.append("more happened than the journal keeps of one job: later declines and troubles are not counted")
     return tuple(notes)
+
+
+def _inconclusive_costs(told: Chronicle) -> list[int]:
+    return [one.cost_micro_cyx or 0 for one in told.account.money.contracts if one.status == INCONCLUSIVE]
+
+
+def _cost(told: Chronicle) -> str:
+    money = told.account.money
+    if told.account.damaged:
+        return "its cost cannot be read"
+    return NOTHING_LOST if money.cost_micro_cyx == 0 and not money.locked_micro_cyx else f"it cost {money}"
 
 
 def _live(told: Chronicle, now_ms: int) -> Explanation:
@@ -131,7 +145,7 @@ def _live(told: Chronicle, now_ms: int) -> Explanation:
             why = f"the job is announced every second, each time to more nodes; {heard}"
             until_ms = told.since_ms + int(1_000 * UNSOLD_AFTER_S)
             silent = () if told.declines else ("find out why no node is heard: cyxnode doctor, and check --bootstrap",)
-            return Explanation(why, "a bid", until_ms, f"it ends UNSOLD; {NOTHING_LOST}", silent)
+            return Explanation(why, "a bid", until_ms, f"it ends UNSOLD; {_cost(told)}", silent)
         case JobPhase.AWARDED:
             why = "the best bidder has the award: it fetches the order and tries its first step"
             until_ms = told.since_ms + int(1_000 * SILENT_WINNER_S)
@@ -176,9 +190,8 @@ def _conversation(told: Chronicle, *, left: bool) -> Explanation:
 def _ended(told: Chronicle) -> Explanation:
     cause = told.cause or "no reason was given"
     again = ("change the order, or submit it again",)
-    if told.phase in (JobPhase.UNSOLD, JobPhase.FAILED) and any(one.ending == INCONCLUSIVE for one in told.paid):
-        cost = "its cost cannot be read" if told.cost is None else f"it cost {format_cyx(told.cost)} CYX"
-        why = f"it brought no result: {cause}; {cost}"
+    if told.phase in (JobPhase.UNSOLD, JobPhase.FAILED) and _inconclusive_costs(told):
+        why = f"it brought no result: {cause}; {_cost(told)}"
         return Explanation(why, advice=('submit it again with precision="float32", which has no inconclusive verdict',))
     match told.phase:
         case JobPhase.SETTLED if _talking(told):
@@ -188,14 +201,12 @@ def _ended(told: Chronicle) -> Explanation:
             why += f"; it ended early: {told.shortcoming}" if told.shortcoming else ""
             return Explanation(why, advice=(f"see where it is: cyxnode job result {told.name}",))
         case JobPhase.UNSOLD:
-            return Explanation(f"nobody started it: {cause}; {NOTHING_LOST}", advice=again)
+            return Explanation(f"nobody started it: {cause}; {_cost(told)}", advice=again)
         case JobPhase.FAILED:
-            why = f"the work came to nothing: {cause}; what was not earned came back to you"
+            why = f"the work came to nothing: {cause}; {_cost(told)}"
             return Explanation(why, advice=again)
         case _:
-            lost = f"{format_cyx(told.cost)} CYX were paid" if told.cost else NOTHING_LOST
-            lost = "its cost cannot be read" if told.cost is None else lost
-            return Explanation(f"it was cancelled: {cause}; {lost}", advice=again)
+            return Explanation(f"it was cancelled: {cause}; {_cost(told)}", advice=again)
 
 
 def _left(told: Chronicle, chain: OnChain | None) -> Explanation:
@@ -209,11 +220,10 @@ def _left(told: Chronicle, chain: OnChain | None) -> Explanation:
         why += f", but could not be asked: {chain.fault}" if chain is not None else ""
         return Explanation(why, "the chain's answer", advice=(fetch,))
     if chain.contract is None and told.bound is None:
-        why = f"{gone}, while a worker was looked for; the chain has no contract of it, so nothing was paid"
+        why = f"{gone}, while a worker was looked for; the chain has no contract of it, and {_cost(told)}"
         return Explanation(why, advice=("submit it again",))
     if chain.contract is None:
-        returned = "see what came back: cyxnode wallet history"
-        return Explanation(f"{gone}; its contract has ended", advice=(fetch, returned))
+        return Explanation(f"{gone}; its contract has ended", advice=(fetch,))
     what, waits_for = NEWS.get(chain.contract.state, ("its contract has ended", "somebody to finish it"))
     then = "it ends without you, and what is not paid comes back"
     return Explanation(f"{gone}; {what}", waits_for, then=then, advice=(fetch,))

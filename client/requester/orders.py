@@ -7,7 +7,7 @@ from os import PathLike
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from ...protocol.units import Precision
+from ...protocol.units import Precision, parse_max_cost
 from ...scheduler.job.wish import Wish
 
 if TYPE_CHECKING:
@@ -29,6 +29,11 @@ def wish_for(order: Orderable, budget: str | float | None = None) -> Wish:
         terms = _budget(budget)
         return order.wish(terms) if isinstance(order, PredictJob) else captured(order, terms)
     return read_order(Path(order), budget)[0]
+
+
+def limited(wish: Wish, max_cost: str | float | None) -> Wish:
+    """`max_cost`, in CYX, wins over the order's own."""
+    return wish if max_cost is None else replace(wish, max_cost=parse_max_cost(max_cost))
 
 
 def read_order(
@@ -62,7 +67,7 @@ def wish_of_job(prepared: Prepared, terms: Terms) -> Wish:
     """The same of one that is captured."""
     from ..jobs.order import wish_of
 
-    return wish_of(
+    wish = wish_of(
         prepared.order,
         prepared.blobs,
         budget=terms.budget,
@@ -72,3 +77,4 @@ def wish_of_job(prepared: Prepared, terms: Terms) -> Wish:
         device=terms.device,
         patience=terms.patience,
     )
+    return replace(wish, max_cost=terms.max_cost)

@@ -30,7 +30,7 @@ MAGIC = b"cyx/order/%d\n" % PACKED_VERSION
 _ANY_MAGIC = re.compile(rb"cyx/order/([0-9]{1,9})\n")
 
 
-class _Terms(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class _Terms(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """As a `Wish` has them, within what an announce can say."""
 
     work_mflop: Millis
@@ -43,6 +43,7 @@ class _Terms(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     worth_micro_per_s: Amount
     metrics: tuple[str, ...]
     patience: Annotated[int, Meta(ge=1)] | None
+    max_cost: Amount = 0
 
 
 class _Head(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from ...protocol.errors import DamagedRecord, LocalError
+from ...scheduler.chronicle.account import Money
 from ...scheduler.chronicle.chronicle import Chronicle
 from ..files import read_or_map
 from ..text import plain
@@ -21,13 +22,19 @@ class Result:
     job: str
     status: str
     reason: str
-    cost_micro_cyx: int  # what the buyer has paid in all
+    cost_micro_cyx: int | None  # what the buyer has paid in all; None if the chain no longer tells
     weights: bytes | memoryview | None  # of a training: safetensors; above 512 MiB a memory map of its file
     answers: tuple[Mapping[str, Any], ...]
     """To prompts, in their order: text, prompt_tokens, tokens_generated, stop_reason."""
     receipt: Mapping[str, Any] | None  # what anybody can check with `cyxnode receipt verify`
     outputs: bytes | memoryview | None = None
     """Of predictions: safetensors with one tensor, `outputs`, which has a row for each example."""
+    money: Money = Money()  # noqa: RUF009 - frozen
+    """What the cost consists of, and what is still locked."""
+
+    def __post_init__(self) -> None:
+        if self.cost_micro_cyx and self.money == Money():  # made by a program that does not know `money`
+            object.__setattr__(self, "money", Money.of_sum(self.cost_micro_cyx))
 
     @property
     def is_there(self) -> bool:
@@ -37,9 +44,9 @@ class Result:
 
 def read_result(told: Chronicle, files: Mapping[str, str]) -> Result:
     """`files` are paths by what they are. LocalError when one of them cannot be read."""
-    if (cost := told.cost) is None:
+    if damaged := told.damaged + told.costs.damaged:
         fix = f"restore the journal from a backup; cyxnode job status {told.name} lists the job's files"
-        raise DamagedRecord(f"the cost of job {told.name}", f"{told.damaged} of its records are damaged", fix=fix)
+        raise DamagedRecord(f"the cost of job {told.name}", f"{damaged} of its records are damaged", fix=fix)
     try:
         blobs = {what: read_or_map(Path(files[what])) for what in ("weights", "outputs") if what in files}
         answers = json.loads(Path(files["answers"]).read_bytes())["answers"] if "answers" in files else ()
@@ -48,5 +55,6 @@ def read_result(told: Chronicle, files: Mapping[str, str]) -> Result:
         raise LocalError(f"its files cannot be read: {error}", field="job", fix="restore them") from None
     why = plain(told.shortcoming)  # a worker's words, which programs print
     return Result(
-        told.name, told.phase.value, why, cost, blobs.get("weights"), tuple(answers), receipt, blobs.get("outputs")
-    )
+        told.name, told.phase.value, why, told.cost, blobs.get("weights"), tuple(answers), receipt,
+        blobs.get("outputs"), told.account.money,
+    )  # fmt: skip

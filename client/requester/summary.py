@@ -9,6 +9,7 @@ from ...protocol.errors import RemoteError
 from ...protocol.limits.deal import CLAIM_MAX_BYTES
 from ...protocol.messages.deal import ClaimFile
 from ...protocol.units import base58
+from ...scheduler.chronicle.account import Money
 from ...scheduler.chronicle.chronicle import Chronicle
 from ...scheduler.chronicle.phases import JobPhase
 
@@ -36,7 +37,7 @@ class JobSummary:
     completed_at_ms: int | None
     completed_in_ms: int | None
     budget_micro_cyx: int
-    cost_micro_cyx: int | None  # None when records of the job are unreadable
+    cost_micro_cyx: int | None  # None when it cannot be known, or records of the job are unreadable
     price_micro_cyx: int | None
     worker: str
     verified_by: tuple[str, ...]
@@ -44,12 +45,15 @@ class JobSummary:
     transactions: dict[str, str]
     progress: dict[str, int]
     notes: tuple[str, ...]
+    max_cost_micro_cyx: int | None = None
+    locked_micro_cyx: int = 0
+    money: Money = Money()  # noqa: RUF009 - frozen
 
 
 def summarise(told: Chronicle, *, running: bool) -> JobSummary:
     """`running` as for `explain`."""
-    placed, bound = told.placed, told.bound
-    left = not told.ended and not running
+    placed, bound, money = told.placed, told.bound, told.account.money
+    left, damaged = not told.ended and not running, told.damaged + told.costs.damaged
     return JobSummary(
         job_id=told.name,
         earlier_ids=tuple(base58(named.job) for named in told.jobs[:-1]),
@@ -63,15 +67,18 @@ def summarise(told: Chronicle, *, running: bool) -> JobSummary:
         since_ms=told.since_ms,
         completed_at_ms=told.ended_at_ms or None,
         completed_in_ms=told.ended_at_ms - told.placed_at_ms if told.ended else None,
-        budget_micro_cyx=placed.price_limit if placed is not None else 0,
-        cost_micro_cyx=told.cost,
+        budget_micro_cyx=told.limits.budget,
+        cost_micro_cyx=money.cost_micro_cyx,
         price_micro_cyx=bound.price if bound is not None else None,
         worker=base58(bound.worker) if bound is not None else "",
         verified_by=tuple(base58(juror) for juror in sorted(told.opinions)),
         result=_result(told),
         transactions=dict(told.transactions),
         progress=_progress(told),
-        notes=(f"{told.damaged} records of this job cannot be read",) if told.damaged else (),
+        notes=(f"{damaged} records of this job cannot be read",) if damaged else (),
+        max_cost_micro_cyx=told.limits.max_cost or None,
+        locked_micro_cyx=money.locked_micro_cyx,
+        money=money,
     )
 
 

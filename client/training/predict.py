@@ -17,7 +17,7 @@ from ...executor.data.tensors import read_tensors
 from ...executor.steps.layout import place
 from ...executor.steps.predictions import OUTPUTS
 from ...protocol.errors import LocalError
-from ...protocol.units import Precision, format_cyx
+from ...protocol.units import Precision
 from ...scheduler.job.wish import News, Wish
 from ..jobs.fitting import tensors_of
 from ..jobs.job import load_named
@@ -38,6 +38,7 @@ class Buying(TypedDict, total=False):
     precision: Precision  # see `train`
     watch: Callable[[News], None]  # hears all news
     client: Client
+    max_cost: str | float  # see `train`
     second_is_worth: str | float  # see `train`
     memory_mb: int
     region: str
@@ -56,10 +57,11 @@ class Predictions:
         self.receipt = result.receipt
         """None when some of its evidence could not be had."""
         self.cost_micro_cyx = result.cost_micro_cyx
+        self.money = result.money
 
     def __repr__(self) -> str:
         shape = " x ".join(map(str, self.outputs.shape))
-        return f"<Predictions {self.job} {self.status} for {format_cyx(self.cost_micro_cyx)} CYX: {shape}>"
+        return f"<Predictions {self.job} {self.status} for {self.money}: {shape}>"
 
 
 @overload
@@ -91,9 +93,10 @@ def predict(
 
 
 def check_local(budget: str | float | None, more: Buying) -> None:
-    """Raises LocalError for a precision that a prediction on this machine would ignore."""
-    if budget is None and more.get("precision") is not None:
-        raise LocalError("applies only to predictions on the network", field="precision", fix="give a budget too")
+    """Raises LocalError for what a prediction on this machine would ignore."""
+    for name in ("precision", "max_cost"):
+        if budget is None and more.get(name) is not None:
+            raise LocalError("applies only to predictions on the network", field=name, fix="give a budget too")
 
 
 def outputs(module: nn.Module, examples: Fed) -> Tensor:

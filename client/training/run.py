@@ -15,7 +15,6 @@ from ...executor.capture.placeholders import has_numbers
 from ...executor.data.columns import Columns
 from ...executor.data.tensors import read_tensors
 from ...executor.steps.frozen import shared_tensor
-from ...protocol.units import format_cyx
 from ..jobs.job import load_named
 from ..jobs.module import weighing
 from ..jobs.predictions import fed
@@ -49,6 +48,8 @@ class Run:
         """The same as `job`, or the jobs of all nodes in all rounds: each has its receipt among `receipts`."""
         self.receipts = tuple(one.receipt for one in jobs or (result,))
         self.cost_micro_cyx = result.cost_micro_cyx
+        self.money = result.money
+        """What the cost consists of over all `jobs`, and what is still locked."""
         self.metrics = list(metrics)
         """A row for the end of each epoch, and for some steps between: step, epoch, learning_rate, loss and other
         metrics of a batch. At the ends there are also those of held-out data, which begin with `validation_`."""
@@ -127,4 +128,4 @@ class Run:
 
     def __repr__(self) -> str:
         figures = ", ".join(f"{name} {value:.4g}" for name, value in (self.metrics[-1] if self.metrics else {}).items())
-        return f"<Run {self.job} {self.status} for {format_cyx(self.cost_micro_cyx)} CYX: {figures}>"
+        return f"<Run {self.job} {self.status} for {self.money}: {figures}>"

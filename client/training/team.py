@@ -27,6 +27,7 @@ from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import ExecutionFailed, LocalError
 from ...protocol.order import TrainOrder
 from ...protocol.units import MicroCyx
+from ...scheduler.chronicle.account import Money
 from ...scheduler.job.record import Patience
 from ...scheduler.job.wish import Measured, News, Wish
 from ..jobs.job import Prepared
@@ -76,7 +77,15 @@ class Team:
         for number in range(self.rounds):
             heard = _Heard(diary, number, self.rounds, done, self._wishes[0].units)
             done += self._wishes[0].units
-            ended, stopped = _side_by_side(client, self._wishes, heard.hear)
+            wishes = [self._limited(wish) for wish in self._wishes]
+            try:
+                ended, stopped = _side_by_side(client, wishes, heard.hear)
+            except LocalError as error:
+                if error.field != "max_cost":
+                    raise
+                parts = self._nodes * self.rounds
+                message, fix = f"for each of {parts} jobs, {error.message}", f"allow {parts} times as much as one needs"
+                raise LocalError(message, field="max_cost", fix=fix) from None
             jobs += ended
             found = [read_tensors(one.weights) for one in ended if one.weights is not None]
             if not found:
@@ -88,9 +97,17 @@ class Team:
                 break
             if number + 1 < self.rounds:
                 self._wishes = self._round(number + 1, state_of(self._program.document, weights))
-        cost, last = sum(one.cost_micro_cyx for one in jobs), jobs[-1]
+        jobs = [client.result(one.job) if one.money.locked_micro_cyx else one for one in jobs]  # refunds since then
+        money, last = sum((one.money for one in jobs), Money()), jobs[-1]
         status = "cancelled" if reason else "settled"
-        return Result(last.job, status, reason, cost, write_tensors(weights), (), last.receipt), jobs
+        whole = Result(last.job, status, reason, money.cost_micro_cyx, write_tensors(weights), (), last.receipt)
+        return replace(whole, money=money), jobs
+
+    def _limited(self, wish: Wish) -> Wish:
+        """Each job gets an equal part of the limits."""
+        limits, parts = (self._terms.budget, self._terms.max_cost), self._nodes * self.rounds
+        budget, max_cost = (max(1, limit // parts) if limit else 0 for limit in limits)
+        return replace(wish, budget=MicroCyx(budget), max_cost=max_cost)
 
     def _round(self, number: int, state: bytes | memoryview) -> list[Wish]:
         """An order for each share. It goes through its part of the whole training's schedule, in fewer steps."""
@@ -111,7 +128,6 @@ class Team:
         )
         common = {cid: prepared.blobs[cid] for cid in (whole.program, whole.fixed) if cid is not None}
         common |= {} if table is None else {cid_of(table): table}
-        budget = max(1, terms.budget // (self._nodes * self.rounds)) if terms.budget else 0
         return [
             wish_of(
                 altered(
@@ -121,7 +137,6 @@ class Team:
                     secret=os.urandom(32),
                 ),
                 {**common, part.first_state: state, cid: share},
-                budget=MicroCyx(budget),
                 worth_micro_per_s=terms.second_is_worth,
                 memory_mb=terms.memory_mb,
                 region=terms.region,

@@ -43,6 +43,8 @@ class More(TypedDict, total=False):
     clip: float | None
     accumulation: int
     seed: int
+    max_cost: str | float
+    """The most that it may cost in CYX, jurors' fees and the bond of an objection included."""
     second_is_worth: str | float
     """CYX that a second of waiting is worth: without it the cheapest node wins, however slow."""
     memory_mb: int
@@ -85,7 +87,8 @@ def train(
     `precision="bf16"` trains in mixed precision, as does `torch.autocast` in the step. Jurors then verify that the work
     was done, but cannot exclude a small deliberate change at each step, as they can in float32.
     `patience` cancels the job after so many epochs without a better held-out loss; the last weights come back.
-    `budget` is the most that it may cost, in CYX; without it the highest live price holds. `watch` hears all news.
+    `budget` bounds the prices of all its contracts together, in CYX, and `max_cost` bounds jurors' fees too; without
+    them it pays live prices. `watch` hears all news.
     Ctrl-C cancels: what is done is paid, and comes back. A second one leaves the job to itself.
 
     Raises LocalError for what cannot be trained as it is, and ExecutionFailed when nothing came of it.

@@ -3,16 +3,23 @@ a gateway that begins anew still charges what the last one has ordered."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+import math
+from dataclasses import dataclass, replace
+
+import trio
 
 from ...client.requester.desk import Desk
-from ...protocol.contract.money import FEES_LAID
+from ...protocol.errors import DamagedRecord
+from ...protocol.limits.job import ACCOUNTS_AGAIN_S, DEFAULT_BUDGET_PRICES
 from ...protocol.units import JobId, MicroCyx, format_cyx, parse_id
+from ...scheduler.chronicle.account import worst_cost
 from ...scheduler.job.wish import Wish
 from ...scheduler.wire.supervision import supervised
 from ..refusals import Refused
 from .budgets import Budgets
 from .keys import Key
+
+FAILOVER_SHARE = 4  # a job takes room for replacing workers from this part of what its key has left, at most
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,12 +32,17 @@ class Orders:
     async def place(self, key: Key, wish: Wish) -> str:
         """Order a job; returns its id once it is about to be announced. Raises Refused when it may cost too much."""
         wish = await self.desk.service.priced(wish)
-        most = wish.budget + FEES_LAID * wish.fee
+        most, left = worst_cost(wish.budget, wish.fee), self.budgets.left(key)
+        if left < math.inf:  # the key's budget becomes the job's max_cost, so that no later contract exceeds it
+            roomy = wish.max_cost or max(most, min(DEFAULT_BUDGET_PRICES * most, int(left) // FAILOVER_SHARE))
+            least = worst_cost(wish.budget, wish.fee, objectable=False)
+            wish = replace(wish, max_cost=max(least, min(roomy, int(left))))
+        most = wish.max_cost or most
         async with self.budgets.buying(key, most):
             if most > (left := self.budgets.left(key)):
                 costs, has = format_cyx(MicroCyx(most)), format_cyx(MicroCyx(int(left)))
                 text = f"may cost {costs} CYX with fees, and {key.name} has {has} left"
-                raise Refused(402, text, field="budget", fix="offer less for it, or use another key")
+                raise Refused(402, text, field="budget", fix="give it a lower budget or max_cost, or use another key")
             name = await self.desk.submit(wish)
             self.budgets.owe(key, name, most)
         self.budgets.keys.give(key, name)
@@ -49,5 +61,10 @@ class Orders:
         self.desk.nursery.start_soon(supervised, JobId(parse_id(name, field="job_id")), self._charge, key, name)
 
     async def _charge(self, key: Key, name: str) -> None:
-        result = await self.desk.result(name)
-        self.budgets.settle(key, name, MicroCyx(result.cost_micro_cyx))
+        """Once all of its contracts have ended. A cost that cannot be known counts as the most that it can be."""
+        await self.desk.ended(name)
+        while (money := self.desk.book.find(name).account.money).locked_micro_cyx:  # noqa: ASYNC110
+            await trio.sleep(ACCOUNTS_AGAIN_S)
+        if money.at_most_micro_cyx is None:
+            raise DamagedRecord(f"the cost of job {name}", "it is not known", fix="restore the journal from a backup")
+        self.budgets.settle(key, name, MicroCyx(money.at_most_micro_cyx))

@@ -12,6 +12,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from ...client.asking import wish_for
+from ...client.requester.orders import limited
 from ...client.requester.packed import read_packed
 from ...protocol.errors import LocalError
 from ...protocol.inference import InferTask
@@ -30,7 +31,7 @@ HARMLESS = frozenset(["client_key", "metadata", "timestamp"])
 
 
 class JobFields(LawFields, kw_only=True):
-    """What is ordered. `budget` is the most that it may cost, in CYX; without one the highest live price holds."""
+    """What is ordered. `budget` bounds its prices and `max_cost` all that it can cost, in CYX."""
 
     model: str
     prompt: Text | list[Text]
@@ -41,14 +42,16 @@ class JobFields(LawFields, kw_only=True):
     seed: int = 0
     response_format: dict[str, Any] | None = None
     budget: str | float | None = None
+    max_cost: str | float | None = None
 
 
 class TrainingFields(msgspec.Struct, kw_only=True):
-    """`file` is the id of what `cyxnode submit train --pack` has written. `budget`, in CYX, replaces its own."""
+    """`file` is the id of what `cyxnode submit train --pack` has written. Limits, in CYX, replace its own."""
 
     type: Literal["training"]
     file: str
     budget: str | float | None = None
+    max_cost: str | float | None = None
 
 
 JOB = Body(JobFields, harmless=HARMLESS)
@@ -70,7 +73,8 @@ async def submit(market: Market, orders: Orders, request: Request) -> Response:
 
 async def _training(market: Market, files: Files, asked: TrainingFields) -> Wish:
     wish = await trio.to_thread.run_sync(read_packed, files.path(files.records.get(asked.file)))
-    return replace(wish, budget=_budget(asked.budget) or wish.budget, sellers=Sellers(only=market.only))
+    wish = replace(wish, budget=_budget(asked.budget) or wish.budget, sellers=Sellers(only=market.only))
+    return limited(wish, asked.max_cost)
 
 
 async def _answers(market: Market, asked: JobFields) -> Wish:
@@ -84,7 +88,7 @@ async def _answers(market: Market, asked: JobFields) -> Wish:
         **asked.law,
     )
     served = await market.find(asked.model, vectors=False, judged=True)
-    return wish_for(served, checked(task, "prompt"), _budget(asked.budget))
+    return limited(wish_for(served, checked(task, "prompt"), _budget(asked.budget)), asked.max_cost)
 
 
 def _budget(said: str | float | None) -> MicroCyx:

@@ -32,9 +32,24 @@ function tell(row, job) {
     element("span", when(job.submitted_at_ms), "dim"), element("span", cost(job), "number"));
 }
 
-/** What it has cost; of one that goes on, what it may cost at most. */
-const cost = (job) => job.cost_micro_cyx === null ? "unreadable"
-  : job.completed_at_ms ? `${cyx(job.cost_micro_cyx)} CYX` : `≤ ${cyx(job.price_micro_cyx ?? job.budget_micro_cyx)} CYX`;
+/** What it has cost over all of its contracts, and what is still locked in them. */
+function cost(job) {
+  const most = job.money.at_most_micro_cyx;
+  const paid = job.cost_micro_cyx !== null ? `${cyx(job.cost_micro_cyx)} CYX`
+    : job.notes.length ? "unreadable" : most === null ? "unknown" : `unknown, ≤ ${cyx(most)} CYX`;
+  return job.locked_micro_cyx ? `${paid}, ${cyx(job.locked_micro_cyx)} locked` : paid;
+}
+
+/** The same in a sentence, with its parts. */
+function account(job) {
+  const money = job.money;
+  const parts = [["prices", money.prices_micro_cyx], ["jurors' fees", money.juror_fees_micro_cyx],
+    ["lost bonds", money.bonds_lost_micro_cyx], ["returned", money.returned_micro_cyx]]
+    .filter(([, amount]) => amount).map(([name, amount]) => `${name} ${cyx(amount)}`);
+  if (money.lamports) parts.push(`${(money.lamports / 1e9).toFixed(6)} SOL in fees`);
+  const over = money.contracts.length > 1 ? ` over ${money.contracts.length} contracts` : "";
+  return `Cost ${cost(job)}${over}${parts.length ? `: ${parts.join(", ")}` : ""}`;
+}
 
 /** Fill in what there is, and go on as news come. */
 async function follow(place, id) {
@@ -66,6 +81,7 @@ function stage(told) {
 async function result(id) {
   const job = await (await call(`v1/jobs/${id}`)).json(), parts = [];
   if (job.reason) parts.push(element("p", job.reason, "bad"));
+  if (job.money.contracts.length) parts.push(element("p", account(job)));
   if (job.worker) parts.push(element("p", `Node ${short(job.worker)}${job.verified_by.length ? `, found right by ${job.verified_by.map(short).join(", ")}` : ""}`));
   if (Array.isArray(job.result)) parts.push(...job.result.flatMap((one, index) => [element("h3", `Answer ${index + 1}`), element("pre", one.text.trimStart())]));
   if (job.receipt_id) parts.push(element("p"), saver("Save the receipt", `v1/jobs/${id}/receipt`, `${id}.receipt.json`));

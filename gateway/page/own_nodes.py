@@ -1,4 +1,4 @@
-"""What the nodes of the gateway's owner have earned, as the chain has it.
+"""What the nodes of the gateway's owner have earned by working, as the chain has it.
 
 Reading it takes a call to the chain for each node, and a dashboard asks every few seconds: it is kept for OWN_NODES_S.
 """
@@ -37,7 +37,8 @@ class OwnNodes:
                 continue  # what is no key is no node
             purse = await self.desk.service.party.ledger.purse(node)
             if purse is not None and purse.stake:
-                money = {"earned": purse.done, "balance": purse.balance, "stake": purse.stake}
+                # `done` counts whole prices, of which the worker got nine tenths
+                money = {"earned": purse.done - purse.done // 10, "balance": purse.balance, "stake": purse.stake}
                 figures = {f"{name}_micro_cyx": amount for name, amount in money.items()}
                 found.append({"id": base58(node), "name": path.parent.name, **figures})
         return found

@@ -13,7 +13,7 @@ from starlette.responses import Response
 
 from ...protocol.errors import LocalError
 from ...protocol.precision import parse_precision
-from ...protocol.units import parse_cyx
+from ...protocol.units import parse_cyx, parse_max_cost
 from ..dialects.fields import Body
 from ..dialects.reply import written
 from ..door.keys import Key
@@ -39,7 +39,7 @@ class Method(msgspec.Struct, frozen=True):
 
 
 class TuningFields(msgspec.Struct, kw_only=True):
-    """What is carried through. `budget` is the most that it may cost, in CYX."""
+    """What is carried through. `budget` bounds its prices and `max_cost` all that it can cost, in CYX."""
 
     model: str
     training_file: str
@@ -50,6 +50,7 @@ class TuningFields(msgspec.Struct, kw_only=True):
     suffix: str | None = None
     metadata: dict[str, str] | None = None
     budget: str | float = 0
+    max_cost: str | float | None = None
     precision: str = "float32"
 
 
@@ -68,6 +69,7 @@ async def create_tuning(tuner: Tuner, request: Request) -> Response:
     if is_path and not key.sees_all:
         raise LocalError("is a path of this machine", field="model", fix="name a model of a hub, as owner/name")
     parse_cyx(str(asked.budget), field="budget")
+    parse_max_cost(asked.max_cost)
     job = Tuning(
         id=f"ftjob-{secrets.token_hex(12)}",
         model=asked.model,
@@ -77,6 +79,7 @@ async def create_tuning(tuner: Tuner, request: Request) -> Response:
         hyperparameters=checked(asked.hyperparameters or asked.method.supervised.hyperparameters),
         seed=secrets.randbelow(2**31) if asked.seed is None else abs(asked.seed) % 2**31,
         budget=str(asked.budget),
+        max_cost=None if asked.max_cost is None else str(asked.max_cost),
         metadata=asked.metadata,
         suffix=asked.suffix,
         precision=parse_precision(asked.precision),

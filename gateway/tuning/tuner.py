@@ -22,6 +22,7 @@ from msgspec.structs import replace
 
 from ...client.local.shelf import is_on_shelf, name_of, put_on_shelf
 from ...client.requester.desk import Desk
+from ...client.requester.orders import limited
 from ...client.requester.packed import read_packed
 from ...client.requester.result import Result
 from ...protocol.errors import CyxError, ExecutionFailed, LocalError
@@ -114,7 +115,7 @@ class Tuner:
         async with self._memory:
             await _capture(_wanted(job, Files(self.keys.folder_of(key))), folder)
             budget, sellers = parse_cyx(job.budget, field="budget"), Sellers(only=self.market.only)
-            wish = await trio.to_thread.run_sync(read_packed, folder / PACKED)
+            wish = limited(await trio.to_thread.run_sync(read_packed, folder / PACKED), job.max_cost)
             contract = await self.orders.place(key, dataclasses.replace(wish, budget=budget, sellers=sellers))
         return self._change(key, job, contract=contract, status="queued")
 

@@ -33,6 +33,7 @@ class Tuning(msgspec.Struct, frozen=True, kw_only=True):
     hyperparameters: Hyperparameters
     seed: int
     budget: str = "0"
+    max_cost: str | None = None
     status: Status = "validating_files"
     object: Literal["fine_tuning.job"] = "fine_tuning.job"
     organization_id: str = "cyxnode"

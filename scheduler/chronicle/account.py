@@ -48,6 +48,11 @@ class Money:
     lamports: int | None = 0
     contracts: tuple[ContractMoney, ...] = ()
 
+    @classmethod
+    def of_sum(cls, cost: int, *contracts: ContractMoney) -> Money:
+        """Where only the cost is known, and not its parts."""
+        return cls(cost, None, None, None, None, None, 0, cost, cost, None, contracts)
+
     def __add__(self, other: Money) -> Money:
         def both(name: str) -> int | None:
             return _total((getattr(self, name), getattr(other, name)))
@@ -89,10 +94,26 @@ class Money:
         return self.cost_text + locked
 
     @property
+    def rows(self) -> list[tuple[str, str]]:
+        """For a person: the cost, and whatever else there is to say."""
+        ended = [one for one in self.contracts if one.status != "open"]
+        over = f", over {len(ended)} contracts" if len(ended) > 1 else ""
+        rows = [("cost", self.cost_text), ("paid for", self.parts_text and self.parts_text + over)]
+        if self.returned_micro_cyx:
+            rows.append(("returned", f"{format_cyx(self.returned_micro_cyx)} CYX"))
+        if self.locked_micro_cyx:
+            rows.append(("locked", f"{format_cyx(self.locked_micro_cyx)} CYX; what is not paid of it comes back"))
+        if unknown := sum(one.status == "unknown" for one in self.contracts):
+            rows.append(("unknown", f"how {unknown} of its contracts ended: an endpoint with history can tell (--rpc)"))
+        if self.prices_micro_cyx is not None:
+            rows.append(("SOL fees", self.sol_text))
+        return [(name, text) for name, text in rows if text]
+
+    @property
     def sol_text(self) -> str:
         """Empty where the buyer paid no SOL."""
         if self.lamports is None:
-            return "an unknown amount of SOL"
+            return "unknown"
         return f"{format_sol(self.lamports)} SOL" if self.lamports else ""
 
 
@@ -140,6 +161,11 @@ class Account:
     @property
     def started(self) -> tuple[ContractRecord, ...]:
         return tuple(one for one in self.contracts if one.status not in ("offered", "unsold"))
+
+    @property
+    def is_final(self) -> bool:
+        """Whether the chain can add nothing about its contracts."""
+        return all(one.status in ("ended", "unsold") for one in self.contracts)
 
     @property
     def money(self) -> Money:
@@ -209,7 +235,7 @@ def _money(record: ContractRecord) -> Money:
     if settled is not None:
         line, cost = ContractMoney(name, worker, settled.ending, settled.cost, 0, settled.cost), settled.cost
         if settled.price is None:
-            return Money(cost, None, None, None, None, None, 0, cost, cost, None, (line,))
+            return Money.of_sum(cost, line)
         parts = settled.price, settled.fees, settled.bond, settled.reward, settled.returned
         return Money(cost, *parts, 0, cost, cost, settled.lamports, (line,))
     most = _cost_bound(record) if record.fee else None  # an earlier release did not record the fee

@@ -20,7 +20,21 @@ from ...protocol.ports.machine import Journal
 from ...protocol.units import JobId, base58, parse_id
 from .account import Account, Limits
 from .costs import ContractRecord, CostRecords, Settlement, forget_costs, read_costs
-from .facts import AnyFact, Bound, Declined, Kept, Named, Paid, Placed, Record, Sent, Troubled, Worked, stage_of
+from .facts import (
+    AnyFact,
+    Bound,
+    Declined,
+    Kept,
+    Named,
+    Paid,
+    Placed,
+    Reached,
+    Record,
+    Sent,
+    Troubled,
+    Worked,
+    stage_of,
+)
 from .phases import ALL_DONE, FINAL, JobPhase, phase_after
 
 RECORDS, BY_ID, LAST = b"job/", b"job-id/", b"jobs"
@@ -171,12 +185,23 @@ class Chronicle:
     def _follow_contract(self, job: bytes, fact: AnyFact) -> None:
         match fact:
             case Named():
+                self._lose_track()
                 self._by_facts[job] = ContractRecord(job=job, status="offered")
             case Bound():
-                self._by_facts[job] = ContractRecord(job=job, status="unknown", price=fact.price)
+                self._by_facts[job] = ContractRecord(job=job, status="open", price=fact.price)
+            case Reached(stage="unsold" | "cancelled") if self.bound is None:
+                self._by_facts[job] = ContractRecord(job=job, status="unsold")
             case Paid():
                 settled = Settlement(ending=fact.ending, cost=fact.cost)
                 self._by_facts[job] = ContractRecord(job=job, status="ended", settlement=settled)
+        if self.ended:
+            self._lose_track()
+
+    def _lose_track(self) -> None:
+        """No later fact tells how the contracts that are still open have ended."""
+        for job, record in self._by_facts.items():
+            if record.status == "open":
+                self._by_facts[job] = ContractRecord(job=job, status="unknown", price=record.price)
 
 
 def begin_chronicle(journal: Journal) -> Chronicle:

@@ -17,7 +17,7 @@ from ...protocol.contract.accounts import Contract
 from ...protocol.errors import DamagedRecord
 from ...protocol.ports.machine import Journal
 
-COSTS, PENDING = b"cost/", b"cost-pending/"
+COSTS, PENDING, ENDPOINT = b"cost/", b"cost-pending/", b"cost-endpoint"
 CONTRACT, TRANSACTION = b"c", b"t"
 NUMBER_BYTES = 8
 
@@ -44,6 +44,7 @@ class ContractRecord(msgspec.Struct, frozen=True, kw_only=True):
 
     job: bytes
     status: Status
+    requester: bytes = b""
     number: int = 0  # in the buyer's purse; 0 where an earlier release did not record it
     price: int = 0  # the price limit, until the contract has been seen
     fee: int = 0
@@ -108,6 +109,15 @@ def set_pending(journal: Journal, number: int, *, pending: bool) -> None:
 
 def pending_numbers(journal: Journal) -> list[int]:
     return [int.from_bytes(key.removeprefix(PENDING), "big") for key, _ in journal.items(PENDING)]
+
+
+def note_endpoint(journal: Journal, rpc: str) -> None:
+    """Where commands that are given no endpoint read the identity's contracts."""
+    journal.note(ENDPOINT, rpc.encode())
+
+
+def last_endpoint(journal: Journal) -> str:
+    return (journal.get(ENDPOINT) or b"").decode(errors="replace")
 
 
 def forget_costs(journal: Journal, number: int) -> None:

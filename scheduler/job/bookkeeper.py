@@ -32,7 +32,7 @@ from ...protocol.messages.deal import Progress
 from ...protocol.messages.trade import Announce
 from ...protocol.ports.ledger import Ledger
 from ...protocol.ports.machine import Clock, Journal
-from ...protocol.units import JobId, base58
+from ...protocol.units import JobId, NodeId, base58
 from ..chronicle.chronicle import Chronicle, number_of, read_chronicle
 from ..chronicle.costs import ContractRecord, pending_numbers, set_pending, write_contract, write_fee
 from ..chronicle.facts import AnyFact, Paid, Sent
@@ -60,7 +60,7 @@ class Bookkeeper:
         """Call before the announce: from then on a worker may start the contract, whatever becomes of this process."""
         record = ContractRecord(
             job=job, status="offered", number=announce.number, price=announce.price_limit, fee=announce.fee,
-            offered_ms=self.clock.unix_ms(), conversation=announce.kind == "converse",
+            offered_ms=self.clock.unix_ms(), conversation=announce.kind == "converse", requester=self.ledger.signer,
         )  # fmt: skip
         if number := number_of(self.journal, job):
             write_contract(self.journal, number, record)
@@ -159,7 +159,7 @@ class Bookkeeper:
     async def _read(self, record: ContractRecord) -> None:
         ledger, job = self.ledger, JobId(record.job)
         # The purse first: an endpoint that lags behind the start shows no contract either.
-        used = _is_used(await ledger.purse(ledger.signer), record.number)
+        used = _is_used(await ledger.purse(NodeId(record.requester or ledger.signer)), record.number)
         if used is False:
             if record.status == "offered" and self.clock.unix_ms() > record.offered_ms + 1_000 * ORDER_KEPT_S:
                 self.unsold(job)
@@ -203,8 +203,10 @@ class Bookkeeper:
         record, terms = self._record(contract.job), contract.terms
         if record is not None and slot >= record.seen_slot:
             accepted = self._with_case(record).accepted
-            about = {"number": terms.number, "price": terms.price, "fee": terms.fee, "accepted": accepted}
-            self._change(contract.job, status="open", seen=contract, seen_slot=slot, gone_ms=0, **about)
+            about = {"requester": contract.requester, "number": terms.number, "price": terms.price, "fee": terms.fee}
+            self._change(
+                contract.job, status="open", seen=contract, seen_slot=slot, gone_ms=0, accepted=accepted, **about
+            )
 
     def _with_case(self, record: ContractRecord) -> ContractRecord:
         """With what the purchase has seen and signed: it looks at the chain more often."""

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from cyxnode.cli.submit.render import last_lines
+from cyxnode.scheduler.chronicle.account import Money
 from cyxnode.scheduler.chronicle.phases import JobPhase
 from cyxnode.scheduler.job.wish import JobResult
 
@@ -13,9 +16,11 @@ def ended(phase: JobPhase, reason: str, receipt: dict[str, object] | None) -> Jo
 
 def test_files_figures_and_cost() -> None:
     result = ended(JobPhase.SETTLED, "", {"completed_in_ms": 1_500, "paid": {"worker": 2_000_000, "returned": 9}})
+    result = replace(result, money=Money(5_000_000, 4_900_000, 100_000, locked_micro_cyx=3_000_000, lamports=65_000))
     lines = last_lines(result, {"weights": "w.safetensors", "receipt": "r.json"}, {"loss": 0.25, "accuracy": 0.5})
     assert [line[14:] for line in lines[1:]] == [
-        "settled", "w.safetensors", "loss 0.25  accuracy 0.5", "r.json", "1.50 s", "2.000000 CYX",
+        "settled", "w.safetensors", "loss 0.25  accuracy 0.5", "r.json", "1.50 s", "5.000000 CYX",
+        "prices 4.900000, jurors' fees 0.100000", "3.000000 CYX; what is not paid of it comes back", "0.000065000 SOL",
     ]  # fmt: skip
 
 

@@ -85,6 +85,11 @@ async def test_a_budget_covers_all_that_a_job_may_cost(tmp_path: Path, autojump_
         await client.get(f"/v1/jobs/{placed.json()['job_id']}/events")
         await trio.sleep(1)
         assert 0 < here.office.budgets.spent(key).in_all < 1_000_000 and not here.office.budgets.owed(key)
+        tight = await client.post("/v1/jobs", json=order | {"max_cost": 0.1})
+        assert tight.status_code == 400 and tight.json()["error"]["param"] == "max_cost"
+        listed = (await client.get(f"/v1/jobs/{placed.json()['job_id']}")).json()
+        assert listed["cost_micro_cyx"] == listed["money"]["cost_micro_cyx"] == here.office.budgets.spent(key).in_all
+        assert listed["max_cost_micro_cyx"] == 4_000_000, "no later contract can exceed the key's budget"
         assert (await client.post("/v1/jobs", json=order)).status_code == 202
 
 
