@@ -9,7 +9,7 @@ from __future__ import annotations
 import shutil
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, closing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -62,7 +62,7 @@ CANCEL_POLL_S = 0.25
 class Place:
     """Where an identity listens, and where it finds its chain and its peers."""
 
-    rpc: str
+    rpc: str = field(repr=False)  # may hold an API key
     program: bytes
     bootstrap: tuple[str, ...]
     host: str = "127.0.0.1"

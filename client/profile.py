@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import os
 import stat
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from ..protocol.envelope.identity import KeyPair
@@ -40,7 +40,7 @@ class Profile:
     home: Path
     name: str
     key: Path | None
-    rpc: str
+    rpc: str = field(repr=False)  # may hold an API key
     program: str | None
 
     def identity(self) -> tuple[KeyPair, Path]:

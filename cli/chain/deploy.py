@@ -13,9 +13,11 @@ import trio
 
 from ...client.profile import load_key, make_key
 from ...protocol.errors import LocalError
+from ...protocol.limits.shared import SLOT_MS, SLOT_MS_MIN
 from ...protocol.units import NodeId, base58, parse_cyx, parse_id
 from ..options.paying import paying_options, send_policy
 from ..options.settings import bundled, home_option, rpc_option
+from .session import wait_for_finality
 
 if TYPE_CHECKING:
     from ...ledger.deployment.network import DeploymentPlan, DeploymentResult, NetworkTerms
@@ -39,6 +41,8 @@ class DeployOptions:
     supply: str | None
     treasury: str | None
     place_stake: str
+    wait: tuple[str, ...]
+    slot_ms: int | None
     final: bool
     yes: bool
     as_json: bool
@@ -75,6 +79,18 @@ class DeployOptions:
     help="Key in base58 whose purse earns the fee, and which may buy, sell and judge nothing.",
 )
 @click.option("--place-stake", default="100", show_default=True, help="CYX that a place on a Roll binds.")
+@click.option(
+    "--wait",
+    multiple=True,
+    metavar="NAME=TIME",
+    help="A deadline of the new network, in s, m, h or d. Defaults: work-grace=10m verdict=12h objection=1d redraw=30m "
+    "check-in=1d place-kept=3d.",
+)
+@click.option(
+    "--slot-ms",
+    type=click.IntRange(SLOT_MS_MIN, SLOT_MS),
+    help="Slot time by which deadlines become slots, for a cluster that will get faster (default: as measured).",
+)
 @click.option("--final", is_flag=True, help="At the end give the upgrade authority up, for ever.")
 @click.option("--yes", is_flag=True, help="Do not ask before --final.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object on standard output.")
@@ -89,11 +105,13 @@ def deploy(options: DeployOptions) -> None:
         text = "--final: nobody will be able to correct or upgrade this program, ever. Go on?"
         click.confirm(text, abort=True, err=True)
 
-    async def run() -> DeploymentResult:
+    async def run() -> tuple[DeploymentResult, int]:
         async with open_http_rpc(options.rpc, send_policy()) as client:
-            return await deploy_network(client, plan, progress=_progress, warn=_warn)
+            result = await deploy_network(client, plan, progress=_progress, warn=_warn)
+            await wait_for_finality(client)
+            return result, await client.slot_ms()
 
-    facts = _facts(plan, trio.run(run))
+    facts = _facts(plan, *trio.run(run))
     lines = [f"{name:21} {value}" for name, value in facts.items()]
     click.echo(json.dumps(facts) if options.as_json else "\n".join(lines))
 
@@ -115,12 +133,16 @@ def _plan(options: DeployOptions) -> DeploymentPlan:
 
 def _terms(options: DeployOptions) -> NetworkTerms | None:
     from ...ledger.deployment.network import NetworkTerms
+    from ...ledger.deployment.waits import parse_waits
 
     if options.create_mint and options.mint is not None:
         raise LocalError("names an existing mint", field="mint", fix="leave out either --mint or --create-mint")
     if options.supply is not None and not options.create_mint:
         raise LocalError("applies only to a new mint", field="supply", fix="add --create-mint, or leave it out")
     if not options.initialise and not options.create_mint:
+        if options.wait or options.slot_ms:
+            field = "wait" if options.wait else "slot-ms"
+            raise LocalError("applies only to a new network", field=field, fix="add --initialise, or leave it out")
         return None
     if options.mint is None and not options.create_mint:
         raise LocalError("is missing", field="mint", fix="name the CYX mint with --mint ADDRESS, or add --create-mint")
@@ -131,10 +153,14 @@ def _terms(options: DeployOptions) -> NetworkTerms | None:
         treasury=NodeId(parse_id(options.treasury, field="treasury")),
         place_stake=parse_cyx(options.place_stake, field="place-stake"),
         supply=parse_cyx(DEFAULT_SUPPLY if options.supply is None else options.supply, field="supply"),
+        waits_s=parse_waits(options.wait),
+        slot_ms=options.slot_ms,
     )
 
 
-def _facts(plan: DeploymentPlan, result: DeploymentResult) -> dict[str, Any]:
+def _facts(plan: DeploymentPlan, result: DeploymentResult, slot_ms: int) -> dict[str, Any]:
+    from ...ledger.deployment.waits import describe_waits
+
     return {
         "program": str(plan.program.pubkey()),
         "verified_sha256": sha256(plan.elf).hexdigest(),
@@ -144,6 +170,8 @@ def _facts(plan: DeploymentPlan, result: DeploymentResult) -> dict[str, Any]:
         "initialised": "now" if result.initialised_now else "before" if result.config else "no",
         "mint": base58(result.config.mint) if result.config else None,
         "mint_freeze_authority": base58(result.freeze_authority) if result.freeze_authority else None,
+        "slot_ms": slot_ms,
+        "waits": describe_waits(result.config.waits, slot_ms) if result.config else None,
     }
 
 

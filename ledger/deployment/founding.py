@@ -26,6 +26,7 @@ from ..contracts.layout import CONFIG_BYTES, LOCAL_PROGRAM_ID, PROGRAM_PATH, PUR
 from ..runtime.addresses import LOCAL_MINT, TOKEN_PROGRAM, local_keypair
 from ..server.direct import DirectRpc
 from .deploy import buffer_key, deploy_program, program_data, upgrade_program
+from .waits import waits_at
 
 PLACE_STAKE: Final = MicroCyx(100 * MICRO)
 _log = structlog.get_logger()
@@ -91,7 +92,7 @@ async def found_local(cluster: LocalCluster, waits: Waits | None) -> None:
         return
     config = Config(
         mint=LOCAL_MINT, treasury=NodeId(bytes(local_keypair("treasury").pubkey())), genesis=cluster.genesis_hash,
-        place_stake=PLACE_STAKE, waits=waits or Waits(),
+        place_stake=PLACE_STAKE, waits=waits or waits_at(await rpc.slot_ms()),
     )  # fmt: skip
     await found(rpc, faucet, Pubkey.from_bytes(LOCAL_PROGRAM_ID), config)
 

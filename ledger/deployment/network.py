@@ -6,19 +6,20 @@ outage of the RPC server it is simply run again.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field, replace
 
 import trio
 from solders.keypair import Keypair
 
-from ...protocol.contract.accounts import Config, Waits
+from ...protocol.contract.accounts import Config
 from ...protocol.errors import ChainUnreachable, LocalError
 from ...protocol.units import MicroCyx, NodeId, base58
 from ..client.rpc import Rpc, TransactionFault
 from .deploy import Told, give_up_authority, install_or_upgrade, verify_program, wait_for_slot_after
 from .founding import found, founding_cost, read_config, require_mint, require_same_terms
 from .mint import ensure_mint, freeze_authority, mint_cost, mint_key
+from .waits import require_same_waits, waits_at
 
 ATTEMPTS_MAX = 6
 RETRY_PAUSE_S = 5.0
@@ -32,6 +33,8 @@ class NetworkTerms:
     treasury: NodeId
     place_stake: MicroCyx
     supply: MicroCyx = MicroCyx(0)  # noqa: RUF009 - an integer
+    waits_s: Mapping[str, int] = field(default_factory=dict)  # by field of Waits, where not the default
+    slot_ms: int | None = None  # by which they become slots; None: as measured
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,8 +100,11 @@ async def _check(rpc: Rpc, plan: DeploymentPlan, existing: Config | None) -> tup
         if terms.mint is not None:
             await require_mint(rpc, terms.mint)
         mint = terms.mint or bytes(mint_key(plan.payer, program).pubkey())
-        config = Config(mint, terms.treasury, await rpc.genesis_hash(), terms.place_stake, Waits())
+        slot_ms = terms.slot_ms or await rpc.slot_ms()
+        waits = waits_at(slot_ms, terms.waits_s)
+        config = Config(mint, terms.treasury, await rpc.genesis_hash(), terms.place_stake, waits)
         if existing is not None:
+            require_same_waits(existing.waits, slot_ms, terms.waits_s)
             config = replace(config, waits=existing.waits)
             require_same_terms(program, existing, config)
     elif plan.final and existing is None:

@@ -27,7 +27,8 @@ from ..units import JobId, JobKind, MicroCyx, NodeId
 TRUST_HALF_MICRO_CYX = 1_000 * MICRO  # of paid work at which a record without a failure counts one half
 MB = 1_000_000
 BF16_TRIAL_FACTOR = 4  # the trial of a bf16 order also computes float32 gradients, which a GPU does far slower
-GRACE_SLOTS = 1_500  # for the work beyond twice the time that was bid: 10 minutes
+GRACE_MS = 600_000  # for the work, beyond twice the time that was bid
+GRACE_SLOTS = GRACE_MS // SLOT_MS
 
 
 def _lot(job: JobId, node: NodeId) -> int:
@@ -110,7 +111,8 @@ def terms_of(announce: Announce, bid: Bid, slot: int) -> Terms:
     judged. Its contract names the largest Roll, whose jurors sign no such claim: a model's own may be empty, and then a
     worker could fill it with friends who do. Answers are paid by their weighed tokens, like those of a conversation."""
     units = min(max(1, announce.tokens), limits.UNITS_MAX) if announce.kind == "infer" else announce.units
-    holds_slots = max(limits.AWARD_HOLDS_SLOTS, trial_ms(announce, bid) // SLOT_MS)
+    slot_ms = announce.slot_ms or SLOT_MS
+    holds_slots = max(limits.AWARD_HOLDS_SLOTS * SLOT_MS, trial_ms(announce, bid)) // slot_ms
     return Terms(
         number=announce.number,
         pool=FLOAT32 if announce.kind == "converse" else announce.pool,
@@ -119,8 +121,8 @@ def terms_of(announce: Announce, bid: Bid, slot: int) -> Terms:
         fee=MicroCyx(announce.fee),
         units=units,
         memory_mb=announce.memory_mb,
-        slots=min(limits.SLOTS_MAX, 2 * bid.work_ms // SLOT_MS + GRACE_SLOTS),
-        last_slot=slot + bid.starts_in_ms // SLOT_MS + holds_slots,
+        slots=min(limits.SLOTS_MAX, (2 * bid.work_ms + GRACE_MS) // slot_ms),
+        last_slot=slot + bid.starts_in_ms // slot_ms + holds_slots,
     )
 
 

@@ -9,8 +9,9 @@ from __future__ import annotations
 from enum import IntEnum
 from typing import Annotated, Literal
 
-from msgspec import Meta
+from msgspec import UNSET, Meta, UnsetType
 
+from ..limits.shared import SLOT_MS, SLOT_MS_MIN
 from ..limits.trade import ANNOUNCE_MAX_BYTES, BID_MAX_BYTES, BIDS_COUNTED_MAX, UNITS_MAX
 from ..units import Bytes32, JobKind
 from .fields import Addresses, Amount, Count, JobMessage, Message, Millis, Sig, Word
@@ -43,6 +44,8 @@ class Announce(Message, frozen=True):
     addresses: Addresses
     tokens: Millis = 0  # weighed, of the longest answers to all prompts, or of a conversation
     hub_mb: Count = 0  # the part of data_mb and of judged_mb that nodes fetch from a model hub
+    slot_ms: Annotated[int, Meta(ge=SLOT_MS_MIN, lt=SLOT_MS)] | UnsetType = UNSET
+    """The slot time that the buyer has measured, by which the award's times become slots. Absent for SLOT_MS."""
 
 
 class Reason(IntEnum):

@@ -171,6 +171,7 @@ class Selling:
         # so the buyer looks at the chain at once, and not a second later
         told = party.wire.seal(Started(job=job, transaction=transaction))
         party.nursery.start_soon(supervised, job, party.wire.deliver, award.requester, STARTED, told)
+        is_void = False
         while True:
             with suppress(TransientError):
                 contract = await party.ledger.contract(job)
@@ -179,8 +180,9 @@ class Selling:
                     return contract
                 if contract is not None:
                     raise Unfit(Reason.CHAIN, "somebody else has started")
-                if await party.ledger.slot() > award.terms.last_slot + VOID_SLOTS:
+                if is_void:  # as it was before the contract was read
                     raise Unfit(Reason.CHAIN, "our start never landed")
+                is_void = await party.ledger.slot() > award.terms.last_slot + VOID_SLOTS
             await trio.sleep(LOOK_AGAIN_S / 4)
 
 

@@ -44,6 +44,16 @@ def test_ranking_winner_and_terms_follow_from_the_envelope() -> None:
     assert found.terms == terms_of(ANNOUNCE, found.bid, 500)
 
 
+@pytest.mark.parametrize("slot_ms", [200, 250, 400])
+def test_deadlines_last_equally_long_at_any_slot_time(slot_ms) -> None:
+    announce = msgspec.structs.replace(ANNOUNCE, slot_ms=slot_ms if slot_ms < 400 else msgspec.UNSET)
+    terms = terms_of(announce, open_as(BIDS[0], GENESIS, Bid).message, 0)
+    usual = terms_of(ANNOUNCE, open_as(BIDS[0], GENESIS, Bid).message, 0)
+    assert terms.slots * slot_ms == 2 * 1_000 + 600_000
+    assert terms.last_slot * slot_ms == pytest.approx(usual.last_slot * 400, abs=400)
+    assert (b"slot_ms" in seal(BUYER, GENESIS, announce)) == (slot_ms < 400)
+
+
 def test_no_jury_of_the_workers_friends_can_carry_a_conversation() -> None:
     bid = open_as(BIDS[0], GENESIS, Bid).message
     talk = msgspec.structs.replace(ANNOUNCE, kind="converse", pool=model_pool(bytes(32)))

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from msgspec import structs
+from msgspec import UNSET, structs
 
 from cyxnode.protocol.contract import money
 from cyxnode.protocol.contract.accounts import State
@@ -41,7 +41,7 @@ def test_the_newest_receipt_format_holds_evidence_of_every_protocol_version():
 
 
 @settings(max_examples=200, deadline=None, derandomize=True)
-@given(varied(Announce, kind=KINDS, pool=POOLS), varied(Bid))
+@given(varied(Announce, kind=KINDS, pool=POOLS, slot_ms=st.just(UNSET) | st.integers(50, 399)), varied(Bid))
 def test_ranking_and_terms_equal_the_live_ones(announce, bid):
     announce = structs.replace(announce, price_limit=announce.price_limit + bid.price // 2)
     frozen_announce = RULES.open_announce(seal(KEY, GENESIS, announce), GENESIS).message
