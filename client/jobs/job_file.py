@@ -5,35 +5,22 @@ The file runs on this machine only, like any script of the user's. Nodes get wha
 
 from __future__ import annotations
 
-import difflib
 import runpy
 import sys
 import traceback
 from collections.abc import Mapping
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, replace
 from pathlib import Path
-from types import ModuleType
 from typing import Any, Literal
 
 from ...protocol.errors import LocalError
 from ...protocol.units import MicroCyx, Precision, parse_cyx, parse_max_cost
+from .file_names import settings_in
 from .job import Job
-from .order import Recipe
+from .settings import job_and_rest
 
-_RECIPE = {field.name for field in fields(Recipe)}
-_JOB = {field.name for field in fields(Job)} - {"recipe"}
 TERMS = {"budget", "max_cost", "second_is_worth", "memory_mb", "region", "required_device", "patience"}
-KNOWN = _JOB | _RECIPE | TERMS
 DEVICES = ("", "cpu", "cuda")
-_PLAIN = (int, float, str, bool)
-_OTHERWISE = {
-    "lr": "learning_rate", "num_epochs": "epochs", "n_epochs": "epochs", "max_epochs": "epochs", "bs": "batch_size",
-    "criterion": "loss", "loss_fn": "loss", "loss_function": "loss", "val_data": "validation", "opt": "optimizer",
-}  # fmt: skip
-"""What other programs call the same settings."""
-_TEAM = "say it in Python: cyxnode.train(…, nodes=4)"
-_ELSEWHERE = {"nodes": _TEAM, "replicas": _TEAM, "device": "leave it out, or call it required_device"}
-"""What no job file can say, and what to do about it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,15 +40,12 @@ def read_job(path: Path, precision: Precision | None = None) -> tuple[Job, Terms
     """Run the file, and take what it names. Raises LocalError with the line that failed, or the name that is wrong.
     `precision` replaces the file's own."""
     found = _run(path)
-    if precision is not None or callable(found.get("precision")):  # a function of that name is a metric
-        found["precision"] = precision
-    for name in ("model", "data"):
-        if name not in found:
-            raise LocalError("is not defined", field=name, fix=f"write {name} = … at the top level of {path}")
-    _look_for_misspelt(found, path)
-    recipe = Recipe(**{name: found[name] for name in _RECIPE & found.keys()})
-    job = Job(**{name: found[name] for name in _JOB & found.keys()}, recipe=recipe)
-    return job, terms_of({name: found[name] for name in TERMS & found.keys()})
+    if callable(found.get("precision")):  # a function of that name is a metric
+        del found["precision"]
+    job, terms = job_and_rest(settings_in(found, path, TERMS), TERMS, f"the top level of {path}")
+    if precision is not None:
+        job = replace(job, recipe=replace(job.recipe, precision=precision))
+    return job, terms_of(terms)
 
 
 def terms_of(given: Mapping[str, Any]) -> Terms:
@@ -105,22 +89,3 @@ def _line(path: Path, error: BaseException) -> str:
         return f"{path}:{error.lineno}"
     lines = [frame.lineno for frame in traceback.extract_tb(error.__traceback__) if frame.filename == str(path)]
     return f"{path}:{lines[-1]}" if lines else str(path)
-
-
-def _look_for_misspelt(found: Mapping[str, Any], path: Path) -> None:
-    """A setting that nobody reads would be worse than an error. One that the file has under its right name, too, is
-    read there."""
-    for name, meant in _OTHERWISE.items():
-        if name in found and meant not in found:
-            raise LocalError("means nothing here", field=f"{path}: {name}", fix=f"call it {meant}")
-    for name, fix in _ELSEWHERE.items():
-        if isinstance(found.get(name), _PLAIN):
-            raise LocalError("means nothing here", field=f"{path}: {name}", fix=f"{fix}; or _{name} for your own use")
-    for name, value in found.items():
-        if name in KNOWN or name.startswith("_") or not isinstance(value, _PLAIN) or isinstance(value, ModuleType):
-            continue
-        near = difflib.get_close_matches(name, KNOWN, n=1, cutoff=0.8)
-        if near and name == name.lower():
-            raise LocalError(
-                "means nothing here", field=f"{path}: {name}", fix=f"{near[0]}, or _{name} for your own use"
-            )

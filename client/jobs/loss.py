@@ -6,6 +6,7 @@ from __future__ import annotations
 import warnings
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from inspect import signature
 from typing import Any
 
@@ -19,7 +20,7 @@ from ...executor.capture.rehearsal import failed
 from ...executor.capture.untouched import untouched
 from ...protocol.errors import LocalError
 from .metrics import Measure
-from .module import main_output
+from .module import main_output, output_shape, seen_by
 from .parts import Parts
 
 LOSSES: Mapping[str, Measure] = {
@@ -52,6 +53,21 @@ def named_loss(loss: Any) -> Any:
     return LOSSES[loss]
 
 
+def as_compared(loss: Any, model: nn.Module, batch: Mapping[str, Tensor]) -> Any:
+    """A module of the user's own as a plain function, whose targets and arguments are then found out by trying it.
+    It stays a module if the targets have the shape of the outputs, and is then given numbers as `MSELoss` is."""
+    if not isinstance(loss, nn.Module) or _kind(loss).__module__ == nn.MSELoss.__module__:
+        return loss
+    if batch.keys() == {"x", "y"} and not _has_names_of_a_step(loss.forward):
+        with suppress(LocalError):
+            output = output_shape(model, seen_by(model, batch["x"])(batch["x"][:1]))
+            if [side for side in output if side != 1] == [side for side in batch["y"].shape[1:] if side != 1]:
+                return loss
+    function = partial(loss)
+    function.__signature__ = signature(loss.forward)  # type: ignore[attr-defined]
+    return function
+
+
 def is_torchs(loss: Any) -> bool:
     """Whether it is a loss of PyTorch's, or a module, which is called like one."""
     return isinstance(loss, nn.Module) or getattr(loss, "__module__", "").startswith("torch.")
@@ -68,7 +84,13 @@ def yes_from(loss: Any) -> float | None:
 
 
 def _kind(loss: Any) -> Any:
-    return type(loss) if isinstance(loss, nn.Module) else loss
+    """Of a module, the loss class of PyTorch's that it derives from, or its own."""
+    if not isinstance(loss, nn.Module):
+        return loss
+    known = (
+        kind for kind in type(loss).__mro__ if kind.__module__ == nn.MSELoss.__module__ and kind.__name__[0] != "_"
+    )
+    return next(known, type(loss))
 
 
 def compares(loss: Any, module: nn.Module, x: Tensor, y: Tensor) -> bool:
@@ -91,16 +113,21 @@ def compares(loss: Any, module: nn.Module, x: Tensor, y: Tensor) -> bool:
 
 def _calls(loss: Any, module: nn.Module, batch: Parts) -> bool:
     """Whether it is a step: by its names, or since it calls the module or a part of it."""
-    with suppress(TypeError, ValueError):  # what has no signature
-        if any(name.startswith(("batch", "model", "module", "net")) for name in signature(loss).parameters):
-            return True
-    called: list[object] = []
-    with register_module_forward_pre_hook(lambda *_: called.append(True)):
+    if _has_names_of_a_step(loss):
+        return True
+    called, parts = list[bool](), set(module.modules())
+    with register_module_forward_pre_hook(lambda part, _: called.append(True) if part in parts else None):
         try:
             loss(module, batch)
         except Exception:  # as above
             return bool(called)
     return True
+
+
+def _has_names_of_a_step(loss: Any) -> bool:
+    with suppress(TypeError, ValueError):  # what has no signature
+        return any(name.startswith(("batch", "model", "module", "net")) for name in signature(loss).parameters)
+    return False
 
 
 def reshaped(loss: Callable[[Tensor, Tensor], Tensor], output: Tensor, target: Tensor) -> bool:

@@ -13,10 +13,14 @@ from os import PathLike
 from pathlib import Path
 from typing import Any
 
+from ...protocol.training_metrics import STANDARD
+
 Row = Mapping[str, float]
 Points = list[tuple[float, float]]
 HELD_OUT = "validation_"  # begins the names of metrics on held-out data
-NO_METRIC = ("step", "epoch", "learning_rate")
+DERIVED = "batch_time_ms", "total_time_ms", *(f"{kind}_{name}" for kind in ("batch", "epoch") for name in STANDARD)
+"""Times, and other views of metrics that a row has anyway."""
+NO_METRIC = ("step", "epoch", "learning_rate", *DERIVED)
 WIDTH, HEIGHT, MARGIN = 420, 260, 48
 
 

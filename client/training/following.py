@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from ...protocol.errors import ExecutionFailed
+from ...protocol.training_metrics import STANDARD
 from ...scheduler.job.wish import Measured, News, Stage
 from ..requester.client import Client
 from ..requester.result import Result
@@ -51,6 +52,17 @@ def follow(client: Client, job: str, diary: Diary) -> Result:
     return result
 
 
+def end_metrics(rows: Sequence[Mapping[str, float]]) -> dict[str, float]:
+    """From the rows of a `Diary`, by the rules of `TrainingMetrics.named`; also of several nodes' averaged weights."""
+    times = [row["total_time_ms"] for row in rows if "total_time_ms" in row]
+    found = {"total_time_ms": times[-1]} if times else {}
+    prefix = HELD_OUT if any(f"{HELD_OUT}loss" in row for row in rows) else "epoch_"
+    if ends := [row for row in rows if f"{prefix}loss" in row]:
+        found |= {f"final_{name}": ends[-1][prefix + name] for name in STANDARD if prefix + name in ends[-1]}
+        found["best_epoch"] = min(ends, key=lambda row: row[f"{prefix}loss"]).get("epoch", 0)
+    return found
+
+
 @dataclass(slots=True)
 class Diary:
     """How a job goes: on a bar, and the metrics of a training as rows, told to all who want them."""
@@ -92,6 +104,8 @@ class Diary:
         said = {**news.batch, **self._held_out}
         self.show(news.share, "  ".join(f"{name} {value:.4g}" for name, value in said.items()))
         row = {"step": news.step, "epoch": news.epoch, "learning_rate": news.learning_rate, **news.batch, **held_out}
+        row |= {name: value for name, value in news.metrics.items() if name.startswith(("batch_", "total_"))}
+        row |= {f"epoch_{name}": news.epoch_means[name] for name in STANDARD if name in news.epoch_means}
         while self.rows and self.rows[-1]["step"] > news.step:  # another worker went on from an earlier state
             self.rows.pop()
         if not self.rows or self.rows[-1]["step"] < news.step:

@@ -19,7 +19,8 @@ from ..jobs.job import load_named
 from ..jobs.module import weighing
 from ..jobs.predictions import fed
 from ..requester.result import Result
-from .chart import draw
+from .chart import DERIVED, draw
+from .following import end_metrics
 from .predict import Buying, Predictions, buy, check_local, outputs, wanted
 
 Module = TypeVar("Module", bound=nn.Module)
@@ -35,9 +36,11 @@ class Run:
         metrics: Sequence[Mapping[str, float]],
         learnt: Columns | None = None,
         jobs: Sequence[Result] = (),
+        parameters: Mapping[str, nn.Parameter] | None = None,
     ) -> None:
         """`module` is the one that was sent. What nodes did not change is taken from it. `learnt`: its examples.
-        `jobs`: all that it took, where several nodes have trained together."""
+        `jobs`: all that it took, where several nodes have trained together. `parameters`: those of module and loss,
+        by their names in the result."""
         self.job = result.job
         """Its id, for `cyxnode job` and `Client`."""
         self.status, self.reason = result.status, result.reason
@@ -51,15 +54,24 @@ class Run:
         self.money = result.money
         """What the cost consists of over all `jobs`, and what is still locked."""
         self.metrics = list(metrics)
-        """A row for the end of each epoch, and for some steps between: step, epoch, learning_rate, loss and other
-        metrics of a batch. At the ends there are also those of held-out data, which begin with `validation_`."""
+        """A row for the end of each epoch, and for some steps between: step, epoch, learning_rate, batch_time_ms,
+        total_time_ms, and the metrics of a batch; loss and accuracy also as batch_loss and batch_accuracy. At the ends
+        there are also epoch_loss, epoch_accuracy, and the metrics of held-out data, which begin with `validation_`."""
+        self.final_metrics = end_metrics(self.metrics)
+        """total_time_ms, final_loss, final_accuracy and best_epoch, as far as they exist."""
         self.classes = learnt.classes.get("y", ()) if learnt is not None else ()
         """Names of the classes, by their numbers, where the targets were texts or folders."""
+        self.adapter: Path | None = None
+        """Of `finetune`: the folder that PEFT loads."""
         self._inputs = learnt.inputs if learnt is not None else {}
         assert result.weights is not None
         self._module = module
         self._sent = module.state_dict(keep_vars=True)
         self._trained = read_tensors(result.weights)
+        sent = set(map(id, self._sent.values()))
+        self._of_loss = {
+            name: one for name, one in (parameters or {}).items() if name in self._trained and id(one) not in sent
+        }
 
     def state_dict(self) -> dict[str, Tensor]:
         """All of the module's tensors, for `module.load_state_dict`; not those that stayed on a hub."""
@@ -77,7 +89,12 @@ class Run:
         return found
 
     def load_into(self, module: Module) -> Module:
-        """Give `module` the trained weights; returns it."""
+        """Give `module` the trained weights; returns it. It may also be the loss module that was trained along."""
+        names = {id(one): name for name, one in self._of_loss.items()}
+        of_loss = {key: names[id(one)] for key, one in module.named_parameters() if id(one) in names}
+        if of_loss:
+            module.load_state_dict({key: shared_tensor(self._trained[name]) for key, name in of_loss.items()}, False)
+            return module
         # weights that stayed on a hub may be missing, but only from a module that has the same names
         module.load_state_dict(self._tensors(), strict=module.state_dict().keys() != self._sent.keys())
         return module
@@ -127,5 +144,6 @@ class Run:
         return target
 
     def __repr__(self) -> str:
-        figures = ", ".join(f"{name} {value:.4g}" for name, value in (self.metrics[-1] if self.metrics else {}).items())
+        last = self.metrics[-1] if self.metrics else {}
+        figures = ", ".join(f"{name} {value:.4g}" for name, value in last.items() if name not in DERIVED)
         return f"<Run {self.job} {self.status} for {self.money}: {figures}>"

@@ -35,7 +35,8 @@ from ..jobs.job_file import Terms
 from ..jobs.order import state_of, wish_of
 from ..requester.client import Client
 from ..requester.result import Result
-from .following import Diary
+from .chart import HELD_OUT
+from .following import Diary, end_metrics
 from .measuring import measured_means
 
 NODES_MAX = 64
@@ -167,16 +168,21 @@ class _Heard:
 
     def __init__(self, diary: Diary, number: int, rounds: int, steps_before: int, steps: int) -> None:
         self._diary, self._before, self._rounds, self._steps_before = diary, number, rounds, steps_before
+        self._ms_before = end_metrics(diary.rows).get("total_time_ms", 0)
         self._last = Measured((number + 1) / rounds, steps_before + steps, number, {}, {}, 0.0, 0.0)
 
     def hear(self, news: News) -> None:
         """The next one. That its job is done does not say so of the training."""
         if isinstance(news, Measured):
+            metrics = {name: value for name, value in news.metrics.items() if not name.startswith(("final_", "best_"))}
+            if "total_time_ms" in metrics:
+                metrics["total_time_ms"] += self._ms_before
             self._last = replace(
                 news,
                 share=(self._before + news.share) / self._rounds,
                 step=self._steps_before + news.step,
                 epoch=self._before,
+                metrics=metrics,
             )
             self._diary.hear(self._last)
         elif news.name not in ("completed", "cancelled"):
@@ -184,7 +190,8 @@ class _Heard:
 
     def end(self, held_out: Mapping[str, float]) -> Measured:
         """With what the mean of all weights is worth."""
-        news = replace(self._last, validation=held_out)
+        named = {HELD_OUT + name: value for name, value in held_out.items()}
+        news = replace(self._last, validation=held_out, metrics={**self._last.metrics, **named})
         self._diary.hear(news)
         return news
 

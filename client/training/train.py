@@ -6,22 +6,26 @@ happen: it is done, it is cancelled and what was done is paid, or nobody took it
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
+from dataclasses import replace
 from os import PathLike
-from typing import Any, Literal, TypedDict, Unpack
+from typing import Any, Literal, Unpack
 
 from torch import nn
+from torch.optim import Optimizer
 
 from ...executor.data.sources.chats import ChatTokenizer
 from ...protocol.errors import LocalError
 from ...protocol.units import Precision
 from ...scheduler.job.wish import News
+from ..jobs.aliases import TrainerNames
 from ..jobs.fitting import Step
 from ..jobs.job import Job, prepare
 from ..jobs.job_file import TERMS, terms_of
 from ..jobs.metrics import Measure
-from ..jobs.order import Recipe
+from ..jobs.recipe import OptimizerName, Recipe, Scheduler, warn
+from ..jobs.settings import default, job_and_rest, only_given
 from ..requester.client import Client
 from ..requester.orders import wish_of_job
 from ..screen import progress_bar
@@ -32,17 +36,31 @@ from .run import Run
 from .team import Team
 
 
-class More(TypedDict, total=False):
-    """What few need: the rest of `Recipe`, and terms of the job."""
+class More(TrainerNames, total=False):
+    """What few need: the rest of `Recipe` and `Job`, and terms of the job."""
 
     schedule: Literal["constant", "linear", "cosine"]
-    warmup: int
+    warmup: int | float
+    warmup_from_zero: bool
+    scheduler: Scheduler
+    scheduler_interval: Literal["step", "epoch"]
+    max_steps: int
     weight_decay: float
     betas: tuple[float, float]
+    eps: float
     momentum: float
+    dampening: float
+    nesterov: bool
     clip: float | None
     accumulation: int
     seed: int
+    recipe: Recipe
+    inputs: Sequence[str]
+    categorical: Sequence[str]
+    size: int | tuple[int, int]
+    max_length: int
+    trim_padding: bool
+    drawn_epochs: int
     max_cost: str | float
     """The most that it may cost in CYX, jurors' fees and the bond of an objection included."""
     second_is_worth: str | float
@@ -57,7 +75,7 @@ class More(TypedDict, total=False):
     rounds: int  # as many as there are epochs, unless it is given
 
 
-_TEAM = ("nodes", "rounds")
+OTHER_NAMES = (*TERMS, "nodes", "rounds")  # settings of `train` that are no part of a Job
 
 
 def train(
@@ -67,12 +85,12 @@ def train(
     loss: Measure | Step | str | None = None,
     target: str | None = None,
     tokenizer: ChatTokenizer | str | None = None,
-    epochs: int = 1,
-    batch_size: int = 32,
-    optimizer: Literal["adamw", "adam", "sgd"] = "adamw",
-    learning_rate: float = 1e-3,
+    epochs: int = default(1),
+    batch_size: int = default(32),
+    optimizer: OptimizerName | Optimizer = default("adamw"),  # noqa: B008
+    learning_rate: float = default(1e-3),
     precision: Precision | None = None,
-    validation: Any = 0.2,
+    validation: Any = default(0.2),  # noqa: B008
     metrics: Sequence[str | Measure] | str | None = None,
     patience: int | None = None,
     budget: str | float | None = None,
@@ -84,6 +102,7 @@ def train(
     """Train `module` on the network, and wait for it; the module itself stays as it is until `run.load_into(module)`.
 
     `data`, `tokenizer`, `loss`, `metrics`, `validation` are those of `Job`; the recipe has PyTorch's numbers.
+    `optimizer` and `scheduler` may be objects of `torch.optim`, and the names of Hugging Face's Trainer work too.
     `precision="bf16"` trains in mixed precision, as does `torch.autocast` in the step. Jurors then verify that the work
     was done, but cannot exclude a small deliberate change at each step, as they can in float32.
     `patience` cancels the job after so many epochs without a better held-out loss; the last weights come back.
@@ -93,24 +112,41 @@ def train(
 
     Raises LocalError for what cannot be trained as it is, and ExecutionFailed when nothing came of it.
     """
-    recipe = {name: value for name, value in more.items() if name not in (*TERMS, *_TEAM)}
-    named = {name: value for name, value in more.items() if name in TERMS}
-    terms = terms_of({"budget": budget, "patience": patience, **named})
-    job = Job(
-        model=module,
-        data=data,
-        target=target,
-        tokenizer=tokenizer,
-        loss=loss,
-        metrics=metrics,
-        validation=validation,
-        batch_size=batch_size,
-        recipe=Recipe(epochs=epochs, optimizer=optimizer, learning_rate=learning_rate, precision=precision, **recipe),  # type: ignore[arg-type]
-    )
+    given = only_given(epochs=epochs, batch_size=batch_size, optimizer=optimizer, learning_rate=learning_rate)
+    optional: dict[str, Any] = {
+        "loss": loss,
+        "target": target,
+        "tokenizer": tokenizer,
+        "metrics": metrics,
+        "precision": precision,
+    }
+    optional |= {"budget": budget, "patience": patience}
+    given |= {name: value for name, value in optional.items() if value is not None}
+    given |= only_given(model=module, data=data, validation=validation)
     try:
+        job, rest = job_and_rest({**given, **more}, OTHER_NAMES)
+    except LocalError as error:
+        raise error.with_traceback(None) from None
+    return run_job(job, rest, watch=watch, tensorboard=tensorboard, client=client)
+
+
+def run_job(
+    job: Job,
+    rest: Mapping[str, Any],
+    *,
+    watch: Callable[[News], None] | None,
+    tensorboard: str | PathLike[str] | None,
+    client: Client | None,
+    adapter: str = "",
+) -> Run:
+    """What `train` does with a job. `rest` has the settings in OTHER_NAMES; `adapter`: see `Wish`."""
+    try:
+        terms = terms_of(rest)
+        if "rounds" in rest and "nodes" not in rest:
+            warn("rounds has no effect without nodes")
         prepared = prepare(job)
-        wish = wish_of_job(prepared, terms)
-        team = Team(prepared, terms, more["nodes"], more.get("rounds")) if "nodes" in more else None
+        wish = replace(wish_of_job(prepared, terms), adapter=adapter)
+        team = Team(prepared, terms, rest["nodes"], rest.get("rounds")) if "nodes" in rest else None
     except LocalError as error:
         raise error.with_traceback(None) from None  # it names the user's own line, and ours would hide it
     with ExitStack() as stack:
@@ -125,4 +161,4 @@ def train(
             result, jobs = team.run(network, diary)
         assert result.weights is not None, "that is what a training brings"
         diary.add(measured_whole(prepared, result.weights), prepared.order.steps)
-    return Run(module, result, diary.rows, prepared.train, jobs)
+    return Run(module, result, diary.rows, prepared.train, jobs, prepared.captured.parameters)

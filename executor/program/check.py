@@ -23,8 +23,9 @@ _COUNTED = ("chunk.default", "tensor_split.sections")  # these say how many piec
 _PIECES = ("unbind.int", "split.Tensor", *_COUNTED)
 _UNWRITTEN = ("bfloat16", "complex64")
 _MULTIPLYING = ("matmul", "convolution", "attention", "recurrent", "cubic", "einsum")
-LOSS_ITEMS = "loss:items"
-"""An output that is no metric: what the loss of a batch is the mean of, such as its number of labelled tokens."""
+ITEMS = LOSS_ITEMS, METRIC_ITEMS = "loss:items", "metrics:items"
+"""Outputs that are no metrics: how many items, such as labelled tokens, the loss of a batch is the mean of, and its
+other metrics. The two differ where classes have weights."""
 EMPTY_ALLOWED = ("view", "write", "create", "map", "random")
 """Families whose operations may read tensors without numbers. Some of the others would end the process."""
 
@@ -67,8 +68,9 @@ class Program:
 
     @property
     def counts_items(self) -> bool:
-        """Whether every graph has the output LOSS_ITEMS, by which batches are then weighted."""
-        return all(one.results.get(LOSS_ITEMS) == Form("float32", ()) for one in (*self.passes, self.evaluation))
+        """Whether every graph has the outputs ITEMS, by which batches are then weighted."""
+        passes = *self.passes, self.evaluation
+        return all(one.results.get(name) == Form("float32", ()) for one in passes for name in ITEMS)
 
     def bytes_of(self, *kinds: str) -> int:
         """Size of the tensors of these kinds."""
@@ -160,7 +162,7 @@ def _check_graph(graph: Graph, document: Document, name: str) -> Pass:
         if not isinstance(form, Form):
             _refuse(f"{name}.outputs", f"{output!a} is no tensor of the graph")
         results[output] = form
-    single = [output for output, form in results.items() if form == Form("float32", ()) and output != LOSS_ITEMS]
+    single = [output for output, form in results.items() if form == Form("float32", ()) and output not in ITEMS]
     if len(single) > METRICS_MAX:
         _refuse(f"{name}.outputs", f"has {len(single)} metrics", f"at most {METRICS_MAX}")
     metrics = tuple(sorted(single, key=lambda one: one != "loss"))

@@ -10,6 +10,7 @@ numbers are finite. The trainer learns that later, from its `StepRecorder`. `gra
 from __future__ import annotations
 
 import math
+import operator
 from collections.abc import Generator, Mapping, Sequence
 from copy import copy
 from dataclasses import dataclass, replace
@@ -26,7 +27,7 @@ from ..data.tensors import write_tensors
 from ..device.failures import at_fault
 from ..device.readback import Readback
 from ..limits import METRIC_MICRO_MAX
-from ..program.check import LOSS_ITEMS, Program
+from ..program.check import LOSS_ITEMS, METRIC_ITEMS, Program
 from ..program.draws import Draws
 from ..program.edges import Edges, Sides, Watched
 from ..program.variants import Variant, variant_of
@@ -67,7 +68,8 @@ class Computation:
         self._first.append(self.new_first())
         self._max_norm = torch.full((), self.order.clip_micro / MICRO, dtype=torch.float64, device=device)
         self._schedule = OptimizerSchedule(self.order, self._model.names, checked.optimizer_table)
-        self._counts_items = program.counts_items
+        self._items = (LOSS_ITEMS, *[METRIC_ITEMS] * (len(self.metrics) - 1)) if program.counts_items else ()
+        """For each metric, the output by which batches are weighted."""
         self._sides: Sides | None = None
 
     @property
@@ -145,7 +147,7 @@ class Computation:
         metrics: list[Tensor] = []
         gradients: list[Tensor] = []
         items: list[Tensor] = []
-        by_items, rows, usual_rows = count > 1 and self._counts_items, 0, count * self.checked.program.training.rows
+        by_items, rows, usual_rows = count > 1 and bool(self._items), 0, count * self.checked.program.training.rows
         for part in range(count):
             batch = self._batch(step, part)
             rows += (own_rows := len(next(iter(batch.values()))))
@@ -155,7 +157,7 @@ class Computation:
             except REFUSALS as error:
                 raise at_fault(error, f"step {step}", self.device) from None
             metrics += [outputs[name].detach().reshape(()) for name in self.metrics]
-            items += [outputs[LOSS_ITEMS].detach()] if by_items else []
+            items += [outputs[name].detach() for name in self._items if by_items]
             if part:
                 torch._foreach_add_(gradients, [found.pop(name) for name in names])
             else:
@@ -163,10 +165,10 @@ class Computation:
                 gradients = copies(gradients) if count > 1 else gradients
             state = {**state, **found}  # the buffers
         if by_items:  # the mean over all items, as if they had been one batch
-            weights = torch.stack(items)
-            inverse = weights.sum().clamp(min=_ITEMS_MIN).reciprocal()
-            torch._foreach_mul_(gradients, inverse)
-            metrics = list((torch.stack(metrics).view(count, -1) * (weights * inverse)[:, None]).sum(0).unbind())
+            values, weights = torch.stack(metrics + items).view(2, count, -1).unbind()
+            inverse = weights.sum(0).clamp(min=_ITEMS_MIN).reciprocal()
+            torch._foreach_mul_(gradients, inverse[0])
+            metrics = list(((values * weights).sum(0) * inverse).unbind())
         elif count > 1:
             if rows != usual_rows:
                 torch._foreach_mul_(gradients, usual_rows / rows)
@@ -228,23 +230,26 @@ class Computation:
         return [float(value) for value in self._launch_look(state, number)[: len(self.metrics)]]
 
     def _launch_look(self, state: State, number: int) -> list[Tensor]:
-        """The metrics, and the number of items if the program counts them."""
+        """The metrics, and their numbers of items if the program counts them."""
         assert self.checked.validation is not None, "nothing was held out"
         rows = np.arange(number * self._evaluated, (number + 1) * self._evaluated)
         outputs = self.predict(state, upload(gather(self.checked.validation, rows, self.device), self.device), number)
-        return [outputs[name] for name in (*self.metrics, *[LOSS_ITEMS] * self._counts_items)]
+        return [outputs[name] for name in (*self.metrics, *self._items)]
 
     def evaluate(self, state: State) -> Generator[None, None, tuple[int, ...]]:
         """Held-out metrics, scale 10^6, the loss first; yields between batches. Means over whole batches, weighted by
         their items: what is left over at the end is not counted. Empty without held-out data."""
-        totals, items, results = [0.0] * len(self.metrics), 0.0, Readback[int](self.device)
+        count, results = len(self.metrics), Readback[int](self.device)
+        totals, items = [0.0] * count, [0.0] * count
         for number in range(self.held_out):
             results.put(number, self._launch_look(state, number))
             for _, metrics in results.take(wait=number == self.held_out - 1):
-                items += (weight := float(metrics[-1]) if self._counts_items else 1.0)
-                totals = [total + weight * float(value) for total, value in zip(totals, metrics, strict=False)]
+                for at in range(count):
+                    weight = float(metrics[count + at]) if self._items else 1.0
+                    totals[at] += weight * float(metrics[at])
+                    items[at] += weight
             yield
-        return tuple(to_micro(total / items) for total in totals) if items else ()
+        return tuple(map(to_micro, map(operator.truediv, totals, items))) if all(items) else ()
 
     def predict(self, state: State, batch: Mapping[str, Tensor], number: int) -> dict[str, Tensor]:
         """All outputs of the trained model for batch `number`. Raises OrderAtFault."""

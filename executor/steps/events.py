@@ -12,6 +12,7 @@ class Progress:
     step: int
     epoch: int
     metrics_micro: tuple[int, ...]
+    epoch_micro: tuple[int, ...] = ()  # their means over the steps of this epoch that this process has done
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,6 +10,7 @@ The loop only launches work. Leaves, metrics and faults of a step arrive some st
 from __future__ import annotations
 
 import math
+import operator
 import os
 import struct
 import time
@@ -166,6 +167,7 @@ class _StepLog:
         self.fault: OrderAtFault | None = None
         self._reported = 0  # leaves
         self._unreported: list[StepRecord] = []
+        self._epoch, self._epoch_steps, self._epoch_sums = -1, 0, list[float]()
 
     def resume(self, leaves: list[bytes], losses: bytes) -> Leaves:
         """Take over the first steps from an earlier process."""
@@ -185,8 +187,14 @@ class _StepLog:
         """The latest progress and the leaves since the last call; None if there are none."""
         records, self._unreported = self._unreported, []
         first, self._reported = self._reported, len(self.leaves)
+        for record in records:
+            if (epoch := compute.epoch_of(record.step - 1)) != self._epoch:
+                self._epoch, self._epoch_steps, self._epoch_sums = epoch, 0, [0.0] * len(record.metrics)
+            self._epoch_steps += 1
+            self._epoch_sums = list(map(operator.add, self._epoch_sums, record.metrics))
         if records:
-            yield Progress(self.step, compute.epoch_of(self.step - 1), tuple(map(to_micro, records[-1].metrics)))
+            means = tuple(to_micro(total / self._epoch_steps) for total in self._epoch_sums)
+            yield Progress(self.step, self._epoch, tuple(map(to_micro, records[-1].metrics)), means)
         losses = struct.pack(f"<{len(records)}f", *(record.metrics[0] for record in records))
         if records and self._journal is not None:
             self._journal.write(len(self.leaves) - len(records), self.leaves[-len(records) :], losses)

@@ -79,6 +79,11 @@ class TrainingWork:
         trainer = self._trainer = Trainer(self._computation, bytes_max=self._scratch_bytes, file=self._scratch)
         losses, training, began = bytearray(), trainer.train(units), time.monotonic()
         last = BatchDone(order.first_step, self._computation.epoch_of(order.first_step), (), 0, 0)
+        means: tuple[int, ...] = ()
+
+        def elapsed_ms() -> int:
+            return round(1_000 * (time.monotonic() - began))
+
         while True:
             try:
                 event = next(training)
@@ -90,14 +95,14 @@ class TrainingWork:
                     yield None
                 case events.Leaves():
                     losses += event.losses
-                case events.Progress(step, epoch, metrics):
+                case events.Progress(step, epoch, metrics, means):
                     each_us = round(1e6 * (time.monotonic() - began) / max(1, step - order.first_step))
                     rate = self._computation.optimizer(step - 1).rate
-                    last = BatchDone(step, epoch, metrics, each_us, round(1e9 * rate))
+                    last = BatchDone(step, epoch, metrics, each_us, round(1e9 * rate), elapsed_ms=elapsed_ms())
                     yield last
                 case events.EpochDone(_, metrics):
-                    yield replace(last, validation_micro=metrics)
-        yield replace(last, validation_micro=outcome.metrics_micro)
+                    yield replace(last, validation_micro=metrics, epoch_micro=means, elapsed_ms=elapsed_ms())
+        yield replace(last, validation_micro=outcome.metrics_micro, epoch_micro=means, elapsed_ms=elapsed_ms())
         shown = _thinned(bytes(losses))
         return WorkDone(outcome.units, outcome.root, shown, outcome.weights, outcome.fault, outcome.reason)
 

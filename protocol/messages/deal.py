@@ -8,7 +8,7 @@ from __future__ import annotations
 from enum import IntEnum
 from typing import Annotated, Literal
 
-from msgspec import Meta
+from msgspec import UNSET, Meta, UnsetType
 
 from ..limits.compute import LEARNING_RATE_NANO_MAX, METRICS_MAX
 from ..limits.data import RANGE_CHUNKS, STORED_MAX_BYTES
@@ -52,6 +52,8 @@ class Moment(Message, frozen=True):
     batch_micro: Metrics  # of one batch; none of answers
     validation_micro: Metrics  # held out; only where an epoch ended, or all of the work
     learning_rate_nano: Annotated[int, Meta(ge=0, le=LEARNING_RATE_NANO_MAX)]
+    epoch_micro: Metrics | UnsetType = UNSET  # means over the epoch's steps, where an epoch or a training ended
+    elapsed_ms: Millis | UnsetType = UNSET  # the worker's training time so far
 
 
 class Progress(JobMessage, frozen=True):

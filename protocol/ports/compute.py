@@ -60,6 +60,8 @@ class BatchDone:
     step_time_us: int
     learning_rate_nano: int
     validation_micro: Metrics | None = None  # held out, where an epoch or all of the work has ended
+    epoch_micro: Metrics = ()  # there too: the means of `metrics_micro` over the epoch
+    elapsed_ms: int = 0  # since this training process began its steps
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,6 +16,7 @@ from ...protocol.contract.money import PAYING, SLASHING, payments
 from ...protocol.limits.job import CHRONICLE_RECORD_MAX_BYTES
 from ...protocol.limits.shared import ID_BYTES, TEXT_MAX_CHARS
 from ...protocol.messages.fields import Amount, Count, Micro, Millis, Ppm, Text, Word
+from ...protocol.training_metrics import TrainingMetrics
 from ...protocol.units import Bytes32, JobKind, NodeId, base58, format_cyx
 
 PAID = "paid"  # the worker, for its units; the rest came back to the buyer
@@ -108,6 +109,7 @@ class Worked(Fact, frozen=True, kw_only=True, tag="worked"):
     progress_ppm: Ppm
     epoch: Count
     loss_micro: Micro
+    metrics: TrainingMetrics = TrainingMetrics()
 
 
 AnyFact = Placed | Named | Bound | Reached | Troubled | Declined | Kept | Sent | Paid | Worked

@@ -21,6 +21,7 @@ from ...protocol.limits.shared import MICRO
 from ...protocol.messages.deal import Moment, Progress
 from ...protocol.ports.machine import Clock, Journal
 from ...protocol.ports.programs import Programs, SingleProgram
+from ...protocol.training_metrics import TrainingMetrics
 from ..chronicle.chronicle import Chronicle, begin_chronicle, read_chronicle
 from ..chronicle.facts import AnyFact, Placed, Reached, Troubled, Worked, clipped, stage_of
 from ..deal.office import Office
@@ -73,6 +74,7 @@ class JobRecord:
     programs: Programs = field(default_factory=SingleProgram)
     told: Chronicle = field(init=False)
     _worked_ms: int = -PROGRESS_KEPT_MS
+    _gathered: TrainingMetrics | None = None
 
     def __post_init__(self) -> None:
         self.told = Chronicle(self.journal, 0)
@@ -130,16 +132,26 @@ class JobRecord:
         for one in measured:
             self.observe(one)
         now_ms, last = self.clock.unix_ms(), news.moments[-1]
-        if now_ms >= self._worked_ms + PROGRESS_KEPT_MS:
+        if now_ms >= self._worked_ms + PROGRESS_KEPT_MS or any(moment.epoch_micro for moment in news.moments):
             self._worked_ms = now_ms
             loss_micro = last.batch_micro[0] if last.batch_micro else 0
-            self.tell(Worked(progress_ppm=last.progress_ppm, epoch=last.epoch, loss_micro=loss_micro))
+            self.tell(
+                Worked(progress_ppm=last.progress_ppm, epoch=last.epoch, loss_micro=loss_micro, metrics=self._so_far)
+            )
         return measured
+
+    @property
+    def _so_far(self) -> TrainingMetrics:
+        """A job that is taken up again goes on from those in its journal."""
+        return self._gathered or (TrainingMetrics() if self.told.worked is None else self.told.worked[1].metrics)
 
     def _measured(self, news: Progress, moment: Moment) -> Measured:
         batch, held_out = self._named(moment.batch_micro), self._named(moment.validation_micro)
         step_s, rate = news.step_time_us / MICRO, moment.learning_rate_nano / 1e9
-        return Measured(moment.progress_ppm / MICRO, moment.step, moment.epoch, batch, held_out, step_s, rate)
+        self._gathered = self._so_far.after(news, moment, self.metrics)
+        share, means = moment.progress_ppm / MICRO, self._named(moment.epoch_micro or ())
+        named = self._gathered.named(ended=share == 1 and bool(means))
+        return Measured(share, moment.step, moment.epoch, batch, held_out, step_s, rate, means, named)
 
     def _named(self, micro: tuple[int, ...]) -> dict[str, float]:
         return {name: value / MICRO for name, value in zip(self.metrics, micro, strict=False)}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any, Literal
 
 from msgspec.structs import replace as altered
@@ -176,6 +176,9 @@ class Measured:
     validation: Mapping[str, float]
     step_s: float
     learning_rate: float
+    epoch_means: Mapping[str, float] = field(default_factory=dict)  # of `batch` over an epoch, where it ended
+    metrics: Mapping[str, float] = field(default_factory=dict)
+    """The latest batch, epoch and end metrics under their full names: see `TrainingMetrics.named`."""
 
 
 News = Stage | Measured

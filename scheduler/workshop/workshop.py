@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 import trio
+from msgspec import UNSET
 
 from ...protocol.contract.accounts import Contract
 from ...protocol.envelope.gossip import job_topic
@@ -208,6 +209,7 @@ class Reports:
             progress_ppm=MICRO * min(step, units) // units, step=step, epoch=_told(event.epoch),
             batch_micro=event.metrics_micro, validation_micro=event.validation_micro or (),
             learning_rate_nano=_told(event.learning_rate_nano, LEARNING_RATE_NANO_MAX),
+            epoch_micro=event.epoch_micro or UNSET, elapsed_ms=_told(event.elapsed_ms) or UNSET,
         )  # fmt: skip
         self._step_time_us = _told(event.step_time_us)
         if event.validation_micro is not None:  # of one moment the last word counts

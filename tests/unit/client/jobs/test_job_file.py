@@ -16,8 +16,7 @@ JOB = "from torch import nn\nmodel, data = nn.Linear(4, 1), None\n"
     ("line", "meant"),
     [
         ("epoch = 3", "epochs"),
-        ("lr = 0.1", "call it learning_rate"),
-        ("criterion = nn.L1Loss()", "loss"),
+        ("weight_decai = 0.1", "weight_decay"),
         ("nodes = 2", "Python"),
         ("device = 'cpu'", "call it required_device"),
     ],

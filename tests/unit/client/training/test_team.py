@@ -19,6 +19,8 @@ from cyxnode.client.requester.result import Result
 from cyxnode.client.training.following import Diary
 from cyxnode.client.training.team import Team, mean_of
 from cyxnode.executor.data.tensors import read_tensors
+from cyxnode.executor.steps.computation import Computation
+from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.training.work import TrainingWork
 from cyxnode.protocol.errors import ExecutionFailed, LocalError
 from cyxnode.protocol.order import TrainOrder, encode_order
@@ -79,6 +81,20 @@ def run(team: Team, market: Market) -> tuple[Result, list[Result], Diary, list[f
     return *team.run(cast(Client, market), diary), diary, bar
 
 
+def rates_of(wish: Wish) -> list[float]:
+    compute = Computation(check_order(cast(TrainOrder, wish.order), wish.blobs), torch.device("cpu"))
+    return [compute.optimizer(step).rate for step in range(wish.units)]
+
+
+def test_a_scheduler_by_epochs_and_max_steps_hold_for_every_node() -> None:
+    model, x, market = nn.Linear(4, 1), torch.randn(120, 4), Market()
+    scheduler = torch.optim.lr_scheduler.StepLR(torch.optim.SGD(model.parameters(), 0.5), 1, 0.5)
+    recipe = Recipe(scheduler=scheduler, scheduler_interval="epoch", max_steps=30)
+    prepared = prepare(Job(model=model, data=(x, x[:, :1]), validation=0, batch_size=10, recipe=recipe))
+    run(Team(prepared, terms_of({}), NODES), market)
+    assert list(map(rates_of, market.wishes[::NODES])) == [[0.5] * 4, [0.25] * 4, [0.125] * 2]
+
+
 def test_a_module_learns_from_all_shares() -> None:
     market = Market()
     result, jobs, diary, bar = run(team_of(budget=12), market)
@@ -86,8 +102,9 @@ def test_a_module_learns_from_all_shares() -> None:
     assert len(jobs) == len(orders) == NODES * EPOCHS and result.cost_micro_cyx == 7 * len(jobs)
     assert len({order.train for order in orders}) == NODES and len({order.seed for order in orders}) == len(orders)
     assert len({order.first_state for order in orders}) == EPOCHS, "all of a round begin with the same weights"
-    rates = [order.learning_rate_nano for order in orders[::NODES]]
-    assert rates == sorted(rates, reverse=True), "they follow the schedule of the whole"
+    rates = [rate for wish in market.wishes[::NODES] for rate in rates_of(wish)]
+    assert rates[0] == pytest.approx(0.02 / 3) and rates[1:] == sorted(set(rates[1:]), reverse=True)
+    assert rates[-1] < 0.001, "they follow the schedule of the whole"
     assert {wish.budget for wish in market.wishes} == {1_000_000}
     losses = [row["validation_loss"] for row in diary.rows if "validation_loss" in row]
     assert len(losses) == EPOCHS and losses[-1] < losses[0] / 2

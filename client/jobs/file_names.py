@@ -1,0 +1,125 @@
+"""Decides which top-level names of a job file are settings, and which are the file's own variables.
+
+A setting that nobody reads is worse than an error, and a variable that is taken for a setting is as bad. The source
+tells them apart: a name that the file never reads itself can only be meant for us.
+"""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Collection, Mapping
+from os import PathLike
+from pathlib import Path
+from types import ModuleType
+from typing import Any
+
+from torch.optim import Optimizer
+from torch.optim.lr_scheduler import LRScheduler
+
+from ...protocol.errors import LocalError
+from .aliases import SYNONYMS, UNSUPPORTED
+from .optimizers import OPTIMIZER_SETTINGS
+from .recipe import warn
+from .settings import JOB_NAMES, RECIPE_NAMES, nearest
+
+_PLAIN = int | float | str
+_OF_FILES = frozenset({"size", "max_length", "categorical"})  # settings for data that we read ourselves
+_COMMON_WORDS = _OF_FILES | {"eps", "inputs", "scheduler", "dampening", "nesterov", "recipe", "opt", "optim"}
+"""Settings whose names programs also use for other things."""
+_CLEAR_IN_CAPITALS = frozenset({"epochs", "max_steps", "learning_rate", "batch_size", "weight_decay", "accumulation"})
+"""In capitals only these and aliases are settings even if the file reads them; MOMENTUM may be that of a norm."""
+_TEAM = "say it in Python: cyxnode.train(…, nodes=4)"
+_ELSEWHERE = {"nodes": _TEAM, "replicas": _TEAM, "device": "leave it out, or call it required_device"}
+"""What no job file can say, and what to do about it."""
+
+
+def settings_in(found: Mapping[str, Any], path: Path, terms: Collection[str]) -> dict[str, Any]:
+    """The settings among the names that a file has left, `terms` included. Raises LocalError for a name that looks
+    like one and is none, and warns of any other that nothing reads."""
+    read, assigned = _names_in(path)
+    known = {*JOB_NAMES, *RECIPE_NAMES, *terms}
+    found = {name: value for name, value in found.items() if name[0] != "_" and not isinstance(value, ModuleType)}
+    settings = {}
+    for name, value in found.items():
+        key = name.lower() if name.isupper() else name
+        is_known = key in known or key in SYNONYMS or key in UNSUPPORTED
+        if is_known and (name not in read or _is_also_setting(name, key, found)):
+            settings[name] = value
+    for name, value in found.items():
+        if name not in known and name not in settings:
+            _check_unused(name, value, f"{path}: {name}", known - _COMMON_WORDS if name in read else known)
+            if name in assigned - read:
+                near = nearest(name, known | SYNONYMS.keys())
+                warn(f"{path}: nothing reads {name}: call it {near or f'_{name}, or leave it out'}")
+    _check_objects(found, settings, path)
+    return settings
+
+
+def _is_also_setting(name: str, key: str, found: Mapping[str, Any]) -> bool:
+    """Whether a name that the file reads itself is meant for us too."""
+    value, setting = found[name], SYNONYMS.get(key, key)
+    if key in UNSUPPORTED or (name != setting and setting in found):
+        return False  # the file has passed it on
+    if isinstance(value, Optimizer | LRScheduler):
+        return True
+    if setting in OPTIMIZER_SETTINGS and any(isinstance(one, Optimizer) for one in found.values()):
+        return False
+    if setting in ("warmup", "schedule") and _has_scheduler(found):
+        return False
+    if name in _OF_FILES:
+        return isinstance(found.get("data"), str | PathLike)
+    if name == "inputs":
+        return isinstance(value, list | tuple) and all(isinstance(one, str) for one in value)
+    if key in _COMMON_WORDS:
+        return False
+    return name == key or key in _CLEAR_IN_CAPITALS or key in SYNONYMS
+
+
+def _has_scheduler(found: Mapping[str, Any]) -> bool:
+    return callable(found.get("scheduler")) or any(isinstance(one, LRScheduler) for one in found.values())
+
+
+def _check_unused(name: str, value: Any, field: str, known: Collection[str]) -> None:
+    if any(kind.__name__ == "TrainingArguments" for kind in type(value).__mro__):
+        fix = "write its arguments as names of the file: num_train_epochs = 3"
+        raise LocalError("is a TrainingArguments, which nobody reads", field=field, fix=fix)
+    if not isinstance(value, _PLAIN) or not name.islower() or name in SYNONYMS:
+        return
+    if fix := _ELSEWHERE.get(name) or nearest(name, known):
+        raise LocalError("means nothing here", field=field, fix=f"{fix}; or _{name} for your own use")
+
+
+def _check_objects(found: Mapping[str, Any], settings: Mapping[str, Any], path: Path) -> None:
+    """An optimizer or a scheduler under a name of the file's own may have been meant for the training."""
+    pair = settings.get("optimizers")
+    given = [
+        *settings.values(),
+        *(pair if isinstance(pair, tuple | list) else ()),
+        *map(_optimizer_of, settings.values()),
+    ]
+    if "recipe" in settings:
+        given += [getattr(settings["recipe"], name, None) for name in ("optimizer", "scheduler")]
+    for kind, setting in ((Optimizer, "optimizer"), (LRScheduler, "scheduler")):
+        if not any(isinstance(one, kind) for one in given):
+            for name in (name for name, value in found.items() if isinstance(value, kind)):
+                warn(f"{path}: the training does not use {name}: call it {setting}, or _{name} for your own use")
+
+
+def _optimizer_of(value: Any) -> Optimizer | None:
+    return value.optimizer if isinstance(value, LRScheduler) else None
+
+
+def _names_in(path: Path) -> tuple[set[str], set[str]]:
+    """Those that its code reads anywhere, and those that a statement `name = …` at its top level assigns."""
+    try:
+        tree = ast.parse(path.read_bytes())
+    except (SyntaxError, ValueError):  # a compiled file or an archive, which Python also runs
+        return set(), set()
+    read = {node.id for node in ast.walk(tree) if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Load)}
+    targets: list[ast.expr] = []
+    for node in tree.body:
+        if isinstance(node, ast.Assign):
+            targets += node.targets
+        elif isinstance(node, ast.AnnAssign):
+            targets.append(node.target)
+    return read, {target.id for target in targets if isinstance(target, ast.Name)}
