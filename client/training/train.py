@@ -161,4 +161,4 @@ def run_job(
             result, jobs = team.run(network, diary)
         assert result.weights is not None, "that is what a training brings"
         diary.add(measured_whole(prepared, result.weights), prepared.order.steps)
-    return Run(module, result, diary.rows, prepared.train, jobs, prepared.captured.parameters)
+    return Run(job.model, result, diary.rows, prepared.train, jobs, prepared.captured.parameters)
