@@ -223,7 +223,7 @@ async def open_requester(
         kept, roll = KnownPeers(party.journal, ports.clock), partial(growth, party.ledger)
         presence = PresenceService(party.wire, party.randomness, bootstrap, None, roll, kept)
         await nursery.start(presence.run)
-        buyer, buying = Buyer(office, cases), Buying(party, Floor(party))
+        buyer, buying = Buyer(office, cases), Buying(party, Floor(party), office.send)
         for service in (office.data, cases, buyer, buying):
             service.start()
         nursery.start_soon(supervised, NO_JOB, books.run)

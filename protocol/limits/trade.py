@@ -8,6 +8,8 @@ STEPS_CHECKED = 4  # by each juror
 # finding a worker
 ANNOUNCE_INTERVAL_S = 1.0
 UNSOLD_AFTER_S = 60.0
+DECLINED_AFTER_S = 5.0  # a job that nodes decline for good; by then the announce has asked a pool of 4,096 nodes
+DECLINED_FOR_NOW_AFTER_S = 15.0  # if stake, escrow balance or jurors may come at any moment, or few nodes answer
 FIRST_ASKED = 16  # nodes that answer the first announce, about; each repetition asks four times as many
 REASONS_REPETITION = 1
 """Only who answers an announce that early, some 64 nodes, says why it does not bid. Of a job that nobody wants each

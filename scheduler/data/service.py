@@ -52,6 +52,8 @@ class DataService:
     wire: Wire
     store: Store
     hub: HubFetcher = field(default_factory=HubFetcher)
+    by_contract: Callable[[str, JobId, NodeId], Awaitable[bool]] | None = None
+    """Whether a contract in the journal entitles a node to a blob. Asked where there is no grant."""
     _grants: dict[tuple[str, JobId], tuple[May, int]] = field(default_factory=dict)
     """Who may have a blob for a job, and until when (Unix ms)."""
     _places: Places = field(default_factory=lambda: Places(limits.SERVED_PER_PEER_MAX, limits.SERVED_MAX))
@@ -70,6 +72,9 @@ class DataService:
                 raise LocalError(told, field="data", fix="end some jobs")
         self._grants[cid, job] = may, until_ms
         self.store.keep(self.store.resolve(cid), until_ms)
+
+    def revoke(self, cid: str, job: JobId) -> None:
+        self._grants.pop((cid, job), None)
 
     async def serve(self, stream: Stream) -> None:
         frame = await self._heard(stream, REQUEST_TIMEOUT_S)
@@ -90,7 +95,7 @@ class DataService:
     async def _entitled(self, asked: DataRequest, peer: NodeId) -> bool:
         may, until_ms = self._grants.get((asked.cid, JobId(asked.job)), ((), 0))
         if until_ms <= self.wire.clock.unix_ms():
-            return False
+            return self.by_contract is not None and await self.by_contract(asked.cid, JobId(asked.job), peer)
         return await may(peer) if callable(may) else peer in may
 
     async def _decline(self, stream: Stream, given: Given) -> None:

@@ -1,13 +1,15 @@
 """A sale as its buyer decides it. Pure: time, slots and what the chain shows are told; `go_on` says what follows.
 
-Rule 1: the job is announced every second while nobody is left to hope for, UNSOLD_AFTER_S at most.
+Rule 1: the job is announced every second while nobody is left to hope for, UNSOLD_AFTER_S at most, and for a few
+seconds only when nodes decline it for reasons that waiting does not change (`declines.py`).
 Rule 2: BIDS_WINDOW_S after the first bid, or once all have answered whom the first announce asks, the best one is
 awarded whose purse shows the record that it claims, and stake enough. What the chain does not show is looked for again,
 and nobody waits for it.
 Rule 3: the next in the ranking is awarded when a winner declines, has not asked for the order in SILENT_WINNER_S, or
 has not started in the time that its trial may take. All awards are for one number, so the first start counts.
 Rule 4: as many are tried at once as have kept us waiting, up to AWARDS_AT_ONCE_MAX.
-Rule 5: a sale ends with a contract, or when no award can lead to one any more: no job is ever bought twice.
+Rule 5: a sale ends with a contract, or when no award can lead to one any more: no job is ever bought twice. Awards that
+are still valid at the end are cancelled on the chain; if that fails, the sale waits until they expire.
 """
 
 from __future__ import annotations
@@ -24,6 +26,7 @@ from ...protocol.messages.trade import Bid, NoBid, Reason
 from ...protocol.units import JobId, NodeId, format_cyx
 from ..chronicle.facts import Declined, Reached, clipped
 from .bidders import LOOK_AGAIN_MS, READ_PATIENCE_MS, Bidder, Bidders
+from .declines import hints, patience_s
 
 ANNOUNCE_MS, UNSOLD_MS = int(1_000 * limits.ANNOUNCE_INTERVAL_S), int(1_000 * limits.UNSOLD_AFTER_S)
 WINDOW_MS, SILENT_MS = int(1_000 * limits.BIDS_WINDOW_S), int(1_000 * limits.SILENT_WINNER_S)
@@ -53,6 +56,11 @@ class PublishAward:
 
 
 @dataclass(frozen=True, slots=True)
+class VoidAwards:
+    """Use up the job's number on the chain, and call `voided` when that has landed."""
+
+
+@dataclass(frozen=True, slots=True)
 class Sold:
     """Somebody has bound itself on the chain to do the job."""
 
@@ -68,7 +76,7 @@ class Unsold:
     why: str
 
 
-Effect = PublishAnnounce | ReadPurse | PublishAward | Reached | Declined
+Effect = PublishAnnounce | ReadPurse | PublishAward | VoidAwards | Reached | Declined
 
 
 @dataclass(slots=True)
@@ -88,11 +96,13 @@ class Buyer:
     """End of the window after a first bid; None while there is no bid, and when it is over."""
     awarded: list[Bidder] = field(default_factory=list)
     reasons: dict[NodeId, str] = field(default_factory=dict)
+    declines: dict[NodeId, NoBid] = field(default_factory=dict)  # the latest word of nodes that do not bid, or left
     passed: str = ""  # why the last winner was passed over
     last_slot: int = 0  # after which every award is void
     waited: int = 0  # winners that have kept us waiting for nothing
     spent_looks: int = 0
     cancelled: bool = False
+    voiding: bool = False  # nobody is awarded any more
     outcome: Contract | Unsold | None = None
     _effects: list[Effect] = field(default_factory=list)
 
@@ -108,12 +118,12 @@ class Buyer:
 
     @property
     def hopeful(self) -> bool:
-        return not self.cancelled and (self.under_way > 0 or self.bidders.hopeful)
+        return not (self.cancelled or self.voiding) and (self.under_way > 0 or self.bidders.hopeful)
 
     def next_wake_ms(self, now_ms: int) -> float:
         if self.outcome is not None:
             return math.inf
-        due = [self.announced_ms + ANNOUNCE_MS, self.opened_ms + UNSOLD_MS, self.gather_until_ms or 0]
+        due = [self.announced_ms + ANNOUNCE_MS, self._gives_up_ms(), self.gather_until_ms or 0]
         due += [one.due_ms for one in self.awarded if not one.over]
         for node, one in self.bidders.bids.items():
             due.append(one.looked_ms + (READ_PATIENCE_MS if node in self.bidders.reading else LOOK_AGAIN_MS))
@@ -127,12 +137,16 @@ class Buyer:
             self.unheard[bid.sender] = bid
             return
         is_first = self.gather_until_ms is None and not self.hopeful
-        if self.bidders.add(bid) and is_first:
-            self.gather_until_ms = now_ms + WINDOW_MS
+        if self.bidders.add(bid):
+            self.declines.pop(bid.sender, None)
+            if is_first:
+                self.gather_until_ms = now_ms + WINDOW_MS
 
     def hear_no_bid(self, node: NodeId, said: NoBid) -> None:
         """Why nobody bids; or a winner leaves."""
         reason, bidder = Reason(said.reason).name, self.bidders.bids.get(node)
+        if node in self.declines or node in self.asked or len(self.declines) < limits.BIDS_HEARD_MAX:
+            self.declines[node] = said
         if bidder is None or not bidder.due_ms:
             self.bidders.remove(node)
             if self._note(node, reason):
@@ -158,7 +172,14 @@ class Buyer:
         self.spent_looks = self.spent_looks + 1 if used else 0
         self.outcome = self.outcome or contract
         if self.outcome is None and self.spent_looks >= NUMBER_SPENT_LOOKS:
+            if self.voiding:  # our own transaction, whose confirmation was lost
+                return self.voided()
             self._end("somebody started and gave up in one moment, which has used up the job's number")
+
+    def voided(self) -> None:
+        """No award can lead to a contract any more."""
+        if self.outcome is None:
+            self._end("cancelled" if self.cancelled else self._why_nobody())
 
     def _note(self, node: NodeId, reason: str) -> bool:
         """Why it does not work for us; whether that is new."""
@@ -185,16 +206,25 @@ class Buyer:
                 why = "it asked for the order and did not start" if one.asked else "it did not ask for the order"
                 self.waited, one.idle = self.waited + 1, True
                 self._pass_over(one, why, why)
-        if not self.cancelled:
+        if not self.cancelled and not self.voiding:
             self._look_and_award(now_ms)
         if self.hopeful:
             return
-        if not self.cancelled and now_ms < self.opened_ms + UNSOLD_MS:
+        if not self.cancelled and not self.voiding and now_ms < self._gives_up_ms():
             if now_ms >= self.announced_ms + ANNOUNCE_MS:
                 self._effects.append(PublishAnnounce(self.announced))
                 self.announced, self.announced_ms = self.announced + 1, now_ms
         elif not self.awarded or self.slot > self.last_slot + limits.VOID_SLOTS:
-            self._end("cancelled" if self.cancelled else self._why_nobody())
+            self.voided()
+        elif not self.voiding:
+            self.voiding = True
+            self._effects.append(VoidAwards())
+
+    def _gives_up_ms(self) -> int:
+        """A bid that cannot win now may do so later: its node is ignored for a while, or its stake is in use."""
+        if self.unheard or any(not one.due_ms or one.idle for one in self.bidders.bids.values()):
+            return self.opened_ms + UNSOLD_MS
+        return self.opened_ms + int(1_000 * patience_s(self.declines, self.asked))
 
     def _look_and_award(self, now_ms: int) -> None:
         self._effects += map(ReadPurse, self.bidders.to_read(now_ms))
@@ -243,7 +273,8 @@ class Buyer:
         doubted |= {node: "not to be bought from" for node in bids if not sellers.admit(node)}
         counted = Counter({**self.reasons, **doubted}.values()).most_common()
         reasons = ", ".join(f"{count} {reason}" for reason, count in counted)
-        self.outcome = Unsold(f"{why} ({reasons})" if reasons else why)
+        said = hints(self.declines) if not self.awarded and not self.cancelled else []
+        self.outcome = Unsold("; ".join([f"{why} ({reasons})" if reasons else why, *said]))
 
 
 def first_asked(job: JobId, roll: Roll, slot: int) -> frozenset[NodeId]:

@@ -6,7 +6,7 @@ The order is handed out only to who shows an award. Once there is a contract, th
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -18,6 +18,7 @@ import trio
 from msgspec.structs import replace
 
 from ...protocol.contract.accounts import Contract, Purse
+from ...protocol.contract.instructions import CancelAwards, Instruction
 from ...protocol.contract.statements import award_message, job_id
 from ...protocol.envelope.envelope import Signed, open_as
 from ...protocol.envelope.gossip import trade_topic
@@ -32,7 +33,7 @@ from ..wire.party import Party
 from ..wire.protocols import ORDER, STARTED
 from ..wire.supervision import plain_nursery, supervised
 from .bidders import Bidders
-from .buyer import Buyer, PublishAnnounce, PublishAward, ReadPurse, Sold, Unsold, first_asked
+from .buyer import Buyer, PublishAnnounce, PublishAward, ReadPurse, Sold, Unsold, VoidAwards, first_asked
 from .floor import Floor
 from .ignored import Ignored
 from .sellers import ANYBODY, Sellers
@@ -47,6 +48,8 @@ class Buying:
 
     party: Party
     floor: Floor
+    send: Callable[[JobId, Instruction], Awaitable[bool]] | None = None
+    """Sends a transaction and tells whether it has landed. Without it, awards are left to expire."""
     sales: dict[JobId, Sale] = field(default_factory=dict)
     ignored: Ignored = field(default_factory=Ignored)  # workers that let us wait
 
@@ -147,8 +150,8 @@ class Sale:
                 await self.told.wait()
 
     def cancel(self) -> None:
-        """Buy no more. `run` returns as soon as no award can lead to a start: within a minute or so, or with a `Sold`
-        when somebody was quicker."""
+        """Buy no more. `run` returns as soon as no award can lead to a start, or with a `Sold` when somebody was
+        quicker."""
         self._cancelled = True
         self.buying.sales.pop(self.job, None)
         self._changed.set()
@@ -208,6 +211,8 @@ class Sale:
                         start(self._read_purse, node)
                     case PublishAward():
                         start(self._publish_award, effect)
+                    case VoidAwards():
+                        start(self._void_awards)
                     case Reached() | Declined():
                         self.tell(effect)
                     case _:
@@ -227,6 +232,13 @@ class Sale:
             self.tell(Reached("announced", "to everybody who can judge it"))
         elif not repetition & (repetition + 1):  # after 1, 3, 7, 15 …: nobody reads a line a second
             self.tell(Reached("announced", f"{repetition + 1} times, to more and more nodes"))
+
+    async def _void_awards(self) -> None:
+        """The chain refuses if a winner has started after all, and `_watch_chain` then finds its contract."""
+        if self.buying.send is not None and await self.buying.send(self.job, CancelAwards(self.announce.number)):
+            self._buyer.voided()
+            self._changed.set()
+        self.look.set()
 
     async def _read_purse(self, node: NodeId) -> None:
         purse: Purse | None = None

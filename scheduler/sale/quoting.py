@@ -116,11 +116,13 @@ def _against(announce: Announce, offer: Offer, now: Situation, price: int, work_
     checks = (
         (bool(offer.away), Reason.DRAINING, offer.away),
         (now.ignored_s > 0, Reason.ORDER, f"earlier orders came to nothing here; ask again in {now.ignored_s} s"),
-        (now.busy, Reason.BUSY, f"another job is running{for_minutes}"),
         (announce.kind not in offer.kinds, Reason.MODEL, f"no {announce.kind} jobs here"),
         (announce.region not in ("", offer.region), Reason.REGION, f"this node is in {offer.region or 'no region'}"),
         (announce.device not in ("", offer.device), Reason.DEVICE, f"this node computes on {offer.device}"),
         (announce.hub_mb > 0 and not offer.uses_hub, Reason.MODEL, "this node fetches no weights from a hub"),
+        # the price is told even by a busy node, so that a job which it would never take does not wait for it
+        (now.busy and price <= announce.price_limit, Reason.BUSY, f"another job is running{for_minutes}"),
+        (now.busy, Reason.PRICE, f"from {format_cyx(price)} CYX here"),
         (
             announce.memory_mb > offer.memory_mb,
             Reason.MEMORY,

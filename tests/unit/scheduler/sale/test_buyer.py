@@ -18,7 +18,7 @@ from cyxnode.protocol.messages.trade import Bid, NoBid, Reason
 from cyxnode.protocol.units import JobId, MicroCyx, NodeId
 from cyxnode.scheduler.chronicle.facts import Declined
 from cyxnode.scheduler.sale.bidders import Bidders
-from cyxnode.scheduler.sale.buyer import Buyer, Effect, PublishAnnounce, PublishAward, ReadPurse, Unsold
+from cyxnode.scheduler.sale.buyer import Buyer, Effect, PublishAnnounce, PublishAward, ReadPurse, Unsold, VoidAwards
 from cyxnode.scheduler.sale.sellers import ANYBODY, Sellers
 from sale_world import announce
 
@@ -134,7 +134,7 @@ def test_after_a_minute_without_a_bid_it_is_unsold_for_the_reasons_that_were_hea
     play.until(70_000)
     assert play.of(Declined) == [Declined(node(i), name, "here") for i, name in enumerate(("BUSY", "PRICE", "BUSY"))]
     assert len(play.of(PublishAnnounce)) == 60
-    assert play.state.outcome == Unsold("nobody bid (2 BUSY, 1 PRICE)")
+    assert play.state.outcome == Unsold("nobody bid (2 BUSY, 1 PRICE); BUSY: here; PRICE: here")
     assert play.state.next_wake_ms(play.now_ms) == math.inf
 
 
@@ -355,3 +355,52 @@ def test_bids_above_the_limit_or_for_another_job_are_not_kept() -> None:
     other = replace(bid(1, 100), message=Bid(job=bytes(32), price=1, starts_in_ms=0, work_ms=1, done=0, failed=0))
     play.bid(bid(2, 1_001), other)
     assert not play.state.bidders.bids
+
+
+@pytest.mark.parametrize(
+    ("reasons", "ends_ms"),
+    [
+        ({1: Reason.PRICE, 2: Reason.MEMORY, 3: Reason.PRICE, 4: Reason.FEE}, 5_000),
+        ({1: Reason.PRICE, 2: Reason.PRICE}, 5_000),  # nodes that have died stay registered for a day
+        ({1: Reason.PRICE}, 15_000),
+        ({1: Reason.PRICE, 2: Reason.PRICE, 3: Reason.STAKE}, 15_000),
+        ({1: Reason.PRICE, 2: Reason.PRICE, 3: Reason.PRICE, 9: Reason.BUSY}, 60_000),
+        ({7: Reason.PRICE, 8: Reason.PRICE, 9: Reason.PRICE}, 60_000),  # keys without a stake
+    ],
+)
+def test_a_job_that_nodes_decline_waits_only_for_reasons_that_can_change(reasons, ends_ms):
+    play = Play(asked=(1, 2, 3, 4))
+    for number, reason in reasons.items():
+        play.refuse(number, reason, "from 3 CYX here" if reason is Reason.PRICE else "")
+    play.until(ends_ms - 1)
+    assert play.state.outcome is None
+    play.until(ends_ms)
+    assert play.state.outcome.why.startswith("nobody bid (") and "; PRICE: from 3 CYX here" in play.state.outcome.why
+    assert not play.of(VoidAwards)
+
+
+def declined_by_all_winners():
+    play = Play(asked=(1, 2))
+    play.bid(bid(1, 10), bid(2, 20))
+    for number in (1, 2):
+        play.refuse(number, Reason.ORDER, "label 10 does not exist")
+    play.until(5_000)
+    assert play.awarded() == [1, 2] and play.of(VoidAwards) == [VoidAwards()] and play.state.outcome is None
+    return play
+
+
+def test_a_job_that_every_winner_declines_ends_when_its_awards_are_cancelled_on_the_chain():
+    play = declined_by_all_winners()
+    play.bid(bid(3, 5))
+    play.until(6_000)
+    assert play.awarded() == [1, 2], "its number is about to be used up"
+    play.tell(play.state.voided)
+    assert "label 10 does not exist (2 ORDER)" in play.state.outcome.why
+
+
+def test_awards_whose_cancellation_is_not_confirmed_are_waited_for():
+    play = declined_by_all_winners()
+    play.look(slot=play.state.last_slot + VOID_SLOTS)
+    assert play.state.outcome is None
+    play.look(slot=play.state.last_slot + VOID_SLOTS + 1)
+    assert isinstance(play.state.outcome, Unsold)
