@@ -6,11 +6,13 @@ Standard output stays the program's own.
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from html import escape
 from importlib import import_module
 from typing import Any
+
+from .text import plain
 
 Show = Callable[[float, str], None]  # moves a bar to a share from 0 to 1, with a few words beside it
 
@@ -25,6 +27,12 @@ def in_notebook() -> bool:
 def is_watched() -> bool:
     """Whether anybody sees what is said on standard error."""
     return in_notebook() or (sys.stderr is not None and sys.stderr.isatty())
+
+
+def tell(notes: Iterable[str]) -> None:
+    """Write notes to standard error. Unlike a bar, they belong in a log too."""
+    for note in notes if sys.stderr is not None else ():
+        sys.stderr.write(f"note: {plain(note)}\n")
 
 
 @contextmanager

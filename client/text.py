@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Sequence
 from datetime import UTC, datetime
+from html import escape
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -43,3 +45,13 @@ def aligned(rows: Sequence[tuple[str, ...]]) -> list[str]:
     """Rows of a table with columns of equal width."""
     widths = [max(len(row[column]) for row in rows) for column in range(len(rows[0]))]
     return ["  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip() for row in rows]
+
+
+def svg_text(text: str) -> str:
+    """`text` for an SVG. XML has no way to write most control characters, and one of them would spoil the file."""
+    return escape(plain(text))
+
+
+def bar_character() -> str:
+    """What bars are drawn with: a block, unless standard output cannot encode it."""
+    return "█" if "█".encode(getattr(sys.stdout, "encoding", None) or "utf-8", "ignore") else "#"

@@ -26,7 +26,7 @@ NUM_PREDICT = 50  # with PROMPT it fills the model's context of 64 tokens, less 
 
 def demo_task(prompt: str | None) -> InferTask:
     """What is asked. Raises LocalError for a prompt that is none."""
-    prompts = read_prompts(prompt if prompt is not None else PROMPT, None)
+    prompts = (PROMPT,) if prompt is None else read_prompts(prompt, None)
     return make_task(prompts, system="", temperature="0", top_k=40, num_predict=NUM_PREDICT, seed=0)
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from html import escape
 
+from ...client.text import svg_text
 from ...executor.program.outline import Layer
 
 LEFT, BOX, BAR, ROW, MARGIN = 90, 420, 150, 58, 24  # of all curves, a box and the longest bar; and heights
@@ -26,7 +26,7 @@ def draw(layers: Sequence[Layer], title: str) -> str:
     return (
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{LEFT + BOX + BAR + 2 * MARGIN}" height="{height}">'
         f'<style>{STYLE}</style><rect width="100%" height="100%" fill="white"/>'
-        f'<text class="name" x="{LEFT}" y="{MARGIN}">{escape(title)}</text>{curves}{drawn}</svg>\n'
+        f'<text class="name" x="{LEFT}" y="{MARGIN}">{svg_text(title)}</text>{curves}{drawn}</svg>\n'
     )
 
 
@@ -36,12 +36,12 @@ def _top(place: int) -> int:
 
 def _layer(layer: Layer, place: int, most: int) -> str:
     top, right = _top(place), LEFT + BOX
-    said = escape(brief(layer.operations, 52))
+    said = svg_text(brief(layer.operations, 52))
     trained = f"{layer.trained:,} trained" if layer.trained else ""
     line = f'<path d="M{LEFT + BOX // 2} {top}v-14"/>' if place - 1 in layer.sources else ""
     return (
         f'<g><rect class="box" x="{LEFT}" y="{top}" width="{BOX}" height="{ROW - 14}" rx="5"/>'
-        f'<text class="name" x="{LEFT + 10}" y="{top + 18}">{escape(layer.name)}</text>'
+        f'<text class="name" x="{LEFT + 10}" y="{top + 18}">{svg_text(layer.name)}</text>'
         f'<text class="quiet" x="{LEFT + 10}" y="{top + 35}">{said}</text>'
         f'<text x="{right - 10}" y="{top + 18}" text-anchor="end">{sides(layer.shape)}</text>'
         f'<text class="quiet" x="{right - 10}" y="{top + 35}" text-anchor="end">{trained}</text>'

@@ -5,8 +5,13 @@ Bytes are read as UTF-8 and never more of them than a task can hold.
 
 from __future__ import annotations
 
+import fcntl
+import os
 import re
+import select
+import stat
 import sys
+import termios
 from decimal import Decimal, DecimalException
 from pathlib import Path
 from typing import BinaryIO
@@ -21,6 +26,7 @@ from ...protocol.limits.compute import MODEL_NAME_MAX_CHARS, PROMPT_MAX_BYTES, P
 from ...protocol.limits.shared import MICRO
 
 LINES_MAX_BYTES = PROMPTS_MAX * (PROMPT_MAX_BYTES + 2)
+_PIPE_WAIT_S = 0.5  # for the program before the pipe; one that a parent merely leaves open never has text
 _MODEL = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:/-]*")
 _TEMPERATURE_FIX = f"write a number from 0 (greedy) to {TEMPERATURE_MICRO_MAX // MICRO} with at most six decimals"
 
@@ -34,6 +40,9 @@ def read_prompts(prompt: str | None, batch: Path | None) -> tuple[str, ...]:
         raise LocalError("is given twice", field="prompt", fix="give --prompt or --batch")
     if batch is not None:
         return _batch(_file(batch))
+    if prompt not in (None, "-") and _has_piped_text():
+        fix = "pipe the text alone and give the instruction as --system, or add </dev/null to ignore the input"
+        raise LocalError("is given, and text is piped in too", field="prompt", fix=fix)
     text = prompt if prompt is not None and prompt != "-" else _stdin()
     _check(text, "prompt")
     return (text,)
@@ -106,6 +115,20 @@ def _file(path: Path) -> bytes:
             return _limited(file, LINES_MAX_BYTES, "batch")
     except OSError as error:
         raise LocalError(f"{path}: {error.strerror}", field="batch", fix="give the path of a text file") from None
+
+
+def _has_piped_text() -> bool:
+    """Whether standard input is a pipe or a file with something to read. Nothing is consumed."""
+    try:
+        descriptor = sys.stdin.fileno()
+        mode = os.fstat(descriptor).st_mode
+        if stat.S_ISFIFO(mode):
+            select.select([descriptor], [], [], _PIPE_WAIT_S)
+        elif not stat.S_ISREG(mode) or os.lseek(descriptor, 0, os.SEEK_CUR):  # a shell loop is reading that file
+            return False
+        return any(fcntl.ioctl(descriptor, termios.FIONREAD, bytes(4)))
+    except (AttributeError, OSError, ValueError):  # there is no such file
+        return False
 
 
 def _stdin() -> str:

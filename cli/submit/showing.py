@@ -24,7 +24,7 @@ def show(prepared: Prepared, title: str, picture: Path | None, *, as_json: bool)
     layers = outline(program.document, program.training, LAYERS_MOST)
     if picture is not None:
         try:
-            picture.write_text(draw(layers, title))
+            picture.write_text(draw(layers, title), encoding="utf-8")
         except OSError as error:
             raise LocalError(f"{picture}: {error.strerror}", field="picture", fix="choose another file") from None
     if as_json:

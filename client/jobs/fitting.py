@@ -14,12 +14,14 @@ from torch import Tensor, nn
 from torch.nn import functional
 
 from ...executor.data.columns import Columns
-from ...executor.data.targets import Aim, fit_targets
+from ...executor.data.scratch import converted
+from ...executor.data.targets import IGNORED, Aim, fit_targets, rows_where
 from ...executor.data.tensors import Array
 from ...executor.steps.layout import place
 from ...protocol.errors import LocalError
+from .class_loss import class_loss_call
 from .loss import compares, is_torchs, named_loss, reshaped, tells_classes, yes_from
-from .metrics import PERPLEXITY, Measure, measures_of, of_yes_or_no
+from .metrics import PERPLEXITY, Measure, ignoring, measures_of, of_yes_or_no
 from .module import main_output, output_of, output_shape, seen_by, takes
 from .parts import Parts
 
@@ -37,6 +39,7 @@ class Fitted:
     held_out: Columns | None
     whole_metrics: Mapping[str, Measure | None]
     """Those that need all held-out examples together; None for what follows from the loss."""
+    notes: tuple[str, ...] = ()  # on what the step does to the inputs
 
 
 def tensors_of(columns: Mapping[str, Array], rows: slice) -> dict[str, Tensor]:
@@ -54,7 +57,7 @@ def fitted(
         raise _without_targets(train)
     if pairs and loss is not None and not is_torchs(loss):
         batch = tensors_of(train, slice(_TRIED))
-        pairs = compares(loss, model, seen_by(model, batch["x"])(batch["x"]), batch["y"])
+        pairs = compares(loss, model, seen_by(model, batch["x"], pixels=bool(train.pixels))(batch["x"]), batch["y"])
     if pairs:
         return _compared(model, loss, wanted, train, held_out)
     if not set(wanted or ()) <= {PERPLEXITY}:
@@ -93,8 +96,9 @@ def _compared(
 ) -> Fitted:
     """A loss between outputs and targets."""
     batch = tensors_of(train, slice(_TRIED))
-    seen = seen_by(model, batch["x"])
-    output = output_shape(model, seen(batch["x"][:1]))
+    seen = seen_by(model, batch["x"], pixels=bool(train.pixels))
+    # one example of shape () would pass for one feature
+    output = output_shape(model, seen(batch["x"][: 1 if train["x"].ndim > 1 else 2]))
     whole = _are_classes(train["y"], output)
     classed = tells_classes(loss) if is_torchs(loss) else whole
     if loss is None and not classed:
@@ -102,8 +106,9 @@ def _compared(
     as_output = is_torchs(loss) or loss is None or classed
     as_output = as_output or reshaped(loss, _output(model, seen(batch["x"])), batch["y"])
     aim: Aim = "classes" if classed else "numbers"
+    ignored = _ignored_target(loss, output) if classed else IGNORED
     train, held_out = (  # type: ignore[assignment]
-        one and (fit_targets(one, output, aim) if as_output else _numbers(one)) for one in (train, held_out)
+        one and (fit_targets(one, output, aim, ignored) if as_output else _numbers(one)) for one in (train, held_out)
     )
     chosen = loss or (functional.cross_entropy if classed else functional.mse_loss)
     limit = yes_from(loss)
@@ -111,12 +116,24 @@ def _compared(
     if limit is not None:
         measures = {name: of_yes_or_no(one, limit) for name, one in measures.items()}
         whole_metrics = {name: one and of_yes_or_no(one, limit) for name, one in whole_metrics.items()}
+    elif classed:
+        whole_metrics = {name: one and ignoring(one, ignored) for name, one in whole_metrics.items()}
+        if any(len(rows_where(one["y"], lambda y: y == ignored)) for one in (train, held_out) if one is not None):
+            measures = {name: ignoring(one, ignored) for name, one in measures.items()}
 
     def step(module: nn.Module, batch: Mapping[str, Tensor]) -> Mapping[str, Tensor]:
         found, target = main_output(module(seen(batch["x"]))), batch["y"]
         return {"loss": chosen(found, target)} | {name: one(found, target) for name, one in measures.items()}
 
-    return Fitted(step, train, held_out, whole_metrics)
+    return Fitted(step, train, held_out, whole_metrics, seen.notes)
+
+
+def _ignored_target(loss: Any, output: tuple[int, ...]) -> int:
+    """The `ignore_index` of a loss, wherever in it that is given."""
+    if loss is None:
+        return IGNORED
+    call = class_loss_call(lambda: loss(torch.zeros(2, *output), torch.zeros(2, *output[1:], dtype=torch.int64)))
+    return int(getattr(loss, "ignore_index", IGNORED)) if call is None else call.ignore_index
 
 
 def _output(model: nn.Module, x: Tensor) -> Tensor:
@@ -145,4 +162,4 @@ def _check_clear(train: Columns) -> None:
 def _numbers(columns: Columns) -> Columns:
     """Targets in their own shape, and as the numbers that outputs are."""
     y = columns["y"]
-    return replace(columns, arrays={**columns, "y": y.astype(np.float32) if y.dtype.kind in "iub" else y})
+    return replace(columns, arrays={**columns, "y": converted(y, np.float32) if y.dtype.kind in "iub" else y})

@@ -13,15 +13,15 @@ from ...executor.capture.capture import Captured, capture
 from ...executor.capture.placeholders import is_shapes_only
 from ...executor.capture.step import Step as CapturedStep
 from ...executor.capture.substitution import traceable
-from ...executor.data.columns import HELD_OUT, Columns, check_finite, split
-from ...executor.data.shelf import source_of
+from ...executor.data.columns import HELD_OUT, Columns
+from ...executor.data.plan import BatchPlan
 from ...executor.data.sources.chats import ChatTokenizer
-from ...executor.data.sources.load import load
 from ...executor.steps.order import check_order
 from ...protocol.errors import LocalError
 from ...protocol.order import TrainOrder
 from ..limits import EVALUATION_BATCH
-from ..profile import default_home
+from .data import DEFAULT_BATCH_SIZE, load_job_data, training_data
+from .data import load_named as load_named
 from .fitting import Step, fitted, tensors_of
 from .loss import named_loss
 from .metrics import Measure
@@ -36,6 +36,11 @@ class Job:
     model: nn.Module
     data: Any  # whatever `cyxnode data add` takes, and arrays, tables, a Dataset or a DataLoader of PyTorch
     target: str | None = None  # of a table: the column that is to be learnt
+    inputs: Sequence[str] | None = None  # of a table: the columns to learn from; None for all others
+    categorical: Sequence[str] = ()  # of a table: columns that hold class names, even if those look like numbers
+    size: int | tuple[int, int] | None = None  # of picture files: the height and width that all get
+    max_length: int | None = None  # of conversations: the tokens at which longer ones are cut
+    trim_padding: bool = False  # for a causal language model: cut each batch behind its last label
     tokenizer: ChatTokenizer | str | None = None  # of conversations: the model's, or its folder
     loss: Measure | Step | str | None = None
     """A loss of PyTorch's, its name in LOSSES, or a function of the user's own: of (output, target), or of (module,
@@ -43,7 +48,8 @@ class Job:
     metrics: Sequence[str | Measure] | str | None = None
     """By their names in METRICS and WHOLE_METRICS, or functions (output, target); None for what suits the targets."""
     validation: Any = HELD_OUT  # a share of the data, or data of its own
-    batch_size: int = 32
+    batch_size: int = DEFAULT_BATCH_SIZE  # unless it is given, a DataLoader keeps its own
+    drawn_epochs: int | None = None  # of a Dataset or DataLoader: at most so many are drawn, and later ones repeat them
     recipe: Recipe = field(default_factory=Recipe)
 
 
@@ -59,51 +65,49 @@ class Prepared:
     train: Columns
     held_out: Columns | None
     whole_metrics: Mapping[str, Measure | None]  # see `Fitted`
+    plan: BatchPlan | None = None
+    notes: tuple[str, ...] = ()  # routine changes to the data, for the user
 
 
 def prepare(job: Job) -> Prepared:
     """Capture one step, and pack everything. Raises LocalError for whatever could not be trained as it is."""
     if not isinstance(job.model, nn.Module):
         raise LocalError(f"is {type(job.model).__name__}", field="model", fix="give a torch.nn.Module")
-    columns = load_named(job.data, job.target, tokenizer=job.tokenizer)
-    if isinstance(job.validation, (int, float)) and not isinstance(job.validation, bool):
-        train, held_out = split(columns, job.validation)
-    else:
-        train, held_out = columns, None if job.validation is None else _held_out(job)
-    for part in filter(None, (train, held_out)):
-        check_finite(part)
+    data = training_data(job)
     with (
         traceable(CapturedStep(job.model, named_loss(job.loss), paired=False)),
         following_autocast(job.recipe.precision),
     ):
-        fit = fitted(job.model, job.loss, job.metrics, train, held_out)
+        fit = fitted(job.model, job.loss, job.metrics, data.train, data.held_out)
     train, held_out = fit.train, fit.held_out
     if fit.whole_metrics and held_out is not None and is_shapes_only(job.model):
         message = f"{next(iter(fit.whole_metrics))} is computed on this machine, where the model cannot run"
         raise LocalError(message, field="metrics", fix="leave it out, or return it from your loss for each batch")
-    if type(job.batch_size) is not int or job.batch_size < 1:
-        raise LocalError(f"{job.batch_size!r} is not allowed", field="batch_size", fix="a whole number from 1")
+    notes = [*data.notes, *fit.notes]
     tried = None if held_out is None else _batch(held_out, _rows_evaluated(held_out.rows))
-    first = _batch(train, min(job.batch_size, train.rows))
-    captured = capture(job.model, fit.step, first, validation=tried, precision=job.recipe.precision)
-    order, blobs = order_of(captured, train, held_out, job.recipe)
+    if held_out is not None and (rest := held_out.rows % _rows_evaluated(held_out.rows)):
+        notes.append(f"validation leaves out the last {rest} of {held_out.rows:,} examples, which do not fill a batch")
+    plan = data.plan and data.plan.following(data.train, train)
+    first, *others = _first_batches(train, plan, data.batch_size)
+    captured = capture(
+        job.model, fit.step, first, validation=tried, precision=job.recipe.precision, other_shapes=others
+    )
+    order, blobs = order_of(captured, train, held_out, job.recipe, plan)
     if order.precision == "bf16" and not order.hub_files:  # else the worker's trial finds out
         check_training(check_order(order, blobs))
-    return Prepared(job.model, captured, order, blobs, fit.step, train, held_out, fit.whole_metrics)
+    return Prepared(job.model, captured, order, blobs, fit.step, train, held_out, fit.whole_metrics, plan, tuple(notes))
+
+
+def _first_batches(train: Columns, plan: BatchPlan | None, batch_size: int) -> list[dict[str, Tensor]]:
+    """One batch of each shape."""
+    if plan is None:
+        return [_batch(train, batch_size)]
+    return [tensors_of(plan.batch(train, entry), slice(None)) for entry in plan.first_of_each_shape()]
 
 
 def rows_of(job: Job, count: int) -> dict[str, Tensor]:
     """The first examples of its data."""
-    return _batch(load_named(job.data, job.target, tokenizer=job.tokenizer), count)
-
-
-def _held_out(job: Job) -> Columns:
-    return load_named(job.validation, job.target, tokenizer=job.tokenizer)
-
-
-def load_named(source: Any, target: str | None = None, **choices: Any) -> Columns:
-    """A source, or what is kept under that name; see `load`."""
-    return load(source_of(default_home(), source), target=target, **choices)
+    return _batch(load_job_data(job), count)
 
 
 def _rows_evaluated(rows: int) -> int:

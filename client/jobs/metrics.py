@@ -68,6 +68,20 @@ PERPLEXITY = "perplexity"  # follows from the held-out loss, so it is there for 
 _FOR_CLASSES = ("accuracy", "f1", "auc", PERPLEXITY)
 
 
+def ignoring(measure: Measure, ignored: int) -> Measure:
+    """A metric of classes that leaves out targets equal to `ignored`, as the loss does."""
+    if measure is accuracy:
+
+        def counted_accuracy(output: Tensor, target: Tensor) -> Tensor:  # a graph cannot select by value
+            counted = target != ignored
+            return ((output.argmax(1) == target) & counted).sum().float() / counted.sum().clamp(min=1)
+
+        return counted_accuracy
+    if measure not in (f1, auc):
+        return measure
+    return lambda output, target: measure(output.movedim(1, -1)[target != ignored], target[target != ignored])
+
+
 def of_yes_or_no(measure: Measure, limit: float) -> Measure:
     """The same for outputs that say yes or no each: yes from `limit` on."""
 

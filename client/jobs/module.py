@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
+from dataclasses import dataclass
 from inspect import signature
 from pathlib import Path
 from typing import Any
@@ -59,18 +60,44 @@ def takes(model: nn.Module, columns: Iterable[str]) -> bool:
     return {one.name for one in parameters} >= set(columns) or any(one.kind is one.VAR_KEYWORD for one in parameters)
 
 
-def seen_by(model: nn.Module, x: Tensor) -> Callable[[Tensor], Tensor]:
-    """How examples come to a model: as they are, if it takes them. Else as float32, and pictures, which travel as
-    bytes, as numbers from 0 to 1."""
-    if x.dtype != torch.float32:
-        try:
-            output_shape(model, x[:1])
-        except LocalError as error:
-            if isinstance(error.__cause__, IndexError):
-                raise
-            most = 255 if x.dtype == torch.uint8 else 1
-            return lambda examples: examples.float() / most
-    return lambda examples: examples
+@dataclass(frozen=True, slots=True)
+class InputConversion:
+    """What a step does to `x` before the model gets it."""
+
+    divisor: int | None = None  # None: the type stays; else to float32, and divided by this
+    to_rgb: bool = False  # grey pictures get three equal channels, as in torchvision's ImageFolder
+
+    def __call__(self, x: Tensor) -> Tensor:
+        x = x if self.divisor is None else x.float() / self.divisor
+        return x.expand(-1, 3, -1, -1) if self.to_rgb else x
+
+    @property
+    def notes(self) -> tuple[str, ...]:
+        """For the user."""
+        scaled = "pictures are divided by 255, as by ToTensor (give x.float() to keep their values)"
+        return (scaled,) * (self.divisor == 255) + ("grey pictures get three equal channels",) * self.to_rgb
+
+
+def seen_by(model: nn.Module, x: Tensor, *, pixels: bool) -> InputConversion:
+    """How examples come to a model: as they are, if it takes them. Otherwise as float32, and bytes that are `pixels` as
+    numbers from 0 to 1."""
+    if x.dtype == torch.float32 or _takes_examples(model, x):
+        return InputConversion()
+    conversion = InputConversion(255 if pixels and x.dtype == torch.uint8 else 1)
+    if conversion.divisor == 255 and x.dim() == 4 and x.shape[1] == 1 and not _takes_examples(model, conversion(x[:1])):
+        coloured = InputConversion(255, to_rgb=True)
+        return coloured if _takes_examples(model, coloured(x[:1])) else conversion
+    return conversion
+
+
+def _takes_examples(model: nn.Module, x: Tensor) -> bool:
+    try:
+        output_shape(model, x[:1])
+    except LocalError as error:
+        if isinstance(error.__cause__, IndexError):
+            raise
+        return False
+    return True
 
 
 def main_output(output: Any) -> Any:
@@ -131,6 +158,8 @@ def _remedy(model: nn.Module, x: Tensor, error: Exception, layer: str) -> str:
     if layer:
         return "make it take what the layer before it gives"
     match x.shape[1:]:
+        case ():
+            return "give each example a side for its one feature: x[:, None]"
         case (_, _, 1 | 3 | 4):
             return "put the colours of pictures first: x.transpose(0, 3, 1, 2)"
         case (_, _):

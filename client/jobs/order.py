@@ -29,10 +29,9 @@ from ...protocol.units import MicroCyx
 from ...scheduler.job.wish import Wish
 from .hub_weights import frozen_sources
 from .optimization import optimization_of
+from .recipe import EPOCHS_MAX, number, whole
 from .recipe import Recipe as Recipe
-from .recipe import number, whole
 
-EPOCHS_MAX = 10_000
 MEMORY_LEAST_MB = 1_024
 
 

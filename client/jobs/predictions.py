@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -16,24 +17,25 @@ from torch import Tensor, nn
 
 from ...executor.capture.substitution import traceable
 from ...executor.capture.use import capture_use
-from ...executor.data.columns import Columns, blob
-from ...executor.data.targets import inputs_like
+from ...executor.data.columns import Columns, blob, check_finite
+from ...executor.data.encoding import are_pixels, column_like, inputs_like
+from ...executor.data.targets import side_by_side
 from ...executor.program.document import decode_document
 from ...executor.steps.predictions import OUTPUTS, check_predictions
 from ...protocol.errors import LocalError
 from ...protocol.order import PredictOrder, mixed_precision_of
 from ...protocol.units import MicroCyx, Precision
 from ...scheduler.job.wish import Wish
+from .data import load_job_data, load_like, load_named, text_options, with_pixels
 from .fitting import tensors_of
 from .hub_weights import frozen_sources
-from .job import load_named
+from .job import Job
 from .job_file import Terms, read_job
 from .module import load_weights, main_output, output_of, seen_by, takes
 from .order import announced_memory_mb, named_blobs
 from .verifiability import check_outputs
 
 BATCH = 32
-NOTHING_LEARNT: Mapping[str, tuple[str, ...]] = {}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -66,12 +68,23 @@ def read_predictions(
     if weights is not None:
         load_weights(job.model, weights)
     if data is None:
-        examples = fed(job.model, load_named(job.data, job.target, tokenizer=job.tokenizer))
+        examples = fed(job.model, load_job_data(job))
     else:
-        learnt_from = NOTHING_LEARNT if job.target is None else load_named(job.data, job.target).inputs
-        examples = fed(job.model, load_named(data, size=size, tokenizer=job.tokenizer), learnt_from)
+        train = _training_encoding(job)
+        choices = {"size": size or job.size, **text_options(job)}
+        columns = load_named(data, **choices) if train is None else load_like(data, train, with_target=False, **choices)
+        examples = fed(job.model, columns, train)
     terms = terms if budget is None else replace(terms, budget=budget)
     return wish_of_predictions(job.model, examples, job.batch_size, terms, job.recipe.precision)
+
+
+def _training_encoding(job: Job) -> Columns | None:
+    """The job's own data. A job without a target column can also predict where that data is no longer at hand."""
+    if job.target is None and isinstance(job.data, str | Path) and not Path(job.data).exists():
+        with suppress(LocalError):
+            return with_pixels(load_job_data(job))
+        return None
+    return with_pixels(load_job_data(job))
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,26 +103,36 @@ class Fed:
         return self.use(module, batch) if self.seen is None else _tensor(output_of(module, self.seen(batch["x"])))
 
 
-def fed(module: nn.Module, columns: Columns, learnt_from: Mapping[str, tuple[str, ...]] = NOTHING_LEARNT) -> Fed:
-    """How a module gets these examples. `learnt_from`: see `Columns.inputs`."""
+def fed(module: nn.Module, columns: Columns, train: Any = None) -> Fed:
+    """How a module gets these examples. `train`: what it was trained on, or `encoding_of` that."""
     if not isinstance(module, nn.Module):
         raise LocalError(f"is {type(module).__name__}", field="model", fix="give a torch.nn.Module")
-    if not columns.as_tuple and not learnt_from and takes(module, columns):
-        return Fed(columns, None)
-    taken = replace(columns, arrays={"x": _inputs(columns, learnt_from)}, classes={}, inputs={})
+    if train is not None and not isinstance(train, Columns):  # only its `inputs`
+        train = Columns({"x": columns[next(iter(columns))][:1]}, inputs=train) if train else None
+    is_table = train is not None and bool(train.inputs) and not columns.as_tuple
+    if not columns.as_tuple and not is_table and takes(module, columns):
+        if train is None:
+            return Fed(columns, None)
+        known = columns.keys() & train.keys()
+        arrays = {name: column_like(columns, name, train.classes.get(name, ()), train[name]) for name in known}
+        return Fed(replace(columns, arrays={**columns, **arrays}), None)
+    x = inputs_like(columns, train) if train is not None and is_table else _inputs(columns, train)
+    taken = replace(columns, arrays={"x": x}, classes={}, inputs={})
+    pixels = (columns if train is None else train).pixels
     with traceable(module):
-        return Fed(taken, seen_by(module, tensors_of(taken, slice(1))["x"]))
+        first = tensors_of(taken, slice(1))["x"]
+        return Fed(taken, seen_by(module, first, pixels=are_pixels(x) if pixels is None else pixels))
 
 
-def _inputs(columns: Columns, learnt_from: Mapping[str, tuple[str, ...]]) -> Any:
-    if learnt_from and not columns.as_tuple:
-        return inputs_like(columns, learnt_from)
+def _inputs(columns: Columns, train: Columns | None) -> Any:
     if "x" in columns:
-        return columns["x"]
+        known = train is not None and "x" in train
+        return column_like(columns, "x", train.classes.get("x", ()), train["x"]) if train and known else columns["x"]
     if columns.classes:
         message = f"has texts in column {next(iter(columns.classes))!r}, whose class numbers only its training knows"
         raise columns.refusal(message, "run.predict(…), or numbers")
-    return inputs_like(columns, dict.fromkeys(columns, ()))
+    check_finite(columns)
+    return side_by_side(columns, list(columns))
 
 
 def _tensor(output: Any) -> Tensor:

@@ -14,6 +14,7 @@ from torch.optim.lr_scheduler import LRScheduler
 from ...protocol.errors import LocalError
 from ...protocol.units import Precision
 
+EPOCHS_MAX = 10_000
 Word = TypeVar("Word", bound=str)
 OptimizerName = Literal["adamw", "adam", "sgd"]
 Scheduler = LRScheduler | Callable[[Optimizer, int], LRScheduler] | Callable[[Optimizer], LRScheduler]

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from ...protocol.units import Precision, parse_max_cost
 from ...scheduler.job.wish import Wish
+from ..screen import tell
 
 if TYPE_CHECKING:
     from ..jobs.job import Job, Prepared
@@ -64,7 +65,7 @@ def captured(job: Job, terms: Terms) -> Wish:
 
 
 def wish_of_job(prepared: Prepared, terms: Terms) -> Wish:
-    """The same of one that is captured."""
+    """The same of one that is captured. Tells the user what was changed in the data."""
     from ..jobs.order import wish_of
 
     wish = wish_of(
@@ -77,4 +78,5 @@ def wish_of_job(prepared: Prepared, terms: Terms) -> Wish:
         device=terms.device,
         patience=terms.patience,
     )
+    tell(prepared.notes)
     return replace(wish, max_cost=terms.max_cost)

@@ -19,8 +19,8 @@ from ...executor.steps.predictions import OUTPUTS
 from ...protocol.errors import LocalError
 from ...protocol.units import Precision
 from ...scheduler.job.wish import News, Wish
+from ..jobs.data import load_named
 from ..jobs.fitting import tensors_of
-from ..jobs.job import load_named
 from ..jobs.job_file import TERMS, terms_of
 from ..jobs.module import beside, mixing_types
 from ..jobs.predictions import BATCH, Fed, fed, wish_of_predictions

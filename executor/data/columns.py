@@ -6,8 +6,9 @@ is what a node will get: a blob has the same names, types and bits.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
+from typing import Any
 
 import numpy as np
 
@@ -18,7 +19,9 @@ from .shuffle import permutation
 from .tensors import TYPES, Array, BadTensors, countable, read_tensors, type_name, write_tensors
 
 HELD_OUT = 0.2
+PLAN = "cyxnode.batch_plan"  # the one tensor of a blob that is no column: see `plan.py`
 _SPLIT_SEED = 20
+_FLOAT32_MAX = np.finfo(np.float32).max
 
 
 @dataclass(frozen=True, slots=True, eq=False, repr=False)
@@ -39,6 +42,8 @@ class Columns(Mapping[str, Array]):
     notes: tuple[str, ...] = ()
     """What the reader changed or left out, as sentences for the user."""
     size: tuple[int, int] | None = None  # height and width to which its pictures were resized
+    target: str | None = None  # of a y that was made of a table: its column
+    pixels: bool | None = None  # whether an x of bytes holds pictures; None until a training has decided that
 
     def __post_init__(self) -> None:
         if not 1 <= len(self.arrays) <= COLUMNS_MAX:
@@ -93,8 +98,9 @@ class Columns(Mapping[str, Array]):
         arrays = {
             name: array[rows] if isinstance(rows, slice) else taken(array, rows) for name, array in self.arrays.items()
         }
-        places = np.arange(1, self.rows + 1) if self.places is None else self.places
-        return replace(self, arrays=arrays, places=places[rows], held_out=0)
+        numbers = np.arange(*rows.indices(self.rows)) if isinstance(rows, slice) else np.asarray(rows)
+        places = numbers + 1 if self.places is None else self.places[rows]
+        return replace(self, arrays=arrays, places=places, held_out=0)
 
     def batch(self, rows: Array | slice) -> tuple[Array, ...] | dict[str, Array]:
         """Some examples in the shape that the source gives them."""
@@ -127,76 +133,67 @@ def check_alike(first: Columns, part: Columns) -> None:
             raise first.refusal(f"column {name!r} begins with {was} and goes on with {then}", "make them alike")
 
 
-def join(parts: Sequence[Columns]) -> Columns:
-    """One after the other; class numbers follow the sorted names of all parts."""
-    first = parts[0]
-    for part in parts[1:]:
-        check_alike(first, part)
-    if len(parts) == 1:
-        return first
-    named = {name: sorted({label for part in parts for label in part.classes.get(name, ())}) for name in first.classes}
-    arrays = {
-        name: np.concatenate([_renumbered(part, name, named[name]) if name in named else part[name] for part in parts])
-        for name in first
-    }
-    places = [part.places for part in parts if part.places is not None]
-    return replace(
-        first,
-        arrays=arrays,
-        classes={name: tuple(labels) for name, labels in named.items()},
-        places=np.concatenate(places) if len(places) == len(parts) else None,
-        held_out=sum(part.held_out for part in parts),
-        notes=tuple(dict.fromkeys(note for part in parts for note in part.notes)),
-    )
-
-
-def _renumbered(part: Columns, name: str, labels: list[str]) -> Array:
-    own = part.classes.get(name, ())
-    if list(own) == labels:
-        return part[name]
-    places = {label: place for place, label in enumerate(labels)}
-    return np.array([places[label] for label in own], np.int64)[part[name]]
-
-
 def split(columns: Columns, held_out: float = HELD_OUT, seed: int = _SPLIT_SEED) -> tuple[Columns, Columns | None]:
     """Examples to train on, and others to validate with; the latter are None when `held_out`, a share, is 0.
 
     A source that has its own split keeps it. Else the split is a fixed function of seed and number, so that the same
-    data gives the same blobs everywhere.
+    data gives the same blobs everywhere. Examples from one place, such as the turns of a conversation, stay together.
     """
-    if not 0 <= held_out < 1:
-        raise LocalError(f"is {held_out}", field="validation", fix="give a share of the examples, as 0.2, or 0")
+    check_share(held_out)
     if held_out == 0:
         return columns.take(slice(columns.rows - columns.held_out)), None
     if columns.held_out:
         border = columns.rows - columns.held_out
         return columns.take(slice(border)), columns.take(slice(border, None))
-    held = int(columns.rows * held_out)
+    trained, held = split_rows(columns.rows, held_out, columns.source, seed, columns.places)
+    return columns.take(trained), columns.take(held)
+
+
+def check_share(held_out: float) -> None:
+    """Raises LocalError unless it is a share that can be held out."""
+    if not 0 <= held_out < 1:
+        raise LocalError(f"is {held_out}", field="validation", fix="give a share of the examples, as 0.2, or 0")
+
+
+def split_rows(
+    rows: int, held_out: float, source: str = "data", seed: int = _SPLIT_SEED, groups: Array | None = None
+) -> tuple[Array, Array]:
+    """The row numbers to train on, and those to hold out. Rows with equal `groups` are on the same side."""
+    if groups is not None and len((found := np.unique(groups, return_inverse=True))[0]) < rows:
+        is_held = np.isin(found[1], split_rows(len(found[0]), held_out, source, seed)[1])
+        return np.flatnonzero(~is_held), np.flatnonzero(is_held)
+    held = int(rows * held_out)
     if held == 0:
-        fix = f"at least {int(1 / held_out)} are needed to hold some out, or hold out none"
-        raise columns.refusal(f"has {columns.rows} examples", fix)
-    order = permutation(seed, 0, columns.rows)
-    return columns.take(order[held:]), columns.take(order[:held])
+        fix = f"at least {int(1 / held_out)} are needed to hold some out, or hold out none with validation=0"
+        raise LocalError(f"has {rows} examples", field=source, fix=fix)
+    order = permutation(seed, 0, rows)
+    return order[held:], order[:held]
 
 
-def check_finite(columns: Columns, names: Iterable[str] | None = None) -> None:
-    """Raises LocalError for the first number that is missing or infinite."""
+def check_finite(
+    columns: Columns, names: Iterable[str] | None = None, largest: np.floating[Any] = _FLOAT32_MAX
+) -> None:
+    """Raises LocalError for the first number that is missing, or beyond `largest`: models compute in float32."""
     for name in columns if names is None else names:
         array = columns[name]
         if not array.size or countable(array[:1]).dtype.kind not in "fc":
             continue
-        pieces = (np.isfinite(countable(array[piece])) for piece in in_pieces(array))  # never all of it in memory
+        pieces = (np.abs(countable(array[piece])) <= largest for piece in in_pieces(array))  # false for NaN
         bad = np.flatnonzero(~np.concatenate([piece.reshape(len(piece), -1).all(axis=1) for piece in pieces]))
         if not len(bad):
             continue
         more = f" (and {len(bad) - 1} more)" if len(bad) > 1 else ""
-        message = f"column {name!r} has no number in {columns.place(int(bad[0]))}{more}"
-        raise columns.refusal(message, "fill it, or leave the example or the column out")
+        where = f"{columns.place(int(bad[0]))}{more}"
+        if np.isnan(countable(array[bad[0] : bad[0] + 1])).any():
+            fix = "fill it, or leave the example or the column out"
+            raise columns.refusal(f"column {name!r} has no number in {where}", fix)
+        message = f"column {name!r} has a number that is infinite or too large for float32 in {where}"
+        raise columns.refusal(message, "scale the column down, or leave the example out")
 
 
 def blob(columns: Columns, **more: Array) -> bytes | memoryview:
     """What nodes get: canonical safetensors, one tensor a column. Raises LocalError for what no node would take."""
-    check_finite(columns)
+    check_finite(columns, largest=np.finfo(np.float64).max)
     tensors = {**columns, **more}
     size = sum(array.nbytes for array in tensors.values())
     if size > DATASET_MAX_BYTES:
@@ -213,4 +210,4 @@ def read(data: bytes, source: str = "data") -> Columns:
         tensors = read_tensors(data)
     except BadTensors as error:
         raise LocalError(str(error), field=source, fix="import the dataset again") from None
-    return Columns({name: tensors[name] for name in sorted(tensors)}, source)
+    return Columns({name: tensors[name] for name in sorted(tensors) if name != PLAN}, source)

@@ -16,11 +16,10 @@ import numpy as np
 
 from ...protocol.envelope.cid import CHUNK_BYTES, cid_of_leaves, leaf_of
 from ...protocol.errors import ExecutionFailed, LocalError
-from ..limits import DATASET_MAX_BYTES, EXAMPLES_MAX, NOTE_MAX_CHARS, NOTES_MAX
+from ..limits import DATASET_MAX_BYTES, EXAMPLES_MAX, NOTE_MAX_CHARS, NOTES_MAX, PIECE_MAX_BYTES
 from .columns import Columns, check_alike
 from .manifest import Column, Manifest, decode_manifest, encode_manifest
 from .mapped import map_file
-from .scratch import in_pieces
 from .statistics import Tally
 from .tensors import TYPES, Array, bytes_of_array, type_name
 
@@ -123,8 +122,8 @@ class Dataset:
     def pieces(self) -> Iterator[Columns]:
         """All rows, some at a time."""
         columns = self.columns()
-        largest = max(columns.values(), key=lambda array: array.nbytes)
-        return (columns.take(piece) for piece in in_pieces(largest))
+        rows = max(1, PIECE_MAX_BYTES * columns.rows // max(1, self.manifest.size))
+        return (columns.take(slice(first, first + rows)) for first in range(0, columns.rows, rows))
 
     def verify(self) -> None:
         """Compare every byte with the manifest. Raises LocalError that names the first file that is damaged."""

@@ -23,7 +23,7 @@ from ...protocol.limits.compute import TENSOR_HEADER_MAX_BYTES
 from ..limits import DATASET_MAX_BYTES, EXAMPLES_MAX
 from ..program.document import Document, Graph, Input
 from ..program.ranges import Range, input_ranges
-from .plan import PLAN
+from .columns import PLAN
 from .scratch import in_pieces
 from .tensors import Array, BadTensors, read_tensors, type_name
 

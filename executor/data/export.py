@@ -17,6 +17,8 @@ from .dataset import Dataset
 from .manifest import Column
 from .tensors import Array, countable
 
+_CSV_CELLS = 65_536  # that are Python objects at a time
+
 
 def export(dataset: Dataset, path: Path) -> None:
     """Write `path`, whose ending says how. Raises LocalError when it exists, or cannot hold the dataset."""
@@ -48,11 +50,22 @@ def _write_csv(dataset: Dataset, path: Path) -> None:
         if column.shape:
             message = f"column {column.name!r} has examples of shape {list(column.shape)}, which no CSV file can hold"
             raise LocalError(message, field=dataset.manifest.source, fix="take .npz or .parquet")
-    with path.open("w", newline="") as file:
+    with path.open("w", newline="", encoding="utf-8") as file:
         writer = csv.writer(file)
-        writer.writerow(column.name for column in dataset.manifest.columns)
+        writer.writerow(_as_text(column.name) for column in dataset.manifest.columns)
         for piece in dataset.pieces():
-            writer.writerows(zip(*(array.tolist() for array in _spoken(piece).values()), strict=True))
+            for first in range(0, piece.rows, rows := max(1, _CSV_CELLS // len(piece))):
+                spoken = _spoken(piece.take(slice(first, first + rows)))
+                cells = (
+                    map(_as_text, one.tolist()) if name in piece.classes else one.tolist()
+                    for name, one in spoken.items()
+                )
+                writer.writerows(zip(*cells, strict=True))
+
+
+def _as_text(text: str) -> str:
+    """A spreadsheet would run a text that begins like a formula; an apostrophe keeps it text."""
+    return f"'{text}" if text.lstrip().lstrip("'").startswith(("=", "+", "-", "@")) else text
 
 
 def _write_npz(dataset: Dataset, path: Path) -> None:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import errno
 import math
 import os
 import tempfile
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 
 import numpy as np
@@ -24,26 +25,43 @@ def folder() -> Path:
 
 
 def scratch(size: int) -> NDArray[np.uint8]:
-    """So many bytes to write to, in memory if they are few. Raises LocalError when the disk has no room for them."""
+    """So many zeros to write to, in memory if they are few. Raises LocalError when the disk has no room for them."""
     if size <= LOADED_MAX_BYTES:
-        return np.empty(size, np.uint8)
-    place = folder()
+        return np.zeros(size, np.uint8)
     try:
-        with tempfile.TemporaryFile(dir=place) as file:
+        with tempfile.TemporaryFile(dir=folder()) as file:
             os.posix_fallocate(file.fileno(), 0, size)  # or a full disk would end the process later
             return np.memmap(file, np.uint8, "r+", shape=(size,))
     except OSError as error:
-        fix = f"free {size >> 20} MiB there, or set TMPDIR"
-        raise LocalError(f"has no room: {error.strerror}", field=str(place), fix=fix) from None
+        raise no_room(error, size) from None
+
+
+def no_room(error: OSError, size: int) -> LocalError:
+    """The error for `size` bytes that could not be written or mapped."""
+    fix = f"free {size >> 20} MiB there, or set TMPDIR"
+    if error.errno == errno.ENOMEM:
+        fix = f"allow this process {size >> 20} MiB more address space (ulimit -v)"
+    return LocalError(f"has no room: {error.strerror}", field=str(folder()), fix=fix)
+
+
+def computed(rows: int, compute: Callable[[slice], Array]) -> Array:
+    """An array of any size, of which `compute` gives a few rows at a time."""
+    first = compute(slice(0, 1))
+    shape = (rows, *first.shape[1:])
+    found = scratch(math.prod(shape) * first.itemsize).view(first.dtype).reshape(shape)
+    for piece in in_pieces(found):
+        found[piece] = compute(piece)
+    return found
+
+
+def converted(array: Array, dtype: type[np.generic]) -> Array:
+    """`array.astype(dtype)`, of any size."""
+    return array if array.dtype == dtype else computed(len(array), lambda rows: array[rows].astype(dtype))
 
 
 def taken(array: Array, rows: Array) -> Array:
     """Some rows, in that order."""
-    shape = (len(rows), *array.shape[1:])
-    found = scratch(math.prod(shape) * array.itemsize).view(array.dtype).reshape(shape)
-    for piece in in_pieces(found):
-        np.take(array, rows[piece], axis=0, out=found[piece], mode="clip")
-    return found
+    return computed(len(rows), lambda piece: array[rows[piece]])
 
 
 def spread(tensors: Mapping[str, Array]) -> memoryview:

@@ -11,8 +11,9 @@ import torch
 from numpy.typing import NDArray
 from torch import Tensor
 
+from ..data.columns import PLAN
 from ..data.examples import Examples
-from ..data.plan import PLAN, cut
+from ..data.plan import cut
 from ..data.shuffle import permutation
 from ..data.tensors import TYPES
 from ..device.transfers import byte_view, transfers_for

@@ -16,8 +16,8 @@ from ...protocol.limits.data import STORED_MAX_BYTES
 from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import UNITS_COMPUTED
 from ...protocol.order import ProgramOrder, TrainOrder
+from ..data.columns import PLAN
 from ..data.examples import Bring, Examples, read_examples
-from ..data.plan import PLAN
 from ..data.scratch import in_pieces
 from ..limits import BATCH_COST_SPREAD_MAX
 from ..program.check import Pass, Program, read_program

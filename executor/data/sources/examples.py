@@ -1,12 +1,11 @@
-"""Sources that give examples one by one or batch by batch: datasets and loaders of torch, and lists of examples.
+"""Sources that give examples one by one: datasets of torch, lists and generators.
 
-They are gone through once, in their own order, so what a dataset draws anew each time, as a random crop, stays as it
-came. An example is a tuple, a dict, or one value; its parts are arrays, pictures, numbers or texts.
+An example is a tuple, a dict, or one value; its parts are arrays, pictures, numbers or texts.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from itertools import islice
 from typing import Any
 
@@ -20,21 +19,21 @@ from .arrays import columns_of
 _TOGETHER = 256  # examples that are put into one piece, unless they are large
 
 
-def batch_pieces(loader: Iterable[Any], source: str = "data") -> Iterator[Columns]:
-    """Each batch of a loader."""
-    for batch in loader:
-        yield columns_of(tuple(batch) if isinstance(batch, list) else batch, source)
-
-
 def example_pieces(dataset: Any, source: str = "data") -> Iterator[Columns]:
     """The examples of anything that can be iterated, or has a length and gives example `i` for `dataset[i]`."""
     examples = iter(dataset) if hasattr(dataset, "__iter__") else (dataset[at] for at in range(len(dataset)))
     row = 0
     while some := list(islice(examples, 1)):
-        size = max(1, sum(np.asarray(part).nbytes for part in _parts(some[0]).values()))
+        size = max(1, sum(_size(part) for part in _parts(some[0]).values()))
         some += islice(examples, min(_TOGETHER, PIECE_MAX_BYTES // size))
         yield _collate(some, row, source)
         row += len(some)
+
+
+def _size(part: Any) -> int:
+    if hasattr(part, "nbytes"):
+        return int(part.nbytes)
+    return np.asarray(part).nbytes if hasattr(part, "getbands") else 8 * len(part) if isinstance(part, list) else 8
 
 
 def _parts(example: Any) -> dict[Any, Any]:
@@ -64,11 +63,16 @@ def _collate(examples: list[Any], row: int, source: str) -> Columns:
 
 
 def _stack(values: list[Any], name: Any, row: int, source: str) -> Any:
-    shapes = [np.shape(value) for value in values]
+    try:
+        shapes = [np.shape(value) for value in values]
+    except ValueError:
+        fix = "return a flat tuple or dict of tensors"
+        raise LocalError(f"part {name!r} of an example holds arrays of several shapes", field=source, fix=fix) from None
     for at, shape in enumerate(shapes):
         if shape != shapes[0]:
             message = f"row {row + at + 1} has shape {list(shape)}, row {row + 1} has {list(shapes[0])}"
-            raise LocalError(message, field=source, fix=f"make all alike in part {name!r}: cut, pad or resize")
+            fix = f"pad or resize part {name!r} to one shape, or give a DataLoader whose collate_fn pads each batch"
+            raise LocalError(message, field=source, fix=fix)
     if not hasattr(values[0], "detach"):
         return values
     import torch

@@ -6,47 +6,34 @@ Packages that only some users have are never imported to find out: whoever bring
 from __future__ import annotations
 
 import sys
-import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
-from itertools import chain
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 
 from ....protocol.errors import LocalError
-from ...limits import LOADED_MAX_BYTES
-from ..columns import Columns, join
-from ..dataset import MANIFEST, Dataset, write_dataset
+from ..columns import Columns
+from ..dataset import MANIFEST, Dataset
+from ..joining import join
 from ..notes import warn
-from ..scratch import folder
-from ..targets import pair
+from ..targets import chosen
 from .arrays import bunch_columns, columns_of, digits
-from .chats import ChatTokenizer, chat_pieces, is_chats
+from .chats import chat_pieces, is_chats
 from .csv import csv_pieces
-from .examples import batch_pieces, example_pieces
+from .examples import example_pieces
+from .folders import folder_pieces
+from .loaders import loader_columns
 from .npz import npy_pieces, npz_pieces
-from .pictures import picture_pieces
-from .tables import arrow_pieces, hugging_face_pieces, pandas_pieces, parquet_pieces
-from .text import WINDOW, text_pieces
-
-
-@dataclass(frozen=True, slots=True)
-class Reading:
-    """How a source is to be read, where it leaves a choice."""
-
-    keep: Sequence[str] | None = None  # columns of a table; None for all
-    window: int = WINDOW  # tokens of one example of a text
-    size: int | None = None  # height and width that all pictures get; None when they are alike
-    tokenizer: ChatTokenizer | str | None = None  # for conversations; a text is the folder of one of transformers
-    length: int | None = None  # tokens of one conversation, where longer ones are cut; None for the longest
-
+from .parquet import parquet_pieces
+from .reading import Reading as Reading
+from .tables import arrow_pieces, has_transform, hugging_face_pieces, pandas_pieces, splits_of
+from .text import text_pieces
 
 _FILES: dict[str, Callable[[Path, Reading], Iterator[Columns]]] = {
-    ".csv": lambda path, reading: csv_pieces(path, reading.keep),
-    ".tsv": lambda path, reading: csv_pieces(path, reading.keep),
-    ".parquet": lambda path, reading: parquet_pieces(path, reading.keep, reading.size),
+    ".csv": lambda path, reading: csv_pieces(path, reading.keep, reading.categorical, reading.learnt),
+    ".tsv": lambda path, reading: csv_pieces(path, reading.keep, reading.categorical, reading.learnt),
+    ".parquet": parquet_pieces,
     ".npz": lambda path, _: npz_pieces(path),
     ".npy": lambda path, _: npy_pieces(path),
     ".txt": lambda path, reading: text_pieces(path, reading.window),
@@ -55,26 +42,32 @@ _FILES: dict[str, Callable[[Path, Reading], Iterator[Columns]]] = {
 
 def load(source: Any, *, target: str | None = None, inputs: Sequence[str] | None = None, **choices: Any) -> Columns:
     """All of a source. `target` and `inputs` name columns, and make x and y of them; `choices` are those of
-    Reading. Raises LocalError in the words of the source."""
+    Reading. Raises LocalError in the words of the source, and warns of what it changes or leaves out."""
     keep = [*inputs, *([target] if target else [])] if inputs is not None else None
-    columns = _whole(pieces(source, Reading(keep, **choices)), source)
+    columns = join(pieces(source, Reading(**{"keep": keep, "learnt": target, **choices})), _name(source))
     warn(columns.source, columns.notes)
-    return columns if target is None else pair(columns, target, inputs)
+    return chosen(columns, target, inputs)
 
 
-def _whole(found: Iterator[Columns], source: Any) -> Columns:
-    """All pieces together: in memory if they are few, else on the disk."""
-    parts, size = list[Columns](), 0
-    for part in found:
-        size += sum(array.nbytes for array in part.values())
-        parts.append(part)
-        if size > LOADED_MAX_BYTES and len(parts) > 1:
-            with tempfile.TemporaryDirectory(dir=folder()) as place:
-                write_dataset(Path(place, "data"), chain(parts, found))
-                return Dataset(Path(place, "data")).columns()  # stays where it is until this process ends
-    if not parts:
-        raise LocalError("has no examples", field=_name(source), fix="give at least one")
-    return join(parts)
+def is_indexed_dataset(source: Any) -> bool:
+    """Whether the user's own code makes example `i` for `source[i]`, so that it may come out differently each time."""
+    if _is(source, "datasets", "Dataset"):
+        return has_transform(source)
+    if isinstance(source, Sequence | Mapping | np.ndarray) or _is(source, "torch.utils.data", "IterableDataset"):
+        return False
+    is_torchs = _is(source, "torch.utils.data", "Dataset")
+    is_table = _is(source, "pyarrow", "Table")
+    return hasattr(source, "__len__") and (
+        is_torchs or (hasattr(source, "__getitem__") and not is_table and not hasattr(source, "__iter__"))
+    )
+
+
+def transformed_splits(source: Any) -> tuple[Any, Any] | None:
+    """The training and validation set of a `DatasetDict` with a transform; None for any other source."""
+    if not _is(source, "datasets", "DatasetDict") or not has_transform((splits := splits_of(source))[0]):
+        return None
+    warn("data", splits[2])
+    return splits[0], splits[1]
 
 
 def pieces(source: Any, reading: Reading | None = None) -> Iterator[Columns]:
@@ -86,21 +79,21 @@ def pieces(source: Any, reading: Reading | None = None) -> Iterator[Columns]:
     if isinstance(source, Columns):
         return iter([source])
     if is_chats(source, reading.tokenizer):
-        return chat_pieces(source, reading.tokenizer, reading.length)
+        return chat_pieces(source, reading.tokenizer, reading.length, pad_to_length=reading.pad_to_length)
     if isinstance(source, str | Path):
         return _path_pieces(source, reading)
     if _is(source, "sklearn.utils", "Bunch"):
         return iter([bunch_columns(source)])
     if _is(source, "pandas", "DataFrame"):
-        return pandas_pieces(source, reading.keep)
+        return pandas_pieces(source, reading)
     if _is(source, "pyarrow", "Table"):
-        return arrow_pieces(source, reading.keep)
+        return arrow_pieces(source, reading)
     if _is(source, "datasets", "Dataset") or _is(source, "datasets", "DatasetDict"):
-        return hugging_face_pieces(source, reading.keep, reading.size)
+        return hugging_face_pieces(source, reading)
     if isinstance(source, np.ndarray | tuple | Mapping) or _is(source, "torch", "Tensor"):
         return iter([columns_of(source)])
     if _is(source, "torch.utils.data", "DataLoader"):
-        return batch_pieces(source)
+        return iter([loader_columns(source)])
     if hasattr(source, "__iter__") or (hasattr(source, "__getitem__") and hasattr(source, "__len__")):
         return example_pieces(source)
     raise LocalError(f"is {type(source).__name__}", field="data", fix="give arrays, a Dataset, a table, or a path")
@@ -130,7 +123,7 @@ def _path_pieces(source: str | Path, reading: Reading) -> Iterator[Columns]:
     if (path / MANIFEST).is_file():
         return iter([Dataset(path).columns()])
     if str(source) and path.is_dir():
-        return picture_pieces(path, reading.size)
+        return folder_pieces(path, reading.size)
     read = _FILES.get(path.suffix.lower())
     if read is None:
         fix = f"digits, a folder of pictures, or a file that ends with {', '.join(_FILES)}, .jsonl, .json"

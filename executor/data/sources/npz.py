@@ -7,6 +7,7 @@ validation, and else is left out. Archives with other names keep them.
 
 from __future__ import annotations
 
+import io
 import math
 import zipfile
 import zlib
@@ -20,8 +21,9 @@ from typing import IO
 import numpy as np
 
 from ....protocol.errors import LocalError
-from ...limits import LOADED_MAX_BYTES, PIECE_MAX_BYTES
+from ...limits import COLUMNS_MAX, DATASET_MAX_BYTES, EXAMPLE_MAX_BYTES, EXAMPLES_MAX, PIECE_MAX_BYTES
 from ..columns import Columns
+from ..notes import some_of
 from ..tensors import Array
 from .arrays import columns_of
 from .parts import part_of
@@ -29,6 +31,7 @@ from .parts import part_of
 _INPUTS = frozenset({"x", "images", "image", "data", "features", "inputs", "arr_0"})
 _TARGETS = frozenset({"y", "labels", "label", "target", "targets", "classes", "arr_1"})
 _LAYOUTS = "store x and y, or x_train, y_train, x_validation, y_validation"
+_HEADER_MAX_BYTES = 10_000  # as in numpy
 _BROKEN = (
     *(OSError, ValueError, EOFError, KeyError, zipfile.BadZipFile, zlib.error, NotImplementedError, RuntimeError),
     *(TokenError, SystemError),
@@ -41,11 +44,11 @@ def npz_pieces(path: Path) -> Iterator[Columns]:
     try:
         with ExitStack() as opened:
             archive = opened.enter_context(zipfile.ZipFile(path))
-            parts = _parts([name.removesuffix(".npy") for name in archive.namelist()], str(path))
+            parts, notes = _parts([name.removesuffix(".npy") for name in archive.namelist()], str(path))
             for part, names in parts.items():
                 streams = {member: opened.enter_context(archive.open(f"{member}.npy")) for member in names.values()}
                 members = {name: _open(member, streams[member]) for name, member in names.items()}
-                yield from _rows(members, str(path), held_out=part != "train")
+                yield from (replace(one, notes=notes) for one in _rows(members, str(path), held_out=part != "train"))
     except FileNotFoundError:
         raise LocalError("does not exist", field=str(path), fix="check the path") from None
     except _BROKEN as error:
@@ -68,8 +71,10 @@ def _unreadable(path: Path, error: Exception) -> LocalError:
     return LocalError(f"cannot be read: {reason}", field=str(path), fix="write it with numpy.savez, without objects")
 
 
-def _parts(members: list[str], source: str) -> dict[str, dict[str, str]]:
-    """Part of the data -> name of a column -> member of the archive; the part to train on comes first."""
+def _parts(members: list[str], source: str) -> tuple[dict[str, dict[str, str]], tuple[str, ...]]:
+    """Part of the data -> name of a column -> member of the archive, the training set first; and a note on the rest."""
+    if len(members) > COLUMNS_MAX:
+        raise LocalError(f"holds {len(members)} arrays", field=source, fix=_LAYOUTS)
     found: dict[str, dict[str, str]] = {}
     for member in members:
         part, name = part_of(member)
@@ -83,7 +88,9 @@ def _parts(members: list[str], source: str) -> dict[str, dict[str, str]]:
         message = f"holds {', '.join(map(repr, members[:6])) or 'nothing'}, which are no examples with their targets"
         raise LocalError(message, field=source, fix=_LAYOUTS)
     train = dict(sorted(found["train"].items())) if {"x", "y"} == set(found["train"]) else found["train"]
-    return {"train": train} | ({"held": {name: held[name] for name in train}} if held else {})
+    unused = [member for member in members if member not in {*train.values(), *held.values()}] if len(found) > 2 else []
+    notes = (f"the test set is left out: {some_of(unused)}",) if unused else ()
+    return {"train": train} | ({"held": {name: held[name] for name in train}} if held else {}), notes
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,13 +117,18 @@ class _Member:
 def _open(name: str, stream: IO[bytes]) -> _Member:
     version = np.lib.format.read_magic(stream)
     read = np.lib.format.read_array_header_1_0 if version == (1, 0) else np.lib.format.read_array_header_2_0
-    shape, by_column, kind = read(stream)
+    length = stream.read(2 if version == (1, 0) else 4)  # numpy would read a header of any length before it checks it
+    if (size := int.from_bytes(length, "little")) > _HEADER_MAX_BYTES:
+        raise ValueError(f"{name} has a header of {size} bytes")
+    shape, by_column, kind = read(io.BytesIO(length + stream.read(size)))
+    if min(shape, default=0) < 0:
+        raise ValueError(f"{name} has the shape {shape}")
     if kind.hasobject or not shape:
         raise ValueError(f"{name} holds {'objects' if kind.hasobject else 'a single number'}")
     member = _Member(name, kind, shape, stream)
     if not by_column or len(shape) == 1:
         return member
-    if math.prod(shape) * kind.itemsize > LOADED_MAX_BYTES:
+    if math.prod(shape) * kind.itemsize > 2 * EXAMPLE_MAX_BYTES:
         raise ValueError(f"{name} is too large to be turned: store it with numpy.ascontiguousarray")
     turned = replace(member, shape=shape[::-1])
     return replace(member, whole=turned.rows(0, shape[-1]).T)
@@ -129,12 +141,16 @@ def _rows(members: dict[str, _Member], source: str, *, held_out: bool) -> Iterat
         raise LocalError(message, field=source, fix="give each example one target")
     count = next(iter(counts.values()))
     size = sum(math.prod(one.shape[1:]) * one.kind.itemsize for one in members.values())
-    if size > LOADED_MAX_BYTES:
+    if count > EXAMPLES_MAX or (size <= EXAMPLE_MAX_BYTES and count * size > 2 * DATASET_MAX_BYTES):
+        fix = f"at most {EXAMPLES_MAX} examples, and {DATASET_MAX_BYTES >> 30} GiB"
+        raise LocalError(f"is too large: it says that it has {count} examples", field=source, fix=fix)
+    if size > EXAMPLE_MAX_BYTES:
         message = f"says that each example has {size >> 20} MiB"
         raise LocalError(
-            message, field=source, fix=f"at most {LOADED_MAX_BYTES >> 20}, and examples along the first side"
+            message, field=source, fix=f"at most {EXAMPLE_MAX_BYTES >> 20}, and examples along the first side"
         )
-    rows = max(1, PIECE_MAX_BYTES // max(1, size))
+    widened = sum(math.prod(one.shape[1:]) * max(8, one.kind.itemsize) for one in members.values())
+    rows = max(1, PIECE_MAX_BYTES // max(1, widened))
     for first in range(0, max(1, count), rows):
         end = min(count, first + rows)
         piece = columns_of({name: member.rows(first, end) for name, member in members.items()}, source)

@@ -1,39 +1,42 @@
-"""Tables: pandas, pyarrow, Parquet files, and datasets of Hugging Face. All are read by way of Arrow."""
+"""Tables of pandas and pyarrow, and datasets of Hugging Face. All are read by way of Arrow."""
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
-from pathlib import Path
 from typing import Any
 
 from ....protocol.errors import LocalError
 from ...limits import PIECE_MAX_BYTES
 from ..columns import Columns
+from ..notes import some_of
 from .arrow import ArrowSource, import_arrow
+from .examples import example_pieces
 from .parts import part_of
-from .values import Classes
+from .reading import Reading
 
 _ROWS_MAX = 65_536  # of one piece, when rows are short
-_EXAMPLES = 256  # of one piece of a dataset whose rows may be pictures
 
 
-def pandas_pieces(frame: Any, keep: Sequence[str] | None = None) -> Iterator[Columns]:
-    """A DataFrame, without its index."""
+def pandas_pieces(frame: Any, reading: Reading) -> Iterator[Columns]:
+    """A DataFrame, without its index. A categorical of texts keeps its codes."""
     arrow = import_arrow("data")
     if not frame.columns.is_unique:
         double = frame.columns[frame.columns.duplicated()][0]
         raise LocalError(f"has two columns that are called {str(double)!r}", field="data", fix="rename one of them")
+    if missing := [name for name in reading.keep or () if name not in map(str, frame.columns)]:
+        fix = f"it has {', '.join(map(str, frame.columns))}"[:200]
+        raise LocalError(f"has no column {missing[0]!r}", field="data", fix=fix)
     arrays = {}
     for name in frame.columns:
-        if keep is not None and str(name) not in keep:
+        if reading.keep is not None and str(name) not in reading.keep:
             continue
+        series = frame[name].cat.as_ordered() if frame[name].dtype.name == "category" else frame[name]
         try:
-            arrays[str(name)] = arrow.Array.from_pandas(frame[name])
-        except (arrow.ArrowException, TypeError, ValueError):
-            raise _mixed(frame[name].tolist(), str(name)) from None
-    return arrow_pieces(arrow.table(arrays), keep)
+            arrays[str(name)] = arrow.Array.from_pandas(series)
+        except (arrow.ArrowException, TypeError, ValueError, OverflowError):
+            raise _mixed(series.tolist(), str(name)) from None
+    return arrow_pieces(arrow.table(arrays), reading)
 
 
 def _mixed(values: list[Any], name: str) -> LocalError:
@@ -43,71 +46,61 @@ def _mixed(values: list[Any], name: str) -> LocalError:
     return LocalError(message, field="data", fix="give a column values of one type")
 
 
-def arrow_pieces(table: Any, keep: Sequence[str] | None = None) -> Iterator[Columns]:
+def _rows_per_piece(table: Any) -> int:
+    return int(max(1, min(_ROWS_MAX, PIECE_MAX_BYTES * table.num_rows // max(1, table.nbytes))))
+
+
+def arrow_pieces(table: Any, reading: Reading) -> Iterator[Columns]:
     """A table of pyarrow."""
-    return ArrowSource("data", table.schema, lambda names: iter([table.select(names)])).pieces(keep)
+    rows = _rows_per_piece(table)
+    return ArrowSource("data", table.schema, lambda names: iter(table.select(names).to_batches(rows))).pieces(reading)
 
 
-def parquet_pieces(path: Path, keep: Sequence[str] | None = None, size: int | None = None) -> Iterator[Columns]:
-    """A Parquet file, some rows at a time. `size`: of pictures in it."""
-    arrow = import_arrow(str(path))
-    from pyarrow import parquet
-
-    try:
-        with parquet.ParquetFile(path) as file:
-            rows = max(1, min(_ROWS_MAX, PIECE_MAX_BYTES * file.metadata.num_rows // max(1, _held(file.metadata))))
-            schema = file.schema_arrow
-            table = ArrowSource(
-                str(path),
-                schema,
-                lambda names: file.iter_batches(rows, columns=list(names)),
-                _class_labels(schema.metadata or {}),
-                size,
-            )
-            yield from table.pieces(keep)
-    except FileNotFoundError:
-        raise LocalError("does not exist", field=str(path), fix="check the path") from None
-    except (arrow.ArrowException, OSError, UnicodeDecodeError) as error:
-        reason = " ".join(str(error).split())[:80]
-        raise LocalError(f"cannot be read: {reason}", field=str(path), fix="write it again") from None
-
-
-def _held(metadata: Any) -> int:
-    """Bytes that a file takes in memory: a million equal numbers are a few on the disk."""
-    groups = [metadata.row_group(number) for number in range(metadata.num_row_groups)]
-    numbers: int = sum(group.column(place).num_values for group in groups for place in range(group.num_columns))
-    encoded: int = sum(group.total_byte_size for group in groups)
-    return max(8 * numbers, encoded)
-
-
-def _class_labels(metadata: Mapping[bytes, bytes]) -> dict[str, Classes]:
-    """Names of classes, as Hugging Face writes them into a file."""
-    try:
-        features = json.loads(metadata[b"huggingface"])["info"]["features"]
-        return {name: tuple(map(str, one["names"])) for name, one in features.items() if "names" in one}
-    except (KeyError, TypeError, ValueError, AttributeError, RecursionError):
-        return {}
-
-
-def hugging_face_pieces(dataset: Any, keep: Sequence[str] | None = None, size: int | None = None) -> Iterator[Columns]:
-    """A `Dataset`, or a `DatasetDict` whose validation, or else test, is held out. `size`: of pictures in it."""
+def hugging_face_pieces(dataset: Any, reading: Reading) -> Iterator[Columns]:
+    """A `Dataset`, or a `DatasetDict` whose validation, or else test, is held out."""
     if not isinstance(dataset, Mapping):
-        yield from _hugging_face(dataset, size).pieces(keep)
+        yield from _split_pieces(dataset, reading)
         return
-    parts = {part_of(name)[0]: one for name, one in dataset.items()}
-    if "train" not in parts:
-        raise LocalError(f"has the parts {', '.join(dataset)}", field="data", fix="give one of them, as data['train']")
-    yield from _hugging_face(parts["train"], size).pieces(keep)
-    held = parts.get("validation", parts.get("test"))
-    for piece in _hugging_face(held, size).pieces(keep) if held is not None else ():
-        yield replace(piece, held_out=piece.rows)
+    train, held, notes = splits_of(dataset)
+    like: Columns | None = None
+    for like in _split_pieces(train, reading):
+        yield replace(like, notes=(*like.notes, *notes))
+    if held is not None and like is not None:
+        texts = [name for name in like.classes if not _class_label(train.features.get(name))]
+        for piece in _split_pieces(held, replace(reading, categorical=texts)):
+            yield replace(piece, held_out=piece.rows)
 
 
-def _hugging_face(dataset: Any, size: int | None) -> ArrowSource:
-    labels = {name: tuple(one.names) for name, one in dataset.features.items() if getattr(one, "names", None)}
+def splits_of(splits: Mapping[str, Any]) -> tuple[Any, Any, tuple[str, ...]]:
+    """The training set of a `DatasetDict`, its validation set or None, and a note on its other splits."""
+    names = {part_of(str(name))[0]: name for name in sorted(splits, key=lambda name: -len(str(name)))}
+    if "train" not in names:
+        fix = f"give one of them, as data[{next(iter(splits), 'train')!r}]"
+        raise LocalError(f"has the parts {', '.join(map(str, splits))}", field="data", fix=fix)
+    train, held = names["train"], names.get("validation", names.get("test"))
+    others = [repr(str(name)) for name in splits if name not in (train, held)]
+    notes = (f"the split {str(train)!r} is the training set; left out: {some_of(others)}",) if others else ()
+    return splits[train], None if held is None else splits[held], notes
+
+
+def has_transform(dataset: Any) -> bool:
+    """Whether `with_transform` decides what the examples of a Hugging Face dataset are."""
+    return bool(dataset.format["type"] == "custom")
+
+
+def _class_label(feature: Any) -> tuple[str, ...]:
+    return tuple(getattr(feature, "names", None) or ())
+
+
+def _split_pieces(dataset: Any, reading: Reading) -> Iterator[Columns]:
+    if has_transform(dataset):
+        return example_pieces(dataset)
+    if not dataset.format["output_all_columns"] and set(dataset.format["columns"]) != set(dataset.column_names):
+        dataset = dataset.select_columns([name for name in dataset.column_names if name in dataset.format["columns"]])
+    labels = {name: names for name, feature in dataset.features.items() if (names := _class_label(feature))}
+    rows = _rows_per_piece(dataset.data.table)
 
     def read(names: Sequence[str]) -> Iterator[Any]:
-        rows = dataset.select_columns(list(names)).with_format("arrow").iter(_EXAMPLES)
-        return iter(rows)
+        return iter(dataset.select_columns(list(names)).with_format("arrow").iter(rows))
 
-    return ArrowSource("data", dataset.features.arrow_schema, read, labels, size, paths=True)
+    return ArrowSource("data", dataset.features.arrow_schema, read, labels, paths=True).pieces(reading)

@@ -1,7 +1,7 @@
 """What the values of one column become, so that every kind of source is read alike.
 
 Numbers of torch keep their type: whoever made a tensor chose it. Others become what torch expects: float32, and int64
-for whole numbers, but bytes with more than one dimension are pictures and stay bytes. Texts become class numbers, in
+for whole numbers, but bytes with more than one dimension stay bytes. Texts become class numbers, in
 the order of the sorted names.
 """
 
@@ -14,9 +14,11 @@ import numpy as np
 
 from ....protocol.errors import LocalError
 from ...limits import CLASS_NAME_MAX_CHARS, CLASSES_MAX
+from ..scratch import converted
 from ..tensors import BFLOAT16, Array
 
 Classes = tuple[str, ...]
+LEAVE_OUT = "name the other columns in inputs=[…] (--columns)"
 
 
 def column(values: Any, name: str, source: str) -> tuple[Array, Classes]:
@@ -54,7 +56,7 @@ def numbers(array: Array, name: str, source: str) -> Array:
     match array.dtype.kind:
         case "f":
             with np.errstate(over="ignore"):  # infinity is refused later, by its row
-                return array.astype(np.float32, copy=False)
+                return converted(array, np.float32) if array.size else array.astype(np.float32)
         case "c":
             return array.astype(np.complex64, copy=False)
         case "b" | "i" | "u":
@@ -63,7 +65,7 @@ def numbers(array: Array, name: str, source: str) -> Array:
             if array.dtype == np.uint64 and array.size and int(array.max()) > np.iinfo(np.int64).max:
                 message = f"column {name!r} has {array.max()}, more than a whole number of 64 bits can be"
                 raise LocalError(message, field=source, fix="make it smaller")
-            return array.astype(np.int64, copy=False)
+            return converted(array, np.int64) if array.size else array.astype(np.int64)
     if array.dtype.kind == "O" and array.size:
         odd = next(((at, one) for at, one in enumerate(array.flat) if not isinstance(one, int | float)), (0, None))
         what = f"{type(odd[1]).__name__} ({str(odd[1])[:40]!a}) in row {odd[0] * len(array) // array.size + 1}"
@@ -84,5 +86,5 @@ def class_names(texts: set[str], name: str, source: str) -> Classes:
     longest = max(texts, key=len, default="")
     if len(texts) > CLASSES_MAX or len(longest) > CLASS_NAME_MAX_CHARS:
         why = f"column {name!r} holds texts, not classes: {longest[:40]!r}…"
-        raise LocalError(why, field=source, fix="leave it out, or turn it into numbers first, as a tokenizer does")
+        raise LocalError(why, field=source, fix=f"{LEAVE_OUT}, or turn it into numbers first, as a tokenizer does")
     return tuple(sorted(texts))

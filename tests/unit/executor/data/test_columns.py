@@ -10,7 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.extra import numpy as arrays
 
-from cyxnode.executor.data.columns import Columns, blob, join, read, split
+from cyxnode.executor.data.columns import Columns, blob, read, split
+from cyxnode.executor.data.joining import join
 from cyxnode.executor.data.tensors import TYPES
 from cyxnode.protocol.errors import LocalError
 

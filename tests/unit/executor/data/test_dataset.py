@@ -14,9 +14,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cyxnode.executor.data import scratch
-from cyxnode.executor.data.columns import Columns, join, split
+from cyxnode.executor.data.columns import Columns, split
 from cyxnode.executor.data.dataset import MANIFEST, Dataset, write_dataset
+from cyxnode.executor.data.joining import join
 from cyxnode.executor.data.manifest import Manifest, decode_manifest, encode_manifest
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.errors import LocalError
@@ -45,8 +45,8 @@ def folder(tmp_path: Path) -> Path:
 
 
 def test_what_goes_in_comes_out(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(scratch, "PIECE_MAX_BYTES", 4 * 24)
     dataset = Dataset(folder)
+    monkeypatch.setattr("cyxnode.executor.data.dataset.PIECE_MAX_BYTES", 4 * dataset.manifest.size // 23)
     manifest = dataset.manifest
     assert [cid_of(path.read_bytes()) for path in sorted(folder.glob("*.column"))] == [
         column.cid for column in manifest.columns

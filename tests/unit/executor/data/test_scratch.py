@@ -10,9 +10,8 @@ import numpy as np
 import pytest
 
 from cyxnode.executor.data import columns as columns_module
-from cyxnode.executor.data import scratch
+from cyxnode.executor.data import joining, scratch
 from cyxnode.executor.data.columns import blob, split
-from cyxnode.executor.data.sources import load as load_module
 from cyxnode.executor.data.sources import npz
 from cyxnode.executor.data.sources.load import load
 from cyxnode.executor.data.tensors import write_tensors
@@ -25,7 +24,7 @@ def test_what_is_larger_than_memory_lies_on_the_disk(monkeypatch: pytest.MonkeyP
     path, whole = tmp_path / "large.npy", np.arange(300_000.0, dtype=np.float32).reshape(100_000, 3)
     np.save(path, whole)
     in_memory = load(path)
-    for module in (load_module, scratch, columns_module):
+    for module in (joining, scratch, columns_module):
         monkeypatch.setattr(module, "LOADED_MAX_BYTES", 1 << 16)
     for module in (npz, scratch):
         monkeypatch.setattr(module, "PIECE_MAX_BYTES", 1 << 14)

@@ -13,7 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cyxnode.executor.data.columns import Columns, blob
-from cyxnode.executor.data.sources import csv as csv_source
+from cyxnode.executor.data.sources import csv_records
 from cyxnode.executor.data.sources.load import load, pieces
 from cyxnode.protocol.errors import LocalError
 
@@ -145,7 +145,7 @@ def test_unknown_columns_are_answered_with_those_that_exist(path: Path) -> None:
 
 def test_large_files_come_in_pieces_that_agree(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     whole = read(path, TABLE)
-    monkeypatch.setattr(csv_source, "_CELLS_MAX", 4)
+    monkeypatch.setattr(csv_records, "_CELLS_MAX", 4)
     parts = list(pieces(path))
     assert [part.rows for part in parts] == [1] * 4
     assert {part.classes["town"] for part in parts} == {whole.classes["town"]}
@@ -153,7 +153,7 @@ def test_large_files_come_in_pieces_that_agree(path: Path, monkeypatch: pytest.M
 
 
 def test_a_number_beyond_all_is_found_by_its_line(path: Path) -> None:
-    with pytest.raises(LocalError, match="'b' has no number in line 3"):
+    with pytest.raises(LocalError, match="'b' has a number that is infinite or too large for float32 in line 3"):
         blob(read(path, "a,b\n1,1.5\n1,1e300\n"))
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import io
 import zipfile
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Any
 
@@ -13,9 +13,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cyxnode.executor.data import dataset
+from cyxnode.executor.data import joining
 from cyxnode.executor.data.columns import split
-from cyxnode.executor.data.sources import load as load_source
+from cyxnode.executor.data.notes import DataWarning
 from cyxnode.executor.data.sources import npz
 from cyxnode.executor.data.sources.load import load, pieces
 from cyxnode.protocol.errors import LocalError
@@ -39,7 +39,8 @@ LAYOUTS: dict[str, tuple[str, tuple[Any, ...]]] = {
 @pytest.mark.parametrize("save", [np.savez, np.savez_compressed])
 def test_layouts_that_are_around(tmp_path: Path, save: Any, names: str, arrays: tuple[Any, ...]) -> None:
     save(tmp_path / "data.npz", **dict(zip(names.split(), arrays, strict=True)))
-    columns = load(tmp_path / "data.npz")
+    with pytest.warns(DataWarning, match="test set is left out") if len(arrays) == 6 else nullcontext():
+        columns = load(tmp_path / "data.npz")
     assert list(columns) == ["x", "y"]
     assert np.array_equal(columns["x"], X)
     assert np.array_equal(columns["y"], Y)
@@ -56,7 +57,7 @@ def test_other_names_stay(tmp_path: Path) -> None:
 def test_large_arrays_come_in_pieces(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, order: Any) -> None:
     np.savez(tmp_path / "data.npz", x=np.asarray(X.reshape(10, 2, 2), order=order), y=Y)
     np.save(tmp_path / "data.npy", X)
-    monkeypatch.setattr(npz, "PIECE_MAX_BYTES", 100)
+    monkeypatch.setattr(npz, "PIECE_MAX_BYTES", 125)
     for name, rows in (("data.npz", [3, 3, 3, 1]), ("data.npy", [3, 3, 3, 1])):
         assert [part.rows for part in pieces(tmp_path / name)] == rows
         assert np.array_equal(load(tmp_path / name)["x"].reshape(10, 4), X)
@@ -134,10 +135,9 @@ def test_hostile_archives_are_one_line(tmp_path: Path, kind: str, message: str) 
 
 
 def test_a_bomb_is_not_unpacked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (load_source, npz):
-        monkeypatch.setattr(module, "LOADED_MAX_BYTES", 2 << 20)
+    monkeypatch.setattr(npz, "EXAMPLE_MAX_BYTES", 1 << 20)
     monkeypatch.setattr(npz, "PIECE_MAX_BYTES", 1 << 20)
-    monkeypatch.setattr(dataset, "DATASET_MAX_BYTES", 2 << 20)
+    monkeypatch.setattr(joining, "DATASET_MAX_BYTES", 2 << 20)
     for order, message in (("C", "is too large"), ("F", "too large to be turned")):
         np.savez_compressed(tmp_path / "data.npz", x=np.zeros((1000, 1000), order=order))  # type: ignore[call-overload]
         with pytest.raises(LocalError, match=message):

@@ -9,6 +9,7 @@ import numpy as np
 import pytest
 from PIL import Image
 
+from cyxnode.executor.data.notes import DataWarning
 from cyxnode.executor.data.sources import pictures
 from cyxnode.executor.data.sources.load import load, pieces
 from cyxnode.protocol.errors import LocalError
@@ -24,7 +25,8 @@ def test_a_sub_folder_is_a_class(tmp_path: Path) -> None:
     for name, shade in (("owl/1.png", 1), ("bee/1.PNG", 2), ("owl/more/2.png", 3)):
         draw(tmp_path / name, shade=shade)
     (tmp_path / "owl" / "notes.txt").write_text("no picture")
-    columns = load(tmp_path)
+    with pytest.warns(DataWarning, match=r"left out .*: owl/notes\.txt"):
+        columns = load(tmp_path)
     assert (columns["x"].shape, columns["x"].dtype) == ((3, 3, 4, 5), np.uint8)
     assert columns["x"][:, 0, 0, 0].tolist() == [2, 1, 3]
     assert (columns["y"].tolist(), columns.classes) == ([0, 1, 1], {"y": ("bee", "owl")})
@@ -33,10 +35,12 @@ def test_a_sub_folder_is_a_class(tmp_path: Path) -> None:
 def test_parts_are_held_out(tmp_path: Path) -> None:
     for name in ("train/owl/1.png", "train/bee/1.png", "test/bee/1.png", "extra/owl/1.png"):
         draw(tmp_path / name, mode="L")
-    columns = load(tmp_path)
+    with pytest.warns(DataWarning, match="left out: extra/$"):
+        columns = load(tmp_path)
     assert (columns["x"].shape, columns["y"].tolist(), columns.held_out) == ((3, 1, 4, 5), [0, 1, 0], 1)
     draw(tmp_path / "val" / "owl" / "1.png", mode="L")
-    assert load(tmp_path)["y"].tolist() == [0, 1, 1]
+    with pytest.warns(DataWarning, match="left out: extra/, test/"):
+        assert load(tmp_path)["y"].tolist() == [0, 1, 1]
 
 
 def test_classes_may_be_called_like_parts(tmp_path: Path) -> None:
@@ -66,7 +70,8 @@ def test_a_camera_held_upright(tmp_path: Path) -> None:
     exif = Image.Exif()
     exif[0x0112] = 6
     Image.new("RGB", (5, 4)).save(tmp_path / "owl" / "2.jpg", exif=exif)
-    assert load(tmp_path)["x"].shape == (2, 3, 5, 4)
+    with pytest.warns(DataWarning, match=r"EXIF orientation says, first owl/2\.jpg"):
+        assert load(tmp_path)["x"].shape == (2, 3, 5, 4)
 
 
 def test_many_pictures_come_in_pieces(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

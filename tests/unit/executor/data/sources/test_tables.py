@@ -16,7 +16,7 @@ from PIL import Image
 from pyarrow import parquet
 
 from cyxnode.executor.data.columns import Columns, split
-from cyxnode.executor.data.sources import tables
+from cyxnode.executor.data.sources import parquet as parquet_source
 from cyxnode.executor.data.sources.load import load, pieces
 from cyxnode.protocol.errors import LocalError
 
@@ -53,7 +53,7 @@ def test_one_table_in_many_libraries(tmp_path: Path) -> None:
 
 def test_a_large_file_comes_in_pieces_that_agree(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     parquet.write_table(pyarrow.Table.from_pandas(FRAME), tmp_path / "homes.parquet")
-    monkeypatch.setattr(tables, "_ROWS_MAX", 2)
+    monkeypatch.setattr(parquet_source, "_ROWS_MAX", 2)
     parts = list(pieces(tmp_path / "homes.parquet"))
     assert [part.rows for part in parts] == [2, 1]
     assert parts[0].classes == parts[1].classes
