@@ -12,8 +12,6 @@ from html import escape
 from importlib import import_module
 from typing import Any
 
-from .text import plain
-
 Show = Callable[[float, str], None]  # moves a bar to a share from 0 to 1, with a few words beside it
 
 
@@ -32,7 +30,7 @@ def is_watched() -> bool:
 def tell(notes: Iterable[str]) -> None:
     """Write notes to standard error. Unlike a bar, they belong in a log too."""
     for note in notes if sys.stderr is not None else ():
-        sys.stderr.write(f"note: {plain(note)}\n")
+        sys.stderr.write(f"note: {note}\n")
 
 
 @contextmanager

@@ -103,12 +103,10 @@ class Fed:
         return self.use(module, batch) if self.seen is None else _tensor(output_of(module, self.seen(batch["x"])))
 
 
-def fed(module: nn.Module, columns: Columns, train: Any = None) -> Fed:
+def fed(module: nn.Module, columns: Columns, train: Columns | None = None) -> Fed:
     """How a module gets these examples. `train`: what it was trained on, or `encoding_of` that."""
     if not isinstance(module, nn.Module):
         raise LocalError(f"is {type(module).__name__}", field="model", fix="give a torch.nn.Module")
-    if train is not None and not isinstance(train, Columns):  # only its `inputs`
-        train = Columns({"x": columns[next(iter(columns))][:1]}, inputs=train) if train else None
     is_table = train is not None and bool(train.inputs) and not columns.as_tuple
     if not columns.as_tuple and not is_table and takes(module, columns):
         if train is None:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from ...protocol.units import Precision, parse_max_cost
 from ...scheduler.job.wish import Wish
 from ..screen import tell
+from ..text import plain
 
 if TYPE_CHECKING:
     from ..jobs.job import Job, Prepared
@@ -78,5 +79,5 @@ def wish_of_job(prepared: Prepared, terms: Terms) -> Wish:
         device=terms.device,
         patience=terms.patience,
     )
-    tell(prepared.notes)
+    tell(map(plain, prepared.notes))
     return replace(wish, max_cost=terms.max_cost)

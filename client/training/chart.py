@@ -7,13 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from html import escape
 from importlib.util import find_spec
 from os import PathLike
 from pathlib import Path
 from typing import Any
 
 from ...protocol.training_metrics import STANDARD
+from ..text import plain, svg_text
 
 Row = Mapping[str, float]
 Points = list[tuple[float, float]]
@@ -57,7 +57,7 @@ def _figure(found: Sequence[Panel]) -> Any:
         axis.plot(*zip(*panel.trained, strict=True) if panel.trained else ((), ()), label="trained on")
         if panel.held_out:
             axis.plot(*zip(*panel.held_out, strict=True), "o", label="held out")
-        axis.set_title(panel.name)
+        axis.set_title(plain(panel.name))
         axis.set_xlabel("step")
         axis.legend()
     figure.tight_layout()
@@ -73,7 +73,7 @@ class Drawing:
 
     def savefig(self, path: str | PathLike[str]) -> None:
         """Write it to a file."""
-        Path(path).write_text(self.svg)
+        Path(path).write_text(self.svg, encoding="utf-8")
 
     def _repr_svg_(self) -> str:
         return self.svg
@@ -100,7 +100,7 @@ def _panel(panel: Panel) -> str:
     end, floor = WIDTH - MARGIN, HEIGHT - MARGIN
     return (
         f'<path d="M{MARGIN} {MARGIN}V{floor}H{end}" fill="none" stroke="#888"/>'
-        f'<text x="{MARGIN}" y="{MARGIN - 16}" font-weight="bold">{escape(panel.name)}</text>'
+        f'<text x="{MARGIN}" y="{MARGIN - 16}" font-weight="bold">{svg_text(panel.name)}</text>'
         f'<text x="{MARGIN - 6}" y="{MARGIN + 4}" text-anchor="end">{high:.3g}</text>'
         f'<text x="{MARGIN - 6}" y="{floor}" text-anchor="end">{low:.3g}</text>'
         f'<text x="{MARGIN}" y="{floor + 18}">{left:.0f}</text>'

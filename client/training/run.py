@@ -13,9 +13,10 @@ from torch import Tensor, nn
 
 from ...executor.capture.placeholders import has_numbers
 from ...executor.data.columns import Columns
+from ...executor.data.encoding import encoding_of
 from ...executor.data.tensors import read_tensors
 from ...executor.steps.frozen import shared_tensor
-from ..jobs.job import load_named
+from ..jobs.data import load_like, load_named
 from ..jobs.module import weighing
 from ..jobs.predictions import fed
 from ..requester.result import Result
@@ -63,7 +64,7 @@ class Run:
         """Names of the classes, by their numbers, where the targets were texts or folders."""
         self.adapter: Path | None = None
         """Of `finetune`: the folder that PEFT loads."""
-        self._inputs = learnt.inputs if learnt is not None else {}
+        self._encoding = None if learnt is None else encoding_of(learnt)
         assert result.weights is not None
         self._module = module
         self._sent = module.state_dict(keep_vars=True)
@@ -112,7 +113,11 @@ class Run:
         was trained on, whatever else there is."""
         check_local(budget, more)
         with self.trained() as module:
-            examples = fed(module, load_named(data, size=size), self._inputs)
+            train = self._encoding
+            columns = (
+                load_named(data, size=size) if train is None else load_like(data, train, with_target=False, size=size)
+            )
+            examples = fed(module, columns, train)
             if budget is None:
                 return outputs(module, examples)
             wish = wanted(module, examples, budget, more)

@@ -18,6 +18,7 @@ from numpy.typing import NDArray
 
 from ...executor.capture.placeholders import is_shapes_only
 from ...executor.data.columns import blob
+from ...executor.data.plan import training_blob
 from ...executor.data.tensors import Array, read_tensors, write_tensors
 from ...executor.program.check import read_program
 from ...executor.steps.optimizer import table_of
@@ -58,12 +59,14 @@ class Team:
             message = "needs the held-out loss of the averaged weights, and the model cannot run on this machine"
             raise LocalError(message, field="patience", fix="leave it out, or train on one node")
         self._prepared, self._terms, self._nodes = prepared, terms, nodes
-        self._program, self._each = read_program(prepared.captured.document), prepared.train.rows // nodes
-        if not steps_of(prepared.order, self._each // self._program.training.rows):
-            message = f"leave {self._each} examples for each, and a step takes {self._program.training.rows} or more"
+        self._program, plan = read_program(prepared.captured.document), prepared.plan
+        rows = self._program.training.rows
+        self._batches = prepared.train.rows // nodes // rows if plan is None else plan.batches_per_epoch // nodes
+        """Of each node, in each epoch."""
+        if not steps_of(prepared.order, self._batches):
+            message = f"leave {prepared.train.rows // nodes} examples for each, and a step takes {rows} or more"
             raise LocalError(message, field="nodes", fix="take fewer, or a smaller batch_size")
-        shares = (blob(prepared.train.take(slice(at, self._each * nodes, nodes))) for at in range(nodes))
-        self._shares = [(cid_of(share), share) for share in shares]
+        self._shares: list[tuple[str, bytes | memoryview]] = []
         self._whole_per_epoch = (
             check_order(prepared.order, prepared.blobs).batches_per_epoch // prepared.order.accumulation
         )
@@ -110,12 +113,22 @@ class Team:
         budget, max_cost = (max(1, limit // parts) if limit else 0 for limit in limits)
         return replace(wish, budget=MicroCyx(budget), max_cost=max_cost)
 
+    def _share(self, place: int, epochs: range) -> bytes | memoryview:
+        """One node's data: every n-th example, or every n-th batch of the batch plan."""
+        train, plan, nodes = self._prepared.train, self._prepared.plan, self._nodes
+        if plan is None:
+            return blob(train.take(slice(place, train.rows // nodes * nodes, nodes)))
+        return training_blob(*plan.share(train, epochs, slice(place, self._batches * nodes, nodes)))
+
     def _round(self, number: int, state: bytes | memoryview) -> list[Wish]:
         """An order for each share. It goes through its part of the whole training's schedule, in fewer steps."""
         whole, terms, prepared = self._prepared.order, self._terms, self._prepared
         epochs = whole.epochs // self.rounds
-        per_epoch = self._each // self._program.training.rows // whole.accumulation
+        per_epoch = self._batches // whole.accumulation
         steps = _steps_of_round(whole, self._whole_per_epoch, per_epoch, number * epochs, epochs)
+        if not self._shares or prepared.plan is not None:
+            shares = (self._share(place, range(number * epochs, (number + 1) * epochs)) for place in range(self._nodes))
+            self._shares = [(cid_of(share), share) for share in shares]
         table = None if self._table is None else self._table.at_steps(steps).encode()
         part = altered(
             whole,

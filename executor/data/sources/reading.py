@@ -10,7 +10,7 @@ from .pictures import Size
 from .text import WINDOW
 
 if TYPE_CHECKING:
-    from .chats import ChatTokenizer
+    from .chat_template import ChatTokenizer
 
 
 @dataclass(frozen=True, slots=True)

@@ -153,3 +153,16 @@ def test_means_keep_types() -> None:
     parts = [{"w": np.array([value], np.float32), "count": np.array(value)} for value in (1, 4)]
     mean = mean_of(parts)
     assert mean["w"].tolist() == [2.5] and mean["w"].dtype == np.float32 and mean["count"] == 1
+
+
+def test_nodes_share_the_batches_of_a_loader() -> None:
+    x = torch.arange(13.0)[:, None]
+    loader = torch.utils.data.DataLoader(list(zip(x, x / 20, strict=True)), batch_size=4)
+    job = Job(model=nn.Linear(1, 1), data=loader, validation=0, recipe=Recipe(epochs=2))
+    market = Market()
+    run(Team(prepare(job), terms_of({}), 2), market)
+    seen = []
+    for wish in market.wishes:
+        batches = Computation(check_order(wish.order, wish.blobs), torch.device("cpu")).batches
+        seen.append([batches.get(number)["x"].flatten().tolist() for number in range(wish.units)])
+    assert seen == [[[0, 1, 2, 3], [8, 9, 10, 11]], [[4, 5, 6, 7], [12]]] * 2
