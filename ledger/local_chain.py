@@ -18,6 +18,7 @@ from .cluster.cluster import LocalCluster
 from .cluster.group_commit import GroupCommit
 from .contracts.layout import LOCAL_PROGRAM_ID
 from .deployment.genesis import ensure_genesis
+from .deployment.waits import rescale_waits
 from .endpoint.behavior import EndpointBehavior
 from .endpoint.endpoint import PublicEndpoint
 from .endpoint.subscriptions import LeveledSubscriptions
@@ -53,8 +54,10 @@ async def serve_chain(
     began = time.monotonic()
     path = data_dir / "chain" if data_dir is not None else None
     cluster = LocalCluster(os.urandom, now_unix_s=_wall_unix_s(), path=path)
+    if behavior is not None and behavior.slot_ms is not None:
+        cluster.slot_ms = behavior.slot_ms
     try:
-        await ensure_genesis(cluster, bare=bare, waits=waits)
+        await ensure_genesis(cluster, bare=bare, waits=waits and rescale_waits(waits, cluster.slot_ms))
         (listeners, bound), (socket_listeners, _) = await open_port_pair(host, port)
         commit = GroupCommit(cluster.store)
         async with trio.open_nursery() as nursery:

@@ -18,7 +18,6 @@ from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from pathlib import Path
-from urllib.parse import urlsplit
 
 import trio
 from cluster_funds import lamports_of, signer, sweep
@@ -26,6 +25,7 @@ from cluster_steps import BUYER, NODES, ClusterRun
 
 from cyxnode.cli.logs import configure_logs
 from cyxnode.client.profile import load_key, make_key
+from cyxnode.ledger.client.endpoint import redact_url
 from cyxnode.ledger.client.http import open_http_rpc
 from cyxnode.ledger.deployment.deploy import close_program
 from cyxnode.ledger.deployment.founding import program_elf, read_config
@@ -150,12 +150,12 @@ def prepare(folder: Path, key: Path | None, recover: Path | None) -> tuple[Path,
 
 
 def report(url: str, genesis: str, home: Path, results: list[StepResult]) -> str:
-    """The report in Markdown. It names the server without path and query, where API keys stand."""
+    """The report in Markdown."""
     passed = all(result.outcome == "passed" for result in results)
     lines = [
         f"# Cluster test: {'passed' if passed else 'FAILED'}",
         "",
-        f"- RPC server: {urlsplit(url).netloc.rpartition('@')[2]}",
+        f"- RPC server: {redact_url(url)}",
         f"- Genesis hash: {genesis}",
         f"- Ended: {time.strftime('%Y-%m-%d %H:%M:%S UTC', time.gmtime())}",
         f"- Keys and logs: {home}",

@@ -13,7 +13,7 @@ import trio
 from solders.keypair import Keypair
 
 from ...protocol.contract.accounts import Config
-from ...protocol.errors import ChainUnreachable, LocalError
+from ...protocol.errors import ChainUnreachable, LocalError, TransactionUnknown
 from ...protocol.units import MicroCyx, NodeId, base58
 from ..client.rpc import Rpc, TransactionFault
 from .deploy import Told, give_up_authority, install_or_upgrade, verify_program, wait_for_slot_after
@@ -21,7 +21,7 @@ from .founding import found, founding_cost, read_config, require_mint, require_s
 from .mint import ensure_mint, freeze_authority, mint_cost, mint_key
 from .waits import require_same_waits, waits_at
 
-ATTEMPTS_MAX = 6
+STALLED_MAX_S = 300.0
 RETRY_PAUSE_S = 5.0
 
 
@@ -65,7 +65,7 @@ async def deploy_network(
 ) -> DeploymentResult:
     """Carry `plan` out. A plan that cannot succeed raises LocalError before anything is paid.
 
-    After ATTEMPTS_MAX attempts that ended in an outage, the last ChainUnreachable is raised.
+    An outage is waited out, and raised as ChainUnreachable once no chunk has landed for STALLED_MAX_S.
     """
     before = await read_config(rpc, plan.program.pubkey())
     config, freezer = await _check(rpc, plan, before)
@@ -74,15 +74,24 @@ async def deploy_network(
             f"the mint has the freeze authority {base58(freezer)}, which can freeze the program's vault and with it "
             "every balance and stake (fix: use a mint without one, or have its holder remove it)"
         )
-    outages, rejected_before = 0, False
+    chunks, progressed_at, rejected_before = 0, trio.current_time(), False
+
+    def note_progress(done: int, of: int) -> None:
+        nonlocal chunks, progressed_at
+        if done > chunks:
+            chunks, progressed_at = done, trio.current_time()
+        progress(done, of)
+
     while True:
         try:
-            sent, authority = await _apply(rpc, plan, config, progress)
+            sent, authority = await _apply(rpc, plan, config, note_progress)
         except ChainUnreachable as error:
-            outages, rejected_before = outages + 1, False
-            if outages == ATTEMPTS_MAX:
+            if trio.current_time() - progressed_at > STALLED_MAX_S:
                 raise
-            warn(f"{error}; resuming from what the chain holds")
+            rejected_before = False
+            # Not the error's own text for an unknown outcome: it tells the user not to repeat the payment.
+            cause = "a transaction is not confirmed yet" if isinstance(error, TransactionUnknown) else error
+            warn(f"{cause}; resuming from what the chain holds")
         except TransactionFault:
             # A transaction of an interrupted attempt may have landed after the step read the chain.
             if rejected_before:

@@ -42,6 +42,11 @@ def waits_at(slot_ms: int, chosen_s: Mapping[str, int] | None = None) -> Waits:
     return Waits(**{name: 1_000 * seconds // slot_ms for name, seconds in waits_s.items()})
 
 
+def rescale_waits(waits: Waits, slot_ms: int) -> Waits:
+    """The slots that last as long as `waits` do at SLOT_MS."""
+    return Waits(**{name: slots * SLOT_MS // slot_ms for name, slots in asdict(waits).items()})
+
+
 def require_same_waits(existing: Waits, slot_ms: int, chosen_s: Mapping[str, int]) -> None:
     """LocalError when a network that exists has other waits than those that were asked for."""
     for name, seconds in chosen_s.items():

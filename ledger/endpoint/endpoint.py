@@ -21,10 +21,11 @@ from solders.pubkey import Pubkey
 from ...protocol.units import base58
 from ..client.policy import Level
 from ..client.transaction import TransactionRefused
+from ..client.transport import Reply
 from ..cluster.cluster import LocalCluster, parse_submitted
 from ..cluster.history import TransactionRecord
 from ..limits import RPC_BATCH_MAX
-from ..server.http import HttpReply, answer
+from ..server.http import answer
 from ..server.methods import RpcMethods
 from ..shapes.params import (
     HISTORY_UNAVAILABLE,
@@ -116,7 +117,7 @@ class PublicEndpoint:
         if not self.is_down:
             await self._restarted.wait()
 
-    async def post(self, address: str, body: bytes) -> HttpReply:
+    async def post(self, address: str, body: bytes) -> Reply:
         """The reply to one HTTP request from a client's address."""
         await trio.sleep(self.behavior.latency / 2_000)
         reply = self._reply(address, body)
@@ -185,19 +186,19 @@ class PublicEndpoint:
 
     # inside
 
-    def _reply(self, address: str, body: bytes) -> HttpReply:
+    def _reply(self, address: str, body: bytes) -> Reply:
         requests = _requests(body)
         methods = [request.method[:64] for request in requests]
         if all(method in _CONTROL_METHODS for method in methods):
-            return HttpReply(200, answer(self.call, body))
+            return Reply(200, answer(self.call, body))
         if self.is_down:
-            return HttpReply(503, b"Service Unavailable", {"content-type": "text/plain"})
+            return Reply(503, b"Service Unavailable", {"content-type": "text/plain"})
         refusal, headers = self._admit(address, methods)
         if refusal is None:
-            return HttpReply(200, answer(self.call, body), headers)
+            return Reply(200, answer(self.call, body), headers)
         self.stats.rate_limited += 1
         error = {"jsonrpc": "2.0", "error": {"code": 429, "message": refusal}, "id": requests[0].id}
-        return HttpReply(429, msgspec.json.encode(error), {**headers, "retry-after": str(WINDOW_S)})
+        return Reply(429, msgspec.json.encode(error), {**headers, "retry-after": str(WINDOW_S)})
 
     def _admit(self, address: str, methods: list[str]) -> tuple[str | None, dict[str, str]]:
         """Why the request is over a rate limit, if it is, and the headers that state the limits."""

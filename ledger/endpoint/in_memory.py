@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from ..server.http import HttpReply
+from ..client.transport import Reply
 from .endpoint import PublicEndpoint
 
 
 @dataclass(frozen=True, slots=True)
 class InMemoryTransport:
-    """The transport of a JSON-RPC client. Clients with the same `address` share a rate limit."""
+    """An `RpcTransport`. Clients with the same `address` share a rate limit."""
 
     endpoint: PublicEndpoint
     address: str = "127.0.0.1"
 
-    async def post(self, body: bytes) -> HttpReply:
+    async def post(self, body: bytes) -> Reply:
         """One HTTP exchange."""
         return await self.endpoint.post(self.address, body)

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass, field
 from typing import Any
 
 import h11
@@ -19,6 +18,7 @@ import trio
 
 from ...protocol.callers import is_loopback, why_not
 from ...protocol.errors import LocalError
+from ..client.transport import Reply
 from ..limits import (
     PORT_PAIR_TRIES_MAX,
     RPC_BATCH_MAX,
@@ -41,18 +41,7 @@ Call = Callable[[str, Any], Any]
 Listening = tuple[Sequence[trio.SocketListener], int]  # listeners and the port that they are bound to
 Upgrade = Callable[[trio.abc.Stream], Awaitable[None]]
 Durable = Callable[[], Awaitable[None]]  # returns once all that was accepted is on disk
-
-
-@dataclass(frozen=True, slots=True)
-class HttpReply:
-    """The reply to one request. The body is JSON unless `headers` name another content type."""
-
-    status: int
-    body: bytes
-    headers: dict[str, str] = field(default_factory=dict)
-
-
-Post = Callable[[str, bytes], Awaitable[HttpReply]]  # takes the client's IP address and the request's body
+Post = Callable[[str, bytes], Awaitable[Reply]]  # takes the client's IP address and the request's body
 
 
 class _Upgraded(Exception):
@@ -152,8 +141,8 @@ async def serve_rpc(
 ) -> None:
     """`serve_http` for a server that answers every request at once with `call`."""
 
-    async def post(address: str, body: bytes) -> HttpReply:
-        return HttpReply(200, answer(call, body))
+    async def post(address: str, body: bytes) -> Reply:
+        return Reply(200, answer(call, body))
 
     await serve_http(post, listeners, upgrade, durable)
 
@@ -205,9 +194,9 @@ class _Connection:
                     body = await self._request()
                     if body is None:
                         return
-                    reply = await self._post(self._address(), body) if body else HttpReply(204, b"")
+                    reply = await self._post(self._address(), body) if body else Reply(204, b"")
                     await self._durable()
-                    await self._respond(reply if reply.body else HttpReply(204, b""))
+                    await self._respond(reply if reply.body else Reply(204, b""))
                 if self._http.our_state is h11.MUST_CLOSE:
                     return
                 self._http.start_next_cycle()
@@ -271,11 +260,11 @@ class _Connection:
             return
         with trio.move_on_after(1):
             try:
-                await self._respond(HttpReply(status, text.encode(), {"content-type": "text/plain"}), close=True)
+                await self._respond(Reply(status, text.encode(), {"content-type": "text/plain"}), close=True)
             except (trio.BrokenResourceError, h11.LocalProtocolError):
                 return  # gone, or a HEAD, whose answer has no body
 
-    async def _respond(self, reply: HttpReply, *, close: bool = False) -> None:
+    async def _respond(self, reply: Reply, *, close: bool = False) -> None:
         status, body = reply.status, reply.body
         headers: list[tuple[str, str]] = [("content-length", str(len(body)))] if status != 204 else []
         if body:
