@@ -12,11 +12,14 @@ from random import Random
 
 from .geography import REGIONS
 
+IDEAL_ENDPOINT = "none"  # calls go straight to the cluster, which is final at once
+
 
 @dataclass(frozen=True, slots=True)
 class FaultProfile:
     """Rates of trouble. Shares are of messages or of nodes; rates of crashes, pauses and churn
-    are per node and hour, those of splits per hour."""
+    are per node and hour, those of splits per hour. `endpoint` is how the chain's RPC endpoint behaves
+    (`ledger.endpoint.behavior`)."""
 
     loss: float = 0.0
     jitter: float = 0.1
@@ -27,6 +30,7 @@ class FaultProfile:
     pauses_per_hour: float = 0.0
     leaves_per_hour: float = 0.0
     splits_per_hour: float = 0.0
+    endpoint: str = IDEAL_ENDPOINT
 
 
 PROFILES = {
@@ -40,6 +44,7 @@ PROFILES = {
         pauses_per_hour=0.3,
         leaves_per_hour=0.2,
         splits_per_hour=2.0,
+        endpoint="public,restarts=1800",
     ),
     "harsh": FaultProfile(
         loss=0.05,
@@ -50,6 +55,7 @@ PROFILES = {
         pauses_per_hour=2.0,
         leaves_per_hour=1.0,
         splits_per_hour=10.0,
+        endpoint="public,lag=0.5,drops=0.4,restarts=360",
     ),
 }
 MFLOP_PER_STEP = 250
@@ -60,8 +66,9 @@ WARM_UP_S = 5.0  # virtual seconds before the first job and the first fault
 @dataclass(frozen=True, slots=True)
 class Plan:
     """A world. `cheaters` is a share of nodes and of requesters, spread over the kinds in `cheats` (all kinds when
-    empty). `haste` multiplies the rates of crashes, pauses, departures and splits: short worlds need it to see any.
-    `real_jobs` is the share of jobs with the sizes of real models, and `gpus` the share of nodes with a GPU."""
+    empty). `haste` multiplies the rates of crashes, pauses, departures, splits and RPC restarts, for short worlds.
+    `real_jobs` is the share of jobs with the sizes of real models, and `gpus` the share of nodes with a GPU.
+    `endpoint` replaces that of the fault profile."""
 
     seed: int
     peers: int = 12
@@ -76,6 +83,12 @@ class Plan:
     drop: tuple[int, ...] = ()  # numbers of happenings left out: set by the shrinker
     real_jobs: float = 0.0
     gpus: float = 0.0
+    endpoint: str | None = None
+
+    @property
+    def endpoint_behavior(self) -> str:
+        """How the chain's RPC endpoint behaves in this world."""
+        return PROFILES[self.faults].endpoint if self.endpoint is None else self.endpoint
 
     @property
     def gpu_nodes(self) -> int:
@@ -91,6 +104,8 @@ class Plan:
         ]
         if self.real_jobs or self.gpus:
             parts.append(f"--real-jobs {self.real_jobs * 100:g}% --gpus {self.gpus * 100:g}%")
+        if self.endpoint is not None:
+            parts.append(f"--endpoint {self.endpoint}")
         parts += [f"--cheat {name}" for name in self.cheats]
         parts += [f"--drop {number}" for number in self.drop]
         return " ".join(parts)

@@ -17,8 +17,9 @@ from typing import Any
 
 import click
 
+from ...ledger.endpoint.behavior import parse_behavior
 from ...protocol.errors import LocalError
-from ...simulation.plan import PROFILES, Plan
+from ...simulation.plan import IDEAL_ENDPOINT, PROFILES, Plan
 
 LAW_BROKEN = 8
 PEERS_MAX = 5_000
@@ -46,12 +47,25 @@ class Share(click.ParamType):  # type: ignore[type-arg]
         return share
 
 
+def _check_endpoint(context: click.Context, parameter: click.Parameter, text: str | None) -> str | None:
+    if text is not None and text != IDEAL_ENDPOINT:
+        parse_behavior(text)
+    return text and "".join(text.split())
+
+
 PLAN_OPTIONS = (
     click.option("--peers", default=12, show_default=True, type=click.IntRange(4, PEERS_MAX), help="Nodes."),
     click.option("--minutes", default=5.0, show_default=True, type=click.FloatRange(0.1, 1440), help="Virtual ones."),
     click.option("--jobs", default=8, show_default=True, type=click.IntRange(0, 100_000), help="Jobs that arrive."),
     click.option("--requesters", default=4, show_default=True, type=click.IntRange(1, 1_000), help="Who order them."),
     click.option("--faults", default="none", show_default=True, type=click.Choice(sorted(PROFILES)), help="Trouble."),
+    click.option(
+        "--endpoint",
+        default=None,
+        metavar="BEHAVIOR,...",
+        callback=_check_endpoint,
+        help="How the chain's RPC endpoint behaves, as in `chain run`, or none (default: as --faults says).",
+    ),
     click.option("--haste", default=1.0, show_default=True, type=click.FloatRange(0, 1_000), help="Times the trouble."),
     click.option("--cheaters", default="0%", show_default=True, type=Share(), help="Share of all that cheats."),
     click.option(
@@ -79,7 +93,7 @@ def plan_options(command: Command) -> Command:
     @functools.wraps(command)
     def with_plan(*args: Any, cheats: tuple[str, ...], **options: Any) -> Any:
         names = ("peers", "minutes", "jobs", "requesters", "faults", "haste", "cheaters", "decoys", "real_jobs", "gpus")
-        fields = {name: options.pop(name) for name in names}
+        fields = {name: options.pop(name) for name in (*names, "endpoint")}
         _check_cheats(cheats)
 
         def plan_of(seed: int, drop: tuple[int, ...] = ()) -> Plan:

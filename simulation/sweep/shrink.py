@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from ..plan import Happening, Plan, schedule, smaller
+from ..plan import IDEAL_ENDPOINT, Happening, Plan, schedule, smaller
 
 TRIALS_MAX = 200  # worlds that one shrinking plays at most
 PEERS_MIN = 4
@@ -50,6 +50,8 @@ def _shrink_world(plan: Plan, fails: Fails) -> Plan:
 def _by_faults(plan: Plan) -> Iterator[Plan]:
     for faults in MILDER.get(plan.faults, ()):
         yield smaller(plan, faults=faults)
+    if plan.endpoint_behavior != IDEAL_ENDPOINT:
+        yield smaller(plan, endpoint=IDEAL_ENDPOINT)
 
 
 def _by_sizes(plan: Plan) -> Iterator[Plan]:

@@ -7,7 +7,7 @@ computes a cheap but real chain of states, and memory in place of disks. What su
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from hashlib import sha256
@@ -22,7 +22,6 @@ from ...ledger.client.ledger import LedgerClient
 from ...ledger.cluster.cluster import LocalCluster
 from ...ledger.cluster.faucet import airdrop, fund_purse
 from ...ledger.contracts.layout import LOCAL_PROGRAM_ID
-from ...ledger.deployment.genesis import ensure_genesis
 from ...ledger.journal import MemoryJournal
 from ...ledger.local_chain import tick
 from ...ledger.server.direct import DirectRpc
@@ -31,6 +30,7 @@ from ...p2p.memory.transport import MemoryTransport
 from ...p2p.store.store import BlobStore, memory_store
 from ...protocol.contract.accounts import Waits
 from ...protocol.envelope.identity import KeyPair
+from ...protocol.errors import ChainUnreachable, first_error
 from ...protocol.limits.shared import MICRO
 from ...protocol.units import NodeId
 from ...scheduler.job.wish import News
@@ -42,6 +42,7 @@ from ..plan import MFLOP_PER_STEP, PROFILES, Machine, Plan, place
 from .clock import START_S, SeededRandomness, VirtualClock
 from .hub import SimulatedHub, SimulatedPorts
 from .opened import OpenedMemo
+from .rpc import SimulatedRpc, found_chain
 from .trace import Trace
 
 LAMPORTS = 10**10
@@ -52,6 +53,7 @@ WAITS = Waits(work_grace=300, verdict=1_500, objection=3_000, redraw=750)
 """10 minutes for what takes 12 hours elsewhere: whoever waits costs a simulation as much as whoever works."""
 REAL_WAITS = Waits(work_grace=300, verdict=9_000, objection=18_000, redraw=4_500)
 """An hour for the same where jobs have real sizes: a worker may upload for half of that."""
+START_ATTEMPTS_MAX, START_AGAIN_S = 20, 5.0
 GRAIN_S = 0.002  # arrivals happen at multiples of it: a tick of virtual time serves all nodes at once
 
 
@@ -96,6 +98,8 @@ class World:
     peers: list[Peer] = field(default_factory=list)
     requesters: list[Peer] = field(default_factory=list)
     opened: OpenedMemo = field(default_factory=OpenedMemo)
+    rpc: SimulatedRpc | None = None
+    """The endpoint through which peers reach the chain; None where they call the cluster directly."""
 
     def new_peer(self, name: str, machine: Machine | None = None, *, micro_cyx: int = 0) -> Peer:
         """A funded identity at a place that follows from the seed; with a machine, one that sells."""
@@ -104,6 +108,8 @@ class World:
         airdrop(self.cluster, key.node_id, LAMPORTS)
         if micro_cyx:
             fund_purse(self.cluster, key.node_id, micro_cyx, LAMPORTS)
+        if self.rpc is not None:
+            self.rpc.endpoint.finalize()
         self.geography.region[key.node_id] = where.region
         self.geography.slow[key.node_id] = where.slow
         clock, hardware = VirtualClock(where.skew_ms), _hardware(made)
@@ -118,7 +124,7 @@ class World:
         return Peer(name, key, where.region, clock, store, settings, compute, hub)
 
     def ledger(self, key: KeyPair) -> LedgerClient:
-        """The chain as one key sees it."""
+        """The chain as it really is, for one key: without the faults of the RPC endpoint."""
         return LedgerClient(DirectRpc(self.cluster), key, LOCAL_PROGRAM_ID)
 
     def ports(self, peer: Peer) -> Ports:
@@ -126,7 +132,7 @@ class World:
         return SimulatedPorts(
             key=peer.key,
             transport=MemoryTransport(self.network, peer.node_id),
-            ledger=self.ledger(peer.key),
+            ledger=self.ledger(peer.key) if self.rpc is None else self.rpc.ledger(peer.name, peer.key),
             store=peer.store,
             journal=peer.journal,
             clock=peer.clock,
@@ -137,7 +143,20 @@ class World:
 
     async def start(self, peer: Peer) -> None:
         """Begin a life of a node; returns when it is ready."""
-        await self.nursery.start(self._live, peer)
+        await self._start_process(self._live, peer)
+
+    async def _start_process(self, process: Callable[..., Awaitable[None]], peer: Peer, *arguments: Any) -> None:
+        """A process that cannot reach the chain at its start exits with an error, and its owner starts it again."""
+        for attempt in range(1, START_ATTEMPTS_MAX + 1):
+            try:
+                await self.nursery.start(process, peer, *arguments)
+            except Exception as error:
+                if attempt == START_ATTEMPTS_MAX or not isinstance(first_error(error), ChainUnreachable):
+                    raise
+                self.trace.event("no chain", peer.name)
+                await trio.sleep(START_AGAIN_S)
+            else:
+                return
 
     async def _live(self, peer: Peer, task_status: Any) -> None:
         peer.lives += 1
@@ -162,7 +181,7 @@ class World:
 
     async def open_requester(self, peer: Peer, observe: Callable[[News], None]) -> None:
         """A requester that stays until the world ends."""
-        await self.nursery.start(self._request, peer, observe)
+        await self._start_process(self._request, peer, observe)
 
     async def _request(self, peer: Peer, observe: Callable[[News], None], task_status: Any) -> None:
         ports = self.ports(peer)
@@ -200,7 +219,7 @@ def _hardware(machine: Machine) -> Hardware:
 async def open_world(plan: Plan) -> AsyncIterator[World]:
     """A chain, a network and a bootstrap node; peers are added by the caller."""
     cluster = LocalCluster(Random(f"{plan.seed}/world").randbytes, now_unix_s=START_S)
-    await ensure_genesis(cluster, waits=waits_of(plan))
+    rpc = await found_chain(plan, cluster, waits_of(plan))
     profile, trace = PROFILES[plan.faults], Trace()
     geography = Geography(jitter=profile.jitter)
     network: MemoryNetwork[MemoryTransport] = MemoryNetwork(
@@ -209,7 +228,7 @@ async def open_world(plan: Plan) -> AsyncIterator[World]:
     network.traffic = trace.traffic
     async with network.run(), trio.open_nursery() as nursery:
         nursery.start_soon(tick, cluster, lambda: START_S + int(trio.current_time()))
-        world = World(plan, network, geography, cluster, trace, nursery)
+        world = World(plan, network, geography, cluster, trace, nursery, rpc=rpc)
         world.bootstrap = await nursery.start(world.serve_bootstrap, world.new_peer("bootstrap"))
         yield world
         nursery.cancel_scope.cancel()

@@ -59,6 +59,8 @@ class Played(Worlds):
         Plan(seed=0),
         Plan(seed=12, peers=9, minutes=2.25, jobs=0, requesters=1, faults="harsh", haste=2.5, drop=(0, 9)),
         Plan(seed=1, cheaters=0.07, cheats=("faker", "jumper")),
+        Plan(seed=2, faults="harsh", endpoint="none"),
+        Plan(seed=2, endpoint="public,drops=0.5"),
     ],
 )
 def test_the_printed_command_plays_the_same_plan(plan: Plan, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,0 +1,47 @@
+"""The chain's RPC endpoint as a fault of a world. Peers reach it with the real JSON-RPC client."""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from dataclasses import replace
+
+from ...ledger.client.budget_store import BudgetStore
+from ...ledger.client.json_rpc import JsonRpc
+from ...ledger.client.ledger import LedgerClient
+from ...ledger.client.rate_limit import RateLimiter
+from ...ledger.cluster.cluster import LocalCluster
+from ...ledger.contracts.layout import LOCAL_PROGRAM_ID
+from ...ledger.deployment.genesis import ensure_genesis
+from ...ledger.deployment.waits import rescale_waits
+from ...ledger.endpoint.behavior import parse_behavior
+from ...ledger.endpoint.endpoint import PublicEndpoint
+from ...ledger.endpoint.in_memory import InMemoryTransport
+from ...protocol.contract.accounts import Waits
+from ...protocol.envelope.identity import KeyPair
+from ..plan import IDEAL_ENDPOINT, Plan
+
+
+class SimulatedRpc:
+    """One endpoint for all peers. Each has its own address, and a call budget that outlives its restarts."""
+
+    def __init__(self, endpoint: PublicEndpoint) -> None:
+        self.endpoint = endpoint
+        self._budgets: defaultdict[str, BudgetStore] = defaultdict(BudgetStore)
+
+    def ledger(self, address: str, key: KeyPair) -> LedgerClient:
+        """The chain client of a process that has just started."""
+        limiter = RateLimiter("auto", self._budgets[address])
+        rpc = JsonRpc(InMemoryTransport(self.endpoint, address), "the simulated endpoint", limiter=limiter)
+        return LedgerClient(rpc, key, LOCAL_PROGRAM_ID)
+
+
+async def found_chain(plan: Plan, cluster: LocalCluster, waits: Waits) -> SimulatedRpc | None:
+    """Deploy the program, with `waits` lasting as long at any slot time; returns the plan's endpoint, if it has one."""
+    if plan.endpoint_behavior == IDEAL_ENDPOINT:
+        await ensure_genesis(cluster, waits=waits)
+        return None
+    behavior = parse_behavior(plan.endpoint_behavior)
+    await ensure_genesis(cluster, waits=rescale_waits(waits, behavior.slot_ms or cluster.slot_ms))
+    restarts = math.ceil(behavior.restarts / plan.haste) if plan.haste else 0
+    return SimulatedRpc(PublicEndpoint(cluster, replace(behavior, restarts=restarts), plan.seed))

@@ -1,0 +1,40 @@
+"""Worlds whose peers reach the chain through a faulty RPC endpoint."""
+
+import pytest
+
+from cyxnode.simulation.plan import Plan
+from cyxnode.simulation.run import run_plan
+from cyxnode.simulation.world import rpc
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def endpoints(monkeypatch):
+    """The endpoints of the worlds that a test plays."""
+    made, real = [], rpc.PublicEndpoint
+
+    def record(*arguments):
+        made.append(real(*arguments))
+        return made[-1]
+
+    monkeypatch.setattr(rpc, "PublicEndpoint", record)
+    return made
+
+
+def test_every_job_is_paid_behind_an_endpoint_with_every_fault(endpoints):
+    run = run_plan(Plan(seed=1, peers=8, minutes=1.0, jobs=3, requesters=2, endpoint="all,restarts=60"))
+    assert not run.violations
+    started = [job for job in run.jobs if job.result is not None]  # a submission during a restart may be refused
+    assert len(started) >= 2 and {job.result.phase.value for job in started} == {"settled"}
+    stats = endpoints[0].stats
+    assert min(stats.lagging_answers, stats.dropped_transactions, stats.version_1_transactions, stats.restarts) > 0
+    assert stats.rate_limited == 0
+
+
+def test_the_fault_profiles_include_the_endpoint_and_a_seed_repeats_it(endpoints):
+    plan = Plan(seed=2, peers=4, minutes=0.2, jobs=1, requesters=1, decoys=0, faults="default")
+    first, second = run_plan(plan), run_plan(plan)
+    assert first.trace.events == second.trace.events
+    assert endpoints[0].stats == endpoints[1].stats
+    assert endpoints[0].stats.lagging_answers > 0
