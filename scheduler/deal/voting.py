@@ -15,6 +15,7 @@ import trio
 from ...protocol.contract.accounts import Contract, Vote
 from ...protocol.contract.draw import EXTENDED_TIMES, absent_places, overdue_from, shown_by
 from ...protocol.contract.instructions import CastVote, Evict
+from ...protocol.contract.money import SLASHING
 from ...protocol.contract.statements import Kind
 from ...protocol.errors import CyxError, Refusal
 from ...protocol.limits.deal import JUROR_AGAIN_S, LAST_SHARE
@@ -69,6 +70,8 @@ class Ballot:
             if self._is_news(contract, vote, slot) and await office.send(contract.job, CastVote(contract.job, vote)):
                 self._voted_slot = slot
                 log.info("voted", job=base58(contract.job), vote=vote.name)
+                if vote >= Vote.WITHHELD:
+                    await self._collect_fee(contract)
             first = next((juror for juror in contract.jury if contract.vote_of(juror)), None)
             overdue = slot >= overdue_from(contract, office.config.waits)
             if cast and first == office.party.me and overdue and not self._evicted:
@@ -76,6 +79,12 @@ class Ballot:
                 await evict_absent(office, contract)
         finally:
             self.busy = False
+
+    async def _collect_fee(self, voted: Contract) -> None:
+        """If our vote was the last one needed, the slashed stake pays us: neither party may be there to finish."""
+        contract = await self.office.read(voted.job)
+        if contract is not None and contract.state in SLASHING:
+            await self.office.follow(voted.job, self.office.finish, again_s=JUROR_AGAIN_S)
 
     def _is_judging(self) -> bool:
         return (judgement := self.judgement()) is not None and not judgement.done.is_set()
