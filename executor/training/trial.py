@@ -10,6 +10,7 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable, Generator
+from contextlib import suppress
 from dataclasses import dataclass, replace
 
 import torch
@@ -23,6 +24,7 @@ from ..device.description import CPU
 from ..judging.rule import can_be_judged, why_unverifiable
 from ..judging.shaking import REPETITIONS
 from ..steps.computation import Computation
+from ..steps.model import State
 from ..steps.order import held_out_batches, judged_bytes, memory_bytes, step_mflop, work_mflop
 
 TIMED_RUNS = 2  # after the warm-up; one only if a second would take more than TIMING_SHARE of the time that is left
@@ -31,6 +33,9 @@ BINDING_S = 4.0  # of the buyer's patience, for starting the contract on the cha
 PERTURBED_COST = 3.0  # of a gradient whose operands are perturbed, in plain steps
 PERTURBED_MIN = 2
 CPU_CONFIRMATION_MAX_S = 60.0
+LATER_STEPS = 3  # that a CPU tries after the first one
+LATER_STEPS_MAX_S = 0.25  # of a first step, for that: beside a longer one they would cost too much time and memory
+SLOWER_TIMES = 3  # from which on a later step is slower, and not only disturbed
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,6 +90,8 @@ def try_training(compute: Computation, device: torch.device, deadline: float) ->
             dearest = order.first_step + int(costs.argmax())
             timed = yield from time_unit(lambda: _leaf_after(compute, dearest), device, deadline)
             unit_s = max(min(unit_s, timed.device_s), timed.device_s * float(costs.mean() / costs.max()))
+        if device == CPU and step.wall_s < LATER_STEPS_MAX_S:
+            unit_s = yield from _time_later_steps(compute, unit_s, deadline)
         if compute.held_out:  # each step's share of the evaluations; repr, because a metric may be NaN
             batch = yield from time_unit(lambda: repr(compute.look(compute.first, 0)), device, deadline)
             unit_s += batch.device_s * held_out_batches(checked) / order.units
@@ -100,6 +107,29 @@ def try_training(compute: Computation, device: torch.device, deadline: float) ->
     clear = yield from can_be_judged(compute, order.first_step, compute.first, 0, step.perturbed_runs(deadline))
     against = "" if clear else why_unverifiable(order.precision, "step")
     return replace(sizes, unit_ms=max(1, round(1_000 * unit_s)), objection=against, memory_bytes=memory_bytes(checked))
+
+
+def _time_later_steps(compute: Computation, unit_s: float, deadline: float) -> Generator[None, None, float]:
+    """The time of a step soon after the first, if that is much longer than `unit_s`. A CPU computes subnormal numbers
+    many times more slowly. What a later step fails at is no objection: the work is paid up to there."""
+    order, clock, state = compute.order, clock_of(CPU), compute.first
+
+    def advance(before: State, step: int) -> State:
+        return compute.update(before, compute.gradient(before, step), step)
+
+    with suppress(OrderAtFault):
+        for step in range(order.first_step, order.first_step + min(order.units, 1 + LATER_STEPS)):
+            yield
+            began = clock()
+            before, state = state, advance(state, step)
+            if (took_s := clock() - began) > TIMING_SHARE * (deadline - time.monotonic()):
+                return max(unit_s, took_s)
+            if took_s > SLOWER_TIMES * unit_s:
+                began = clock()
+                advance(before, step)
+                if (took_s := min(took_s, clock() - began)) > SLOWER_TIMES * unit_s:
+                    return took_s
+    return unit_s
 
 
 def first_leaf(compute: Computation) -> bytes:

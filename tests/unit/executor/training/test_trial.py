@@ -91,3 +91,22 @@ def test_a_gpus_cold_start_is_not_the_time_of_a_step(device, monkeypatch):
     work = TrainingWork(posted(), device)
     standin.SETTINGS.cold_start_s = 30.0
     assert (result_of(work.attempt()).unit_ms, slept) == (1, [30.0])
+
+
+@pytest.mark.parametrize(("slow_runs", "unit_ms"), [(math.inf, 250), (1, 10)], ids=["slower", "disturbed once"])
+def test_a_step_soon_after_the_first_that_is_much_slower_counts(monkeypatch, slow_runs, unit_ms):
+    """As when a model's numbers become subnormal."""
+    work, clock = TrainingWork(posted(), CPU), SimpleNamespace(now_s=0.0, slow_runs=slow_runs)
+    compute = work._computation
+    gradient = type(compute).gradient
+
+    def timed(self, state, step, *more, **options):
+        slow = step >= 2 and clock.slow_runs > 0
+        clock.slow_runs -= slow
+        clock.now_s += 0.25 if slow else 0.01
+        return gradient(self, state, step, *more, **options)
+
+    monkeypatch.setattr(type(compute), "gradient", timed)
+    monkeypatch.setattr(trial, "time", SimpleNamespace(monotonic=lambda: clock.now_s))
+    monkeypatch.setattr(trial, "clock_of", lambda device: lambda: clock.now_s)
+    assert result_of(work.attempt()).unit_ms == unit_ms
