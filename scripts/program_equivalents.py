@@ -50,7 +50,6 @@ EQUIVALENT: dict[str, str] = {
     "contracts/claim.h: >= for > in if (k->jurors == JURORS_MAX && lot > lots[JURORS_MAX - 1]) continue;": _LOT,
     "contracts/verdict.h: ignore read_clock()": _CLOCK,
     "contracts/verdict.h: ignore read_clock() (again)": _CLOCK,
-    "contracts/verdict.h: >= for > in return k->jurors > JURORS_MIN + 2 ? k->jurors - 2 : JURORS_MIN;": _EQUAL,
     "contracts/verdict.h: <= for < in while (juror < k->jurors && !same(&k->jury[juror], signer)) juror++;": _SEAT,
     "contracts/verdict.h: <= for < in for (int i = 0; i < k->jurors; i++)": _NO_BIT,
     "contracts/finish.h: ignore read_clock()": _CLOCK,

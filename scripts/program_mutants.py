@@ -13,7 +13,7 @@ from pathlib import Path
 FOLDER = Path(__file__).resolve().parent.parent / "ledger" / "program"
 SOURCES = (
     *(f"contracts/{name}.h" for name in ("purse", "roll", "start", "signatures", "claim", "verdict", "finish")),
-    "contracts/inconclusive.h", "contracts/checks.h", "contracts/layout.h", "invoke.h",
+    "contracts/votes.h", "contracts/inconclusive.h", "contracts/checks.h", "contracts/layout.h", "invoke.h",
 )  # fmt: skip
 _CALL = re.compile(r"\b(REQUIRE|TRY)\(")
 _COMPARISON = re.compile(r" (<=|>=|<|>) ")

@@ -29,7 +29,8 @@ PASSED_ON_S = 600.0  # for which a juror still gives other jurors the states tha
 UPLOAD_LEAST_BYTES_PER_S = 32_000  # from a worker to one juror: at this rate, waiting uses up none of its patience
 # votes on a claim that stays open
 UNASKED_SHARE = 3  # of the time between two draws: then a juror judges unasked, and votes
-VOTE_DELAY_S = 20.0  # for which it waits for its own finding before it votes that it is at work
+POLLS_PER_DRAW = 5  # at least, in the time between two draws
+REGISTRATION_POLLS = 10  # after so many a juror checks that it has not been evicted
 VOTES_READ_S = 15.0  # between a worker's looks at the votes, once it could be slashed
 WITHDRAWAL_MARGIN_SHARE = 48  # of the time for showing: so long before its end a worker may withdraw its claim
 DRAWN_SAVED_AFTER_S = 5.0  # a claim that is approved sooner needs no copy of its drawn states

@@ -25,7 +25,7 @@ from ...protocol.latest import Latest
 from ...protocol.limits import deal as limits
 from ...protocol.limits.shared import REQUEST_TIMEOUT_S
 from ...protocol.limits.trade import JUROR_COST_MICRO, REFERENCE_MICRO_PER_S
-from ...protocol.limits.verification import PASSED_ON_S
+from ...protocol.limits.verification import PASSED_ON_S, REGISTRATION_POLLS
 from ...protocol.messages.deal import Accusation, Looking, Opinion, Summons
 from ...protocol.ports.compute import Compute
 from ...protocol.ports.transport import Stream
@@ -41,7 +41,7 @@ from .office import NO_JOB, Office, log, pauses
 from .showing import Find, serve_states
 from .states import ClaimStates
 from .upload import UploadProgress
-from .voting import Ballot, is_vote_due
+from .voting import Ballot, is_vote_due, poll_s
 
 JUDGED = (State.CLAIMED, State.CARRIED, State.OBJECTED)
 CHAIN_BEHIND_S = 5.0  # for which we wait until our view of the chain shows that we are drawn
@@ -104,12 +104,12 @@ class Juror:
         while True:
             place, slot = await self._place(pool), await self.office.slot()
             if place is not None and place.memory_mb == self.memory_mb and place.until - slot > half:
-                await trio.sleep(limits.CHECK_IN_AGAIN_S)  # no longer: we may be evicted while we cannot be reached
+                await trio.sleep(REGISTRATION_POLLS * poll_s(self.office))
             elif not await self.office.send(NO_JOB, CheckIn(pool, self.memory_mb)):
                 await trio.sleep(limits.CHECK_IN_AGAIN_S)
 
     async def _watch_draws(self, pool: bytes) -> None:
-        await trio.sleep(limits.DRAWS_READ_S * self.office.party.randomness.bytes(1)[0] / 256)
+        await trio.sleep(poll_s(self.office) * self.office.party.randomness.bytes(1)[0] / 256)
         while True:
             for contract in await self.office.ask(self.office.party.ledger.under_review, pool):
                 owed = contract.state is State.CLAIMED and contract.terms.fee >= JUROR_COST_MICRO
@@ -120,7 +120,7 @@ class Juror:
                     await self.office.send(contract.job, Seat(contract.job))
                 elif owed and await self._is_ours_to_redraw(contract):
                     await self.office.send(contract.job, Redraw(contract.job))
-            await trio.sleep(limits.DRAWS_READ_S)
+            await trio.sleep(poll_s(self.office))
 
     async def _is_ours_to_redraw(self, contract: Contract) -> bool:
         """Whether nobody has seated a jury while that was possible. Seven jurors of the pool take care of it."""

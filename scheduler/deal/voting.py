@@ -18,8 +18,9 @@ from ...protocol.contract.instructions import CastVote, Evict
 from ...protocol.contract.money import SLASHING
 from ...protocol.contract.statements import Kind
 from ...protocol.errors import CyxError, Refusal
-from ...protocol.limits.deal import JUROR_AGAIN_S, LAST_SHARE
-from ...protocol.limits.verification import UNASKED_SHARE, VOTE_DELAY_S
+from ...protocol.limits.deal import DRAWS_READ_S, JUROR_AGAIN_S, LAST_SHARE
+from ...protocol.limits.shared import SLOT_MS
+from ...protocol.limits.verification import POLLS_PER_DRAW, UNASKED_SHARE
 from ...protocol.messages.deal import Claimed, ClaimRequest
 from ...protocol.units import base58
 from ..wire.protocols import CLAIM_FILE
@@ -29,6 +30,11 @@ from .office import Office, log
 from .upload import UploadProgress
 
 VOTES = {Kind.RIGHT: Vote.PRESENT, Kind.INCONCLUSIVE: Vote.INCONCLUSIVE, Kind.FALSE: Vote.INVALID}
+
+
+def poll_s(office: Office) -> float:
+    """Between two listings of a pool's claims. On a chain with short deadlines a juror still has to vote in time."""
+    return min(DRAWS_READ_S, office.config.waits.redraw * SLOT_MS / 1_000 / POLLS_PER_DRAW)
 
 
 def is_vote_due(office: Office, contract: Contract, slot: int) -> bool:
@@ -106,7 +112,7 @@ class Ballot:
         except Refusal:  # too many claims wait for us, or the fee does not pay for this one
             self.upload.missed = False
             return
-        with trio.move_on_after(VOTE_DELAY_S):
+        with trio.move_on_after(poll_s(self.office) / 3):  # a quick finding saves the vote that we are at work
             await judgement.done.wait()
 
     async def _claim_file(self, contract: Contract) -> bytes:

@@ -32,12 +32,14 @@ NAME = "simulated"
 MODEL = sha256(NAME.encode()).digest()
 TOKENS_PER_S = 20
 PIECE_TOKENS = 16  # that are generated in one step of virtual time
-PROMPTS, ANSWER_TOKENS_MAX = 16, 256  # of one job; an answer has a quarter of those on average
+PROMPTS, PROMPT_TOKENS, ANSWER_TOKENS_MAX = 16, 16, 256  # of one job; an answer has a quarter of those on average
 
 
 def prompt_wish(rng: Random) -> Wish:
     """A job whose answers take about a minute, and leave most of its price unused."""
-    task = InferTask(prompts=tuple(rng.randbytes(8).hex() for _ in range(PROMPTS)), num_predict=ANSWER_TOKENS_MAX)
+    task = InferTask(
+        prompts=tuple(rng.randbytes(PROMPT_TOKENS // 2).hex() for _ in range(PROMPTS)), num_predict=ANSWER_TOKENS_MAX
+    )
     work_mflop = PROMPTS * ANSWER_TOKENS_MAX * REFERENCE_MFLOP_PER_S // TOKENS_PER_S
     order = AnswerOrder(model=MODEL, task=task, secret=rng.randbytes(32))
     return Wish(order=order, blobs={}, work_mflop=work_mflop, state_bytes=4 * task.num_predict, memory_mb=1, model=NAME)

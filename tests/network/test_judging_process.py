@@ -6,6 +6,7 @@ import os
 from collections.abc import Collection
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import torch
@@ -13,12 +14,16 @@ from torch import Tensor, nn
 
 from cyxnode.executor.data.columns import Columns
 from cyxnode.executor.device.determinism import Arithmetic
+from cyxnode.ledger.journal import MemoryJournal
+from cyxnode.p2p.store.store import memory_store
 from cyxnode.protocol.contract.accounts import State
 from cyxnode.protocol.contract.statements import Kind
 from cyxnode.protocol.envelope.cid import CHUNK_BYTES, chunks_in
 from cyxnode.protocol.order import as_judged, encode_order
 from cyxnode.protocol.ports.compute import BatchDone, Order, WorkDone
 from cyxnode.protocol.ports.machine import Blob, BlobFile
+from cyxnode.scheduler.workshop.drawn_states import DrawnStates
+from cyxnode.simulation.world.clock import VirtualClock
 from process_claims import claimed, shown_by
 from training_orders import TRAIN, examples, make_order, posted
 from worker_processes import ignore, runner_without_leaks
@@ -61,6 +66,39 @@ async def test_a_state_above_64_mb_crosses_the_pipes_in_pieces_and_is_judged_on_
     state_bytes = 3 * len(done.result)
     assert state_bytes > 64e6 and state_bytes < sum(fetched) < 1.7 * state_bytes
     assert not list((tmp_path / "scratch").iterdir())
+
+
+@pytest.mark.long
+async def test_a_juror_needs_nothing_but_the_stored_copies_of_the_drawn_states(tmp_path):
+    """On slices, which the node then opens itself. The worker's process is gone by then."""
+
+    def large():
+        return nn.Sequential(
+            nn.Flatten(), nn.Linear(16, 2_400), nn.ReLU(), nn.Linear(2_400, 2_400), nn.Linear(2_400, 3)
+        )
+
+    asked, blobs = make_order(large, train=examples(16, 5), epochs=1, learning_rate=1e-4)
+    order, clock, sliced = Order(encode_order(asked), blobs), VirtualClock(), []
+    store = memory_store(10**9, clock)
+    office = SimpleNamespace(
+        party=SimpleNamespace(journal=MemoryJournal()), data=SimpleNamespace(store=store),
+        kept_until_ms=lambda: clock.unix_ms() + 10**9,
+    )  # fmt: skip
+    async with runner_without_leaks(scratch=tmp_path / "scratch") as runner:
+        async with runner.work(order) as work:
+            done = await work.work(ignore)
+            claim, contract = claimed(order, done)
+            copies, room = DrawnStates(office, contract.job), store.room()
+            await copies.save(contract, work.copy)
+
+        async def show(leaf, parts, slices=b""):
+            sliced.append(bool(slices))
+            return await shown_by(copies)(leaf, parts, slices)
+
+        assert not copies.missing(contract)
+        assert (await runner.judge(order, claim, done.result, contract, show)).kind is Kind.RIGHT and any(sliced)
+    copies.discard()
+    assert store.room() == room
 
 
 async def test_a_juror_has_only_those_examples_brought_that_it_needs(tmp_path: Path) -> None:

@@ -151,6 +151,7 @@ async def test_jurors_that_come_back_within_the_time_still_approve(autojump_cloc
     ],
     ids=["shows rubbish", "never has jurors drawn", "hides all", "hides some"],
 )
+@pytest.mark.slow
 async def test_jurors_slash_a_cheater_by_themselves(autojump_clock, monkeypatch, lies, mute, state):
     async with open_deals(9, worker=SimulatedCompute(lies=lies)) as world:
         never_sends(monkeypatch, world, "worker", *mute)
@@ -177,6 +178,7 @@ async def test_a_cheater_that_vanishes_is_slashed_though_nobody_seated_its_jury_
         assert gains(world, "worker", "buyer") == (-laid(contract.terms), 0)
 
 
+@pytest.mark.slow
 async def test_withdrawing_rubbish_loses_money_too(autojump_clock):
     async with open_deals(7, worker=SimulatedCompute(lies=HIDDEN)) as world:
         contract = detached(world)
@@ -251,6 +253,7 @@ async def test_once_the_drawn_states_are_stored_a_dead_device_costs_nothing(auto
 
 
 @pytest.mark.parametrize("balance", ["enough", "none"])
+@pytest.mark.long
 async def test_before_that_its_worker_withdraws_the_claim(autojump_clock, balance):
     device = FailingCompute()
     async with open_deals(7, worker=device) as world:
