@@ -212,7 +212,11 @@ class DealWorld:
         """A new process, which goes on by itself."""
         actor = await self.add(name)
         await actor.worker.resume()
-        await actor.buyer.resume(saver(actor.saved))
+        offered = [key.removeprefix(FOR_SALE) for key, _ in actor.office.party.journal.items(FOR_SALE)]
+        bought = [job for job, case in actor.cases.items() if case.requester == actor.me and not case.closed]
+        for job in (*offered, *bought):
+            if (contract := await actor.buyer.find(job)) is not None:
+                actor.buyer.follow(contract, saver(actor.saved))
         return actor
 
     def start(

@@ -12,7 +12,14 @@ import trio
 
 from ...client.text import plain
 from ...protocol.errors import LocalError
-from ...protocol.evidence.receipt import RECEIPT_MAX_BYTES, guarantee_of, load_receipt, open_receipt, verify_receipt
+from ...protocol.evidence.receipt import (
+    RECEIPT_MAX_BYTES,
+    contract_receipts,
+    guarantee_of,
+    load_receipt,
+    open_receipt,
+    verify_receipt,
+)
 from ...protocol.units import format_cyx
 
 
@@ -58,7 +65,9 @@ async def _compare(loaded: dict[str, Any], rpc: str, program: str | None) -> lis
     from ..chain.session import open_wallet
 
     async with open_wallet(rpc, program, KeyPair.generate()) as reader:
-        return await check_on_chain(loaded, reader.ledger, reader.rpc)
+        return [
+            line for one in contract_receipts(loaded) for line in await check_on_chain(one, reader.ledger, reader.rpc)
+        ]
 
 
 @receipt.command()
@@ -67,7 +76,7 @@ def show(file: Path) -> None:
     """The readable fields, unchecked: run `verify` to trust them."""
     try:
         click.echo("\n".join(map(plain, _readable(load_receipt(read_receipt(file))))))
-    except (TypeError, ValueError, AttributeError) as error:
+    except (TypeError, ValueError, AttributeError, KeyError) as error:
         raise LocalError(f"is malformed ({error})"[:200], field="receipt", fix="fetch the file again") from None
 
 
@@ -79,3 +88,8 @@ def _readable(fields: dict[str, Any]) -> Iterator[str]:
     for name in ("paid", "result", "metrics", "transactions", "timeline_ms"):
         yield from (f"{name + '.' + inner:32} {value}" for inner, value in fields[name].items())
     yield f"{'verified_by':16} {', '.join(fields['verified_by'])}"
+    for number, stage in enumerate(fields.get("stages", ()), 1):
+        done = f"{stage['units']['paid']} units after {stage['first_unit']}"
+        yield f"{f'stage {number}':16} {stage['job']}: {done}, by {stage['worker']}"
+    if "total" in fields:
+        yield f"{'total paid':16} {format_cyx(int(fields['total']['paid_micro_cyx']))} CYX"

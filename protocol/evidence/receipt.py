@@ -19,12 +19,13 @@ from ..envelope.codec import read_json
 from ..envelope.identity import KeyPair
 from ..errors import CyxError, LocalError
 from ..precision import guarantee
-from .frozen import receipt2, receipt3
+from ..units import format_cyx
+from .frozen import receipt2, receipt3, receipt4
 from .frozen.receipt2 import Evidence, ReceiptFormat, Settled
 
-RECEIPT_MAX_BYTES = 4 * 1024 * 1024
-NEWEST = receipt3.ReceiptFormat()
-FORMATS: dict[int, ReceiptFormat] = {one.version: one for one in (receipt2.ReceiptFormat(), NEWEST)}
+RECEIPT_MAX_BYTES = 64 * 1024 * 1024  # a stage takes half a megabyte at most
+NEWEST, STAGED = receipt3.ReceiptFormat(), receipt4.ReceiptFormat()  # for one contract, and for a row of them
+FORMATS: dict[int, ReceiptFormat] = {one.version: one for one in (receipt2.ReceiptFormat(), NEWEST, STAGED)}
 
 
 def format_for(evidence: Evidence) -> ReceiptFormat:
@@ -42,8 +43,8 @@ def format_of(receipt: dict[str, Any]) -> ReceiptFormat:
         text = "is missing" if version is None else "is not a whole number"
         raise LocalError(text, field="receipt.version", fix="fetch the file again")
     if version not in FORMATS:
-        fix = "update cyxnode" if version > NEWEST.version else "verify it with the release that wrote it"
-        text = f"is {version}, and this cyxnode verifies versions {min(FORMATS)} to {NEWEST.version}"
+        fix = "update cyxnode" if version > max(FORMATS) else "verify it with the release that wrote it"
+        text = f"is {version}, and this cyxnode verifies versions {min(FORMATS)} to {max(FORMATS)}"
         raise LocalError(text, field="receipt.version", fix=fix)
     return FORMATS[version]
 
@@ -91,6 +92,12 @@ def open_receipt(receipt: dict[str, Any]) -> Settled:
     return format_of(receipt).open(receipt)
 
 
+def contract_receipts(receipt: dict[str, Any]) -> list[dict[str, Any]]:
+    """Each contract of a verified receipt, in a form that `open_receipt` takes."""
+    shared = {"version": NEWEST.version, "network": receipt["network"]}
+    return [stage | shared for stage in receipt["stages"]] if "stages" in receipt else [receipt]
+
+
 def guarantee_of(found: Settled) -> str:
     """What the verification behind a receipt guarantees. The precision decides that for trainings and predictions."""
     if not found.contract.right:
@@ -117,7 +124,20 @@ def _findings(receipt: dict[str, Any], found: Settled) -> list[str]:
     if contract.status == "PAID":
         at_most = "at most " if award.announce.kind in ("infer", "converse") else ""
         lines.append(f"the buyer accepted {contract.units} of {at_most}{contract.terms.units} units")
-    return [*lines, "payments: worker, jurors, treasury and what came back add up"]
+    lines.append("payments: worker, jurors, treasury and what came back add up")
+    return lines + (_stage_findings(receipt) if "stages" in receipt else [])
+
+
+def _stage_findings(receipt: dict[str, Any]) -> list[str]:
+    lines, total = [], receipt["total"]
+    for number, stage in enumerate(receipt["stages"], 1):
+        units = f"units {stage['first_unit'] + 1} to {stage['first_unit'] + stage['units']['paid']}"
+        began = "began from the last state of the stage before" if number > 1 else "began the job"
+        if not stage["chained"]:
+            began = "its first state is vouched for by the buyer alone: the worker gave no proof"
+        lines.append(f"stage {number}: {units}, award and {len(stage['verified_by'])} jurors' signatures; {began}")
+    cost = f"{format_cyx(total['paid_micro_cyx'])} CYX"
+    return [*lines, f"{len(lines)} stages: {total['units']['paid']} of {total['units']['all']} units for {cost} in all"]
 
 
 def _which(place: int) -> str:

@@ -13,6 +13,7 @@ JUROR_SILENT_S = 10.0
 JUROR_SLOW_S = 600.0  # for which a juror may give signs of life and no answer, while no other has answered either
 assert 3 * LOOKING_INTERVAL_S < JUROR_SILENT_S, "one lost sign of life would replace a juror"
 RESULTS_KEPT_S = 7 * 24 * 3_600  # for a buyer that is gone
+RESULT_SOUGHT_S = 120.0  # for which a buyer that is back asks for a paid result, before it says that nobody delivers it
 # what parties do with their contract
 CONTRACT_READ_S = (2.0, 30.0)  # between two looks at a contract: soon after something has happened, and else
 EXPECTED_READ_S, EXPECTED_S = (0.1, 0.5), 5.0  # the same when somebody is about to change it, and for how long

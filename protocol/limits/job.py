@@ -3,6 +3,9 @@
 from .shared import GOSSIP_MESSAGE_MAX_BYTES
 
 REMAINDERS_MAX = 16  # workers that one job may have, one after the other
+STAGES_MAX = 64  # contracts into which a buyer cuts one job: its receipt holds the evidence of each
+STAGE_MARGIN = 20  # a job is cut only if its budget leaves this part of the price: each stage pays the download again
+REST_OFFERED_S, REST_AGAIN_S = 900.0, 30.0  # for which the rest of a partly paid job is offered, and between two sales
 INCONCLUSIVE_MAX = 2  # inconclusive verdicts after which a job fails: the first may be due to one worker's GPU
 ENDED_WITHIN_S = 20.0  # for which a buyer that has signed waits to see the worker paid, to tell what it cost
 ORDER_KEPT_S = 24 * 3_600.0  # data of an order, for its winner to fetch; longer once there is a contract

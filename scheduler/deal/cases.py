@@ -77,6 +77,8 @@ class Cases:
     office: Office
     has_enough_jurors: Callable[[JobId, NodeId], bool] = lambda job, juror: False
     """Whether our own claim does without this juror for now, which would only share our uplink."""
+    buyer_asked: Callable[[JobId], None] = lambda job: None
+    """Told when a buyer asks for our claim: it is back, and may sign."""
     _history_read_s: Latest[JobId, float] = field(default_factory=lambda: Latest(CONTRACTS_KNOWN_MAX))
 
     def start(self) -> None:
@@ -173,6 +175,7 @@ class Cases:
     async def _give_claim(self, signed: Signed[ClaimRequest]) -> Claimed:
         job, case = JobId(signed.message.job), self.get(JobId(signed.message.job))
         if case is not None and case.file and case.requester == signed.sender:
+            self.buyer_asked(job)
             return Claimed(job=job, file=case.file, opinions=case.opinions, first_proof=case.first_proof)
         if case is None or not case.file or not await self.admits(job, signed.sender):
             raise Refusal("no claim of this buyer's job is kept here", peer=signed.sender)

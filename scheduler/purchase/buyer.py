@@ -10,6 +10,7 @@ from ...protocol.contract.accounts import Contract, State
 from ...protocol.contract.money import bond
 from ...protocol.envelope.envelope import Signed
 from ...protocol.errors import Refusal
+from ...protocol.limits.shared import SLOT_MS
 from ...protocol.messages.deal import AcceptAnswer, AcceptRequest, Accusation, Claimed, Progress
 from ...protocol.messages.fields import Message
 from ...protocol.order import decode_order
@@ -20,11 +21,14 @@ from ..deal.office import Office
 from ..wire.protocols import ACCEPT, ACCUSATION, CLAIMED, PROGRESS
 from ..wire.supervision import supervised
 from ..wire.wire import NOT_YET
-from .purchase import Purchase
+from .absence import awarded_contract
+from .awake import AwakeClock
+from .purchase import JobRules, Purchase
 from .result import Result, Save
 from .stages import Watch
 
 FOR_SALE = b"for-sale/"  # journal keys of orders that may be started at any moment, by job
+NO_LIMITS = JobRules()
 
 
 @dataclass(slots=True)
@@ -34,6 +38,7 @@ class Buyer:
     office: Office
     cases: Cases
     purchases: dict[JobId, Purchase] = field(default_factory=dict)
+    least_stage_s: float = 0.0  # instead of STAGE_S, for a simulated world whose deadlines are shorter too
 
     def start(self) -> None:
         wire = self.office.party.wire
@@ -52,26 +57,32 @@ class Buyer:
         """Note what is for sale, so that a kill loses no contract; an empty `order` says that it is so no more."""
         self.office.party.journal.note(FOR_SALE + job, order)
 
-    def follow(self, contract: Contract, save: Save, kind: type[Purchase] = Purchase) -> Purchase:
-        """Look after a contract that an order of ours has become."""
+    def follow(
+        self, contract: Contract, save: Save, kind: type[Purchase] = Purchase, rules: JobRules = NO_LIMITS
+    ) -> Purchase:
+        """Look after a contract that an order of ours has become, or begin anew with that."""
         if order := self.office.party.journal.get(FOR_SALE + contract.job):
             self.cases.open(contract, *decode_order(order).blobs, order=order, seen=contract)
             self.offer(contract.job, b"")
-        result, watch = Result(self.office, self.cases, save), Watch(self.office, contract)
-        purchase = self.purchases[contract.job] = kind(self.office, self.cases, contract, result, watch)
+        if (earlier := self.purchases.get(contract.job)) is not None:
+            earlier.scope.cancel()
+        until_ms = self.office.kept_until_ms() + contract.terms.slots * SLOT_MS
+        self.cases.put(contract.job, replace(self.cases.of(contract.job), closed=False, until_ms=until_ms))
+        awake = AwakeClock(self.office.party.wire.clock)
+        result, watch = Result(self.office, self.cases, save), Watch(self.office, contract, awake, self.least_stage_s)
+        purchase = self.purchases[contract.job] = kind(self.office, self.cases, contract, result, watch, rules)
         self.office.party.nursery.start_soon(self._run, purchase)
         return purchase
 
-    async def resume(self, save: Save) -> tuple[Purchase, ...]:
-        """Go on with all contracts of ours that are open, and with those that ended while we were away: their results
-        are kept for a week. Each purchase concludes by itself."""
-        me, journal = self.office.party.me, self.office.party.journal
-        contracts = await self.office.ask(self.office.party.ledger.contracts, me)
-        on_chain = {one.job: one for one in contracts if one.requester == me}
-        left = {job: case.seen for job, case in self.cases.items() if case.requester == me and not case.closed}
-        left |= {job: one for job, one in on_chain.items() if job in left or journal.get(FOR_SALE + job)}
-        missed = [one for job, one in left.items() if one is not None and job not in self.purchases]
-        return tuple(self.follow(one, save) for one in missed)
+    async def find(self, job: JobId, award: bytes = b"", order: bytes = b"") -> Contract | None:
+        """The contract of a sale that was broken off, ready to `follow`, also if it has ended meanwhile; None if nobody
+        has started it. `award` and `order` stand in where the journal has no case of it."""
+        if (case := self.cases.get(job)) is not None and case.seen is not None:
+            return case.seen
+        order = self.office.party.journal.get(FOR_SALE + job) or order
+        contract = await awarded_contract(self.office, job, award) if order else None
+        self.offer(job, order if contract is not None else b"")
+        return contract
 
     async def cancel(self, job: JobId) -> None:
         """Have the worker stop and claim what it has done, which is paid. Raises what keeps it from hearing."""
@@ -83,7 +94,8 @@ class Buyer:
         try:
             await supervised(purchase.job, purchase.run)
         finally:
-            del self.purchases[purchase.job]
+            if self.purchases.get(purchase.job) is purchase:
+                del self.purchases[purchase.job]
             self.cases.forget()
 
     def _of_worker(self, signed: Signed[Message], job: bytes) -> Purchase:
@@ -96,7 +108,7 @@ class Buyer:
 
     async def _hear_progress(self, signed: Signed[Progress]) -> None:
         purchase = self._of_worker(signed, signed.message.job)
-        purchase.watch.hear(signed.message.moments[-1].step)
+        purchase.hear(signed.message.moments[-1].step)
         self.office.tell(purchase.job, signed.message)
 
     async def _hear_claim(self, signed: Signed[Claimed]) -> None:

@@ -2,12 +2,16 @@
 
 Long work is claimed in stages, so that a lost worker costs little. The buyer signs by itself once jurors did and the
 result is saved. Otherwise it hears all jurors, and objects where the claim is false or nobody has the result. Nothing
-that it fails to do keeps an honest worker from being paid.
+that it fails to do keeps an honest worker from being paid. All of it follows from the chain and the contract's case, so
+a buyer that was away goes on as if it had not been.
 """
 
 from __future__ import annotations
 
+import math
 from collections import Counter
+from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 
 import trio
@@ -19,16 +23,18 @@ from ...protocol.contract.instructions import Object
 from ...protocol.contract.money import due
 from ...protocol.contract.statements import Kind, verdict_message
 from ...protocol.envelope.envelope import Signed
-from ...protocol.errors import CyxError, LocalError, Refusal
+from ...protocol.errors import CyxError, LocalError, Refusal, RemoteError
 from ...protocol.evidence.ranking import units_text
 from ...protocol.limits.deal import (
     CARRIED_WITHIN_S,
     CONTRACT_READ_S,
     JUROR_SLOW_S,
     LAST_SHARE,
-    RESULTS_KEPT_S,
+    REDIAL_S,
+    RESULT_SOUGHT_S,
     SIGNATURE_AGAIN_S,
 )
+from ...protocol.limits.shared import SLOT_MS
 from ...protocol.messages.deal import AcceptAnswer, AcceptRequest
 from ...protocol.order import ProgramOrder, decode_order
 from ...protocol.units import JobId, NodeId, base58
@@ -39,7 +45,8 @@ from ..deal.office import Office, pauses
 from ..deal.panel import Panel, judging_allowance_s
 from ..wire.supervision import plain_nursery
 from ..wire.wire import NOT_YET
-from .result import Delivered, GoOn, Outcome, Result
+from .absence import carried_by_opinions, may_have_paid
+from .result import Delivered, GoOn, Outcome, Result, ResultUnavailable
 from .stages import Watch
 from .stance import Stance, stance
 
@@ -48,6 +55,17 @@ UNVERIFIED = (
     "jurors could not verify the work in bf16: a step lay just beyond the tolerance, so only their fees were paid "
     '(fix: order it with precision="float32")'
 )
+NO_HISTORY = "the RPC endpoint has no history of this contract"
+FAILURES_BEFORE_OBJECTING = 3
+
+
+@dataclass(frozen=True, slots=True)
+class JobRules:
+    """What a purchase has to ask its job: whether the budget pays another worker beside this one, and into how many
+    contracts the work may still be cut."""
+
+    may_replace: Callable[[], bool] = lambda: True
+    stages_left: Callable[[], float] = lambda: math.inf
 
 
 @dataclass(slots=True)
@@ -59,11 +77,16 @@ class Purchase:
     contract: Contract
     result: Result
     watch: Watch
+    rules: JobRules
     bench: Bench | None = None  # the jurors of the present draw, who are all heard once one condemns the claim
     outcome: Outcome | None = None
     concluded: trio.Event = field(default_factory=trio.Event)  # `outcome` is there, or never will be
     failure: CyxError | None = None
     ended: trio.Event = field(default_factory=trio.Event)  # the contract is no longer on the chain
+    returned: trio.Event = field(default_factory=trio.Event)  # its worker was given up, and has shown itself again
+    scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+    _dismissed: bool = False  # another worker has the job for good
+    _failed: tuple[int, int] = (0, 0)  # the awake clock's interruptions, and tries for the result that failed since
 
     @property
     def job(self) -> JobId:
@@ -76,35 +99,86 @@ class Purchase:
             raise self.failure or LocalError("the purchase was broken off", field="job", fix="see the log for why")
         return self.outcome
 
+    def hear(self, step: int) -> None:
+        """The worker tells how far it is."""
+        if self.outcome is not None and step > self.watch.step:
+            self.returned.set()
+        self.watch.hear(step)
+
+    def dismiss(self) -> None:
+        """Another worker does the job: this one is told to stop, so that as little as possible is paid twice."""
+        self._dismissed = True
+        self._go_on("another worker is further")
+
     async def run(self) -> None:
         """Until the contract has ended, and we have its result if there is one. Raises ChainBegunAnew."""
         try:
-            await self.office.follow(self.job, self._act, again_s=CONTRACT_READ_S[0])
-            accepted = self.cases.of(self.job).accepted
-            if not accepted:  # we may have been away. Its worker could claim to be paid for what it never did
-                last = await self.office.ask(self.office.party.ledger.ended, self.contract, job=self.job)
-                self.contract = last or self.contract  # the chain forgets after a while
-            paid = ending(self.contract, self.office.config.treasury, accepted=accepted)
-            self.office.tell(self.job, paid)
-            self.ended.set()
-            if paid.ending == PAID:
-                with trio.move_on_after(RESULTS_KEPT_S):
-                    await self._get_result(self.contract)
-                    self._deliver()
-            if paid.ending == CONDEMNED:  # its states are as good as its claim
-                self.cases.put(self.job, replace(self.cases.of(self.job), leaf=0, state=""))
-            if paid.ending == INCONCLUSIVE:
-                self._go_on(UNVERIFIED)
-            self._go_on(f"the contract has ended: {paid.ending}")
+            with self.scope:
+                async with plain_nursery() as nursery:
+                    nursery.start_soon(self.watch.awake.run)
+                    await self.office.follow(self.job, self._act, again_s=CONTRACT_READ_S[0])
+                    await self._after_end()
+                    nursery.cancel_scope.cancel()
         except CyxError as error:
             self.failure = error
             raise
         finally:
             self.concluded.set()
 
+    async def _after_end(self) -> None:
+        accepted = self.cases.of(self.job).accepted
+        if not accepted:  # we may have been away. Its worker could claim to be paid for what it never did
+            last = await self.office.ask(self.office.party.ledger.ended, self.contract, job=self.job)
+            self.contract = last or await self._without_history()
+        paid = ending(self.contract, self.office.config.treasury, accepted=accepted)
+        if paid.ending == PAID:  # the chain may forget it
+            self.cases.put(self.job, replace(self.cases.of(self.job), seen=self.contract))
+        self.office.tell(self.job, paid)
+        self.ended.set()
+        if paid.ending == PAID and self.outcome is not None:
+            self.returned.set()
+        elif paid.ending == PAID:
+            await self._get_result(self.contract)
+            self._deliver()
+        if paid.ending == CONDEMNED:  # its states are as good as its claim
+            self.cases.put(self.job, replace(self.cases.of(self.job), leaf=0, state=""))
+        if paid.ending == INCONCLUSIVE:
+            self._go_on(UNVERIFIED)
+        self._go_on(f"the contract has ended: {paid.ending}")
+
+    async def _without_history(self) -> Contract:
+        """How it ended, where the chain does not say. If it may have paid, only its worker can tell; to take it for
+        refunded would buy the job twice."""
+        seen = self.contract
+        if not may_have_paid(seen, await self.office.slot(self.job), self.office.config.waits.verdict):
+            return seen
+        for pause_s in pauses(SIGNATURE_AGAIN_S):
+            try:
+                carried = await carried_by_opinions(
+                    self.office, seen, await self.result.ask_claim(seen.worker, self.job)
+                )
+            except RemoteError:
+                return seen
+            except CyxError as error:
+                if await self._has_sought_enough():
+                    text = f"{NO_HISTORY}, which may have paid, and its worker does not answer: {error}"
+                    raise ResultUnavailable(text, self.job, "or name an --rpc that keeps history") from None
+                await trio.sleep(min(pause_s, REDIAL_S))
+            else:
+                if carried is not None:
+                    text = f"{NO_HISTORY}: registered jurors signed the claim, but their draw cannot be confirmed"
+                    self.office.tell(self.job, Troubled(text))
+                return carried or seen
+        raise AssertionError("unreachable")
+
+    async def _has_sought_enough(self) -> bool:
+        return self.watch.awake.awake_s >= RESULT_SOUGHT_S and await self.watch.is_online()
+
     def see(self, contract: Contract) -> Bench:
         """How it stands now, and its jurors."""
         if contract != self.contract:
+            if self.outcome is not None and self.contract.state is State.WORKING and contract.units:
+                self.returned.set()
             if contract.state is State.CLAIMED:
                 kind = decode_order(self.cases.of(self.job).order).kind
                 self.office.reached(self.job, "claimed", units_text(kind, contract.units, contract.terms))
@@ -125,14 +199,16 @@ class Purchase:
             nursery.start_soon(self.office.finish, contract)
             match contract.state:
                 case State.WORKING:
-                    if isinstance(decode_order(self.cases.of(self.job).order), ProgramOrder):
-                        nursery.start_soon(self.watch.end_stages)
-                    self._go_on(await self.watch.lost())
+                    nursery.start_soon(self._end_stages)
+                    nursery.start_soon(self._stop_when_unwanted)
+                    while True:  # also after it is given up: that keeps dialling it
+                        await self._give_up(contract, await self.watch.lost())
                 case State.CLAIMED | State.CARRIED:
                     nursery.start_soon(self._get_result_when_released, contract, bench)
                     nursery.start_soon(self._lose_patience, contract)
                     nursery.start_soon(self._condemn, bench)
                     if contract.state is State.CARRIED:
+                        nursery.start_soon(self._settle, contract, bench)
                         await self._object(contract, bench)
                 case State.OBJECTED if not contract.jury:
                     await seat(self.office, contract)
@@ -141,28 +217,65 @@ class Purchase:
                     await self._condemn(bench)
             await trio.sleep_forever()
 
+    async def _end_stages(self) -> None:
+        def asking() -> None:
+            self.cases.put(self.job, replace(self.cases.of(self.job), stage_asked=True))
+
+        if isinstance(order := decode_order(self.cases.of(self.job).order), ProgramOrder):
+            await self.watch.end_stages(order.before + order.units, self.rules.stages_left, asking)
+
+    async def _stop_when_unwanted(self) -> None:
+        """Again and again: the worker may be away, or forget it in a restart."""
+        while True:
+            await trio.sleep(REDIAL_S)
+            if self._dismissed or self.cases.of(self.job).cancelled:
+                with suppress(CyxError):
+                    await self.watch.stop()
+
+    async def _give_up(self, contract: Contract, cause: str) -> None:
+        """Have another worker go on, if the chain shows no news and the budget pays both: this one may yet be paid."""
+        if self.outcome is not None or await self.office.read(self.job) != contract:
+            return
+        if self.rules.may_replace():
+            return self._go_on(cause)
+        left = due(contract, self.office.config.waits) - await self.office.slot(self.job)
+        minutes = max(1, math.ceil(left * SLOT_MS / 60_000))
+        waits = f"the budget does not cover a second worker, so the job waits for it, or {minutes} min for the refund"
+        self.office.reached(self.job, "waiting for worker", f"{cause}; {waits}")
+
     async def _lose_patience(self, contract: Contract) -> None:
-        """Wait for the jurors of an unfinished work only for so long."""
-        if self.result.leaves_rest(contract):
-            await trio.sleep(CARRIED_WITHIN_S - JUROR_SLOW_S + judging_allowance_s(contract.terms))
-            self._go_on(f"no jurors have carried its {contract.units} units")
+        """Wait for the jurors of an unfinished work, and for its last state, only for so long."""
+        patience_s = CARRIED_WITHIN_S - JUROR_SLOW_S + judging_allowance_s(contract.terms)
+        while self.result.leaves_rest(contract):
+            await self.watch.awake.sleep(patience_s)
+            if await self.watch.is_online():
+                await self._give_up(contract, f"no jurors have carried its {contract.units} units")
 
     async def _get_result_when_released(self, contract: Contract, bench: Bench) -> None:
         if contract.state is State.CLAIMED and self.cases.of(self.job).withheld:
             await bench.decided(Kind.RIGHT)  # the worker brings the opinions when it asks for our signature
         await self._get_result(contract)
+        if self.cases.of(self.job).accepted:  # by an earlier process
+            self._deliver()
 
     async def _get_result(self, contract: Contract) -> None:
-        """However long that takes."""
-        told = ""
+        """However long that takes while the contract is open. Afterwards it raises ResultUnavailable at last, unless
+        the work was unfinished: then its units are bought again."""
+        told, awake = "", self.watch.awake
         for pause_s in pauses(SIGNATURE_AGAIN_S):
             try:
-                return await self.result.get(contract, wanted=self.outcome is None, shown=not self.ended.is_set())
+                return await self.result.get(contract, wanted=not self._dismissed)
             except CyxError as error:
+                since, count = self._failed
+                self._failed = awake.interruptions, 1 + (count if since == awake.interruptions else 0)
                 if str(error) != told:
                     told = str(error)
                     self.office.tell(self.job, Troubled(clipped(told)))
-                await trio.sleep(pause_s)
+                if self.ended.is_set() and self._failed[1] > 1 and await self._has_sought_enough():
+                    if self.result.leaves_rest(contract) and not isinstance(error, LocalError):
+                        return None
+                    raise ResultUnavailable(f"it is paid, and its result is not here: {error}", self.job) from None
+                await trio.sleep(min(pause_s, REDIAL_S) if self.ended.is_set() else pause_s)
 
     def _deliver(self) -> None:
         claim, result = self.cases.of(self.job).claim, self.result.fetched
@@ -178,7 +291,8 @@ class Purchase:
             case = self.cases.of(self.job)
             leaf, state = (case.leaf, case.state) if case.accepted or self.contract.right else (0, "")
             inconclusive = self.contract.state is State.INCONCLUSIVE
-            self._conclude(GoOn(leaf, state, cause, blamed=not self.watch.is_in_time(leaf), inconclusive=inconclusive))
+            blamed = not (leaf and case.stage_asked) or self.watch.is_too_slow(leaf)
+            self._conclude(GoOn(leaf, state, cause, blamed=blamed, inconclusive=inconclusive))
 
     def _conclude(self, outcome: Outcome) -> None:
         self.cases.put(self.job, replace(self.cases.of(self.job), closed=True))
@@ -200,6 +314,18 @@ class Purchase:
             raise Refusal(f"{NOT_YET}the result is not saved, or not all jurors are heard")
         if chosen is Stance.OBJECT:
             raise Refusal("jurors hold the claim to be false")
+        return self._sign(contract)
+
+    async def _settle(self, contract: Contract, bench: Bench) -> None:
+        """Sign without being asked. A worker whose buyer was away asks only now and then, and may be gone itself."""
+        for pause_s in pauses(CONTRACT_READ_S):
+            await trio.sleep(pause_s)
+            if self._stance(bench, late=False) is Stance.SIGN:
+                break
+        self._sign(contract)
+        await self.watch.redial()  # only the worker can bring the signature to the chain
+
+    def _sign(self, contract: Contract) -> AcceptAnswer:
         message = verdict_message(*self.office.network, contract, Kind.RIGHT)
         self.cases.put(self.job, replace(self.cases.of(self.job), accepted=True))
         self.office.reached(self.job, "signed", f"{contract.units} units")
@@ -233,7 +359,7 @@ class Purchase:
         waits = self.office.config.waits
         last = due(contract, waits) - waits.verdict // LAST_SHARE
         while not self.cases.of(self.job).accepted:
-            late = await self.office.slot(self.job) >= last and self.watch.online
+            late = await self.office.slot(self.job) >= last and await self._has_tried(waits.verdict // LAST_SHARE)
             if self._stance(bench, late=late) is Stance.OBJECT:
                 condemned = _condemned(bench)
                 # the one that most hold to be false; the last one where it is only the result that is missing
@@ -244,6 +370,14 @@ class Purchase:
                     return
             with trio.move_on_after(CONTRACT_READ_S[1]):
                 await bench.changed.wait()
+
+    async def _has_tried(self, slots: int) -> bool:
+        """Whether the result has really been sought, for so many slots or in vain. A buyer that has just come back
+        would lose its bond over a result that is there."""
+        awake = self.watch.awake
+        waited = awake.awake_s >= slots * SLOT_MS / 1_000
+        failed = self._failed[0] == awake.interruptions and self._failed[1] >= FAILURES_BEFORE_OBJECTING
+        return (waited or failed) and await self.watch.is_online()
 
 
 class Decoy(Purchase):
@@ -258,6 +392,9 @@ class Decoy(Purchase):
 
     async def answer(self, signed: Signed[AcceptRequest]) -> AcceptAnswer:
         raise Refusal(f"{NOT_YET}the result is not saved, or not all jurors are heard")
+
+    async def _settle(self, contract: Contract, bench: Bench) -> None:
+        """It is never signed."""
 
     async def _condemn(self, bench: Bench) -> None:
         """Hear all jurors, before the first of them has condemned it."""

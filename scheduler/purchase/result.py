@@ -9,6 +9,7 @@ its stake behind it.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 
 import trio
@@ -16,19 +17,28 @@ from msgspec.structs import replace
 
 from ...protocol.contract.accounts import Contract
 from ...protocol.envelope.cid import CHUNK_BYTES
-from ...protocol.errors import CyxError, Refusal, RemoteError, TransientError
+from ...protocol.errors import CyxError, LocalError, Refusal, RemoteError, TransientError
+from ...protocol.limits.deal import SIGNATURE_S
 from ...protocol.messages.deal import Claimed, ClaimFile, ClaimRequest, ShowRequest
 from ...protocol.order import ProgramOrder, TrainOrder, decode_order
 from ...protocol.tree import STATE
-from ...protocol.units import Buffer, NodeId
-from ..chronicle.facts import Kept
-from ..deal.cases import Cases, claim_of
+from ...protocol.units import Buffer, JobId, NodeId, base58
+from ..deal.cases import Cases, StoredState, claim_of
 from ..deal.office import Office
 from ..deal.showing import look, state_most_bytes, waiting_s
 from ..wire.protocols import CLAIM_FILE, SHOW
+from .absence import approvals
 
 Save = Callable[[Buffer], Awaitable[None]]
 """Puts a result where the user wants it. LocalError when that is impossible: then nothing is signed for it."""
+
+
+class ResultUnavailable(LocalError):
+    """A contract has ended, and those who keep its result do not deliver it now."""
+
+    def __init__(self, message: str, job: JobId, other_fix: str = "") -> None:
+        fix = f"run cyxnode job result {base58(job)} when its worker or a juror is online {other_fix}"
+        super().__init__(message, field="job", fix=fix.strip())
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,18 +81,34 @@ class Result:
         cause = "nobody has it"
         for source in sources(contract):
             try:
-                asked = ClaimRequest(job=contract.job)
-                answer = await self.office.party.wire.ask(source, CLAIM_FILE, asked, Claimed)
-                return self.hear(answer.message, contract)
+                return self.hear(await self.ask_claim(source, contract.job), contract)
             except CyxError as error:
                 cause = str(error)
         raise TransientError(f"the claim's file is not to be had: {cause}")
+
+    async def ask_claim(self, source: NodeId, job: JobId) -> Claimed:
+        """Unchecked. Raises Refusal when the source keeps none."""
+        wire = self.office.party.wire
+        return (await wire.ask(source, CLAIM_FILE, ClaimRequest(job=job), Claimed, within_s=SIGNATURE_S)).message
+
+    async def _gather_opinions(self, contract: Contract) -> None:
+        """The chain names the jurors who carried the claim; the receipt needs what they signed."""
+        for source in sources(contract):
+            known = approvals(self.office, contract, self.cases.of(contract.job).opinions)
+            if known.keys() >= set(contract.right):
+                return
+            if source not in known:
+                with suppress(CyxError):
+                    self.hear(await self.ask_claim(source, contract.job), contract)
 
     def hear(self, claimed: Claimed, contract: Contract) -> ClaimFile:
         """Keep the file if it is the one on the chain. Raises RemoteError."""
         claim = _checked(claimed.file, contract)
         case, until_ms = self.cases.of(contract.job), self.office.kept_until_ms()
-        self.cases.put(contract.job, replace(case, file=claimed.file, until_ms=until_ms))
+        signed = approvals(self.office, contract, (*case.opinions, *claimed.opinions))
+        opinions = tuple(one.raw for juror, one in signed.items() if juror in (*contract.right, *contract.jury))
+        case = replace(case, file=claimed.file, opinions=opinions, first_proof=case.first_proof or claimed.first_proof)
+        self.cases.put(contract.job, replace(case, until_ms=max(case.until_ms, until_ms)))
         return claim
 
     def leaves_rest(self, contract: Contract) -> bool:
@@ -90,10 +116,9 @@ class Result:
         unfinished = contract.units < contract.terms.units and not contract.fault
         return unfinished and not self.cases.of(contract.job).cancelled
 
-    async def get(self, contract: Contract, *, wanted: bool, shown: bool) -> None:
+    async def get(self, contract: Contract, *, wanted: bool) -> None:
         """Fetch and save it; if somebody else does the work by now, it is not `wanted`. Of an unfinished work the last
-        state counts, which is `shown` until the contract has ended. Raises TransientError, RemoteError, or LocalError
-        when a disk is full."""
+        state counts. Raises TransientError, RemoteError, or LocalError when a disk is full."""
         self.ready = False  # a buyer that has cancelled meanwhile wants what was a part as its result
         claim = await self.claim(contract)
         rest = self.leaves_rest(contract)
@@ -104,10 +129,11 @@ class Result:
                 raise Refusal(f"the result has {len(result)} bytes, and the claim says {claim.result_bytes}")
             self.fetched = result
             self.office.reached(contract.job, "fetched", claim.result)
-        if rest and wanted and shown:
+        if wanted and contract.right:
+            await self._gather_opinions(contract)
+        if rest and wanted:
             await self._keep_state(contract, claim)
         if wanted and not rest and not self._saved:
-            self.office.tell(contract.job, Kept("claim", self.cases.of(contract.job).file))
             await self.save(self.fetched)
             self._saved = True
         self.ready = True
@@ -119,6 +145,7 @@ class Result:
         order, state = decode_order(case.order), claim.result
         if case.state or not isinstance(order, ProgramOrder):
             return
+        proven = None
         if isinstance(order, TrainOrder):
             asked = ShowRequest(job=contract.job, leaf=claim.units, parts=tuple(part.value for part in STATE))
             shown, most = None, state_most_bytes(contract.terms)
@@ -127,8 +154,12 @@ class Result:
             if shown is None:
                 raise TransientError("the worker does not show its last state")
             state = await store.put(_chunks(shown.parts.values()), until_ms=until_ms)
+            proven = StoredState((), shown.hashes, shown.proof)
         store.keep(state, until_ms)
-        self.cases.put(contract.job, replace(self.cases.of(contract.job), leaf=claim.units, state=state))
+        store.keep(claim.result, until_ms)  # it is the job's result if that ends here
+        self.cases.put(
+            contract.job, replace(self.cases.of(contract.job), leaf=claim.units, state=state, last_state=proven)
+        )
         self.office.reached(contract.job, "checkpoint", f"{claim.units} units, as soon as jurors have carried them")
 
 

@@ -68,6 +68,7 @@ class Work:
     accepted: bool = False  # we have sent the buyer's signature
     settled: trio.Event = field(default_factory=trio.Event)
     """Jurors carry the claim, or the contract has ended: nobody waits for us any more, so we may leave."""
+    buyer_is_back: trio.Event = field(default_factory=trio.Event)
     _done: WorkDone | None = None
     _reports: Reports | None = None
     _told: bool = False
@@ -317,7 +318,10 @@ class Work:
             answer = await self._ask_signature(contract, self.cases.of(self.job).opinions)
             if answer is not None:
                 await self._pay(answer)
-            await trio.sleep(pause_s)
+            await trio.sleep(CONTRACT_READ_S[0])
+            with trio.move_on_after(pause_s - CONTRACT_READ_S[0]):
+                await self.buyer_is_back.wait()
+            self.buyer_is_back = trio.Event()
 
     async def _ask_jurors(self, contract: Contract, nursery: trio.Nursery) -> Bench:
         """As soon as they can be shown the states."""

@@ -43,6 +43,7 @@ class Worker:
         wire = self.office.party.wire
         serve_states(wire, SHOW, self._shown_to)
         wire.serve(CANCEL, Cancel, self._cancel)
+        self.cases.buyer_asked = lambda job: self.works[job].buyer_is_back.set() if job in self.works else None
         self.cases.has_enough_jurors = lambda job, juror: job in self.works and self.works[job].does_without(juror)
 
     async def fulfil(self, contract: Contract, order: Order, session: WorkSession) -> None:
