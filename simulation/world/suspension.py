@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import Any
 
 import trio
 import trio._core._run as trio_run
@@ -14,7 +16,8 @@ class _Suspension(trio.abc.Instrument):
     """Takes the tasks under `root` out of trio's run queue as they become ready."""
 
     def __init__(self, root: Task) -> None:
-        self._root, self._queue = root, trio_run.GLOBAL_RUN_CONTEXT.runner.runq
+        self._root = root
+        self._queue: deque[Any] = trio_run.GLOBAL_RUN_CONTEXT.runner.runq
         self._held = list[Task]()
 
     def task_scheduled(self, task: Task) -> None:
