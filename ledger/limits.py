@@ -36,7 +36,9 @@ FAUCET_MAX_MICRO_CYX = 1_000_000 * MICRO
 CHAIN_REQUEST_TIMEOUT_S = 15.0
 RPC_ANSWER_MAX_BYTES = 64 * 1024**2
 RPC_KEEPALIVE_S = 30.0
-BEHIND_PAUSES_S = (0.2, 0.4, 0.8, 1.6)  # before a server that is behind is asked again; then the read fails
+BEHIND_PAUSES_S = (0.2, 0.4, 0.8, 1.6)  # before a server that is behind is asked again; the last one repeats
+RESTART_PATIENCE_S, REPLAY_PATIENCE_S = 15.0, 30.0
+"""For how long a read waits for a server that is down, and for one that is behind; then it fails."""
 CATCH_UP_TIMEOUT_S = 600.0  # at a start, for a server that is behind the slot in the journal
 SLOT_LEAP_MAX = 1_000  # an answer that is further ahead may come from another chain
 ROLLBACK_SLOTS = 9_000  # a chain that is further behind the journal was restored from a backup, and is not catching up

@@ -18,7 +18,7 @@ from ..protocol.envelope.envelope import Opener, open_any
 from ..protocol.envelope.identity import KeyPair
 from ..protocol.limits.compute import MODELS_OFFERED_MAX, OFFERS_LOOK_S
 from ..protocol.limits.presence import CELL_LINGER_S
-from ..protocol.limits.shared import MICRO, SLOT_MS
+from ..protocol.limits.shared import MICRO
 from ..protocol.limits.trade import REFERENCE_MFLOP_PER_S, ROLL_LEAST, UPLINK_DEFAULT_BYTES_PER_S
 from ..protocol.messages.fields import COUNT_MAX
 from ..protocol.messages.presence import Capability
@@ -70,6 +70,7 @@ class Ports:
 
     async def office(self, nursery: trio.Nursery, tell: Tell = write_down) -> Office:
         """On the network whose chain this is."""
+        await self.ledger.resume(self.journal)
         wire = Wire(self.transport, self.key, (await self.ledger.config()).genesis, self.clock, self.opener)
         party = Party(wire, self.ledger, self.journal, self.randomness, nursery, programs=self.programs)
         return await open_office(party, DataService(wire, self.store, HubFetcher(self.hubs)), tell)
@@ -278,7 +279,7 @@ async def growth(ledger: Ledger, pool: bytes) -> tuple[frozenset[NodeId], int]:
     """Which nodes of a pool are on its Roll, and how many of them for CELL_LINGER_S at least."""
     roll, slot = await ledger.roll(pool), await ledger.slot()
     present = [place for place in roll.places if place.until >= slot]
-    settled = slot - round(1_000 * CELL_LINGER_S / SLOT_MS)
+    settled = slot - round(1_000 * CELL_LINGER_S / ledger.slot_ms)
     return frozenset(place.key for place in present), sum(place.since <= settled for place in present)
 
 

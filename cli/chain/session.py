@@ -41,16 +41,13 @@ class Wallet:
     async def facts(self, signature: str) -> dict[str, Any]:
         """What a confirmed transaction cost and what is left, once it is as final as --commitment asks. The payment is
         made, so what the server does not tell is None and no error."""
-        from ...ledger.client.past_transaction import read_transaction
-
         await wait_for_finality(self.rpc, signature)
         facts = {"signature": signature, "fee_lamports": None, "balance_micro_cyx": None, "balance_lamports": None}
         known: dict[str, Any] = {}
         with suppress(CyxError):
             balance = await self.ledger.wallet(self.address)
             known = {"balance_micro_cyx": balance.micro_cyx, "balance_lamports": balance.lamports}
-            past = await read_transaction(self.rpc, signature)
-            known["fee_lamports"] = past.fee if past else None
+            known["fee_lamports"] = await self.ledger.fee(signature)
         return facts | known
 
 

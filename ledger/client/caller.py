@@ -1,7 +1,8 @@
-"""One JSON-RPC call: its turn in the rate limit, retries after HTTP 429, and every failure as one of our errors."""
+"""One JSON-RPC call: its turn in the rate limit, retries after a 429 or an outage, and failures as our errors."""
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from email.utils import parsedate_to_datetime
@@ -10,8 +11,16 @@ from typing import TypeVar
 import msgspec
 import trio
 
-from ...protocol.errors import ChainRejected, ChainUnreachable, CyxError, LocalError, RpcRefused
-from ..limits import CHAIN_REQUEST_TIMEOUT_S, RATE_LIMITED_TRIES, RETRY_AFTER_DEFAULT_S, RETRY_AFTER_MAX_S
+from ...protocol.errors import ChainRejected, ChainUnreachable, LocalError, RpcRefused
+from ..limits import (
+    CHAIN_REQUEST_TIMEOUT_S,
+    CHAIN_RETRY_MAX_S,
+    CONFIRM_POLL_S,
+    RATE_LIMITED_TRIES,
+    RESTART_PATIENCE_S,
+    RETRY_AFTER_DEFAULT_S,
+    RETRY_AFTER_MAX_S,
+)
 from .answers import Answer, Error, Outcome, Question
 from .endpoint import REDACTED
 from .rate_limit import METHOD_CALLS_HEADER, RateLimiter
@@ -26,6 +35,7 @@ _RATE_LIMITED = (429, -32429)  # some providers say it inside an HTTP 200
 _GIFTS = ("cyx_requestTokens", "cyx_fundPurse")
 _WRITES = ("sendTransaction", "requestAirdrop", *_GIFTS)
 _HTTP_REFUSALS = (400, 401, 402, 403, 405, 410, 413, 501)
+_HTTP_OUTAGES = (502, 503, 504)
 _HTTP_HINTS = {
     401: "it does not know this client; check the key in --rpc",
     403: "it refuses this client; check the key in --rpc",
@@ -41,28 +51,29 @@ class RpcCaller:
 
     def __init__(self, transport: RpcTransport, name: str, limiter: RateLimiter, secrets: tuple[str, ...] = ()) -> None:
         self._transport, self._name, self._limiter, self._secrets = transport, name, limiter, secrets
+        self._is_there = False  # until then the URL may be wrong, and a failure is reported at once
 
     async def call(self, build: Callable[[], Question], kind: type[T], *, urgent: bool = False) -> T:
         """The result, which is of this kind. `build` is called when it is the call's turn, so batches grow till then.
 
         Raises ChainUnreachable or one of its kinds; ChainRejected only for a transaction or the faucet.
         """
-        tries, may_repeat = 0, True
+        tries, pause_s, patient_until = 0, 0.0, math.inf
         while True:
             await self._limiter.wait_turn(urgent=urgent)
             question = build()
             try:
                 reply = await self._post(question)
-            except _ConnectionFailed as failed:
-                # A kept-alive connection may have been closed just now. What writes is never repeated behind its
-                # sender's back: the first copy may have arrived.
-                if not may_repeat or question.method in _WRITES:
-                    raise ChainUnreachable(self._clean(f"{self._name} {failed}")) from None
-                may_repeat = False
-                continue
-            await self._limiter.observe(question.method, reply.headers)
-            try:
+                await self._limiter.observe(question.method, reply.headers)
                 return self._result(question.method, reply, kind)
+            except _Down as down:
+                # A server that has answered before is restarting, or has closed a kept-alive connection. What writes is
+                # never repeated behind its sender's back: the first copy may have arrived.
+                patient_until = min(patient_until, trio.current_time() + RESTART_PATIENCE_S)
+                if question.method in _WRITES or not self._is_there or trio.current_time() >= patient_until:
+                    raise ChainUnreachable(self._clean(str(down))) from None
+                await trio.sleep(pause_s)
+                pause_s = min(CHAIN_RETRY_MAX_S, max(CONFIRM_POLL_S, 2 * pause_s))
             except _RateLimited:
                 wait_s, tries = _retry_after_s(reply.headers, RETRY_AFTER_DEFAULT_S * 2**tries), tries + 1
                 await self._limiter.back_off(min(wait_s, RETRY_AFTER_MAX_S))
@@ -78,7 +89,7 @@ class RpcCaller:
                 try:
                     return await self._transport.post(msgspec.json.encode(question))
                 except ChainUnreachable as error:
-                    raise _ConnectionFailed(error) from None
+                    raise _Down(f"{self._name} {error}") from None
         raise ChainUnreachable(f"no answer from {self._name} within {CHAIN_REQUEST_TIMEOUT_S:.0f} s")
 
     def _result(self, method: str, reply: Reply, kind: type[T]) -> T:
@@ -88,6 +99,9 @@ class RpcCaller:
             raise _RateLimited
         if reply.status in _HTTP_REFUSALS:
             raise RpcRefused(self._http_text(reply.status), code=reply.status)
+        self._is_there |= reply.status in (200, 503)
+        if reply.status in _HTTP_OUTAGES:
+            raise _Down(self._http_text(reply.status))
         if reply.status != 200:
             raise ChainUnreachable(self._http_text(reply.status))
         try:
@@ -99,14 +113,14 @@ class RpcCaller:
             raise self.strange() from None
         raise refusal
 
-    def _refusal(self, error: Error, method: str) -> CyxError | _RateLimited:
+    def _refusal(self, error: Error, method: str) -> Exception:
         message = self._clean(error.message)[:_MESSAGE_MAX_CHARS]
         if error.code in _RATE_LIMITED:
             return _RateLimited()
         if error.code in _BEHIND:
             return RpcBehind(f"{self._name} is behind: {message}")
         if error.code in _UNHEALTHY:
-            return ChainUnreachable(f"{self._name} is not well: {message}")
+            return _Down(f"{self._name} is not well: {message}")
         if error.code == _METHOD_NOT_FOUND and method in _GIFTS:
             text = f"{self._name} gives no CYX away: only a local chain does"
             return LocalError(text, field="cyx", fix="ask for SOL alone: --cyx 0")
@@ -131,8 +145,8 @@ class _RateLimited(Exception):
     """The endpoint did not look at the request."""
 
 
-class _ConnectionFailed(Exception):
-    """The transport got no response."""
+class _Down(Exception):
+    """No response, or one from a proxy whose server is not there."""
 
 
 def _retry_after_s(headers: Mapping[str, str], default_s: float) -> float:

@@ -61,7 +61,9 @@ async def _instructions(
     account, found = bytes(contract_address(Pubkey.from_bytes(program), contract.job)), []
     for signature, _ in reversed(listed(await rpc.signatures(account, limit=SIGNATURES_PAGE_MAX))):
         past = await read_transaction(rpc, signature)
-        for before, one in pairwise((_NOTHING, *past.instructions) if past is not None and past.error is None else ()):
+        if past is None:
+            return []  # without it the others would tell another ending
+        for before, one in pairwise((_NOTHING, *past.instructions) if past.error is None else ()):
             place = ours.CONTRACT_AT.get(one.data[0]) if one.program == program and one.data else None
             if place is not None and one.account(place) == account:
                 found.append((before if before.program == bytes(ED25519_PRECOMPILE) else _NOTHING, one))

@@ -245,13 +245,17 @@ class JsonRpc:
     # monotonic reads ------------------------------------------------------------------------------------------------
 
     async def _read(self, build: Callable[[Options], Question], kind: type[T], *, urgent: bool = False) -> T:
-        """As `_read_once`, but a server that is behind is asked again for a few seconds."""
-        for tries, pause_s in enumerate(limits.BEHIND_PAUSES_S):
-            with suppress(RpcBehind):
+        """As `_read_once`, but a server that is behind is asked again for REPLAY_PATIENCE_S."""
+        patient_until, tries = trio.current_time() + limits.REPLAY_PATIENCE_S, 0
+        while True:
+            try:
                 return await self._read_once(build, kind, urgent=urgent)
-            if tries != 1 or self._genesis == await self.genesis_hash():  # twice behind: perhaps it is another chain
+            except RpcBehind:
+                if trio.current_time() >= patient_until:
+                    raise
+            pause_s, tries = limits.BEHIND_PAUSES_S[min(tries, len(limits.BEHIND_PAUSES_S) - 1)], tries + 1
+            if tries % 5 != 2 or self._genesis == await self.genesis_hash():  # behind again: is it another chain?
                 await trio.sleep(pause_s)
-        return await self._read_once(build, kind, urgent=urgent)
 
     async def _read_once(
         self, build: Callable[[Options], Question], kind: type[T], *, since_slot: int = 0, urgent: bool = False

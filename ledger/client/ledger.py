@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 
+import structlog
+import trio
 from solders.instruction import Instruction as SolanaInstruction
 from solders.keypair import Keypair
 from solders.pubkey import Pubkey
 
 from ...protocol.contract.accounts import Config, Contract, Purse, Roll, State, Wallet
 from ...protocol.contract.instructions import CancelAwards, CheckIn, Deposit, Instruction, Stake, Start, Withdraw
+from ...protocol.contract.statements import job_id
 from ...protocol.envelope.identity import KeyPair
-from ...protocol.errors import ChainRejected, LocalError, RemoteError
+from ...protocol.errors import ChainRejected, LocalError, RemoteError, RpcRefused
 from ...protocol.latest import Latest
+from ...protocol.limits.shared import SLOT_MS_UNMEASURED
+from ...protocol.ports.machine import Journal
 from ...protocol.units import JobId, MicroCyx, NodeId, base58
 from ..contracts.errors import ERRORS, PLACE_TAKEN
 from ..contracts.instructions import Encoder, choose_place
@@ -32,7 +38,17 @@ from ..contracts.layout import (
     purse_address,
     roll_address,
 )
-from ..limits import CHECK_IN_ATTEMPTS_MAX, SIGNED_KNOWN_MAX
+from ..limits import (
+    BLOCKHASHES_MAX,
+    CATCH_UP_TIMEOUT_S,
+    CHAIN_RETRY_MAX_S,
+    CHECK_IN_ATTEMPTS_MAX,
+    ENDING_PAUSES_S,
+    ROLLBACK_SLOTS,
+    RPC_ACCOUNTS_MAX,
+    SEND_TIMEOUT_S,
+    SIGNED_KNOWN_MAX,
+)
 from ..runtime.addresses import (
     CLOCK_SYSVAR,
     ED25519_PRECOMPILE,
@@ -41,11 +57,17 @@ from ..runtime.addresses import (
     associated_token_address,
 )
 from ..runtime.slot_hashes import find_slot_hash
+from .chain_memory import ChainMemory
+from .contract_start import read_start
 from .ending import read_ending
-from .rpc import AccountData, HistoryRpc, TransactionFault, time_of
+from .finality import wait_until_final
+from .past_transaction import read_transaction
+from .rpc import AccountData, HistoryRpc, RpcBehind, TransactionFault, time_of
 from .sender import send_and_confirm
 from .token import read_token_account
 from .transaction import instruction_error
+
+log = structlog.get_logger()
 
 
 class LedgerClient:
@@ -57,8 +79,11 @@ class LedgerClient:
         self._signer = key.node_id
         self._program = Pubkey.from_bytes(program)
         self._config: Config | None = None
-        self._purse_rent = 0
-        self._signed = Latest[str, None](SIGNED_KNOWN_MAX)
+        self._signed = Latest[str, int](SIGNED_KNOWN_MAX)
+        self._slot_ms = SLOT_MS_UNMEASURED
+        self._memory = ChainMemory()
+        self._strangers = Latest[JobId, None](RPC_ACCOUNTS_MAX)  # other parties' contracts that were read lately
+        self._listing_refused = False
 
     @property
     def program(self) -> bytes:
@@ -70,6 +95,36 @@ class LedgerClient:
         """Whose key signs."""
         return self._signer
 
+    @property
+    def slot_ms(self) -> int:
+        """See the port."""
+        return self._slot_ms
+
+    @property
+    def poll_s(self) -> float:
+        """See the port."""
+        return self._rpc.poll_s
+
+    async def resume(self, journal: Journal) -> None:
+        """See the port."""
+        self._memory = memory = ChainMemory(journal, (await self.config()).genesis + self.program)
+        behind = memory.slot - self._rpc.seen_slot
+        if behind <= 0 or (behind > ROLLBACK_SLOTS and not memory.jobs):
+            return
+        self._rpc.require_slot(memory.slot)
+        log.warning("waiting for the RPC server to reach a slot that was seen before", slot=memory.slot, behind=behind)
+        with trio.move_on_after(CATCH_UP_TIMEOUT_S):
+            while True:
+                with suppress(RpcBehind):
+                    await self._rpc.slot()
+                    return
+                await trio.sleep(CHAIN_RETRY_MAX_S)
+        await self._rpc.slot()
+
+    async def finalized(self, waiting: Callable[[], None] = lambda: None) -> None:
+        """See the port."""
+        await wait_until_final(self._rpc, waiting=waiting)
+
     async def config(self) -> Config:
         """The Config account, read once: it does not change. LocalError when the program is not initialised there."""
         if self._config is None:
@@ -77,7 +132,7 @@ class LedgerClient:
             if account is None:
                 text = f"no initialised program {base58(self.program)} on this cluster"
                 raise LocalError(text, field="program", fix="check the program id and the RPC address")
-            self._config = decode_config(self._owned(account))
+            self._config, self._slot_ms = decode_config(self._owned(account)), await self._rpc.slot_ms()
         return self._config
 
     async def genesis(self) -> bytes:
@@ -87,18 +142,17 @@ class LedgerClient:
 
     async def slot(self) -> int:
         """See the port."""
-        return (await self._rpc.time()).slot
+        self._slot_ms = await self._rpc.slot_ms()
+        return await self._rpc.slot()
 
-    async def purse(self, owner: NodeId) -> Purse | None:
+    async def purse(self, owner: NodeId, *, finalized: bool = False) -> Purse | None:
         """See the port."""
         config, address = await self.config(), bytes(purse_address(self._program, owner))
-        clock, account = await self._rpc.get_accounts([bytes(CLOCK_SYSVAR), address])
+        clock, account = await self._read([bytes(CLOCK_SYSVAR), address], finalized)
         if account is None or account.owner != self.program:  # strangers may have sent lamports to its address
             return None
-        self._purse_rent = self._purse_rent or await self._rpc.rent(PURSE_BYTES)
-        return decode_purse(
-            account.data, config, slot=time_of(clock).slot, lamports=max(0, account.lamports - self._purse_rent)
-        )
+        rent = await self._rpc.rent(PURSE_BYTES)
+        return decode_purse(account.data, config, slot=time_of(clock).slot, lamports=max(0, account.lamports - rent))
 
     async def roll(self, pool: bytes) -> Roll:
         """See the port."""
@@ -113,40 +167,117 @@ class LedgerClient:
 
     async def contracts(self, party: NodeId) -> tuple[Contract, ...]:
         """See the port."""
+        if party == self._signer:
+            await self._settle_starts()
         return (*await self._holding(REQUESTER_AT, party), *await self._holding(WORKER_AT, party))
 
     async def ended(self, seen: Contract) -> Contract | None:
         """See the port."""
-        return await read_ending(self._rpc, self.program, seen)
+        with suppress(RpcRefused):
+            for pause_s in ENDING_PAUSES_S:
+                if (ending := await read_ending(self._rpc, self.program, seen)) is not None:
+                    return ending
+                await trio.sleep(pause_s)
+            return await read_ending(self._rpc, self.program, seen)
+        return None
 
     async def under_review(self, pool: bytes) -> tuple[Contract, ...]:
         """See the port."""
         waiting = (State.CLAIMED, State.OBJECTED)
         return tuple(one for one in await self._holding(POOL_AT, pool) if one.state in waiting)
 
+    async def started(self, job: JobId) -> Contract | None:
+        """See the port."""
+        with suppress(RpcRefused):
+            return await read_start(self._rpc, self.program, bytes(contract_address(self._program, job)))
+        return None
+
+    async def fee(self, signature: str) -> int | None:
+        """See the port. That of a transaction which this client has sent is known without asking."""
+        if signature in self._signed:
+            return self._signed[signature]
+        with suppress(RpcRefused):
+            past = await read_transaction(self._rpc, signature)
+            return past.fee if past is not None else None
+        return None
+
     async def _holding(self, at: int, key: bytes) -> tuple[Contract, ...]:
-        """Contracts with these 32 bytes at this place."""
-        found = await self._rpc.get_program_accounts(
-            self.program, tag=CONTRACT_TAG, size=CONTRACT_BYTES, holding=(at, key)
-        )
-        return tuple(decode_contract(self._owned(account)) for _, account in found)
+        """Contracts with these 32 bytes at this place. Where the endpoint refuses to list accounts, those among the
+        contracts that this client knows of."""
+        try:
+            found = await self._rpc.get_program_accounts(
+                self.program, tag=CONTRACT_TAG, size=CONTRACT_BYTES, holding=(at, key)
+            )
+        except RpcRefused as refusal:
+            if not self._listing_refused:
+                log.warning("contracts cannot be listed: going by the journal and by peers", cause=str(refusal))
+            self._listing_refused = True
+            known = (await self._contracts(await self._known_jobs(key if at == REQUESTER_AT else None))).values()
+            return tuple(one for one in known if key == _field_at(one, at))
+        contracts = tuple(decode_contract(self._owned(account)) for _, account in found)
+        for contract in contracts:
+            self._remember(contract)
+        return contracts
+
+    async def _known_jobs(self, buyer: bytes | None) -> list[JobId]:
+        """A buyer's jobs are numbered, so its purse names also those whose start it has never seen."""
+        purse = await self.purse(NodeId(buyer)) if buyer is not None else None
+        numbers = range(purse.newest_number, 0, -1)[:RPC_ACCOUNTS_MAX] if purse is not None else ()
+        numbered = (job_id(purse.owner, number) for number in numbers) if purse is not None else ()
+        return sorted({*self._memory.jobs, *self._strangers, *numbered})
+
+    async def _settle_starts(self) -> None:
+        """Wait for each `Start` that may still land, such as one sent before a crash, and forget what has ended."""
+        if not self._memory.jobs:
+            return
+        last = await self.slot() + BLOCKHASHES_MAX
+        with trio.move_on_after(SEND_TIMEOUT_S):
+            while True:
+                slot = await self.slot()
+                found = await self._contracts(sorted(self._memory.jobs))
+                if slot > last or self._memory.jobs.keys() <= found.keys():
+                    return
+                await trio.sleep(CHAIN_RETRY_MAX_S)
+
+    def _remember(self, contract: Contract) -> None:
+        if self._signer in (contract.worker, contract.requester):
+            self._memory.saw_slot(self._rpc.seen_slot)
+            self._memory.keep(contract.job, self._rpc.seen_slot)
+        else:
+            self._memory.forget(contract.job)
+            self._strangers[contract.job] = None
 
     async def slot_hash(self, slot: int) -> bytes | None:
         """See the port."""
         account = await self._rpc.get_account(bytes(SLOT_HASHES_SYSVAR))
         return find_slot_hash(account.data, slot) if account else None
 
-    async def wallet(self, owner: bytes) -> Wallet:
+    async def wallet(self, owner: bytes, *, finalized: bool = False) -> Wallet:
         """Lamports, and micro-CYX in the associated token account."""
         mint = Pubkey.from_bytes((await self.config()).mint)
         tokens = associated_token_address(Pubkey.from_bytes(owner), mint)
-        wallet, account = await self._rpc.get_accounts([owner, bytes(tokens)])
+        wallet, account = await self._read([owner, bytes(tokens)], finalized)
         held = read_token_account(account.data) if account and account.owner == bytes(TOKEN_PROGRAM) else None
         return Wallet(wallet.lamports if wallet else 0, MicroCyx(held.amount if held else 0))
 
     async def submit(self, *wished: Instruction) -> str:
         """See the port. Reads first what the wishes name. Who checks in may lose a free place to somebody faster, and
         then takes another."""
+        starts = {job_id(one.requester, one.terms.number): one for one in wished if isinstance(one, Start)}
+        fresh = starts.keys() - self._memory.jobs.keys()
+        for job, start in starts.items():
+            self._memory.saw_slot(self._rpc.seen_slot)
+            self._memory.keep(job, start.terms.last_slot + 1)
+        try:
+            signature = await self._submit(wished)
+        except ChainRejected:
+            for job in fresh:
+                self._memory.forget(job)
+            raise
+        self._memory.saw_slot(self._rpc.seen_slot)
+        return signature
+
+    async def _submit(self, wished: Sequence[Instruction]) -> str:
         for attempt in range(CHECK_IN_ATTEMPTS_MAX):
             encoder = await self._encoder(wished)
             instructions = encoder.encode(wished)
@@ -174,11 +305,22 @@ class LedgerClient:
         return Encoder(self._program, self._signer, config, contracts, places)
 
     async def _contracts(self, jobs: Sequence[JobId]) -> dict[JobId, Contract]:
-        """Those that are on the chain, read in one slot."""
-        addresses = [bytes(contract_address(self._program, job)) for job in jobs]
-        found = await self._rpc.get_accounts(addresses) if addresses else []
-        read = (decode_contract(one.data) for one in found if one is not None and one.owner == self.program)
-        return {contract.job: contract for contract in read}
+        """Those that are on the chain; each RPC_ACCOUNTS_MAX of them are read in one slot."""
+        contracts, since_slot = {}, self._rpc.seen_slot
+        for first in range(0, len(jobs), RPC_ACCOUNTS_MAX):
+            some = jobs[first : first + RPC_ACCOUNTS_MAX]
+            found = await self._rpc.get_accounts([bytes(contract_address(self._program, job)) for job in some])
+            for job, account in zip(some, found, strict=True):
+                if account is not None and account.owner == self.program:
+                    contracts[job] = decode_contract(account.data)
+                    self._remember(contracts[job])
+                else:
+                    self._memory.missing(job, since_slot)
+                    self._strangers.pop(job, None)
+        return contracts
+
+    async def _read(self, addresses: Sequence[bytes], finalized: bool) -> list[AccountData | None]:
+        return await (self._rpc.get_finalized_accounts if finalized else self._rpc.get_accounts)(addresses)
 
     def _owned(self, account: AccountData) -> bytes:
         if account.owner != self.program:
@@ -200,3 +342,7 @@ class LedgerClient:
         if program != self._program or code is None:
             return ChainRejected(str(fault), code=code, logs=fault.logs)
         return ChainRejected(ERRORS.get(code, str(fault)), code=code, logs=fault.logs)
+
+
+def _field_at(contract: Contract, at: int) -> bytes:
+    return {REQUESTER_AT: contract.requester, WORKER_AT: contract.worker, POOL_AT: contract.terms.pool}[at]

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any
 
 import trio
 from solders.hash import Hash
@@ -65,7 +64,7 @@ class _Signed:
 
 
 async def send_and_confirm(
-    rpc: Rpc, instructions: Sequence[Instruction], signers: Sequence[Keypair], before: Latest[str, Any] | None = None
+    rpc: Rpc, instructions: Sequence[Instruction], signers: Sequence[Keypair], before: Latest[str, int] | None = None
 ) -> str:
     """Land one transaction at `confirmed`; returns its signature. It is another one than those `before`, and joins
     them with its fee in lamports.

@@ -2,20 +2,42 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Protocol
 
 from ..contract import instructions
 from ..contract.accounts import Config, Contract, Purse, Roll, Wallet
 from ..units import JobId, NodeId
+from .machine import Journal
 
 
 class Ledger(Protocol):
-    """Purses, Rolls and contracts. Raises ChainUnreachable when the cluster does not answer."""
+    """Purses, Rolls and contracts. Raises ChainUnreachable when the cluster does not answer.
+
+    Reads are at `confirmed` and never go back in time. To know that something had not happened by a slot, read the
+    slot first.
+    """
 
     @property
     def program(self) -> bytes: ...
     @property
     def signer(self) -> NodeId: ...
+    @property
+    def slot_ms(self) -> int:
+        """How long a slot takes, as last measured by `config` or `slot`."""
+
+    @property
+    def poll_s(self) -> float:
+        """The shortest pause between two looks at the same thing: 0 unless the endpoint has a rate limit."""
+
+    async def resume(self, journal: Journal) -> None:
+        """Keep the signer's open contracts and the newest slot in `journal`, and wait until the server has reached the
+        slot that is there: then reads do not go back in time across a restart either."""
+
+    async def finalized(self, waiting: Callable[[], None] = ...) -> None:
+        """Return when all that was seen so far is as final as the user asks: at once, unless that is `finalized`.
+        `waiting` is called once if it takes time. Raises NotFinalYet."""
+
     async def config(self) -> Config: ...
     async def genesis(self) -> bytes:
         """Of the chain that answers now; `config` is that of the start."""
@@ -35,6 +57,12 @@ class Ledger(Protocol):
         """A contract that is no longer there, as it stood when it was finished, but for its jury; None when the cluster
         has forgotten that."""
 
+    async def started(self, job: JobId) -> Contract | None:
+        """A contract as `Start` made it, from the history; None if it never started or the cluster has forgotten."""
+
+    async def fee(self, signature: str) -> int | None:
+        """What a transaction cost, in lamports; None when the cluster has forgotten it."""
+
     async def under_review(self, pool: bytes) -> tuple[Contract, ...]:
         """Contracts of `pool` that wait for jurors or their verdict: CLAIMED or OBJECTED."""
 
@@ -44,4 +72,5 @@ class Ledger(Protocol):
     async def wallet(self, owner: bytes) -> Wallet: ...
     async def submit(self, *wished: instructions.Instruction) -> str:
         """Sign, send and confirm one transaction, in which all happen or none; returns its signature (base58). Raises
-        ChainRejected when it failed. Tries again with a new blockhash only when the earlier one can no longer land."""
+        ChainRejected when it failed, and TransactionUnknown when it may have landed or may still land. Tries again with
+        a new blockhash only when the earlier one can no longer land."""

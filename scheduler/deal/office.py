@@ -16,10 +16,9 @@ import trio
 from ...protocol.contract.accounts import Config, Contract
 from ...protocol.contract.instructions import Finish, Instruction
 from ...protocol.contract.money import due
-from ...protocol.errors import ChainBegunAnew, ChainRejected, CyxError, TransientError
+from ...protocol.errors import ChainBegunAnew, ChainRejected, CyxError, TransactionUnknown, TransientError
 from ...protocol.latest import Latest
 from ...protocol.limits import deal as limits
-from ...protocol.limits.shared import SLOT_MS
 from ...protocol.messages.deal import Progress
 from ...protocol.units import JobId, base58
 from ..chronicle.facts import AnyFact, Reached, Sent, Troubled, clipped, stage_of
@@ -30,7 +29,8 @@ from ..wire.supervision import plain_nursery
 T = TypeVar("T")
 _Seen = tuple[float, Contract | None]  # when, and how a contract stood
 Tell = Callable[[JobId, AnyFact | Progress], None]  # told of whatever happens to a contract
-LAST_SLOT_S = (0.1, SLOT_MS / 1_000)
+LAST_SLOT_S = (0.1, 0.4)
+HALVED_FROM_S = 20.0  # a longer wait for a slot sleeps half of the time and looks again
 NO_JOB = JobId(b"")
 log = structlog.get_logger()
 
@@ -63,6 +63,15 @@ class Office:
     def network(self) -> tuple[bytes, bytes]:
         """Genesis and program: what each statement begins with."""
         return self.config.genesis, self.party.ledger.program
+
+    @property
+    def slot_s(self) -> float:
+        """How long a slot takes, as measured."""
+        return self.party.ledger.slot_ms / 1_000
+
+    def slots_in(self, seconds: float) -> int:
+        """How many slots pass in this time."""
+        return round(seconds / self.slot_s)
 
     def reached(self, job: JobId, stage: str, detail: str = "") -> None:
         self.tell(job, Reached(stage, clipped(detail)))
@@ -108,12 +117,13 @@ class Office:
 
     async def until(self, job: JobId, slot: int) -> None:
         """Wait for a slot. Nobody knows how much of the present one is over, so the last wait begins short. A chain
-        that stands still is asked once in the time of a slot."""
+        that stands still is asked once in the time of a slot. Slots may get shorter during a long wait."""
         for last_s in pauses(LAST_SLOT_S):
             left = slot - await self.slot(job)
             if left <= 0:
                 return
-            await trio.sleep((left - 1) * SLOT_MS / 1_000 + last_s)
+            wait_s = max((left - 1) * self.slot_s + last_s, self.party.ledger.poll_s)
+            await trio.sleep(wait_s / 2 if wait_s > HALVED_FROM_S else wait_s)
 
     def expect(self, job: JobId) -> None:
         """Somebody else is about to change the contract: look for it more often for a while."""
@@ -132,7 +142,7 @@ class Office:
             if known.job not in self._sending and await self.read(known.job) != known:
                 return scope.cancel()  # and what is expected may still come: this was perhaps an earlier change
             soon = trio.current_time() < self._expected.get(known.job, 0)
-            with trio.move_on_after(next(expected) if soon else pause_s):
+            with trio.move_on_after(max(next(expected), self.party.ledger.poll_s) if soon else pause_s):
                 await moved.wait()
                 expected = pauses(limits.EXPECTED_READ_S)
 
@@ -160,7 +170,8 @@ class Office:
         try:
             transaction = await self.party.ledger.submit(*wished)
         except (ChainRejected, TransientError) as error:
-            self.tell(job, Troubled(clipped(f"not sent: {name}: {error}")))
+            outcome = "not confirmed" if isinstance(error, TransactionUnknown) else "not sent"
+            self.tell(job, Troubled(clipped(f"{outcome}: {name}: {error}")))
             return False
         finally:
             self._sending.discard(job)

@@ -112,6 +112,17 @@ def test_a_cluster_whose_rent_is_for_two_years() -> None:
     assert account.lamports == world.svm.minimum_balance_for_rent_exemption(layout.CONTRACT_BYTES) + 60_000
 
 
+def test_a_rise_in_rent_blocks_only_the_withdrawal_of_lamports() -> None:
+    world = World()
+    before = world.purse(world.buyer)
+    world.submit(world.buyer, ix.Withdraw(MicroCyx(0), Lamports(before.lamports)))
+    world.svm.set_rent(Rent(2 * 6_960, 1.0, 50))
+    with refused(164):
+        world.submit(world.buyer, ix.Withdraw(MicroCyx(0), Lamports(1)))
+    world.submit(world.buyer, ix.Withdraw(before.balance, Lamports(0)))
+    assert world.tokens(Pubkey(world.buyer.node_id)) == before.balance > 0
+
+
 def test_terms_at_their_bounds() -> None:
     world = World()
     terms = world.terms(slots=6_480_000, price=MicroCyx(1_000 * CYX), fee=MicroCyx(0), last_slot=world.slot)

@@ -50,6 +50,14 @@ class ModelLedger:
     def program(self) -> bytes:
         return self.chain.program.program
 
+    slot_ms, poll_s = round(1_000 * SLOT_S), 0.0
+
+    async def resume(self, journal) -> None:
+        """The model is never behind."""
+
+    async def finalized(self, waiting=None) -> None:
+        """All is final at once."""
+
     async def config(self) -> Config:
         return self.chain.program.config
 
@@ -79,6 +87,12 @@ class ModelLedger:
     async def ended(self, seen: Contract) -> Contract | None:
         await self.slot()
         return self.chain.program.ended.get(seen.job)
+
+    async def started(self, job: JobId) -> Contract | None:
+        return self.chain.program.contracts.get(job) or self.chain.program.ended.get(job)
+
+    async def fee(self, signature: str) -> int | None:
+        return 5_000
 
     async def under_review(self, pool: bytes) -> tuple[Contract, ...]:
         await self.slot()

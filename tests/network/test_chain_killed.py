@@ -66,6 +66,12 @@ async def under_load(url: str, kill: int) -> Load:
     return load
 
 
+@pytest.fixture(autouse=True)
+def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The chain comes back on another port, so no read need wait for it."""
+    monkeypatch.setattr("cyxnode.ledger.client.caller.RESTART_PATIENCE_S", 0)
+
+
 async def balance(rpc: JsonRpc) -> int:
     account = await rpc.get_account(bytes(RECEIVER.pubkey()))
     return account.lamports if account else 0

@@ -110,7 +110,7 @@ async def test_a_whole_job_in_four_transactions(town: Town) -> None:
     assert (ended.state, ended.units, ended.digest) == (State.PAID, 10, b"d" * 32)
 
 
-async def test_the_end_of_a_contract_is_remembered(town: Town) -> None:
+async def test_the_end_of_a_contract_is_remembered(town: Town, autojump_clock: object) -> None:
     """Also with an objection to who signed first."""
     contract = await town.start()
     assert await town.buyer.ended(contract) is None
