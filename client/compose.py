@@ -38,6 +38,7 @@ from ..protocol.ports.hub import WeightHub
 from ..protocol.ports.machine import Journal
 from ..protocol.ports.transport import GossipMessage, GossipVerdict, Transport
 from ..protocol.units import base58
+from ..scheduler.chronicle.costs import note_endpoint
 from ..scheduler.node import Ports
 from ..scheduler.peers.known import KnownPeers
 from ..scheduler.wire.supervision import plain_nursery, supervised
@@ -103,6 +104,7 @@ async def open_client(
     with closing(SharedJournal(folder / "journal")) as journal, ProgramFiles(folder).joined() as programs:
         _check_peers(folder, place, journal)
         async with _open_ledger(key, place, faucet=faucet) as ledger:
+            note_endpoint(journal, place.rpc)
             programs.collect_stores()
             clock = SystemClock()
             store = file_store(programs.store_folder(programs.slot), _store_quota(folder), clock, programs.other_stores)

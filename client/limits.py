@@ -9,3 +9,4 @@ PACKED_HEAD_MAX_BYTES = 1024**2  # of what a packed training says before its blo
 READ_WHOLE_MAX_BYTES = 512 * 1024**2  # of a result; a larger one is memory-mapped
 NEWS_KEPT_MAX = 10_000  # of one job, for a program that reads them later
 FOLLOWED_MAX = 64  # ended jobs whose news are kept
+ACCOUNTS_READ_S = 15.0  # for which a command that shows costs waits for the chain

@@ -1,6 +1,6 @@
 """What must hold in every world, whatever happens, and who looks at it: after each transaction, and at the end.
 
-The last law is one of averages. One world is too small for it, so a sweep looks at the sums of all (`profits`).
+Law 6 is one of averages. One world is too small for it, so a sweep looks at the sums of all (`profits`).
 """
 
 from __future__ import annotations
@@ -39,8 +39,11 @@ LAWS = {
     4: "no job is paid twice",
     5: "every honest buyer gets its result or its money",
     6: "on average cheating earns less than honest work, and no juror less than it spends",
+    7: "every reported cost and earning equals the chain's",
+    8: "nothing is paid beyond a budget or a max_cost",
 }
 """Numbered; 0 is for a world that broke down."""
+REPORTS_ARE_TRUE, LIMITS_HOLD = 7, 8  # checked in `accounts`
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +65,8 @@ class Auditor:
     contracts: dict[JobId, Contract] = field(default_factory=dict)  # as they stood last
     moved: defaultdict[JobId, Counter[NodeId]] = field(default_factory=lambda: defaultdict(Counter))
     purses: dict[NodeId, Purse] = field(default_factory=dict)
+    prices: Counter[JobId] = field(default_factory=Counter)  # that were paid, by the workers' records
+    transactions: defaultdict[JobId, list[str]] = field(default_factory=lambda: defaultdict(list))
     _open: dict[bytes, JobId] = field(default_factory=dict)
     _honest: dict[NodeId, str] = field(default_factory=dict)
 
@@ -93,6 +98,8 @@ class Auditor:
                 job = self._open.pop(address)
             elif len(data) == PURSE_BYTES and data[0] == PURSE_TAG:
                 purses.append(decode_purse(data, self.config, slot=0, lamports=0))
+        if job is not None:
+            self.transactions[job].append(record.signature)
         for purse in purses:
             self._move(purse, job)
 
@@ -110,6 +117,7 @@ class Auditor:
             return
         if job is not None:
             self.moved[job][purse.owner] += purse.balance + purse.stake - before.balance - before.stake
+            self.prices[job] += purse.done - before.done
         if purse.stake < before.stake and purse.owner in self._honest:
             name = self._honest[purse.owner]
             self.broken(2, f"{name} lost {before.stake - purse.stake} of its stake by {base58(job or b'')[:8]}")

@@ -13,6 +13,7 @@ import trio._core._run as trio_run
 import trio.testing
 
 from ..protocol.units import base58
+from .accounts import check_accounts
 from .cheaters.decoys import add_treasury
 from .cheaters.recruiting import Act, recruit
 from .laws import Auditor, Violation
@@ -84,6 +85,8 @@ async def _main(plan: Plan, jobs: list[MarketJob]) -> Run:
             while auditor.open_contracts:  # noqa: ASYNC110
                 await trio.sleep(LOOK_S)
         auditor.final(jobs)
+        virtual_s = trio.current_time()
+        await check_accounts(auditor, jobs)
         return Run(
             plan=plan,
             trace=world.trace,
@@ -91,7 +94,7 @@ async def _main(plan: Plan, jobs: list[MarketJob]) -> Run:
             violations=auditor.violations,
             nodes=_facts(world, auditor),
             profits=count(world, auditor, jobs),
-            virtual_s=trio.current_time(),
+            virtual_s=virtual_s,
         )
 
 

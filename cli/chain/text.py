@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
 from ...client.text import plain, utc_text
-from ...protocol.contract.accounts import Purse, Wallet
+from ...protocol.contract.accounts import Contract, Purse, Wallet
+from ...protocol.contract.money import buyers_bond, laid
 from ...protocol.units import base58, format_cyx, format_sol
 
 if TYPE_CHECKING:
     from ...ledger.wallet.history import Entry
+    from ...scheduler.chronicle.account import Money
 
 
 def purse_json(purse: Purse | None) -> dict[str, Any] | None:
@@ -27,17 +31,32 @@ def purse_json(purse: Purse | None) -> dict[str, Any] | None:
     }
 
 
-def balance_json(address: bytes, wallet: Wallet, purse: Purse | None) -> dict[str, Any]:
-    """What a key owns."""
+def locked_in(bought: Sequence[Contract]) -> int:
+    """Of a buyer's money."""
+    return sum(laid(one.terms) + buyers_bond(one) for one in bought)
+
+
+def balance_json(
+    address: bytes, wallet: Wallet, purse: Purse | None, bought: Sequence[Contract] = (), jobs: Money | None = None
+) -> dict[str, Any]:
+    """What a key owns. `bought` are its open contracts as a buyer, `jobs` the sum over the jobs in its journal."""
     return {
         "address": base58(address),
         "micro_cyx": wallet.micro_cyx,
         "lamports": wallet.lamports,
         "purse": purse_json(purse),
+        "locked_micro_cyx": locked_in(bought),
+        "open_contracts": [
+            {"job_id": base58(one.job), "state": one.state.name.lower(), "locked_micro_cyx": locked_in([one])}
+            for one in bought
+        ],
+        "jobs": None if jobs is None else {name: value for name, value in asdict(jobs).items() if name != "contracts"},
     }
 
 
-def balance_lines(address: bytes, wallet: Wallet, purse: Purse | None) -> list[str]:
+def balance_lines(
+    address: bytes, wallet: Wallet, purse: Purse | None, bought: Sequence[Contract] = (), jobs: Money | None = None
+) -> list[str]:
     """The same for people."""
     rows = [
         ("address", base58(address)),
@@ -48,15 +67,22 @@ def balance_lines(address: bytes, wallet: Wallet, purse: Purse | None) -> list[s
     else:
         rows += [
             ("purse", f"{format_cyx(purse.balance)} CYX, {format_sol(purse.lamports)} SOL"),
+            ("locked", f"{format_cyx(locked_in(bought))} CYX, in {len(bought)} open contracts as a buyer"),
             ("stake", f"{format_cyx(purse.stake)} CYX, {format_cyx(max(0, purse.free_stake))} of it free"),
-            ("at risk", f"{format_cyx(purse.at_risk)} CYX, in open contracts"),
-            ("record", f"{format_cyx(purse.done)} CYX earned by working, {format_cyx(purse.failed)} not earned"),
+            ("at risk", f"{format_cyx(purse.at_risk)} CYX of the stake, in open contracts as a worker"),
         ]
+        if registered := purse.stake - purse.at_risk - purse.free_stake:
+            rows.append(("registered", f"{format_cyx(registered)} CYX of the stake, for juror registrations"))
+        done, failed = format_cyx(purse.done), format_cyx(purse.failed)
+        rows.append(("record", f"work for {done} CYX was paid (90 % go to the worker), for {failed} not delivered"))
+    if jobs is not None and jobs.contracts:
+        rows.append(("jobs cost", jobs.cost_text + (f", and {jobs.sol_text}" if jobs.lamports else "")))
     return [f"{name:12} {value}" for name, value in rows]
 
 
-def entry_json(entry: Entry) -> dict[str, Any]:
-    """One transaction."""
+def entry_json(entry: Entry, jobs: Mapping[bytes, Money]) -> dict[str, Any]:
+    """One transaction. `jobs` has the account of the whole job, by the id of each contract that the journal knows."""
+    whole = next((jobs[one.finished] for one in entry.moved if one.finished in jobs), None)
     return {
         "signature": entry.signature,
         "slot": entry.slot,
@@ -66,21 +92,35 @@ def entry_json(entry: Entry) -> dict[str, Any]:
         "lamports": entry.lamports,
         "fee_lamports": entry.fee,
         "error": entry.error,
+        **{f"{name}_micro_cyx": _moved(entry, name) for name in ("purse", "stake", "locked", "cost", "earned")},
+        "job": None if whole is None else asdict(whole),
     }
 
 
-def entry_lines(entry: Entry) -> list[str]:
+def entry_lines(entry: Entry, jobs: Mapping[bytes, Money]) -> list[str]:
     """The same for people: when and how much, what, and the name of the transaction."""
     when = utc_text(entry.unix_s) if entry.unix_s is not None else f"slot {entry.slot}"
     amounts = [f"{'+' if amount > 0 else ''}{text} {unit}" for amount, text, unit in _amounts(entry) if amount]
     fee = [f"(fee {format_sol(entry.fee)})"] if entry.fee else []
     what = [f"  {'tried: ' if entry.error else ''}{plain(line)}" for line in entry.what]
+    what += [f"  {one.text}" for one in entry.moved if one.text]
+    wholes = (jobs[one.finished] for one in entry.moved if one.finished in jobs)
+    what += [
+        f"  the whole job, of {len(one.contracts)} contracts, has cost {one}" for one in wholes if one.contracts[1:]
+    ]
     failed = [f"  failed: {plain(entry.error)}"] if entry.error else []
     return ["  ".join([when, *amounts, *fee]), *what, *failed, f"  {entry.signature}"]
 
 
 def _amounts(entry: Entry) -> list[tuple[int, str, str]]:
+    purse, stake = _moved(entry, "purse") or 0, _moved(entry, "stake") or 0
     return [
         (entry.micro_cyx, format_cyx(entry.micro_cyx), "CYX"),
         (entry.lamports, format_sol(entry.lamports), "SOL"),
+        (purse, format_cyx(purse), "CYX in the purse"),
+        (stake, format_cyx(stake), "CYX of stake"),
     ]
+
+
+def _moved(entry: Entry, name: str) -> int | None:
+    return sum(getattr(one, name) for one in entry.moved) if all(one.known for one in entry.moved) else None

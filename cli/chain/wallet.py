@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 import click
@@ -15,12 +16,14 @@ from ...protocol.errors import LocalError
 from ...protocol.units import base58, format_sol, parse_cyx, parse_id, parse_sol
 from ..limits import HISTORY_PAGE_MAX
 from ..options.settings import profile_options
+from .accounts import own_accounts
 from .purse import deposit, stake, withdraw
 from .session import ask, open_wallet, say_done, yes_option
 from .text import balance_json, balance_lines, entry_json, entry_lines
 
 if TYPE_CHECKING:
     from ...ledger.wallet.history import Entry
+    from ...scheduler.chronicle.account import Money
 
 HISTORY_PAGE = 10
 
@@ -35,7 +38,8 @@ def wallet() -> None:
 @profile_options("requester")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def balance(address: str | None, profile: Profile, as_json: bool) -> None:
-    """What wallet and purse hold, the stake, and the record. Of the identity, or of ADDRESS."""
+    """What wallet and purse hold, what is locked, the stake, and what jobs have cost. Of the identity, whose overdue
+    contracts are finished first, or of ADDRESS."""
     given = parse_id(address, field="address") if address is not None else None
     pair = profile.identity()[0] if given is None else KeyPair.generate()
     whose = given or pair.node_id
@@ -44,11 +48,15 @@ def balance(address: str | None, profile: Profile, as_json: bool) -> None:
         from ...protocol.units import NodeId
 
         async with open_wallet(profile.rpc, profile.program, pair) as opened:
+            accounts = await own_accounts(profile, opened.ledger) if given is None else None
             held, purse = await opened.ledger.wallet(whose), await opened.ledger.purse(NodeId(whose))
+            bought, jobs = (accounts.still_open, accounts.total) if accounts is not None else ([], None)
+            if accounts is None and purse is not None and purse.newest_number:
+                bought = [one for one in await opened.ledger.contracts(NodeId(whose)) if one.requester == whose]
         if as_json:
-            click.echo(json.dumps(balance_json(whose, held, purse)))
+            click.echo(json.dumps(balance_json(whose, held, purse, bought, jobs)))
         else:
-            click.echo("\n".join(balance_lines(whose, held, purse)))
+            click.echo("\n".join(balance_lines(whose, held, purse, bought, jobs)))
 
     trio.run(read)
 
@@ -100,16 +108,19 @@ def history(address: str | None, profile: Profile, limit: int, before: str | Non
     if before is not None:
         _check_signature(before)
 
-    async def read() -> list[Entry]:
+    async def read() -> tuple[list[Entry], Mapping[bytes, Money]]:
         from ...ledger.wallet.history import read_history
+        from ...ledger.wallet.movements import ContractHistory
 
         async with open_wallet(profile.rpc, profile.program, pair) as opened:
-            mint, whose = (await opened.ledger.config()).mint, given or pair.node_id
-            return await read_history(opened.rpc, whose, mint, opened.ledger.program, limit=limit, before=before)
+            accounts = await own_accounts(profile, opened.ledger) if given is None else None
+            past, config = ContractHistory(opened.rpc, opened.ledger.program), await opened.ledger.config()
+            found = await read_history(past, given or pair.node_id, config, limit=limit, before=before)
+            return found, accounts.by_contract if accounts is not None else {}
 
-    entries = trio.run(read)
+    entries, jobs = trio.run(read)
     for entry in entries:
-        click.echo(json.dumps(entry_json(entry)) if as_json else "\n".join(entry_lines(entry)))
+        click.echo(json.dumps(entry_json(entry, jobs)) if as_json else "\n".join(entry_lines(entry, jobs)))
     if not as_json:
         if not entries:
             click.echo("no transactions" + (" before that one" if before else ""))

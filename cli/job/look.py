@@ -1,6 +1,7 @@
 """`cyxnode job list | status | explain | trace | audit`: what became of this requester's jobs, and why.
 
-They read a copy of the journal: nothing is changed, no key is needed, and a running `submit` is not in the way.
+They read a copy of the journal, so a running `submit` is not in the way. Those that show money first ask the chain
+about contracts that were still open.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ import trio
 from ...client.limits import JOBS_LISTED_MAX
 from ...protocol.errors import LocalError
 from ..options.settings import Command, home_option, name_option, program_option, rpc_option
+from .accounts import endpoint_options, given_rpc, updated_book
 
 if TYPE_CHECKING:
     from ...client.requester.explanation import OnChain
@@ -44,14 +46,14 @@ def now_unix_ms() -> int:
 @click.command("list")
 @job_options("One JSON object per job.")
 @click.option("--limit", default=JOBS_LISTED, show_default=True, type=click.IntRange(1, JOBS_LISTED_MAX), help="Jobs.")
-def list_jobs(home: Path, name: str, as_json: bool, limit: int) -> None:
+@endpoint_options
+def list_jobs(home: Path, name: str, as_json: bool, limit: int, rpc: str | None, program: str | None) -> None:
     """Every job that this requester placed, newest first."""
-    from ...client.requester.book import open_book
     from ...client.requester.summary import summarise
     from .text import show_list, wide_console
 
-    with open_book(home, name) as book:
-        found = [summarise(told, running=book.running(told)) for told in book.latest(limit)]
+    with updated_book(home, name, rpc, program, lambda book: book.latest(limit)) as (book, jobs):
+        found = [summarise(told, running=book.running(told)) for told in jobs]
     if as_json:
         for one in found:
             click.echo(json.dumps(asdict(one)))
@@ -66,14 +68,14 @@ def list_jobs(home: Path, name: str, as_json: bool, limit: int) -> None:
 @click.command()
 @click.argument("job_id")
 @job_options()
-def status(job_id: str, home: Path, name: str, as_json: bool) -> None:
+@endpoint_options
+def status(job_id: str, home: Path, name: str, as_json: bool, rpc: str | None, program: str | None) -> None:
     """How a job stands: state, result, receipt, cost. JOB_ID may be the beginning of an id."""
-    from ...client.requester.book import RESULT_FILES, open_book
+    from ...client.requester.book import RESULT_FILES
     from ...client.requester.summary import summarise
     from .text import status_lines
 
-    with open_book(home, name) as book:
-        told = book.find(job_id)
+    with updated_book(home, name, rpc, program, lambda book: [book.find(job_id)]) as (book, (told,)):
         running, files = book.running(told), book.results(told)
     one = summarise(told, running=running)
     if as_json:
@@ -90,12 +92,11 @@ def status(job_id: str, home: Path, name: str, as_json: bool) -> None:
 @program_option
 def explain(job_id: str, home: Path, name: str, as_json: bool, rpc: str, program: str | None) -> None:
     """Why a job is in its state, what it waits for and until when, which nodes declined and why, and what to do."""
-    from ...client.requester.book import open_book
     from ...client.requester.explanation import explain as explained
     from .text import explanation_json, explanation_lines
 
-    with open_book(home, name) as book:
-        told = book.find(job_id)
+    with updated_book(home, name, given_rpc(rpc), program, lambda book: [book.find(job_id)], asks_itself=True) as found:
+        book, (told,) = found
         running = book.running(told)
     chain, now_ms = _left_to_chain(told, running, rpc, program), now_unix_ms()
     one = explained(told, now_ms, running=running, chain=chain)

@@ -20,7 +20,7 @@ from ...scheduler.wire.supervision import plain_nursery
 from ..account import Account
 from ..cache import Cache
 from ..compose import Place, open_client
-from ..limits import FOLLOWED_MAX, JOBS_LISTED_MAX, STATUS_KEPT_S
+from ..limits import ACCOUNTS_READ_S, FOLLOWED_MAX, JOBS_LISTED_MAX, STATUS_KEPT_S
 from ..profile import program_id
 from ..seeds import seeds
 from .book import Book
@@ -38,9 +38,11 @@ class Balance:
 
     micro_cyx: int
     lamports: int
+    locked_micro_cyx: int = 0  # beside that, in open contracts of its jobs
 
     def __str__(self) -> str:
-        return f"{format_cyx(self.micro_cyx)} CYX, {format_sol(self.lamports)} SOL"
+        locked = f", and {format_cyx(self.locked_micro_cyx)} CYX locked" if self.locked_micro_cyx else ""
+        return f"{format_cyx(self.micro_cyx)} CYX, {format_sol(self.lamports)} SOL{locked}"
 
 
 @dataclass(slots=True)
@@ -70,7 +72,9 @@ class Desk:
             raise
 
     async def summaries(self, limit: int) -> tuple[JobSummary, ...]:
-        """The newest first."""
+        """The newest first. Accounts are as the chain had them when this program joined, or later."""
+        with trio.move_on_after(ACCOUNTS_READ_S):
+            await self.service.funds.books.looked.wait()
         found = [await self._summary(number) for number in numbers_kept(self.service.party.journal)[:limit]]
         return tuple(one for one in found if one is not None)
 
@@ -87,7 +91,9 @@ class Desk:
             return None
         running = self._is_running(told)
         summary = summarise(told, running=running)
-        if told.ended and not running:  # of any other job it would tell the next step late
+        if (
+            told.ended and not running and not summary.locked_micro_cyx
+        ):  # of any other job it would tell the next step late
             self.statuses.put(number, summary)
         return summary
 
@@ -117,13 +123,17 @@ class Desk:
     async def result(self, name: str) -> Result:
         """The same, with what it brings."""
         told = await self.ended(name)
+        if not told.account.is_final:
+            await self.service.funds.books.try_update(told.number)
+            told.read_costs()
         return read_result(told, self.book.results(told))
 
     async def balance(self) -> Balance:
         """As the chain has it."""
         ledger = self.service.party.ledger
         wallet, purse = await ledger.wallet(ledger.signer), await ledger.purse(ledger.signer)
-        return Balance(wallet.micro_cyx + (purse.balance if purse is not None else 0), wallet.lamports)
+        locked = sum(told.account.money.locked_micro_cyx for told in self.service.funds.books.pending())
+        return Balance(wallet.micro_cyx + (purse.balance if purse is not None else 0), wallet.lamports, locked)
 
     @property
     def results(self) -> Path:

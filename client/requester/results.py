@@ -7,6 +7,7 @@ import shutil
 import tempfile
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
+from dataclasses import asdict
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
@@ -16,6 +17,7 @@ import trio
 from ...protocol.errors import LocalError
 from ...protocol.evidence.replies import open_replies
 from ...protocol.units import JobKind
+from ...scheduler.chronicle.account import Money
 from ...scheduler.job.wish import JobResult
 from ..files import write_atomically
 from ..text import size_text
@@ -111,10 +113,9 @@ def replies_of(result: JobResult) -> list[dict[str, Any]]:
     ]
 
 
-def cost_of(receipt: dict[str, Any] | None) -> int:
-    """What a job has cost its buyer, in micro-CYX."""
-    paid = (receipt or {}).get("paid", {})
-    return sum(amount for name, amount in paid.items() if name != "returned")
+def money_json(money: Money) -> dict[str, Any]:
+    """A job's account, as every command's JSON has it."""
+    return {"cost_micro_cyx": money.cost_micro_cyx, "locked_micro_cyx": money.locked_micro_cyx, "money": asdict(money)}
 
 
 def summary(result: JobResult, files: dict[str, str], validation: Mapping[str, float]) -> dict[str, Any]:
@@ -129,7 +130,7 @@ def summary(result: JobResult, files: dict[str, str], validation: Mapping[str, f
         "results": replies_of(result),
         "receipt": files.get("receipt", ""),
         "completed_in_ms": receipt.get("completed_in_ms", 0),
-        "cost_micro_cyx": cost_of(receipt),
+        **money_json(result.money),
         "paid": receipt.get("paid", {}),
         "verified_by": receipt.get("verified_by", []),
         "held_out": dict(validation),

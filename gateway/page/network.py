@@ -30,6 +30,7 @@ async def network(market: Market, own: OwnNodes, budgets: Budgets, request: Requ
         {
             "identity": base58(desk.service.party.me),
             "balance_cyx": format_cyx(MicroCyx(balance.micro_cyx)),
+            "locked_micro_cyx": balance.locked_micro_cyx,
             "spent_today_micro_cyx": budgets.spent(budgets.whole if key.sees_all else key).today,
             "usd_per_cyx": market.usd_per_cyx or None,
             "models": [_model(served, market.paces) for served in models],

@@ -12,12 +12,13 @@ function showFigures(network, jobs) {
   const working = jobs.filter((job) => job.status === "running" || job.status === "pending").length;
   const figures = [
     ["Wallet", `${money(network.balance_cyx)} CYX`, usd(network.balance_cyx)],
+    ["Locked in contracts", `${cyx(network.locked_micro_cyx)} CYX`, usd(network.locked_micro_cyx / 1e6)],
     ["Spent today", `${cyx(network.spent_today_micro_cyx)} CYX`, usd(network.spent_today_micro_cyx / 1e6)],
     ["Open contracts", String(working)],
     ["Nodes online", String(network.nodes.length)],
   ];
   const earned = network.own_nodes.reduce((sum, node) => sum + node.earned_micro_cyx, 0);
-  if (network.own_nodes.length) figures.push(["Earned by your nodes", `${cyx(earned)} CYX`, usd(earned / 1e6)]);
+  if (network.own_nodes.length) figures.push(["Earned by your nodes as workers", `${cyx(earned)} CYX`, usd(earned / 1e6)]);
   $("figures").replaceChildren(...figures.map(([name, value, dollars]) => {
     const card = document.createElement("div");
     card.append(element("dt", name), element("dd", value), ...(dollars ? [element("dd", dollars, "dim")] : []));

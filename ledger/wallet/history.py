@@ -11,13 +11,13 @@ from dataclasses import dataclass, replace
 
 from solders.pubkey import Pubkey
 
-from ...protocol.units import JobId
+from ...protocol.contract.accounts import Config
+from ...protocol.units import JobId, NodeId
 from ..client.past_transaction import PastTransaction, listed, read_transaction
-from ..client.rpc import HistoryRpc
 from ..contracts.layout import purse_address
-from ..limits import JOB_TRANSACTIONS_MAX
 from ..runtime.addresses import associated_token_address
-from .words import View, failure, job_account, opened_jobs, words
+from .movements import ContractHistory, Movement, movements
+from .words import View, failure, job_account, words
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,7 +25,7 @@ class Entry:
     """One transaction as the wallet's owner sees it.
 
     `micro_cyx` and `lamports` are what the wallet has more afterwards, fee included; `fee` is 0 where another paid it;
-    `error` says why it failed, empty when it succeeded.
+    `error` says why it failed, empty when it succeeded. `moved` is what it did to the purse and the stake.
     """
 
     signature: str
@@ -36,16 +36,18 @@ class Entry:
     lamports: int
     fee: int
     error: str
+    moved: tuple[Movement, ...] = ()
 
 
 async def read_history(
-    rpc: HistoryRpc, wallet: bytes, mint: bytes, program: bytes, *, limit: int, before: str | None = None
+    history: ContractHistory, wallet: bytes, config: Config, *, limit: int, before: str | None = None
 ) -> list[Entry]:
     """At most `limit` entries, newest first, older than the transaction `before`.
 
-    Costs three requests, one for each entry, and two for each job whose id no entry says. Raises RemoteError when the
-    server answers nonsense.
+    Costs three requests, one for each entry, and one for each further transaction of a contract that an entry
+    finishes. Raises RemoteError when the server answers nonsense.
     """
+    rpc, mint, program = history.cached, config.mint, history.program
     owner, key = Pubkey.from_bytes(wallet), Pubkey.from_bytes(program)
     tokens, purse = associated_token_address(owner, Pubkey.from_bytes(mint)), purse_address(key, wallet)
     lists = [
@@ -55,8 +57,8 @@ async def read_history(
     found = [await read_transaction(rpc, signature) for signature in merged(lists)[:limit]]
     past = [one for one in found if one is not None]
     view = View(wallet, mint, program, bytes(purse))
-    view = replace(view, job_ids=await _job_ids(rpc, view, past))
-    return [_entry(view, one) for one in past]
+    view = replace(view, job_ids=await _job_ids(history, view, past))
+    return [_entry(view, one, await movements(history, one, NodeId(wallet), config.treasury)) for one in past]
 
 
 def merged(lists: Sequence[Sequence[tuple[str, int]]]) -> list[str]:
@@ -75,18 +77,16 @@ def merged(lists: Sequence[Sequence[tuple[str, int]]]) -> list[str]:
     return list(order)
 
 
-async def _job_ids(rpc: HistoryRpc, view: View, past: list[PastTransaction]) -> dict[bytes, JobId]:
+async def _job_ids(history: ContractHistory, view: View, past: list[PastTransaction]) -> dict[bytes, JobId]:
     """Ids of the jobs that the transactions are about, by contract account. A job's first transaction says its id."""
-    ids = {account: job for one in past for account, job in opened_jobs(view, one).items()}
-    named = {job_account(view, one) for transaction in past for one in transaction.instructions}
-    for account in named - ids.keys() - {b""}:
-        named_in = listed(await rpc.signatures(account, limit=JOB_TRANSACTIONS_MAX))
-        first = await read_transaction(rpc, named_in[-1][0]) if named_in else None
-        ids |= opened_jobs(view, first) if first else {}
-    return ids
+    for transaction in past:
+        history.learn(transaction)
+    named = {job_account(view, one) for transaction in past for one in transaction.instructions} - {b""}
+    starts = {account: await history.start(account) for account in sorted(named)}
+    return {account: contract.job for account, contract in starts.items() if contract is not None}
 
 
-def _entry(view: View, past: PastTransaction) -> Entry:
+def _entry(view: View, past: PastTransaction, moved: list[Movement]) -> Entry:
     before, after = past.lamports.get(view.wallet, (0, 0))
     mine = [one for one in past.tokens.values() if one.owner == view.wallet and one.mint == view.mint]
     return Entry(
@@ -98,4 +98,5 @@ def _entry(view: View, past: PastTransaction) -> Entry:
         lamports=after - before,
         fee=past.fee if past.payer == view.wallet else 0,
         error=failure(view, past),
+        moved=tuple(moved),
     )

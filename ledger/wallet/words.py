@@ -9,7 +9,6 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from itertools import pairwise
 
 from solders.compute_budget import ID as COMPUTE_BUDGET_PROGRAM
 
@@ -28,7 +27,6 @@ from ..runtime.addresses import (
     SYSTEM_PROGRAM,
     TOKEN_PROGRAM,
 )
-from ..runtime.precompile import statements_in
 
 _SILENT = {bytes(program) for program in (COMPUTE_BUDGET_PROGRAM, ED25519_PRECOMPILE, MEMO_PROGRAM)}
 _AMOUNT, _SIGNED_AMOUNT = struct.Struct("<B7xQ"), struct.Struct("<B7xq")
@@ -80,18 +78,6 @@ def failure(view: View, past: PastTransaction) -> str:
         if past.instructions[index].program == view.program and code in ERRORS:
             return ERRORS[code]
     return error_text(past.error)
-
-
-def opened_jobs(view: View, past: PastTransaction) -> dict[bytes, JobId]:
-    """Ids of the jobs whose contracts a transaction has started, by contract account. An id hangs on the buyer, who
-    signed the award that the instruction before has checked."""
-    found: dict[bytes, JobId] = {}
-    for checked, one in pairwise(past.instructions if past.error is None else ()):
-        starts = one.program == view.program and one.data[:1] == bytes([ours.START])
-        if starts and len(one.data) >= _START.size and checked.program == bytes(ED25519_PRECOMPILE):
-            number = _START.unpack_from(one.data)[1]
-            found |= {one.account(1): job_id(NodeId(said.signer), number) for said in statements_in(checked.data)}
-    return found
 
 
 def job_account(view: View, one: PastInstruction) -> bytes:

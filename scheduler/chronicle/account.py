@@ -31,7 +31,7 @@ class ContractMoney:
 class Money:
     """What a job has cost its buyer. An amount that cannot be known is None, never 0.
 
-    `cost` has left the wallet for good, and is `prices + juror_fees + bonds_lost - rewards`. `locked` lies in open
+    `cost` has left the wallet for good, and is `prices + juror_fees + bonds_lost`. `locked` lies in open
     contracts, and will be paid or returned. Once those have ended, the cost lies between `at_least` and `at_most`.
     `lamports` are the SOL that the buyer spent on transactions.
     """
@@ -40,7 +40,6 @@ class Money:
     prices_micro_cyx: int | None = 0
     juror_fees_micro_cyx: int | None = 0
     bonds_lost_micro_cyx: int | None = 0
-    rewards_micro_cyx: int | None = 0
     returned_micro_cyx: int | None = 0
     locked_micro_cyx: int = 0
     at_least_micro_cyx: int = 0
@@ -51,7 +50,7 @@ class Money:
     @classmethod
     def of_sum(cls, cost: int, *contracts: ContractMoney) -> Money:
         """Where only the cost is known, and not its parts."""
-        return cls(cost, None, None, None, None, None, 0, cost, cost, None, contracts)
+        return cls(cost, None, None, None, None, 0, cost, cost, None, contracts)
 
     def __add__(self, other: Money) -> Money:
         def both(name: str) -> int | None:
@@ -62,7 +61,6 @@ class Money:
             prices_micro_cyx=both("prices_micro_cyx"),
             juror_fees_micro_cyx=both("juror_fees_micro_cyx"),
             bonds_lost_micro_cyx=both("bonds_lost_micro_cyx"),
-            rewards_micro_cyx=both("rewards_micro_cyx"),
             returned_micro_cyx=both("returned_micro_cyx"),
             locked_micro_cyx=self.locked_micro_cyx + other.locked_micro_cyx,
             at_least_micro_cyx=self.at_least_micro_cyx + other.at_least_micro_cyx,
@@ -85,7 +83,7 @@ class Money:
         """What the cost consists of; empty where that is not known."""
         parts = {
             "prices": self.prices_micro_cyx, "jurors' fees": self.juror_fees_micro_cyx,
-            "lost bonds": self.bonds_lost_micro_cyx, "less rewards": self.rewards_micro_cyx,
+            "lost bonds": self.bonds_lost_micro_cyx,
         }  # fmt: skip
         return ", ".join(f"{name} {format_cyx(amount)}" for name, amount in parts.items() if amount)
 
@@ -117,7 +115,7 @@ class Money:
         return f"{format_sol(self.lamports)} SOL" if self.lamports else ""
 
 
-UNKNOWN = Money(None, None, None, None, None, None, 0, 0, None, None)
+UNKNOWN = Money(None, None, None, None, None, 0, 0, None, None)
 
 
 @dataclass(frozen=True, slots=True)
@@ -236,12 +234,12 @@ def _money(record: ContractRecord) -> Money:
         line, cost = ContractMoney(name, worker, settled.ending, settled.cost, 0, settled.cost), settled.cost
         if settled.price is None:
             return Money.of_sum(cost, line)
-        parts = settled.price, settled.fees, settled.bond, settled.reward, settled.returned
+        parts = settled.price, settled.fees, settled.bond, settled.returned
         return Money(cost, *parts, 0, cost, cost, settled.lamports, (line,))
     most = _cost_bound(record) if record.fee else None  # an earlier release did not record the fee
     if record.status == "unknown":
         line = ContractMoney(name, worker, "unknown", None, 0, most)
-        return Money(None, None, None, None, None, None, 0, 0, most, None, (line,))
+        return Money(None, None, None, None, None, 0, 0, most, None, (line,))
     locked = worst_cost(record.price, record.fee, objectable=False) + (buyers_bond(seen) if seen is not None else 0)
     line = ContractMoney(name, worker, "open", 0, locked, most)
     return Money(locked_micro_cyx=locked, at_most_micro_cyx=most, contracts=(line,))

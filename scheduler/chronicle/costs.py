@@ -26,7 +26,7 @@ Status = Literal["offered", "unsold", "open", "ended", "unknown"]
 
 
 class Settlement(msgspec.Struct, frozen=True, kw_only=True):
-    """What a finished contract cost its buyer. `cost` is `price + fees + bond - reward`; release 156f1690 recorded only
+    """What a finished contract cost its buyer. `cost` is `price + fees + bond`; release 156f1690 recorded only
     the sum, so `price` is None there."""
 
     ending: str
@@ -34,7 +34,6 @@ class Settlement(msgspec.Struct, frozen=True, kw_only=True):
     price: int | None = None  # of the units that were paid
     fees: int = 0  # of jurors, as far as their share of the price did not cover them
     bond: int = 0  # lost with an objection
-    reward: int = 0  # out of a slashed stake
     returned: int = 0
     lamports: int = 0  # for the worker's transactions
 

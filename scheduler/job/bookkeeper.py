@@ -6,7 +6,7 @@ at once: a record is read again after every request to the chain, and an ending 
 
 from __future__ import annotations
 
-import math
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -18,8 +18,9 @@ from ...protocol import stored
 from ...protocol.contract.accounts import Contract, Purse, State
 from ...protocol.contract.instructions import Finish
 from ...protocol.contract.money import due
-from ...protocol.errors import ChainRejected, CyxError, DamagedRecord
+from ...protocol.errors import ChainRejected, CyxError, DamagedRecord, RpcRefused
 from ...protocol.limits.job import (
+    ACCOUNTED_WITHIN_S,
     ACCOUNTS_AGAIN_S,
     ACCOUNTS_LOOK_S,
     HISTORY_LAG_S,
@@ -41,6 +42,7 @@ from ..deal.cases import PREFIX as CASES
 from ..deal.cases import Case
 
 log = structlog.get_logger()
+UNDECIDED = ("offered", "open")
 
 
 @dataclass(slots=True)
@@ -50,6 +52,7 @@ class Bookkeeper:
     ledger: Ledger
     journal: Journal
     clock: Clock
+    looked: trio.Event = field(default_factory=trio.Event)  # `run` has had its first look at the chain
     _reading: trio.Lock = field(default_factory=trio.Lock)
     _changed: dict[int, float] = field(default_factory=dict)  # when `run` is to read a job, by its number
     _wake: trio.Event = field(default_factory=trio.Event)
@@ -87,6 +90,8 @@ class Bookkeeper:
             self.sent(number, news.signature)
             if news.name in ("object", "finish"):
                 self._change(job, **{"objected" if news.name == "object" else "finished": True})
+        if isinstance(news, Sent) and news.name == "cancelawards":  # it uses the number up, and starts nothing
+            self.unsold(job)
         if isinstance(news, Sent | Paid):
             self._read_soon(job)
 
@@ -104,30 +109,50 @@ class Bookkeeper:
                     await (self._settle(record) if record.gone_ms else self._read(record))
             self._review(told)
 
-    async def finish_overdue(self, *, late_by: int = 0) -> tuple[list[Contract], float]:
-        """Finish the buyer's contracts that were due `late_by` slots ago. Returns them, and in how many slots the next
-        one will be so late."""
-        me, waits = self.ledger.signer, (await self.ledger.config()).waits
-        purse = await self.ledger.purse(me)
-        if purse is None or not purse.newest_number:  # it has never bought anything
-            return [], math.inf
-        slot, finished, next_slots = await self.ledger.slot(), [], math.inf
-        for contract in await self.ledger.contracts(me):
-            if contract.requester != me:
-                continue
-            self._see(contract, slot)
-            if (left := due(contract, waits) + late_by - slot) > 0:
-                next_slots = min(next_slots, left)
-                continue
+    async def try_update(self, number: int) -> None:
+        """The same for whoever would rather show what was last read than wait or fail."""
+        with trio.move_on_after(ACCOUNTED_WITHIN_S):
             try:
-                signature = await self.ledger.submit(Finish(contract.job))
-            except ChainRejected as error:  # somebody was quicker, or the worker has just claimed
-                log.info("overdue contract not finished", job=base58(contract.job), cause=str(error))
-                continue
-            log.info("overdue contract finished", job=base58(contract.job), state=contract.state.name)
-            finished.append(contract)
-            self.hear(contract.job, Sent("finish", signature))
-        return finished, next_slots
+                await self.update(number)
+            except CyxError as error:
+                log.warning("account not updated", number=number, cause=str(error))
+
+    async def finish_overdue(self, *, late_by: int = 0) -> list[Contract]:
+        """Finish the buyer's contracts that were due `late_by` slots ago. Returns those that stay open."""
+        purse, waits = await self.ledger.purse(self.ledger.signer), (await self.ledger.config()).waits
+        if purse is None or not purse.newest_number:  # it has never bought anything
+            return []
+        slot, still_open = await self.ledger.slot(), []
+        for contract in await self.open_contracts():
+            self._see(contract, slot)
+            if due(contract, waits) + late_by > slot or not await self._finish(contract):
+                still_open.append(contract)
+        return still_open
+
+    async def _finish(self, contract: Contract) -> bool:
+        try:
+            signature = await self.ledger.submit(Finish(contract.job))
+        except ChainRejected as error:  # somebody was quicker, or the worker has just claimed
+            log.info("overdue contract not finished", job=base58(contract.job), cause=str(error))
+            return False
+        log.info("overdue contract finished", job=base58(contract.job), state=contract.state.name)
+        self.hear(contract.job, Sent("finish", signature))
+        return True
+
+    async def open_contracts(self) -> list[Contract]:
+        """Of which our key is the buyer. Where the endpoint refuses to search, those that the journal knows."""
+        me = self.ledger.signer
+        try:
+            found: Iterable[Contract | None] = await self.ledger.contracts(me)
+        except RpcRefused:
+            known = [one.job for told in self.pending() for one in told.account.contracts if one.status in UNDECIDED]
+            found = [await self.ledger.contract(JobId(job)) for job in known]
+        return [one for one in found if one is not None and one.requester == me]
+
+    def pending(self) -> list[Chronicle]:
+        """The jobs about which the chain has more to say."""
+        found = (read_chronicle(self.journal, number) for number in pending_numbers(self.journal))
+        return [told for told in found if told is not None]
 
     async def update_pending(self) -> None:
         for number in pending_numbers(self.journal):
@@ -140,9 +165,9 @@ class Bookkeeper:
         while True:
             try:
                 if trio.current_time() >= look_at:
-                    _, next_slots = await self.finish_overdue(late_by=OVERDUE_SLOTS)
+                    still_open = await self.finish_overdue(late_by=OVERDUE_SLOTS)
                     await self.update_pending()
-                    look_at = trio.current_time() + min(ACCOUNTS_LOOK_S, max(1.0, next_slots * SLOT_MS / 1_000))
+                    look_at = trio.current_time() + await self._next_look_s(still_open)
                 for number in [number for number, at in self._changed.items() if at <= trio.current_time()]:
                     del self._changed[number]
                     await self.update(number)
@@ -152,9 +177,17 @@ class Bookkeeper:
                 log.info("accounts not updated", cause=str(error))
                 look_at = trio.current_time() + ACCOUNTS_AGAIN_S
                 self._changed.clear()  # they are pending, so that look reads them
+            self.looked.set()
             self._wake = trio.Event()
             with trio.move_on_at(min([look_at, *self._changed.values()])):
                 await self._wake.wait()
+
+    async def _next_look_s(self, still_open: list[Contract]) -> float:
+        if not still_open:
+            return ACCOUNTS_LOOK_S
+        waits = (await self.ledger.config()).waits
+        slots = min(due(one, waits) for one in still_open) + OVERDUE_SLOTS - await self.ledger.slot()
+        return min(ACCOUNTS_LOOK_S, slots * SLOT_MS / 1_000 + 1) if slots > 0 else ACCOUNTS_AGAIN_S
 
     async def _read(self, record: ContractRecord) -> None:
         ledger, job = self.ledger, JobId(record.job)
@@ -192,7 +225,7 @@ class Bookkeeper:
         """Stop asking about a job by ourselves once nothing is open. The history may lag, so it gets some time."""
         told.read_costs()
         account, number = told.account, told.number
-        if any(one.status in ("offered", "open") for one in account.contracts):
+        if any(one.status in UNDECIDED for one in account.contracts):
             return
         last_ms = max([told.last_ms, *(one.gone_ms for one in account.contracts)])
         complete = None not in account.fees and all(one.status != "unknown" for one in account.contracts)

@@ -13,10 +13,12 @@ from ...protocol.contract.statements import job_id
 from ...protocol.errors import CyxError
 from ...protocol.limits.trade import REFERENCE_MFLOP_PER_S
 from ...protocol.units import JobId
+from ...scheduler.chronicle.account import Limits
 from ...scheduler.job.wish import JobResult, News, Stage, Wish
 from ...scheduler.sale.buying import NUMBER_KEY
 from ..plan import A100, MFLOP_PER_STEP, Plan, job_steps
 from ..workloads import CPU_WORKLOADS, GPU_WORKLOADS, workload_wish
+from .limits import limited_wish
 from .world import Peer, World
 
 
@@ -31,6 +33,7 @@ class MarketJob:
     contracts: tuple[JobId, ...] = ()
     result: JobResult | None = None
     error: str = ""
+    limits: Limits = Limits()  # noqa: RUF009 - frozen; as its user gave them
 
     def between_ms(self, start: str, end: str) -> float | None:
         """Milliseconds from one stage to another, if both were reached."""
@@ -71,7 +74,9 @@ class Desk:
             assert service is not None
             self.current, before = record, self._used()
             try:
-                record.result = await service.submit(self._wish(record.number))
+                wish = await limited_wish(self.world.plan, record.number, service, self._wish(record.number))
+                record.limits = wish.limits
+                record.result = await service.submit(wish)
             except CyxError as error:
                 record.error = str(error)
                 self.world.trace.event("job", f"{record.number} error {error}")

@@ -23,6 +23,7 @@ from cyxnode.ledger.server.http import open_rpc_listeners, serve_rpc
 from cyxnode.ledger.server.methods import RpcMethods
 from cyxnode.ledger.wallet.faucet import request_tokens, transfer_tokens
 from cyxnode.ledger.wallet.history import Entry, read_history
+from cyxnode.ledger.wallet.movements import ContractHistory
 from cyxnode.protocol.contract import instructions as ix
 from cyxnode.protocol.contract.accounts import Contract, Terms
 from cyxnode.protocol.contract.statements import Kind, award_message, job_id, pool_id, verdict_message
@@ -44,7 +45,8 @@ class Town:
         self.reader = LedgerClient(rpc, BUYER, LOCAL_PROGRAM_ID)
 
     async def history(self, address: bytes, **page: Any) -> list[Entry]:
-        return await read_history(self.rpc, address, LOCAL_MINT, LOCAL_PROGRAM_ID, **{"limit": 50, **page})
+        config = await LedgerClient(self.rpc, KeyPair.generate(), LOCAL_PROGRAM_ID).config()
+        return await read_history(ContractHistory(self.rpc, LOCAL_PROGRAM_ID), address, config, **{"limit": 50, **page})
 
     async def ended_job(self, kind: Kind = Kind.RIGHT) -> Contract:
         """A job that seven jurors were drawn for, and that ended with this verdict of three of them."""
@@ -113,6 +115,14 @@ async def test_each_party_reads_what_became_of_a_job(town: Town) -> None:
         assert all(not entry.error and entry.unix_s for entry in entries)
         assert sum(entry.lamports for entry in entries) == (await town.reader.wallet(key)).lamports
     assert bought[0].fee == 0 < worked[0].fee
+    assert [entries[0].moved[0].text for entries in (bought, worked, judged)] == [
+        "paid 50.000000 CYX, and 0.250000 CYX came back",
+        "earned 45.000000 CYX as the worker",
+        "earned 0.050000 CYX as a juror",
+    ]
+    for entries, key in ((bought, BUYER.node_id), (worked, WORKER.node_id), (judged, contract.jury[0])):
+        purse, moved = await town.reader.purse(key), [one for entry in entries for one in entry.moved]
+        assert (sum(one.purse for one in moved), sum(one.stake for one in moved)) == (purse.balance, purse.stake)
 
 
 async def test_an_inconclusive_verdict_is_named(town: Town) -> None:

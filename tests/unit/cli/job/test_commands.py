@@ -236,10 +236,13 @@ def test_a_result_that_is_here_is_named(job: Command, journal: LevelJournal, tmp
     for suffix in ("safetensors", "receipt.json"):
         (folder / f"{NAME}.{suffix}").write_text("{}")
     ended = job("result", NAME[:8], "--json")
-    assert ended.code == 0 and ended.json == {
+    said = ended.json
+    assert said.pop("money")["cost_micro_cyx"] == said.pop("cost_micro_cyx") == 1_428_000
+    assert ended.code == 0 and said == {
         "job_id": NAME,
         "status": "settled",
         "reason": "",
+        "locked_micro_cyx": 0,
         "weights": str(folder / f"{NAME}.safetensors"),
         "outputs": "",
         "answers": "",

@@ -1,0 +1,64 @@
+"""Before a command shows what jobs have cost, it asks the chain about their contracts that were still open."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+import trio
+
+from ...client.text import plain
+from ..options.settings import Command, program_option
+
+if TYPE_CHECKING:
+    from ...client.requester.book import Book
+    from ...scheduler.chronicle.chronicle import Chronicle
+
+
+def endpoint_options(command: Command) -> Command:
+    """--rpc and --program, for a command that needs no chain as a rule"""
+    text = "Solana RPC URL, asked about open contracts (default: the one that this identity last bought through)."
+    return click.option("--rpc", "--url", default=None, envvar="CYXNODE_RPC", help=text)(program_option(command))
+
+
+def given_rpc(rpc: str) -> str | None:
+    """The value of an ordinary --rpc, unless it is only the default."""
+    source = click.get_current_context().get_parameter_source("rpc")
+    return None if source is click.core.ParameterSource.DEFAULT else rpc
+
+
+@contextmanager
+def updated_book(
+    home: Path,
+    name: str,
+    rpc: str | None,
+    program: str | None,
+    select: Callable[[Book], list[Chronicle]],
+    *,
+    asks_itself: bool = False,
+) -> Iterator[tuple[Book, list[Chronicle]]]:
+    """The book and the jobs that `select` takes from it, with their accounts as the chain has them. If the chain cannot
+    be asked, standard error says so. A job that another program follows is kept up to date by that program.
+    `asks_itself`: the command asks the chain about a job that has not ended, and reports if that fails."""
+    from ...client.requester.book import open_book
+    from ...scheduler.chronicle.costs import last_endpoint
+
+    with open_book(home, name) as book:
+        jobs = select(book)
+        behind = [told for told in jobs if not told.account.is_final and (told.ended or not book.running(told))]
+        if not behind or book.journal is None:
+            yield book, jobs
+            return
+        rpc = rpc or last_endpoint(book.journal)
+    fault = "give --rpc"
+    if rpc:
+        from ...client.requester.accounts import update_jobs
+
+        fault = trio.run(update_jobs, book.folder, rpc, program, behind)
+    if fault and any(told.account.started and (told.ended or not asks_itself) for told in behind):
+        click.echo(f"open contracts are shown as they were last read from the chain: {plain(fault)}", err=True)
+    with open_book(home, name) as book:
+        yield book, select(book)
