@@ -52,6 +52,7 @@ class Blobs:
     me: NodeId
     held: dict[str, bytes] = field(default_factory=dict)
     may: dict[tuple[str, JobId], May] = field(default_factory=dict)
+    by_contract: object = None
 
     @property
     def store(self) -> Blobs:
@@ -73,14 +74,24 @@ class Blobs:
     def grant(self, cid: str, may: May, *, job: JobId, until_ms: int) -> None:
         self.may[cid, job] = may
 
+    def revoke(self, cid, job):
+        self.may.pop((cid, job), None)
+
+    def resolve(self, name):
+        return name
+
+    async def entitles(self, cid, job, node):
+        if (may := self.may.get((cid, job))) is None:
+            return self.by_contract is not None and await self.by_contract(cid, job, node)
+        return await may(node) if callable(may) else node in may
+
     async def fetch(self, cid: str, sources: Sequence[NodeId], *, job: JobId, most_bytes: int) -> bytes:
         await trio.sleep(0.01)
         for source in () if cid in self.held else sources:
             theirs = self.world.blobs.get(source)
             if theirs is None or not self.world.network.reachable(self.me, source) or cid not in theirs.held:
                 continue
-            may = theirs.may.get((cid, job), ())
-            if (await may(self.me) if callable(may) else self.me in may) and len(theirs.held[cid]) <= most_bytes:
+            if await theirs.entitles(cid, job, self.me) and len(theirs.held[cid]) <= most_bytes:
                 self.held[cid] = theirs.held[cid]
         if cid not in self.held:
             raise PeerUnreachable(f"nobody gives {cid}")

@@ -7,6 +7,7 @@ result from the worker or a juror, up to a week after the contract has ended.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from hashlib import sha256
@@ -15,26 +16,31 @@ import msgspec
 import trio
 
 from ...protocol import stored
-from ...protocol.contract.accounts import Contract
+from ...protocol.contract.accounts import Contract, State
 from ...protocol.contract.money import PAYING
 from ...protocol.envelope import codec
 from ...protocol.envelope.envelope import Signed
-from ...protocol.errors import Refusal, RemoteError
+from ...protocol.errors import LocalError, Refusal, RemoteError
 from ...protocol.latest import Latest
 from ...protocol.limits.deal import (
     CLAIM_MAX_BYTES,
     CONTRACT_READ_S,
     CONTRACTS_KNOWN_MAX,
 )
+from ...protocol.limits.shared import SLOT_MS
 from ...protocol.messages.deal import Claimed, ClaimFile, ClaimRequest, OrderAnswer, OrderRequest
 from ...protocol.order import decode_order
 from ...protocol.tree import PartHashes
 from ...protocol.units import JobId, NodeId, base58
 from ..wire.protocols import CLAIM_FILE, JUDGED_ORDER
+from ..wire.supervision import supervised
 from ..wire.wire import NOT_YET
-from .office import Office
+from . import retention
+from .office import NO_JOB, Office
 
-PREFIX = b"case/"
+PREFIX = retention.CASES
+UNFETCHED_KEPT_MS = 365 * 86_400_000
+IN_USE_S = 5 * 86_400.0  # of running time, which is longer than any contract waits for its next step
 
 
 class StoredState(msgspec.Struct, frozen=True):
@@ -64,6 +70,14 @@ class Case(msgspec.Struct, frozen=True, kw_only=True):
     first_proof: tuple[bytes, ...] = ()  # of the claim's first leaf, where it goes on from an earlier stage
     last_state: StoredState | None = None  # of an unfinished training; at its buyer without CIDs, see `state`
     stage_asked: bool = False  # the buyer has told the worker to end a stage
+    blobs: tuple[str, ...] = ()  # that parties and jurors may fetch, beside the order's and the result
+
+    def offers(self, cid: str) -> bool:
+        """Whether a blob belongs to the contract."""
+        if cid in self.blobs or ((claim := self.claim) is not None and cid == claim.result):
+            return True
+        order = decode_order(self.order) if self.order else None
+        return order is not None and cid in (*order.blobs, *(file.cid for file in order.hub_files))
 
     @property
     def claim(self) -> ClaimFile | None:
@@ -80,23 +94,31 @@ class Cases:
     buyer_asked: Callable[[JobId], None] = lambda job: None
     """Told when a buyer asks for our claim: it is back, and may sign."""
     _history_read_s: Latest[JobId, float] = field(default_factory=lambda: Latest(CONTRACTS_KNOWN_MAX))
+    _used_s: Latest[JobId, float] = field(default_factory=lambda: Latest(CONTRACTS_KNOWN_MAX))
 
     def start(self) -> None:
         """Begin to answer, also for what is left from before a crash."""
         self.forget()
-        for job, case in self.items():
-            if case.order:
-                order = decode_order(case.order)
-                self.grant(job, *order.blobs, *(file.cid for file in order.hub_files))
-            if claim := case.claim:
-                self.grant(job, claim.result)
+        self.office.data.by_contract = self._entitles
         self.office.party.wire.serve(JUDGED_ORDER, OrderRequest, self._give_order)
         self.office.party.wire.serve(CLAIM_FILE, ClaimRequest, self._give_claim)
 
     def forget(self) -> None:
-        now_ms = self.office.party.wire.clock.unix_ms()
-        for job in [job for job, case in self.items() if case.until_ms < now_ms]:
-            self.office.party.journal.put(PREFIX + job, b"")
+        """Have expired records removed in the background, once an hour at most."""
+        party, now_ms = self.office.party, self.office.party.wire.clock.unix_ms()
+        with suppress(LocalError):  # a full disk
+            if retention.is_due(party.journal, now_ms):
+                has_expired = partial(self._has_expired, now_ms)
+                party.nursery.start_soon(supervised, NO_JOB, retention.prune, party.journal, now_ms, has_expired)
+
+    def _has_expired(self, now_ms: int, job: JobId, value: bytes) -> bool:
+        """A buyer keeps the record of a job that it has yet to fetch. After a long suspend, a contract that is still
+        being followed may be past its time."""
+        case = _read_case(job, value)
+        if case.requester == self.office.party.me and not case.closed:
+            return case.until_ms + UNFETCHED_KEPT_MS < now_ms
+        in_use = job in self._used_s and trio.current_time() - self._used_s[job] < IN_USE_S
+        return case.until_ms < now_ms and not in_use
 
     def get(self, job: JobId) -> Case | None:
         value = self.office.party.journal.get(PREFIX + job)
@@ -111,6 +133,7 @@ class Cases:
         """The case of a contract that is being dealt with."""
         case = self.get(job)
         assert case is not None, "nothing is dealt with before its case is on disk"
+        self._used_s[job] = trio.current_time()
         return case
 
     def open(
@@ -121,12 +144,14 @@ class Cases:
         A claim that lapses or is inconclusive refunds its buyer, who could bring that about with an order that jurors
         cannot judge. So the result is withheld from the buyer until jurors have approved it.
         """
+        work_ms = contract.terms.slots * SLOT_MS if contract.state is State.WORKING else 0
         case = Case(
-            requester=contract.requester, worker=contract.worker, until_ms=self.office.kept_until_ms(),
-            order=order, file=file, seen=seen or contract, withheld=True,
+            requester=contract.requester, worker=contract.worker, until_ms=self.office.kept_until_ms() + work_ms,
+            order=order, file=file, seen=seen or contract, withheld=True, blobs=cids,
         )  # fmt: skip
         self.put(contract.job, case)
         self.grant(contract.job, *cids)
+        self.forget()
 
     def put(self, job: JobId, case: Case) -> None:
         """On disk when this returns. LocalError when the disk is full."""
@@ -134,8 +159,17 @@ class Cases:
 
     def grant(self, job: JobId, *cids: str) -> None:
         """Let parties and jurors of a job fetch these blobs of ours."""
+        case, data = self.of(job), self.office.data
+        if new := tuple(cid for cid in cids if not case.offers(cid)):
+            self.put(job, msgspec.structs.replace(case, blobs=case.blobs + new))
         for cid in cids:
-            self.office.data.grant(cid, partial(self.admits, job), job=job, until_ms=self.office.kept_until_ms())
+            data.revoke(cid, job)  # of the sale, whose other winners need it no more
+            data.store.keep(data.store.resolve(cid), max(case.until_ms, self.office.kept_until_ms()))
+
+    async def _entitles(self, cid: str, job: JobId, node: NodeId) -> bool:
+        """From the journal, so that finished jobs take no memory. A stranger is refused before an order is decoded."""
+        case = self.get(job)
+        return case is not None and await self.admits(job, node) and case.offers(cid)
 
     async def admits(self, job: JobId, node: NodeId) -> bool:
         """Whether a node is a party of a contract, or drawn to judge it. A buyer waits while the result is withheld."""

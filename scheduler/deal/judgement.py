@@ -34,11 +34,11 @@ from ..data.service import ask_order, gather_order
 from ..data.source import SlowSource, slow_source
 from .cases import Cases
 from .office import Office
+from .retention import SIGNED
 from .showing import state_most_bytes, waiting_s
 from .states import ClaimStates
 from .upload import UploadProgress, upload_most_s
 
-SIGNED = b"juror/"
 KINDS: dict[Kind | None, Literal[0, 2, 3, 4, 5]] = {
     None: 0, Kind.RIGHT: 2, Kind.FALSE: 3, Kind.OVERLOOKED: 4, Kind.INCONCLUSIVE: 5,
 }  # fmt: skip
