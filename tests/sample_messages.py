@@ -53,7 +53,7 @@ MESSAGES: tuple[Message, ...] = (
         moments=(
             deal.Moment(
                 progress_ppm=10_000, step=12, epoch=0, batch_micro=(2_302_585, 125_000), validation_micro=(1, 2),
-                learning_rate_nano=1_000_000,
+                learning_rate_nano=1_000_000, epoch_micro=(3, 4), elapsed_ms=18,
             ),
         ),
     ),

@@ -100,6 +100,8 @@ def status_lines(one: JobSummary, files: dict[str, str]) -> list[str]:
     if one.worker and one.price_micro_cyx is not None:
         lines.append(f"worker        {one.worker} for at most {format_cyx(one.price_micro_cyx)} CYX")
     lines += [f"{name:13} {files[name]}" for name in RESULTS if name in files]
+    if one.training_metrics:
+        lines.append(f"metrics       {', '.join(f'{name} {value:g}' for name, value in one.training_metrics.items())}")
     if one.progress:
         lines.append(f"progress      {_progress(one.progress)}")
     lines += [f"{name:13} {signature}" for name, signature in one.transactions.items()]

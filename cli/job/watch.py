@@ -20,6 +20,7 @@ from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import LocalError
 from ...protocol.messages.deal import Moment, Progress
 from ...protocol.ports.ledger import Ledger
+from ...protocol.training_metrics import TrainingMetrics
 from ...protocol.units import JobId, base58, format_cyx, parse_id
 from ..limits import GOSSIP_QUEUE_MAX
 from ..options.seeding import IN_HOME, seed_options
@@ -135,7 +136,8 @@ def progress_text(digest: Progress) -> str:
 def progress_json(digest: Progress) -> dict[str, Any]:
     """The same for a program."""
     now = digest.moments[-1]
-    return {"progress_ppm": now.progress_ppm, "epoch": now.epoch, "loss_micro": _loss(now)}
+    named = TrainingMetrics().after(digest, now, ("loss",)).named(ended=False)  # only the buyer knows the other names
+    return {"progress_ppm": now.progress_ppm, "epoch": now.epoch, "loss_micro": _loss(now), **named}
 
 
 def _loss(now: Moment) -> int:

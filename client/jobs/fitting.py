@@ -20,7 +20,7 @@ from ...executor.data.tensors import Array
 from ...executor.steps.layout import place
 from ...protocol.errors import LocalError
 from .class_loss import class_loss_call
-from .loss import compares, is_torchs, named_loss, reshaped, tells_classes, yes_from
+from .loss import as_compared, compares, is_torchs, named_loss, reshaped, tells_classes, yes_from
 from .metrics import PERPLEXITY, Measure, ignoring, measures_of, of_yes_or_no
 from .module import main_output, output_of, output_shape, seen_by, takes
 from .parts import Parts
@@ -52,6 +52,7 @@ def fitted(
 ) -> Fitted:
     """What is to be captured. Raises LocalError where model, loss and data do not belong together."""
     loss, wanted = named_loss(loss), [metrics] if isinstance(metrics, str) else metrics
+    loss = as_compared(loss, model, tensors_of(train, slice(2)))
     pairs = set(train) == {"x", "y"} and (train.as_tuple or (train["x"].ndim > 1 and not takes(model, train)))
     if not pairs and (is_torchs(loss) or (loss is None and not takes(model, train))):
         raise _without_targets(train)

@@ -9,7 +9,7 @@ from typing import Any
 from torch import Tensor, nn
 
 from ...executor.capture.autocast import following_autocast
-from ...executor.capture.capture import Captured, capture
+from ...executor.capture.capture import Captured
 from ...executor.capture.placeholders import is_shapes_only
 from ...executor.capture.step import Step as CapturedStep
 from ...executor.capture.substitution import traceable
@@ -20,6 +20,7 @@ from ...executor.steps.order import check_order
 from ...protocol.errors import LocalError
 from ...protocol.order import TrainOrder
 from ..limits import EVALUATION_BATCH
+from .capturing import capture_training, warn_of_untrained
 from .data import DEFAULT_BATCH_SIZE, load_job_data, training_data
 from .data import load_named as load_named
 from .fitting import Step, fitted, tensors_of
@@ -89,8 +90,9 @@ def prepare(job: Job) -> Prepared:
         notes.append(f"validation leaves out the last {rest} of {held_out.rows:,} examples, which do not fill a batch")
     plan = data.plan and data.plan.following(data.train, train)
     first, *others = _first_batches(train, plan, data.batch_size)
-    captured = capture(
-        job.model, fit.step, first, validation=tried, precision=job.recipe.precision, other_shapes=others
+    warn_of_untrained(job.loss, job.model, job.recipe)
+    captured = capture_training(
+        job.model, fit.step, job.recipe, (train, held_out), first, validation=tried, other_shapes=others
     )
     order, blobs = order_of(captured, train, held_out, job.recipe, plan)
     if order.precision == "bf16" and not order.hub_files:  # else the worker's trial finds out

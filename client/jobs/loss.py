@@ -60,10 +60,12 @@ def as_compared(loss: Any, model: nn.Module, batch: Mapping[str, Tensor]) -> Any
         return loss
     if batch.keys() == {"x", "y"} and not _has_names_of_a_step(loss.forward):
         with suppress(LocalError):
-            output = output_shape(model, seen_by(model, batch["x"])(batch["x"][:1]))
+            output = output_shape(model, seen_by(model, batch["x"], pixels=False)(batch["x"]))
             if [side for side in output if side != 1] == [side for side in batch["y"].shape[1:] if side != 1]:
                 return loss
     function = partial(loss)
+    if isinstance(ignored := getattr(loss, "ignore_index", None), int):
+        function.ignore_index = ignored  # type: ignore[attr-defined]
     function.__signature__ = signature(loss.forward)  # type: ignore[attr-defined]
     return function
 

@@ -43,8 +43,8 @@ def load_weights(model: nn.Module, path: Path) -> None:
         cause = str(error).partition("\n")[2] or str(error)
         message = f"{path} does not fit the model: {cause.strip()[:200]}"
         raise LocalError(message, field="weights", fix="give what this job delivered") from None
-    if missing.unexpected_keys:
-        message = f"{path} has {missing.unexpected_keys[0]}, which the model lacks"
+    if unexpected := [name for name in missing.unexpected_keys if ":" not in name]:  # those are tensors of the loss
+        message = f"{path} has {unexpected[0]}, which the model lacks"
         raise LocalError(message, field="weights", fix="give what this job delivered")
 
 

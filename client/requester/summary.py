@@ -45,7 +45,7 @@ class JobSummary:
     transactions: dict[str, str]
     progress: dict[str, int]
     notes: tuple[str, ...]
-    metrics: dict[str, float] = field(default_factory=dict)  # of a training: see `TrainingMetrics.named`
+    training_metrics: dict[str, float] = field(default_factory=dict)  # see `TrainingMetrics.named`
     max_cost_micro_cyx: int | None = None
     locked_micro_cyx: int = 0
     money: Money = Money()  # noqa: RUF009 - frozen
@@ -76,7 +76,7 @@ def summarise(told: Chronicle, *, running: bool) -> JobSummary:
         result=_result(told),
         transactions=dict(told.transactions),
         progress=_progress(told),
-        metrics={} if told.worked is None else told.worked[1].metrics.named(ended=told.ended),
+        training_metrics={} if told.worked is None else told.worked[1].metrics.named(ended=told.ended),
         notes=(f"{damaged} records of this job cannot be read",) if damaged else (),
         max_cost_micro_cyx=told.limits.max_cost or None,
         locked_micro_cyx=money.locked_micro_cyx,

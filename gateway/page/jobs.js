@@ -62,14 +62,23 @@ async function follow(place, id) {
     if (job.kind !== "converse" && ["pending", "running"].includes(job.status)) ends.append(cancel);
     const measured = [];
     for await (const [name, told] of eventsOf(await call(`v1/jobs/${id}/events`))) {
-      if (name === "progress") chart.replaceChildren(...curve(measured, told));
+      if (name === "progress") chart.replaceChildren(...curve(measured, told), metrics(told.metrics));
       if (name === "stage") course.append(stage(told));
     }
-    chart.querySelector("progress")?.remove();
+    chart.querySelectorAll("progress, table").forEach((one) => one.remove());
     ends.replaceChildren(...await result(id));
   } catch (error) {
     ends.replaceChildren(element("p", error.message, "bad"));
   }
+}
+
+/** The batch, epoch and end metrics of a training, as its worker reports them. */
+function metrics(named) {
+  const table = document.createElement("table");
+  for (const [name, value] of Object.entries(named)) {
+    table.insertRow().append(element("th", name), element("td", String(Number.isInteger(value) ? value : Number(value.toPrecision(4))), "number"));
+  }
+  return table;
 }
 
 function stage(told) {
@@ -79,7 +88,7 @@ function stage(told) {
 }
 
 async function result(id) {
-  const job = await (await call(`v1/jobs/${id}`)).json(), parts = [];
+  const job = await (await call(`v1/jobs/${id}`)).json(), parts = [metrics(job.training_metrics)];
   if (job.reason) parts.push(element("p", job.reason, "bad"));
   if (job.money.contracts.length) parts.push(element("p", account(job)));
   if (job.worker) parts.push(element("p", `Node ${short(job.worker)}${job.verified_by.length ? `, found right by ${job.verified_by.map(short).join(", ")}` : ""}`));

@@ -162,7 +162,10 @@ class JobRecord:
             self.stage(*last)
         kind = self.told.placed.kind if self.told.placed is not None else "train"
         self.told.read_costs()
-        return JobResult(self.told.name, kind, self.told.phase, self.told.shortcoming, money=self.told.account.money)
+        told, metrics = self.told, self._so_far.named(ended=True)
+        return JobResult(
+            told.name, kind, told.phase, told.shortcoming, money=told.account.money, training_metrics=metrics
+        )
 
 
 def build_receipt(told: Chronicle, office: Office, contract: Contract, *, accepted: bool) -> dict[str, Any]:

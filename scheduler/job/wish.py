@@ -196,3 +196,4 @@ class JobResult:
     result: bytes | memoryview | None = None  # above 512 MiB a view of a file
     receipt: dict[str, Any] | None = None
     money: Money = Money()  # noqa: RUF009 - frozen
+    training_metrics: Mapping[str, float] = field(default_factory=dict)  # see `TrainingMetrics.named`

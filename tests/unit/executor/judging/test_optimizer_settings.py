@@ -234,6 +234,7 @@ def test_an_order_without_a_table_does_not_mention_one():
     assert decode_order(encode_order(order)).blobs == (*plain.blobs, order.optimizer_table)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("optimizer", ["adamw", "sgd"])
 @on_standin
 def test_groups_on_a_device(device, optimizer):

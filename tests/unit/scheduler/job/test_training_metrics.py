@@ -1,0 +1,79 @@
+"""Batch, epoch and end metrics on their way from a real training to what its buyer sees and stores."""
+
+import struct
+from types import SimpleNamespace
+
+import pytest
+from msgspec.structs import replace
+
+from chronicles import PLACED
+from cyxnode.client.requester.summary import summarise
+from cyxnode.client.training.following import Diary, end_metrics
+from cyxnode.executor.training.work import TrainingWork
+from cyxnode.ledger.journal import MemoryJournal
+from cyxnode.protocol.envelope import codec
+from cyxnode.protocol.messages.deal import Moment, Progress
+from cyxnode.protocol.order import decode_order
+from cyxnode.protocol.training_metrics import TrainingMetrics
+from cyxnode.scheduler.chronicle.chronicle import begin_chronicle, read_chronicle
+from cyxnode.scheduler.job.record import JobRecord
+from cyxnode.scheduler.workshop.workshop import Reports
+from training_orders import CPU, posted
+
+NAMES = "loss", "accuracy"
+CLOCK = SimpleNamespace(unix_ms=lambda: 1_000_000)
+BATCH = {"batch_loss", "batch_accuracy", "batch_time_ms", "learning_rate", "total_time_ms"}
+EPOCH = {"epoch_loss", "epoch_accuracy", "validation_loss", "validation_accuracy"}
+END = {"final_loss", "final_accuracy", "best_epoch"}
+
+
+async def test_all_names_reach_the_buyer_its_run_and_its_journal():
+    order, journal, heard = posted(), MemoryJournal(), []
+    diary = Diary(lambda share, text: None, lambda row: None, heard.append)
+    record = JobRecord(CLOCK, journal, diary.hear, NAMES)
+    record.told = begin_chronicle(journal)
+    record.tell(PLACED)
+    reports, work = Reports(None, None, decode_order(order.encoded)), TrainingWork(order, CPU, 1 << 20).work()
+    try:
+        while True:
+            if event := next(work):
+                await reports.emit(event)
+                news = Progress(job=bytes(32), sent_at_ms=0, step_time_us=event.step_time_us, moments=(reports._now,))
+                record.progressed(codec.decode(codec.encode(news), Progress, max_bytes=10_000))
+    except StopIteration as ended:
+        losses = struct.unpack("<24f", ended.value.losses)
+    measured = [news.metrics for news in heard if hasattr(news, "metrics")]
+    assert (measured[0].keys(), measured[-1].keys()) == (BATCH, BATCH | EPOCH | END)
+    ends = [row for row in diary.rows if "epoch_loss" in row]
+    assert [row["epoch_loss"] for row in ends] == pytest.approx(
+        [sum(losses[at : at + 8]) / 8 for at in (0, 8, 16)], 1e-5
+    )
+    assert all(row.keys() >= BATCH | EPOCH for row in ends)
+    last = measured[-1]
+    assert (last["batch_loss"], last["learning_rate"]) == pytest.approx((losses[-1], 0.005), 1e-5)
+    assert last["final_loss"] == ends[-1]["validation_loss"]
+    assert end_metrics(diary.rows) == {name: last[name] for name in (*END, "total_time_ms")}
+    assert record.result().training_metrics == last
+    stored = summarise(read_chronicle(journal, record.told.number), running=True).training_metrics
+    assert stored == {name: last[name] for name in BATCH | EPOCH}
+
+
+def after(metrics, job, epoch, elapsed_ms, **ends):
+    moment = Moment(progress_ppm=0, step=1, epoch=epoch, batch_micro=(1,), validation_micro=(), learning_rate_nano=1)
+    moment = replace(moment, elapsed_ms=elapsed_ms, **ends)
+    return metrics.after(Progress(job=job, sent_at_ms=0, step_time_us=1, moments=(moment,)), moment, NAMES)
+
+
+def test_time_and_best_epoch_span_all_contracts_of_a_job():
+    metrics = after(TrainingMetrics(), b"one", 0, 100, epoch_micro=(9,), validation_micro=(5,))
+    metrics = after(metrics, b"one", 1, 200, epoch_micro=(8,), validation_micro=(3,))
+    metrics = after(metrics, b"two", 2, 300, epoch_micro=(1,), validation_micro=(4,))
+    named = after(metrics, b"two", 3, 50).named(ended=True)  # its worker has restarted
+    assert (named["total_time_ms"], named["best_epoch"], named["final_loss"]) == (550, 1, 4e-6)
+
+
+def test_without_validation_data_the_means_of_epochs_count():
+    metrics = after(TrainingMetrics(), b"one", 0, 1, epoch_micro=(2, 500_000))
+    named = after(metrics, b"one", 1, 2, epoch_micro=(3, 750_000)).named(ended=True)
+    assert (named["best_epoch"], named["final_loss"], named["final_accuracy"]) == (0, 3e-6, 0.75)
+    assert "validation_loss" not in named
