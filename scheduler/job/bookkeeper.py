@@ -6,9 +6,9 @@ at once: a record is read again after every request to the chain, and an ending 
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any
+from weakref import WeakValueDictionary
 
 import structlog
 import trio
@@ -18,7 +18,7 @@ from ...protocol import stored
 from ...protocol.contract.accounts import Contract, Purse, State
 from ...protocol.contract.instructions import Finish
 from ...protocol.contract.money import due
-from ...protocol.errors import ChainRejected, CyxError, DamagedRecord, RpcRefused
+from ...protocol.errors import ChainRejected, CyxError, DamagedRecord
 from ...protocol.limits.job import (
     ACCOUNTED_WITHIN_S,
     ACCOUNTS_AGAIN_S,
@@ -28,7 +28,6 @@ from ...protocol.limits.job import (
     OVERDUE_SLOTS,
     PAY_TAKEN_S,
 )
-from ...protocol.limits.shared import SLOT_MS
 from ...protocol.messages.deal import Progress
 from ...protocol.messages.trade import Announce
 from ...protocol.ports.ledger import Ledger
@@ -53,7 +52,7 @@ class Bookkeeper:
     journal: Journal
     clock: Clock
     looked: trio.Event = field(default_factory=trio.Event)  # `run` has had its first look at the chain
-    _reading: trio.Lock = field(default_factory=trio.Lock)
+    _reading: WeakValueDictionary[int, trio.Lock] = field(default_factory=WeakValueDictionary)  # by job number
     _changed: dict[int, float] = field(default_factory=dict)  # when `run` is to read a job, by its number
     _wake: trio.Event = field(default_factory=trio.Event)
 
@@ -78,11 +77,12 @@ class Bookkeeper:
     def closed(self, job: JobId, signed_units: int) -> None:
         """A conversation is over, and its worker is about to take its pay."""
         self._change(job, signed_units=signed_units)
-        self._read_soon(job, PAY_TAKEN_S)
+        self._read_soon(number_of(self.journal, job), PAY_TAKEN_S)
 
     def sent(self, number: int, signature: str) -> None:
         """The buyer has paid for a transaction of job `number`."""
         write_fee(self.journal, number, signature, None)
+        self._read_soon(number)  # only this process knows the fee without the history
 
     def hear(self, job: JobId, news: AnyFact | Progress) -> None:
         """Told of all that happens to any contract of the buyer."""
@@ -92,14 +92,14 @@ class Bookkeeper:
                 self._change(job, **{"objected" if news.name == "object" else "finished": True})
         if isinstance(news, Sent) and news.name == "cancelawards":  # it uses the number up, and starts nothing
             self.unsold(job)
-        if isinstance(news, Sent | Paid):
-            self._read_soon(job)
+        if isinstance(news, Paid):
+            self._read_soon(number_of(self.journal, job))
 
     # what the chain says ----------------------------------------------------------------------------------------------
 
     async def update(self, number: int) -> None:
         """Read all contracts of a job that are not known to have ended."""
-        async with self._reading:
+        async with self._reading.setdefault(number, trio.Lock()):
             if (told := read_chronicle(self.journal, number)) is None:
                 return set_pending(self.journal, number, pending=False)
             network = (await self.ledger.config()).genesis, self.ledger.program
@@ -107,6 +107,9 @@ class Bookkeeper:
             for record in told.account.contracts:
                 if record.status not in ("ended", "unsold") and record.job in here:
                     await (self._settle(record) if record.gone_ms else self._read(record))
+            for signature, lamports in told.costs.fees.items():
+                if lamports is None and (lamports := await self.ledger.fee(signature)) is not None:
+                    write_fee(self.journal, number, signature, lamports)
             self._review(told)
 
     async def try_update(self, number: int) -> None:
@@ -123,7 +126,7 @@ class Bookkeeper:
         if purse is None or not purse.newest_number:  # it has never bought anything
             return []
         slot, still_open = await self.ledger.slot(), []
-        for contract in await self.open_contracts():
+        for contract in [one for one in await self.ledger.contracts(purse.owner) if one.requester == purse.owner]:
             self._see(contract, slot)
             if due(contract, waits) + late_by > slot or not await self._finish(contract):
                 still_open.append(contract)
@@ -138,16 +141,6 @@ class Bookkeeper:
         log.info("overdue contract finished", job=base58(contract.job), state=contract.state.name)
         self.hear(contract.job, Sent("finish", signature))
         return True
-
-    async def open_contracts(self) -> list[Contract]:
-        """Of which our key is the buyer. Where the endpoint refuses to search, those that the journal knows."""
-        me = self.ledger.signer
-        try:
-            found: Iterable[Contract | None] = await self.ledger.contracts(me)
-        except RpcRefused:
-            known = [one.job for told in self.pending() for one in told.account.contracts if one.status in UNDECIDED]
-            found = [await self.ledger.contract(JobId(job)) for job in known]
-        return [one for one in found if one is not None and one.requester == me]
 
     def pending(self) -> list[Chronicle]:
         """The jobs about which the chain has more to say."""
@@ -187,7 +180,7 @@ class Bookkeeper:
             return ACCOUNTS_LOOK_S
         waits = (await self.ledger.config()).waits
         slots = min(due(one, waits) for one in still_open) + OVERDUE_SLOTS - await self.ledger.slot()
-        return min(ACCOUNTS_LOOK_S, slots * SLOT_MS / 1_000 + 1) if slots > 0 else ACCOUNTS_AGAIN_S
+        return min(ACCOUNTS_LOOK_S, slots * self.ledger.slot_ms / 1_000 + 1) if slots > 0 else ACCOUNTS_AGAIN_S
 
     async def _read(self, record: ContractRecord) -> None:
         ledger, job = self.ledger, JobId(record.job)
@@ -210,7 +203,8 @@ class Bookkeeper:
         record = self._with_case(self._record(job) or record)
         last = certain_ending(record, gone_slot, config.waits)
         if last is None:
-            seen = record.seen
+            # A second attempt first asks whether there is any history: `ended` would wait for it.
+            seen = record.seen if record.seen and not record.gone_ms else await ledger.started(job)
             if seen is None and record.status == "offered" and not record.number:
                 return self.unsold(job)  # of an earlier release, which noted no start either
             last = await ledger.ended(seen) if seen is not None else None
@@ -261,8 +255,8 @@ class Bookkeeper:
         if record is not None and record.status != "ended":
             write_contract(self.journal, number_of(self.journal, job), replace(record, **changes))
 
-    def _read_soon(self, job: JobId, after_s: float = 0.0) -> None:
-        if number := number_of(self.journal, job):
+    def _read_soon(self, number: int, after_s: float = 0.0) -> None:
+        if number:
             self._changed[number] = trio.current_time() + after_s
             self._wake.set()
 
