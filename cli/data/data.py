@@ -28,6 +28,7 @@ json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON."
 @home_option
 @click.option("--name", default=None, help="What to call it (default: the name of the file or folder).")
 @click.option("--columns", default=None, help="Columns of a table to keep, with commas between them (default: all).")
+@click.option("--categorical", default=None, help="Columns that hold class names which look like numbers, likewise.")
 @click.option("--size", type=click.IntRange(1, 4_096), default=None, help="Height and width that all pictures get.")
 @click.option("--window", type=click.IntRange(1, 65_536), default=WINDOW, show_default=True, help="Bytes of text.")
 @click.option("--tokenizer", default=None, help="Folder of a tokenizer of transformers, for chats in .jsonl.")
@@ -38,6 +39,7 @@ def add(
     home: Path,
     name: str | None,
     columns: str | None,
+    categorical: str | None,
     size: int | None,
     window: int,
     tokenizer: str | None,
@@ -46,8 +48,8 @@ def add(
 ) -> None:
     """Keep a copy of SOURCE, in the form that nodes compute with: the path of a .csv, .parquet, .npz, .npy, .txt or
     .jsonl file, of a folder with pictures in one sub-folder a class, or `digits`."""
-    keep = [column.strip() for column in columns.split(",")] if columns is not None else None
-    reading = Reading(keep, window=window, size=size, tokenizer=tokenizer, length=length)
+    keep, texts = (None if one is None else [name.strip() for name in one.split(",")] for one in (columns, categorical))
+    reading = Reading(keep, categorical=texts or (), window=window, size=size, tokenizer=tokenizer, length=length)
     called = name or shelf.name_for(source)
     dataset = shelf.keep(home, called, pieces(source, reading))
     click.echo(json.dumps(facts(called, dataset)) if as_json else f"added {called}\n{summary(dataset)}")

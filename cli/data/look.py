@@ -47,6 +47,8 @@ def facts(name: str, dataset: Dataset) -> dict[str, Any]:
         "bytes": manifest.size,
         "splits": manifest.splits,
         "columns": [msgspec.to_builtins(column) for column in manifest.columns],
+        "notes": manifest.notes,
+        "picture_size": manifest.picture_size,
     }
 
 
@@ -61,7 +63,7 @@ def summary(dataset: Dataset) -> str:
     lines += aligned([headings, *map(_column, manifest.columns[:_COLUMNS_SHOWN])])
     if len(manifest.columns) > _COLUMNS_SHOWN:
         lines.append(f"… and {len(manifest.columns) - _COLUMNS_SHOWN} more")
-    return "\n".join(lines)
+    return "\n".join([*lines, *(f"note: {plain(note)}" for note in manifest.notes)])
 
 
 def _column(column: Column) -> tuple[str, ...]:

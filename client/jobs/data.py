@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from numbers import Real
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy as np
 from torch import nn
@@ -29,19 +29,10 @@ from ...executor.data.targets import chosen
 from ...protocol.errors import LocalError
 from ...protocol.limits.compute import ACCUMULATION_MAX, STEPS_MAX
 from ..profile import default_home
+from .definition import Job
 from .recipe import EPOCHS_MAX, flag, whole
 
-if TYPE_CHECKING:
-    from .job import Job
-
 _OWN_VALIDATION = "give validation=0 or validation data of its own"
-
-
-class _Default(int):
-    """A default that can be told from the same number given by the user."""
-
-
-DEFAULT_BATCH_SIZE: int = _Default(32)
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +75,7 @@ def load_job_data(job: Job, *, paired: bool = True) -> Columns:
 
 def training_data(job: Job) -> TrainingData:
     """Read, split and draw. Raises LocalError for whatever could not be trained as it is."""
-    if not isinstance(job.batch_size, _Default):
+    if job.gives_batch_size:
         whole("batch_size", job.batch_size, 1, 2**31)
     share = _share_of(job.validation)
     if (splits := transformed_splits(job.data)) is not None:
@@ -123,7 +114,7 @@ def _of_loader(job: Job, share: float | None) -> tuple[Recorded, Columns | None]
         fix = "leave it out, and change the examples in your Dataset"
         raise LocalError("does not apply to a DataLoader", field="size" if job.size else "categorical", fix=fix)
     listeners = [loader.dataset, loader.sampler, loader.batch_sampler, getattr(loader.batch_sampler, "sampler", None)]
-    if not isinstance(job.batch_size, _Default) and job.batch_size != loader.batch_size:
+    if job.gives_batch_size and job.batch_size != loader.batch_size:
         if loader.batch_sampler is None:
             message = "is given, and the DataLoader's dataset makes the batches itself"
             raise LocalError(message, field="batch_size", fix="leave it out")

@@ -5,7 +5,6 @@ No token is sent: nodes have none, so the buyer sees exactly what they will see.
 
 from __future__ import annotations
 
-import json
 import math
 import re
 from collections.abc import Iterator
@@ -19,6 +18,7 @@ from msgspec import Meta
 
 from ...executor.data.tensors import TYPES, TYPES_BY_CODE
 from ...executor.limits import WEIGHTS_HEADER_MAX_BYTES
+from ...protocol.envelope.codec import read_json
 from ...protocol.errors import LocalError, TransientError
 from ...protocol.hub import PATH_PATTERN, REPOSITORY_PATTERN
 from ...protocol.limits.data import HUB_FILES_MAX, HUB_TIMEOUT_S, STORED_MAX_BYTES
@@ -32,6 +32,7 @@ except ImportError:
 
 WEIGHTS = "model.safetensors"
 _INDEX = ".index.json"
+_RANK_MAX = 64  # PyTorch's own limit
 _Size = Annotated[int, Meta(ge=0, le=STORED_MAX_BYTES)]
 
 
@@ -82,7 +83,7 @@ class RemoteTensor:
 
 class _Entry(msgspec.Struct):
     dtype: str
-    shape: tuple[_Size, ...]
+    shape: Annotated[tuple[_Size, ...], Meta(max_length=_RANK_MAX)]
     data_offsets: tuple[_Size, _Size]
 
 
@@ -161,7 +162,7 @@ def _read_range(url: str, start: int, count: int) -> bytes:
 def _tensors_in(file: RemoteFile) -> Iterator[RemoteTensor]:
     """Those of a dtype that nodes know."""
     try:
-        table = json.loads(file.header[8:])
+        table = read_json(file.header[8:].decode())  # as the format has it: UTF-8, and no name twice
         if isinstance(table, dict):
             table.pop("__metadata__", None)
         entries = msgspec.convert(table, dict[str, _Entry])

@@ -1,10 +1,9 @@
-"""A training as its user thinks of it: a module, data, a loss. `prepare` makes of it all that is sent and paid for."""
+"""`prepare` makes of a `Job` all that is sent and paid for."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
-from typing import Any
+from collections.abc import Mapping
+from dataclasses import dataclass
 
 from torch import Tensor, nn
 
@@ -13,45 +12,21 @@ from ...executor.capture.capture import Captured
 from ...executor.capture.placeholders import is_shapes_only
 from ...executor.capture.step import Step as CapturedStep
 from ...executor.capture.substitution import traceable
-from ...executor.data.columns import HELD_OUT, Columns
+from ...executor.data.columns import Columns
 from ...executor.data.plan import BatchPlan
-from ...executor.data.sources.chats import ChatTokenizer
 from ...executor.steps.order import check_order
 from ...protocol.errors import LocalError
 from ...protocol.order import TrainOrder
 from ..limits import EVALUATION_BATCH
 from .capturing import capture_training, warn_of_untrained
-from .data import DEFAULT_BATCH_SIZE, load_job_data, training_data
+from .data import load_job_data, training_data
 from .data import load_named as load_named
+from .definition import Job as Job
 from .fitting import Step, fitted, tensors_of
 from .loss import named_loss
 from .metrics import Measure
-from .order import Recipe, order_of
+from .order import order_of
 from .verifiability import check_training
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Job:
-    """What is to be trained, and how."""
-
-    model: nn.Module
-    data: Any  # whatever `cyxnode data add` takes, and arrays, tables, a Dataset or a DataLoader of PyTorch
-    target: str | None = None  # of a table: the column that is to be learnt
-    inputs: Sequence[str] | None = None  # of a table: the columns to learn from; None for all others
-    categorical: Sequence[str] = ()  # of a table: columns that hold class names, even if those look like numbers
-    size: int | tuple[int, int] | None = None  # of picture files: the height and width that all get
-    max_length: int | None = None  # of conversations: the tokens at which longer ones are cut
-    trim_padding: bool = False  # for a causal language model: cut each batch behind its last label
-    tokenizer: ChatTokenizer | str | None = None  # of conversations: the model's, or its folder
-    loss: Measure | Step | str | None = None
-    """A loss of PyTorch's, its name in LOSSES, or a function of the user's own: of (output, target), or of (module,
-    batch)."""
-    metrics: Sequence[str | Measure] | str | None = None
-    """By their names in METRICS and WHOLE_METRICS, or functions (output, target); None for what suits the targets."""
-    validation: Any = HELD_OUT  # a share of the data, or data of its own
-    batch_size: int = DEFAULT_BATCH_SIZE  # unless it is given, a DataLoader keeps its own
-    drawn_epochs: int | None = None  # of a Dataset or DataLoader: at most so many are drawn, and later ones repeat them
-    recipe: Recipe = field(default_factory=Recipe)
 
 
 @dataclass(frozen=True, slots=True)

@@ -76,7 +76,7 @@ def _check_depth(value: object) -> None:
     raise ValueError(f"nested deeper than {MAX_DEPTH}")
 
 
-def read_json(data: bytes) -> Any:
+def read_json(data: bytes | str) -> Any:
     """JSON in which no name stands twice: programs differ in which of two they read. Raises ValueError, or
     RecursionError where it is nested too deeply."""
 

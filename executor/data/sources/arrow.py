@@ -108,7 +108,7 @@ class ArrowSource:
             for name in names:
                 column = batch.column(name)
                 texts, codes = _encoded(column)
-                used = range(len(texts) - 1) if getattr(column.type, "ordered", False) else ()
+                used = range(len(texts) - 1) if getattr(self.schema.field(name).type, "ordered", False) else ()
                 found[name] |= dict.fromkeys(texts[code] for code in [*used, *np.unique(codes).tolist()])
                 if len(found[name]) > CLASSES_MAX or any(len(text) > CLASS_NAME_MAX_CHARS for text in texts):
                     class_names(set(found[name]), name, self.source)

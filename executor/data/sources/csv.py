@@ -26,6 +26,7 @@ from .values import Classes, class_names
 
 _GROUPED = {mark: re.compile(rf"[+-]?[1-9]\d{{0,2}}\{mark}\d{{3}}") for mark in ",."}
 """1,200 and 1.200: the mark may be a decimal point, or group thousands."""
+_TYPESET = str.maketrans("\N{MINUS SIGN}\N{FULLWIDTH HYPHEN-MINUS}\N{FULLWIDTH FULL STOP}", "--.")
 _WHOLE_MAX_CHARS = 18
 _NUMBERS_KEPT = 100  # different ones of a column, to weigh them against its texts
 
@@ -148,6 +149,7 @@ class _Column:
     def _number(self, cell: str) -> float:
         if "_" in cell:
             raise ValueError("Python would read 1_2 as 12")
+        cell = cell.translate(_TYPESET)
         return float(cell.replace(",", ".") if self.comma else cell)
 
     def settle(self, decimal_commas: bool, delimiter: str) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection
+from unicodedata import normalize
 
 from ....protocol.errors import LocalError
 
@@ -40,10 +41,11 @@ def not_a_number(source: str, name: str, cell: str, where: str) -> LocalError:
 
 
 def spelling_note(name: str, texts: Collection[str], where: Where) -> list[str]:
-    """A note if two classes differ only in case, spaces or final punctuation. They stay apart: 'a' need not be 'A'."""
+    """A note if two classes differ only in case, width, spaces or punctuation around them. They stay apart."""
     seen: dict[str, str] = {}
     for text in texts:
-        key = " ".join(text.casefold().split()).strip(" .,;:!'\"")
+        visible = "".join(filter(str.isprintable, " ".join(normalize("NFKC", text).casefold().split())))
+        key = visible.strip(" .,;:!'\"")
         if len(key) > 1 and (other := seen.setdefault(key, text)) != text:
             both = f"{other[:40]!r} ({where(other)}) and {text[:40]!r} ({where(text)})"
             return [f"column {name!r} has {both}, which become two classes; spell them alike if they are one"]

@@ -16,7 +16,8 @@ from .reading import Reading
 from .values import LEAVE_OUT, Classes
 
 _ROWS_MAX = 65_536  # of one piece, when rows are short
-_DELTA_ROWS = 16  # of one piece, when any text may repeat a long one before it at no cost
+_ROW_MAX_BYTES = 64 * 1024**2  # decoding takes several times as much
+_RATIO_MAX = 100  # of compression, beyond which a column chunk counts as a possible bomb
 _VALUE_BYTES = 8  # of a decoded number
 _BUFFER_BYTES = 64 * 1024  # for each column; without it pyarrow reads a whole column chunk at once
 
@@ -61,7 +62,7 @@ class _Footer:
             raise LocalError(f"has {count} rows", field=source, fix=too_large)
         rows, values, encoded, delta, chosen = _ROWS_MAX, 0, set[str](), set[str](), set(names)
         for group in filter(lambda group: group.num_rows > 0, groups):
-            size = 0
+            size = inflated = 0
             for chunk in map(group.column, range(group.num_columns)):
                 path = chunk.path_in_schema
                 if (name := _column_of(path, chosen)) is None:
@@ -69,16 +70,23 @@ class _Footer:
                 _check_chunk(chunk, group.num_rows, name, is_text(schema.field(name).type), source)
                 size += max(_VALUE_BYTES * chunk.num_values, chunk.total_uncompressed_size)
                 values += chunk.num_values
+                if chunk.total_uncompressed_size > _RATIO_MAX * chunk.total_compressed_size:
+                    inflated += chunk.total_uncompressed_size
                 if chunk.physical_type == "BYTE_ARRAY":
                     (delta if any(one.startswith("DELTA") for one in chunk.encodings) else encoded).add(path)
-            if size > group.num_rows * EXAMPLE_MAX_BYTES:
+                    if path in delta or path not in chosen:  # each row may repeat the longest value at no cost
+                        rows = min(rows, max(1, EXAMPLE_MAX_BYTES // max(1, chunk.total_uncompressed_size)))
+            if size > group.num_rows * _ROW_MAX_BYTES:
                 message = f"has rows that take {size // group.num_rows >> 20} MiB each"
-                raise LocalError(message, field=source, fix=f"at most {EXAMPLE_MAX_BYTES >> 20} MiB for an example")
+                raise LocalError(message, field=source, fix=f"at most {_ROW_MAX_BYTES >> 20} MiB for an example")
+            if inflated > EXAMPLE_MAX_BYTES:  # it may be one page, which is unpacked whole
+                message = f"has a row group that unpacks to {inflated >> 20} MiB from nearly nothing"
+                raise LocalError(message, field=source, fix="write it again with a smaller row_group_size")
             rows = min(rows, PIECE_MAX_BYTES * group.num_rows // max(1, size))
         if values > DATASET_MAX_BYTES:
             raise LocalError(f"has {values} values", field=source, fix=too_large)
         flat = sorted((encoded - delta) & chosen)  # pyarrow cannot read nested columns so
-        return cls(max(1, min(rows, _DELTA_ROWS) if delta or encoded - chosen else rows), flat)
+        return cls(max(1, rows), flat)
 
 
 def _column_of(path: str, names: set[str]) -> str | None:

@@ -34,13 +34,13 @@ def text_pieces(path: Path, window: int = WINDOW) -> Iterator[Columns]:
         raise LocalError("is too large", field=str(path), fix=f"at most {TEXT_MAX_BYTES >> 10} KiB of text")
     if len(data) < max(1, window):
         raise LocalError(f"has {len(data)} bytes", field=str(path), fix=f"at least {window} are needed for one example")
-    tokens = np.append(np.frombuffer(data, np.uint8).astype(np.int64), END)
+    tokens = np.append(np.frombuffer(data, np.uint8), np.int16(END))
     views = np.lib.stride_tricks.sliding_window_view(tokens, window + 1)
     last = len(views) - 1
     starts = np.unique(np.append(np.arange(0, last, max(1, window // _OVERLAP)), last))
     rows = max(1, PIECE_MAX_BYTES // (16 * window))
     for first in range(0, len(starts), rows):
-        taken = views[starts[first : first + rows]]
+        taken = views[starts[first : first + rows]].astype(np.int64)
         yield Columns({"x": taken[:, :-1], "y": taken[:, 1:]}, str(path), as_tuple=True)
 
 

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import io
+import os
 import sys
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -108,3 +110,14 @@ def test_temperatures_pass_through_no_float() -> None:
     assert (task.temperature_micro, task.top_k, task.num_predict, task.seed, task.system) == (300_000, 1, 2, 3, "s")
     with pytest.raises(LocalError, match="temperature"):
         make_task(("a",), system="", temperature="1e999999999", top_k=1, num_predict=2, seed=3)
+
+
+def test_piped_text_beside_a_prompt_is_never_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
+    for text in (b"a report\n", b""):
+        reading, writing = os.pipe()
+        os.write(writing, text)
+        os.close(writing)
+        with os.fdopen(reading) as stdin:
+            monkeypatch.setattr(sys, "stdin", stdin)
+            with pytest.raises(LocalError, match=r"piped in too.*--system") if text else nullcontext():
+                assert read_prompts("Summarise:", None) == ("Summarise:",)

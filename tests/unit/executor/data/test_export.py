@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+import csv
 from pathlib import Path
 
 import numpy as np
 import pytest
 
-from cyxnode.executor.data import scratch
 from cyxnode.executor.data.columns import Columns, read
 from cyxnode.executor.data.dataset import Dataset, write_dataset
 from cyxnode.executor.data.export import export
@@ -27,7 +27,7 @@ COLUMNS = Columns(
 @pytest.fixture
 def dataset(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Dataset:
     """That is read in four pieces."""
-    monkeypatch.setattr(scratch, "PIECE_MAX_BYTES", 3 * 24)
+    monkeypatch.setattr("cyxnode.executor.data.dataset.PIECE_MAX_BYTES", 3 * 36)
     write_dataset(tmp_path / "held", [COLUMNS])
     return Dataset(tmp_path / "held")
 
@@ -66,3 +66,14 @@ def test_a_disk_that_refuses_leaves_nothing(dataset: Dataset, tmp_path: Path) ->
     with pytest.raises(LocalError, match="which no CSV file can hold"):
         export(dataset, tmp_path / "out.csv")
     assert [path.name for path in tmp_path.iterdir()] == ["held"]
+
+
+def test_text_is_never_exported_as_a_formula(tmp_path: Path) -> None:
+    labels = ("'=quoted", "+x", "-x", "=HYPERLINK(A1)", "@SUM(A1)", "a=b")
+    columns = Columns({"=name": np.arange(6), "change": np.arange(6) - 3}, classes={"=name": labels})
+    write_dataset(tmp_path / "held", [columns])
+    export(Dataset(tmp_path / "held"), tmp_path / "out.csv")
+    texts, numbers = zip(*csv.reader((tmp_path / "out.csv").read_text().splitlines()), strict=True)
+    assert texts == ("'=name", "''=quoted", "'+x", "'-x", "'=HYPERLINK(A1)", "'@SUM(A1)", "a=b")
+    assert numbers == ("change", "-3", "-2", "-1", "0", "1", "2")
+    assert load(tmp_path / "out.csv") == columns
