@@ -17,6 +17,7 @@ from ..options.paying import paying_options, send_policy
 from ..options.serving import ready_options, run_until_stopped, say_ready
 from ..options.settings import CHAIN_PORT, chain_options, cyx_option, home_option, key_options, rpc_option
 from .deploy import deploy
+from .session import wait_for_finality
 
 QUICK = Waits(work_grace=25, verdict=150, objection=300, redraw=25, check_in=4_500, place_kept=150)
 """Twelve hours are one minute."""
@@ -97,8 +98,10 @@ def run_chain(
 @click.option("--json", "as_json", is_flag=True)
 def chain_info(rpc: str, program: str | None, as_json: bool) -> None:
     """What the chain says of itself: slot, program, terms, jurors."""
+    from ...ledger.client.endpoint import redact_url
     from ...ledger.client.http import open_http_rpc
     from ...ledger.client.ledger import LedgerClient
+    from ...ledger.deployment.waits import describe_waits
     from ...protocol.contract.statements import pool_id
     from ...protocol.envelope.identity import KeyPair
 
@@ -107,14 +110,16 @@ def chain_info(rpc: str, program: str | None, as_json: bool) -> None:
             reader = LedgerClient(client, KeyPair.generate(), program_id(program))
             config, slot, roll = await reader.config(), await reader.slot(), await reader.roll(pool_id("float32"))
             return {
-                "rpc": rpc,
+                "rpc": redact_url(rpc),
                 "slot": slot,
+                "slot_ms": reader.slot_ms,
                 "genesis": base58(config.genesis),
                 "program": base58(reader.program),
                 "mint": base58(config.mint),
                 "treasury": base58(config.treasury),
                 "place_stake_cyx": format_cyx(config.place_stake),
                 "verdict_slots": config.waits.verdict,
+                "waits": describe_waits(config.waits, reader.slot_ms),
                 "jurors": sum(place.until >= slot and place.memory_mb > 0 for place in roll.places),
             }
 
@@ -143,6 +148,7 @@ def airdrop(home: Path, name: str, key: Path | None, rpc: str, to: str | None, c
                 await request_airdrop(client, address, sol * 1_000_000_000)
             if cyx:
                 await request_tokens(client, address, cyx)
+            await wait_for_finality(client)
 
     trio.run(ask)
     click.echo(f"{sol} SOL and {format_cyx(cyx)} CYX to {base58(address)}")

@@ -13,9 +13,11 @@ import click
 import trio
 
 from ...client.profile import program_id
+from ...protocol.contract.accounts import Purse
+from ...protocol.contract.accounts import Wallet as Holdings
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import CyxError, TransactionUnknown
-from ...protocol.units import base58, format_cyx, format_sol
+from ...protocol.units import NodeId, base58, format_cyx, format_sol
 from ..options.paying import send_policy
 from ..options.settings import Command
 
@@ -37,6 +39,17 @@ class Wallet:
     def address(self) -> bytes:
         """Of the key."""
         return self.key.node_id
+
+    async def balances(self, owner: bytes) -> tuple[Holdings, Purse | None]:
+        """What a wallet and its purse hold, at --commitment. Says so when more is confirmed than finalized."""
+        ledger = self.ledger
+        confirmed = await ledger.wallet(owner), await ledger.purse(NodeId(owner))
+        if self.rpc.policy.commitment != "finalized":
+            return confirmed
+        final = await ledger.wallet(owner, finalized=True), await ledger.purse(NodeId(owner), finalized=True)
+        if final != confirmed:
+            click.echo("newer transactions are not final yet; --commitment confirmed shows them", err=True)
+        return final
 
     async def facts(self, signature: str) -> dict[str, Any]:
         """What a confirmed transaction cost and what is left, once it is as final as --commitment asks. The payment is

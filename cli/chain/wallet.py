@@ -49,7 +49,7 @@ def balance(address: str | None, profile: Profile, as_json: bool) -> None:
 
         async with open_wallet(profile.rpc, profile.program, pair) as opened:
             accounts = await own_accounts(profile, opened.ledger) if given is None else None
-            held, purse = await opened.ledger.wallet(whose), await opened.ledger.purse(NodeId(whose))
+            held, purse = await opened.balances(whose)
             bought, jobs = (accounts.still_open, accounts.total) if accounts is not None else ([], None)
             if accounts is None and purse is not None and purse.newest_number:
                 bought = [one for one in await opened.ledger.contracts(NodeId(whose)) if one.requester == whose]

@@ -28,7 +28,6 @@ TRUST_HALF_MICRO_CYX = 1_000 * MICRO  # of paid work at which a record without a
 MB = 1_000_000
 BF16_TRIAL_FACTOR = 4  # the trial of a bf16 order also computes float32 gradients, which a GPU does far slower
 GRACE_MS = 600_000  # for the work, beyond twice the time that was bid
-GRACE_SLOTS = GRACE_MS // SLOT_MS
 
 
 def _lot(job: JobId, node: NodeId) -> int:
@@ -124,6 +123,11 @@ def terms_of(announce: Announce, bid: Bid, slot: int) -> Terms:
         slots=min(limits.SLOTS_MAX, (2 * bid.work_ms + GRACE_MS) // slot_ms),
         last_slot=slot + bid.starts_in_ms // slot_ms + holds_slots,
     )
+
+
+def bid_s(terms: Terms, slot_ms: int) -> float:
+    """The time that was bid, as far as a contract's deadline tells."""
+    return max(0, terms.slots * slot_ms - GRACE_MS) / 2_000
 
 
 def units_text(kind: JobKind, units: int, terms: Terms) -> str:

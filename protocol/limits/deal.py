@@ -1,6 +1,6 @@
 """Contracts at work: claims, what jurors are shown, how long parties wait for one another."""
 
-from .shared import FRAME_MAX_BYTES, SLOT_HASHES_MAX, SLOT_MS
+from .shared import FRAME_MAX_BYTES, SLOT_HASHES_MAX, SLOT_MS_UNMEASURED
 from .trade import UNITS_MAX
 
 LOSSES_MAX = 2**15  # that a claim shows; of a longer training every second, fourth, … leaf
@@ -20,7 +20,7 @@ EXPECTED_READ_S, EXPECTED_S = (0.1, 0.5), 5.0  # the same when somebody is about
 CHAIN_AGAIN_S = (1.0, 30.0)  # before the chain is asked again that did not answer, at first and at last
 STRANGERS_READ_S = 0.4  # how old a reading may be for strangers: they must not make us read the chain
 CONTRACTS_KNOWN_MAX = 1_024  # readings that are remembered for that
-CLAIM_MARGIN_SLOTS = 150  # before its deadline a worker claims what it has: one minute
+CLAIM_MARGIN_S = 60.0  # before its deadline a worker claims what it has
 WORK_TRIES = 2  # after so many computations that died the worker gives up
 ALIVE_INTERVAL_S = 10.0  # between two signs of life from worker to buyer
 PROGRESS_LEAST_S = 0.5  # between two reports on the work
@@ -44,9 +44,9 @@ juror itself must have asked in vain before it holds against a worker what it wa
 LEAVING_S = 60.0  # in which a worker that is told to leave claims what it has, and is judged
 CHECKING_OUT_S = 15.0  # in which a node that leaves gives up its places: its chain may be gone before it
 # what jurors do
-SEATED_WITHIN_SLOTS = 50  # after which a drawn juror seats the jury itself: 20 s
-DRAWS_READ_S = 60.0  # between looks for claims that nobody seats: seven jurors look, and have 3.4 minutes for it
-assert 1_000 * DRAWS_READ_S < (SLOT_HASHES_MAX - SEATED_WITHIN_SLOTS) * SLOT_MS, "they would look too late"
+SEATED_WITHIN_SLOTS = 50  # after which a drawn juror seats the jury itself
+DRAWS_READ_S = 60.0  # between looks for claims that nobody seats: seven jurors look, and have 462 slots for it
+assert 1_000 * DRAWS_READ_S < (SLOT_HASHES_MAX - SEATED_WITHIN_SLOTS) * SLOT_MS_UNMEASURED, "they would look too late"
 CHECK_IN_AGAIN_S = 600.0  # after one that failed
 JUDGED_AT_ONCE = 2
 JUDGEMENTS_OPEN_MAX = 32  # that wait for their turn or are at work; whoever summons us for more is told to ask others

@@ -26,7 +26,7 @@ from ...protocol.envelope.identity import verify
 from ...protocol.errors import Refusal
 from ...protocol.limits import conversation as limits
 from ...protocol.limits.deal import CHAIN_AGAIN_S, LEAVING_S
-from ...protocol.limits.shared import FRAME_MAX_BYTES, SLOT_MS
+from ...protocol.limits.shared import FRAME_MAX_BYTES
 from ...protocol.messages.conversation import Prompt, Stop
 from ...protocol.messages.deal import AcceptAnswer
 from ...protocol.order import ConversationOrder, decode_order, encode_order
@@ -241,8 +241,8 @@ class ConversationWorker:
         talk = self._talks[contract.job] = Talk(self.office, self.models, contract, tab, shop, record.signature)
         self.models.prepare(known.model)
         try:
-            slots = contract.since - limits.SETTLED_BEFORE_SLOTS - await self.office.slot(contract.job)
-            await talk.lasts(trio.current_time() + slots * SLOT_MS / 1000)
+            slots = contract.since - await self.office.slot(contract.job)
+            await talk.lasts(trio.current_time() + slots * self.office.slot_s - limits.SETTLED_BEFORE_S)
             is_fair = talk.growing is None
         finally:
             talk.end()

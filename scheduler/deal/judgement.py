@@ -23,7 +23,7 @@ from ...protocol.envelope.envelope import open_as, seal_again
 from ...protocol.errors import CyxError, ExecutionFailed, LocalError, Refusal, RemoteError
 from ...protocol.evidence.replies import charged
 from ...protocol.limits.deal import LAST_SHARE
-from ...protocol.limits.shared import MICRO, SLOT_MS, TEXT_MAX_CHARS
+from ...protocol.limits.shared import MICRO, TEXT_MAX_CHARS
 from ...protocol.messages.deal import ClaimFile, Opinion
 from ...protocol.order import ConversationOrder, decode_order
 from ...protocol.ports.compute import Compute, Finding, Order
@@ -163,7 +163,9 @@ class Judgement:
         """After an objection the worker has twelve hours to come back and show the unit."""
         contract, verdict = self.contract, self.office.config.waits.verdict
         last, waited_ms = contract.since + verdict, 1_000 * (trio.current_time() - self.since_s)
-        waited = contract.state is State.OBJECTED and waited_ms >= verdict * SLOT_MS / LAST_SHARE
+        waited = (
+            contract.state is State.OBJECTED and waited_ms >= verdict * self.office.party.ledger.slot_ms / LAST_SHARE
+        )
         return waited and await self.office.slot(self.job) >= last
 
     async def _sign(self, finding: Finding) -> bytes:

@@ -14,9 +14,8 @@ from dataclasses import dataclass, field
 from ...protocol.contract.accounts import Contract, Terms
 from ...protocol.contract.draw import DRAWS, needed
 from ...protocol.contract.statements import Kind
-from ...protocol.evidence.ranking import GRACE_SLOTS
+from ...protocol.evidence.ranking import bid_s
 from ...protocol.limits.deal import JUROR_AGAIN_S, JUROR_SILENT_S, JUROR_SLOW_S
-from ...protocol.limits.shared import SLOT_MS
 from ...protocol.limits.trade import REFERENCE_MICRO_PER_S, TRANSFERS_MAX_S
 from ...protocol.units import NodeId
 
@@ -24,10 +23,10 @@ SLOW_TIMES = 3
 PAID_TIMES = 2  # a juror may be so much slower than the CPU core that its fee would pay
 
 
-def judging_allowance_s(terms: Terms) -> float:
+def judging_allowance_s(terms: Terms, slot_ms: int) -> float:
     """How long the first juror may take to answer. The time that was bid includes the worker's upload, so twice that
     time covers it. Asking more jurors earlier would only put more of them on the same uplink."""
-    return max(JUROR_SLOW_S, min(TRANSFERS_MAX_S, (terms.slots - GRACE_SLOTS) * SLOT_MS / 1_000))
+    return max(JUROR_SLOW_S, min(TRANSFERS_MAX_S, 2 * bid_s(terms, slot_ms)))
 
 
 @dataclass(slots=True)
@@ -55,10 +54,10 @@ class Panel:
     paid_s: float = 0.0  # for which no juror is replaced because another was faster
 
     @classmethod
-    def of(cls, contract: Contract, wanted: Kind) -> Panel:
+    def of(cls, contract: Contract, wanted: Kind, slot_ms: int) -> Panel:
         """For the present draw. A GPU, or a juror that has the frozen weights already, answers many times sooner than
         the others. Those still get the time that the fee pays for, or they would have worked for nothing."""
-        slow_s = judging_allowance_s(contract.terms)
+        slow_s = judging_allowance_s(contract.terms, slot_ms)
         paid_s = min(slow_s, PAID_TIMES * contract.terms.fee / REFERENCE_MICRO_PER_S)
         return cls(contract.jury, contract.draw, wanted, slow_s=slow_s, paid_s=paid_s)
 

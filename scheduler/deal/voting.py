@@ -19,7 +19,6 @@ from ...protocol.contract.money import SLASHING
 from ...protocol.contract.statements import Kind
 from ...protocol.errors import CyxError, Refusal
 from ...protocol.limits.deal import DRAWS_READ_S, JUROR_AGAIN_S, LAST_SHARE
-from ...protocol.limits.shared import SLOT_MS
 from ...protocol.limits.verification import POLLS_PER_DRAW, UNASKED_SHARE
 from ...protocol.messages.deal import Claimed, ClaimRequest
 from ...protocol.units import base58
@@ -34,7 +33,7 @@ VOTES = {Kind.RIGHT: Vote.PRESENT, Kind.INCONCLUSIVE: Vote.INCONCLUSIVE, Kind.FA
 
 def poll_s(office: Office) -> float:
     """Between two listings of a pool's claims. On a chain with short deadlines a juror still has to vote in time."""
-    return min(DRAWS_READ_S, office.config.waits.redraw * SLOT_MS / 1_000 / POLLS_PER_DRAW)
+    return min(DRAWS_READ_S, office.config.waits.redraw * office.slot_s / POLLS_PER_DRAW)
 
 
 def is_vote_due(office: Office, contract: Contract, slot: int) -> bool:

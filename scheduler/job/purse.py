@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 import trio
 
 from ...protocol.contract.instructions import Deposit, Stake
-from ...protocol.errors import CyxError, LocalError, TransientError
+from ...protocol.errors import CyxError, LocalError, NotFinalYet, TransientError
 from ...protocol.limits.job import ACCOUNTED_WITHIN_S, ACCOUNTS_AGAIN_S, CONTRACT_LAMPORTS
 from ...protocol.ports.ledger import Ledger
 from ...protocol.ports.programs import Programs, Reservation, SingleProgram
@@ -75,12 +75,16 @@ class Funds:
             await trio.sleep(ACCOUNTS_AGAIN_S)
 
     async def accounted(self, record: JobRecord, result: JobResult) -> JobResult:
-        """`result` with the job's money as the chain has it now."""
+        """`result` with the job's money as the chain has it now, once that is as final as the user asks."""
         with trio.move_on_after(ACCOUNTED_WITHIN_S):
             try:
                 await self.books.update(record.told.number)
             except CyxError as error:
                 record.trouble(f"its cost is as it was last read from the chain: {error}")
+        try:
+            await self.ledger.finalized(lambda: record.stage("not final yet", "its transactions are confirmed"))
+        except NotFinalYet as error:
+            record.trouble(str(error))
         record.told.read_costs()
         return replace(result, money=record.told.account.money)
 

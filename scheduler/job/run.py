@@ -20,7 +20,7 @@ from ...protocol.errors import CyxError, LocalError
 from ...protocol.limits import job as limits
 from ...protocol.limits.deal import RESULTS_KEPT_S
 from ...protocol.limits.job import ENDED_WITHIN_S
-from ...protocol.limits.shared import SLOT_MS, STATE_MAX_BYTES
+from ...protocol.limits.shared import STATE_MAX_BYTES
 from ...protocol.messages.deal import Progress
 from ...protocol.messages.trade import Announce
 from ...protocol.order import encode_order, order_hash
@@ -399,7 +399,7 @@ class JobRun:
         self._tell_bound(contract, contract.since - await self.buyer.office.slot(contract.job))
 
     def _tell_bound(self, contract: Contract, slots_left: int) -> None:
-        deadline_ms = max(0, self.record.clock.unix_ms() + slots_left * SLOT_MS)
+        deadline_ms = max(0, self.record.clock.unix_ms() + slots_left * self.buying.party.ledger.slot_ms)
         self.record.tell(Bound(worker=contract.worker, price=contract.terms.price, deadline_ms=deadline_ms))
 
     async def _stop_early(self) -> None:

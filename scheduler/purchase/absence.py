@@ -36,7 +36,7 @@ async def awarded_contract(office: Office, job: JobId, award: bytes) -> Contract
             return contract
         purse = await office.ask(ledger.purse, office.party.me, job=job)
         if purse is not None and purse.has_used(awarded.terms.number) is not False:
-            return awarded
+            return await office.ask(ledger.started, job, job=job) or awarded
         if slot > awarded.terms.last_slot + VOID_SLOTS:
             return None
         await trio.sleep(CONTRACT_READ_S[0])

@@ -10,7 +10,6 @@ from ...protocol.contract.accounts import Contract, State
 from ...protocol.contract.money import bond
 from ...protocol.envelope.envelope import Signed
 from ...protocol.errors import Refusal
-from ...protocol.limits.shared import SLOT_MS
 from ...protocol.messages.deal import AcceptAnswer, AcceptRequest, Accusation, Claimed, Progress
 from ...protocol.messages.fields import Message
 from ...protocol.order import decode_order
@@ -66,7 +65,7 @@ class Buyer:
             self.offer(contract.job, b"")
         if (earlier := self.purchases.get(contract.job)) is not None:
             earlier.scope.cancel()
-        until_ms = self.office.kept_until_ms() + contract.terms.slots * SLOT_MS
+        until_ms = self.office.kept_until_ms() + contract.terms.slots * self.office.party.ledger.slot_ms
         self.cases.put(contract.job, replace(self.cases.of(contract.job), closed=False, until_ms=until_ms))
         awake = AwakeClock(self.office.party.wire.clock)
         result, watch = Result(self.office, self.cases, save), Watch(self.office, contract, awake, self.least_stage_s)

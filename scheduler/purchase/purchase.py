@@ -34,7 +34,6 @@ from ...protocol.limits.deal import (
     RESULT_SOUGHT_S,
     SIGNATURE_AGAIN_S,
 )
-from ...protocol.limits.shared import SLOT_MS
 from ...protocol.messages.deal import AcceptAnswer, AcceptRequest
 from ...protocol.order import ProgramOrder, decode_order
 from ...protocol.units import JobId, NodeId, base58
@@ -189,7 +188,7 @@ class Purchase:
             self.cases.put(self.job, replace(self.cases.of(self.job), seen=contract))
         self.contract = contract
         if self.bench is None or (self.bench.panel.jury, self.bench.panel.draw) != (contract.jury, contract.draw):
-            self.bench = Bench(self.office, contract, Panel.of(contract, Kind.FALSE))
+            self.bench = Bench(self.office, contract, Panel.of(contract, Kind.FALSE, self.office.party.ledger.slot_ms))
         self.bench.contract = contract
         return self.bench
 
@@ -239,13 +238,15 @@ class Purchase:
         if self.rules.may_replace():
             return self._go_on(cause)
         left = due(contract, self.office.config.waits) - await self.office.slot(self.job)
-        minutes = max(1, math.ceil(left * SLOT_MS / 60_000))
+        minutes = max(1, math.ceil(left * self.office.slot_s / 60))
         waits = f"the budget does not cover a second worker, so the job waits for it, or {minutes} min for the refund"
         self.office.reached(self.job, "waiting for worker", f"{cause}; {waits}")
 
     async def _lose_patience(self, contract: Contract) -> None:
         """Wait for the jurors of an unfinished work, and for its last state, only for so long."""
-        patience_s = CARRIED_WITHIN_S - JUROR_SLOW_S + judging_allowance_s(contract.terms)
+        patience_s = (
+            CARRIED_WITHIN_S - JUROR_SLOW_S + judging_allowance_s(contract.terms, self.office.party.ledger.slot_ms)
+        )
         while self.result.leaves_rest(contract):
             await self.watch.awake.sleep(patience_s)
             if await self.watch.is_online():
@@ -375,7 +376,7 @@ class Purchase:
         """Whether the result has really been sought, for so many slots or in vain. A buyer that has just come back
         would lose its bond over a result that is there."""
         awake = self.watch.awake
-        waited = awake.awake_s >= slots * SLOT_MS / 1_000
+        waited = awake.awake_s >= slots * self.office.slot_s
         failed = self._failed[0] == awake.interruptions and self._failed[1] >= FAILURES_BEFORE_OBJECTING
         return (waited or failed) and await self.watch.is_online()
 

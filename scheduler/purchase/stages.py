@@ -15,7 +15,7 @@ import trio
 
 from ...protocol.contract.accounts import Contract, Terms
 from ...protocol.errors import CyxError, Refusal
-from ...protocol.evidence.ranking import GRACE_MS
+from ...protocol.evidence.ranking import bid_s
 from ...protocol.limits.deal import (
     ALIVE_INTERVAL_S,
     REDIAL_S,
@@ -26,7 +26,6 @@ from ...protocol.limits.deal import (
     STALLED_SHARE,
     WORKER_SILENT_S,
 )
-from ...protocol.limits.shared import SLOT_MS
 from ...protocol.messages.deal import Cancel, ClaimRequest
 from ...protocol.units import NodeId, base58
 from ..deal.office import Office, log
@@ -37,22 +36,13 @@ JURORS_PAID, THEIR_PERCENT = 3, 9  # they share so much of the price
 WITNESSES = 4  # peers that are asked whether it is the buyer that is offline
 
 
-def stage_s(terms: Terms, stages_left: float = math.inf, least_s: float = 0.0) -> float:
+def stage_s(terms: Terms, slot_ms: int, stages_left: float = math.inf, least_s: float = 0.0) -> float:
     """Seconds after which work is to be claimed as far as it is: no fewer than pay three jurors. Infinite when what
     would be left is not worth a stage of its own."""
-    whole_s = _bid_s(terms)
+    whole_s = bid_s(terms, slot_ms)
     share = 100 * JURORS_PAID * terms.fee / (THEIR_PERCENT * terms.price)
     stage = max(least_s or STAGE_S, whole_s * share, whole_s / max(1, stages_left))
-    return stage if _allowed_s(terms) / 2 >= 2 * stage else math.inf
-
-
-def _allowed_s(terms: Terms) -> float:
-    return terms.slots * SLOT_MS / 1_000
-
-
-def _bid_s(terms: Terms) -> float:
-    """The deadline leaves twice the time that was bid, and a grace period."""
-    return max(0.0, _allowed_s(terms) - GRACE_MS / 1_000) / 2
+    return stage if terms.slots * slot_ms / 2_000 >= 2 * stage else math.inf
 
 
 @dataclass(slots=True)
@@ -68,6 +58,10 @@ class Watch:
     _heard_s: float = -math.inf
     _advanced_s: float = -math.inf
 
+    @property
+    def _allowed_s(self) -> float:
+        return self.contract.terms.slots * self.office.slot_s
+
     async def stop(self) -> None:
         """Have the worker claim what it has done, which is paid. Raises what keeps it from hearing."""
         wire, job = self.office.party.wire, self.contract.job
@@ -75,10 +69,10 @@ class Watch:
 
     async def end_stages(self, last_step: int, stages_left: Callable[[], float], asking: Callable[[], None]) -> None:
         """Until cancelled. The buyer has to sell the rest, so one that is awake only now and then asks for no stage."""
-        terms = self.contract.terms
-        while math.isfinite(stage := stage_s(terms, stages_left(), self.least_stage_s)):
+        terms, slot_ms = self.contract.terms, self.office.party.ledger.slot_ms
+        while math.isfinite(stage := stage_s(terms, slot_ms, stages_left(), self.least_stage_s)):
             await self.awake.sleep(stage)
-            rest_s = _bid_s(terms) * (last_step - self.step) / terms.units
+            rest_s = bid_s(terms, slot_ms) * (last_step - self.step) / terms.units
             if rest_s < stage / 2 or stages_left() < 2:
                 return
             try:
@@ -90,7 +84,7 @@ class Watch:
 
     def is_too_slow(self, leaf: int) -> bool:
         """Whether a worker that we have stopped there would have missed its deadline."""
-        return leaf * _allowed_s(self.contract.terms) < self.contract.terms.units * self._asked_s
+        return leaf * self._allowed_s < self.contract.terms.units * self._asked_s
 
     def hear(self, step: int) -> None:
         """It says every few seconds that it works, and how far it is. After a restart that may be less than before."""
@@ -100,7 +94,7 @@ class Watch:
 
     async def lost(self) -> str:
         """Returns when the worker seems gone for good, and why. The longer the job, the longer a break may take."""
-        share_s, began_s = _allowed_s(self.contract.terms) / STALLED_SHARE, trio.current_time()
+        share_s, began_s = self._allowed_s / STALLED_SHARE, trio.current_time()
         silent_s, stalled_s = max(WORKER_SILENT_S, min(share_s, STAGE_S)), max(STALLED_S, share_s)
         while True:
             await trio.sleep(ALIVE_INTERVAL_S)

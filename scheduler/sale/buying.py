@@ -23,7 +23,7 @@ from ...protocol.contract.statements import award_message, job_id
 from ...protocol.envelope.envelope import Signed, open_as
 from ...protocol.envelope.gossip import trade_topic
 from ...protocol.errors import CyxError, LocalError, Refusal, RemoteError
-from ...protocol.limits.shared import GOSSIP_MESSAGE_MAX_BYTES
+from ...protocol.limits.shared import GOSSIP_MESSAGE_MAX_BYTES, SLOT_MS
 from ...protocol.limits.trade import LOOK_AGAIN_S
 from ...protocol.messages.deal import OrderAnswer, OrderRequest, Started
 from ...protocol.messages.trade import Announce, Award, Bid, NoBid
@@ -121,6 +121,8 @@ class Sale:
         """Until somebody has started, or nobody can any more. The purse covers the job."""
         pool, ignored = self.announce.pool, self.buying.ignored
         slot, roll = await self.party.ledger.slot(), await self.party.ledger.roll(pool)
+        if (slot_ms := self.party.ledger.slot_ms) < SLOT_MS:
+            self.announce = replace(self.announce, slot_ms=slot_ms)
         first, bidders = first_asked(self.job, roll, slot), Bidders(self.job, self.announce, self.sellers)
         buyer = self._buyer = Buyer(bidders, slot, self._now_ms(), asked=first - {self.party.me})
         self.buying.sales[self.job] = self
@@ -181,12 +183,12 @@ class Sale:
         """Every second, and at once when a worker says that it has started."""
         ledger = self.party.ledger
         while True:
-            slot, newest = 0, 0
             try:
-                contract = await ledger.contract(self.job) if self._awards else None
-                if contract is None:  # else nothing more need be known
-                    slot, purse = await ledger.slot(), await ledger.purse(self.party.me)
-                    newest = 0 if purse is None else purse.newest_number
+                # The purse shows a start too. The contract is read last, so that its absence holds for this slot.
+                purse, slot = await ledger.purse(self.party.me), await ledger.slot()
+                newest = 0 if purse is None else purse.newest_number
+                matters = newest >= self.announce.number or slot > self._buyer.last_slot
+                contract = await ledger.contract(self.job) if self._awards and matters else None
             except CyxError as error:
                 self.tell(Troubled(clipped(f"the chain does not answer: {error}")))
             else:

@@ -12,17 +12,16 @@ from collections.abc import Callable
 import trio
 
 from ...protocol.contract.accounts import Terms
-from ...protocol.evidence.ranking import GRACE_SLOTS
-from ...protocol.limits.shared import SLOT_MS
+from ...protocol.evidence.ranking import bid_s
 from ...protocol.limits.verification import OVERRUN_CHECK_S, OVERRUN_LEAST_S, OVERRUN_TIMES
 
 
-async def wait_for_overrun(terms: Terms, units: int, reached: Callable[[], int]) -> str:
+async def wait_for_overrun(terms: Terms, slot_ms: int, units: int, reached: Callable[[], int]) -> str:
     """Returns, with the reason, once the work has fallen OVERRUN_LEAST_S behind a pace of OVERRUN_TIMES the bid.
 
     Loading is not counted, and cheap steps build up no credit for expensive ones after them.
     """
-    unit_s = max(1.0, (terms.slots - GRACE_SLOTS) * SLOT_MS / 2_000) / units  # the deadline allows twice the bid
+    unit_s = max(1.0, bid_s(terms, slot_ms)) / units
     behind_s, done = 0.0, 0
     while behind_s <= OVERRUN_LEAST_S + OVERRUN_TIMES * unit_s:
         await trio.sleep(OVERRUN_CHECK_S)

@@ -26,7 +26,7 @@ from ...protocol.envelope import codec
 from ...protocol.envelope.identity import verify
 from ...protocol.errors import CyxError, ExecutionFailed, LocalError
 from ...protocol.evidence.replies import charged
-from ...protocol.limits.deal import CLAIM_MARGIN_SLOTS, CONTRACT_READ_S, SIGNATURE_AGAIN_S, SIGNATURE_S
+from ...protocol.limits.deal import CLAIM_MARGIN_S, CONTRACT_READ_S, SIGNATURE_AGAIN_S, SIGNATURE_S
 from ...protocol.limits.shared import TEXT_MAX_CHARS
 from ...protocol.limits.verification import DRAWN_SAVED_AFTER_S, SHOWS_UNTHROTTLED
 from ...protocol.messages.deal import AcceptAnswer, AcceptRequest, Claimed, ClaimFile
@@ -198,11 +198,13 @@ class Work:
         """Until all is done, somebody stops us, or the deadline is near. None when nothing can be computed here."""
 
         async def stop_in_time() -> None:
-            await self.office.until(self.job, contract.since - CLAIM_MARGIN_SLOTS)
+            await self.office.until(self.job, contract.since - self.office.slots_in(CLAIM_MARGIN_S))
             self.workshop.stop()
 
         async def stop_at_overrun() -> None:
-            cause = await wait_for_overrun(contract.terms, reports.units, reports.reached)
+            cause = await wait_for_overrun(
+                contract.terms, self.office.party.ledger.slot_ms, reports.units, reports.reached
+            )
             self.office.tell(self.job, Troubled(f"stopping early: {cause}"))
             self.workshop.stop()
 
@@ -328,7 +330,7 @@ class Work:
         nursery.start_soon(self._keep_showing)
         if self._needs_device(contract):
             await self._restored()
-        panel = Panel.of(contract, Kind.RIGHT)
+        panel = Panel.of(contract, Kind.RIGHT, self.office.party.ledger.slot_ms)
         bench = self._bench = Bench(self.office, contract, panel, self.cases.of(self.job).file)
         nursery.start_soon(bench.run)
         nursery.start_soon(self._end_inconclusive, bench)

@@ -8,7 +8,7 @@ import deal_world
 from cyxnode.executor.inprocess.costs import Hardware
 from cyxnode.executor.inprocess.simulated import SimulatedCompute
 from cyxnode.protocol.contract.footprint import upload_s
-from cyxnode.protocol.evidence.ranking import GRACE_SLOTS
+from cyxnode.protocol.evidence.ranking import GRACE_MS
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import Order
 from cyxnode.simulation.workloads import CPU_WORKLOADS, workload_wish
@@ -27,7 +27,7 @@ async def trained(monkeypatch, steps, worker, bid_mbit, workload=RESNET18, gpu_j
     monkeypatch.setattr(deal_world, "PRICE", 20_000 * steps)
     monkeypatch.setattr(deal_world, "FEE", wish.fee)
     work_s = steps * workload.step_mflop // 5_000
-    slots = 5 * (work_s + upload_s("train", RESNET18.state_mb, bid_mbit * MBIT)) + GRACE_SLOTS
+    slots = 5 * (work_s + upload_s("train", RESNET18.state_mb, bid_mbit * MBIT)) + GRACE_MS // 400
     jurors = {f"juror{number}": machine() for number in range(7)}
     for number in range(gpu_jurors):
         jurors[f"juror{number}"] = SimulatedCompute(hardware=Hardware("cuda", {"float32": 1_000_000}))
