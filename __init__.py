@@ -16,6 +16,7 @@ _HOMES = {
     "Predictions": "client.training.predict",
     "Recipe": "client.jobs.order",
     "Run": "client.training.run",
+    "finetune": "client.finetuning.finetune",
     "from_hub": "client.jobs.hub_model",
     "link_to_hub": "client.jobs.hub_model",
     "local_network": "client.local.context",

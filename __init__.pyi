@@ -1,3 +1,4 @@
+from .client.finetuning.finetune import finetune as finetune
 from .client.jobs.hub_model import from_hub as from_hub
 from .client.jobs.hub_model import link_to_hub as link_to_hub
 from .client.jobs.job import Job as Job

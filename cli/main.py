@@ -30,6 +30,7 @@ COMMANDS = {
     "market": ("models.market:market", "See what is for sale."),
     "data": ("data.data:data", "Keep datasets under names, and look at them."),
     "submit": ("submit.train:submit", "Submit a job."),
+    "finetune": ("submit.finetune:finetune", "Fine-tune a language model on conversations, with LoRA."),
     "chat": ("chat.chat:chat", "Talk with a model on the network."),
     "gateway": ("gateway.gateway:gateway", "Let programs of OpenAI's, Anthropic's and Ollama's API use the network."),
     "job": ("job.job:job", "See this requester's jobs and why they are as they are; watch any job."),

@@ -26,9 +26,17 @@ if TYPE_CHECKING:
 WITHOUT_RESULT = 7
 
 
-def place(options: SubmitOptions, make_wish: MakeWish, measure: Measure | None = None, file: Path | None = None) -> int:
+def place(
+    options: SubmitOptions,
+    make_wish: MakeWish,
+    measure: Measure | None = None,
+    file: Path | None = None,
+    *,
+    adapter: str = "",
+) -> int:
     """Submit what `make_wish` asks for, on the network that the options lead to; returns the exit code. `measure` finds
-    further held-out metrics of the result; predictions also go to `file`."""
+    further held-out metrics of the result; predictions also go to `file`, and a fine-tuning to the folder that
+    `adapter` plans."""
     from rich.console import Console
 
     from ...client.requester.orders import limited
@@ -65,13 +73,20 @@ def place(options: SubmitOptions, make_wish: MakeWish, measure: Measure | None =
         return 0
     if measure is not None and result.result is not None:
         view.validation = {**view.validation, **measure(result.result)}
-    return conclude(result, results, view, as_json=options.as_json, file=file)
+    return conclude(result, results, view, as_json=options.as_json, file=file, adapter=adapter)
 
 
 def conclude(
-    result: JobResult, folder: Path, view: JobView, *, as_json: bool, file: Path | None = None, **more: Any
+    result: JobResult,
+    folder: Path,
+    view: JobView,
+    *,
+    as_json: bool,
+    file: Path | None = None,
+    adapter: str = "",
+    **more: Any,
 ) -> int:
-    """Save what came, and show the end; returns the exit code. `file`: see `place`. `more` goes into the JSON."""
+    """Save what came, and show the end; returns the exit code. See `place`. `more` goes into the JSON."""
     from ...client.requester.results import replies_of, save_result, summary
     from .render import last_lines, show_waterfall
 
@@ -81,6 +96,10 @@ def conclude(
 
         write_outputs(Path(files["outputs"]), file)
         files["outputs"] = str(file)
+    if adapter and result.result is not None:
+        from ...client.requester.adapter import export_adapter
+
+        files["adapter"] = more["adapter"] = str(export_adapter(adapter, result.name, folder, result.result))
     if as_json:
         click.echo(json.dumps(summary(result, files, view.validation) | more))
     else:

@@ -66,6 +66,8 @@ class Run:
         """Of `finetune`: the folder that PEFT loads."""
         self._encoding = None if learnt is None else encoding_of(learnt)
         assert result.weights is not None
+        self.weights = result.weights
+        """The tensors that nodes have changed, as a safetensors file."""
         self._module = module
         self._sent = module.state_dict(keep_vars=True)
         self._trained = read_tensors(result.weights)

@@ -7,15 +7,15 @@ from __future__ import annotations
 
 import sys
 
-from .capturing import loaded
-
 
 def main(name: str, adapter: str, whole: str) -> None:
     from peft import PeftModel
 
-    model, tokenizer = loaded(name)
-    PeftModel.from_pretrained(model, adapter).merge_and_unload().save_pretrained(whole)
-    tokenizer.save_pretrained(whole)
+    from ...client.finetuning.base_model import BaseModel
+
+    base = BaseModel(name)
+    PeftModel.from_pretrained(base.loaded(), adapter).merge_and_unload().save_pretrained(whole)
+    base.tokenizer().save_pretrained(whole)
 
 
 if __name__ == "__main__":

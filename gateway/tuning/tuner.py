@@ -20,7 +20,9 @@ import msgspec
 import trio
 from msgspec.structs import replace
 
+from ...client.finetuning.settings import BATCH_SIZE, EPOCHS, LEARNING_RATE
 from ...client.local.shelf import is_on_shelf, name_of, put_on_shelf
+from ...client.requester.adapter import CONFIG, WEIGHTS, write_adapter_weights
 from ...client.requester.desk import Desk
 from ...client.requester.orders import limited
 from ...client.requester.packed import read_packed
@@ -36,10 +38,9 @@ from ..files.cabinet import Cabinet
 from ..files.files import Files
 from ..limits import EVENTS_MAX
 from ..lines.market import Market
-from .capturing import BATCH, EPOCHS, LEARNING_RATE, PACKED, Refusal, Wanted
+from .capturing import PACKED, WARNINGS, Refusal, Wanted
 from .tuning import ENDED, Event, Hyperparameters, Tuning
 
-CONFIG, WEIGHTS = "adapter_config.json", "adapter_model.safetensors"
 OFFERED_S = 60  # within which a node must have seen what is new on its shelf
 
 
@@ -114,6 +115,8 @@ class Tuner:
         self._tell(key, job, Event(created_at=int(time.time()), message="reading model and files"))
         async with self._memory:
             await _capture(_wanted(job, Files(self.keys.folder_of(key))), folder)
+            for warning in msgspec.json.decode((folder / WARNINGS).read_bytes(), type=list[str]):
+                self._tell(key, job, Event(created_at=int(time.time()), message=warning, level="warn"))
             budget, sellers = parse_cyx(job.budget, field="budget"), Sellers(only=self.market.only)
             wish = limited(await trio.to_thread.run_sync(read_packed, folder / PACKED), job.max_cost)
             contract = await self.orders.place(key, dataclasses.replace(wish, budget=budget, sellers=sellers))
@@ -205,7 +208,7 @@ def _wanted(job: Tuning, files: Files) -> Wanted:
         train=path(job.training_file),
         validation=None if job.validation_file is None else path(job.validation_file),
         epochs=EPOCHS if chosen.n_epochs == "auto" else chosen.n_epochs,
-        batch_size=BATCH if chosen.batch_size == "auto" else chosen.batch_size,
+        batch_size=BATCH_SIZE if chosen.batch_size == "auto" else chosen.batch_size,
         learning_rate=LEARNING_RATE * factor,
         seed=job.seed,
         precision=job.precision,
@@ -229,11 +232,8 @@ async def _capture(wanted: Wanted, folder: Path) -> None:
 
 def _adapter(result: Result, folder: Path) -> BytesIO:
     """As PEFT loads it, in one file; its two parts stay in the folder."""
-    from ...executor.data.tensors import read_tensors, write_tensors  # numpy takes 11 MB, and few gateways fine-tune
-
     assert result.weights is not None
-    tensors = {name.replace(".default.", "."): one for name, one in read_tensors(result.weights).items()}
-    (folder / WEIGHTS).write_bytes(write_tensors(tensors))
+    write_adapter_weights(result.weights, folder)
     content = BytesIO()
     with zipfile.ZipFile(content, "w") as packed:
         for name in (CONFIG, WEIGHTS):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import json
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
@@ -30,6 +31,7 @@ _ROLES = {
 _WEIGHT_KEYS = ("weight", "train", "training", "loss")
 REASONING_KEYS = ("reasoning_content", "thinking", "reasoning")
 _TEXT_PARTS = ("text", "input_text", "output_text")
+_SURROGATE = re.compile(r"[\ud800-\udfff]")
 _LITERAL_MAX_CHARS = 1 << 20  # Python's parser takes about a hundred times the memory of its input
 _FORMS = 'write {"messages": [{"role": "user", "content": "…"}, …]}, or name the columns prompt and completion'
 
@@ -174,6 +176,8 @@ def _message(raw: Any, where: str) -> tuple[Message, bool]:
     if role == "tool" and not isinstance(content, str | None) and not _are_parts(content):
         content = json.dumps(content, ensure_ascii=False, default=str)
     message["content"] = None if content is None and calls else _text(content, where)
+    if _SURROGATE.search(message["content"] or ""):
+        raise ConversationError(f"{where} has half of a surrogate pair, which is not a character", "remove it")
     if not all(isinstance(message.get(key, ""), str) for key in REASONING_KEYS):
         raise ConversationError(f"{where} has reasoning that is not text", "write it as text")
     return message, _take_weight(message, where)

@@ -143,7 +143,7 @@ def _not_json(path: Path, line: int, error: object) -> LocalError:
 
 
 def _csv_records(path: Path) -> Iterator[Record]:
-    """Cells stay exactly as they are: white space in an answer is part of it."""
+    """White space in a cell is part of it, unless the header too has a space after its delimiters."""
     previous_limit = csv.field_size_limit(CHAT_RECORD_MAX_CHARS)
     line = 1
     try:
@@ -157,7 +157,7 @@ def _csv_records(path: Path) -> Iterator[Record]:
             names = [name.strip() for name in next(csv.reader([header], delimiter=delimiter, skipinitialspace=True))]
             if len(set(filter(None, names))) != len(list(filter(None, names))):
                 raise LocalError("has two columns of the same name", field=str(path), fix="rename one of them")
-            rows = csv.reader(file, delimiter=delimiter, strict=True)
+            rows = csv.reader(file, delimiter=delimiter, strict=True, skipinitialspace=f"{delimiter} " in header)
             for cells in rows:
                 if any(cell.strip() for cell in cells):
                     named = dict(zip(names, cells, strict=False))

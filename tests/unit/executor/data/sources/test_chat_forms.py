@@ -130,6 +130,11 @@ def test_arrow_does_not_add_one_calls_arguments_to_another(tmp_path):
     assert load(as_parquet(records, tmp_path), tokenizer=tokenizer) == load(records, tokenizer=tokenizer)
 
 
+def test_a_space_after_each_comma_is_not_part_of_the_text(tmp_path):
+    tokenizer, path = tokenizer_of("smollm2"), written(tmp_path / "chats.csv", 'prompt, completion\nQ, "A, B"\n')
+    assert load(path, tokenizer=tokenizer) == load([{"prompt": "Q", "completion": "A, B"}], tokenizer=tokenizer)
+
+
 def test_a_dataset_keeps_its_validation_split_and_unused_columns_are_named():
     train, test = (datasets.Dataset.from_list([{"messages": PLAIN, "id": 1}] * count) for count in (3, 2))
     with pytest.warns(DataWarning, match="columns that are not used: 'id'"):
@@ -157,6 +162,7 @@ def test_tokenized_data_is_not_read_as_conversations():
         ({"messages": [user(Q), assistant(A, weight=0)]}, "has no answer to learn"),
         ({"messages": [user(Q, weight=1), assistant(A)]}, "only answers are trained"),
         ({"messages": [user([{"type": "image_url", "image_url": {}}]), assistant(A)]}, "part of type 'image_url'"),
+        ({"prompt": "Q", "completion": "cut \ud83d"}, "half of a surrogate pair"),
         ({"messages": [user(Q), assistant(None)]}, "message 2 has no text"),
         ({"messages": [user(Q), assistant("", tool_calls=[{"name": "f", "arguments": "{"}])]}, "not a JSON object"),
         ({"messages": PLAIN, "tools": [{"type": "function"}]}, "a tool without a name"),

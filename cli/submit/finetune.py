@@ -1,0 +1,123 @@
+"""`cyxnode finetune`: from a language model and conversations to a LoRA adapter."""
+
+from __future__ import annotations
+
+from dataclasses import asdict, dataclass, replace
+from pathlib import Path
+from typing import Literal
+
+import click
+
+from ...client.finetuning.settings import (
+    ALL_LINEAR,
+    BATCH_SIZE,
+    EPOCHS,
+    LEARNING_RATE,
+    RANK,
+    FinetuneSettings,
+    module_names,
+)
+from ...protocol.errors import LocalError
+from ..options.settings import bundled
+from .train import TrainOptions, submit_training, training_options
+
+
+@dataclass(frozen=True, slots=True)
+class RecipeOptions:
+    """How the adapter is trained, and where."""
+
+    epochs: int | None
+    max_steps: int | None
+    batch_size: int
+    accumulation: int
+    learning_rate: float
+    schedule: Literal["constant", "linear", "cosine"]
+    warmup: int
+    weight_decay: float
+    seed: int
+    validation: str | None
+    required_device: str | None
+
+
+def _template_text(_: click.Context, __: click.Parameter, path: Path | None) -> str | None:
+    try:
+        return None if path is None else path.read_text(encoding="utf-8-sig")
+    except (OSError, UnicodeDecodeError) as error:
+        raise LocalError(f"{path} cannot be read: {error}", field="chat_template", fix="give a Jinja file") from None
+
+
+@click.command(context_settings={"show_default": True})
+@click.argument("model")
+@click.argument("data")
+@click.option("--rank", "--lora-r", "rank", type=int, default=RANK, help="Rank of the LoRA adapter.")
+@click.option(
+    "--alpha", "--lora-alpha", "alpha", type=float, help="LoRA's scaling numerator.  [default: twice the rank]"
+)
+@click.option("--dropout", "--lora-dropout", "dropout", type=float, default=0.0, help="Dropout on the adapter's input.")
+@click.option(
+    "--target-modules",
+    default=ALL_LINEAR,
+    callback=lambda _, __, text: module_names(text),
+    help="Layers that get an adapter, such as q_proj,v_proj.",
+)
+@click.option("--epochs", type=int, help=f"Passes over the data.  [default: {EPOCHS}]")
+@click.option("--max-steps", type=int, help="Steps to train, in place of --epochs.")
+@click.option("--batch-size", type=int, default=BATCH_SIZE, help="Conversations in a batch.")
+@click.option("--accumulation", type=int, default=1, help="Batches whose gradients make one step.")
+@click.option("--learning-rate", "--lr", "learning_rate", type=float, default=LEARNING_RATE, help="Peak, for AdamW.")
+@click.option(
+    "--schedule", type=click.Choice(["constant", "linear", "cosine"]), default="constant", help="Of the learning rate."
+)
+@click.option("--warmup", type=int, default=0, help="Steps in which the learning rate rises.")
+@click.option("--weight-decay", type=float, default=0.0, help="As in AdamW.")
+@click.option("--seed", type=int, default=0, help="Of the adapter's first weights, the order of batches and dropout.")
+@click.option(
+    "--max-length", type=int, help="Tokens after which conversations are cut.  [default: the model's context]"
+)
+@click.option("--validation", metavar="FILE|SHARE", help="Validation data, or a share of DATA such as 0.1.")
+@click.option("--revision", help="Branch, tag or commit of a model on the hub.")
+@click.option(
+    "--chat-template",
+    type=click.Path(path_type=Path, dir_okay=False),
+    callback=_template_text,
+    help="Jinja file that replaces the tokenizer's chat template.",
+)
+@click.option("--upload-base", is_flag=True, help="Upload the base weights, for nodes that cannot reach the hub.")
+@click.option("--required-device", type=click.Choice(["cpu", "cuda"]), help="Only nodes with this device bid.")
+@training_options(output="Folder for the adapter, the job's weights and the receipt.")
+@bundled("settings", FinetuneSettings)
+@bundled("training", RecipeOptions)
+@bundled("options", TrainOptions)
+def finetune(
+    model: str,
+    data: str,
+    settings: FinetuneSettings,
+    training: RecipeOptions,
+    options: TrainOptions,
+) -> int:
+    """Fine-tune a language model with LoRA, and get a PEFT adapter. MODEL is OWNER/NAME on Hugging Face, or a folder.
+    DATA is a JSONL, JSON, Parquet or CSV file of conversations; the worker and the jurors can read them."""
+    from ...client.requester.adapter import AdapterPlan, free_folder
+
+    if not options.stays_here:
+        options.client()  # a wrong key is told before the model is captured, which takes a while
+    folder = "" if options.output is None or options.stays_here else str(free_folder(options.output))
+
+    from ...client.finetuning.lora import lora_job
+    from ...client.jobs.job import prepare
+    from ...client.jobs.job_file import terms_of
+    from ...client.requester.orders import wish_of_job
+
+    given = asdict(training) | {"validation": _share_or_path(training.validation)}
+    given |= {"precision": options.precision, "budget": options.budget}
+    job, terms, config = lora_job(model, data, settings, {name: one for name, one in given.items() if one is not None})
+    prepared = prepare(job)
+    wish = replace(wish_of_job(prepared, terms_of(terms)), adapter=AdapterPlan(config, folder).encode())
+    return submit_training(options, model, wish, prepared)
+
+
+def _share_or_path(given: str | None) -> float | str | None:
+    try:
+        return None if given is None else float(given)
+    except ValueError:
+        return given

@@ -1,0 +1,140 @@
+"""The model that is fine-tuned: on the hub, in a folder or in a GGUF file. Code of its repository is never run."""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+from ...protocol.errors import LocalError, TransientError
+from ...protocol.units import Precision
+
+try:
+    import peft  # noqa: F401 -- needed next, so its absence is reported before anything is downloaded
+    import torch
+    from transformers import MODEL_FOR_CAUSAL_LM_MAPPING, AutoConfig, AutoModelForCausalLM, AutoTokenizer
+    from transformers.utils import logging
+except ImportError as _error:
+    raise LocalError(f"needs {_error.name}", field="finetune", fix="pip install 'cyxnode[finetune]'") from None
+
+from ..jobs.hub_model import from_hub
+from ..screen import is_watched
+
+_FIX = "give OWNER/NAME of a model on Hugging Face, or a folder that transformers has saved"
+
+
+class BaseModel:
+    """A causal language model of which only the configuration is loaded so far. Raises LocalError."""
+
+    def __init__(self, model: str, revision: str | None = None) -> None:
+        path = Path(model).expanduser()
+        self.is_local = _exists(path)
+        if not self.is_local and (model.startswith((".", "/", "~")) or path.suffix == ".gguf"):
+            raise LocalError(f"{model} does not exist", field="model", fix=_FIX)
+        if self.is_local and revision is not None:
+            raise LocalError("is only for a model on the hub", field="revision", fix="leave it out")
+        if self.is_local and (path / "adapter_config.json").is_file():
+            raise LocalError(f"{model} is an adapter", field="model", fix="give its base model, or a merged one")
+        self.name, self.revision = str(path.absolute()) if self.is_local else model, revision
+        self._source: dict[str, Any] = {"pretrained_model_name_or_path": self.name, "revision": revision or "main"}
+        if path.suffix == ".gguf":
+            self._source = {"pretrained_model_name_or_path": str(path.absolute().parent), "gguf_file": path.name}
+        with _errors_explained():
+            self._config = AutoConfig.from_pretrained(**self._source, trust_remote_code=False)
+        if type(self._config) not in MODEL_FOR_CAUSAL_LM_MAPPING or self._config.is_encoder_decoder:
+            fix = "use cyxnode.train for other kinds of models"
+            raise LocalError(f"is a {self._config.model_type}, not a causal language model", field="model", fix=fix)
+        if getattr(self._config, "quantization_config", None) and path.suffix != ".gguf":
+            raise LocalError("is quantized", field="model", fix="give the model that it was made from")
+        # Always named, because a config.json can name an attention kernel on the hub, which is code.
+        supports_sdpa = MODEL_FOR_CAUSAL_LM_MAPPING[type(self._config)]._supports_sdpa
+        self._attention = "sdpa" if supports_sdpa else "eager"
+
+    @property
+    def context(self) -> int | None:
+        """The most tokens that it takes, if its configuration says so."""
+        return getattr(self._config.get_text_config(), "max_position_embeddings", None)
+
+    def tokenizer(self) -> Any:
+        """Its own."""
+        with _errors_explained():
+            return AutoTokenizer.from_pretrained(**self._source, trust_remote_code=False)
+
+    def loaded(self, precision: Precision = "float32") -> Any:
+        """The model with all its weights in memory."""
+        with _errors_explained(), _progress_if_watched():
+            model, report = AutoModelForCausalLM.from_pretrained(
+                **self._source,
+                dtype=_dtype(precision),
+                attn_implementation=self._attention,
+                trust_remote_code=False,
+                output_loading_info=True,
+            )
+        if missing := sorted(report["missing_keys"]):
+            raise _incomplete(missing[0])
+        return model
+
+    def for_nodes(self, precision: Precision) -> Any:
+        """The model with its weights left on the hub, if nodes can fetch them there; else loaded, to be uploaded."""
+        if self.is_local:
+            return self.loaded(precision)
+        try:
+            model = from_hub(
+                self.name,
+                AutoModelForCausalLM,
+                revision=self.revision or "main",
+                dtype=_dtype(precision),
+                attn_implementation=self._attention,
+            )
+        except (LocalError, TransientError) as error:
+            reason = error.message if isinstance(error, LocalError) else str(error)
+            text = f"nodes cannot fetch {self.name} from the hub ({reason}): its weights are loaded here and uploaded"
+            warnings.warn_explicit(text, UserWarning, "cyxnode", 0)
+            return self.loaded(precision)
+        if new := [name for name, parameter in model.named_parameters() if parameter.requires_grad]:
+            raise _incomplete(new[0])
+        return model
+
+
+def _dtype(precision: Precision) -> torch.dtype:
+    return torch.bfloat16 if precision == "bf16" else torch.float32
+
+
+def _exists(path: Path) -> bool:
+    try:
+        return path.exists()
+    except (OSError, ValueError):  # too long for a path, or with a zero in it
+        return False
+
+
+def _incomplete(name: str) -> LocalError:
+    fix = "give a model that was saved as a causal language model"
+    return LocalError(f"has no weight {name}, which would stay random", field="model", fix=fix)
+
+
+@contextmanager
+def _progress_if_watched() -> Iterator[None]:
+    """transformers draws its progress bar into log files too."""
+    bars: Any = logging
+    hide = bars.is_progress_bar_enabled() and not is_watched()
+    if hide:
+        bars.disable_progress_bar()
+    try:
+        yield
+    finally:
+        if hide:
+            bars.enable_progress_bar()
+
+
+@contextmanager
+def _errors_explained() -> Iterator[None]:
+    try:
+        yield
+    except Exception as error:  # each reader of a damaged file has an error class of its own
+        cause = " ".join(str(error).split())
+        if "trust_remote_code" in cause:
+            fix = "use a model that transformers itself implements, or load it yourself and call cyxnode.train"
+            raise LocalError("needs code from its repository, which is never run", field="model", fix=fix) from None
+        raise LocalError(f"cannot be loaded: {cause[:200]}", field="model", fix=_FIX) from None

@@ -1,0 +1,68 @@
+"""`finetune`: from a language model's name and conversations to a PEFT adapter."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from os import PathLike
+from pathlib import Path
+from typing import Any
+
+from ...protocol.errors import LocalError
+from ...scheduler.job.wish import News
+from ..requester.adapter import AdapterPlan, export_adapter, free_folder
+from ..requester.client import Client
+from ..training.run import Run
+from ..training.train import run_job
+from .settings import ALL_LINEAR, RANK, FinetuneSettings, module_names
+
+_PEFT_NAMES = {"r": "rank", "lora_r": "rank", "lora_alpha": "alpha", "lora_dropout": "dropout", "output_dir": "output"}
+
+
+def finetune(
+    model: str | PathLike[str],
+    data: Any,
+    *,
+    output: str | PathLike[str] | None = None,
+    rank: int = RANK,
+    alpha: float | None = None,
+    dropout: float = 0.0,
+    target_modules: Sequence[str] | str = ALL_LINEAR,
+    max_length: int | None = None,
+    revision: str | None = None,
+    chat_template: str | None = None,
+    upload_base: bool = False,
+    watch: Callable[[News], None] | None = None,
+    tensorboard: str | PathLike[str] | None = None,
+    client: Client | None = None,
+    **training: Any,
+) -> Run:
+    """Train a LoRA adapter on the network, and wait for it. `run.adapter` is the folder that PEFT loads.
+
+    `model` is OWNER/NAME on Hugging Face, or a folder. `data` holds conversations: a JSONL, JSON, Parquet or CSV file,
+    a list, or a `datasets.Dataset`. `output` is the adapter's folder; without it, one is made beside the job's result.
+    All other settings are those of `train`, such as `epochs` (3), `batch_size` (4), `learning_rate` (0.0002),
+    `validation` (none), `precision`, `budget` and `max_cost`.
+
+    Raises LocalError for what cannot be trained as it is, and ExecutionFailed when nothing came of it.
+    """
+    for name in training.keys() & _PEFT_NAMES:
+        raise LocalError("is not a setting of finetune", field=name, fix=f"call it {_PEFT_NAMES[name]}")
+    settings = FinetuneSettings(
+        rank=rank,
+        alpha=alpha,
+        dropout=dropout,
+        target_modules=module_names(target_modules),
+        max_length=max_length,
+        revision=revision,
+        chat_template=chat_template,
+        upload_base=upload_base,
+    )
+    from .lora import lora_job  # says what to install if peft is missing
+
+    folder = "" if output is None else str(free_folder(Path(output)))
+    job, terms, config = lora_job(model, data, settings, training)
+    plan = AdapterPlan(config, folder).encode()
+    run = run_job(job, terms, watch=watch, tensorboard=tensorboard, client=client, adapter=plan)
+    results = (client or Client()).account.folder / "results"
+    run.adapter = export_adapter(plan, run.job, results, run.weights)
+    return run

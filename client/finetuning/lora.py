@@ -1,0 +1,108 @@
+"""From a model's name and conversations to a `Job`: a model with a new LoRA adapter, and tokens."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import replace
+from os import PathLike, fspath
+from typing import Any
+
+from ...executor.data.columns import Columns
+from ...protocol.errors import LocalError
+from ...protocol.limits.compute import CONTEXT_MAX
+from ...protocol.precision import parse_precision
+from ..jobs.aliases import resolve_aliases
+from ..jobs.job import Job, load_named
+from ..jobs.job_file import terms_of
+from ..jobs.recipe import whole
+from ..jobs.settings import JOB_NAMES, job_and_rest
+from ..training.train import OTHER_NAMES
+from .base_model import BaseModel
+from .settings import ALL_LINEAR, BATCH_SIZE, CLIP, EPOCHS, LEARNING_RATE, FinetuneSettings
+
+_DEFAULTS = {"batch_size": BATCH_SIZE, "learning_rate": LEARNING_RATE, "clip": CLIP, "trim_padding": True}
+_DECIDED_HERE = ("model", "data", "tokenizer", "target", "inputs")
+
+
+def lora_job(
+    model: str | PathLike[str], data: Any, settings: FinetuneSettings, training: Mapping[str, Any]
+) -> tuple[Job, dict[str, Any], dict[str, Any]]:
+    """The job, the terms among `training`, and what the adapter's configuration file will hold. Raises LocalError.
+
+    `training` has settings as `train` takes them. They are checked first, then the data: the model may take minutes."""
+    given = resolve_aliases(training)
+    for name in given.keys() & _DECIDED_HERE:
+        raise LocalError("is not a setting of finetune", field=name, fix="leave it out, or use cyxnode.train")
+    defaults = _DEFAULTS | ({} if given.get("max_steps") else {"epochs": EPOCHS})
+    if "recipe" in given:  # it brings its own
+        defaults = {name: value for name, value in defaults.items() if name in JOB_NAMES}
+    job, terms = job_and_rest({**defaults, "validation": None, **given, "model": None, "data": None}, OTHER_NAMES)
+    terms_of(terms)
+    precision, seed = parse_precision(job.recipe.precision or "float32"), whole("seed", job.recipe.seed, 0, 2**53)
+    validation = job.validation
+    if not isinstance(model, str | PathLike) or not fspath(model):
+        fix = "give the name of a model on the hub, or its folder; cyxnode.train takes a model that is loaded"
+        raise LocalError(f"is {type(model).__name__}" if model else "is empty", field="model", fix=fix)
+    base = BaseModel(fspath(model), settings.revision)
+    tokenizer, length = base.tokenizer(), _max_length(settings.max_length, base.context)
+    if settings.chat_template is not None:
+        tokenizer.chat_template = settings.chat_template
+    train = _tokenized(data, tokenizer, length)
+    if validation is None:
+        validation = train.held_out / train.rows
+    elif not isinstance(validation, int | float):
+        validation = _tokenized(validation, tokenizer, length)
+    bare = base.loaded(precision) if settings.upload_base else base.for_nodes(precision)
+    adapted = _with_adapter(bare, settings, seed)
+    config = adapted.peft_config["default"].to_dict()
+    config |= {"base_model_name_or_path": base.name, "revision": base.revision, "inference_mode": True}
+    job = replace(job, model=adapted, data=train, validation=validation)
+    return job, terms, json.loads(json.dumps(config, default=sorted))
+
+
+def _max_length(given: int | None, context: int | None) -> int:
+    if given is not None and context is not None and given > context:
+        raise LocalError(f"{given} is more than the model's context", field="max_length", fix=f"at most {context}")
+    return given or min(context or CONTEXT_MAX, CONTEXT_MAX)
+
+
+def _tokenized(source: Any, tokenizer: Any, length: int) -> Columns:
+    columns = load_named(source, tokenizer=tokenizer, length=length, pad_to_length=False)
+    if not {"input_ids", "labels"} <= columns.keys():
+        fix = "give conversations, or tokens as input_ids and labels"
+        raise columns.refusal(f"has no conversations, only {', '.join(columns)[:120]}", fix)
+    if (width := columns["input_ids"].shape[-1]) > length:
+        raise columns.refusal(f"is tokenized already, with {width} tokens a row", f"cut its rows to {length}")
+    return replace(columns, notes=())  # they have been told
+
+
+def _with_adapter(model: Any, settings: FinetuneSettings, seed: int) -> Any:
+    import torch
+    from peft import LoraConfig, get_peft_model
+    from transformers.pytorch_utils import Conv1D
+
+    modules = dict(model.named_modules())
+    all_linear = settings.target_modules == (ALL_LINEAR,)
+    for target in () if all_linear else settings.target_modules:
+        if not any(f".{name}".endswith(f".{target}") for name in modules):  # peft is content if any one matches
+            linear = {
+                name.rpartition(".")[2] for name, one in modules.items() if isinstance(one, torch.nn.Linear | Conv1D)
+            }
+            fix = f"{ALL_LINEAR}, or some of {', '.join(sorted(linear))}"
+            raise LocalError(f"the model has no module {target!r}", field="target_modules", fix=fix)
+    config = LoraConfig(
+        r=settings.rank,
+        lora_alpha=2 * settings.rank if settings.alpha is None else settings.alpha,
+        lora_dropout=settings.dropout,
+        target_modules=ALL_LINEAR if all_linear else list(settings.target_modules),
+        fan_in_fan_out=any(isinstance(one, Conv1D) for one in modules.values()),
+        task_type="CAUSAL_LM",
+    )
+    with torch.random.fork_rng(devices=[]):
+        torch.manual_seed(seed)
+        try:
+            return get_peft_model(model, config).train()
+        except ValueError as error:
+            reason = " ".join(str(error).split())[:160]
+            raise LocalError(reason, field="target_modules", fix="name linear layers") from None

@@ -1,0 +1,166 @@
+"""From a model's name to the adapter that PEFT loads, with the worker's own trainer in this process."""
+
+import json
+import shutil
+
+import pytest
+import torch
+
+from commands import assert_one_line, in_process
+from cyxnode.client.finetuning.settings import FinetuneSettings
+from cyxnode.client.jobs.job import prepare
+from cyxnode.client.requester.adapter import WEIGHTS, AdapterPlan, export_adapter
+from cyxnode.executor.steps.order import check_order
+from cyxnode.protocol.errors import LocalError
+from hub_server import serving
+from tiny_model import conversations, save_tiny_model
+from training_orders import finished
+
+peft = pytest.importorskip("peft")
+pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:the model was captured from its shapes")]
+CHATS = [json.loads(line) for line in conversations(4).splitlines()]
+
+
+@pytest.fixture(scope="module")
+def saved(tmp_path_factory):
+    return save_tiny_model(tmp_path_factory.mktemp("tiny"))
+
+
+@pytest.fixture
+def folder(saved, tmp_path):
+    return shutil.copytree(saved, tmp_path / "me/tiny")
+
+
+@pytest.fixture
+def hub(folder, tmp_path, monkeypatch):
+    from huggingface_hub import constants
+
+    with serving(tmp_path) as server:
+        monkeypatch.setattr(constants, "ENDPOINT", server.url)
+        template = server.url + "/{repo_id}/resolve/{revision}/{filename}"
+        monkeypatch.setattr(constants, "HUGGINGFACE_CO_URL_TEMPLATE", template)
+        monkeypatch.setattr(constants, "HF_HUB_CACHE", str(tmp_path / "cache"))
+        monkeypatch.setattr("transformers.tokenization_utils_base.list_repo_templates", lambda *_, **__: [])
+        yield server
+
+
+def job_of(model, data=CHATS, validation=None, **settings):
+    from cyxnode.client.finetuning.lora import lora_job
+
+    job, _, config = lora_job(model, data, FinetuneSettings(**settings), {"lr": 0.01, "validation": validation})
+    return job, config
+
+
+def configure(folder, **changes):
+    path = folder / "config.json"
+    path.write_text(json.dumps(json.loads(path.read_text()) | changes))
+
+
+def test_the_adapter_of_a_hub_model_is_that_of_a_plain_loop(hub, folder, tmp_path):
+    from transformers import AutoModelForCausalLM
+
+    job, config = job_of("me/tiny", rank=2, alpha=6)
+    prepared = prepare(job)
+    [file] = prepared.order.hub_files
+    assert hub.sent_bytes < file.size / 10
+    blobs = {**prepared.blobs, file.cid: (folder / "model.safetensors").read_bytes()}
+    weights = finished(check_order(prepared.order, blobs))[2].weights
+    adapter = export_adapter(AdapterPlan(config).encode(), "job", tmp_path, weights)
+
+    model, batch = job_of(folder, rank=2, alpha=6)[0].model, {name: torch.tensor(one) for name, one in job.data.items()}
+    before = model(**batch).logits
+    optimizer = torch.optim.AdamW([one for one in model.parameters() if one.requires_grad], lr=0.01, weight_decay=0)
+    for _ in range(3):
+        optimizer.zero_grad()
+        model(**batch).loss.backward()
+        torch.nn.utils.clip_grad_norm_(model.parameters(), 1.0)
+        optimizer.step()
+    loaded = peft.PeftModel.from_pretrained(AutoModelForCausalLM.from_pretrained(folder), adapter)
+    assert loaded.peft_config["default"].base_model_name_or_path == "me/tiny"
+    torch.testing.assert_close(loaded(**batch).logits, model(**batch).logits, atol=1e-3, rtol=0)
+    assert not torch.allclose(before, model(**batch).logits, atol=1e-2)
+
+
+def test_weights_that_nodes_cannot_fetch_are_uploaded_with_a_warning(hub, folder):
+    from safetensors.torch import load_file
+
+    torch.save(load_file(folder / "model.safetensors"), folder / "pytorch_model.bin")
+    (folder / "model.safetensors").unlink()
+    with pytest.warns(UserWarning, match="loaded here and uploaded"):
+        model = job_of("me/tiny")[0].model
+    assert model(torch.tensor([[1, 2]])).logits.isfinite().all()
+
+
+@pytest.mark.parametrize("name", ["folder", "hub"])
+def test_code_of_the_repository_is_never_run(hub, folder, tmp_path, monkeypatch, name):
+    monkeypatch.setattr("builtins.input", lambda *_: "y")
+    (folder / "own.py").write_text(f"open({str(tmp_path / 'ran')!r}, 'w').close()")
+    model = folder if name == "folder" else "me/tiny"
+    own = {"AutoConfig": "own.Config", "AutoModelForCausalLM": "own.Model"}
+    configure(folder, auto_map=own, attn_implementation="me/kernel")
+    assert job_of(model)[0].model.config._attn_implementation == "sdpa"
+    shutil.rmtree(tmp_path / "cache", ignore_errors=True)
+    configure(folder, model_type="own")
+    with pytest.raises(LocalError, match="needs code from its repository"):
+        job_of(model)
+    assert not (tmp_path / "ran").exists()
+
+
+@pytest.mark.parametrize(
+    ("changes", "problem"),
+    [
+        ({"num_hidden_layers": 3}, "has no weight model.layers.2"),
+        ({"quantization_config": {"quant_method": "gptq", "bits": 4}}, "is quantized"),
+        ({"model_type": "vit"}, "not a causal language model"),
+    ],
+)
+def test_models_that_cannot_be_fine_tuned_are_refused(folder, changes, problem):
+    configure(folder, **changes)
+    with pytest.raises(LocalError, match=problem):
+        job_of(folder)
+
+
+def test_validation_data_is_cut_like_the_training_data(folder):
+    long = [{"prompt": "Hi", "completion": "x" * 50}]
+    with pytest.warns(UserWarning, match="cut after 20 tokens"):
+        job, _ = job_of(folder, validation=long, max_length=20)
+    assert (job.data["labels"].shape[1], job.validation["labels"].shape[1]) == (10, 20)
+
+
+def test_another_adapter_in_the_planned_folder_is_kept(tmp_path):
+    from safetensors.torch import load_file, save
+
+    plan, folders = AdapterPlan({"r": 1}, str(tmp_path / "out")).encode(), []
+    for job, value in (("one", 1.0), ("two", 2.0), ("one", 1.0)):
+        folders.append(export_adapter(plan, job, tmp_path, save({"q.lora_A.default.weight": torch.tensor([value])})))
+        assert load_file(folders[-1] / WEIGHTS) == {"q.lora_A.weight": value}
+    assert folders == [tmp_path / "out", tmp_path / "out/two", tmp_path / "out"]
+
+
+def test_a_dry_run_tells_what_is_left_out(folder, tmp_path):
+    data = tmp_path / "chats.jsonl"
+    data.write_bytes(conversations(4) + b"\n" + json.dumps({"prompt": "x" * 50, "completion": "y"}).encode())
+    options = "--max-length 20 --epochs 2 --batch-size 2 --dropout 0.1 --target-modules q_proj,v_proj --dry-run --json"
+    with pytest.warns(UserWarning, match=r"1 of 5 conversations \(line 5\): left out"):
+        ended = in_process(tmp_path, "finetune", str(folder), str(data), *options.split())
+    assert json.loads(ended.stdout)["steps"] == 4
+
+
+@pytest.mark.parametrize(
+    ("options", "field"),
+    [
+        ("--rank 0", "rank"),
+        ("--dropout 1", "dropout"),
+        ("--alpha nan", "alpha"),
+        ("--max-length 4096", "max_length"),
+        ("--target-modules q_proj,v_prj", "target_modules"),
+        ("--target-modules norm", "target_modules"),
+        ("--revision v1", "revision"),
+        ("--chat-template missing.jinja", "chat_template"),
+        ("--output {folder}", "output"),
+    ],
+)
+def test_bad_options_get_one_line_before_any_network_is_needed(folder, tmp_path, options, field):
+    (tmp_path / "chats.jsonl").write_bytes(conversations(4))
+    arguments = options.format(folder=folder).split()
+    assert_one_line(in_process(tmp_path, "finetune", str(folder), str(tmp_path / "chats.jsonl"), *arguments), field, 2)
