@@ -8,28 +8,38 @@ import signal
 import click
 
 from ...client.profile import Profile
+from ...client.seeds import SeedSources
 from ...protocol.errors import LocalError
+from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import profile_options
+from .resuming import resume_job
 
 
 @click.command()
 @click.argument("job_id")
 @profile_options("requester")
-def cancel(job_id: str, profile: Profile) -> None:
-    """End a job whose `submit` is running. Its worker claims what it has done, and is paid for that."""
+@seed_options(IN_HOME)
+def cancel(job_id: str, profile: Profile, bootstrap: SeedSources) -> None:
+    """End a job. Its worker claims what it has done, and is paid for that. Of a detached job this waits for that part,
+    and saves it."""
     from ...client.programs import ProgramFiles
     from ...client.requester.book import open_book
+    from ...client.requester.results import save_result
 
     with open_book(profile.home, profile.name) as book:
         told = book.find(job_id)
-        running = book.running(told)
+        running, folder = book.running(told), book.results_folder(told)
     process = told.placed.process if told.placed is not None else 0
     if told.ended:
         raise LocalError(f"has ended: {told.phase.value}", field="job_id", fix="nothing: it costs nothing more")
+    talks = told.placed is not None and told.placed.kind == "converse"
+    if not running and (talks or told.job is None):
+        raise LocalError("no `submit` of this job is running", field="job_id", fix="nothing: it costs nothing more")
     if not running:
-        fix = f"cyxnode job result {told.name} follows it to its end; Ctrl-C there cancels it"
-        raise LocalError("no `submit` of this job is running", field="job_id", fix=fix)
-    if process and told.placed is not None and told.placed.kind == "converse":
+        ended = resume_job(profile, bootstrap, told, folder, cancel=True)
+        files = "".join(f"\n{what:13} {path}" for what, path in save_result(ended, folder).items())
+        return click.echo(f"{ended.name} is {ended.phase.value}; it cost {ended.money}{files}")
+    if process and talks:
         os.kill(process, signal.SIGINT)  # a conversation ends with the program that leads it
     else:
         ProgramFiles(book.folder).request_cancel(told.number)

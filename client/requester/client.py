@@ -10,7 +10,11 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterat
 from os import PathLike
 from typing import TYPE_CHECKING, Concatenate, ParamSpec, TypeVar
 
-from ...scheduler.job.wish import News
+import trio
+
+from ...scheduler.deal.office import NO_JOB
+from ...scheduler.job.wish import News, Stage, Wish
+from ...scheduler.wire.supervision import supervised
 from ..account import find_account
 from ..limits import JOBS_LISTED_MAX
 from ..loop import Kept, call, call_async, share
@@ -24,6 +28,18 @@ if TYPE_CHECKING:
 
 P = ParamSpec("P")
 T = TypeVar("T")
+
+
+async def _submit_and_bind(desk: Desk, wish: Wish) -> str:
+    name = await desk.submit(wish)
+    try:
+        heard, news = await desk.news(name, 0)
+        while news and not any(isinstance(one, Stage) and one.name == "started" for one in news):
+            heard, news = await desk.news(name, heard)
+    except trio.Cancelled:  # the caller never learns its id
+        desk.nursery.start_soon(supervised, NO_JOB, desk.cancel, name)
+        raise
+    return name
 
 
 class Joining:
@@ -69,12 +85,21 @@ class Client(Joining):
         call(self._leave)
 
     def submit(
-        self, order: Orderable, *, budget: str | float | None = None, max_cost: str | float | None = None
+        self,
+        order: Orderable,
+        *,
+        budget: str | float | None = None,
+        max_cost: str | float | None = None,
+        wait: bool = True,
     ) -> str:
         """Place an order: a `Job`, or the path of a job file. `budget` bounds the prices of all its contracts, and
-        `max_cost` all that it can cost, in CYX. Returns the job's id when it is announced. Raises LocalError when
-        it cannot be."""
-        return self._at(Desk.submit, limited(wish_for(order, budget), max_cost))
+        `max_cost` all that it can cost, in CYX. Raises LocalError when it cannot be announced.
+
+        Returns the job's id once a worker is bound on the chain, or the job has ended without one. From then on the
+        program may exit: the job runs to its end, and `result` fetches it later. With `wait=False` it returns as soon
+        as the job is announced, and the program has to stay until a worker has its data.
+        """
+        return self._at(_submit_and_bind if wait else Desk.submit, limited(wish_for(order, budget), max_cost))
 
     def list(self, limit: int = JOBS_LISTED_MAX) -> tuple[JobSummary, ...]:
         """The jobs of this identity, newest first."""
@@ -122,10 +147,15 @@ class AsyncClient(Joining):
         await call_async(self._leave)
 
     async def submit(
-        self, order: Orderable, *, budget: str | float | None = None, max_cost: str | float | None = None
+        self,
+        order: Orderable,
+        *,
+        budget: str | float | None = None,
+        max_cost: str | float | None = None,
+        wait: bool = True,
     ) -> str:
         """See `Client.submit`. The loop stands still while a job is captured."""
-        return await self._at(Desk.submit, limited(wish_for(order, budget), max_cost))
+        return await self._at(_submit_and_bind if wait else Desk.submit, limited(wish_for(order, budget), max_cost))
 
     async def list(self, limit: int = JOBS_LISTED_MAX) -> tuple[JobSummary, ...]:
         """See `Client.list`."""

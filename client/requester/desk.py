@@ -13,6 +13,7 @@ import trio
 from ...protocol.errors import LocalError
 from ...protocol.units import format_cyx, format_sol
 from ...scheduler.chronicle.chronicle import Chronicle, numbers_kept, numbers_named, read_chronicle
+from ...scheduler.chronicle.phases import JobPhase
 from ...scheduler.job.run import JobRun
 from ...scheduler.job.wish import JobResult, Measured, News, Wish
 from ...scheduler.requester import BuyerService
@@ -23,7 +24,7 @@ from ..compose import Place, open_client
 from ..limits import ACCOUNTS_READ_S, FOLLOWED_MAX, JOBS_LISTED_MAX, STATUS_KEPT_S
 from ..profile import program_id
 from ..seeds import seeds
-from .book import Book
+from .book import RESULTS, Book
 from .followed import Followed
 from .result import Result, read_result
 from .results import check_room, save_result, saver, writable
@@ -108,7 +109,7 @@ class Desk:
         """Buy no more of it. What is done already is claimed and paid."""
         if self._is_elsewhere(told := self.book.find(name)):
             return self.service.party.programs.request_cancel(told.number)
-        job = self._found(name)
+        job = self._found(name, cancel=True)
         if job is not None and job.run is not None and not job.ended:
             await job.run.cancel()
 
@@ -123,6 +124,9 @@ class Desk:
     async def result(self, name: str) -> Result:
         """The same, with what it brings."""
         told = await self.ended(name)
+        talks = told.placed is not None and told.placed.kind == "converse"
+        if told.phase is JobPhase.SETTLED and not talks and RESULTS.keys().isdisjoint(self.book.results(told)):
+            await self._resume(told).finished()  # its file is gone or damaged
         if not told.account.is_final:
             await self.service.funds.books.try_update(told.number)
             told.read_costs()
@@ -145,22 +149,29 @@ class Desk:
         """All jobs, as the journal has them."""
         return Book(self.folder, self.service.party.journal)
 
-    def _found(self, name: str) -> Followed | None:
+    def _found(self, name: str, *, cancel: bool = False) -> Followed | None:
         """A job of this life, or an earlier one that is taken up again; None when that had ended, and for a
         conversation, which is led by whoever talks. LocalError when there is no such job."""
         told = self.book.find(name)
         for job in self.jobs:
-            if (
-                job.run is not None
-                and job.run.record.told.number == told.number
-                and (told.ended or job.failure is None)
-            ):
+            number = job.resumed or (job.run.record.told.number if job.run is not None else 0)
+            if number == told.number and (told.ended or job.failure is None):
                 return job
         if told.ended or (told.placed is not None and told.placed.kind == "converse"):
             return None
         if told.job is None:
             raise LocalError("was never announced", field="job", fix="submit it again")
-        return self._follow(lambda run: run.resume(told))
+        return self._resume(told, cancel=cancel)
+
+    def _resume(self, told: Chronicle, *, cancel: bool = False) -> Followed:
+        async def work(run: JobRun) -> JobResult:
+            if cancel:
+                await run.cancel()
+            return await run.resume(told)
+
+        job = self._follow(work)
+        job.resumed = told.number
+        return job
 
     def _is_running(self, told: Chronicle) -> bool:
         return any(run.record.told.number == told.number for run in self.service.runs) or self._is_elsewhere(told)

@@ -157,7 +157,7 @@ def _live(told: Chronicle, now_ms: int) -> Explanation:
                 at_ms, news = told.worked
                 why += f": {news.progress_ppm / 10_000:.1f} %, {max(0, now_ms - at_ms) / 1000:.0f} s ago"
             then = "what is done is claimed and paid, and somebody else goes on from there"
-            gone = f"if the worker dies, that is noticed within {WORKER_SILENT_S:.0f} s, and somebody else goes on"
+            gone = f"a worker that is silent for {WORKER_SILENT_S:.0f} s or more is replaced, if the budget covers both"
             return Explanation(why, "the worker's claim", told.deadline_ms, then, (gone,))
         case JobPhase.CLAIMED:
             why = "the worker has claimed; the program draws seven jurors, who check the same steps"
@@ -221,7 +221,7 @@ def _left(told: Chronicle, chain: OnChain | None) -> Explanation:
         return Explanation(why, "the chain's answer", advice=(fetch,))
     if chain.contract is None and told.bound is None:
         why = f"{gone}, while a worker was looked for; the chain has no contract of it, and {_cost(told)}"
-        return Explanation(why, advice=("submit it again",))
+        return Explanation(why, advice=(f"offer it again: cyxnode job result {told.name}",))
     if chain.contract is None:
         return Explanation(f"{gone}; its contract has ended", advice=(fetch,))
     what, waits_for = NEWS.get(chain.contract.state, ("its contract has ended", "somebody to finish it"))

@@ -18,6 +18,7 @@ class Followed:
 
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     run: JobRun | None = None
+    resumed: int = 0  # the number of the chronicle that it takes up, known before `run` is
     ended: bool = False
     failure: Exception | None = None
     heard: int = 0  # how many news there were

@@ -49,6 +49,8 @@ def follow(client: Client, job: str, diary: Diary) -> Result:
     result = client.result(job)
     if not result.is_there:
         raise ExecutionFailed(f"nothing came of job {job}: {result.reason or result.status}")
+    if result.status == "failed":
+        raise ExecutionFailed(f"job {job} failed: {result.reason}; Client.result has what was done until then")
     return result
 
 

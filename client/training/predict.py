@@ -131,7 +131,9 @@ def buy(wish: Wish, rows: int, more: Buying) -> Predictions:
     with ExitStack() as stack:
         network = more.get("client") or stack.enter_context(Client())
         show = stack.enter_context(progress_bar("predicting"))
-        found = Predictions(follow(network, network.submit(wish), Diary(show, lambda row: None, more.get("watch"))))
+        found = Predictions(
+            follow(network, network.submit(wish, wait=False), Diary(show, lambda row: None, more.get("watch")))
+        )
     if len(found.outputs) < rows:
         message = f"there are outputs for the first {len(found.outputs)} of {rows} examples: {found.reason}"
         warnings.warn(message, stacklevel=3)

@@ -215,7 +215,7 @@ def _side_by_side(client: Client, wishes: Sequence[Wish], hear: Callable[[News],
     jobs = list[str]()
     try:
         for wish in wishes:
-            jobs.append(client.submit(wish))
+            jobs.append(client.submit(wish, wait=False))
         for news in client.watch(jobs[0]):
             hear(news)
         return [client.result(job) for job in jobs], False

@@ -155,7 +155,7 @@ def run_job(
         show = stack.enter_context(progress_bar("training"))
         diary = Diary(show, record, watch)
         if team is None:
-            result = follow(network, network.submit(wish), diary)
+            result = follow(network, network.submit(wish, wait=False), diary)
             jobs = [result]
         else:
             result, jobs = team.run(network, diary)

@@ -54,6 +54,7 @@ class Wish:
     patience: int | None = None  # epochs without a better held-out loss after which no more of a training is bought
     weighed_tokens: int = 0  # that a conversation may come to
     sellers: Sellers = ANYBODY
+    replace_after_s: int = 0  # of a worker's silence, after which another may be bought; 0: by the job's length
     adapter: str = ""  # of a fine-tuning: how its result becomes a PEFT adapter, as JSON; never sent to a node
 
     @property

@@ -205,6 +205,8 @@ class Reports:
 
     async def emit(self, event: BatchDone) -> None:
         units, step = self.order.before + self.units, _told(event.step)
+        if self._now is NOTHING:  # later than the first step where it goes on from a checkpoint
+            log.info("first progress", job=base58(self.contract.job), step=step)
         now = self._now = Moment(
             progress_ppm=MICRO * min(step, units) // units, step=step, epoch=_told(event.epoch),
             batch_micro=event.metrics_micro, validation_micro=event.validation_micro or (),

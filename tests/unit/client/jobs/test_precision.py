@@ -29,7 +29,7 @@ class Submitted(Exception):
 
 
 class Market:
-    def submit(self, wish):
+    def submit(self, wish, wait=True):
         raise Submitted(wish)
 
 

@@ -88,7 +88,7 @@ class Worker:
     def __init__(self, batches: int | None = None) -> None:
         self.batches = batches
 
-    def submit(self, wish: Wish) -> str:
+    def submit(self, wish: Wish, wait: bool = True) -> str:
         work = PredictionWork(Order(encode_order(wish.order), wish.blobs), CPU)
         self.wish, done = wish, result_of(work.repeat(self.batches or wish.units))
         self.outputs: bytes = done.result

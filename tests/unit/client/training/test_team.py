@@ -38,7 +38,7 @@ class Market:
         self.lost, self.interrupted = lost, interrupted
         self.wishes, self.cancelled = list[Wish](), list[str]()
 
-    def submit(self, wish: Wish) -> str:
+    def submit(self, wish: Wish, wait: bool = True) -> str:
         self.wishes.append(wish)
         return str(len(self.wishes) - 1)
 
