@@ -58,6 +58,7 @@ PROFILES = {
         endpoint="public,lag=0.5,drops=0.4,restarts=360",
     ),
 }
+TOKEN_CHEATS = ("overcharger", "padder")
 MFLOP_PER_STEP = 250
 MBIT = 125_000  # bytes a second
 WARM_UP_S = 5.0  # virtual seconds before the first job and the first fault
@@ -68,7 +69,8 @@ class Plan:
     """A world. `cheaters` is a share of nodes and of requesters, spread over the kinds in `cheats` (all kinds when
     empty). `haste` multiplies the rates of crashes, pauses, departures, splits and RPC restarts, for short worlds.
     `real_jobs` is the share of jobs with the sizes of real models, and `gpus` the share of nodes with a GPU.
-    `endpoint` replaces that of the fault profile."""
+    `endpoint` replaces that of the fault profile. `prompt_jobs` is the share of jobs that are answers to prompts, and
+    `absent` the share of nodes that vanish once, while they are registered as jurors."""
 
     seed: int
     peers: int = 12
@@ -84,6 +86,13 @@ class Plan:
     real_jobs: float = 0.0
     gpus: float = 0.0
     endpoint: str | None = None
+    prompt_jobs: float = 0.0
+    absent: float = 0.0
+
+    @property
+    def prompt_share(self) -> float:
+        """Of all jobs. A world that names a cheat on token prices has such jobs even if it did not ask for them."""
+        return self.prompt_jobs or (1.0 if set(self.cheats) & set(TOKEN_CHEATS) else 0.0)
 
     @property
     def endpoint_behavior(self) -> str:
@@ -104,6 +113,10 @@ class Plan:
         ]
         if self.real_jobs or self.gpus:
             parts.append(f"--real-jobs {self.real_jobs * 100:g}% --gpus {self.gpus * 100:g}%")
+        if self.prompt_jobs:
+            parts.append(f"--prompt-jobs {self.prompt_jobs * 100:g}%")
+        if self.absent:
+            parts.append(f"--absent {self.absent * 100:g}%")
         if self.endpoint is not None:
             parts.append(f"--endpoint {self.endpoint}")
         parts += [f"--cheat {name}" for name in self.cheats]
@@ -143,6 +156,13 @@ class NodeLeaves:
 
 
 @dataclass(frozen=True, slots=True)
+class JurorVanishes:
+    """A node is switched off once it has no contract, and stays registered: it is drawn, and never comes."""
+
+    node: int
+
+
+@dataclass(frozen=True, slots=True)
 class NetworkSplits:
     """The nodes of `regions` lose the rest of the world for `heal_s`."""
 
@@ -150,7 +170,7 @@ class NetworkSplits:
     heal_s: float
 
 
-What = JobArrives | NodeCrashes | NodePauses | NodeLeaves | NetworkSplits
+What = JobArrives | NodeCrashes | NodePauses | NodeLeaves | JurorVanishes | NetworkSplits
 
 
 @dataclass(frozen=True, slots=True)
@@ -184,6 +204,9 @@ def schedule(plan: Plan) -> list[Happening]:
         rng = Random(f"{plan.seed}/pauses/{node}")
         for at_s in _times(rng, profile.pauses_per_hour * plan.haste, end_s):
             drawn.append((at_s, NodePauses(node, 2.0 + rng.expovariate(1 / 10))))
+        rng = Random(f"{plan.seed}/absent/{node}")
+        if rng.random() < plan.absent:
+            drawn.append((WARM_UP_S + rng.random() * end_s / 2, JurorVanishes(node)))
     rng = Random(f"{plan.seed}/splits")
     for at_s in _times(rng, profile.splits_per_hour * plan.haste, end_s):
         away = tuple(sorted(rng.sample(REGIONS, rng.randint(1, 3))))

@@ -83,6 +83,12 @@ PLAN_OPTIONS = (
         help="Share of jobs with the sizes of real models.",
     ),
     click.option("--gpus", default="0%", show_default=True, type=Share(), help="Share of nodes with a GPU."),
+    click.option(
+        "--prompt-jobs", default="0%", show_default=True, type=Share(), help="Share of jobs that answer prompts."
+    ),
+    click.option(
+        "--absent", default="0%", show_default=True, type=Share(), help="Share of nodes that vanish while registered."
+    ),
     click.option("--cheat", "cheats", multiple=True, help="Only this kind of cheat; may be given several times."),
 )
 
@@ -93,7 +99,7 @@ def plan_options(command: Command) -> Command:
     @functools.wraps(command)
     def with_plan(*args: Any, cheats: tuple[str, ...], **options: Any) -> Any:
         names = ("peers", "minutes", "jobs", "requesters", "faults", "haste", "cheaters", "decoys", "real_jobs", "gpus")
-        fields = {name: options.pop(name) for name in (*names, "endpoint")}
+        fields = {name: options.pop(name) for name in (*names, "endpoint", "prompt_jobs", "absent")}
         _check_cheats(cheats)
 
         def plan_of(seed: int, drop: tuple[int, ...] = ()) -> Plan:

@@ -15,18 +15,20 @@ import trio
 
 from ...executor.inprocess.simulated import Lies, always, broken_data
 from ...protocol.contract.accounts import Contract
-from ...protocol.contract.instructions import Claim, Instruction
+from ...protocol.contract.instructions import Claim, Instruction, Seat, WithdrawClaim
 from ...protocol.contract.statements import Kind
 from ...protocol.errors import LocalError
 from ...protocol.ports.compute import Finding
 from ...protocol.ports.transport import GossipMessage
+from ...scheduler.node import Ports
 from ...scheduler.wire.protocols import ACCEPT, SUMMONS
 from ...scheduler.wire.wire import DATA
-from ..plan import Plan
+from ..plan import TOKEN_CHEATS, Plan
 from ..world.desk import Desk
 from ..world.world import Peer, World
 from .acts import announce_without_money, award_twice, buy_from_oneself, flood_bids, object_to_all
 from .hands import dress
+from .overcharging import deliver_unpadded
 
 Act = Callable[[], Awaitable[None]]
 
@@ -47,8 +49,11 @@ class Cheat:
     mute: tuple[type[Instruction], ...] = ()
     act: Callable[[World, Peer], Awaitable[None]] | None = None
     ears: Callable[[World, Peer], Callable[[GossipMessage], None]] | None = None
+    pads: bool = False
+    ports: Callable[[Ports], Ports] | None = None
 
 
+NOTHING_SHOWN = Lies(false_share=1.0, costs=0.0, hides=lambda leaf: True)
 CHEATS: dict[str, Cheat] = {
     # workers
     "faker": Cheat({"lies": Lies(false_share=0.5, costs=0.5)}),
@@ -57,6 +62,10 @@ CHEATS: dict[str, Cheat] = {
     "cheap-arithmetic": Cheat({"lies": Lies(false_share=1.0, costs=0.4)}),
     "rubbish": Cheat({"lies": Lies(false_share=1.0, costs=0.0, other_result=True)}),
     "hider": Cheat({"lies": Lies(false_share=0.5, costs=0.5, hides=lambda leaf: leaf % 2 == 0)}),
+    "withholder": Cheat({"lies": NOTHING_SHOWN}, mute=(Seat, WithdrawClaim)),
+    "withdrawer": Cheat({"lies": NOTHING_SHOWN}),
+    "overcharger": Cheat(pads=True, ports=deliver_unpadded),
+    "padder": Cheat(pads=True),
     "deserter": Cheat({"lies": Lies(false_share=1.0, costs=0.0, quits=1)}),
     "absentee": Cheat(mute=(Claim,)),
     "self-dealer": Cheat(act=buy_from_oneself),
@@ -88,6 +97,7 @@ def check_cheats(names: tuple[str, ...]) -> None:
 def drawn(plan: Plan, count: int, *, buys: bool) -> dict[int, str]:
     """Which of `count` nodes or requesters cheat, and how: a pure function of the plan."""
     names = [name for name in plan.cheats or CHEATS if (CHEATS[name].desk is not None) == buys]
+    names = [name for name in names if plan.prompt_share or name not in TOKEN_CHEATS]
     if not names:
         return {}
     rng = Random(f"{plan.seed}/cheaters/{buys}")
@@ -116,5 +126,6 @@ def _corrupt(world: World, peer: Peer, name: str, acts: list[Act]) -> None:
     overhear = cheat.ears(world, peer) if cheat.ears is not None else lambda message: None
     if cheat.deaf_to or cheat.mute or cheat.ears:
         peer.dress = partial(dress, deaf_to=cheat.deaf_to, mute=cheat.mute, overhear=overhear)
+    peer.pads, peer.dress = cheat.pads, cheat.ports or peer.dress
     if cheat.act is not None:
         acts.append(partial(cheat.act, world, peer))

@@ -52,6 +52,10 @@ def _by_faults(plan: Plan) -> Iterator[Plan]:
         yield smaller(plan, faults=faults)
     if plan.endpoint_behavior != IDEAL_ENDPOINT:
         yield smaller(plan, endpoint=IDEAL_ENDPOINT)
+    if plan.absent:
+        yield smaller(plan, absent=0.0)
+    if plan.prompt_jobs:
+        yield smaller(plan, prompt_jobs=0.0)
 
 
 def _by_sizes(plan: Plan) -> Iterator[Plan]:

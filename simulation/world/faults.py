@@ -7,11 +7,12 @@ from typing import assert_never
 
 import trio
 
-from ..plan import Happening, JobArrives, NetworkSplits, NodeCrashes, NodeLeaves, NodePauses
+from ..plan import Happening, JobArrives, JurorVanishes, NetworkSplits, NodeCrashes, NodeLeaves, NodePauses
 from .desk import Desk, MarketJob
 from .world import Peer, World
 
 AWAY_S = 180.0
+ABSENT_S = 6 * 3_600.0  # longer than any claim stays open in a simulated world
 
 
 async def play(world: World, desks: Sequence[Desk], happenings: Sequence[Happening], jobs: list[MarketJob]) -> None:
@@ -30,6 +31,8 @@ async def play(world: World, desks: Sequence[Desk], happenings: Sequence[Happeni
                     world.nursery.start_soon(_pause, world, world.peers[node], pause_s)
                 case NodeLeaves(node):
                     world.nursery.start_soon(_leave, world, world.peers[node])
+                case JurorVanishes(node):
+                    world.nursery.start_soon(_vanish, world, world.peers[node])
                 case NetworkSplits(regions, heal_s):
                     world.nursery.start_soon(_split, world, regions, heal_s)
                 case what:
@@ -60,6 +63,14 @@ async def _leave(world: World, peer: Peer) -> None:
     if peer.node is not None:
         await peer.node.leave()
         await _crash(world, peer, AWAY_S)
+
+
+async def _vanish(world: World, peer: Peer) -> None:
+    """Not with an open contract: to jurors, a worker that stays away is withholding its claim."""
+    while peer.node is None or peer.node.worker.works or peer.node.shop.holders:  # noqa: ASYNC110
+        await trio.sleep(1)
+    world.trace.event("absent", peer.name)
+    await _crash(world, peer, ABSENT_S)
 
 
 async def _split(world: World, regions: Sequence[str], heal_s: float) -> None:

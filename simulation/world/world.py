@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from hashlib import sha256
 from random import Random
 from typing import Any
@@ -32,6 +32,7 @@ from ...protocol.contract.accounts import Waits
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import ChainUnreachable, first_error
 from ...protocol.limits.shared import MICRO
+from ...protocol.ports.compute import Compute
 from ...protocol.units import NodeId
 from ...scheduler.job.wish import News
 from ...scheduler.node import Node, NodeSettings, Ports, open_node, open_presence
@@ -39,6 +40,7 @@ from ...scheduler.requester import BuyerService, open_requester
 from ...scheduler.wire.wire import Wire
 from ..geography import Geography
 from ..plan import MFLOP_PER_STEP, PROFILES, Machine, Plan, place
+from .answers import AnsweringCompute, SimulatedModel
 from .clock import START_S, SeededRandomness, VirtualClock
 from .hub import SimulatedHub, SimulatedPorts
 from .opened import OpenedMemo
@@ -71,6 +73,7 @@ class Peer:
     hub: SimulatedHub
     journal: MemoryJournal = field(default_factory=MemoryJournal)
     cheat: str = ""
+    pads: bool = False  # its language model counts tokens that a prompt does not have
     dress: Callable[[Ports], Ports] = lambda ports: ports
     """Where a cheater puts its hands on its own ports: identity for the honest."""
     friends: list[NodeId] = field(default_factory=list)  # other keys of the same owner
@@ -160,16 +163,24 @@ class World:
 
     async def _live(self, peer: Peer, task_status: Any) -> None:
         peer.lives += 1
+        if peer.lives > 1 and (purse := await self.ledger(peer.key).purse(peer.node_id)) is not None:
+            left = min(peer.settings.stake, purse.balance + purse.stake)  # who was slashed has no more to stake
+            peer.settings = replace(peer.settings, stake=left)
         ports = self.ports(peer)
         assert isinstance(ports.transport, MemoryTransport)
         with trio.CancelScope() as peer.scope:
             async with (
                 ports.transport.run(),
-                open_node(peer.dress(ports), peer.compute, peer.settings) as peer.node,
+                open_node(peer.dress(ports), self._compute(peer), peer.settings) as peer.node,
             ):
                 self.trace.event("up", peer.name)
                 task_status.started()
                 await trio.sleep_forever()
+
+    def _compute(self, peer: Peer) -> Compute:
+        if not self.plan.prompt_share:
+            return peer.compute
+        return AnsweringCompute(SimulatedModel(peer.compute, peer.settings.rate_micro_per_s, peer.pads))
 
     def kill(self, peer: Peer) -> None:
         """End a life at once, as a power cut does."""

@@ -12,6 +12,7 @@ from cyxnode.simulation.run import Run, run_plan
 
 SMALL = {"peers": 8, "minutes": 1.0, "jobs": 3, "requesters": 2}
 SEEDS = 6
+LOSE_EVERY_JOB = ("withholder", "withdrawer", "overcharger", "padder")  # test_evidence_worlds.py has them
 
 
 def played(seed: int, **fields: object) -> Run:
@@ -59,7 +60,7 @@ def test_who_signs_without_a_look_earns_by_it_until_somebody_looks() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("cheat", CHEATS)
+@pytest.mark.parametrize("cheat", [name for name in CHEATS if name not in LOSE_EVERY_JOB])
 def test_no_kind_of_cheater_earns_more_than_honest_work(cheat: str) -> None:
     share = 0.5 if CHEATS[cheat].desk is not None else 0.25
     runs = [played(seed, cheaters=share, cheats=(cheat,), decoys=SMALL["jobs"]) for seed in range(SEEDS)]
