@@ -47,6 +47,7 @@ def settings_in(found: Mapping[str, Any], path: Path, terms: Collection[str]) ->
             settings[name] = value
     for name, value in found.items():
         if name not in known and name not in settings:
+            _check_trainer(value, f"{path}: {name}", is_read=name in read)
             _check_unused(name, value, f"{path}: {name}", known - _COMMON_WORDS if name in read else known)
             if name in assigned - read:
                 near = nearest(name, known | SYNONYMS.keys())
@@ -79,10 +80,16 @@ def _has_scheduler(found: Mapping[str, Any]) -> bool:
     return callable(found.get("scheduler")) or any(isinstance(one, LRScheduler) for one in found.values())
 
 
+def _check_trainer(value: Any, field: str, *, is_read: bool) -> None:
+    """A file may take settings out of a TrainingArguments itself; we read neither that nor a Trainer."""
+    refused = ("Trainer",) if is_read else ("Trainer", "TrainingArguments")
+    for kind in type(value).__mro__:
+        if kind.__module__.startswith("transformers.") and kind.__name__ in refused:
+            fix = "remove it, and write its arguments as names of the file: num_train_epochs = 3"
+            raise LocalError(f"is a {kind.__name__}, which nobody reads", field=field, fix=fix)
+
+
 def _check_unused(name: str, value: Any, field: str, known: Collection[str]) -> None:
-    if any(kind.__name__ == "TrainingArguments" for kind in type(value).__mro__):
-        fix = "write its arguments as names of the file: num_train_epochs = 3"
-        raise LocalError("is a TrainingArguments, which nobody reads", field=field, fix=fix)
     if not isinstance(value, _PLAIN) or not name.islower() or name in SYNONYMS:
         return
     if fix := _ELSEWHERE.get(name) or nearest(name, known):

@@ -45,9 +45,11 @@ def named_loss(loss: Any) -> Any:
     """What a name stands for; all else as it is. Raises LocalError for what is no loss."""
     if isinstance(loss, type):
         raise LocalError("is a class", field="loss", fix=f"make one of it: {loss.__name__}()")
+    if type(loss).__module__ == nn.MSELoss.__module__ and getattr(loss, "reduction", "") == "none":
+        raise LocalError('has reduction="none", and must give one number', field="loss", fix='reduction="mean"')
     if loss is None or callable(loss):
         return loss
-    if loss not in LOSSES:
+    if not isinstance(loss, str) or loss not in LOSSES:
         said = repr(loss) if isinstance(loss, str) else type(loss).__name__
         raise LocalError(f"{said} is unknown", field="loss", fix=f"one of {', '.join(LOSSES)}, or a function")
     return LOSSES[loss]

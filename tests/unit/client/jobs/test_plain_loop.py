@@ -142,6 +142,23 @@ def test_any_optimizer_with_any_scheduler(make, schedule, interval, max_steps, c
     assert_same(trained(checked), model)
 
 
+@pytest.mark.parametrize("interval", ["step", "epoch"])
+def test_a_loader_with_a_short_last_batch(interval):
+    loader = torch.utils.data.DataLoader(torch.utils.data.TensorDataset(X, Y), batch_size=7)
+    model = network()
+    scheduler = lr_scheduler.StepLR(optimizer := optim.AdamW(model.parameters(), 0.05), 1, 0.8)
+    names = {"scheduler": scheduler, "scheduler_interval": interval, "max_steps": 10}
+    prepared = prepare(job_of({"model": model, "data": loader, "validation": 0, **names}))
+    weights = trained(check_order(prepared.order, prepared.blobs))
+    for step, (x, y) in enumerate([*loader, *loader, *loader][:10], 1):
+        optimizer.zero_grad()
+        functional.cross_entropy(model(x), y).backward()
+        optimizer.step()
+        if interval == "step" or step % len(loader) == 0:
+            scheduler.step()
+    assert_same(weights, model)
+
+
 def test_parameters_outside_of_the_optimizer_stay():
     model = network()
     optimizer = optim.AdamW(model[2].parameters(), lr=0.05)
@@ -407,6 +424,8 @@ def with_scheduler(make, **names):
         (lambda model: {"scheduler": "cosine"}, "schedule="),
         (lambda model: {"lr_scheduler_type": "reduce_lr_on_plateau"}, "ReduceLROnPlateau"),
         (lambda model: {"epochs": 1, "max_steps": 5}, "max_steps: is 5, and epochs=1 ends after 4"),
+        (lambda model: {"loss": nn.CrossEntropyLoss(reduction="none")}, 'fix: reduction="mean"'),
+        (lambda model: {"loss": [nn.MSELoss()]}, "loss: list is unknown"),
         (lambda model: {"betas": 0.9}, "betas: 0.9 is not allowed"),
         (lambda model: {"betas": (0.9,)}, "betas: .* two numbers"),
         (lambda model: {"betas": (0.9, "x")}, "betas: 'x' is not allowed"),

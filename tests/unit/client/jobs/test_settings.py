@@ -45,7 +45,7 @@ def read(tmp_path):
         ("recipe = cyxnode.Recipe(epochs=3); seed = 4", {"epochs": 3, "seed": 4}),
         # variables of the file's own
         ("MOMENTUM = 0.3; eps = 0.1; nn.BatchNorm1d(4, eps, MOMENTUM)", {"momentum": 0.0, "eps": 1e-8}),
-        ("size = 4; inputs = torch.ones(size); model(inputs)", {"epochs": 1}),
+        ("size = 4; inputs = torch.ones(size); model(inputs)", {"size": None, "inputs": None}),
         ("scheduler = {}; loss = lambda model, batch: scheduler", {"scheduler": None}),
         (f"LR = 0.1; {SGD}", {"learning_rate": 1e-3}),
         ("DEVICE = 'cpu'; model.to(DEVICE); _note = 1", {"device": ""}),
@@ -78,7 +78,7 @@ def test_objects_under_short_names(read):
         ("optim = 'adafactor'", "optim: 'adafactor' is not supported"),
         ("fp16 = True", "fp16: is not supported .fix: give bf16=True"),
         ("ignore_index = 0", "CrossEntropyLoss"),
-        ("args = type('TrainingArguments', (), {})()", "args: is a TrainingArguments"),
+        ("args = type('TrainingArguments', (), {'__module__': 'transformers.a'})()", "args: is a TrainingArguments"),
     ],
 )
 def test_what_a_job_file_may_not_say(read, source, said):
