@@ -16,6 +16,8 @@ from cyxnode.executor.data.tensors import write_tensors
 from cyxnode.executor.judging import juror
 from cyxnode.executor.judging.implied import compare_implied
 from cyxnode.executor.judging.juror import Verdict, judge_claim
+from cyxnode.executor.judging.rule import EFFECT_MAX
+from cyxnode.executor.judging.search import SPEED, Origin
 from cyxnode.executor.steps import optimizer_table
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.optimizer import GroupStep, OptimizerSchedule
@@ -128,6 +130,19 @@ def test_a_large_epsilon_does_not_hide_a_jump():
     checked = table_order("adamw", eps=[[1.0] * 3], beta2=[[0.999] * 3])
     worker = Cheating(checked, lambda step, _, after: freeze(1, {}, after) if step == 6 else after)
     assert verdict(worker, checked) is Verdict.FALSE
+    honest = Computation(checked, CPU)
+    state = honest.update(honest.first, gradient := honest.gradient(honest.first, 0), 0)
+    health = Origin(honest.first, honest.optimizer(0)).health(state, gradient, honest.optimizer(1))
+    assert {value for name, value in health.items() if name.startswith(SPEED)} == {1.0}
+
+
+def test_a_tiny_epsilon_does_not_turn_rounding_into_a_push():
+    group, zeros = GroupStep(0, 1e-3, 0.0, 0.9, 0.999, False, 1e-16), torch.zeros(4)
+    before = dict.fromkeys(("w.a", "m.a", "v.a"), zeros)
+    after = {name: zeros.clone() for name in before}
+    group.update(*([value] for value in after.values()), [torch.tensor([1.0, 1.0, 1.0, 1e-13])])
+    found = compare_implied(OneGroup(group), before, after, {"g.a": torch.tensor([1.0, 1.0, 1.0, -1e-13])}, None)
+    assert 0 < found.tensors["a"].effect < EFFECT_MAX
 
 
 def extremes(name, *usual):
