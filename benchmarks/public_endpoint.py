@@ -83,7 +83,7 @@ async def audit(rpc: FaucetRpc, buyer: KeyPair, jobs: list[Job]) -> tuple[int, i
     once, position = 0, 0
     for job in jobs:
         if job["status"] == "settled":
-            contract = open_receipt(load_receipt(Path(job["receipt"]))).contract
+            contract = open_receipt(load_receipt(await trio.Path(job["receipt"]).read_bytes())).contract
             address = bytes(contract_address(PROGRAM, contract.job))
             earlier, position = started.index(address) - position, started.index(address) + 1
             once += earlier == 0 and await rpc.get_account(address) is None

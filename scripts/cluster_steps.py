@@ -155,10 +155,16 @@ class ClusterRun:
 
     async def _holdings(self) -> dict[str, Holdings]:
         ledger, found = self.ledger, {}
-        for name in (*NODES, BUYER, TREASURY):
+        await ledger.config()
+
+        async def read(name: str) -> None:
             owner = self.key(name).node_id
             wallet, purse = await ledger.wallet(owner), await ledger.purse(owner)
             found[name] = Holdings(wallet.micro_cyx + (purse.balance if purse else 0), purse.stake if purse else 0)
+
+        async with trio.open_nursery() as nursery:  # the client merges concurrent reads into one call
+            for name in (*NODES, BUYER, TREASURY):
+                nursery.start_soon(read, name)
         return found
 
     async def _changes(self, before: dict[str, Holdings]) -> tuple[dict[str, int], dict[str, int]]:

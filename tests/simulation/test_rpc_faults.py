@@ -25,8 +25,7 @@ def endpoints(monkeypatch):
 def test_every_job_is_paid_behind_an_endpoint_with_every_fault(endpoints):
     run = run_plan(Plan(seed=1, peers=8, minutes=1.0, jobs=3, requesters=2, endpoint="all,restarts=60"))
     assert not run.violations
-    started = [job for job in run.jobs if job.result is not None]  # a submission during a restart may be refused
-    assert len(started) >= 2 and {job.result.phase.value for job in started} == {"settled"}
+    assert [job.error or job.result.phase.value for job in run.jobs] == ["settled"] * 3
     stats = endpoints[0].stats
     assert min(stats.lagging_answers, stats.dropped_transactions, stats.version_1_transactions, stats.restarts) > 0
     assert stats.rate_limited == 0
