@@ -84,8 +84,10 @@ class JsonRpc:
 
     @property
     def poll_s(self) -> float:
-        """See Rpc."""
-        return limits.LIMITED_POLL_S if self._limiter.limited else 0.0
+        """See Rpc. It grows with the queue, so that polling leaves room for the calls that move a job on."""
+        if not self._limiter.limited:
+            return 0.0
+        return min(limits.LIMITED_POLL_MAX_S, limits.LIMITED_POLL_S + self._limiter.queued_s)
 
     @property
     def seen_slot(self) -> int:
@@ -306,7 +308,7 @@ class JsonRpc:
 
     async def _fetch_statuses(self, close: Callable[[], list[str]]) -> list[tuple[int, Status | None]]:
         """From the server's cache of recent statuses, each with the slot of the answer."""
-        await trio.sleep_until(self._statuses_at + self.poll_s)
+        await trio.sleep_until(self._statuses_at + min(self.poll_s, limits.LIMITED_POLL_S))
 
         def build() -> Question:
             self._statuses_at = trio.current_time()

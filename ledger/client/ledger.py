@@ -50,7 +50,6 @@ from ..limits import (
     SIGNED_KNOWN_MAX,
 )
 from ..runtime.addresses import (
-    CLOCK_SYSVAR,
     ED25519_PRECOMPILE,
     SLOT_HASHES_SYSVAR,
     TOKEN_PROGRAM,
@@ -62,7 +61,7 @@ from .contract_start import read_start
 from .ending import read_ending
 from .finality import wait_until_final
 from .past_transaction import read_transaction
-from .rpc import AccountData, HistoryRpc, RpcBehind, TransactionFault, time_of
+from .rpc import AccountData, HistoryRpc, RpcBehind, TransactionFault
 from .sender import send_and_confirm
 from .token import read_token_account
 from .transaction import instruction_error
@@ -148,11 +147,11 @@ class LedgerClient:
     async def purse(self, owner: NodeId, *, finalized: bool = False) -> Purse | None:
         """See the port."""
         config, address = await self.config(), bytes(purse_address(self._program, owner))
-        clock, account = await self._read([bytes(CLOCK_SYSVAR), address], finalized)
+        [account] = await self._read([address], finalized)
         if account is None or account.owner != self.program:  # strangers may have sent lamports to its address
             return None
-        rent = await self._rpc.rent(PURSE_BYTES)
-        return decode_purse(account.data, config, slot=time_of(clock).slot, lamports=max(0, account.lamports - rent))
+        slot, rent = self._rpc.seen_slot, await self._rpc.rent(PURSE_BYTES)
+        return decode_purse(account.data, config, slot=slot, lamports=max(0, account.lamports - rent))
 
     async def roll(self, pool: bytes) -> Roll:
         """See the port."""

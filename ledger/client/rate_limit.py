@@ -48,6 +48,11 @@ class RateLimiter:
         """Whether calls are scarce."""
         return self._limit(ALL) is not None
 
+    @property
+    def queued_s(self) -> float:
+        """For how long the calls that were admitted lately use up the budget."""
+        return max(0.0, self._store.budget.paced_until.get(ALL, 0.0) - self._store.now())
+
     def least_busy(self, *methods: str) -> str:
         """Of methods that would do the same, the one that waits least; the first where nothing waits."""
         now = self._store.now()

@@ -29,6 +29,8 @@ from ..limits import (
     CONFIRM_POLL_MAX_S,
     CONFIRM_POLL_S,
     CONFIRM_TIMEOUT_S,
+    EXPIRY_ASKED_AFTER_S,
+    LIMITED_POLL_S,
     LIMITED_RESEND_POLLS,
     RESEND_POLLS,
     SEND_TIMEOUT_S,
@@ -133,6 +135,8 @@ class _Landing:
         self._may_land = False  # whether a copy may have been forwarded
         self._refusal: ChainRejected | None = None  # counts only once no earlier copy can land
         self._trouble = ""
+        self._began_s = trio.current_time()
+        self._processed = False  # at the last look, so it need not be offered again
 
     async def run(self) -> bool:
         """Whether it has landed; False when it never can. Raises as `send_and_confirm`."""
@@ -154,12 +158,18 @@ class _Landing:
             raise ChainUnreachable(f"{self._trouble}; nothing was sent")
         raise TransactionUnknown(self._signed.signature, self._trouble or "it was not confirmed in time")
 
+    @property
+    def _polls(self) -> int:
+        return LIMITED_RESEND_POLLS if self._rpc.poll_s else RESEND_POLLS
+
     async def _round(self) -> bool | None:
         """Offer it and watch for a while. None while it may still land."""
         rpc, signed = self._rpc, self._signed
-        status = await self._watch(await self._offer())
+        status = await self._watch(self._polls if self._processed else await self._offer())
+        self._processed = status is not None
         if status is None:
-            expired = await rpc.blockhash_expired(signed.blockhash)
+            is_young = rpc.poll_s and trio.current_time() - self._began_s < EXPIRY_ASKED_AFTER_S
+            expired = None if is_young else await rpc.blockhash_expired(signed.blockhash)
             if expired is None:
                 self._answered()
                 return None
@@ -195,13 +205,13 @@ class _Landing:
                     raise self._refusal from fault
         except ChainRejected as refusal:  # no failed preflight, so it does not prove that nothing was forwarded
             self._refusal, self._trouble = refusal, str(refusal)
-        return LIMITED_RESEND_POLLS if self._rpc.poll_s else RESEND_POLLS
+        return self._polls
 
     async def _watch(self, polls: int) -> TransactionStatus | None:
         """The status after `polls` looks, or as soon as it is confirmed."""
         pause_s, status = CONFIRM_POLL_S, None
         if self._rpc.poll_s:
-            await trio.sleep(self._rpc.poll_s)  # nothing is confirmed sooner, and the rpc paces the other looks
+            await trio.sleep(LIMITED_POLL_S)  # nothing is confirmed sooner, and the rpc paces the other looks
         for _ in range(polls):
             status = await self._rpc.status(self._signed.signature)
             if status is not None and status.confirmed:

@@ -134,12 +134,14 @@ class Office:
         self._moved.set()
         self._moved = trio.Event()
 
-    async def _watch(self, known: Contract, scope: trio.CancelScope) -> None:
-        """End what is done in `scope` as soon as the chain shows the contract otherwise."""
+    async def _watch(self, known: Contract, scope: trio.CancelScope, changed: list[Contract | None]) -> None:
+        """End what is done in `scope` as soon as the chain shows the contract otherwise, and put that in `changed`."""
         expected = pauses(limits.EXPECTED_READ_S)
+        await trio.sleep(self.party.ledger.poll_s)  # it has just been read
         for pause_s in pauses(limits.CONTRACT_READ_S):
             moved = self._moved
-            if known.job not in self._sending and await self.read(known.job) != known:
+            if known.job not in self._sending and (now := await self.read(known.job)) != known:
+                changed.append(now)
                 return scope.cancel()  # and what is expected may still come: this was perhaps an earlier change
             soon = trio.current_time() < self._expected.get(known.job, 0)
             with trio.move_on_after(max(next(expected), self.party.ledger.poll_s) if soon else pause_s):
@@ -149,10 +151,11 @@ class Office:
     async def follow(self, job: JobId, action: Callable[[Contract], Awaitable[None]], *, again_s: float) -> None:
         """Do what a contract asks for as it stands, until it has ended. What fails is tried again after a while, unless
         the chain has begun anew."""
-        while (contract := await self.read(job)) is not None:
+        changed: list[Contract | None] = []
+        while (contract := changed.pop() if changed else await self.read(job)) is not None:
             try:
                 async with plain_nursery() as nursery:
-                    nursery.start_soon(self._watch, contract, nursery.cancel_scope)
+                    nursery.start_soon(self._watch, contract, nursery.cancel_scope, changed)
                     await action(contract)
                     # if nothing came of it, the next try would fail at once, too
                     await trio.sleep(limits.CHAIN_AGAIN_S[0])
@@ -162,6 +165,7 @@ class Office:
             except CyxError as error:
                 self.tell(job, Troubled(clipped(str(error))))
                 await trio.sleep(again_s)
+                changed.clear()
 
     async def send(self, job: JobId, *wished: Instruction) -> bool:
         """One transaction; whether it has landed. If not, somebody was quicker, or the chain is away: look again."""

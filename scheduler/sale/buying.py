@@ -194,7 +194,7 @@ class Sale:
             else:
                 self._buyer.see_chain(slot, contract, newest)
                 self._changed.set()
-            with trio.move_on_after(LOOK_AGAIN_S):
+            with trio.move_on_after(max(LOOK_AGAIN_S, ledger.poll_s)):
                 await self.look.wait()
             self.look = trio.Event()
 
