@@ -10,6 +10,7 @@ from typing import Any
 
 from ...protocol.errors import LocalError, TransientError
 from ...protocol.units import Precision
+from ...proxies import route_hugging_face
 
 try:
     import peft  # noqa: F401 -- needed next, so its absence is reported before anything is downloaded
@@ -41,6 +42,7 @@ class BaseModel:
         self._source: dict[str, Any] = {"pretrained_model_name_or_path": self.name, "revision": revision or "main"}
         if path.suffix == ".gguf":
             self._source = {"pretrained_model_name_or_path": str(path.absolute().parent), "gguf_file": path.name}
+        route_hugging_face()
         with _errors_explained():
             self._config = AutoConfig.from_pretrained(**self._source, trust_remote_code=False)
         if type(self._config) not in MODEL_FOR_CAUSAL_LM_MAPPING or self._config.is_encoder_decoder:

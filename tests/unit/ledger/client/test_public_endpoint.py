@@ -20,10 +20,10 @@ from cyxnode.ledger.endpoint.endpoint import PublicEndpoint
 from cyxnode.ledger.endpoint.version_1 import send_version_1
 from cyxnode.ledger.journal import MemoryJournal
 from cyxnode.ledger.local_chain import tick
-from cyxnode.ledger.runtime.addresses import LOCAL_MINT
 from cyxnode.ledger.server.direct import DirectRpc
 from cyxnode.ledger.wallet.faucet import transfer_lamports
 from cyxnode.ledger.wallet.history import read_history
+from cyxnode.ledger.wallet.movements import ContractHistory
 from cyxnode.protocol.contract import instructions as ix
 from cyxnode.protocol.contract.accounts import State, Terms
 from cyxnode.protocol.contract.statements import NO_DIGEST, award_message, job_id, pool_id
@@ -255,7 +255,8 @@ async def test_version_1_transactions_of_strangers_break_neither_history_nor_an_
     await trio.sleep(3)
     assert (await buyer.ended(seen)).state is State.GIVEN_UP
     assert (await buyer.started(JOB)).terms == seen.terms
-    entries = await read_history(net.rpc(), BUYER.node_id, LOCAL_MINT, LOCAL_PROGRAM_ID, limit=9)
+    history = ContractHistory(net.rpc(), LOCAL_PROGRAM_ID)
+    entries = await read_history(history, BUYER.node_id, await buyer.config(), limit=9)
     assert [one.lamports for one in entries if one.signature == gift] == [7]
     net.change(no_history=True)
     assert (await buyer.ended(seen), await buyer.started(JOB)) == (None, None)
