@@ -1,1 +1,1 @@
-"""The port Chain over any Solana RPC: send, confirm, read."""
+"""The port Ledger over any Solana RPC endpoint: monotonic reads, the rate limit, sending and confirming."""
