@@ -29,6 +29,7 @@ WITHOUT_RESULT = 7
 def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool) -> int:
     """Where the result and the receipt of a job are. A job that is detached, or whose `submit` is gone, is followed to
     its end first; Ctrl-C leaves it running."""
+    from ...client.requester.integrity import set_aside_damaged
     from ...client.requester.results import save_result
     from ...scheduler.chronicle.phases import JobPhase
 
@@ -36,7 +37,10 @@ def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool)
     with updated_book(home, name, rpc, profile.program, lambda book: [book.find(job_id)], asks_itself=True) as found:
         book, (told,) = found
         running, files = book.running(told), book.results(told)
-        folder = book.results_folder(told)
+        folder, damage = book.results_folder(told), [] if running else set_aside_damaged(files)
+        files = book.results(told)
+    for note in damage:
+        click.echo(f"warning: {plain(note)}, and is fetched again", err=True)
     name, reason, phase, money = told.name, told.cause, told.phase, told.account.money
     if "receipt" in files and len(files) > 1:
         phase, reason = (phase, told.shortcoming) if told.ended else (JobPhase.SETTLED, "")
@@ -44,7 +48,7 @@ def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool)
         reason = f"its `submit` is up and will write it: see cyxnode job explain {told.name}"
     elif told.job is None:
         reason = reason if told.ended else "its `submit` ended before it was announced: submit it again"
-    elif not told.ended or phase is JobPhase.SETTLED:
+    elif not told.ended or phase is JobPhase.SETTLED or damage or "receipt" in files:
         ended = resume_job(profile, bootstrap, told, folder)
         name = ended.name  # each stage has an id of its own
         files, reason, phase = {**files, **save_result(ended, folder)}, ended.reason, ended.phase

@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
+import structlog
 import trio
 
 from ...protocol.errors import LocalError
@@ -26,11 +27,13 @@ from ..profile import program_id
 from ..seeds import seeds
 from .book import RESULTS, Book
 from .followed import Followed
+from .integrity import set_aside_damaged
 from .result import Result, read_result
 from .results import check_room, save_result, saver, writable
 from .summary import JobSummary, summarise
 
 OTHER_PROGRAM_POLL_S = 0.2  # for the end of a job that another program of the identity follows
+log = structlog.get_logger()
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,8 +128,13 @@ class Desk:
         """The same, with what it brings."""
         told = await self.ended(name)
         talks = told.placed is not None and told.placed.kind == "converse"
-        if told.phase is JobPhase.SETTLED and not talks and RESULTS.keys().isdisjoint(self.book.results(told)):
-            await self._resume(told).finished()  # its file is gone or damaged
+        damage = await trio.to_thread.run_sync(set_aside_damaged, self.book.results(told))
+        for note in damage:
+            log.warning("a result is fetched again", cause=note)
+        files = self.book.results(told)
+        lost = RESULTS.keys().isdisjoint(files) and (told.phase is JobPhase.SETTLED or "receipt" in files)
+        if not talks and (damage or lost):
+            await self._resume(told).finished()
         if not told.account.is_final:
             await self.service.funds.books.try_update(told.number)
             told.read_costs()

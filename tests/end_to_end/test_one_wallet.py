@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from contextlib import ExitStack
+from pathlib import Path
 
 import httpx
 import pytest
@@ -47,7 +48,12 @@ def test_three_programs_buy_at_once_and_outlive_each_other(tmp_path, monkeypatch
             assert client.result(own).status == "settled"
             shortest = json.loads(short.communicate(timeout=HANG_S)[0])
             assert shortest["status"] == "settled"
-            assert client.result(shortest["job_id"]).status == "settled"
+            whole = (weights := Path(shortest["weights"])).read_bytes()
+            weights.write_bytes(whole[:-3])
+            assert client.result(shortest["job_id"]).weights == whole == weights.read_bytes()
+            weights.write_bytes(whole[:-3])
+            again = in_process(home, "job", "result", shortest["job_id"], *buyer)
+            assert again.returncode == 0 and "bytes instead of" in again.stderr and weights.read_bytes() == whole
 
             (running,) = until(lambda: [job for job in listed() if job["status"] == "running"], "the long job runs")
             assert not running["left"]

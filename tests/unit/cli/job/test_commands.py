@@ -233,8 +233,8 @@ def test_a_result_that_is_here_is_named(job: Command, journal: LevelJournal, tmp
     write(journal, SETTLED)
     folder = tmp_path / "requester" / "results"
     folder.mkdir()
-    for suffix in ("safetensors", "receipt.json"):
-        (folder / f"{NAME}.{suffix}").write_text("{}")
+    (folder / f"{NAME}.safetensors").write_bytes((2).to_bytes(8, "little") + b"{}")
+    (folder / f"{NAME}.receipt.json").write_text("{}")
     ended = job("result", NAME[:8], "--json")
     said = ended.json
     assert said.pop("money")["cost_micro_cyx"] == said.pop("cost_micro_cyx") == 1_428_000

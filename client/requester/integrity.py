@@ -1,0 +1,65 @@
+"""Finds result files that were truncated or changed after they were saved, so that they can be fetched again."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from ...protocol.envelope.cid import cid_of
+from ...protocol.errors import LocalError
+from ..files import read_or_map
+
+DAMAGED_SUFFIX = ".damaged"
+_LENGTH_BYTES = 8
+_HEADER_MAX_BYTES = 100_000_000  # the limit of the safetensors format
+
+
+def set_aside_damaged(files: Mapping[str, str]) -> list[str]:
+    """Rename each damaged one of a job's files, and say what was wrong with it. Nothing is deleted."""
+    receipt = _json_object(Path(files["receipt"])) if "receipt" in files else None
+    result = (receipt or {}).get("result")
+    notes = []
+    for what, name in files.items():
+        path = Path(name)
+        try:
+            if what in ("receipt", "answers"):
+                problem = "" if _json_object(path) is not None else "is not complete JSON"
+            else:
+                problem = _tensors_problem(path, result if isinstance(result, dict) else {})
+            if problem:
+                path.replace(aside := path.with_name(path.name + DAMAGED_SUFFIX))
+                notes.append(f"{path} {problem}; it was renamed to {aside.name}")
+        except OSError as error:
+            raise LocalError(f"{path}: {error.strerror}", field="output", fix="check owner and mode") from None
+    return notes
+
+
+def _json_object(path: Path) -> dict[str, Any] | None:
+    try:
+        value = json.loads(path.read_bytes())
+    except (OSError, ValueError, RecursionError):
+        return None
+    return value if isinstance(value, dict) else None
+
+
+def _tensors_problem(path: Path, result: Mapping[str, Any]) -> str:
+    """By the size and hash in the receipt; without one, by the size that the safetensors header gives."""
+    size, expected = path.stat().st_size, result.get("bytes")
+    if not isinstance(expected, int):
+        return "is truncated" if size != _size_by_header(path) else ""
+    if size != expected:
+        return f"has {size} bytes instead of {expected}"
+    return "" if f"ipfs://{cid_of(read_or_map(path))}" == result.get("uri") else "does not match its receipt's hash"
+
+
+def _size_by_header(path: Path) -> int | None:
+    with path.open("rb") as file:
+        length = int.from_bytes(file.read(_LENGTH_BYTES), "little")
+        try:
+            header = json.loads(file.read(min(length, _HEADER_MAX_BYTES)))
+            ends = [int(entry["data_offsets"][1]) for name, entry in header.items() if name != "__metadata__"]
+        except (ValueError, TypeError, LookupError, AttributeError, RecursionError):
+            return None
+    return _LENGTH_BYTES + length + max(ends, default=0)
