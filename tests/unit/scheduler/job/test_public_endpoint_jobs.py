@@ -9,6 +9,7 @@ import pytest
 import trio
 
 from cyxnode.ledger.client.policy import SendPolicy
+from cyxnode.ledger.wallet.receipts import check_on_chain
 from cyxnode.protocol.evidence.receipt import verify_receipt
 from cyxnode.scheduler.chronicle.phases import JobPhase
 from cyxnode.scheduler.deal.office import NO_JOB
@@ -70,6 +71,19 @@ async def test_a_worker_resumes_while_the_server_replays_and_lists_nothing(autoj
         await world.start(worker)
         await assert_bought_once(laptop, 300)
         assert all(peer.node is not None for peer in world.peers)
+
+
+async def test_a_buyer_that_was_away_and_its_receipt_read_past_version_1_transactions(autojump_clock):
+    async with laptop_behind("commitment,version-1=1") as laptop:
+        laptop.submit(wish(200))
+        await laptop.reaches("started")
+        await laptop.kill()
+        await trio.sleep(30)
+        laptop.resume()
+        ended, rpc = await laptop.result(), laptop.world.rpc
+        ledger = rpc.ledger("auditor", laptop.peer.key)
+        assert "jurors were drawn and paid" in (await check_on_chain(ended.receipt, ledger, ledger._rpc))[-1]
+        assert rpc.endpoint.stats.version_1_transactions > 3
 
 
 async def test_with_finalized_only_the_end_of_a_job_waits(autojump_clock):
