@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
@@ -53,6 +54,11 @@ def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool)
         name = ended.name  # each stage has an id of its own
         files, reason, phase = {**files, **save_result(ended, folder)}, ended.reason, ended.phase
         money = ended.money
+    if "weights" in files and told.placed is not None and told.placed.adapter:
+        from ...client.files import read_or_map
+        from ...client.requester.adapter import export_adapter
+
+        files["adapter"] = str(export_adapter(told.placed.adapter, name, folder, read_or_map(Path(files["weights"]))))
     return _say(name, phase.value, reason, files, money, as_json=as_json)
 
 
@@ -61,14 +67,15 @@ def _say(name: str, state: str, reason: str, files: dict[str, str], money: Money
     from ...client.requester.book import RESULT_FILES, RESULTS
     from ...client.requester.results import money_json
 
+    shown = (*RESULT_FILES, *(["adapter"] if "adapter" in files else []))
     here = any(what in files for what in RESULTS)
     if as_json:
-        paths = {what: files.get(what, "") for what in RESULT_FILES}
+        paths = {what: files.get(what, "") for what in shown}
         click.echo(json.dumps({"job_id": name, "status": state, "reason": reason, **paths, **money_json(money)}))
     else:
         why = f": {plain(reason)}" if reason else ""
         lines = [f"job id        {name}", f"status        {state}{why}"]
-        lines += [f"{what:13} {files[what]}" for what in RESULT_FILES if what in files]
+        lines += [f"{what:13} {files[what]}" for what in shown if what in files]
         lines += [f"{what:13} {text}" for what, text in money.rows]
         click.echo("\n".join(lines if here else [*lines, "result        none is here"]))
     return 0 if here and state != "failed" else WITHOUT_RESULT

@@ -11,7 +11,7 @@ import click
 from ...protocol.limits.compute import PREDICT_MAX, TOP_K_MAX
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import bundled, profile_options
-from .options import SubmitOptions, max_cost_option
+from .options import SubmitOptions, absence_options, max_cost_option
 from .placing import place
 from .prices import parse_budget
 from .prompts import make_task, parse_model, read_prompts
@@ -73,6 +73,7 @@ class InferOptions(SubmitOptions):
     "--budget", default=None, show_default="by live prices", help="Most CYX for the prices of all its contracts."
 )
 @max_cost_option
+@absence_options
 @click.option("--output", type=click.Path(path_type=Path), default=None, help="Folder for answers and receipt.")
 @click.option("--estimate", is_flag=True, help="Print the live price range and stop.")
 @click.option("--faucet", is_flag=True, help="Ask the local chain's faucet for tokens and fees.")

@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 
     Opened = Callable[[Callable[[News], None]], AbstractAsyncContextManager[BuyerService]]
 
+REPLACE_AFTER_LEAST_S = 30  # a worker reports every 10 s, and is dialled after 15
+
 
 def node_option(command: Command) -> Command:
     """--node, given to the command as a set of ids"""
@@ -43,6 +45,20 @@ def max_cost_option(command: Command) -> Command:
 
     text = "Most that the job may cost in CYX, with jurors' fees and the bond of an objection."
     return click.option("--max-cost", default=None, callback=check, help=text)(command)
+
+
+def absence_options(command: Command) -> Command:
+    """--detach and --replace-after"""
+    command = click.option(
+        "--replace-after",
+        type=click.IntRange(REPLACE_AFTER_LEAST_S, 86_400),
+        default=None,
+        metavar="SECONDS",
+        show_default="3 to 30 minutes, by the job's length",
+        help="Silence after which a worker is replaced, if the budget covers both.",
+    )(command)
+    text = "Return once a worker is bound on the chain. The job runs on; `cyxnode job result` fetches it later."
+    return click.option("--detach", is_flag=True, help=text)(command)
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,6 +88,8 @@ class SubmitOptions(BuyerOptions):
     estimate: bool
     as_json: bool
     max_cost: str | None = field(default=None, kw_only=True)
+    replace_after: int | None = field(default=None, kw_only=True)
+    detach: bool = field(default=False, kw_only=True)
 
     def client(self) -> tuple[Opened, Path]:
         """What joins the network, and the folder for results."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -52,6 +53,7 @@ def place(
     async def work() -> JobResult | None:
         async with view.shown(), opened(view.observe) as service:
             wish = limited(await make_wish(service), options.max_cost)
+            wish = replace(wish, replace_after_s=options.replace_after or 0)
             for folder in (results, *([file.parent] if file is not None else [])):
                 check_room(folder, wish.state_bytes)
             prices = await live_prices(service, wish)
@@ -66,7 +68,8 @@ def place(
                 say_estimate(prices, quoted, starts_in_s, as_json=options.as_json)
                 return None
             async with cancelling(service.cancel, console):
-                return await service.submit(wish, str(results.absolute()), saver(results))
+                with service.running(saver(results)) as run:
+                    return await run.run(await service.priced(wish), str(results.absolute()), detach=options.detach)
 
     result = trio.run(work)
     if result is None:
@@ -88,6 +91,7 @@ def conclude(
 ) -> int:
     """Save what came, and show the end; returns the exit code. See `place`. `more` goes into the JSON."""
     from ...client.requester.results import replies_of, save_result, summary
+    from ...scheduler.chronicle.phases import FINAL, JobPhase
     from .render import last_lines, show_waterfall
 
     files = save_result(result, folder)
@@ -108,4 +112,6 @@ def conclude(
         for reply in replies_of(result):
             click.echo(plain_lines(reply["text"]).rstrip("\n") + "\n")
         click.echo("\n".join(last_lines(result, files, view.validation)))
-    return 0 if result.result is not None else WITHOUT_RESULT
+    if result.phase not in FINAL:  # detached
+        return 0
+    return 0 if result.result is not None and result.phase is not JobPhase.FAILED else WITHOUT_RESULT

@@ -9,11 +9,12 @@ from typing import TYPE_CHECKING
 import click
 import trio
 
+from ...protocol.errors import LocalError
 from ...protocol.precision import PRECISIONS
 from ...protocol.units import Precision
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import bundled, profile_options
-from .options import SubmitOptions, max_cost_option
+from .options import SubmitOptions, absence_options, max_cost_option
 from .placing import place
 from .prices import parse_budget
 
@@ -48,6 +49,7 @@ class PredictOptions(SubmitOptions):
 @seed_options(IN_HOME)
 @click.option("--budget", default=None, help="Most CYX for the prices of all its contracts; replaces the job's own.")
 @max_cost_option
+@absence_options
 @click.option(
     "--precision",
     type=click.Choice(PRECISIONS),
@@ -73,6 +75,9 @@ def submit_predict(job: Path, options: PredictOptions) -> int:
     from ...client.requester.orders import limited
     from ...client.requester.results import writable
 
+    if options.detach and options.output is not None and options.output.suffix in FORMATS:
+        fix = "name a folder: `job result` puts the outputs there, as safetensors"
+        raise LocalError("a detached job cannot write this file", field="output", fix=fix)
     budget = None if options.budget is None else parse_budget(options.budget)
     wish = read_predictions(job, options.weights, options.data, options.size, budget, options.precision)
     if options.dry_run:

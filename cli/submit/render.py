@@ -12,6 +12,7 @@ from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
 from rich.table import Table
 
 from ...client.text import plain, unmarked
+from ...scheduler.chronicle.phases import FINAL
 from ...scheduler.job.wish import JobResult, Measured, News, Stage
 
 WATERFALL = (
@@ -31,11 +32,12 @@ WAITS = {
     "bids": "the award",
     "awarded": "the winner to fetch the order, try it and start",
     "started": "the worker's first progress",
-    "training": "a sign of life from the worker; after a minute without one somebody else goes on",
+    "training": "a sign of life from the worker; one that stays silent is replaced if the budget allows",
     "claimed": "the draw of the jurors",
     "seated": "three signatures of jurors; half an hour after this draw others are drawn",
     "signed": "the payment",
     "left": "another worker",
+    "waiting for worker": "the worker to come back, or its deadline, since the budget does not cover a second one",
     "waiting for refund": "an earlier contract to end, since the budget does not cover both",
 }
 """What a job waits for after each stage."""
@@ -159,6 +161,8 @@ def last_lines(result: JobResult, files: Mapping[str, str], held_out: Mapping[st
         f"status        {result.phase.value}" + (f": {plain(result.reason)}" if result.reason else ""),
     ]
     money = [f"{name:13} {text}" for name, text in result.money.rows]
+    if result.phase not in FINAL:
+        return [*lines, *money, f"detached      fetch the result with: cyxnode job result {result.name}"]
     if not files:
         return [*lines, *(money if result.money.contracts else ()), f"more          cyxnode job explain {result.name}"]
     lines += [

@@ -17,7 +17,7 @@ from ...protocol.units import Precision
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import Command, bundled, profile_options
 from .infer import submit_infer
-from .options import SubmitOptions, max_cost_option
+from .options import SubmitOptions, absence_options, max_cost_option
 from .placing import place
 from .predict import submit_predict
 
@@ -57,6 +57,7 @@ def training_options(*, output: str = "Folder for weights and receipt.") -> Call
             "--budget", default=None, help="Most CYX for the prices of all its contracts; replaces a job file's own."
         ),
         max_cost_option,
+        absence_options,
         click.option(
             "--precision",
             type=click.Choice(PRECISIONS),

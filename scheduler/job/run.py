@@ -263,7 +263,8 @@ class JobRun:
                 return 1
             return limits.STAGES_MAX - len(self._stages.before(wish.order.before))
 
-        purchase = self.buyer.follow(contract, self.save, rules=JobRules(may_replace, stages_left))
+        rules = JobRules(may_replace, stages_left, self._plan.wish.replace_after_s if self._plan is not None else 0)
+        purchase = self.buyer.follow(contract, self.save, rules=rules)
         case, store = self.buyer.cases.of(contract.job), self.buyer.office.data.store
         for cid in self._plan.wish.order.blobs if self._plan is not None else ():
             store.keep(cid, case.until_ms)  # another worker may need them when we are back

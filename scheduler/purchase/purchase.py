@@ -65,6 +65,7 @@ class JobRules:
 
     may_replace: Callable[[], bool] = lambda: True
     stages_left: Callable[[], float] = lambda: math.inf
+    replace_after_s: int = 0  # see `Wish`
 
 
 @dataclass(slots=True)
@@ -201,7 +202,7 @@ class Purchase:
                     nursery.start_soon(self._end_stages)
                     nursery.start_soon(self._stop_when_unwanted)
                     while True:  # also after it is given up: that keeps dialling it
-                        await self._give_up(contract, await self.watch.lost())
+                        await self._give_up(contract, await self.watch.lost(self.rules.replace_after_s))
                 case State.CLAIMED | State.CARRIED:
                     nursery.start_soon(self._get_result_when_released, contract, bench)
                     nursery.start_soon(self._lose_patience, contract)

@@ -92,10 +92,10 @@ class Watch:
         if step > self.step:
             self.step, self._advanced_s = step, self._heard_s
 
-    async def lost(self) -> str:
-        """Returns when the worker seems gone for good, and why. The longer the job, the longer a break may take."""
+    async def lost(self, silent_s: float = 0) -> str:
+        """Returns when the worker seems gone for good, and why. Without `silent_s` a longer job allows a longer break."""
         share_s, began_s = self._allowed_s / STALLED_SHARE, trio.current_time()
-        silent_s, stalled_s = max(WORKER_SILENT_S, min(share_s, STAGE_S)), max(STALLED_S, share_s)
+        silent_s, stalled_s = silent_s or max(WORKER_SILENT_S, min(share_s, STAGE_S)), max(STALLED_S, share_s)
         while True:
             await trio.sleep(ALIVE_INTERVAL_S)
             if trio.current_time() - self._heard_s <= REDIAL_S or await self.redial() or await self.is_online():

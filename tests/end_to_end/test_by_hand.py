@@ -223,7 +223,18 @@ def test_an_unknown_job_cannot_be_watched(network: Network) -> None:
 def test_another_worker_takes_the_place_of_a_killed_one(network: Network, tmp_path: Path) -> None:
     network.run("chain", "airdrop", "--name", "bob", "--cyx", "50")
     seen, order, log = len(network.working()), job_file(tmp_path, epochs="12"), tmp_path / "submit.log"
-    arguments = ("submit", "train", str(order), "--name", "bob", "--rpc", network.rpc, "--json")
+    arguments = (
+        "submit",
+        "train",
+        str(order),
+        "--name",
+        "bob",
+        "--rpc",
+        network.rpc,
+        "--json",
+        "--replace-after",
+        "30",
+    )
     with started(network.home, *arguments, log=log) as submit:
         first, _ = until(lambda: network.working()[seen:], "somebody works")[-1]
         network.nodes[first].kill()

@@ -121,7 +121,7 @@ def test_another_node_answers_when_the_worker_is_killed(network: Network, tmp_pa
 
     log = tmp_path / "submit.log"
     (tmp_path / "prompts.txt").write_text("\n".join([PROMPT] * 64))
-    command = ("submit", "infer", "--model", "tiny-lm", "--rpc", network.rpc, "--json")
+    command = ("submit", "infer", "--model", "tiny-lm", "--rpc", network.rpc, "--json", "--replace-after", "30")
     with started(network.home, *command, "--batch", str(tmp_path / "prompts.txt"), log=log) as submit:
         until(lambda: "  started " in log.read_text(), "a worker")
         worker = next(line.split()[3] for line in log.read_text().splitlines() if "  started " in line)
