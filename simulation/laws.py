@@ -28,6 +28,7 @@ from ..protocol.contract.accounts import Config, Contract, Purse
 from ..protocol.contract.money import laid
 from ..protocol.units import JobId, NodeId, base58
 from ..scheduler.chronicle.phases import FINAL
+from .continuity import continuity_faults
 from .world.desk import MarketJob
 from .world.world import World
 
@@ -41,6 +42,7 @@ LAWS = {
     6: "on average cheating earns less than honest work, and no juror less than it spends",
     7: "every reported cost and earning equals the chain's",
     8: "nothing is paid beyond a budget or a max_cost",
+    9: "no job is bought twice by mistake, or cut short",
 }
 """Numbered; 0 is for a world that broke down."""
 REPORTS_ARE_TRUE, LIMITS_HOLD = 7, 8  # checked in `accounts`
@@ -150,4 +152,7 @@ class Auditor:
         kept = "going on" in record.stages  # who stops on the way has the states that it paid for
         if cost > 0 and not kept and (result is None or result.result is None):
             self.broken(5, f"job {record.number} cost {cost} micro-CYX and brought nothing: {record.error or result}")
+        paid = [self.contracts[job] for job in record.contracts if self.prices.get(job)]
+        for fault in continuity_faults(self.world, record, paid):
+            self.broken(9, fault)
         return None

@@ -70,7 +70,8 @@ class Plan:
     empty). `haste` multiplies the rates of crashes, pauses, departures, splits and RPC restarts, for short worlds.
     `real_jobs` is the share of jobs with the sizes of real models, and `gpus` the share of nodes with a GPU.
     `endpoint` replaces that of the fault profile. `prompt_jobs` is the share of jobs that are answers to prompts, and
-    `absent` the share of nodes that vanish once, while they are registered as jurors."""
+    `absent` the share of nodes that vanish once, while they are registered as jurors. `interruptions` is the
+    share of jobs whose buyer or worker sleeps, detaches or restarts, and `long_jobs` the share that has stages."""
 
     seed: int
     peers: int = 12
@@ -88,6 +89,8 @@ class Plan:
     endpoint: str | None = None
     prompt_jobs: float = 0.0
     absent: float = 0.0
+    interruptions: float = 0.0
+    long_jobs: float = 0.0
 
     @property
     def prompt_share(self) -> float:
@@ -117,6 +120,10 @@ class Plan:
             parts.append(f"--prompt-jobs {self.prompt_jobs * 100:g}%")
         if self.absent:
             parts.append(f"--absent {self.absent * 100:g}%")
+        if self.interruptions:
+            parts.append(f"--interruptions {self.interruptions * 100:g}%")
+        if self.long_jobs:
+            parts.append(f"--long-jobs {self.long_jobs * 100:g}%")
         if self.endpoint is not None:
             parts.append(f"--endpoint {self.endpoint}")
         parts += [f"--cheat {name}" for name in self.cheats]
@@ -265,8 +272,9 @@ def machine(plan: Plan, number: int) -> Machine:
 
 
 def job_steps(plan: Plan, number: int) -> int:
-    """Training steps of job `number`: 20 to 120 seconds on a node of 5,000 MFLOP/s."""
-    return Random(f"{plan.seed}/steps/{number}").randint(20, 120) * 20
+    """Training steps of job `number`: 20 to 120 seconds on a node of 5,000 MFLOP/s; a long one 4 to 8 minutes."""
+    is_long = Random(f"{plan.seed}/long/{number}").random() < plan.long_jobs
+    return Random(f"{plan.seed}/steps/{number}").randint(*((240, 480) if is_long else (20, 120))) * 20
 
 
 @dataclass(frozen=True, slots=True)

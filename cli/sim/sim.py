@@ -89,6 +89,14 @@ PLAN_OPTIONS = (
     click.option(
         "--absent", default="0%", show_default=True, type=Share(), help="Share of nodes that vanish while registered."
     ),
+    click.option(
+        "--interruptions",
+        default="0%",
+        show_default=True,
+        type=Share(),
+        help="Share of jobs whose buyer sleeps, detaches or restarts, or whose worker sleeps or restarts.",
+    ),
+    click.option("--long-jobs", default="0%", show_default=True, type=Share(), help="Share of jobs that have stages."),
     click.option("--cheat", "cheats", multiple=True, help="Only this kind of cheat; may be given several times."),
 )
 
@@ -99,7 +107,10 @@ def plan_options(command: Command) -> Command:
     @functools.wraps(command)
     def with_plan(*args: Any, cheats: tuple[str, ...], **options: Any) -> Any:
         names = ("peers", "minutes", "jobs", "requesters", "faults", "haste", "cheaters", "decoys", "real_jobs", "gpus")
-        fields = {name: options.pop(name) for name in (*names, "endpoint", "prompt_jobs", "absent")}
+        fields = {
+            name: options.pop(name)
+            for name in (*names, "endpoint", "prompt_jobs", "absent", "interruptions", "long_jobs")
+        }
         _check_cheats(cheats)
 
         def plan_of(seed: int, drop: tuple[int, ...] = ()) -> Plan:

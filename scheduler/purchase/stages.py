@@ -93,7 +93,7 @@ class Watch:
             self.step, self._advanced_s = step, self._heard_s
 
     async def lost(self, silent_s: float = 0) -> str:
-        """Returns when the worker seems gone for good, and why. Without `silent_s` a longer job allows a longer break."""
+        """Returns when the worker seems gone for good, and why. By default a longer job allows a longer break."""
         share_s, began_s = self._allowed_s / STALLED_SHARE, trio.current_time()
         silent_s, stalled_s = silent_s or max(WORKER_SILENT_S, min(share_s, STAGE_S)), max(STALLED_S, share_s)
         while True:

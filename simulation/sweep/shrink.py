@@ -52,6 +52,10 @@ def _by_faults(plan: Plan) -> Iterator[Plan]:
         yield smaller(plan, faults=faults)
     if plan.endpoint_behavior != IDEAL_ENDPOINT:
         yield smaller(plan, endpoint=IDEAL_ENDPOINT)
+    if plan.interruptions:
+        yield smaller(plan, interruptions=0.0)
+    if plan.long_jobs:
+        yield smaller(plan, long_jobs=0.0)
     if plan.absent:
         yield smaller(plan, absent=0.0)
     if plan.prompt_jobs:

@@ -18,6 +18,8 @@ from ...scheduler.job.wish import JobResult, News, Stage, Wish
 from ...scheduler.sale.buying import NUMBER_KEY
 from ..plan import A100, MFLOP_PER_STEP, Plan, job_steps
 from ..workloads import CPU_WORKLOADS, GPU_WORKLOADS, workload_wish
+from .answers import prompt_wish
+from .interruptions import InterruptedJob, interruption_of
 from .limits import limited_wish
 from .world import Peer, World
 
@@ -33,6 +35,7 @@ class MarketJob:
     contracts: tuple[JobId, ...] = ()
     result: JobResult | None = None
     error: str = ""
+    units: int = 0  # of a training
     limits: Limits = Limits()  # noqa: RUF009 - frozen; as its user gave them
 
     def between_ms(self, start: str, end: str) -> float | None:
@@ -75,8 +78,12 @@ class Desk:
             self.current, before = record, self._used()
             try:
                 wish = await limited_wish(self.world.plan, record.number, service, self._wish(record.number))
-                record.limits = wish.limits
-                record.result = await service.submit(wish)
+                record.limits, record.units = wish.limits, wish.units if wish.kind == "train" else 0
+                if interruption := None if self.peer.cheat else interruption_of(self.world.plan, record.number):
+                    self.world.trace.event("job", f"{record.number} {interruption.kind} after {interruption.moment}")
+                    record.result = await InterruptedJob(self.world, self.peer, self._observe, interruption).run(wish)
+                else:
+                    record.result = await service.submit(wish)
             except CyxError as error:
                 record.error = str(error)
                 self.world.trace.event("job", f"{record.number} error {error}")
@@ -84,6 +91,9 @@ class Desk:
             record.contracts = tuple(job_id(self.peer.node_id, number) for number in numbers)
 
     def _wish(self, number: int) -> Wish:
+        rng = Random(f"{self.world.plan.seed}/prompts/{number}")
+        if self.understates == 1 and not self.data and rng.random() < self.world.plan.prompt_share:
+            return prompt_wish(rng)
         return simulated_wish(self.world.plan, number, batches=self.understates, data=self.data)
 
 

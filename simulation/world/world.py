@@ -56,6 +56,7 @@ WAITS = Waits(work_grace=300, verdict=1_500, objection=3_000, redraw=750)
 REAL_WAITS = Waits(work_grace=300, verdict=9_000, objection=18_000, redraw=4_500)
 """An hour for the same where jobs have real sizes: a worker may upload for half of that."""
 START_ATTEMPTS_MAX, START_AGAIN_S = 20, 5.0
+STAGE_S = 90.0  # for the half hour of a real stage, in a world with long jobs
 GRAIN_S = 0.002  # arrivals happen at multiples of it: a tick of virtual time serves all nodes at once
 
 
@@ -191,15 +192,24 @@ class World:
             peer.scope.cancel()
 
     async def open_requester(self, peer: Peer, observe: Callable[[News], None]) -> None:
-        """A requester that stays until the world ends."""
+        """A requester that stays until it is killed, or the world ends."""
         await self._start_process(self._request, peer, observe)
 
     async def _request(self, peer: Peer, observe: Callable[[News], None], task_status: Any) -> None:
         ports = self.ports(peer)
         assert isinstance(ports.transport, MemoryTransport)
-        async with ports.transport.run(), open_requester(peer.dress(ports), self.bootstrap, observe) as peer.service:
-            task_status.started()
-            await trio.sleep_forever()
+        with trio.CancelScope() as peer.scope:
+            async with ports.transport.run(), open_requester(peer.dress(ports), self.bootstrap, observe) as service:
+                peer.service, service.buyer.least_stage_s = service, STAGE_S if self.plan.long_jobs else 0.0
+                task_status.started()
+                await trio.sleep_forever()
+
+    def kill_requester(self, peer: Peer) -> None:
+        """End its process at once."""
+        assert peer.scope is not None
+        peer.service, peer.lives = None, peer.lives + 1
+        self.network.kill(peer.node_id)
+        peer.scope.cancel()
 
     async def serve_bootstrap(self, peer: Peer, task_status: Any) -> None:
         """The node that all others ask first."""

@@ -75,18 +75,19 @@ def test_a_program_may_end_after_submit_and_a_later_one_cancels(network, tmp_pat
     for name, value in environment(network.home).items():
         monkeypatch.setenv(name, value)
     with Client(home=network.home, rpc=network.rpc) as client:
-        job = client.submit(job_file(tmp_path, epochs="2000"))
+        job = client.submit(job_file(tmp_path, epochs="1000"), budget=100)
+        assert client.list()[0].status == "running"
     until(lambda: [one for _, one in logged(network, "first progress") if one["job"] == job], "the worker trains")
     with Client(home=network.home, rpc=network.rpc) as client:
         client.cancel(job)
         result = client.result(job)
     assert result.status == "cancelled" and result.weights
-    assert 0 < result.receipt["units"]["paid"] < 2000 * STEPS_PER_EPOCH
+    assert 0 < result.receipt["units"]["paid"] < 1000 * STEPS_PER_EPOCH
 
 
 def test_a_stopped_buyer_does_not_buy_again(network, tmp_path):
     seen, log = len(logged(network, "started")), tmp_path / "submit.log"
-    arguments = ("submit", "train", str(job_file(tmp_path, epochs="20")), *network.buyer, "--json")
+    arguments = ("submit", "train", str(job_file(tmp_path, epochs="20", budget="10")), *network.buyer, "--json")
     with started(network.home, *arguments, log=log) as submit:
         until(lambda: "  started " in log.read_text(), "a worker is bound")
         submit.send_signal(signal.SIGSTOP)
@@ -99,7 +100,7 @@ def test_a_stopped_buyer_does_not_buy_again(network, tmp_path):
 
 def test_a_killed_worker_goes_on_from_its_checkpoint_at_another_address(network, tmp_path):
     log = tmp_path / "submit.log"
-    arguments = ("submit", "train", str(job_file(tmp_path, epochs="60")), *network.buyer, "--json")
+    arguments = ("submit", "train", str(job_file(tmp_path, epochs="60", budget="10")), *network.buyer, "--json")
 
     def has_checkpoints():
         files = network.home.glob("*/scratch/*.checkpoints")
