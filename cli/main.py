@@ -17,7 +17,7 @@ import sys
 import click
 
 from .. import __version__
-from ..client.text import plain
+from ..client.text import plain, tolerate_encoding
 from ..protocol.errors import ChainUnreachable, CyxError, NotFinalYet, RpcRefused, TransactionUnknown, first_error
 
 COMMANDS = {
@@ -127,6 +127,7 @@ def usage_line(error: click.ClickException) -> str:
 
 def main() -> None:
     """Entry point: one line for a failure that we understand, a traceback for one that we do not."""
+    tolerate_encoding(sys.stdout)
     try:
         code = cli.main(standalone_mode=False)
     except click.exceptions.Abort:

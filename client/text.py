@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-import sys
+import codecs
+import io
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from html import escape
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TextIO
 
 if TYPE_CHECKING:
     from rich.text import Text
 
+_ASCII = str.maketrans({"█": "#", "…": "...", "×": "x", "·": ".", "→": "->", "─": "-", "≤": "<=", "≥": ">="})
 _KEPT = "\n\t\u200c\u200d"  # in answers. The last two join letters, and parts of one emoji.
 
 
@@ -52,6 +54,14 @@ def svg_text(text: str) -> str:
     return escape(plain(text))
 
 
-def bar_character() -> str:
-    """What bars are drawn with: a block, unless standard output cannot encode it."""
-    return "█" if "█".encode(getattr(sys.stdout, "encoding", None) or "utf-8", "ignore") else "#"
+def tolerate_encoding(stream: TextIO) -> None:
+    """Let a stream that is not UTF-8 write any text: bars and typography as ASCII, the rest as escapes."""
+    if isinstance(stream, io.TextIOWrapper) and codecs.lookup(stream.encoding).name != "utf-8":
+        codecs.register_error("cyxnode.ascii", _as_ascii)
+        stream.reconfigure(errors="cyxnode.ascii")
+
+
+def _as_ascii(error: UnicodeError) -> tuple[str, int]:
+    assert isinstance(error, UnicodeEncodeError), "the stream is only written to"
+    text = error.object[error.start : error.end].translate(_ASCII)
+    return text.encode("ascii", "backslashreplace").decode(), error.end

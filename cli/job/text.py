@@ -11,7 +11,7 @@ from rich.table import Table
 from ...client.requester.book import RESULTS
 from ...client.requester.explanation import Explanation
 from ...client.requester.summary import ID_SHOWN, JobSummary, Part, Stay
-from ...client.text import bar_character, plain, unmarked, utc_text
+from ...client.text import plain, unmarked, utc_text
 from ...protocol.evidence.frozen.protocol1 import AuditedAward
 from ...protocol.units import base58, format_cyx
 from ...scheduler.chronicle.chronicle import Chronicle
@@ -163,7 +163,7 @@ def show_trace(console: Console, told: Chronicle, steps: list[Stay], way: list[P
 
     def bar(began_ms: int, lasted_ms: int) -> str:
         left = min(BAR_WIDTH - 1, BAR_WIDTH * max(0, began_ms - told.placed_at_ms) // total_ms)
-        return " " * left + bar_character() * max(1, min(BAR_WIDTH - left, round(BAR_WIDTH * lasted_ms / total_ms)))
+        return " " * left + "█" * max(1, min(BAR_WIDTH - left, round(BAR_WIDTH * lasted_ms / total_ms)))
 
     table = Table(box=None, padding=(0, 2, 0, 0), show_header=False)
     for step in steps:

@@ -6,9 +6,10 @@ warnings; routine ones are `notes`. Both come before any money moves.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from numbers import Real
+from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -21,8 +22,9 @@ from ...executor.data.notes import some_of, warn
 from ...executor.data.plan import BatchPlan, trimmed_plan
 from ...executor.data.shelf import source_of
 from ...executor.data.sources.epochs import Recorded, TrainingLength, record_loader
-from ...executor.data.sources.load import is_indexed_dataset, load, transformed_splits
+from ...executor.data.sources.load import Reading, is_indexed_dataset, load, pieces, transformed_splits
 from ...executor.data.sources.loaders import has_indices
+from ...executor.data.sources.pictures import height_and_width
 from ...executor.data.sources.redrawing import differs_when_read_again, random_state, record_dataset
 from ...executor.data.sources.sampling import is_plain, origins_of, split_loader, with_batch_size
 from ...executor.data.targets import chosen
@@ -54,8 +56,26 @@ def load_named(source: Any, target: str | None = None, **choices: Any) -> Column
 def load_like(source: Any, train: Columns, *, with_target: bool, **choices: Any) -> Columns:
     """A further source, read with the options that `train` was read with. It is not yet encoded like it."""
     wanted = [*train.inputs, *filter(None, [train.target if with_target else None])]
+    wanted = wanted or (list(train) if with_target and not train.as_tuple else [])
     choices["size"] = choices.get("size") or train.size
     return load_named(source, keep=wanted or None, categorical=text_columns(train), learnt=train.target, **choices)
+
+
+def training_encoding(job: Job) -> Columns | None:
+    """What a prediction needs to know of a job's data. None if that is the user's own code, or no longer at hand."""
+    if job.target is not None:
+        return with_pixels(load_job_data(job))
+    source = source_of(default_home(), job.data)
+    if isinstance(source, DataLoader | Iterator) or (isinstance(source, str | Path) and not Path(source).exists()):
+        return None
+    first = next(
+        pieces(
+            source,
+            Reading(_names("inputs", job.inputs), size=job.size, categorical=job.categorical, **text_options(job)),
+        ),
+        None,
+    )
+    return first and with_pixels(first)
 
 
 def load_job_data(job: Job, *, paired: bool = True) -> Columns:
@@ -65,7 +85,7 @@ def load_job_data(job: Job, *, paired: bool = True) -> Columns:
     categorical = _names("categorical", job.categorical) or ()
     options: dict[str, Any] = {"size": job.size, "categorical": categorical, "keep": keep, "learnt": job.target}
     columns = load_named(job.data, **options, **text_options(job))
-    if job.size is not None and columns.size != (job.size if isinstance(job.size, tuple) else columns.size or ()):
+    if job.size is not None and columns.size != height_and_width(job.size):
         fix = "resize in your Dataset, or give a folder or a table of pictures; for a stored dataset, data add --size"
         raise LocalError("is given, and the data has no picture files to resize", field="size", fix=fix)
     if unknown := [name for name in categorical if name not in columns.classes]:
@@ -84,6 +104,8 @@ def training_data(job: Job) -> TrainingData:
     if isinstance(job.data, DataLoader) and (has_indices(job.data) or not share):
         recorded, held_out = _of_loader(job, share)
     else:
+        if isinstance(job.data, DataLoader) and not job.gives_batch_size:
+            job = replace(job, batch_size=job.data.batch_size or job.batch_size)
         recorded, held_out = _of_examples(job, share)
     names = _names("inputs", job.inputs)
     train = with_pixels(chosen(recorded.columns, job.target, names))
@@ -97,7 +119,10 @@ def training_data(job: Job) -> TrainingData:
     notes = [*_encoding_notes(train), *recorded.notes]
     if plan is None and (rest := train.rows % (batch_size * _length_of(job).accumulation)) not in (0, train.rows):
         notes.append(f"each epoch leaves out {rest} random of {train.rows:,} examples, which do not fill a last step")
-    if flag("trim_padding", job.trim_padding) and plan is None:
+    if flag("trim_padding", job.trim_padding):
+        if plan is not None:
+            message = "does not apply to batches that a DataLoader or a random Dataset draws"
+            raise LocalError(message, field="trim_padding", fix="leave it out, and pad each batch in collate_fn")
         length = _length_of(job)
         plan = trimmed_plan(train, batch_size, length.epochs_for(train.rows // batch_size), _seed_of(job))
     return TrainingData(train, held_out, plan, batch_size, tuple(notes))
@@ -127,9 +152,10 @@ def _of_loader(job: Job, share: float | None) -> tuple[Recorded, Columns | None]
         loader, held = split_loader(loader, share)
         held_out = load(held)
         notes.append(f"{held_out.rows:,} examples are held out for validation, and the sampler draws from the others")
-    has_batch_norm = any(isinstance(part, nn.modules.batchnorm._BatchNorm) for part in job.model.modules())
+    # the split may leave a batch of one where the user's loop has none, and many models cannot take that
+    rows_min = 2 if share or any(isinstance(part, nn.BatchNorm1d) for part in job.model.modules()) else 1
     distinct = {id(one): one for one in listeners}.values()
-    recorded = record_loader(loader, _length_of(job), distinct, rows_min=2 if has_batch_norm else 1)
+    recorded = record_loader(loader, _length_of(job), distinct, rows_min)
     warn("data", recorded.columns.notes)
     return replace(recorded, notes=(*notes, *recorded.notes)), held_out
 
@@ -141,7 +167,7 @@ def _of_examples(job: Job, share: float | None) -> tuple[Recorded, Columns | Non
         if length.max_steps is not None:
             message = "cannot be a share of a stream that may never end"
             raise LocalError(message, field="validation", fix=_OWN_VALIDATION)
-        once = "a DataLoader over a stream is read once, split at random and shuffled into batches of batch_size"
+        once = "a DataLoader over a stream is read once, split at random and shuffled into new batches"
         warn("data", [f"{once}; to train on its own batches in each epoch, {_OWN_VALIDATION}"])
     if (indexed := is_indexed_dataset(job.data)) and hasattr(job.data, "set_epoch"):
         job.data.set_epoch(0)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -26,10 +25,9 @@ from ...protocol.errors import LocalError
 from ...protocol.order import PredictOrder, mixed_precision_of
 from ...protocol.units import MicroCyx, Precision
 from ...scheduler.job.wish import Wish
-from .data import load_job_data, load_like, load_named, text_options, with_pixels
+from .data import load_job_data, load_like, load_named, text_options, training_encoding
 from .fitting import tensors_of
 from .hub_weights import frozen_sources
-from .job import Job
 from .job_file import Terms, read_job
 from .module import load_weights, main_output, output_of, seen_by, takes
 from .order import announced_memory_mb, named_blobs
@@ -70,21 +68,12 @@ def read_predictions(
     if data is None:
         examples = fed(job.model, load_job_data(job))
     else:
-        train = _training_encoding(job)
+        train = training_encoding(job)
         choices = {"size": size or job.size, **text_options(job)}
         columns = load_named(data, **choices) if train is None else load_like(data, train, with_target=False, **choices)
         examples = fed(job.model, columns, train)
     terms = terms if budget is None else replace(terms, budget=budget)
     return wish_of_predictions(job.model, examples, job.batch_size, terms, job.recipe.precision)
-
-
-def _training_encoding(job: Job) -> Columns | None:
-    """The job's own data. A job without a target column can also predict where that data is no longer at hand."""
-    if job.target is None and isinstance(job.data, str | Path) and not Path(job.data).exists():
-        with suppress(LocalError):
-            return with_pixels(load_job_data(job))
-        return None
-    return with_pixels(load_job_data(job))
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,6 +13,8 @@ from ...executor.capture.placeholders import is_shapes_only
 from ...executor.capture.untouched import untouched
 from ...executor.data.columns import Columns
 from ...executor.data.tensors import Array, read_tensors
+from ...executor.program.check import LOSS_ITEMS
+from ..jobs.class_loss import counting_items
 from ..jobs.fitting import Step, tensors_of
 from ..jobs.job import Prepared
 from ..jobs.metrics import PERPLEXITY
@@ -55,16 +57,17 @@ def measured_means(prepared: Prepared, weights: Mapping[str, Array]) -> dict[str
 
 
 def _means(step: Step, module: nn.Module, columns: Columns) -> dict[str, float]:
-    """Over all examples, the loss first."""
-    total = dict[str, float]()
+    """Over all examples, the loss first. A loss for classes and its metrics are means over the labelled targets."""
+    total, items, counted = dict[str, float](), 0.0, counting_items(step, lambda _: True)
     with untouched(module), mixing_types(module), torch.no_grad():
         module.eval()
         for first in range(0, columns.rows, EVALUATION_BATCH):
             batch = tensors_of(columns, slice(first, first + EVALUATION_BATCH))
-            found = step(module, beside(module, batch))
-            figures = {"loss": found} if isinstance(found, Tensor) else found
-            share = len(next(iter(batch.values()))) / columns.rows
+            found = counted(module, beside(module, batch))
+            figures = {"loss": found} if isinstance(found, Tensor) else dict(found)
+            weight = float(figures.pop(LOSS_ITEMS, len(next(iter(batch.values())))))
+            items += weight
             for name, value in figures.items():
                 if value.dim() == 0:
-                    total[name] = total.get(name, 0.0) + share * float(value)
-    return total
+                    total[name] = total.get(name, 0.0) + weight * float(value)
+    return {name: value / (items or 1) for name, value in total.items()}

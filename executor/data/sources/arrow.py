@@ -73,7 +73,8 @@ class ArrowSource:
         kinds = {name: self.schema.field(name).type for name in names}
         classes = {name: self.labels[name] for name in names if name in self.labels}
         values, notes = dict[str, dict[str, float]](), list[str]()
-        texts = [name for name in names if is_text(kinds[name]) or name in {*reading.categorical} - {*classes}]
+        asked = {name for name in reading.categorical if name in kinds and not kinds[name].num_fields} - {*classes}
+        texts = [name for name in names if is_text(kinds[name]) or name in asked]
         for name, found in self._texts(texts).items():
             where = partial(self._row_of, name)
             if getattr(kinds[name], "ordered", False):

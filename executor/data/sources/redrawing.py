@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
@@ -49,19 +48,11 @@ def record_dataset(
         while drawn < min(epochs, length.drawn_epochs or epochs) and has_room(spool, len(rows)):
             if hasattr(dataset, "set_epoch"):
                 dataset.set_epoch(drawn)
-            for again in example_pieces(_examples(dataset, rows)):
-                spool.add(replace(again, arrays={name: again[name] for name in first}, classes=_classes(again, first)))
+            for again in example_pieces(dataset[int(row)] for row in rows):
+                spool.add(again)
             drawn += 1
         columns = replace(spool.columns(), places=np.tile(rows + 1, drawn), notes=repetition_note(drawn, epochs))
     if drawn == 1:
         return Recorded(columns, None)
     plan = shuffled_plan(columns, batch, drawn, seed, copies=drawn)
     return Recorded(columns, plan, (cost_note(columns, drawn),))
-
-
-def _examples(dataset: Any, rows: Array) -> Iterator[Any]:
-    return (dataset[int(row)] for row in rows)
-
-
-def _classes(piece: Columns, first: Columns) -> dict[str, tuple[str, ...]]:
-    return {name: labels for name, labels in piece.classes.items() if name in first}

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import io
-import sys
 from xml.dom import minidom
 
 import pytest
 
 from cyxnode.cli.submit.picture import draw
-from cyxnode.client.text import bar_character
+from cyxnode.client.text import tolerate_encoding
 from cyxnode.client.training.chart import panels, svg
 from cyxnode.executor.program.outline import Layer
 
@@ -25,7 +24,11 @@ def test_no_control_character_reaches_an_svg() -> None:
         assert "a··[2J··<b>" in texts
 
 
-@pytest.mark.parametrize(("encoding", "expected"), [("utf-8", "█"), ("latin-1", "#"), ("ascii", "#")])
-def test_bars_suit_the_terminal(monkeypatch: pytest.MonkeyPatch, encoding: str, expected: str) -> None:
-    monkeypatch.setattr(sys, "stdout", io.TextIOWrapper(io.BytesIO(), encoding))
-    assert bar_character() == expected
+@pytest.mark.parametrize(
+    ("encoding", "expected"), [("utf-8", "██ é… 梨"), ("latin-1", "## é... \\u68a8"), ("ascii", "## \\xe9... \\u68a8")]
+)
+def test_any_text_can_be_printed_on_any_terminal(encoding: str, expected: str) -> None:
+    stream = io.TextIOWrapper(io.BytesIO(), encoding, write_through=True)
+    tolerate_encoding(stream)
+    stream.write("██ é… 梨")
+    assert stream.buffer.getvalue().decode(encoding) == expected

@@ -22,9 +22,11 @@ from cyxnode.client.jobs.job_file import Terms, read_job
 from cyxnode.client.jobs.metrics import accuracy, auc, f1, ignoring
 from cyxnode.client.jobs.predictions import fed
 from cyxnode.client.requester.orders import wish_of_job
+from cyxnode.client.training.measuring import measured_whole
 from cyxnode.executor.data.encoding import are_pixels
 from cyxnode.executor.data.shelf import keep
 from cyxnode.executor.data.sources.load import Reading, pieces
+from cyxnode.executor.data.tensors import write_tensors
 from cyxnode.protocol.errors import LocalError
 from data_jobs import job_of, node_result, prepared
 
@@ -182,6 +184,14 @@ def test_accuracy_counts_labelled_targets_only(ignored: int, loss) -> None:
     y = x.clone()
     y[:, 4:], y[:, 0] = ignored, x[:, 0] % 4 + 1
     assert node_result(prepared(Tagger(), (x, y), loss=loss))[1]["accuracy"] == 0.75
+
+
+def test_perplexity_is_over_labelled_targets_whatever_batch_they_are_in() -> None:
+    x, y = torch.ones(300, 4, dtype=torch.int64), torch.ones(300, 4, dtype=torch.int64)
+    y[:256, 1:], y[256:] = -100, 2
+    ready = prepared(Tagger(), (x, y), validation=(x, y), metrics="perplexity")
+    expected = functional.cross_entropy(Tagger()(x), y).exp().item()
+    assert measured_whole(ready, write_tensors({})) == {"perplexity": pytest.approx(expected, rel=1e-4)}
 
 
 @pytest.mark.parametrize("measure", [accuracy, f1, auc])

@@ -232,6 +232,12 @@ def test_max_steps_ends_an_endless_stream() -> None:
         drawn(DataLoader(Endless(), 2), max_steps=7)
 
 
+def test_a_stream_that_is_split_keeps_its_batch_size_and_the_user_is_told() -> None:
+    with pytest.warns(DataWarning, match="read once.*validation=0"):
+        found = training_data(job_of(small(), DataLoader(Stream(), 3), epochs=2))
+    assert (found.batch_size, found.train.rows, found.held_out.rows) == (3, 18, 4)
+
+
 def test_a_given_batch_size_replaces_the_loaders() -> None:
     assert [len(x) for x, _ in drawn(DataLoader(Numbered(70), 4), validation=0, batch_size=32)] == [32, 32, 6]
 
@@ -239,7 +245,7 @@ def test_a_given_batch_size_replaces_the_loaders() -> None:
 def test_what_cannot_make_a_step_is_told() -> None:
     found = training_data(job_of(small(), DataLoader(Numbered(13), 2), validation=0, accumulation=4))
     assert found.plan.batches_per_epoch == 4
-    assert "batch norm" in found.notes[0] and "a step of 4" in found.notes[1]
+    assert "only one example" in found.notes[0] and "a step of 4" in found.notes[1]
 
 
 def test_validation_is_padded_by_the_users_collate_function() -> None:
