@@ -134,5 +134,6 @@ def summary(result: JobResult, files: dict[str, str], validation: Mapping[str, f
         "paid": receipt.get("paid", {}),
         "verified_by": receipt.get("verified_by", []),
         "held_out": dict(validation),
+        "training_metrics": dict(result.training_metrics),
         "timeline_ms": receipt.get("timeline_ms", {}),
     }

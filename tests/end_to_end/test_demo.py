@@ -45,6 +45,7 @@ def test_the_demo_prints_one_object_with_everything(demo: tuple[Path, dict[str, 
     assert end.keys() >= KEYS
     assert end["status"] == "settled"
     assert end["held_out"]["accuracy"] >= 0.95
+    assert end["training_metrics"]["final_accuracy"] == end["held_out"]["accuracy"]
     assert len(end["verified_by"]) == 3
     assert end["result_cid"].startswith("baf")
     assert Path(end["weights"]).stat().st_size > 0

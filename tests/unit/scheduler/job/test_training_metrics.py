@@ -7,6 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from chronicles import PLACED
+from cyxnode.client.requester.results import summary
 from cyxnode.client.requester.summary import summarise
 from cyxnode.client.training.following import Diary, end_metrics
 from cyxnode.executor.training.work import TrainingWork
@@ -53,7 +54,7 @@ async def test_all_names_reach_the_buyer_its_run_and_its_journal():
     assert (last["batch_loss"], last["learning_rate"]) == pytest.approx((losses[-1], 0.005), 1e-5)
     assert last["final_loss"] == ends[-1]["validation_loss"]
     assert end_metrics(diary.rows) == {name: last[name] for name in (*END, "total_time_ms")}
-    assert record.result().training_metrics == last
+    assert summary(record.result(), {}, {})["training_metrics"] == last
     stored = summarise(read_chronicle(journal, record.told.number), running=True).training_metrics
     assert stored == {name: last[name] for name in BATCH | EPOCH}
 
