@@ -37,7 +37,7 @@ from .office import Office
 from .retention import SIGNED
 from .showing import state_most_bytes, waiting_s
 from .states import ClaimStates
-from .upload import UploadProgress, upload_most_s
+from .upload import Request, UploadProgress, upload_most_s
 
 KINDS: dict[Kind | None, Literal[0, 2, 3, 4, 5]] = {
     None: 0, Kind.RIGHT: 2, Kind.FALSE: 3, Kind.OVERLOOKED: 4, Kind.INCONCLUSIVE: 5,
@@ -92,11 +92,19 @@ class Judgement:
         """A worker may upload slowly, but only as many bytes as the fee pays for."""
         terms = self.contract.terms
         most_s = 3 * waiting_s(terms) + upload_most_s(terms) + judging_most_s(terms.fee, self.rate_micro_per_s)
-        self.upload.begin_attempt()
         slow_source.set(SlowSource(self.contract.worker, self.upload.advance))
         with trio.move_on_after(math.inf if self.contract.state is State.OBJECTED else most_s):
+            # what was refused last time comes first: a worker that still hides it costs us no computing
+            if (refused := self.upload.refused) is not None and await self._is_refused(refused):
+                return Finding(None, 0, f"the state at leaf {refused[0]} is still not shown", withheld=True)
             return await self._find()
         return Finding(None, 0, f"the claim was not shown within {most_s:.0f} s", withheld=True)
+
+    async def _is_refused(self, request: Request) -> bool:
+        try:
+            return await self.states.get(*request) is None
+        except ExecutionFailed:  # our own disk
+            return False
 
     async def _find(self) -> Finding:
         contract, claim = self.contract, self.claim

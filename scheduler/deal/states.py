@@ -77,7 +77,7 @@ class ClaimStates:
             try:
                 found = await self._fetch(asked, download)
                 if found is None:
-                    self.missed = True
+                    self.missed, self._upload.refused = True, (leaf, tuple(missing), slices)
                     return None
                 kept = kept | {(part, slices): found for part in missing}
                 self._kept[leaf] = kept
@@ -126,11 +126,15 @@ class ClaimStates:
         names, began_s = {"job": base58(self._contract.job), "peer": base58(node)}, trio.current_time()
         patience, most_s = trio.CancelScope(deadline=began_s + allowance.left_s), waiting_s(self._contract.terms)
 
+        request, received = (asked.leaf, tuple(map(Part, asked.parts)), asked.slices), 0
+
         def on_bytes(count: int) -> None:
+            nonlocal received
             if node == self._contract.worker:
                 earned = patience.deadline + count / UPLOAD_LEAST_BYTES_PER_S
                 patience.deadline = min(earned, trio.current_time() + most_s)
-                self._upload.receive(count)
+                received += count
+                self._upload.received(request, received)
 
         try:
             with patience:

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from ...protocol.contract.accounts import Terms
 from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import JUROR_COST_MICRO_PER_MB
 from ...protocol.limits.verification import UPLOAD_LEAST_BYTES_PER_S
+from ...protocol.tree import Part
+
+Request = tuple[int, tuple[Part, ...], bytes]  # a leaf, its parts, and their slices
 
 
 def upload_most_s(terms: Terms) -> float:
@@ -21,17 +24,13 @@ class UploadProgress:
 
     missed: bool = False  # something was not shown, and nothing new has come since
     advances: int = 0
-    _received: int = 0  # bytes of states, in this attempt
-    _most: int = 0  # in any attempt
+    refused: Request | None = None  # the last state that was not shown
+    _most: dict[Request, int] = field(default_factory=dict)  # bytes that have come in any one try
 
-    def begin_attempt(self) -> None:
-        self._received = 0
-
-    def receive(self, count: int) -> None:
-        """Bytes of a state. Every attempt asks for the same states in the same order."""
-        self._received += count
-        if self._received > self._most:
-            self._most = self._received
+    def received(self, request: Request, count: int) -> None:
+        """So many bytes of a state have come in the present try."""
+        if count > self._most.get(request, 0):
+            self._most[request] = count
             self.advance()
 
     def advance(self) -> None:
