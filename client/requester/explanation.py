@@ -162,8 +162,8 @@ def _live(told: Chronicle, now_ms: int) -> Explanation:
         case JobPhase.CLAIMED:
             why = "the worker has claimed; the program draws seven jurors, who check the same steps"
             then = (
-                "you sign as soon as three found them right and the result is here, and the worker is paid; "
-                "where jurors are gone, others are drawn half an hour after the first"
+                "once three have found them right you get the result and sign, and the worker is paid; where jurors "
+                "are gone, others are drawn after half an hour; without a verdict you are refunded after 15 hours"
             )
             return Explanation(why, "three signatures of jurors", then=then)
         case JobPhase.CARRIED:
