@@ -52,6 +52,12 @@ EQUIVALENT: dict[str, str] = {
     "contracts/verdict.h: ignore read_clock() (again)": _CLOCK,
     "contracts/verdict.h: <= for < in while (juror < k->jurors && !same(&k->jury[juror], signer)) juror++;": _SEAT,
     "contracts/verdict.h: <= for < in for (int i = 0; i < k->jurors; i++)": _NO_BIT,
+    "contracts/votes.h: ignore read_clock()": _CLOCK,
+    "contracts/votes.h: ignore read_clock() (again)": _CLOCK,
+    "contracts/votes.h: <= for < in for (u64 i = 0; i < k->jurors; i++) count += vote_of(k, i) >= least && "
+    "vote_of(k, i) <= most;": "behind the last vote lies NONE, or the extension, which reads as PRESENT: neither counts",
+    "contracts/votes.h: >= for > in INLINE u64 quorum(const Contract *k) { return k->jurors > JURORS_MIN + 2 ? "
+    "k->jurors - 2 : JURORS_MIN; }": _EQUAL,
     "contracts/finish.h: ignore read_clock()": _CLOCK,
     "contracts/finish.h: <= for < in pay(e, e->treasury, tenth - (fees < most ? fees : most));": _EQUAL,
     "contracts/finish.h: <= for < in take(e, e->right[i], fine < most ? fine : most);": _EQUAL,

@@ -84,6 +84,7 @@ async def carried_by_opinions(office: Office, seen: Contract, claimed: Claimed) 
     for fault in (False, True):
         contract = replace(seen, state=State.CARRIED, units=claim.charged, digest=digest, fault=fault)
         right = tuple(juror for juror in approvals(office, contract, claimed.opinions) if juror in registered)
-        if len(right) >= JURORS_MIN:
+        # two approve a claim only where its jury had three
+        if len(right) >= min(JURORS_MIN, max(JURORS_MIN, len(seen.jury or registered - {seen.requester})) // 2 + 1):
             return replace(contract, right=right, seed=seen.seed if any(seen.seed) else digest)
     return None

@@ -7,6 +7,7 @@ from solders.instruction import AccountMeta, Instruction
 
 from contract_world import CYX, HOUR, MEMORY_MB, POOL, PROGRAM, World, refused, signs
 from cyxnode.ledger.contracts import layout
+from cyxnode.ledger.contracts.instructions import Encoder
 from cyxnode.protocol.contract import draw
 from cyxnode.protocol.contract import instructions as ix
 from cyxnode.protocol.contract.accounts import State, Vote
@@ -136,6 +137,15 @@ def test_a_juror_that_is_still_served_keeps_the_claim_open_for_good():
         world.submit(world.worker, ix.Finish(contract.job))
     world.advance()
     world.submit(world.worker, ix.Finish(contract.job))
+
+
+def test_an_extension_is_nobodys_vote():
+    world = World(7)
+    contract = world.seated()
+    reach(world, contract.since + 12 * HOUR)
+    cast(world, Vote.JUDGING)
+    world.submit(world.worker, ix.WithdrawClaim(contract.job))
+    assert world.contract().decided == contract.jury[:1]
 
 
 def test_votes_do_not_delay_the_payment_of_an_approved_claim():
@@ -304,6 +314,19 @@ def test_a_juror_that_registered_in_the_slot_of_the_claim_can_be_evicted():
     world.advance(slots=REDRAW)
     world.submit(world.worker, ix.Evict(contract.job, 2))
     assert world.roll().places[2].memory_mb == 0
+
+
+def test_only_a_place_that_was_in_the_draw_is_evicted():
+    world = World(7)
+    job, juror = world.claimed().job, world.jurors[0]
+    second = Encoder(PROGRAM, juror.node_id, world.config).encode([ix.CheckIn(POOL, MEMORY_MB)])
+    world.send(second, [signs(juror)])  # in the slot of the claim, but after it
+    world.advance()
+    world.submit(world.worker, ix.Seat(job))
+    world.advance(slots=REDRAW)
+    for place in (7, 2**32 - 1):
+        with refused(282):
+            world.submit(world.worker, ix.Evict(job, place))
 
 
 def test_no_juror_is_evicted_for_a_claim_that_does_not_pay_it():

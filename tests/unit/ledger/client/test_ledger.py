@@ -12,13 +12,14 @@ from cyxnode.ledger.cluster.cluster import LocalCluster
 from cyxnode.ledger.contracts.layout import LOCAL_PROGRAM_ID
 from cyxnode.ledger.server.direct import DirectRpc
 from cyxnode.protocol.contract import instructions as ix
-from cyxnode.protocol.contract.accounts import Contract, State, Terms
+from cyxnode.protocol.contract.accounts import Contract, State, Terms, Vote
 from cyxnode.protocol.contract.draw import jury, steps_drawn
-from cyxnode.protocol.contract.money import payments
+from cyxnode.protocol.contract.money import payments, slashing
 from cyxnode.protocol.contract.statements import Kind, award_message, job_id, pool_id, verdict_message
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import ChainRejected, LocalError
 from cyxnode.protocol.units import Lamports, MicroCyx
+from cyxnode.scheduler.chronicle.settlement import settlement
 from ledger_world import CYX, SOL, founded, make_cluster, open_ledger
 
 POOL = pool_id("float32")
@@ -149,6 +150,35 @@ async def test_an_inconclusive_end_is_remembered(town: Town) -> None:
     ended = await town.buyer.ended(contract)
     assert ended is not None and ended.state is State.INCONCLUSIVE
     assert payments(ended, (await town.buyer.config()).treasury) == dict.fromkeys(seated.jury[:3], seated.terms.fee)
+
+
+@pytest.mark.parametrize(
+    ("votes", "state", "ending"),
+    [
+        ([Vote.WAITING, *[Vote.INVALID] * 5], State.FALSE, "condemned"),
+        ([Vote.WITHHELD, Vote.PRESENT, *[Vote.INVALID] * 4], State.WITHHELD, "condemned"),
+        ([Vote.WAITING] * 6, State.WITHDRAWN, "refunded"),
+        ([Vote.WITHHELD] * 4, State.CLAIMED, "refunded"),
+    ],
+)
+async def test_an_end_by_votes_is_remembered(town, votes, state, ending):
+    cluster, ledgers = town.cluster, {ledger.signer: ledger for ledger in town.ledgers}
+    started, treasury = await town.start(), (await town.buyer.config()).treasury
+    await town.worker.submit(ix.Claim(started.job, 10, False, b"d" * 32))
+    town.pass_slot()
+    await town.buyer.submit(ix.Seat(started.job))
+    cluster.slot += 135_000
+    town.pass_slot()
+    for juror, vote in zip((await town.contract()).jury, votes, strict=False):
+        await ledgers[juror].submit(ix.CastVote(started.job, vote))
+    if state is State.WITHDRAWN:
+        await town.worker.submit(ix.WithdrawClaim(started.job))
+    last = await town.contract()
+    await town.buyer.submit(ix.Finish(started.job))
+    ended = await town.buyer.ended(started)
+    assert ended.state is last.state is state and slashing(ended, treasury) == slashing(last, treasury)
+    settled = settlement(ended, treasury)
+    assert (settled.ending, settled.cost, settled.returned) == (ending, 0, 50_250_000)
 
 
 async def test_money_goes_in_and_out(town: Town) -> None:
