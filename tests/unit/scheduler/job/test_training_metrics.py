@@ -34,7 +34,8 @@ async def test_all_names_reach_the_buyer_its_run_and_its_journal():
     record = JobRecord(CLOCK, journal, diary.hear, NAMES)
     record.told = begin_chronicle(journal)
     record.tell(PLACED)
-    reports, work = Reports(None, None, decode_order(order.encoded)), TrainingWork(order, CPU, 1 << 20).work()
+    reports = Reports(None, SimpleNamespace(job=bytes(32)), decode_order(order.encoded))
+    work = TrainingWork(order, CPU, 1 << 20).work()
     try:
         while True:
             if event := next(work):
