@@ -38,6 +38,7 @@ from .deal.cases import Cases
 from .deal.juror import Juror
 from .deal.office import NO_JOB, Office, Tell, open_office, write_down
 from .deal.registration import choose_pools
+from .job.bookkeeper import Bookkeeper
 from .job.purse import fill_purse
 from .peers.known import KnownPeers
 from .peers.service import PresenceService
@@ -268,6 +269,7 @@ async def open_node(
         node.attend()
         await nursery.start(node.presence.run)
         nursery.start_soon(node.go_on)
+        nursery.start_soon(supervised, NO_JOB, Bookkeeper(ports.ledger, ports.journal, ports.clock).run)
         nursery.start_soon(node.tell_of_changes)
         me, addresses = base58(office.party.me), ports.transport.addresses()
         log.info("node ready", node=me, stake=settings.stake, addresses=addresses)

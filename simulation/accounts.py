@@ -42,7 +42,8 @@ async def _check_buyer(auditor: Auditor, peer: Peer, jobs: list[MarketJob]) -> N
         contracts = {JobId(named.job) for named in told.jobs} & auditor.contracts.keys()
         listed |= contracts
         cost, money = -sum(auditor.moved[job][peer.node_id] for job in contracts), told.account.money
-        if money.locked_micro_cyx or not _allows(money, cost):
+        forgotten = any(auditor.world.cluster.transaction(auditor.transactions[job][0]) is None for job in contracts)
+        if money.locked_micro_cyx or not (_allows(money, cost) if forgotten else money.cost_micro_cyx == cost):
             auditor.broken(REPORTS_ARE_TRUE, f"job {told.name[:8]} cost {cost} micro-CYX, and is listed with {money}")
         job = next((job for job in jobs if contracts & {*job.contracts}), None)
         if job is not None and job.result is not None and not _allows(job.result.money, cost):
