@@ -55,7 +55,7 @@ EQUIVALENT: dict[str, str] = {
     "contracts/votes.h: ignore read_clock()": _CLOCK,
     "contracts/votes.h: ignore read_clock() (again)": _CLOCK,
     "contracts/votes.h: <= for < in for (u64 i = 0; i < k->jurors; i++) count += vote_of(k, i) >= least && "
-    "vote_of(k, i) <= most;": "behind the last vote lies NONE, or the extension, which reads as PRESENT: neither counts",
+    "vote_of(k, i) <= most;": "behind the last vote lies NONE, or the extension as PRESENT: neither counts",
     "contracts/votes.h: >= for > in INLINE u64 quorum(const Contract *k) { return k->jurors > JURORS_MIN + 2 ? "
     "k->jurors - 2 : JURORS_MIN; }": _EQUAL,
     "contracts/finish.h: ignore read_clock()": _CLOCK,
