@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import sys
 
 import pytest
 import torch
@@ -33,7 +34,7 @@ def folder(saved, tmp_path):
 
 @pytest.fixture
 def hub(folder, tmp_path, monkeypatch):
-    from huggingface_hub import constants
+    from huggingface_hub import HfApi, constants
 
     with serving(tmp_path) as server:
         monkeypatch.setattr(constants, "ENDPOINT", server.url)
@@ -41,6 +42,8 @@ def hub(folder, tmp_path, monkeypatch):
         monkeypatch.setattr(constants, "HUGGINGFACE_CO_URL_TEMPLATE", template)
         monkeypatch.setattr(constants, "HF_HUB_CACHE", str(tmp_path / "cache"))
         monkeypatch.setattr("transformers.tokenization_utils_base.list_repo_templates", lambda *_, **__: [])
+        monkeypatch.setattr("transformers.utils.hub._hf_api", HfApi(server.url))  # else made once a process
+        monkeypatch.setenv("DISABLE_SAFETENSORS_CONVERSION", "1")
         yield server
 
 
@@ -135,6 +138,14 @@ def test_another_adapter_in_the_planned_folder_is_kept(tmp_path):
         folders.append(export_adapter(plan, job, tmp_path, save({"q.lora_A.default.weight": torch.tensor([value])})))
         assert load_file(folders[-1] / WEIGHTS) == {"q.lora_A.weight": value}
     assert folders == [tmp_path / "out", tmp_path / "out/two", tmp_path / "out"]
+
+
+def test_a_missing_extra_is_named(tmp_path, monkeypatch):
+    monkeypatch.setitem(sys.modules, "peft", None)
+    for name in ("lora", "base_model"):
+        monkeypatch.delitem(sys.modules, f"cyxnode.client.finetuning.{name}", raising=False)
+    ended = in_process(tmp_path, "finetune", "me/tiny", "chats.jsonl")
+    assert ended.stderr == "error: finetune: needs peft (fix: pip install 'cyxnode[finetune]')\n"
 
 
 def test_a_dry_run_tells_what_is_left_out(folder, tmp_path):
