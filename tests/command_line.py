@@ -22,7 +22,7 @@ Command = Callable[..., Ended]  # runs `cyxnode ARGUMENTS`: the fixture `command
 
 def refused(ended: Ended, field: str, text: str = "", code: int = 2) -> None:
     """A refusal: one line that names the field and a fix, and nothing on standard output."""
-    (line,) = ended.err.strip().splitlines()
+    (line,) = (line for line in ended.err.strip().splitlines() if not line.startswith("note: "))
     assert line.startswith(f"error: {field}: "), line
     assert "(fix: " in line and line.endswith(")"), line
     assert text in line, line

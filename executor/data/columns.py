@@ -95,9 +95,7 @@ class Columns(Mapping[str, Array]):
 
     def take(self, rows: Array | slice) -> Columns:
         """Some examples, in that order, which remember their places."""
-        arrays = {
-            name: array[rows] if isinstance(rows, slice) else taken(array, rows) for name, array in self.arrays.items()
-        }
+        arrays = {name: one[rows] for name, one in self.items()} if isinstance(rows, slice) else taken(self, rows)
         numbers = np.arange(*rows.indices(self.rows)) if isinstance(rows, slice) else np.asarray(rows)
         places = numbers + 1 if self.places is None else self.places[rows]
         return replace(self, arrays=arrays, places=places, held_out=0)

@@ -16,11 +16,10 @@ from ...protocol.errors import LocalError
 from ..limits import DATASET_MAX_BYTES, EXAMPLES_MAX, LOADED_MAX_BYTES
 from .columns import Columns
 from .notes import some_of
-from .scratch import folder, no_room, scratch
+from .scratch import allocated, folder, no_room
 from .tensors import TYPES, Array, bytes_of_array, type_name
 
 _Layout = tuple[tuple[str, tuple[int, ...]], ...]  # type and shape of one example, for each column
-_ALIGNMENT = 8
 
 
 def join(pieces: Iterable[Columns], source: str = "data") -> Columns:
@@ -153,7 +152,8 @@ class Spool:
         """All that was added: in memory if it is small, otherwise on the disk."""
         if self._first is None:
             raise LocalError("has no examples", field=self._source, fix="give at least one")
-        arrays = dict(zip(self._first, self._allocate(), strict=True))
+        empty = allocated(self.rows, [(TYPES[kind], shape) for kind, shape in self._widest])
+        arrays = dict(zip(self._first, map(np.asarray, empty), strict=True))
         classes = {name: numbers.final() for name, numbers in self._classes.items()}
         tables = {name: table for name, (_, table) in classes.items() if table is not None}
         self._file.seek(0)
@@ -178,11 +178,3 @@ class Spool:
             held_out=self._held_out,
             notes=(*self._notes, *unseen),
         )
-
-    def _allocate(self) -> Iterator[Array]:
-        """All columns share one buffer, so that many small ones do not add up in memory."""
-        sizes = [self.rows * math.prod(shape) * TYPES[kind].itemsize for kind, shape in self._widest]
-        buffer, at = scratch(sum(sizes) + _ALIGNMENT * len(sizes)), 0
-        for size, (kind, shape) in zip(sizes, self._widest, strict=True):
-            yield np.asarray(buffer[at : at + size]).view(TYPES[kind]).reshape(self.rows, *shape)
-            at += size + -size % _ALIGNMENT

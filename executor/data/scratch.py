@@ -7,7 +7,9 @@ import math
 import os
 import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from itertools import accumulate
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -16,6 +18,7 @@ from ...protocol.errors import LocalError
 from ..limits import LOADED_MAX_BYTES, PIECE_MAX_BYTES
 from .tensors import Array, bytes_of_array, head_of, layout_of
 
+_ALIGNMENT = 8  # bytes of the widest number
 _LASTING = Path("/var/tmp")  # where /tmp is memory, as on many systems, this is not
 
 
@@ -59,9 +62,25 @@ def converted(array: Array, dtype: type[np.generic]) -> Array:
     return array if array.dtype == dtype else computed(len(array), lambda rows: array[rows].astype(dtype))
 
 
-def taken(array: Array, rows: Array) -> Array:
-    """Some rows, in that order."""
-    return computed(len(rows), lambda piece: array[rows[piece]])
+def allocated(rows: int, examples: Sequence[tuple[np.dtype[Any], tuple[int, ...]]]) -> list[Array]:
+    """Arrays of zeros, by the type and shape of one example. They share a buffer, so that many small ones do not add up
+    in memory."""
+    sizes = [rows * math.prod(shape) * dtype.itemsize for dtype, shape in examples]
+    starts = [0, *accumulate(size + -size % _ALIGNMENT for size in sizes)]
+    buffer = scratch(starts[-1])
+    return [
+        buffer[start : start + size].view(dtype).reshape(rows, *shape)
+        for start, size, (dtype, shape) in zip(starts, sizes, examples, strict=False)
+    ]
+
+
+def taken(arrays: Mapping[str, Array], rows: Array) -> dict[str, Array]:
+    """Some rows of each array, in that order."""
+    found = allocated(len(rows), [(array.dtype, array.shape[1:]) for array in arrays.values()])
+    for array, target in zip(arrays.values(), found, strict=True):
+        for piece in in_pieces(target):
+            target[piece] = array[rows[piece]]
+    return dict(zip(arrays, found, strict=True))
 
 
 def spread(tensors: Mapping[str, Array]) -> memoryview:

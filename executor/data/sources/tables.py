@@ -6,6 +6,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
+import numpy as np
+
 from ....protocol.errors import LocalError
 from ...limits import PIECE_MAX_BYTES
 from ..columns import Columns
@@ -27,16 +29,25 @@ def pandas_pieces(frame: Any, reading: Reading) -> Iterator[Columns]:
     if missing := [name for name in reading.keep or () if name not in map(str, frame.columns)]:
         fix = f"it has {', '.join(map(str, frame.columns))}"[:200]
         raise LocalError(f"has no column {missing[0]!r}", field="data", fix=fix)
-    arrays = {}
+    columns = {}
     for name in frame.columns:
         if reading.keep is not None and str(name) not in reading.keep:
             continue
         series = frame[name].cat.as_ordered() if frame[name].dtype.name == "category" else frame[name]
-        try:
-            arrays[str(name)] = arrow.Array.from_pandas(series)
+        try:  # NumPy's numbers are converted piece by piece, since that copies them
+            plain = isinstance(series.dtype, np.dtype) and series.dtype.kind in "biuf"
+            columns[str(name)] = series.to_numpy() if plain else arrow.array(series, from_pandas=True)
         except (arrow.ArrowException, TypeError, ValueError, OverflowError):
             raise _mixed(series.tolist(), str(name)) from None
-    return arrow_pieces(arrow.table(arrays), reading)
+    rows = max(1, min(_ROWS_MAX, PIECE_MAX_BYTES * len(frame) // max(1, sum(one.nbytes for one in columns.values()))))
+
+    def piece(names: Sequence[str], first: int) -> Any:
+        return arrow.table({name: columns[name][first : first + rows] for name in names})
+
+    def read(names: Sequence[str]) -> Iterator[Any]:
+        return (piece(names, first) for first in range(0, len(frame), rows))
+
+    return ArrowSource("data", piece(list(columns), 0).schema, read).pieces(reading)
 
 
 def _mixed(values: list[Any], name: str) -> LocalError:

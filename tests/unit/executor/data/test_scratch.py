@@ -40,3 +40,11 @@ def test_what_is_larger_than_memory_lies_on_the_disk(monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(tempfile, "tempdir", "/proc")
     with pytest.raises(LocalError, match=r"has no room: .* TMPDIR"):
         split(found)
+
+
+def test_many_small_columns_lie_on_the_disk_together(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(scratch, "LOADED_MAX_BYTES", 1 << 10)
+    wide = columns_module.Columns({f"c{place}": np.arange(11, dtype=np.int8) + place for place in range(100)})
+    some = wide.take(np.array([10, 0, 3]).repeat(3))
+    assert all(isinstance(column, np.memmap) for column in some.values())
+    assert some["c99"].tolist() == [109] * 3 + [99] * 3 + [102] * 3
