@@ -95,9 +95,8 @@ class Desk:
             return None
         running = self._is_running(told)
         summary = summarise(told, running=running)
-        if (
-            told.ended and not running and not summary.locked_micro_cyx
-        ):  # of any other job it would tell the next step late
+        # of any other job it would tell the next step late
+        if told.ended and not running and not summary.locked_micro_cyx:
             self.statuses.put(number, summary)
         return summary
 

@@ -86,6 +86,9 @@ def test_money_is_received_sent_and_told(chain: Chain) -> None:
         "micro_cyx": 5 * MICRO,
         "lamports": 250_000_000,
         "purse": None,
+        "locked_micro_cyx": 0,
+        "open_contracts": [],
+        "jobs": None,
     }
     newest, *_ = chain.wallet("history", "--name", "bob", "--limit", "1")
     assert newest["what"] == [f"received 0.250000000 SOL from {chain.address('requester')}"]
