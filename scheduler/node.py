@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import ChainMap
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
@@ -195,7 +196,8 @@ class Node:
         """With what our key is bound to on the chain, whenever nobody else is at work under it."""
         while True:
             await self.presence.life.alone.wait()
-            await self.worker.resume(but=kept_talks(self.party.journal))
+            # A live view: by the time that a slow endpoint answers, we may be starting a contract that it lists.
+            await self.worker.resume(but=ChainMap(self.shop.holders, dict.fromkeys(kept_talks(self.party.journal), 0)))
             await self.presence.life.disturbed.wait()
 
     async def rest(self, why: str) -> None:
