@@ -4,8 +4,10 @@ PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 READY := $(VENV)/.ready
-FOREIGN := $(VENV)/foreign
-MODELS_READY := $(FOREIGN)/.ready
+MODELS_READY := $(VENV)/.models-ready
+# Third-party programs that the long tests run, and the list of their conda-forge packages.
+PROGRAMS := $(VENV)/programs
+PROGRAM_PACKAGES := tests/conda_packages.txt
 ARGS ?=
 # Test files that run side by side. Many wait for processes or timers most of their time.
 JOBS ?= 4
@@ -44,13 +46,18 @@ $(READY): pyproject.toml constraints.txt
 	@touch $@
 
 # What only tests want: llama.cpp, transformers, a real small model from the hub (tests that need it are skipped where
-# there is none), and a foreign Ollama server in an environment of its own.
-$(MODELS_READY): $(READY) tests/network/foreign_server.txt
+# there is none).
+$(MODELS_READY): $(READY)
 	$(BIN)/python -m pip install --disable-pip-version-check -c constraints.txt -e '.[finetune,llama]'
 	PYTHONPATH=tests $(BIN)/python tests/small_model.py
-	@"$(PYTHON)" -m venv --clear $(FOREIGN)
-	$(FOREIGN)/bin/python -m pip install --disable-pip-version-check -r tests/network/foreign_server.txt
 	@touch $@
+
+# Without micromamba, or where conda-forge has no build for this machine, the tests that need a program are skipped.
+$(PROGRAMS)/.ready: $(PROGRAM_PACKAGES) | $(READY)
+	@if command -v micromamba >/dev/null; then rm -rf $(PROGRAMS); \
+		micromamba create --yes --quiet --prefix "$(CURDIR)/$(PROGRAMS)" --override-channels --channel conda-forge --file $< \
+		&& touch $@ || echo 'could not install $<: the tests that need these programs are skipped'; \
+	else echo 'micromamba is missing: the tests that need the programs of $< are skipped'; fi
 
 demo: $(READY)
 	@$(BIN)/cyxnode demo $(ARGS)
@@ -58,7 +65,7 @@ demo: $(READY)
 test: $(READY) $(MODELS_READY)
 	$(PYTEST) -m 'not long' $(ARGS)
 
-test-long: $(READY) $(MODELS_READY)
+test-long: $(READY) $(MODELS_READY) $(PROGRAMS)/.ready
 	$(PYTEST) -m long $(ARGS)
 
 test-cluster: $(READY)

@@ -1,5 +1,5 @@
 """Servers that speak OpenAI's API, by a script: what they leave out, and whose fault each failure is. A real one is in
-`tests/network/test_foreign_ollama.py`."""
+`tests/network/test_llama_server.py`."""
 
 from __future__ import annotations
 

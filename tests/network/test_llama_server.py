@@ -1,22 +1,12 @@
-"""The backends for model servers against some that are not ours: llama.cpp's own server, which speaks OpenAI's API, and
-`ollama-openai-proxy` in front of it.
-
-Both live in an environment of their own, which `make test` sets up, because the proxy installs modules called `main`,
-`utils` and `config`.
-
-The proxy counts no tokens while it streams and invents durations, so this shows streaming and options, not metering.
-"""
+"""The backend for OpenAI-compatible servers against llama.cpp's own server."""
 
 from __future__ import annotations
 
-import importlib.util
 import json
-import os
 import socket
 import subprocess
 import sys
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -25,24 +15,18 @@ import msgspec
 import pytest
 import trio
 
-from cyxnode.executor.backends.ollama import open_ollama
 from cyxnode.executor.backends.server import open_server
 from cyxnode.executor.models.adding import draft_gguf, draft_server, try_draft
 from cyxnode.executor.models.record import write_record
 from cyxnode.executor.models.sources import LlamaSource, ServerSource
-from cyxnode.executor.text.model import ModelFiles, ModelManifest
-from cyxnode.protocol.errors import ExecutionFailed, LocalError
+from cyxnode.executor.text.model import ModelFiles
+from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import InferTask
 from inference_models import Heard, answers, ask
 from patience import HANG_S
 from small_model import EMBEDDER, small_gguf
 
-FOREIGN = Path(sys.prefix) / "foreign" / "bin" / "python"
-READY = FOREIGN.exists() and importlib.util.find_spec("ollama") is not None
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.skipif(not READY, reason="NO FOREIGN OLLAMA SERVER HERE: see the head of the file"),
-]
+pytestmark = pytest.mark.slow
 SERVED = ServerSource()
 LLAMA = """
 import sys, xllamacpp
@@ -84,27 +68,10 @@ async def answers_at(url: str) -> None:
                 await trio.sleep(0.2)
 
 
-@asynccontextmanager
-async def foreign_server(folder: Path, gguf: Path) -> AsyncIterator[str]:
-    """The proxy's console script looks for a package `src`, which is where its modules ended up."""
-    ask_where = [FOREIGN, "-c", "import sysconfig; print(sysconfig.get_path('purelib'))"]
-    (folder / "src").symlink_to((await trio.run_process(ask_where, capture_stdout=True)).stdout.decode().strip())
-    model, proxy = free_port(), free_port()
-    environment = os.environ | {"OPENAI_API_BASE_URL": f"http://127.0.0.1:{model}/v1", "OPENAI_API_KEY": "none"}
-    serve = [FOREIGN, "-m", "uvicorn", "src.main:app", "--host", "127.0.0.1", "--port", str(proxy)]
-    with (
-        running([FOREIGN, "-c", LLAMA, str(gguf), str(model)]),
-        running(serve, cwd=folder, env=environment),
-    ):
-        await answers_at(f"http://127.0.0.1:{model}/health")
-        await answers_at(f"http://127.0.0.1:{proxy}/api/tags")
-        yield f"http://127.0.0.1:{proxy}"
-
-
 async def test_a_server_that_speaks_openais_api_is_served() -> None:
     port = free_port()
     url = f"http://127.0.0.1:{port}/v1"
-    with running([FOREIGN, "-c", LLAMA, str(small_gguf()), str(port)]):
+    with running([sys.executable, "-c", LLAMA, str(small_gguf()), str(port)]):
         await answers_at(f"http://127.0.0.1:{port}/health")
         said = list[str]()
         draft = await try_draft(await draft_server("mine", url, 4), SERVED, said.append)
@@ -128,7 +95,7 @@ async def test_a_server_that_speaks_openais_api_is_served() -> None:
 
 async def test_a_server_that_makes_vectors_is_served_and_they_are_those_of_the_file() -> None:
     port, file = free_port(), small_gguf("F16", EMBEDDER)
-    with running([FOREIGN, "-c", LLAMA, str(file), str(port), "embedding"]):
+    with running([sys.executable, "-c", LLAMA, str(file), str(port), "embedding"]):
         await answers_at(f"http://127.0.0.1:{port}/health")
         draft = await try_draft(await draft_server("mine", f"http://127.0.0.1:{port}/v1", 4), SERVED, print)
         assert draft.record.dimensions == 384 and draft.record.tokens_per_s_micro > 0
@@ -144,24 +111,3 @@ async def test_a_server_that_makes_vectors_is_served_and_they_are_those_of_the_f
                 async with theirs.session(ask("Hello")):
                     pass
             await ours.free()
-
-
-async def test_a_foreign_server_streams_an_answer(tmp_path: Path) -> None:
-    async with foreign_server(tmp_path, small_gguf()) as url, open_ollama(url) as backend:
-        digest = (await backend.digests())["smollm2"]
-        fields = {"kind": "ollama", "tokenizer": "model", "quantisation": "Q8_0", "context_length": 512}
-        model = ModelFiles(ModelManifest(name="smollm2", digest=digest, **fields))  # type: ignore[arg-type]
-        task, heard = ask("What is the capital of France?", system="You are a helpful assistant."), Heard()
-        with pytest.raises(ExecutionFailed, match="ollama pull"):
-            async with backend.inference_session(
-                ModelFiles(ModelManifest(name="llama9", digest=digest, **fields)),  # type: ignore[arg-type]
-                task,
-            ):
-                pass
-        async with backend.inference_session(model, task) as session:
-            (claim,) = await session.generate(heard)
-            check = await session.check(claim)
-    assert "Paris" in claim.text
-    assert "".join(event.text for event in heard.events) == claim.text
-    assert len(heard.events) > 3
-    assert check.ok, check.reason
