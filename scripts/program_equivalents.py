@@ -4,7 +4,6 @@ _ABORTS = "a call that fails ends the whole transaction, and nobody can write in
 _CLOCK = "the runtime always has a clock: the system call cannot fail"
 _OTHER_RENT = "both ask for the same rule of rent: one of them refuses what the other would"
 _EQUAL = "where both sides are equal, both ways give the same"
-_RENT_KEPT = "nothing takes the rent out of a purse"
 _ZERO = "what lies behind is zero, as are the heap and the stack when the runtime hands them out"
 _NO_BIT = "no bit is set beyond the jurors"
 _SEAT = "whatever is found there is no juror, as the next line says"
@@ -20,8 +19,8 @@ EQUIVALENT: dict[str, str] = {
     "contracts/purse.h: ignore create_token_account(authority, vault, mint, config->key)": _ABORTS,
     "contracts/purse.h: ignore create(authority, config, sizeof(Config), in->program, 0)": _ABORTS,
     "contracts/purse.h: ignore transfer_lamports(payer, purse, d->lamports)": _ABORTS,
-    "contracts/purse.h: no *purse->lamports >= rent in REQUIRE(*purse->lamports >= rent && d->lamports "
-    "<= *purse->lamports - rent, E_RENT_STAYS)": _RENT_KEPT,
+    "contracts/purse.h: > for >= in if (d->lamports) REQUIRE(*purse->lamports >= rent && d->lamports "
+    "<= *purse->lamports - rent, E_RENT_STAYS);": _EQUAL,
     "contracts/purse.h: ignore token_transfer(&in->accounts[4], &in->accounts[3], config, d->amount, 1)": _ABORTS,
     "contracts/purse.h: ignore read_clock()": _CLOCK,
     "contracts/purse.h: >= for > in if (d->amount > 0) REQUIRE((u64)d->amount <= p->balance, E_BALANCE);": _NOTHING,
@@ -58,6 +57,8 @@ EQUIVALENT: dict[str, str] = {
     "vote_of(k, i) <= most;": "behind the last vote lies NONE, or the extension as PRESENT: neither counts",
     "contracts/votes.h: >= for > in INLINE u64 quorum(const Contract *k) { return k->jurors > JURORS_MIN + 2 ? "
     "k->jurors - 2 : JURORS_MIN; }": _EQUAL,
+    "contracts/votes.h: <= for < in while (juror < k->jurors && !same(&k->jury[juror], in->accounts[0].key)) "
+    "juror++;": _SEAT,
     "contracts/finish.h: ignore read_clock()": _CLOCK,
     "contracts/finish.h: <= for < in pay(e, e->treasury, tenth - (fees < most ? fees : most));": _EQUAL,
     "contracts/finish.h: <= for < in take(e, e->right[i], fine < most ? fine : most);": _EQUAL,

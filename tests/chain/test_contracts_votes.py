@@ -329,6 +329,17 @@ def test_only_a_place_that_was_in_the_draw_is_evicted():
             world.submit(world.worker, ix.Evict(job, place))
 
 
+def test_a_juror_of_an_earlier_draw_is_not_absent_from_this_one():
+    world = World(7)
+    first = world.seated()
+    world.submit(world.by_id[first.jury[-1]], ix.CheckIn(POOL, 1))
+    world.advance(slots=REDRAW)
+    assert len(redrawn(world).jury) == 6
+    world.advance(slots=REDRAW)
+    with refused(282):
+        world.submit(world.worker, ix.Evict(first.job, place_of(world, first.jury[-1])))
+
+
 def test_no_juror_is_evicted_for_a_claim_that_does_not_pay_it():
     world = World(7)
     contract = world.seated(fee=FEE - 1)

@@ -139,6 +139,17 @@ async def test_our_own_stand_still_is_not_blamed_on_a_source(autojump_clock: Moc
         assert trio.current_time() - began > 60.0
 
 
+async def test_a_juror_takes_a_blob_from_its_worker_at_37_kb_a_second(autojump_clock):
+    async with data_world() as world:
+        near, chunks = await world.node(1), []
+        worker, other = [await lying(world, number, partial(answer, give=after(7))) for number in (2, 3)]
+        source.slow_source.set(source.SlowSource(worker, lambda: chunks.append(1)))
+        with pytest.raises(NotFetched, match="too slow"):
+            await near.fetch(CID, [other], job=JOB, most_bytes=len(BLOB))
+        assert await near.fetch(CID, [worker], job=JOB, most_bytes=len(BLOB)) == BLOB
+        assert len(chunks) == len(CHUNKS)
+
+
 async def test_promised_gigabytes_keep_nobody_from_working(autojump_clock: MockClock) -> None:
     async with data_world() as world:
         near = await world.node(1, quota_bytes=9 * MIB)
