@@ -67,6 +67,7 @@ class JobRun:
     _waiting: trio.CancelScope = field(default_factory=trio.CancelScope)  # for money, or for the next sale
     _given_up: _GivenUp | None = None
     _taken_back: set[JobId] = field(default_factory=set)
+    _irreplaceable: set[JobId] = field(default_factory=set)  # contracts for which no other worker was found
     _cancelled: bool = False
     _patience: Patience = field(default_factory=lambda: Patience(math.inf))
     _learnt: bool = False  # patience is over
@@ -206,8 +207,15 @@ class JobRun:
                 began_s = trio.current_time()
                 if isinstance(bought := await self._offer(wish), Purchase):
                     return bought
+                wish = replace(wish, default_budget=False)  # from now on for all that is left of the budget
                 pause_s = max(0.0, limits.REST_AGAIN_S - (trio.current_time() - began_s))
-        return self._take_back(self._given_up) if self._given_up is not None else bought
+        if (earlier := self._given_up) is None:
+            return bought
+        if not earlier.purchase.returned.is_set():
+            if self._cancelled:
+                return bought
+            self._irreplaceable.add(earlier.purchase.job)
+        return self._take_back(earlier)
 
     async def _afford(self, rest: Wish) -> Wish:
         """With its data and the price that the budget leaves, and with that much in the purse."""
@@ -251,8 +259,12 @@ class JobRun:
         return sold
 
     def _follow(self, contract: Contract) -> Purchase:
-        def may_replace() -> bool:
-            return self._cancelled or (self._plan is not None and self.record.can_afford(self._plan.wish))
+        def why_not_replace() -> str:
+            if self._cancelled:
+                return ""
+            if self._plan is None or contract.job in self._irreplaceable:
+                return "no other worker takes it"
+            return "" if self.record.can_afford(self._plan.wish) else "the budget does not cover a second worker"
 
         def stages_left() -> int:
             if self._plan is None:
@@ -263,7 +275,7 @@ class JobRun:
                 return 1
             return limits.STAGES_MAX - len(self._stages.before(wish.order.before))
 
-        rules = JobRules(may_replace, stages_left, self._plan.wish.replace_after_s if self._plan is not None else 0)
+        rules = JobRules(why_not_replace, stages_left, self._plan.wish.replace_after_s if self._plan is not None else 0)
         purchase = self.buyer.follow(contract, self.save, rules=rules)
         case, store = self.buyer.cases.of(contract.job), self.buyer.office.data.store
         for cid in self._plan.wish.order.blobs if self._plan is not None else ():

@@ -60,10 +60,10 @@ FAILURES_BEFORE_OBJECTING = 3
 
 @dataclass(frozen=True, slots=True)
 class JobRules:
-    """What a purchase has to ask its job: whether the budget pays another worker beside this one, and into how many
+    """What a purchase has to ask its job: what keeps it from buying another worker beside this one, and into how many
     contracts the work may still be cut."""
 
-    may_replace: Callable[[], bool] = lambda: True
+    why_not_replace: Callable[[], str] = lambda: ""
     stages_left: Callable[[], float] = lambda: math.inf
     replace_after_s: int = 0  # see `Wish`
 
@@ -236,11 +236,11 @@ class Purchase:
         """Have another worker go on, if the chain shows no news and the budget pays both: this one may yet be paid."""
         if self.outcome is not None or await self.office.read(self.job) != contract:
             return
-        if self.rules.may_replace():
+        if not (why := self.rules.why_not_replace()):
             return self._go_on(cause)
         left = due(contract, self.office.config.waits) - await self.office.slot(self.job)
         minutes = max(1, math.ceil(left * self.office.slot_s / 60))
-        waits = f"the budget does not cover a second worker, so the job waits for it, or {minutes} min for the refund"
+        waits = f"{why}, so the job waits for this one, or {minutes} min for the refund"
         self.office.reached(self.job, "waiting for worker", f"{cause}; {waits}")
 
     async def _lose_patience(self, contract: Contract) -> None:

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.long
 
 
 def test_every_job_is_bought_once_and_whole():
-    plan = Plan(seed=1998, peers=6, minutes=1, jobs=5, requesters=5, decoys=0, interruptions=1.0, long_jobs=0.3)
+    plan = Plan(seed=1671, peers=6, minutes=1, jobs=5, requesters=5, decoys=0, interruptions=1.0, long_jobs=0.3)
     assert {interruption_of(plan, number).kind for number in range(plan.jobs)} == set(KINDS)
     run = run_plan(plan)
     assert run.violations == []

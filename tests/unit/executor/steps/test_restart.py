@@ -10,7 +10,8 @@ from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.events import Leaves, Progress
 from cyxnode.executor.steps.trainer import Trainer
 from cyxnode.executor.worker.kept_checkpoints import KeptCheckpoints
-from cyxnode.protocol.tree import STATE
+from cyxnode.protocol.evidence.frozen.receipt4 import is_leaf
+from cyxnode.protocol.tree import STATE, leaf_hash
 from training_orders import CPU, finished, result_of, small_order
 
 JOB = bytes(range(32))
@@ -87,3 +88,12 @@ def test_other_hardware_starts_over_and_an_ended_job_leaves_nothing(kept):
     assert len(list(kept.folder.iterdir())) == 2
     kept.discard(lambda job: job == JOB)
     assert not list(kept.folder.iterdir())
+
+
+def test_a_stage_begins_with_the_leaf_that_the_one_before_ended_with():
+    """A receipt chains stages by that."""
+    trainer, _, _ = finished(small_order())
+    last = result_of(trainer.show(10, STATE))
+    following, _, outcome = finished(small_order(b"".join(last.parts.values()), first_step=10))
+    first = result_of(following.show(10, STATE[-1:]))
+    assert is_leaf(outcome.root, outcome.units + 1, 0, leaf_hash(last.hashes), first.proof)

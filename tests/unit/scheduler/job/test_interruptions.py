@@ -258,3 +258,15 @@ async def test_a_result_that_nobody_delivers_is_reported_and_not_bought_again(au
         ended = await laptop.result()
         assert ended.phase is JobPhase.FAILED and "kept for 7 days" in ended.reason
         assert len(laptop.told.jobs) == 1
+
+
+@pytest.mark.long
+async def test_a_silent_worker_that_nobody_replaces_is_waited_for(autojump_clock):
+    async with open_laptop() as laptop:
+        laptop.submit(replace(wish(SHORT), replace_after_s=30))
+        await laptop.reaches("started")
+        for peer in laptop.world.peers:
+            peer.node.away = "its owner plays"
+        await laptop.suspend_worker(200)
+        await assert_bought_once(laptop, SHORT)
+        assert "no other worker takes it" in laptop.heard("waiting for worker")[0]

@@ -18,7 +18,8 @@ from cyxnode.protocol.errors import LocalError, RemoteError
 from cyxnode.protocol.evidence.frozen.receipt4 import is_leaf
 from cyxnode.protocol.evidence.receipt import STAGED, contract_receipts, load_receipt, sign_receipt, verify_receipt
 from cyxnode.protocol.tree import Tree
-from laptop_world import open_laptop
+from cyxnode.simulation.world.world import STAKE
+from laptop_world import MACHINE, open_laptop
 from node_world import wish
 
 pytestmark = pytest.mark.slow
@@ -99,3 +100,18 @@ def test_the_frozen_proof_check_agrees_with_the_live_tree(count):
     for index, leaf in enumerate(leaves):
         assert is_leaf(tree.root, count, index, leaf, tree.proof(index))
         assert not is_leaf(tree.root, count, index, b"x" * 32, tree.proof(index))
+
+
+async def test_predictions_are_chained_by_their_outputs(autojump_clock):
+    from predict_orders import PredictCompute, asked, assert_outputs
+
+    wished, wanted = asked()
+    async with open_laptop(0) as laptop:
+        for number in range(5):
+            peer = laptop.world.new_peer(f"node{number}", MACHINE, micro_cyx=STAKE)
+            peer.compute = PredictCompute(quits=wished.units // 2 + 1)
+            await laptop.world.start(peer)
+        laptop.submit(wished)
+        ended = await laptop.result()
+    assert_outputs(ended.result, wanted)
+    assert verify_receipt(ended.receipt) and [one["chained"] for one in ended.receipt["stages"]] == [True, True]

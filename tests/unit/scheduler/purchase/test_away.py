@@ -57,3 +57,14 @@ async def test_what_was_paid_is_not_bought_again(autojump_clock: MockClock) -> N
         nap.chain_away = False
         await trio.sleep(HOUR)
         assert isinstance(world.outcomes[contract.job], Delivered)
+
+
+async def test_a_buyer_that_is_back_in_the_last_hour_fetches_before_it_objects(autojump_clock: MockClock) -> None:
+    async with open_deals() as world:
+        contract, order = world.start("buyer", "worker")
+        world.begin("worker", contract, order)
+        world.kill("buyer")
+        await trio.sleep(11.5 * HOUR)
+        back = await world.restart("buyer")
+        await world.ended(contract.job, within_s=60)
+        assert back.saved and not world.reached("buyer", "objected")
