@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -9,8 +10,8 @@ from pathlib import Path
 import httpx2
 import pytest
 
-from commands import environment, processes, ready_line
-from cyxnode.client.profile import load_key
+from commands import environment, processes, ready_line, until
+from cyxnode.client.profile import load_key, make_key
 from cyxnode.protocol.units import base58
 from patience import HANG_S
 
@@ -55,3 +56,28 @@ def test_it_deploys_trains_converses_slashes_and_returns_the_sol(tmp_path):
         assert check_cluster(tmp_path, "--rpc", url, "--recover", str(home)).returncode == 0
         payer = base58(load_key(tmp_path / "out" / "payer.json").node_id)
         assert 0.95e9 < call(url, "getBalance", payer, {"commitment": "confirmed"})["value"] < 1e9
+
+
+@pytest.mark.long
+def test_an_interrupted_run_returns_the_sol_of_a_funded_key(tmp_path):
+    key = tmp_path / "funded.json"
+    payer = base58(make_key(key).node_id)
+
+    def balance():
+        return call(url, "getBalance", payer, {"commitment": "confirmed"})["value"]
+
+    with processes(tmp_path) as start:
+        url = ready_line(start("chain", "chain", "run", "--in-memory", "--port", "0", "--endpoint", "commitment"))[
+            "url"
+        ]
+        call(url, "requestAirdrop", payer, 2 * 10**9)
+        until(balance, "the airdrop")
+        command = [sys.executable, str(SCRIPT), "--folder", str(tmp_path / "out"), "--rpc", url, "--key", str(key)]
+        with subprocess.Popen(command, env=environment(tmp_path), stdout=subprocess.PIPE, text=True) as process:
+            until(lambda: balance() < 1.9e9, "the upload has begun")
+            process.send_signal(signal.SIGINT)
+            report, _ = process.communicate(timeout=HANG_S)
+        assert process.returncode == 1
+        assert "| Rejected cheat | not run |" in report and "| SOL returned | passed |" in report
+        assert 1.95e9 < balance() < 2e9
+        assert call(url, "cyx_endpointStats")["calls"]["requestAirdrop"] == 1
