@@ -68,11 +68,10 @@ def test_job_result_writes_the_adapter_from_the_journal(network, tmp_path):
 
     folder, data, adapter = save_tiny_model(tmp_path / "tiny"), tmp_path / "chats.jsonl", tmp_path / "adapter"
     data.write_bytes(conversations(4))
-    options = f"--rank 3 --lr 0.01 --rpc {network.rpc} --faucet --json --output {adapter}"
+    options = f"--rank 3 --lr 0.01 --rpc {network.rpc} --faucet --json --output {adapter} --detach"
     ordered = in_process(network.home, "finetune", str(folder), str(data), *options.split())
     assert ordered.returncode == 0, ordered.stderr
-    for path in adapter.glob("adapter_*"):
-        path.unlink()
+    assert not list(adapter.glob("adapter_*"))
     command = ("job", "result", json.loads(ordered.stdout)["job_id"], "--rpc", network.rpc, "--json")
     assert json.loads(in_process(network.home, *command).stdout)["adapter"] == str(adapter)
     tokens, base = torch.arange(8)[None], AutoModelForCausalLM.from_pretrained(folder)
