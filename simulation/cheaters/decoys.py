@@ -14,6 +14,7 @@ from random import Random
 import trio
 
 from ...executor.inprocess.simulated import Lies, SimulatedCompute, SimulatedWork
+from ...protocol.errors import LocalError
 from ...protocol.order import encode_order
 from ...protocol.ports.compute import Order
 from ..plan import WARM_UP_S, machine
@@ -71,7 +72,10 @@ class Treasury:
         wish = simulated_wish(self.world.plan, FIRST_ORDER + number)
         self.compute.ours.add(encode_order(wish.order))
         for _ in range(TRIES):  # its node also works for others, and is busy then
-            ended = await buyer.service.set_decoy(wish, self.worker.node_id)
+            try:
+                ended = await buyer.service.set_decoy(wish, self.worker.node_id)
+            except LocalError:  # a split network shows it no node
+                continue
             if ended is not None:
                 self.world.trace.event("decoy", f"{ended.state.name} {len(ended.right)}")
                 return
