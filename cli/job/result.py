@@ -13,6 +13,7 @@ from ...client.seeds import SeedSources
 from ...client.text import plain
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import profile_options
+from ..submit.options import pin_option
 from .accounts import given_rpc, updated_book
 from .resuming import resume_job
 
@@ -26,14 +27,17 @@ WITHOUT_RESULT = 7
 @click.argument("job_id")
 @profile_options("requester")
 @seed_options(IN_HOME)
+@pin_option
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
-def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool) -> int:
+def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool, pin: bool = False) -> int:
     """Where the result and the receipt of a job are. A job that is detached, or whose `submit` is gone, is followed to
     its end first; Ctrl-C leaves it running."""
     from ...client.requester.integrity import set_aside_damaged
+    from ...client.requester.pinning import check_pin, pin_saved
     from ...client.requester.results import save_result
     from ...scheduler.chronicle.phases import JobPhase
 
+    check_pin(pin)
     home, name, rpc = profile.home, profile.name, given_rpc(profile.rpc)
     with updated_book(home, name, rpc, profile.program, lambda book: [book.find(job_id)], asks_itself=True) as found:
         book, (told,) = found
@@ -59,6 +63,8 @@ def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool)
         from ...client.requester.adapter import export_adapter
 
         files["adapter"] = str(export_adapter(told.placed.adapter, name, folder, read_or_map(Path(files["weights"]))))
+    if pin and (uri := pin_saved(name, files)):
+        files["pinned"] = uri
     return _say(name, phase.value, reason, files, money, as_json=as_json)
 
 
@@ -67,7 +73,7 @@ def _say(name: str, state: str, reason: str, files: dict[str, str], money: Money
     from ...client.requester.book import RESULT_FILES, RESULTS
     from ...client.requester.results import money_json
 
-    shown = (*RESULT_FILES, *(["adapter"] if "adapter" in files else []))
+    shown = (*RESULT_FILES, *(what for what in ("adapter", "pinned") if what in files))
     here = any(what in files for what in RESULTS)
     if as_json:
         paths = {what: files.get(what, "") for what in shown}

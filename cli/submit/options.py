@@ -13,6 +13,7 @@ import click
 
 from ...client.profile import Profile, program_id
 from ...client.seeds import SeedSources, seeds
+from ...protocol.errors import LocalError
 from ...protocol.units import NodeId, parse_id, parse_max_cost
 from ..options.paying import send_policy
 from ..options.settings import Command
@@ -47,8 +48,15 @@ def max_cost_option(command: Command) -> Command:
     return click.option("--max-cost", default=None, callback=check, help=text)(command)
 
 
+def pin_option(command: Command) -> Command:
+    """--pin"""
+    text = "Pin the result in your own Kubo, under the CID that its receipt names. Kubo offers it to all of IPFS."
+    return click.option("--pin", is_flag=True, help=text)(command)
+
+
 def absence_options(command: Command) -> Command:
-    """--detach and --replace-after"""
+    """--detach, --replace-after and --pin"""
+    command = pin_option(command)
     command = click.option(
         "--replace-after",
         type=click.IntRange(REPLACE_AFTER_LEAST_S, 86_400),
@@ -90,10 +98,15 @@ class SubmitOptions(BuyerOptions):
     max_cost: str | None = field(default=None, kw_only=True)
     replace_after: int | None = field(default=None, kw_only=True)
     detach: bool = field(default=False, kw_only=True)
+    pin: bool = field(default=False, kw_only=True)
 
     def client(self) -> tuple[Opened, Path]:
-        """What joins the network, and the folder for results."""
+        """What joins the network, and the folder for results. With --pin, Kubo has to answer."""
+        from ...client.requester.pinning import check_pin
         from ...client.requester.results import writable
 
+        if self.pin and self.detach:
+            raise LocalError("cannot be done by a detached job", field="pin", fix="cyxnode job result JOB --pin")
+        check_pin(self.pin and not self.estimate)
         opened, folder = self.join()
         return opened, writable(self.output or folder / "results")

@@ -12,6 +12,7 @@ import click
 import trio
 
 from ...client.text import plain_lines
+from ...protocol.errors import LocalError
 from ...protocol.units import format_cyx
 from .options import SubmitOptions
 from .prices import limits_text, live_prices, price_text, say_estimate
@@ -76,7 +77,7 @@ def place(
         return 0
     if measure is not None and result.result is not None:
         view.validation = {**view.validation, **measure(result.result)}
-    return conclude(result, results, view, as_json=options.as_json, file=file, adapter=adapter)
+    return conclude(result, results, view, as_json=options.as_json, file=file, adapter=adapter, pin=options.pin)
 
 
 def conclude(
@@ -87,9 +88,11 @@ def conclude(
     as_json: bool,
     file: Path | None = None,
     adapter: str = "",
+    pin: bool = False,
     **more: Any,
 ) -> int:
     """Save what came, and show the end; returns the exit code. See `place`. `more` goes into the JSON."""
+    from ...client.requester.pinning import pin_result
     from ...client.requester.results import replies_of, save_result, summary
     from ...scheduler.chronicle.phases import FINAL, JobPhase
     from .render import last_lines, show_waterfall
@@ -104,6 +107,12 @@ def conclude(
         from ...client.requester.adapter import export_adapter
 
         files["adapter"] = more["adapter"] = str(export_adapter(adapter, result.name, folder, result.result))
+    unpinned = None
+    if pin and result.result is not None:
+        try:
+            files["pinned"] = more["pinned"] = pin_result(result.name, result.result)
+        except LocalError as error:  # the job is paid, so its summary comes first
+            unpinned = error
     if as_json:
         click.echo(json.dumps(summary(result, files, view.validation) | more))
     else:
@@ -112,6 +121,8 @@ def conclude(
         for reply in replies_of(result):
             click.echo(plain_lines(reply["text"]).rstrip("\n") + "\n")
         click.echo("\n".join(last_lines(result, files, view.validation)))
+    if unpinned is not None:
+        raise unpinned
     if result.phase not in FINAL:  # detached
         return 0
     return 0 if result.result is not None and result.phase is not JobPhase.FAILED else WITHOUT_RESULT

@@ -171,6 +171,8 @@ def last_lines(result: JobResult, files: Mapping[str, str], held_out: Mapping[st
         f"completed in  {receipt.get('completed_in_ms', 0) / 1000:.2f} s",
         *money,
     ]
+    if "pinned" in files:
+        lines.insert(3, f"pinned        {files['pinned']}")
     if "adapter" in files:
         lines.insert(3, f"adapter       {files['adapter']}")
     if held_out:

@@ -28,6 +28,7 @@ from ...executor.data.sources.pictures import height_and_width
 from ...executor.data.sources.redrawing import differs_when_read_again, random_state, record_dataset
 from ...executor.data.sources.sampling import is_plain, origins_of, split_loader, with_batch_size
 from ...executor.data.targets import chosen
+from ...executor.ipfs.uri import is_ipfs
 from ...protocol.errors import LocalError
 from ...protocol.limits.compute import ACCUMULATION_MAX, STEPS_MAX
 from ..profile import default_home
@@ -66,7 +67,8 @@ def training_encoding(job: Job) -> Columns | None:
     if job.target is not None:
         return with_pixels(load_job_data(job))
     source = source_of(default_home(), job.data)
-    if isinstance(source, DataLoader | Iterator) or (isinstance(source, str | Path) and not Path(source).exists()):
+    is_gone = isinstance(source, str | Path) and not is_ipfs(source) and not Path(source).exists()
+    if isinstance(source, DataLoader | Iterator) or is_gone:
         return None
     first = next(
         pieces(

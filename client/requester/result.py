@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import warnings
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -13,6 +14,7 @@ from ...scheduler.chronicle.account import Money
 from ...scheduler.chronicle.chronicle import Chronicle
 from ..files import read_or_map
 from ..text import plain
+from .pinning import ANSWERS_FIX, pin_result
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +42,21 @@ class Result:
     def is_there(self) -> bool:
         """Whether the job has brought what it was for, or a part of it."""
         return self.weights is not None or self.outputs is not None or bool(self.answers)
+
+    def pin(self) -> str:
+        """Pin the weights or outputs in your own Kubo; returns the `ipfs://` URI, which is the one in the receipt."""
+        data = self.weights if self.weights is not None else self.outputs
+        if data is None:
+            raise LocalError(f"{self.job} has brought no weights or outputs", field="pin", fix=ANSWERS_FIX)
+        return pin_result(self.job, data)
+
+
+def pin_or_warn(result: Result) -> None:
+    """A Kubo that fails at the end must not cost a program the result that it has paid for."""
+    try:
+        result.pin()
+    except LocalError as error:
+        warnings.warn_explicit(str(error), UserWarning, "cyxnode", 0)
 
 
 def read_result(told: Chronicle, files: Mapping[str, str]) -> Result:

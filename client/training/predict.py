@@ -26,7 +26,8 @@ from ..jobs.module import beside, mixing_types
 from ..jobs.predictions import BATCH, Fed, fed, wish_of_predictions
 from ..limits import EVALUATION_BATCH
 from ..requester.client import Client
-from ..requester.result import Result
+from ..requester.pinning import check_pin
+from ..requester.result import Result, pin_or_warn
 from ..screen import progress_bar
 from .following import Diary, follow
 
@@ -43,6 +44,7 @@ class Buying(TypedDict, total=False):
     memory_mb: int
     region: str
     required_device: str  # see `train`
+    pin: bool  # see `train`
 
 
 class Predictions:
@@ -94,7 +96,7 @@ def predict(
 
 def check_local(budget: str | float | None, more: Buying) -> None:
     """Raises LocalError for what a prediction on this machine would ignore."""
-    for name in ("precision", "max_cost"):
+    for name in ("precision", "max_cost", "pin"):
         if budget is None and more.get(name) is not None:
             raise LocalError("applies only to predictions on the network", field=name, fix="give a budget too")
 
@@ -128,12 +130,14 @@ def wanted(module: nn.Module, examples: Fed, budget: str | float, more: Buying) 
 def buy(wish: Wish, rows: int, more: Buying) -> Predictions:
     """Have it done for so many examples, and wait. Raises ExecutionFailed when nothing came of it, and warns when there
     are outputs for some of them only."""
+    check_pin(more.get("pin", False))
     with ExitStack() as stack:
         network = more.get("client") or stack.enter_context(Client())
         show = stack.enter_context(progress_bar("predicting"))
-        found = Predictions(
-            follow(network, network.submit(wish, wait=False), Diary(show, lambda row: None, more.get("watch")))
-        )
+        result = follow(network, network.submit(wish, wait=False), Diary(show, lambda row: None, more.get("watch")))
+    if more.get("pin"):
+        pin_or_warn(result)
+    found = Predictions(result)
     if len(found.outputs) < rows:
         message = f"there are outputs for the first {len(found.outputs)} of {rows} examples: {found.reason}"
         warnings.warn(message, stacklevel=3)

@@ -24,10 +24,12 @@ from ..jobs.fitting import Step
 from ..jobs.job import Job, prepare
 from ..jobs.job_file import TERMS, terms_of
 from ..jobs.metrics import Measure
-from ..jobs.recipe import OptimizerName, Recipe, Scheduler, warn
+from ..jobs.recipe import OptimizerName, Recipe, Scheduler, flag, warn
 from ..jobs.settings import default, job_and_rest, only_given
 from ..requester.client import Client
 from ..requester.orders import wish_of_job
+from ..requester.pinning import check_pin
+from ..requester.result import pin_or_warn
 from ..screen import progress_bar
 from .following import Diary, follow
 from .measuring import measured_whole
@@ -73,9 +75,11 @@ class More(TrainerNames, total=False):
     """How many train at once, each on its share of the examples; after each round all begin anew with the mean of their
     weights."""
     rounds: int  # as many as there are epochs, unless it is given
+    pin: bool
+    """Pin the weights in your own Kubo, under the CID that the receipt names."""
 
 
-OTHER_NAMES = (*TERMS, "nodes", "rounds")  # settings of `train` that are no part of a Job
+OTHER_NAMES = (*TERMS, "nodes", "rounds", "pin")  # settings of `train` that are no part of a Job
 
 
 def train(
@@ -144,6 +148,10 @@ def run_job(
         terms = terms_of(rest)
         if "rounds" in rest and "nodes" not in rest:
             warn("rounds has no effect without nodes")
+        if (pin := flag("pin", rest.get("pin", False))) and "nodes" in rest:
+            fix = "leave it out, and add the folder of run.save to IPFS"
+            raise LocalError("does not work with nodes: no receipt names their mean weights", field="pin", fix=fix)
+        check_pin(pin)
         prepared = prepare(job)
         wish = replace(wish_of_job(prepared, terms), adapter=adapter)
         team = Team(prepared, terms, rest["nodes"], rest.get("rounds")) if "nodes" in rest else None
@@ -161,4 +169,6 @@ def run_job(
             result, jobs = team.run(network, diary)
         assert result.weights is not None, "that is what a training brings"
         diary.add(measured_whole(prepared, result.weights), prepared.order.steps)
+    if pin:
+        pin_or_warn(result)
     return Run(job.model, result, diary.rows, prepared.train, jobs, prepared.captured.parameters)

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from ...protocol.errors import LocalError
+from ..ipfs.uri import is_ipfs, parse_uri
 from ..limits import DATASET_NAME_MAX_CHARS, DATASETS_SHELVED_MAX
 from .columns import Columns
 from .dataset import MANIFEST, Dataset, write_dataset
@@ -26,6 +27,7 @@ def folder_of(home: Path, name: str) -> Path:
 
 def name_for(source: str) -> str:
     """What a source is called unless its owner says otherwise: its file's name, without what cannot be in one."""
+    source = (parse_uri(source).name or source) if is_ipfs(source) else source
     return re.sub(r"[^\w.-]+", "-", Path(source).resolve().stem).strip(".-")[:DATASET_NAME_MAX_CHARS]
 
 

@@ -13,6 +13,7 @@ from typing import Any
 import numpy as np
 
 from ....protocol.errors import LocalError
+from ...ipfs.uri import is_ipfs
 from ..columns import Columns
 from ..dataset import MANIFEST, Dataset
 from ..joining import join
@@ -23,6 +24,7 @@ from .chats import chat_pieces, is_chats
 from .csv import csv_pieces
 from .examples import example_pieces
 from .folders import folder_pieces
+from .ipfs import ipfs_pieces
 from .loaders import loader_columns
 from .npz import npy_pieces, npz_pieces
 from .parquet import parquet_pieces
@@ -78,6 +80,8 @@ def pieces(source: Any, reading: Reading | None = None) -> Iterator[Columns]:
         return iter([source.columns()])
     if isinstance(source, Columns):
         return iter([source])
+    if is_ipfs(source):
+        return ipfs_pieces(str(source), lambda path: pieces(path, reading))
     if is_chats(source, reading.tokenizer):
         return chat_pieces(source, reading.tokenizer, reading.length, pad_to_length=reading.pad_to_length)
     if isinstance(source, str | Path):
@@ -126,6 +130,6 @@ def _path_pieces(source: str | Path, reading: Reading) -> Iterator[Columns]:
         return folder_pieces(path, reading.size)
     read = _FILES.get(path.suffix.lower())
     if read is None:
-        fix = f"digits, a folder of pictures, or a file that ends with {', '.join(_FILES)}, .jsonl, .json"
+        fix = f"digits, ipfs://CID, a folder of pictures, or a file that ends with {', '.join(_FILES)}, .jsonl, .json"
         raise LocalError("is no dataset", field=str(source)[:80] or "data", fix=fix)
     return read(path, reading)

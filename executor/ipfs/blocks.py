@@ -1,0 +1,193 @@
+"""CIDs and UnixFS blocks, parsed from untrusted bytes. Sources: the specifications of CID, dag-pb and UnixFS.
+
+Malformed input raises ValueError.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from base64 import b32decode, b32encode
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from enum import IntEnum
+
+from blake3 import blake3
+
+RAW, DAG_PB = 0x55, 0x70
+IDENTITY, SHA2_256 = 0x00, 0x12
+CID_MAX_CHARS = 400  # an inline CID holds up to 128 bytes
+DIGEST_MIN_BYTES = 20  # a shorter hash would prove nothing
+_HASHES: dict[int, Callable[[bytes], bytes]] = {
+    SHA2_256: lambda data: hashlib.sha256(data).digest(),
+    0x13: lambda data: hashlib.sha512(data).digest(),
+    0x14: lambda data: hashlib.sha3_512(data).digest(),
+    0x16: lambda data: hashlib.sha3_256(data).digest(),
+    0x1E: lambda data: blake3(data).digest(),
+    0xB220: lambda data: hashlib.blake2b(data, digest_size=32).digest(),
+}
+_BASE58 = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"
+_DECODERS: dict[str, Callable[[str], bytes]] = {
+    "b": lambda text: b32decode(text + "=" * (-len(text) % 8), casefold=True),
+    "f": bytes.fromhex,
+    "k": lambda text: _big_endian(int(text, 36)),
+    "z": lambda text: _big_endian(sum(_BASE58.index(one) * 58**place for place, one in enumerate(reversed(text)))),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Cid:
+    """A content identifier of version 0 or 1. `str` gives version 1 in base32, which names the same block."""
+
+    codec: int
+    hash_code: int
+    digest: bytes
+
+    @classmethod
+    def from_text(cls, text: str) -> Cid:
+        text = f"z{text}" if text.startswith("Qm") else text
+        decode = _DECODERS.get(text[:1].lower())
+        try:
+            data = decode(text[1:]) if decode is not None and len(text) <= CID_MAX_CHARS else b""
+        except (ValueError, OverflowError):
+            data = b""
+        return cls.from_bytes(data)
+
+    @classmethod
+    def from_bytes(cls, data: bytes) -> Cid:
+        if len(data) == 34 and data[:2] == b"\x12\x20":
+            return cls(DAG_PB, SHA2_256, data[2:])
+        if data[:1] != b"\x01":
+            raise ValueError("it is not a CID")
+        codec, at = _read_varint(data, 1)
+        hash_code, at = _read_varint(data, at)
+        length, at = _read_varint(data, at)
+        if len(data) - at != length or len(data) > CID_MAX_CHARS:
+            raise ValueError("the CID is cut short or too long")
+        if codec not in (RAW, DAG_PB):
+            raise ValueError(f"the CID has the codec {codec:#x}, so it names no file or directory")
+        if hash_code != IDENTITY and (hash_code not in _HASHES or length < DIGEST_MIN_BYTES):
+            raise ValueError(f"the CID has a hash that cannot be verified here ({hash_code:#x}, {length} bytes)")
+        return cls(codec, hash_code, data[at:])
+
+    def matches(self, block: bytes) -> bool:
+        """Whether this is the CID of `block`."""
+        if self.hash_code == IDENTITY:
+            return block == self.digest
+        return _HASHES[self.hash_code](block).startswith(self.digest)
+
+    def __str__(self) -> str:
+        head = b"".join(map(_varint, (1, self.codec, self.hash_code, len(self.digest))))
+        return "b" + b32encode(head + self.digest).decode().lower().rstrip("=")
+
+
+class NodeType(IntEnum):
+    RAW = 0
+    DIRECTORY = 1
+    FILE = 2
+    METADATA = 3
+    SYMLINK = 4
+    SHARD = 5  # a part of a large directory (HAMT)
+
+
+@dataclass(frozen=True, slots=True)
+class UnixFsNode:
+    """One block. A file is its own `data`, then the files of its links, which have `link_sizes` bytes."""
+
+    type: NodeType
+    data: bytes = b""
+    links: tuple[tuple[bytes, Cid], ...] = ()  # name and target
+    link_sizes: tuple[int, ...] = ()
+    fanout: int = 0  # of a shard
+
+    @property
+    def is_file(self) -> bool:
+        return self.type in (NodeType.RAW, NodeType.FILE)
+
+    @property
+    def is_directory(self) -> bool:
+        return self.type in (NodeType.DIRECTORY, NodeType.SHARD)
+
+    @property
+    def size(self) -> int:
+        """Of a file, in bytes."""
+        return len(self.data) + sum(self.link_sizes)
+
+
+def parse_block(cid: Cid, block: bytes) -> UnixFsNode:
+    """The node in a block that matches `cid`."""
+    if cid.codec == RAW:
+        return UnixFsNode(NodeType.RAW, block)
+    links, unixfs = list[tuple[bytes, Cid]](), b""
+    for number, value in _fields(block):
+        if number == 1:
+            unixfs = _bytes(value)
+        elif number == 2:
+            link = dict(_fields(_bytes(value)))
+            links.append((_bytes(link.get(2, b"")), Cid.from_bytes(_bytes(link.get(1, b"")))))
+    fields = list(_fields(unixfs))
+    last = dict(fields)
+    if last.get(1) not in list(NodeType):
+        raise ValueError("a block is not UnixFS")
+    sizes = tuple(size for number, value in fields if number == 4 for size in _numbers(value))
+    kind, fanout = NodeType(_number(last[1])), _number(last.get(6, 0))
+    node = UnixFsNode(kind, _bytes(last.get(2, b"")), tuple(links), sizes, fanout)
+    if node.is_file and (len(sizes) != len(links) or last.get(3, node.size) != node.size):
+        raise ValueError("the sizes in a block do not add up")
+    return node
+
+
+def _fields(message: bytes) -> Iterator[tuple[int, int | bytes]]:
+    """The fields of a protobuf message, with their numbers."""
+    at = 0
+    while at < len(message):
+        key, at = _read_varint(message, at)
+        if key & 7 not in (0, 2):
+            raise ValueError("a block is not dag-pb")
+        value, at = _read_varint(message, at)
+        if key & 7 == 0:
+            yield key >> 3, value
+            continue
+        if at + value > len(message):
+            raise ValueError("a block is cut short")
+        yield key >> 3, message[at : at + value]
+        at += value
+
+
+def _bytes(value: int | bytes) -> bytes:
+    if isinstance(value, int):
+        raise ValueError("a block is not dag-pb")
+    return value
+
+
+def _number(value: int | bytes) -> int:
+    if not isinstance(value, int):
+        raise ValueError("a block is not UnixFS")
+    return value
+
+
+def _numbers(value: int | bytes) -> Iterator[int]:
+    """One element of a repeated field, or all of them packed."""
+    if isinstance(value, int):
+        yield value
+        return
+    at = 0
+    while at < len(value):
+        number, at = _read_varint(value, at)
+        yield number
+
+
+def _read_varint(data: bytes, at: int) -> tuple[int, int]:
+    number = 0
+    for index, byte in enumerate(data[at : at + 10]):
+        number |= (byte & 0x7F) << 7 * index
+        if byte < 0x80:
+            return number, at + index + 1
+    raise ValueError("a number in it is cut short")
+
+
+def _varint(number: int) -> bytes:
+    return bytes([number]) if number < 0x80 else bytes([number & 0x7F | 0x80]) + _varint(number >> 7)
+
+
+def _big_endian(number: int) -> bytes:
+    return number.to_bytes((number.bit_length() + 7) // 8, "big")
