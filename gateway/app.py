@@ -32,6 +32,7 @@ from .door.orders import Orders
 from .files import serving as files
 from .files.files import Files
 from .jobs import looking
+from .jobs.graphs import GraphPacker
 from .jobs.receipts import keep_receipt, show_answer_receipt
 from .jobs.submitting import submit
 from .lines.market import Market
@@ -170,7 +171,7 @@ def gateway(office: Office, *, local: bool = True, open_door: bool = False) -> A
     routes += [Route(path, partial(office.work, work), methods=[how]) for (how, path), work in WORKING.items()]
     routes += [Route(path, partial(office.file, serve), methods=[how]) for (how, path), serve in FILING.items()]
     routes += [Route(path, partial(serve, tuner), methods=[how]) for (how, path), serve in TUNING.items()]
-    routes.append(Route("/v1/jobs", partial(submit, office.market, orders), methods=["POST"]))
+    routes.append(Route("/v1/jobs", partial(submit, office.market, orders, GraphPacker()), methods=["POST"]))
     routes.append(Route("/v1/answers", office.answers.show))
     routes.append(Route("/v1/network", partial(network, office.market, own, office.budgets)))
     routes.append(Route("/openapi.json", _describe))

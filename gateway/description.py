@@ -26,7 +26,7 @@ from .dialects.openai.responses import RESPONSE
 from .files.files import UPLOADED
 from .files.serving import read_file, upload
 from .jobs.looking import cancel_job, fetch_result, watch_job
-from .jobs.submitting import JOB, TRAINING, submit
+from .jobs.submitting import GRAPH, JOB, TRAINING, submit
 from .tuning.serving import TUNING, create_tuning
 
 Endpoint = Callable[..., Any]
@@ -70,12 +70,12 @@ _FORM = {
 
 def described(endpoints: Iterable[tuple[str, str, Endpoint]], free: Collection[str]) -> dict[str, Any]:
     """Of methods, paths, and what they lead to. `free` are paths that need no key."""
-    told = [*_BODIES.values(), OPTIONS, TRAINING]
+    told = [*_BODIES.values(), OPTIONS, TRAINING, GRAPH]
     references, schemas = msgspec.json.schema_components([one.kind for one in told], ref_template=_SCHEMAS)
     for body, reference in zip(told, references, strict=True):
         _tell_all(schemas[reference["$ref"].rpartition("/")[2]], body)
     bodies = dict(zip(_BODIES, references, strict=False))
-    bodies[submit] = {"anyOf": [bodies[submit], references[told.index(TRAINING)]]}
+    bodies[submit] = {"anyOf": [bodies[submit], *(references[told.index(one)] for one in (TRAINING, GRAPH))]}
     paths = dict[str, dict[str, Any]]()
     for method, path, endpoint in endpoints:
         path = path.replace(":path}", "}")

@@ -96,8 +96,8 @@ def training_options(*, output: str = "Folder for weights and receipt.") -> Call
 @bundled("options", TrainOptions)
 def submit_train(job: Path, options: TrainOptions) -> int:
     """Train a PyTorch module on the network. JOB is a Python file that names `model`, `data` and how to train; it runs
-    here alone. What was captured of it can be read by the worker and by seven jurors, and by as many again where
-    somebody else has to go on."""
+    here alone. A JSON or TOML file with a model graph works too. What was captured of it can be read by the worker and
+    by seven jurors, and by as many again where somebody else has to go on."""
     from ...client.requester.orders import read_order
 
     if job.is_file() and not options.stays_here:

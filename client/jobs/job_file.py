@@ -15,7 +15,9 @@ from typing import Any, Literal
 
 from ...protocol.errors import LocalError
 from ...protocol.units import MicroCyx, Precision, parse_cyx, parse_max_cost
+from ..graphs.request import SUFFIXES, read_request
 from .file_names import settings_in
+from .graph_job import graph_job
 from .job import Job
 from .settings import job_and_rest
 
@@ -38,14 +40,18 @@ class Terms:
 
 def read_job(path: Path, precision: Precision | None = None) -> tuple[Job, Terms]:
     """Run the file, and take what it names. Raises LocalError with the line that failed, or the name that is wrong.
-    `precision` replaces the file's own."""
-    found = _run(path)
-    if callable(found.get("precision")):  # a function of that name is a metric
-        del found["precision"]
-    job, terms = job_and_rest(settings_in(found, path, TERMS), TERMS, f"the top level of {path}")
+    `precision` replaces the file's own. A JSON or TOML file describes a model graph, and is not run."""
+    job, terms = graph_job(read_request(path)) if path.suffix.lower() in SUFFIXES else _python_job(path)
     if precision is not None:
         job = replace(job, recipe=replace(job.recipe, precision=precision))
     return job, terms_of(terms)
+
+
+def _python_job(path: Path) -> tuple[Job, dict[str, Any]]:
+    found = _run(path)
+    if callable(found.get("precision")):  # a function of that name is a metric
+        del found["precision"]
+    return job_and_rest(settings_in(found, path, TERMS), TERMS, f"the top level of {path}")
 
 
 def terms_of(given: Mapping[str, Any]) -> Terms:

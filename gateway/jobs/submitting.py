@@ -1,4 +1,4 @@
-"""`POST /v1/jobs`: prompts for one model, or a packed training. Its result comes when jurors have found it right."""
+"""`POST /v1/jobs`: prompts for one model, a packed training, or a model graph. Jurors verify its result."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from ...client.asking import wish_for
+from ...client.graphs.request import GraphJobRequest
 from ...client.requester.orders import limited
 from ...client.requester.packed import read_packed
 from ...protocol.errors import LocalError
@@ -26,6 +27,7 @@ from ..dialects.tasks import Text, checked, form_of, tokens_of
 from ..door.orders import Orders
 from ..files.files import Files
 from ..lines.market import Market
+from .graphs import GraphPacker
 
 HARMLESS = frozenset(["client_key", "metadata", "timestamp"])
 
@@ -56,19 +58,26 @@ class TrainingFields(msgspec.Struct, kw_only=True):
 
 JOB = Body(JobFields, harmless=HARMLESS)
 TRAINING = Body(TrainingFields, harmless=HARMLESS)
+GRAPH = Body(GraphJobRequest, harmless=HARMLESS)
 
 
-async def submit(market: Market, orders: Orders, request: Request) -> Response:
+async def submit(market: Market, orders: Orders, packer: GraphPacker, request: Request) -> Response:
     """Order answers or a training, which a jury verifies. Returns once the job is about to be announced."""
     key, fields = request.scope["key"], await read_object(request)
-    if fields.get("type") == "training":
-        wish = await _training(market, Files(orders.budgets.keys.folder_of(key)), TRAINING.of(fields))
+    files, more = Files(orders.budgets.keys.folder_of(key)), dict[str, list[str]]()
+    if fields.keys() & {"model_definition", "dataset_uri"}:
+        if "type" in fields and "job_type" not in fields:
+            fields["job_type"] = fields.pop("type")
+        wish, more["notes"] = await packer.pack(GRAPH.of(fields), files)
+        wish = replace(wish, sellers=Sellers(only=market.only))
+    elif fields.get("type") == "training":
+        wish = await _training(market, files, TRAINING.of(fields))
     else:
         wish = await _answers(market, JOB.of(fields))
     name, now = await orders.place(key, wish), datetime.now(UTC)
     starts = now + timedelta(seconds=market.service.starts_in_s(wish) or 0)
     told = {"submitted_at": now.isoformat(), "estimated_start": starts.isoformat()}
-    return written({"job_id": name, "status": "pending", **told}, status=202)
+    return written({"job_id": name, "status": "pending", **told, **more}, status=202)
 
 
 async def _training(market: Market, files: Files, asked: TrainingFields) -> Wish:

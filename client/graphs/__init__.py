@@ -1,0 +1,1 @@
+"""Models given as JSON graphs: checked without torch, then built as modules."""
