@@ -120,18 +120,29 @@ def fitting(served: Served, offers: Offers, *, vectors: bool = False, judged: bo
 def named(name: str, offers: Offers, meant: bytes = b"") -> Served | None:
     """What live nodes mean by a name, or by the beginning of an id. LocalError when they mean different models, none of
     which is the one that is `meant`."""
+    exact, alias = _matching(name, offers), _matching(latest_alias(name), offers)
+    if meant in exact or meant in alias:
+        return Served(name, meant, alias.get(meant, {}) | exact.get(meant, {}))
+    found = exact or alias
+    if len(found) > 1:
+        ids = ", ".join(sorted(model.hex()[:16] for model in found)[:NAMES_SHOWN_MAX])
+        raise LocalError(f"{plain(name)} is the name of {len(found)} models", field="model", fix=f"give an id: {ids}")
+    return next((Served(name, model, nodes) for model, nodes in found.items()), None)
+
+
+def latest_alias(name: str) -> str:
+    """Ollama calls an untagged model NAME:latest, so each spelling stands for the other unless both are served."""
+    return name.removesuffix(":latest") if name.endswith(":latest") else f"{name}:latest"
+
+
+def _matching(name: str, offers: Offers) -> dict[bytes, dict[NodeId, ModelOffer]]:
     found = dict[bytes, dict[NodeId, ModelOffer]]()
     for node, offer in offers.items():
         for one in offer.models:
             by_id = len(name) >= ID_DIGITS_MIN and one.model.hex().startswith(name.lower())
             if one.name == name or by_id:
                 found.setdefault(one.model, {})[node] = one
-    if meant in found:
-        return Served(name, meant, found[meant])
-    if len(found) > 1:
-        ids = ", ".join(sorted(model.hex()[:16] for model in found)[:NAMES_SHOWN_MAX])
-        raise LocalError(f"{plain(name)} is the name of {len(found)} models", field="model", fix=f"give an id: {ids}")
-    return next((Served(name, model, nodes) for model, nodes in found.items()), None)
+    return found
 
 
 def served_instead(offers: Offers, *, vectors: bool = False, judged: bool = False) -> str:

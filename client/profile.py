@@ -89,16 +89,25 @@ def save_key(path: Path, key: KeyPair) -> None:
         # No format of our own: wallets and `solana-keygen` take this file as it is (docs/adr/0005).
         write_atomically(path, json.dumps(list(key.seed + key.node_id)).encode(), mode=0o600, replace=False)
     except FileExistsError:
+        if path.is_file() and not path.stat().st_size:
+            raise _empty_key_file(path) from None
         raise LocalError(f"{path} exists", field="key", fix="choose another path, or move the old key away") from None
+
+
+def _empty_key_file(path: Path) -> LocalError:
+    fix = "delete it to get a new key; if it ever held a key with money, restore that from a backup instead"
+    return LocalError(f"{path} is empty: a crash or a full disk interrupted its writing", field="key", fix=fix)
 
 
 def load_key(path: Path) -> KeyPair:
     """Read a key file; LocalError when it is missing, readable by others, or not a key."""
     try:
         mode = stat.S_IMODE(path.stat().st_mode)
+        if not (text := path.read_text()).strip("\0 \t\r\n"):
+            raise _empty_key_file(path)
         if mode & 0o077:
             raise LocalError(f"{path} has mode {mode:04o}, others may read it", field="key", fix=f"chmod 600 {path}")
-        values = json.loads(path.read_text())
+        values = json.loads(text)
         if not isinstance(values, list):
             raise TypeError("a key file holds an array")
         raw = bytes(values)

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Annotated, Literal
 
 import msgspec
-from msgspec import Meta
+from msgspec import UNSET, Meta, UnsetType
 
 from .limits import compute as limits
 from .limits.shared import MICRO
@@ -73,6 +73,7 @@ class InferTask(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
     """Each token comes with its probability, and with those of so many of the likeliest; None: without."""
     salt: Annotated[str, Meta(max_length=64)] = ""
     """Whoever has another one cannot find out by the clock what was read. Of a buyer: whom it asks for."""
+    thinking: bool | UnsetType = UNSET  # whether a model whose template has this switch thinks; absent: its default
 
     def dialogue(self, index: int) -> tuple[Turn, ...]:
         """All that the answer to a prompt follows: the system text if there is one, earlier turns, the prompt."""

@@ -55,7 +55,9 @@ class Server:
             while len(body) < length:
                 body += await stream.receive_some(4096)
             path = head.split()[1].decode()
-            if path == "/api/version":
+            if path == "/":
+                await self._reply(stream, 404, "no such thing")
+            elif path == "/api/version":
                 await self._reply(stream, 200, json.dumps({"version": self.version}))
             elif path == "/api/tags":
                 await self._reply(stream, 200, json.dumps({"models": self.models}))

@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from ...executor.models.gguf import read_gguf_header
 from ...protocol.errors import LocalError, TransientError
 from ...protocol.units import Precision
 from ...proxies import route_hugging_face
@@ -41,6 +42,7 @@ class BaseModel:
         self.name, self.revision = str(path.absolute()) if self.is_local else model, revision
         self._source: dict[str, Any] = {"pretrained_model_name_or_path": self.name, "revision": revision or "main"}
         if path.suffix == ".gguf":
+            read_gguf_header(path)  # bounded, unlike the reader of `transformers`
             self._source = {"pretrained_model_name_or_path": str(path.absolute().parent), "gguf_file": path.name}
         route_hugging_face()
         with _errors_explained():

@@ -61,10 +61,13 @@ class AnswerCompute:
         asked = decode_order(order.encoded)
         if isinstance(asked, ConversationOrder):
             dimensions = next((one.dimensions for one in self._models.offers() if one.model == asked.model), 0)
-            yield ConversationTry(partial(self._session, asked), asked, dimensions)
+            yield ConversationTry(partial(self._session, asked), asked, dimensions, partial(self._is_warm, asked))
         else:
             asked = _answer_order(order)
             yield AnswerWork(partial(self._session, asked), asked.task)
+
+    def _is_warm(self, order: ConversationOrder) -> bool:
+        return all(one.warm for one in self._models.offers() if one.model == order.model)
 
     def _session(
         self, order: AnswerOrder | ConversationOrder, task: InferTask

@@ -6,9 +6,10 @@ as long as the contract lasts.
 
 from __future__ import annotations
 
+import math
 import struct
-from collections.abc import Awaitable, Callable
-from contextlib import AbstractAsyncContextManager
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import replace
 from typing import Any
 
@@ -18,6 +19,7 @@ from ...protocol.envelope.codec import encode
 from ...protocol.errors import CyxError, ExecutionFailed, LocalError, TransientError
 from ...protocol.evidence.replies import Replies, Reply, shown, tree_of
 from ...protocol.inference import InferTask, TokensGenerated, weighed_most
+from ...protocol.limits.conversation import MODEL_TRIAL_LOAD_S
 from ...protocol.order import ConversationOrder
 from ...protocol.ports.compute import Attempt, BatchDone, InferenceSession, WorkDone
 from ...protocol.tree import Part, ShownState, single
@@ -124,20 +126,35 @@ class ConversationTry(AnswerWork):
 
     _own_words = True
 
-    def __init__(self, open_session: Open, order: ConversationOrder, dimensions: int) -> None:
+    def __init__(
+        self, open_session: Open, order: ConversationOrder, dimensions: int, is_warm: Callable[[], bool] = lambda: True
+    ) -> None:
         """`dimensions` are those of a model that makes vectors: it reads as many words as another one writes."""
         tokens = MODEL_TRY_TOKENS
         if dimensions:
             task = InferTask(prompts=(" ".join(["Hello"] * tokens),), dimensions=dimensions, cut=True)
         else:
             task = InferTask(prompts=("Hello",), num_predict=tokens)
-        super().__init__(open_session, task)
+        super().__init__(self._open_in_time, task)
+        self._open_session, self._is_warm, self._opening = open_session, is_warm, trio.CancelScope()
         self._units = order.units_of(tokens, 0) if dimensions else order.units_of(0, tokens)
 
     async def attempt(self) -> Attempt:
-        """Write a few words, and reckon from that what a unit takes."""
+        """Write a few words, and estimate from that what a unit takes. A model that is still loading is not tried:
+        the buyer would give up on the contract, while its first prompt can wait for minutes."""
+        with trio.move_on_after(MODEL_TRIAL_LOAD_S) as self._opening:
+            return await self._try()
+        return await self._try() if self._is_warm() else Attempt(0, 0, 0, "")
+
+    async def _try(self) -> Attempt:
         tried = await super().attempt()
         return replace(tried, unit_ms=tried.unit_ms // self._units, state_bytes=0)
+
+    @asynccontextmanager
+    async def _open_in_time(self, task: InferTask) -> AsyncIterator[InferenceSession]:
+        async with self._open_session(task) as session:
+            self._opening.deadline = math.inf
+            yield session
 
 
 def _joined(pieces: list[TokensGenerated]) -> Reply:

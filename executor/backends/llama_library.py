@@ -169,6 +169,12 @@ class LoadedFile:
                 return buffer.raw[:length].decode(errors="replace")
             size = length
 
+    def skipped_thoughts(self) -> str:
+        """What the model's template puts before an answer when thinking is turned off; '' if it has no such switch.
+        llama.cpp's built-in templates take no arguments."""
+        template = self._library.llama_model_chat_template(self._model, None) or b""
+        return "<think>\n\n</think>\n\n" if b"enable_thinking" in template and b"<think>" in template else ""
+
     def tokenize(self, text: str) -> tuple[int, ...]:
         """Tokens of a framed text, with whatever the model wants before it."""
         if self._decomposes:

@@ -45,6 +45,8 @@ class LlamaEngine:
     def encode(self, task: InferTask, index: int) -> tuple[int, ...]:
         """In the model's own chat template, unless the text is plain."""
         framed = task.prompts[index] if task.plain else self._file.framed(task.dialogue(index))
+        if task.thinking is False and not task.plain:
+            framed += self._file.skipped_thoughts()
         return self._file.tokenize(framed + task.begun)
 
     def serve(self, salt: str) -> None:

@@ -1,103 +1,143 @@
-"""An Ollama server as a backend (extra `ollama`): any server with `/api/generate`, spoken to with the official client.
+"""An Ollama server as a backend, through its native API.
 
-The server is the operator's own and does the computing, so nothing here can pin what it does: its class is its version
-and what the operator says of its machine. It gives text, no token ids and no logits; a claim is checked by running the
-prompt again and comparing texts. Errors say whose fault they are: LocalError the requester's, ExecutionFailed this
-node's, TransientError a server that is down or too slow and may be back later.
+Its OpenAI-compatible API is not used even where the operator names it: that drops top_k and min_p, puts the chat
+template around plain texts, and truncates dialogues and embedding inputs, all without an error.
+
+Ollama returns text, but no token ids and no logits, so a claim is checked by running the prompt again.
 """
 
 from __future__ import annotations
 
-import struct
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager
-from hashlib import sha256
-from typing import Any, cast
+from collections.abc import AsyncIterator
+from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager, suppress
+from typing import Any
 
 import msgspec
+import numpy as np
 import trio
 
-from ...protocol.errors import ExecutionFailed, LocalError, TransientError
-from ...protocol.inference import Generated, InferTask, Penalties, StopReason, TokensGenerated, Turn
+from ...protocol.errors import ExecutionFailed, LocalError
+from ...protocol.inference import Generated, InferTask, Odds, StopReason, TokensGenerated
 from ...protocol.limits.compute import CONTEXT_MAX, MODEL_SERVER_SILENCE_S
-from ...protocol.limits.shared import MICRO
 from ..device.class_digest import class_digest
-from ..limits import MODEL_IDLE_MAX_S, MODEL_SERVER_CONNECT_S, MODEL_SERVER_REPLY_MAX_BYTES
-from ..text.model import ModelFiles, check_manifest, check_task
-from .repeated_text import Emit, RepeatingSession, unwind
+from ..limits import MODEL_CONTEXT_DEFAULT, MODEL_LOOK_PATIENCE_S
+from ..text.model import ModelFiles, ModelManifest, check_manifest, check_task
+from . import ollama_api as api
+from .http_client import ModelServerClient, open_client
+from .openai_api import odds_of, text_of
+from .repeated_text import Emit, RepeatingSession, refuse_begun_document
 
-_SEEDS = 2**31
+_CONTINUED_TOKENS_MAX = 2  # that one more letter adds to a prompt, unless the template opens a new turn after it
+
+
+def num_ctx_of(manifest: ModelManifest) -> int | None:
+    """The context to ask for. A model added by URL keeps the server's own setting unless a longer one is offered."""
+    own_setting = manifest.kind == "server" and manifest.context_length <= MODEL_CONTEXT_DEFAULT
+    return None if own_setting else manifest.context_length
 
 
 class OllamaSession(RepeatingSession):
-    """One model of the server with one task. Cancelling closes the connection, at which the server stops."""
+    """One model of the server with one task. Cancelling closes the connection, which stops the server."""
 
-    def __init__(self, server: OllamaInference, model: ModelFiles, task: InferTask) -> None:
+    def __init__(self, client: ModelServerClient, model: ModelFiles, task: InferTask) -> None:
         super().__init__(model, task)
-        self._server = server
+        self._client, self._num_ctx = client, num_ctx_of(model.manifest)
 
     async def _answer(self, index: int, emit: Emit | None) -> Generated:
-        started, pieces, size = trio.current_time(), list[str](), 0
-        options = request_options(self._task, index, self._model.context_length)
-        claim: Generated | None = None
-        async with aclosing(self._server.stream(self._model.name, self._task, index, options)) as parts:
-            async for part in parts:
-                told = part.message.content if hasattr(part, "message") else part.response
-                # JSON can hold half a surrogate pair, which no other encoding can
-                text = (told or "").encode(errors="replace").decode()
-                size += len(text.encode())
-                if size > MODEL_SERVER_REPLY_MAX_BYTES:
-                    raise ExecutionFailed(f"the model server sent more than {MODEL_SERVER_REPLY_MAX_BYTES} bytes")
+        return await (self._embed if self._task.dimensions else self._complete)(index, emit)
+
+    async def _complete(self, index: int, emit: Emit | None) -> Generated:
+        started, pieces, thinks = trio.current_time(), list[str](), False
+        odds, has_odds = tuple[Odds, ...](), self._task.logprobs is None
+        path, request = await self._request(index)
+        last: api.Completion | None = None
+        async with self._client.errors_named(), aclosing(self._client.lines(path, request, index)) as lines:
+            async for line in lines:
+                part = api.read_completion(line, index)
+                choice = part.as_choice()
+                text, thinks = text_of(choice, thinks)
+                odds += odds_of(choice, self._task.logprobs)
+                has_odds = has_odds or bool(odds)
+                if text and not has_odds:
+                    fix = "leave it out, or ask another model"
+                    raise LocalError("is not told by this version of Ollama", field="task.logprobs", fix=fix)
                 if emit is not None and (text or part.done):
-                    await emit(TokensGenerated(index, len(pieces), (), text, bool(part.done)))
+                    await emit(TokensGenerated(index, len(pieces), (), text, part.done, logprobs=odds if text else ()))
                 if text:
                     pieces.append(text)
+                    odds = ()
                 if part.done:
-                    claim = self._claim(index, pieces, part, round(1000 * (trio.current_time() - started)))
-        if claim is None:
+                    last = part
+        if last is None:
             raise ExecutionFailed("the model server ended its answer in the middle")
-        return claim
-
-    def _claim(self, index: int, pieces: list[str], last: Any, elapsed_ms: int) -> Generated:
-        # a server of another make may leave counts out: then the pieces are counted, which are tokens at the least
-        count = int(last.eval_count or len(pieces))
+        count = last.eval_count or len(pieces)
         stop: StopReason = "end"
         if last.done_reason == "length":
             stop = "length" if count >= self._task.num_predict else "context"
-        prompt_tokens = int(last.prompt_eval_count or 0)
-        return Generated(index, "".join(pieces), (), prompt_tokens, count, stop, elapsed_ms, b"")
+        return Generated(index, "".join(pieces), (), last.prompt_eval_count or 0, count, stop, _ms_since(started), b"")
 
+    async def _request(self, index: int) -> tuple[str, dict[str, Any]]:
+        """Path and body for one prompt."""
+        task = self._task
+        request = api.completion_request(task, index, self._model.name, self._num_ctx)
+        if not task.turns and not task.begun:
+            return "/api/generate", request | {"prompt": task.prompts[index], "system": task.system, "raw": task.plain}
+        request["messages"] = [{"role": turn.role, "content": turn.text} for turn in task.dialogue(index)]
+        return await self._prefilled(request, index) if task.begun else ("/api/chat", request)
 
-def request_options(task: InferTask, index: int, context: int) -> dict[str, Any]:
-    """The sampling law in Ollama's words. Its penalties look at prompt and answer alike."""
-    penalties = task.penalties or Penalties()
-    digest = sha256(b"cyx/infer/ollama" + struct.pack("<2Q", task.seed, index)).digest()
-    return {
-        "temperature": task.temperature_micro / MICRO,
-        "top_k": task.top_k,
-        "top_p": task.top_p_ppm / MICRO,
-        "min_p": task.min_p_ppm / MICRO,
-        "frequency_penalty": penalties.frequency_micro / MICRO,
-        "presence_penalty": penalties.presence_micro / MICRO,
-        "repeat_penalty": penalties.repetition_micro / MICRO,
-        "repeat_last_n": penalties.window or -1,
-        "num_predict": task.num_predict,
-        "num_ctx": context,
-        "seed": int.from_bytes(digest[:8], "little") % _SEEDS,
-    }
+    async def _prefilled(self, request: dict[str, Any], index: int) -> tuple[str, dict[str, Any]]:
+        """A request that continues the begun answer. Many templates close a final assistant turn and open a new one;
+        then the dialogue is rendered by the server and sent back as a raw prompt."""
+
+        def ending_with(text: str) -> dict[str, Any]:
+            return request | {"messages": [*request["messages"], {"role": "assistant", "content": text}]}
+
+        async def render(chat: dict[str, Any]) -> api.Completion:
+            options = chat["options"] | {"num_predict": 1}  # old versions ignore the flag, and generate
+            body = chat | {"stream": False, "_debug_render_only": True, "options": options}
+            return await self._client.post("/api/chat", body, api.Completion, index)
+
+        begun = self._task.begun
+        closed, continued = await render(request), await render(ending_with(begun))
+        if closed.debug_info is not None and continued.debug_info is not None:
+            if continued.debug_info.rendered_template.endswith(begun):
+                return "/api/chat", ending_with(begun)
+            raw = {name: value for name, value in request.items() if name != "messages"}
+            return "/api/generate", raw | {"prompt": closed.debug_info.rendered_template + begun, "raw": True}
+        added = ((await render(ending_with("A"))).prompt_eval_count or 0) - (closed.prompt_eval_count or 0)
+        if added > _CONTINUED_TOKENS_MAX:
+            fix = "end the dialogue with the user's turn, or ask a node with a newer Ollama"
+            raise LocalError("cannot be continued with this model's template", field="task.begun", fix=fix)
+        return "/api/chat", ending_with(begun)
+
+    async def _embed(self, index: int, emit: Emit | None) -> Generated:
+        started = trio.current_time()
+        request = api.load_request(self._model.name, self._num_ctx) | {"input": self._task.prompts[index]}
+        stop: StopReason = "end"
+        try:
+            made = await self._client.post("/api/embed", request | {"truncate": False}, api.Embeddings, index)
+        except LocalError:
+            if not self._task.cut:
+                raise
+            made = await self._client.post("/api/embed", request | {"truncate": True}, api.Embeddings, index)
+            stop = "context"
+        vector, read = np.array(made.embeddings[0], "<f4").tobytes(), max(1, made.prompt_eval_count)
+        if len(vector) != 4 * self._task.dimensions:
+            raise ExecutionFailed(f"the model server makes vectors of {len(vector) // 4} numbers by now")
+        if emit is not None:
+            await emit(TokensGenerated(index, 0, (), "", True, read, stop, vector))
+        return Generated(index, "", (), read, 0, stop, _ms_since(started), b"", vector)
 
 
 class OllamaInference:
     """Makes sessions with one server. Get one from `open_ollama`."""
 
-    def __init__(self, client: Any, errors: type[Exception], url: str, version: str, silence_max_s: float) -> None:
-        self._client, self._refused, self._url = client, errors, url
-        self._silence_max_s = silence_max_s
-        self._described = {"ollama": version}
+    def __init__(self, client: ModelServerClient, version: str) -> None:
+        self._client, self._described = client, {"ollama": version}
 
     @property
     def execution_class(self) -> bytes:
-        """Digest of the server's version: all that it tells."""
+        """Digest of the server's version, which is all that it reports."""
         return class_digest(self._described)
 
     @property
@@ -106,32 +146,30 @@ class OllamaInference:
         return {**self._described, "device": "server", "sandbox": "none"}
 
     def inference_session(self, model: ModelFiles, task: InferTask) -> AbstractAsyncContextManager[OllamaSession]:
-        """A session; the server must have the model, with the manifest's digest, when it is entered."""
+        """A session. The server must have the model; one of kind `ollama` also with the manifest's digest."""
         return self._inference_session(model, task)
 
     @asynccontextmanager
     async def _inference_session(self, model: ModelFiles, task: InferTask) -> AsyncIterator[OllamaSession]:
-        check_manifest(model.manifest)
+        manifest = model.manifest
+        check_manifest(manifest)
         check_task(task)
-        if task.dimensions or task.logprobs is not None:
-            raise LocalError("is not told by an Ollama server", field="task.logprobs", fix="ask another model")
-        name = model.manifest.name
-        if model.manifest.kind != "ollama":
-            raise LocalError(f"is {model.manifest.kind}", field="model.kind", fix="this backend runs ollama models")
-        found = await self.digest_of(name)
-        if found != model.manifest.digest:
-            raise ExecutionFailed(f"the model server's {name} is another model: its digest is {found.hex()}")
-        yield OllamaSession(self, model, task)
+        refuse_begun_document(task)
+        if manifest.kind not in ("ollama", "server"):
+            raise LocalError(f"is {manifest.kind}", field="model.kind", fix="this backend runs ollama models")
+        found = await self.digest_of(manifest.name)
+        if manifest.kind == "ollama" and found != manifest.digest:
+            raise ExecutionFailed(f"the model server's {manifest.name} is another model: its digest is {found.hex()}")
+        yield OllamaSession(self._client, model, task)
 
     async def digests(self) -> dict[str, bytes]:
         """The server's models and their digests; empty bytes where it names none. Raises TransientError."""
-        listed = await self._asked(self._client.list)
-        return {str(model.model): _digest(model.digest) for model in listed.models}
+        return {model.model: _digest(model.digest) for model in await self._list("/api/tags")}
 
     async def digest_of(self, name: str) -> bytes:
         """The digest of one of them. Raises ExecutionFailed when it is not there."""
         digests = await self.digests()
-        found = digests.get(name) or digests.get(f"{name}:latest")
+        found = digests.get(name, digests.get(f"{name}:latest"))
         if found is None:
             raise ExecutionFailed(f"the model server has no {name} (fix: ollama pull {name})")
         return found
@@ -139,127 +177,62 @@ class OllamaInference:
     async def about(self, name: str) -> tuple[str, int]:
         """Quantisation and trained context of a model; '' and 0 where the server does not say."""
         try:
-            shown = await self._asked(self._client.show, name)
-        except ExecutionFailed:
+            shown = await self._client.post("/api/show", {"model": name}, api.ModelInfo)
+        except (ExecutionFailed, LocalError):
             return "", 0
-        quantisation = getattr(shown.details, "quantization_level", None) or ""
+        quantisation = (shown.details and shown.details.quantization_level) or ""
         lengths = [
             value
-            for key, value in (shown.modelinfo or {}).items()
-            if str(key).endswith(".context_length") and isinstance(value, int) and value > 0
+            for key, value in (shown.model_info or {}).items()
+            if key.endswith(".context_length") and isinstance(value, int) and value > 0
         ]
-        return str(quantisation)[:16], min([*lengths, CONTEXT_MAX]) if lengths else 0
+        return quantisation[:16], min([*lengths, CONTEXT_MAX]) if lengths else 0
 
-    async def in_memory(self, name: str) -> bool | None:
-        """Whether the server has a model loaded; None where it does not tell."""
+    async def in_memory(self, name: str, context: int | None = None) -> bool | None:
+        """Whether a model is loaded, with this `context` if one is given; None where the server does not say."""
         try:
-            loaded = await self._asked(self._client.ps)
+            loaded = await self._list("/api/ps")
         except ExecutionFailed:
             return None
-        return any(str(model.model) in (name, f"{name}:latest") for model in loaded.models)
+        contexts = [model.context_length for model in loaded if model.model in (name, f"{name}:latest")]
+        return any(context is None or one in (0, context) for one in contexts)
 
-    async def load(self, name: str, context: int) -> None:
-        """Have the server load a model, with the context that its sessions ask for."""
-        options = {"num_ctx": context}
-        await self._asked(self._client.generate, model=name, prompt="", options=options, keep_alive=MODEL_IDLE_MAX_S)
-
-    async def _asked(self, call: Callable[..., Awaitable[Any]], *arguments: Any, **named: Any) -> Any:
-        with trio.move_on_after(self._silence_max_s):
-            async with self._errors_named(None):
-                return await call(*arguments, **named)
-        raise TransientError(f"the model server at {self._url} has been silent for {self._silence_max_s:g} s")
-
-    async def stream(
-        self, name: str, task: InferTask, index: int, options: dict[str, Any]
-    ) -> AsyncGenerator[Any, None]:
-        """Parts of one answer. Raises what the module says."""
-        request: dict[str, Any] = {"model": name, "options": options, "stream": True, "keep_alive": MODEL_IDLE_MAX_S}
-        if task.form:
-            request["format"] = msgspec.json.decode(task.form)
-        if task.turns or task.begun:
-            call, said = (
-                self._client.chat,
-                [*task.dialogue(index), *([Turn("assistant", task.begun)] * bool(task.begun))],
-            )
-            request["messages"] = [{"role": turn.role, "content": turn.text} for turn in said]
-        else:
-            call = self._client.generate
-            request |= {"prompt": task.prompts[index], "system": task.system or None, "raw": task.plain}
-        parts: Any = None
+    async def load(self, name: str, context: int | None, *, embeds: bool = False) -> None:
+        """Have the server load a model with the context that its sessions ask for. Cancelling aborts the load."""
+        path, empty = ("/api/embed", "input") if embeds else ("/api/generate", "prompt")
         try:
-            while True:
-                with trio.move_on_after(self._silence_max_s) as patience:
-                    async with self._errors_named(index):
-                        if parts is None:
-                            parts = await call(**request)
-                        part = await anext(parts, None)
-                if patience.cancelled_caught:
-                    raise TransientError(f"the model server has been silent for {self._silence_max_s:g} s")
-                if part is None:
-                    return
-                yield part
-        finally:
-            if parts is not None:
-                await unwind(parts)
+            await self._client.post(path, api.load_request(name, context) | {empty: "", "stream": False}, dict)
+        except LocalError as error:
+            raise ExecutionFailed(error.message) from None
 
-    @asynccontextmanager
-    async def _errors_named(self, index: int | None) -> AsyncIterator[None]:
-        import httpx
-
-        try:
-            yield
-        except self._refused as error:
-            status, message = cast(Any, error).status_code, str(cast(Any, error).error)[:200]
-            if status == 400 and index is not None:
-                fix = "shorten or change the prompt"
-                raise LocalError(
-                    f"the model server refuses it: {message}", field=f"task.prompts[{index}]", fix=fix
-                ) from None
-            raise ExecutionFailed(f"the model server failed ({status}): {message}") from None
-        except (httpx.ConnectError, httpx.ConnectTimeout, ConnectionError):
-            raise TransientError(f"no model server answers at {self._url} (fix: ollama serve)") from None
-        except httpx.HTTPError as error:
-            raise ExecutionFailed(f"the model server broke off: {error or type(error).__name__}"[:200]) from None
-        except (ValueError, TypeError, AttributeError) as error:
-            raise ExecutionFailed(f"the model server sent nonsense: {str(error)[:80]}") from None
+    async def _list(self, path: str) -> list[api.ListedModel]:
+        response = await self._client.get(path)
+        if not response.is_success:
+            raise ExecutionFailed(f"the model server failed ({response.status_code}): GET {path}")
+        async with self._client.errors_named():
+            return msgspec.json.decode(response.content, type=api.ModelList).models or []
 
 
 @asynccontextmanager
 async def open_ollama(
     url: str = "http://127.0.0.1:11434", *, silence_max_s: float = MODEL_SERVER_SILENCE_S
 ) -> AsyncIterator[OllamaInference]:
-    """Connect to a server and learn its version.
-
-    Raises LocalError when the package is not installed, TransientError when no server answers.
-    """
-    try:
-        import httpx
-        import ollama
-    except ImportError:
-        raise LocalError("needs the ollama client", field="backend", fix="pip install 'cyxnode[ollama]'") from None
-    timeout = httpx.Timeout(None, connect=MODEL_SERVER_CONNECT_S)
-    # proxies from the environment are for the internet, not for the operator's own server; and to load the certificates
-    # of the world takes longer than a look at it
-    options: Any = {"timeout": timeout, "trust_env": False, "verify": url.startswith("https:")}
-    async with httpx.AsyncClient(base_url=url, **options) as plain:
+    """Connect to a server and read its version. Raises TransientError when no server answers."""
+    async with open_client(url, silence_max_s, "ollama serve") as client:
         version = "unknown"
-        with trio.move_on_after(silence_max_s) as patience:
-            try:
-                reply = await plain.get("/api/version")
-                if reply.is_success:
-                    version = str(reply.json()["version"])[:64]
-            except (ValueError, KeyError, TypeError):
-                pass
-            except httpx.HTTPError:
-                raise TransientError(f"no model server answers at {url} (fix: ollama serve)") from None
-        if patience.cancelled_caught:
-            raise TransientError(f"the model server at {url} has been silent for {silence_max_s:g} s")
-    client = ollama.AsyncClient(host=url, **options)
-    try:
-        yield OllamaInference(client, ollama.ResponseError, url, version, silence_max_s)
-    finally:
-        with trio.CancelScope(shield=True):
-            await client._client.aclose()
+        with suppress(ValueError, KeyError, TypeError):
+            version = str((await client.get("/api/version")).json()["version"])[:64]
+        yield OllamaInference(client, version)
+
+
+async def is_ollama(url: str) -> bool:
+    """Whether the server with this OpenAI-compatible API is an Ollama. Raises TransientError when it is down."""
+    async with open_client(url, MODEL_LOOK_PATIENCE_S, "start it") as client:
+        with suppress(ExecutionFailed):
+            # A gateway of this network greets like Ollama too, but it cannot render a template.
+            greeting = await client.get("/")
+            return greeting.content == b"Ollama is running" and not (await client.get("/openapi.json")).is_success
+    return False
 
 
 def _digest(text: str | None) -> bytes:
@@ -267,3 +240,7 @@ def _digest(text: str | None) -> bytes:
         return bytes.fromhex((text or "").removeprefix("sha256:"))
     except ValueError:
         return b""
+
+
+def _ms_since(started_s: float) -> int:
+    return round(1000 * (trio.current_time() - started_s))

@@ -148,10 +148,13 @@ def words_of(task: InferTask, index: int) -> dict[str, Any]:
     if task.plain:
         return {"prompt": task.prompts[index]}
     messages = [{"role": turn.role, "content": turn.text} for turn in task.dialogue(index)]
+    words: dict[str, Any] = {"messages": messages}
+    if isinstance(task.thinking, bool):  # templates have two names for it
+        words["chat_template_kwargs"] = {"enable_thinking": task.thinking, "thinking": task.thinking}
     if not task.begun:
-        return {"messages": messages}
+        return words
     messages.append({"role": "assistant", "content": task.begun})
-    return {"messages": messages, "add_generation_prompt": False, "continue_final_message": True}
+    return words | {"add_generation_prompt": False, "continue_final_message": True}
 
 
 def text_of(choice: Choice, thinks: bool) -> tuple[str, bool]:

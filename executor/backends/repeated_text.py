@@ -13,6 +13,7 @@ from typing import Any
 
 import trio
 
+from ...protocol.errors import LocalError
 from ...protocol.inference import Generated, InferenceCheck, InferTask, TokensGenerated
 from ...protocol.limits.shared import MICRO
 from ..text.json_form import json_form
@@ -44,6 +45,12 @@ class RepeatingSession(ABC):
             reason = f"prompt_index: there is no prompt {generated.prompt_index}"
             return InferenceCheck(False, 0, reason, b"")
         return compare(generated, await self._answer(generated.prompt_index, None))
+
+
+def refuse_begun_document(task: InferTask) -> None:
+    """A model server starts its grammar at the first new token, so it would write a second document into the first."""
+    if task.form and task.begun.strip() and json_form(task.form).begun(task.begun.encode()):
+        raise LocalError("is a document that this server cannot continue", field="task.begun", fix="leave it out")
 
 
 def compare(claim: Generated, own: Generated) -> InferenceCheck:

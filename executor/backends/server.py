@@ -2,7 +2,7 @@
 
 The server is the operator's own, and names no digest of its model, so its answers are sold without a jury. One that
 tells its tokens (vLLM) can score what others with the same model have written: see `reading.py`. Errors say whose fault
-they are, as those of `ollama.py`.
+they are: see `http_client.py`.
 """
 
 from __future__ import annotations
@@ -14,20 +14,20 @@ from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanage
 from hashlib import sha256
 from typing import Any, TypeVar
 
-import httpx2
 import msgspec
 import numpy as np
 import trio
 
-from ...protocol.errors import ExecutionFailed, LocalError, TransientError
+from ...protocol.errors import ExecutionFailed, LocalError
 from ...protocol.inference import Generated, InferenceCheck, InferTask, Odds, StopReason, TokensGenerated
-from ...protocol.limits.compute import MODEL_SERVER_BUSY_S, MODEL_SERVER_SILENCE_S
+from ...protocol.limits.compute import MODEL_SERVER_SILENCE_S
 from ..device.class_digest import class_digest
-from ..limits import MODEL_LOOK_PATIENCE_S, MODEL_SERVER_AGAIN_S, MODEL_SERVER_CONNECT_S, MODEL_SERVER_REPLY_MAX_BYTES
+from ..limits import MODEL_LOOK_PATIENCE_S
 from ..text.model import ModelFiles, check_manifest, check_task
-from .openai_api import BUSY, Chunk, Models, Usage, Vectors, odds_of, read_chunk, refusal_of, request_of, text_of
+from .http_client import ModelServerClient, open_client
+from .openai_api import Chunk, Models, Usage, Vectors, odds_of, read_chunk, request_of, text_of
 from .reading import check
-from .repeated_text import Emit, RepeatingSession, unwind
+from .repeated_text import Emit, RepeatingSession, refuse_begun_document
 
 T = TypeVar("T")
 _BROKEN = "", "abort", "error"  # ends that the model did not choose
@@ -139,8 +139,8 @@ class ServerSession(RepeatingSession):
 class ServerInference:
     """Makes sessions with one server. Get one from `open_server`."""
 
-    def __init__(self, client: httpx2.AsyncClient, url: str, silence_max_s: float) -> None:
-        self._client, self._url, self._silence_max_s = client, url, silence_max_s
+    def __init__(self, client: ModelServerClient) -> None:
+        self._client = client
 
     @property
     def execution_class(self) -> bytes:
@@ -160,6 +160,7 @@ class ServerInference:
     async def _inference_session(self, model: ModelFiles, task: InferTask) -> AsyncIterator[ServerSession]:
         check_manifest(model.manifest)
         check_task(task)
+        refuse_begun_document(task)
         if task.plain and task.logprobs is not None:
             raise LocalError("are told in dialogues alone", field="task.logprobs", fix="leave it out, or ask in one")
         if task.plain and task.form:
@@ -170,11 +171,11 @@ class ServerInference:
 
     async def models(self) -> dict[str, int]:
         """What it serves, with the context of each; 0 where it does not say."""
-        async with self._errors_named():
+        async with self._client.errors_named():
             response = await self._client.get("models")
             if not response.is_success:
-                status, fix = response.status_code, "write its URL up to /v1"
-                raise ExecutionFailed(f"{self._url} is no model server: GET models answers {status} (fix: {fix})")
+                url, status, fix = self._client.url, response.status_code, "write its URL up to /v1"
+                raise ExecutionFailed(f"{url} is no model server: GET models answers {status} (fix: {fix})")
             found = msgspec.json.decode(response.content, type=Models).data
         return {one.id: one.max_model_len or (one.meta and one.meta.n_ctx) or 0 for one in found}
 
@@ -201,65 +202,21 @@ class ServerInference:
 
     async def ask(self, path: str, body: dict[str, Any], answer: type[T], index: int = 0) -> T:
         """One document for another. A `path` with / in front begins at the server, not at its API."""
-        where = self._url.rstrip("/").removesuffix("/v1") + path if path.startswith("/") else path
-        async with self._posted(where, body, index) as response:
-            return msgspec.json.decode(await response.aread(), type=answer)
+        return await self._client.post(path, body, answer, index)
 
     async def stream(self, path: str, body: dict[str, Any], index: int) -> AsyncGenerator[Chunk, None]:
         """Parts of the answer to a prompt. Raises what the module says."""
-        async with self._posted(path, body, index) as response:
-            parts, size, rest = response.aiter_bytes(), 0, b""
-            try:
-                async for part in parts:
-                    size += len(part)
-                    if size > MODEL_SERVER_REPLY_MAX_BYTES:
-                        raise ExecutionFailed(f"the model server sent more than {MODEL_SERVER_REPLY_MAX_BYTES} bytes")
-                    *lines, rest = (rest + part).split(b"\n")
-                    for line in lines:
-                        if line.startswith(b"data:") and (data := line[5:].strip()) != b"[DONE]":
-                            yield read_chunk(data, index)
-            finally:
-                await unwind(parts)
-
-    @asynccontextmanager
-    async def _posted(self, path: str, body: dict[str, Any], index: int) -> AsyncIterator[httpx2.Response]:
-        """What the server says to it, once it has room for it."""
-        until_s = trio.current_time() + MODEL_SERVER_BUSY_S
-        while True:
-            async with self._errors_named(), self._client.stream("POST", path, json=body) as response:
-                if response.status_code not in BUSY or trio.current_time() >= until_s:
-                    if not response.is_success:
-                        raise refusal_of(response.status_code, await response.aread(), index)
-                    yield response
-                    return
-            await trio.sleep(MODEL_SERVER_AGAIN_S)
-
-    @asynccontextmanager
-    async def _errors_named(self) -> AsyncIterator[None]:
-        try:
-            yield
-        except (httpx2.ConnectError, httpx2.ConnectTimeout):
-            raise TransientError(f"no model server answers at {self._url} (fix: start it)") from None
-        except httpx2.ReadTimeout:
-            message = f"the model server at {self._url} has been silent for {self._silence_max_s:g} s"
-            raise TransientError(message) from None
-        except httpx2.HTTPError as error:
-            raise ExecutionFailed(f"the model server broke off: {error or type(error).__name__}"[:200]) from None
-        except msgspec.MsgspecError as error:
-            raise ExecutionFailed(f"the model server sent nonsense: {error}"[:200]) from None
+        async with self._client.errors_named(), aclosing(self._client.lines(path, body, index)) as lines:
+            async for line in lines:
+                if line.startswith(b"data:") and (data := line[5:].strip()) != b"[DONE]":
+                    yield read_chunk(data, index)
 
 
 @asynccontextmanager
 async def open_server(url: str, *, silence_max_s: float = MODEL_SERVER_SILENCE_S) -> AsyncIterator[ServerInference]:
     """Speak to the server whose API begins at `url`, which ends with /v1 as a rule."""
-    timeout = httpx2.Timeout(silence_max_s, connect=MODEL_SERVER_CONNECT_S)
-    # proxies from the environment are for the internet, not for the operator's own server; and to load the certificates
-    # of the world takes longer than a look at it
-    options: Any = {"timeout": timeout, "trust_env": False, "verify": url.startswith("https:")}
-    # some servers end a connection after each answer, and a request that comes in that moment would be lost
-    alone = httpx2.Limits(max_keepalive_connections=0)
-    async with httpx2.AsyncClient(base_url=url.rstrip("/") + "/", limits=alone, **options) as client:
-        yield ServerInference(client, url, silence_max_s)
+    async with open_client(url, silence_max_s, "start it") as client:
+        yield ServerInference(client)
 
 
 async def models_at(url: str) -> dict[str, int]:

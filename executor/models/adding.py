@@ -19,7 +19,7 @@ import msgspec
 from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import LocalError
 from ...protocol.inference import Generated
-from ...protocol.limits.compute import CONTEXT_MAX
+from ...protocol.limits.compute import CONTEXT_MAX, MODEL_SERVER_LOAD_S
 from ..backends.ollama import open_ollama
 from ..backends.reading import framing_of
 from ..backends.server import digest_of, models_at, open_server
@@ -110,7 +110,7 @@ async def draft_server(name: str, url: str, price: int = 0, *, context: int | No
     if name not in found and len(found) != 1:
         fix = f"call it as the server does: {', '.join(sorted(found))[:200]}" if found else "have the server load one"
         raise LocalError(f"the server has {len(found)} models, and none of this name", field="model", fix=fix)
-    async with open_server(url) as backend:  # which may load the model first
+    async with open_server(url, silence_max_s=MODEL_SERVER_LOAD_S) as backend:  # which may load the model first
         dimensions = await backend.dimensions(model)
         framing = await framing_of(backend, model)
     manifest = ModelManifest(

@@ -6,13 +6,14 @@ is somebody's: every length is checked against GGUF_HEADER_MAX_BYTES before anyt
 
 from __future__ import annotations
 
+import os
 import struct
 from dataclasses import dataclass
 from io import BufferedReader
 from pathlib import Path
 
 from ...protocol.errors import LocalError
-from ...protocol.limits.compute import CONTEXT_MAX, DIMENSIONS_MAX
+from ...protocol.limits.compute import CONTEXT_MAX, DIMENSIONS_MAX, GGUF_ELEMENTS_MAX, GGUF_EMPTY_STRINGS_MAX
 from ..limits import GGUF_HEADER_MAX_BYTES, GGUF_KEYS_MAX
 
 _NUMBERS = {0: "B", 1: "b", 2: "<H", 3: "<h", 4: "<I", 5: "<i", 6: "<f", 7: "?", 10: "<Q", 11: "<q", 12: "<d"}
@@ -42,6 +43,8 @@ class _Reader:
 
     def __init__(self, file: BufferedReader) -> None:
         self._file, self._left = file, GGUF_HEADER_MAX_BYTES
+        self._elements = self._empty_strings = 0
+        self._size = os.fstat(file.fileno()).st_size
 
     def take(self, count: int) -> bytes:
         self._spend(count)
@@ -52,7 +55,23 @@ class _Reader:
 
     def skip(self, count: int) -> None:
         self._spend(count)
-        self._file.seek(count, 1)
+        if self._file.seek(count, 1) > self._size:
+            raise ValueError("it ends in its header")
+
+    def array_length(self) -> int:
+        """Readers spend time and memory on each element however small it is, so their number has its own limit."""
+        count = self.count()
+        self._elements += count
+        if self._elements > GGUF_ELEMENTS_MAX:
+            raise ValueError(f"the arrays of its header have more than {GGUF_ELEMENTS_MAX} elements")
+        return count
+
+    def skip_string(self) -> None:
+        size = int.from_bytes(self.take(8), "little")
+        self._empty_strings += not size
+        if self._empty_strings > GGUF_EMPTY_STRINGS_MAX:
+            raise ValueError(f"its header has more than {GGUF_EMPTY_STRINGS_MAX} empty strings")
+        self.skip(size)
 
     def _spend(self, count: int) -> None:
         if count > self._left:
@@ -77,6 +96,8 @@ class _Reader:
 def read_gguf_header(path: Path) -> GgufHeader:
     """Raises LocalError, field 'gguf', when the file cannot be read or is none of version 2 or 3."""
     try:
+        if path.is_fifo():
+            raise ValueError("it is a pipe")
         with path.open("rb") as file:
             facts = _facts(_Reader(file))
     except OSError as error:
@@ -126,12 +147,12 @@ def _value(reader: _Reader, kind: int) -> object:
         return reader.text()
     if kind != _ARRAY:
         raise ValueError(f"it has a value of type {kind}")
-    element, count = int(reader.number("<I")), reader.count()
+    element, count = int(reader.number("<I")), reader.array_length()
     if element in _NUMBERS:
         reader.skip(count * struct.calcsize(_NUMBERS[element]))
     elif element == _TEXT:
         for _ in range(count):
-            reader.skip(reader.count())
+            reader.skip_string()
     else:
         raise ValueError("it has an array of arrays")
     return None

@@ -7,12 +7,21 @@ from dataclasses import dataclass, field
 import structlog
 import trio
 
+from ...protocol.errors import CyxError
 from ...protocol.messages.presence import ModelOffer
 from .record import Shelved
 from .session import Speed
 from .sources import Found, Loaded
 
 log = structlog.get_logger()
+
+
+@dataclass(slots=True)
+class BackgroundLoad:
+    """A load that goes on when those who wait for it are cancelled."""
+
+    done: trio.Event = field(default_factory=trio.Event)
+    error: CyxError | None = None
 
 
 @dataclass(eq=False, slots=True)
@@ -32,6 +41,7 @@ class Served:
     gone: bool = False  # no longer on the shelf; if it comes back, it is another one
     stale: bool = False  # to be unloaded once nobody uses it
     loading: trio.Lock = field(default_factory=trio.Lock)
+    background_load: BackgroundLoad | None = None
 
     @property
     def warm(self) -> bool:

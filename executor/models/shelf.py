@@ -8,12 +8,14 @@
 4. A shelf that works `ahead` loads what it offers for the first time while there is room beside the others: the first
    answer, too, shall begin soon.
 5. Speeds are measured in sessions, in tokens over the time that generating them took.
+6. A load outlives the session that started it, so a model that takes minutes is there for a later one.
 """
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
 
 import structlog
@@ -22,6 +24,7 @@ import trio
 from ...protocol.errors import CyxError, ExecutionFailed, TransientError
 from ...protocol.inference import InferTask, ModelKind
 from ...protocol.limits.compute import MODELS_OFFERED_MAX
+from ...protocol.limits.conversation import MODEL_LOAD_WAIT_S
 from ...protocol.messages.presence import ModelOffer
 from ...protocol.ports.compute import InferenceSession
 from ..limits import MODEL_FAILURES_MAX, MODEL_LOOK_S, MODEL_RETRY_S
@@ -29,9 +32,9 @@ from ..text.model import check_task
 from .proof import prove
 from .record import Fault, read_shelf, short_id
 from .room import ModelRoom
-from .served import Served
+from .served import BackgroundLoad, Served
 from .session import MeasuredSession, Speed
-from .sources import Found, Source
+from .sources import Found, Loaded, OllamaLoaded, Source
 
 log = structlog.get_logger()
 
@@ -152,7 +155,7 @@ class ModelShelf:
         """A session for a task with the model of this id, once it is loaded.
 
         Entering raises ExecutionFailed when it is not served here, or does not load; LocalError when the task cannot be
-        one of this model; TransientError when a model server does not answer.
+        one of this model; TransientError when a model server does not answer, or the model is still loading.
         """
         check_task(task)
         served = self._served.get(model)
@@ -161,7 +164,7 @@ class ModelShelf:
         name = served.shelved.record.manifest.name
         if served.reason or served.found is None:
             raise ExecutionFailed(f"{name} is not served just now: {served.reason}"[:400])
-        async with self._room.held(served) as loaded, AsyncExitStack() as stack:
+        async with self._held(served) as loaded, AsyncExitStack() as stack:
             try:
                 session = await stack.enter_async_context(loaded.session(task))
             except (ExecutionFailed, TransientError) as error:
@@ -172,6 +175,43 @@ class ModelShelf:
                 yield MeasuredSession(session, served.speed, lambda error: self._session_failed(served, error))
             finally:
                 served.failures = served.failures if served.failures > before else 0
+
+    @asynccontextmanager
+    async def _held(self, served: Served) -> AsyncIterator[Loaded]:
+        """The model, once it is loaded. Ollama unloads models by itself, so it is asked before every session."""
+        served.users += 1  # or another load could evict it before this task runs again
+        try:
+            if served.loaded is None or isinstance(served.loaded, OllamaLoaded):
+                await self._await_load(served)
+        finally:
+            served.users -= 1
+        async with self._room.held(served) as loaded:
+            yield loaded
+
+    async def _await_load(self, served: Served) -> None:
+        if (load := served.background_load) is None:
+            load = served.background_load = BackgroundLoad()
+            self._nursery.start_soon(self._load, served, load)
+        with trio.move_on_after(MODEL_LOAD_WAIT_S):
+            await load.done.wait()
+        if load.error is not None:
+            raise load.error
+        if not load.done.is_set():
+            name = served.shelved.record.manifest.name
+            raise TransientError(f"{name} is still loading after {MODEL_LOAD_WAIT_S:.0f} s: ask again later")
+
+    async def _load(self, served: Served, load: BackgroundLoad) -> None:
+        try:
+            async with self._room.held(served) as loaded:
+                if isinstance(loaded, OllamaLoaded) and await loaded.is_evicted():
+                    served.found = served.found and replace(served.found, warm=False)
+                    await loaded.reload()
+                    served.found = served.found and replace(served.found, warm=True)
+        except CyxError as error:
+            load.error = error
+        finally:
+            served.background_load = None
+            load.done.set()
 
     def _session_failed(self, served: Served, error: CyxError) -> None:
         """A server that answers nobody has no offer until the next look; what died is loaded anew, but not again and

@@ -21,10 +21,11 @@ import trio
 from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import ExecutionFailed, LocalError, TransientError
 from ...protocol.inference import InferTask
+from ...protocol.limits.compute import MODEL_SERVER_LOAD_S
 from ...protocol.limits.shared import STATE_MAX_BYTES
 from ...protocol.ports.compute import InferenceSession
 from ..backends.llama import LlamaInference, LlamaModel
-from ..backends.ollama import OllamaInference, open_ollama
+from ..backends.ollama import OllamaInference, is_ollama, num_ctx_of, open_ollama
 from ..backends.reading import framing_of
 from ..backends.server import digest_of, open_server
 from ..data.tokens import encode_prompt
@@ -181,14 +182,16 @@ class OllamaSource:
         record = shelved.record
         async with open_ollama(record.server) as backend:
             await _same(backend, shelved)
-            await backend.load(record.server_model, record.manifest.context_length)
-            return ServerLoaded(shelved, open_ollama, backend.execution_class)
+            loaded = OllamaLoaded(shelved, backend.execution_class)
+        await loaded.reload()
+        return loaded
 
 
 class ServerLoaded:
     """A model that its server keeps, for as long as that pleases."""
 
-    def __init__(self, shelved: Shelved, open_backend: Open, execution_class: bytes) -> None:
+    def __init__(self, shelved: Shelved, open_backend: Open, execution_class: bytes | None) -> None:
+        """`execution_class` is the one that was offered, if that depends on the server's version."""
         self._shelved, self._open, self._class = shelved, open_backend, execution_class
 
     def prepare(self) -> None:
@@ -204,7 +207,7 @@ class ServerLoaded:
         check_wish(task, record.dimensions)
         files = ModelFiles(msgspec.structs.replace(record.manifest, name=record.server_model))
         async with self._open(record.server) as backend:
-            if backend.execution_class != self._class:
+            if self._class not in (None, backend.execution_class):
                 raise TransientError(f"the model server at {record.server} has become another version")
             async with backend.inference_session(files, task) as session:
                 yield session
@@ -212,6 +215,25 @@ class ServerLoaded:
     async def free(self) -> None:
         """The server does that by itself: others may use the model."""
         await trio.lowlevel.checkpoint()
+
+
+class OllamaLoaded(ServerLoaded):
+    """A model of an Ollama server, which unloads it when it is idle or another one needs the memory."""
+
+    def __init__(self, shelved: Shelved, execution_class: bytes | None) -> None:
+        super().__init__(shelved, open_ollama, execution_class)
+
+    async def is_evicted(self) -> bool:
+        """Whether the server says that the next prompt would have to load it."""
+        record = self._shelved.record
+        async with open_ollama(record.server) as backend:
+            return await backend.in_memory(record.server_model, num_ctx_of(record.manifest)) is False
+
+    async def reload(self) -> None:
+        """Return once the server has loaded it."""
+        record = self._shelved.record
+        async with open_ollama(record.server, silence_max_s=MODEL_SERVER_LOAD_S) as backend:
+            await backend.load(record.server_model, num_ctx_of(record.manifest), embeds=bool(record.dimensions))
 
 
 class ServerSource:
@@ -226,10 +248,16 @@ class ServerSource:
             if digest not in (digest_of(name), digest_of(name, await framing_of(backend, name))):
                 fix = "add it again"
                 raise ExecutionFailed(f"the model server's {name} reads dialogues otherwise by now (fix: {fix})")
-            return Found(backend.execution_class, 0, name, True, shelved.record.dimensions)
+        warm = True
+        if await is_ollama(server):
+            async with open_ollama(server, silence_max_s=MODEL_LOOK_PATIENCE_S) as ollama:
+                warm = await ollama.in_memory(name) is not False
+        return Found(backend.execution_class, 0, name, warm, shelved.record.dimensions)
 
     async def load(self, shelved: Shelved) -> Loaded:
-        """It is there."""
+        """The server has it. An Ollama is served through its native API: see `backends/ollama.py`."""
+        if await is_ollama(shelved.record.server):
+            return OllamaLoaded(shelved, None)
         async with open_server(shelved.record.server) as backend:
             return ServerLoaded(shelved, open_server, backend.execution_class)
 

@@ -150,6 +150,7 @@ def _size(field: str, text: str) -> int:
 def _check_bounds(value: msgspec.Struct, prefix: str) -> None:
     """The types' own bounds, which msgspec applies when it decodes, applied to a value made in Python."""
     fields = {name: getattr(value, name) for name in value.__struct_fields__}
+    fields = {name: field for name, field in fields.items() if field is not msgspec.UNSET}
     try:
         msgspec.convert(fields, type(value), builtin_types=(bytes,))
     except (msgspec.ValidationError, UnicodeEncodeError) as error:

@@ -11,6 +11,7 @@ import msgspec
 from msgspec import Meta
 
 from ...protocol.errors import LocalError
+from ...protocol.json_text import replace_lone_surrogates
 from ..files.files import File, Files
 from ..limits import BATCH_LINES_MAX, BATCH_WINDOW_S, GATEWAY_BODY_MAX_BYTES
 
@@ -98,7 +99,7 @@ def lines_of(files: Files, file: File) -> Iterator[Line]:
         if len(text) > GATEWAY_BODY_MAX_BYTES:
             raise LocalError(f"has {len(text)} bytes", field=where, fix=f"at most {GATEWAY_BODY_MAX_BYTES}")
         try:
-            line = msgspec.json.decode(text, type=Line)
+            line = msgspec.json.decode(replace_lone_surrogates(text), type=Line)
             streamed = msgspec.json.decode(line.body, type=_Body).stream
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
             fix = '{"custom_id": "1", "method": "POST", "url": "/v1/chat/completions", "body": {…}}'

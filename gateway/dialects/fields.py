@@ -17,6 +17,7 @@ import trio
 from starlette.requests import ClientDisconnect, Request
 
 from ...protocol.errors import LocalError, TransientError
+from ...protocol.json_text import replace_lone_surrogates
 from ..limits import GATEWAY_BODY_MAX_BYTES, GATEWAY_BODY_WITHIN_S
 from ..refusals import Refused
 
@@ -100,7 +101,7 @@ async def read_object(request: Request) -> dict[str, Any]:
         late = f"has not come in {GATEWAY_BODY_WITHIN_S:.0f} s"
         raise Refused(408, late, field="body", fix="send it again") from None
     try:
-        fields = _JSON.decode(b"".join(parts) or b"{}")
+        fields = _JSON.decode(replace_lone_surrogates(b"".join(parts)) or b"{}")
     except (ValueError, RecursionError) as error:
         raise LocalError(f"is no JSON: {error}"[:200], field="body", fix="send a JSON object") from None
     if not isinstance(fields, dict):

@@ -8,6 +8,7 @@ from typing import Annotated, TypedDict
 import msgspec
 from msgspec import Meta
 
+from ...protocol.errors import LocalError
 from ...protocol.inference import Penalties
 from ...protocol.limits.compute import (
     CONTEXT_MAX,
@@ -52,10 +53,12 @@ class LawFields(msgspec.Struct, kw_only=True):
 
     @property
     def law(self) -> Law:
-        """Without a seed every answer is another one."""
+        """Without a seed, or with -1 as Ollama and llama.cpp write that, every answer differs. Raises LocalError."""
         temperature = TEMPERATURE if self.temperature is None else self.temperature
         seed, top_k = self.seed, TOP_K if self.top_k is None else self.top_k
-        if seed is None:
+        if top_k > TOP_K_MAX and temperature:
+            raise LocalError(f"is {top_k}", field="top_k", fix=f"at most {TOP_K_MAX}")
+        if seed is None or seed == -1:
             seed = secrets.randbelow(2**53) if temperature else 0  # greedy answers have no luck in them
         return Law(
             temperature_micro=round(temperature * MICRO),
@@ -67,6 +70,8 @@ class LawFields(msgspec.Struct, kw_only=True):
         )
 
     def _penalties(self) -> Penalties | None:
+        if len({self.repeat_penalty, self.repetition_penalty} - {1}) > 1:
+            raise LocalError("differs from repetition_penalty", field="repeat_penalty", fix="give only one of the two")
         repetition = self.repetition_penalty if self.repeat_penalty == 1 else self.repeat_penalty
         asked = Penalties(
             frequency_micro=round(self.frequency_penalty * MICRO),

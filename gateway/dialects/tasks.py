@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Annotated, Any, Literal
 
 import msgspec
-from msgspec import Meta
+from msgspec import UNSET, Meta, UnsetType
 
 from ...executor.text.json_form import json_form
 from ...executor.text.model import check_task
@@ -37,6 +37,8 @@ class Message(msgspec.Struct, kw_only=True):
     content: Content = None
     images: list[str] | None = None
     tool_calls: list[ToolCall] | None = None
+    function_call: Function | None = None  # OpenAI's older form of one call
+    refusal: str | None = None  # what the assistant said instead of a content
 
 
 Messages = Annotated[list[Message], Meta(extra_json_schema={"minItems": 1})]
@@ -57,15 +59,13 @@ class ToolCall(msgspec.Struct):
 
 def turn_of(message: Message, where: str) -> Turn:
     """Its text, for what it is."""
-    text = text_of(message.content, f"{where}.content")
+    text = text_of(message.content, f"{where}.content") or message.refusal or ""
     if message.images:
         raise LocalError("are no text", field=f"{where}.images", fix=_TEXT_ALONE)
     if message.role == "tool":
         return Turn("user", result_text(text))
-    calls = [
-        call_text(call.function.name, call.function.arguments, f"{where}.tool_calls[{index}]")
-        for index, call in enumerate(message.tool_calls or ())
-    ]
+    functions = [call.function for call in message.tool_calls or ()] or filter(None, [message.function_call])
+    calls = [call_text(function.name, function.arguments) for function in functions]
     role = "system" if message.role == "developer" else message.role
     return Turn(role, "\n".join(filter(None, [text, *calls])))
 
@@ -90,6 +90,7 @@ def task_of(
     tools: Tools = Tools(),  # noqa: B008 - frozen
     law: Law,
     logprobs: int | None = None,
+    thinking: bool | UnsetType = UNSET,
 ) -> InferTask:
     """A dialogue whose last turn is to be answered. One of the assistant is how the answer begins; one of the system
     counts as asked by the user. Raises LocalError.
@@ -109,6 +110,7 @@ def task_of(
             num_predict=tokens_of(tokens),
             form=tools.form,
             logprobs=logprobs,
+            thinking=thinking,
             **law,
         )
     )

@@ -151,6 +151,8 @@ def tools_of(tools: Sequence[Tool], choice: str, only: str = "", *, single: bool
     if len(tools) > TOOLS_MAX:
         raise LocalError(f"are {len(tools)}", field="tools", fix=f"at most {TOOLS_MAX}")
     chosen = tuple(tool for tool in tools if only in ("", tool.name))
+    if choice in ("any", "required") and not tools:
+        raise LocalError("demands a call, and there is no function", field="tool_choice", fix="add one to tools")
     if choice == "none" or not tools:
         return Tools(answer=answer)
     if not chosen:
@@ -158,12 +160,12 @@ def tools_of(tools: Sequence[Tool], choice: str, only: str = "", *, single: bool
     return Tools(chosen, choice in ("any", "required"), single, answer)
 
 
-def call_text(name: str, arguments: str | dict[str, Any], where: str) -> str:
-    """An earlier call, as the model wrote it. `arguments` may be JSON."""
+def call_text(name: str, arguments: str | dict[str, Any]) -> str:
+    """An earlier call, as the model wrote it. Arguments that are no JSON are kept."""
     try:
         read = msgspec.json.decode(arguments or "{}") if isinstance(arguments, str) else arguments
     except (msgspec.MsgspecError, RecursionError):
-        raise LocalError("is no JSON", field=f"{where}.arguments", fix="send what came with the call") from None
+        read = msgspec.Raw(str(arguments))
     return f"{_OPEN}\n{msgspec.json.encode({'name': name, 'arguments': read}).decode()}\n{_CLOSE}"
 
 

@@ -10,7 +10,7 @@ from statistics import mode
 
 import trio
 
-from ...client.asking import Offers, Served, among, fitting, named, served_instead
+from ...client.asking import Offers, Served, among, fitting, latest_alias, named, served_instead
 from ...client.cache import Cache
 from ...protocol.errors import LocalError
 from ...protocol.messages.presence import ModelOffer
@@ -54,11 +54,10 @@ class Market:
         """The model of this name or id, and who is to answer. Refused with the names that there are; LocalError for a
         name of several, and for a model that answers in words where `vectors` are wanted, or the other way round, or
         cannot be `judged`."""
-        plain = name.removesuffix(":latest")
-        found = self._wanted(plain)
+        found = self._wanted(name)
         if found is None:  # it may be new
             await self._seek()
-            found = self._wanted(plain)
+            found = self._wanted(name)
         if found is None:
             raise Refused(
                 404,
@@ -79,7 +78,7 @@ class Market:
         offers = self._offers()
         if (found := self._named(name, offers)) is not None:
             return self._sold(found, fastest=self.fastest)
-        name, _, way = name.rpartition(":")
+        name, _, way = name.removesuffix(":latest").rpartition(":")
         if way in ("cheapest", "fastest"):
             found = self._named(name, offers)
             return None if found is None else self._sold(found, fastest=way == "fastest")
@@ -91,9 +90,11 @@ class Market:
         """As at the first time, also after a restart: who serves something else by the same name takes nobody in, and
         keeps nobody from the model."""
         journal, key = self.service.party.journal, MEANT + name.encode(errors="replace")
-        meant = journal.get(key)
-        found = named(name, offers, meant or b"")
-        if found is not None and meant is None and any(one.name == name for one in found.nodes.values()):
+        meant, alias = journal.get(key), latest_alias(name)
+        exact = any(one.name == name for offer in offers.values() for one in offer.models)
+        inherited = None if exact else journal.get(MEANT + alias.encode(errors="replace"))
+        found = named(name, offers, meant or inherited or b"")
+        if found is not None and meant is None and any(one.name in (name, alias) for one in found.nodes.values()):
             journal.put(key, found.model)
         return found
 

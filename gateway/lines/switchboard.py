@@ -18,7 +18,6 @@ from ...client.asking import Served, conversation_with
 from ...protocol.contract.money import earned
 from ...protocol.errors import CyxError, ExecutionFailed, LocalError, RemoteError, TransientError
 from ...protocol.inference import InferTask, weighed_most
-from ...protocol.limits.conversation import ANSWER_SILENT_S
 from ...protocol.limits.trade import IGNORED_S
 from ...protocol.units import JobId, MicroCyx, NodeId, base58
 from ...scheduler.conversation.buyer import Ended
@@ -29,6 +28,7 @@ from ...scheduler.wire.supervision import plain_nursery, supervised
 from ..limits import (
     BUY_AGAIN_S,
     FAILED_S,
+    FIRST_WORD_S,
     LINE_WAIT_S,
     LINES_BOUGHT_AT_ONCE,
     NEXT_WORD_S,
@@ -228,7 +228,7 @@ def _unsold(failure: CyxError) -> CyxError:
 async def _ask(line: Line, task: InferTask, spoken: Spoken) -> tuple[Answer, Pace]:
     """The answer of one worker, and how quickly it came. Raises RemoteError when it stands still."""
     before, begun, first = spoken.tokens, trio.current_time(), list[float]()
-    with trio.CancelScope(deadline=trio.current_time() + 2 * ANSWER_SILENT_S) as patience:
+    with trio.CancelScope(deadline=trio.current_time() + FIRST_WORD_S) as patience:
 
         def hear(text: str) -> None:
             now = trio.current_time()

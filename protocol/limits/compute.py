@@ -28,6 +28,9 @@ TURN_TOKENS_MAX = 16
 PROMPT_TOKEN_UNITS = 1
 GENERATED_TOKEN_UNITS = 4  # units of a contract for a token that is read and for one that is written
 ANSWERS_MAX_BYTES = 8 * 1024**2  # of all answers of one job
+MODEL_SERVER_LOAD_S = 1_800.0  # that a model server may take to load a model
+GGUF_ELEMENTS_MAX = 3_000_000  # in all arrays of a header: a vocabulary of 262,144 tokens needs 1.3 million
+GGUF_EMPTY_STRINGS_MAX = 65_536  # among them
 MODEL_SERVER_BUSY_S = 20.0  # for which a prompt waits for a model server that has no room for it
 MODEL_SERVER_SILENCE_S = 120.0  # before a model server's first token (it loads the model), and between two
 # programs

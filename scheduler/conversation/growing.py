@@ -13,11 +13,18 @@ from msgspec.structs import replace
 from ...protocol.errors import CyxError, LocalError
 from ...protocol.evidence.replies import claimed_of, read_reply
 from ...protocol.inference import TokensGenerated
-from ...protocol.limits.conversation import PIECE_MAX_CHARS, PIECES_APART_S, PIECES_MAX
+from ...protocol.limits.conversation import (
+    LOADING_HEARTBEAT_S,
+    MODEL_LOAD_WAIT_S,
+    PIECE_MAX_CHARS,
+    PIECES_APART_S,
+    PIECES_MAX,
+)
 from ...protocol.limits.shared import TEXT_MAX_CHARS
 from ...protocol.messages.conversation import Answered, Outcome, Piece, Prompt
 from ...protocol.ports.compute import InferenceSession, Models
 from ...protocol.ports.transport import Stream
+from ..wire.supervision import plain_nursery
 from .tab import FREE, Tab, digest_of
 
 
@@ -40,12 +47,22 @@ class Growing:
         """Answer the prompt, or judge the reply that came with it. Raises nothing but defects."""
         try:
             with self._scope:
-                async with models.session(self.tab.order.model, self.prompt.task) as session:
-                    await (self._judge(session) if self.prompt.reply else self._generate(session))
+                async with plain_nursery() as nursery:
+                    nursery.start_soon(self._send_heartbeats, loaded := trio.Event())
+                    async with models.session(self.tab.order.model, self.prompt.task) as session:
+                        loaded.set()
+                        await (self._judge(session) if self.prompt.reply else self._generate(session))
             if self.answered is None:
                 self.end("stopped")
         except CyxError as error:
             self.end("refused" if isinstance(error, LocalError) else "failed", reason=str(error))
+
+    async def _send_heartbeats(self, loaded: trio.Event) -> None:
+        """Send empty pieces while the model loads, so that the buyer does not time out."""
+        for _ in range(int(MODEL_LOAD_WAIT_S // LOADING_HEARTBEAT_S)):
+            with trio.move_on_after(LOADING_HEARTBEAT_S):
+                return await loaded.wait()
+            await self._hear(TokensGenerated(0, 0, (), "", last=False))
 
     async def _generate(self, session: InferenceSession) -> None:
         answers = await session.generate(self._hear)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import importlib.util
+import struct
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -26,10 +26,6 @@ from small_programs import line_document, packed
 
 PRICE = 2_000
 GIB = 1024**3
-needs_ollama = pytest.mark.skipif(
-    importlib.util.find_spec("ollama") is None, reason="NO OLLAMA CLIENT HERE: pip install 'cyxnode[ollama]'"
-)
-quiet_httpx = pytest.mark.filterwarnings("ignore:Async generator 'http[xc]:ResourceWarning")
 
 
 def stored(folder: Path, draft: Draft) -> Shelved:
@@ -179,11 +175,24 @@ def test_files_that_are_no_gguf(data: bytes, tmp_path: Path) -> None:
         read_gguf_header(tmp_path / "none.gguf")
 
 
+@pytest.mark.parametrize(("count", "reason"), [(30_000_000, "3000000 elements"), (2_000_000, "65536 empty strings")])
+def test_a_header_of_empty_strings_is_refused_early(count: int, reason: str, tmp_path: Path) -> None:
+    with (tmp_path / "x.gguf").open("wb") as file:
+        file.write(b"GGUF" + struct.pack("<IQQQ1sIIQ", 3, 0, 1, 1, b"a", 9, 8, count))
+        file.truncate(file.tell() + 8 * count)
+    with pytest.raises(LocalError, match=reason):
+        read_gguf_header(tmp_path / "x.gguf")
+
+
+def test_a_file_that_ends_in_its_last_array_is_refused(tmp_path: Path) -> None:
+    (tmp_path / "x.gguf").write_bytes(b"GGUF" + struct.pack("<IQQQ1sIIQ", 3, 0, 1, 1, b"a", 9, 4, 1_000))
+    with pytest.raises(LocalError, match="ends in its header"):
+        read_gguf_header(tmp_path / "x.gguf")
+
+
 # a model server
 
 
-@needs_ollama
-@quiet_httpx
 async def test_a_model_server_may_come_and_go(tmp_path: Path) -> None:
     server, task = Server(), ask("Hello")
     async with server.listening() as url:
@@ -233,8 +242,6 @@ async def test_a_model_server_may_come_and_go(tmp_path: Path) -> None:
             assert (await answer(shelf, task)).text == "Good day."
 
 
-@needs_ollama
-@quiet_httpx
 async def test_a_server_that_cannot_repeat_itself_is_not_for_sale() -> None:
     count = 0
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from ....protocol.errors import CyxError
 from ...refusals import status_of
+from ..context_overflow import client_message
 
 _KINDS = {
     401: "authentication_error",
@@ -20,4 +21,4 @@ def error_body(error: CyxError) -> object:
     """The message names the field."""
     status = status_of(error)
     kind = _KINDS.get(status, "invalid_request_error" if status < 500 else "api_error")
-    return {"type": "error", "error": {"type": kind, "message": str(error)}, "request_id": None}
+    return {"type": "error", "error": {"type": kind, "message": client_message(error)}, "request_id": None}

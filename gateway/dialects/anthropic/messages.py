@@ -16,6 +16,7 @@ from ..fields import Body
 from ..law import Law, LawFields, Share, Temperature
 from ..reply import Answer, Reply, Voice, written
 from ..tasks import Content, Message, Messages, form_of, stop_words, task_of, text_of, turn_of
+from ..thinking import Switch, thinking_of
 from ..tools import Tool, Tools, call_text, result_text, tools_of
 from .message_script import MessageScript
 
@@ -32,12 +33,11 @@ HARMLESS = frozenset(
         "metadata",
         "service_tier",
         "speed",
-        "thinking",
         "user_profile_id",
         "workspace_id",
     ]
 )
-"""They steer how Anthropic runs its service, or allow thoughts to models that have some."""
+"""They steer how Anthropic runs its service."""
 _THOUGHTS = ("thinking", "redacted_thinking")  # blocks of earlier answers, which no model reads again
 
 
@@ -74,6 +74,7 @@ class Dialogue(msgspec.Struct, kw_only=True):
     output_config: OutputConfig = OutputConfig()
     tools: list[InputTool] = []
     tool_choice: Choice = Choice()
+    thinking: Switch = None
 
     @property
     def offered(self) -> Tools:
@@ -92,7 +93,7 @@ class Dialogue(msgspec.Struct, kw_only=True):
         system = text_of(self.system, "system")
         said = [Turn("system", system)] if system else []
         said += [_turn(one, f"messages[{index}]") for index, one in enumerate(self.messages)]
-        return task_of(said, tokens=tokens, tools=self.offered, law=law)
+        return task_of(said, tokens=tokens, tools=self.offered, law=law, thinking=thinking_of(self.thinking))
 
 
 class MessageFields(Dialogue, kw_only=True):
@@ -141,7 +142,7 @@ def _turn(message: Message, where: str) -> Turn:
 def _block(block: dict[str, Any], where: str) -> str:
     match block:
         case {"type": "tool_use", "name": str() as name, "input": dict() as arguments}:
-            return call_text(name, arguments, where)
+            return call_text(name, arguments)
         case {"type": "tool_result"}:
             failed = "error: " if block.get("is_error") is True else ""
             return result_text(failed + text_of(block.get("content"), f"{where}.content"))

@@ -22,6 +22,7 @@ from ..law import LawFields
 from ..logprobs import beside, entries, wanted
 from ..reply import Answer, Reply, Voice, written
 from ..tasks import Message, checked, form_of, stop_words, task_of, tokens_of, turn_of
+from ..thinking import Switch, thinking_of
 from ..tools import Tool, tools_of
 from .errors import error_body
 
@@ -30,7 +31,6 @@ NEUTRAL: dict[str, tuple[Any, ...]] = {
     "images": ([],),
     "suffix": ("",),
     "template": ("",),
-    "think": (False,),
 }
 HARMLESS = frozenset({"keep_alive", "shift", "truncate"})
 """How long a model stays loaded is a matter of the nodes; and a dialogue that is too long is refused, never cut."""
@@ -81,6 +81,7 @@ class ChatFields(msgspec.Struct, kw_only=True):
     format: str | dict[str, Any] = ""
     options: Given = {}
     stream: bool = True
+    think: Switch = None
 
 
 class GenerateFields(msgspec.Struct, kw_only=True):
@@ -95,6 +96,7 @@ class GenerateFields(msgspec.Struct, kw_only=True):
     format: str | dict[str, Any] = ""
     options: Given = {}
     stream: bool = True
+    think: Switch = None
 
 
 class Options(LawFields, kw_only=True):
@@ -126,7 +128,8 @@ async def chat(market: Market, answer: Answer, request: Request) -> ASGIApp:
     turns = [turn_of(message, f"messages[{index}]") for index, message in enumerate(asked.messages)]
     tools = tools_of([tool.function for tool in asked.tools], "auto", answer=_form(asked.format))
     odds = wanted(asked.logprobs, asked.top_logprobs)
-    task = task_of(turns, tokens=options.tokens, tools=tools, law=options.law, logprobs=odds)
+    thinking = thinking_of(asked.think)
+    task = task_of(turns, tokens=options.tokens, tools=tools, law=options.law, logprobs=odds, thinking=thinking)
     return Reply(answer, [_voice(asked.model, task, options, script)], asked.stream, tools)
 
 
@@ -145,6 +148,7 @@ async def generate(market: Market, answer: Answer, request: Request) -> ASGIApp:
         form=_form(asked.format),
         num_predict=tokens_of(options.tokens),
         logprobs=wanted(asked.logprobs, asked.top_logprobs),
+        thinking=thinking_of(asked.think),
         **options.law,
     )
     return Reply(answer, [_voice(asked.model, checked(task), options, script)], asked.stream)

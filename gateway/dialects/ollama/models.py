@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 
 import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
 from ....client.asking import Served
+from ....executor.limits import MODEL_IDLE_MAX_S
 from ....protocol.errors import LocalError
 from ...lines.market import Market
 from ..fields import Body
@@ -38,9 +39,10 @@ async def tags(market: Market, _: Request) -> Response:
 
 
 async def running(market: Market, _: Request) -> Response:
-    """Those that some node has loaded."""
+    """Those that some node has loaded. `expires_at` is the latest time at which an unused one is unloaded."""
     warm = [served for served in await market.models() if any(offer.warm for offer in served.nodes.values())]
-    return written({"models": [_card(served) | {"size_vram": 0, "expires_at": _now()} for served in warm]})
+    loaded = {"size_vram": 0, "expires_at": (datetime.now(UTC) + timedelta(seconds=MODEL_IDLE_MAX_S)).isoformat()}
+    return written({"models": [_card(served) | loaded | {"context_length": served.context} for served in warm]})
 
 
 async def show(market: Market, request: Request) -> Response:
@@ -51,11 +53,13 @@ async def show(market: Market, request: Request) -> Response:
     served = await market.find(name)
     card, kind = _card(served), served.offer.kind
     about = {"general.architecture": kind, f"{kind}.context_length": served.context}
+    if served.dimensions:
+        about[f"{kind}.embedding_length"] = served.dimensions
     return written(
         {
             "details": card["details"],
             "model_info": about,
-            "capabilities": ["embedding" if served.dimensions else "completion"],
+            "capabilities": ["embedding"] if served.dimensions else ["completion", "tools"],
         }
     )
 

@@ -20,6 +20,7 @@ from ..law import LawFields
 from ..logprobs import beside, entries, wanted
 from ..reply import Answer, Reply, Voice, event, origin
 from ..tasks import Messages, form_of, stop_words, task_of, turn_of
+from ..thinking import Switch, thinking_of
 from ..tools import Tool, tools_of
 from .choices import Stream, finish_reason, joined, several, usage_of
 from .errors import error_body
@@ -37,6 +38,7 @@ NEUTRAL: dict[str, tuple[Any, ...]] = {
 HARMLESS = frozenset(
     [
         "cache_prompt",
+        "include_reasoning",
         "keep_alive",
         "metadata",
         "num_ctx",
@@ -44,10 +46,10 @@ HARMLESS = frozenset(
         "prompt_cache_key",
         "prompt_cache_options",
         "prompt_cache_retention",
-        "reasoning_effort",
         "safety_identifier",
         "service_tier",
         "store",
+        "thinking_budget",
         "user",
         "verbosity",
     ]
@@ -98,6 +100,12 @@ class ChatFields(LawFields, kw_only=True):
     stop: str | list[str] | None = None
     stream: bool = False
     stream_options: StreamOptions = StreamOptions()
+    chat_template_kwargs: dict[str, Any] | None = None
+    enable_thinking: Switch = None
+    reasoning: Switch = None
+    reasoning_effort: Switch = None
+    think: Switch = None
+    thinking: Switch = None
 
 
 CHAT = Body(ChatFields, NEUTRAL, HARMLESS)
@@ -121,7 +129,9 @@ async def chat(answer: Answer, request: Request) -> Reply:
     )
     tokens = asked.max_tokens if asked.max_completion_tokens is None else asked.max_completion_tokens
     odds = wanted(asked.logprobs, asked.top_logprobs)
-    task = task_of(turns, tokens=tokens, tools=tools, law=asked.law, logprobs=odds)
+    switches = asked.enable_thinking, asked.think, asked.thinking, asked.reasoning, asked.reasoning_effort
+    thinking = thinking_of(*switches, template_arguments=asked.chat_template_kwargs)
+    task = task_of(turns, tokens=tokens, tools=tools, law=asked.law, logprobs=odds, thinking=thinking)
     prompt = Asked(asked.model, task, stop_words(asked.stop))
     first = ChatScript(asked.model, Stream(asked.n, asked.stream_options.include_usage))
     voices = [Voice(one, replace(first, index=index)) for index, one in enumerate(several(prompt, asked.n))]

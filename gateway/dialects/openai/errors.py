@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from ....protocol.errors import CyxError, LocalError
 from ...refusals import status_of
+from ..context_overflow import CODE, client_message, is_context_overflow
 
 _KINDS = {
     401: ("authentication_error", "invalid_api_key"),
@@ -21,4 +22,6 @@ def error_body(error: CyxError) -> object:
     field = error.field if isinstance(error, LocalError) else None
     if status == 404 and field == "model":
         code = "model_not_found"
-    return {"error": {"message": str(error), "type": kind, "param": field or None, "code": code}}
+    elif is_context_overflow(error):
+        code = CODE
+    return {"error": {"message": client_message(error), "type": kind, "param": field or None, "code": code}}

@@ -16,6 +16,7 @@ from ..law import LawFields, Share, Temperature
 from ..logprobs import wanted
 from ..reply import Answer, Reply, Voice
 from ..tasks import Content, Message, Text, form_of, task_of, text_of, turn_of
+from ..thinking import Switch, thinking_of
 from ..tools import Tool, call_text, result_text, tools_of
 from .response_script import ResponseScript
 
@@ -35,7 +36,6 @@ HARMLESS = frozenset(
         "prompt_cache_key",
         "prompt_cache_options",
         "prompt_cache_retention",
-        "reasoning",
         "safety_identifier",
         "service_tier",
         "store",
@@ -60,7 +60,7 @@ class Item(msgspec.Struct, kw_only=True):
     def turn(self, where: str) -> Turn:
         """Its text, for what it is."""
         if self.type == "function_call":
-            return Turn("assistant", call_text(self.name, self.arguments, where))
+            return Turn("assistant", call_text(self.name, self.arguments))
         if self.type == "function_call_output":
             return Turn("user", result_text(text_of(self.output, f"{where}.output")))
         return turn_of(Message(role=self.role, content=self.content), where)
@@ -117,6 +117,7 @@ class ResponseFields(msgspec.Struct, kw_only=True):
     include: list[str] = []
     top_logprobs: int | None = None
     stream: bool = False
+    reasoning: Switch = None
 
 
 RESPONSE = Body(ResponseFields, NEUTRAL, HARMLESS)
@@ -148,7 +149,8 @@ async def respond(answer: Answer, request: Request) -> Reply:
     tools = tools_of(_functions(asked.tools), choice, only, single=single, answer=form)
     law = LawFields(temperature=asked.temperature, top_p=asked.top_p).law
     odds = wanted(LOGPROBS in asked.include or bool(asked.top_logprobs), asked.top_logprobs)
-    task = task_of(said, tokens=asked.max_output_tokens, tools=tools, law=law, logprobs=odds)
+    thinking = thinking_of(asked.reasoning)
+    task = task_of(said, tokens=asked.max_output_tokens, tools=tools, law=law, logprobs=odds, thinking=thinking)
     told: dict[str, object] = {
         "instructions": asked.instructions or None,
         "max_output_tokens": asked.max_output_tokens,

@@ -68,7 +68,8 @@ def test_a_missing_key_names_the_command_that_makes_one(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("text", "why"),
     [
-        ("", "not a key file"),
+        ("", "is empty: a crash"),
+        ("\0" * 200, "is empty: a crash"),
         ("not json", "not a key file"),
         ("[1, 2", "not a key file"),
         ("[" * 100_000, "not a key file"),

@@ -304,7 +304,7 @@ async def test_a_prompt_waits_for_a_server_that_has_no_room_for_it_yet() -> None
 
 
 async def test_a_server_that_is_busy_is_not_taken_for_one_that_tells_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("cyxnode.executor.backends.server.MODEL_SERVER_BUSY_S", 0.0)
+    monkeypatch.setattr("cyxnode.executor.backends.http_client.MODEL_SERVER_BUSY_S", 0.0)
     async with backend_of(lambda _: (503, {"detail": "loading"})) as (backend, _):
         with pytest.raises(TransientError, match="busy"):
             await framing_of(backend, "big")

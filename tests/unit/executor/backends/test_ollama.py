@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import importlib.util
-import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -17,15 +15,7 @@ from cyxnode.executor.text.model import ModelFiles, ModelManifest
 from cyxnode.protocol.errors import CyxError, ExecutionFailed, LocalError, PeerUnreachable, TransientError
 from cyxnode.protocol.inference import TokensGenerated, Turn
 from inference_models import Heard, answers, ask, judged
-from ollama_script import DIGEST, END, MANIFEST, MODEL, Send, Server, part
-
-pytestmark = [
-    pytest.mark.skipif(
-        importlib.util.find_spec("ollama") is None, reason="NO OLLAMA CLIENT HERE: pip install 'cyxnode[ollama]'"
-    ),
-    # where the client itself raises, it leaves generators of httpx to the garbage collector
-    pytest.mark.filterwarnings("ignore:Async generator 'http[xc]:ResourceWarning"),
-]
+from ollama_script import DIGEST, END, MANIFEST, MODEL, Send, Server, part, says_good_day
 
 
 @asynccontextmanager
@@ -85,9 +75,10 @@ async def test_a_dialogue_goes_on_where_it_was_begun() -> None:
         await answers(backend, MODEL, ask("One, two,", plain=True))
     assert claim.text == "is."
     roles = ["system", "user", "assistant", "user", "assistant"]
-    assert [turn["role"] for turn in server.requests[0]["messages"]] == roles
-    assert server.requests[0]["messages"][-1]["content"] == "He" and server.requests[0]["format"] == {"type": "string"}
-    assert server.requests[1]["raw"]
+    assert [turn["role"] for turn in server.requests[-2]["messages"]] == roles
+    assert server.requests[-2]["messages"][-1]["content"] == "He"
+    assert server.requests[-2]["format"] == {"type": "string"}
+    assert server.requests[-1]["raw"]
 
 
 async def test_missing_counts_are_the_pieces() -> None:
@@ -98,7 +89,7 @@ async def test_missing_counts_are_the_pieces() -> None:
 
     async with backend_of(Server(script)) as backend:
         (claim,) = await answers(backend, MODEL, ask("Hello", num_predict=2))
-    assert (claim.text, claim.generated_tokens, claim.prompt_tokens, claim.stop_reason) == ("a?b", 2, 0, "length")
+    assert (claim.text, claim.generated_tokens, claim.prompt_tokens, claim.stop_reason) == ("a\ufffdb", 2, 0, "length")
 
 
 async def test_a_server_that_is_down_is_a_passing_error() -> None:
@@ -219,11 +210,23 @@ async def test_what_the_receiver_raises_comes_back_as_it_is() -> None:
             await session.generate(emit)
 
 
-async def test_without_the_package_the_fix_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(sys.modules, "ollama", None)
-    with pytest.raises(LocalError, match=r"cyxnode\[ollama\]"):
-        async with open_ollama():
-            pass
+async def test_a_begun_document_is_refused() -> None:
+    async with backend_of(Server()) as backend:
+        with pytest.raises(LocalError, match=r"task\.begun"):
+            await answers(backend, MODEL, ask("Hello", begun='{"a": ', form='{"type": "object"}'))
+
+
+async def test_thoughts_are_part_of_the_answer_and_can_be_turned_off() -> None:
+    async def script(_: dict[str, Any], send: Send) -> None:
+        await send(part("", thinking="Hm."))
+        await says_good_day(_, send)
+
+    server = Server(script)
+    async with backend_of(server) as backend:
+        (claim,) = await answers(backend, MODEL, ask("Hello"))
+        await answers(backend, MODEL, ask("Hello", thinking=False))
+    assert claim.text == "<think>\nHm.\n</think>\n\nGood day."
+    assert [request.get("think") for request in server.requests] == [None, False]
 
 
 async def test_a_claim_of_another_server_is_judged_by_text() -> None:

@@ -104,7 +104,7 @@ async def is_silent(_: dict[str, Any], __: Send) -> None:
 async def test_whose_fault_it_is(
     script: Script, status: int, kind: type[CyxError], text: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("cyxnode.executor.backends.server.MODEL_SERVER_BUSY_S", 0.0)
+    monkeypatch.setattr("cyxnode.executor.backends.http_client.MODEL_SERVER_BUSY_S", 0.0)
     async with backend_of(script, status=status, silence_max_s=0.2 if script is is_silent else 30) as backend:
         with pytest.raises(kind, match=text):
             await answers(backend, MODEL, ask("Hello"))
@@ -120,5 +120,5 @@ async def test_a_server_that_is_down_is_a_passing_error() -> None:
     async with backend_of(fails) as backend:
         pass
     with pytest.raises(TransientError, match="no model server answers"):
-        async with open_server(backend._url) as gone:
+        async with open_server(backend._client.url) as gone:
             await gone.models()

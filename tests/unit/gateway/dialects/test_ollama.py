@@ -38,7 +38,7 @@ async def test_what_there_is_and_what_is_wrong(tmp_path: Path, autojump_clock: M
         client = AsyncClient(host=here.url, headers={"authorization": f"Bearer {here.key}"})
         assert [model.model for model in (await client.list()).models] == ["sim"]
         assert [model.model for model in (await client.ps()).models] == ["sim"]
-        assert (await client.show("sim")).capabilities == ["completion"]
+        assert (await client.show("sim")).capabilities == ["completion", "tools"]
         with pytest.raises(ResponseError, match="ask one that is served: sim"):
             await client.generate("llama3", PROMPT)
         with pytest.raises(ResponseError, match=r"options\.mirostat"):

@@ -1,0 +1,105 @@
+"""HTTP to the operator's model server, with errors that say whose fault a failure is.
+
+LocalError is the requester's fault, ExecutionFailed this node's, and TransientError a server that may be back later.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any, TypeVar
+
+import httpx2
+import msgspec
+import trio
+
+from ...protocol.errors import ExecutionFailed, TransientError
+from ...protocol.limits.compute import MODEL_SERVER_BUSY_S
+from ..limits import MODEL_SERVER_AGAIN_S, MODEL_SERVER_CONNECT_S, MODEL_SERVER_REPLY_MAX_BYTES
+from .openai_api import BUSY, refusal_of
+from .repeated_text import unwind
+
+T = TypeVar("T")
+
+
+def root_url(url: str) -> str:
+    """The URL of a server itself, given that of its OpenAI-compatible API."""
+    return url.rstrip("/").removesuffix("/v1")
+
+
+class ModelServerClient:
+    """Sends requests to one server. A path that begins with / starts at the server's root, any other at `url`."""
+
+    def __init__(self, client: httpx2.AsyncClient, url: str, silence_max_s: float, start_hint: str) -> None:
+        self._client, self.url, self._silence_max_s, self._start_hint = client, url, silence_max_s, start_hint
+
+    async def get(self, path: str) -> httpx2.Response:
+        """The response, whatever its status."""
+        async with self.errors_named():
+            return await self._client.get(self._resolve(path))
+
+    async def post(self, path: str, body: dict[str, Any], answer: type[T], index: int = 0) -> T:
+        """The decoded response. A refusal names prompt `index`."""
+        async with self._posted(path, body, index) as response:
+            return msgspec.json.decode(await response.aread(), type=answer)
+
+    async def lines(self, path: str, body: dict[str, Any], index: int) -> AsyncGenerator[bytes, None]:
+        """The lines of a streamed response. Closing the generator closes the connection, which stops the server."""
+        async with self._posted(path, body, index) as response:
+            parts, size, rest = response.aiter_bytes(), 0, b""
+            try:
+                async for part in parts:
+                    size += len(part)
+                    if size > MODEL_SERVER_REPLY_MAX_BYTES:
+                        raise ExecutionFailed(f"the model server sent more than {MODEL_SERVER_REPLY_MAX_BYTES} bytes")
+                    *lines, rest = (rest + part).split(b"\n")
+                    for line in lines:
+                        yield line
+                if rest:
+                    yield rest
+            finally:
+                await unwind(parts)
+
+    @asynccontextmanager
+    async def errors_named(self) -> AsyncIterator[None]:
+        """Turn errors of HTTP and of decoding into those that the module names."""
+        try:
+            yield
+        except (httpx2.ConnectError, httpx2.ConnectTimeout):
+            raise TransientError(f"no model server answers at {self.url} (fix: {self._start_hint})") from None
+        except httpx2.ReadTimeout:
+            message = f"the model server at {self.url} has been silent for {self._silence_max_s:g} s"
+            raise TransientError(message) from None
+        except httpx2.HTTPError as error:
+            raise ExecutionFailed(f"the model server broke off: {error or type(error).__name__}"[:200]) from None
+        except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+            raise ExecutionFailed(f"the model server sent nonsense: {error}"[:200]) from None
+
+    def _resolve(self, path: str) -> str:
+        return root_url(self.url) + path if path.startswith("/") else path
+
+    @asynccontextmanager
+    async def _posted(self, path: str, body: dict[str, Any], index: int) -> AsyncIterator[httpx2.Response]:
+        """A successful response. The request is repeated for a while if the server is busy."""
+        until_s = trio.current_time() + MODEL_SERVER_BUSY_S
+        while True:
+            async with self.errors_named(), self._client.stream("POST", self._resolve(path), json=body) as response:
+                if response.status_code not in BUSY or trio.current_time() >= until_s:
+                    if not response.is_success:
+                        raise refusal_of(response.status_code, await response.aread(), index)
+                    yield response
+                    return
+            await trio.sleep(MODEL_SERVER_AGAIN_S)
+
+
+@asynccontextmanager
+async def open_client(url: str, silence_max_s: float, start_hint: str) -> AsyncIterator[ModelServerClient]:
+    """`start_hint` tells the operator how to start a server that is down."""
+    timeout = httpx2.Timeout(silence_max_s, connect=MODEL_SERVER_CONNECT_S)
+    # Proxies from the environment are for the internet, not for the operator's own server. Loading the system's
+    # certificates takes longer than a request on loopback.
+    options: Any = {"timeout": timeout, "trust_env": False, "verify": url.startswith("https:")}
+    # Some servers close the connection after each answer, and a request sent in that moment would be lost.
+    no_reuse = httpx2.Limits(max_keepalive_connections=0)
+    async with httpx2.AsyncClient(base_url=url.rstrip("/") + "/", limits=no_reuse, **options) as client:
+        yield ModelServerClient(client, url, silence_max_s, start_hint)

@@ -1,0 +1,53 @@
+"""Models that are cold, and names with and without `:latest`, in a simulated market."""
+
+from __future__ import annotations
+
+from contextlib import AsyncExitStack
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+from msgspec.structs import replace
+from trio.testing import MockClock
+
+from conversation_world import MODEL
+from cyxnode.executor.models.record import Shelved
+from cyxnode.executor.models.shelf import open_shelf
+from cyxnode.executor.text.model import model_id
+from gateway_lines import board, say
+from model_shelves import CountingSource, shelf_of
+
+pytestmark = pytest.mark.slow
+
+
+class SlowDisk(CountingSource):
+    """Like Ollama, it starts over when a load is cancelled."""
+
+    def __init__(self, load_s: float) -> None:
+        super().__init__(cold=5)
+        self.load_s = load_s
+
+    async def load(self, shelved: Shelved) -> Any:
+        await trio.sleep(self.load_s)
+        return await super().load(shelved)
+
+
+@pytest.mark.parametrize("load_s", [20, 200, 400])
+async def test_a_cold_model_may_take_minutes_to_load(load_s: int, tmp_path: Path, autojump_clock: MockClock) -> None:
+    shelf_of(tmp_path, ["cold"])
+    async with open_shelf([tmp_path], {"gguf": SlowDisk(load_s)}, budget=10) as shelf, AsyncExitStack() as stack:
+        here, _ = await stack.enter_async_context(board(serve=lambda _: shelf))
+        begun = trio.current_time()
+        said = await say(here, "Hello", tokens=3, to="cold")
+        assert said.generated_tokens == 3
+        assert load_s <= trio.current_time() - begun < load_s + 30
+
+
+async def test_latest_may_be_added_or_left_out_unless_both_are_served(autojump_clock: MockClock) -> None:
+    names = ("tagged:latest", "plain", "both", "both:latest")
+    models = {name: replace(MODEL, name=name, digest=name.encode().ljust(32)) for name in names}
+    aliases = {"tagged": "tagged:latest", "tagged:fastest": "tagged:latest", "plain:latest": "plain"}
+    async with board(models=tuple(models.values())) as (here, _):
+        for asked, name in ({name: name for name in names} | aliases).items():
+            assert (await here.market.find(asked)).model == model_id(models[name]), asked
