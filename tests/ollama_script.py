@@ -40,6 +40,7 @@ class Server:
         self.script, self.status = script, status
         self.requests: list[dict[str, Any]] = []
         self.broken_off = trio.Event()
+        self.disk = trio.Lock()  # a load waits while a test holds it
         self.version, self.tells, self.loaded = "0.99", True, False
         self.models = [{"model": "tiny:latest", "name": "tiny:latest", "digest": DIGEST.hex()}]
 
@@ -82,7 +83,8 @@ class Server:
         self.requests.append(request)
         self.loaded = True
         if not request["stream"]:
-            await self._reply(stream, 200, json.dumps(part("", done=True, done_reason="load")))
+            async with self.disk:
+                await self._reply(stream, 200, json.dumps(part("", done=True, done_reason="load")))
             return
 
         async def send(line: object) -> None:

@@ -22,6 +22,7 @@ class BackgroundLoad:
 
     done: trio.Event = field(default_factory=trio.Event)
     error: CyxError | None = None
+    reloading: bool = False  # its server had unloaded the model
 
 
 @dataclass(eq=False, slots=True)
@@ -45,7 +46,11 @@ class Served:
 
     @property
     def warm(self) -> bool:
-        """Loaded: by its server, if there is one that tells."""
+        """Loaded: by its server, if there is one that tells. Ollama lists a model before it has finished loading."""
+        if (self.loaded is None and self.loading.locked()) or (
+            self.background_load is not None and self.background_load.reloading
+        ):
+            return False
         told = self.found.warm if self.found is not None else None
         return self.loaded is not None if told is None else told
 

@@ -204,7 +204,7 @@ class ModelShelf:
         try:
             async with self._room.held(served) as loaded:
                 if isinstance(loaded, OllamaLoaded) and await loaded.is_evicted():
-                    served.found = served.found and replace(served.found, warm=False)
+                    load.reloading = True
                     await loaded.reload()
                     served.found = served.found and replace(served.found, warm=True)
         except CyxError as error:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -21,6 +22,7 @@ from cyxnode.protocol.errors import ExecutionFailed, LocalError, TransientError
 from cyxnode.protocol.inference import Generated, InferTask, ModelKind, TokensGenerated
 from inference_models import EXAMPLES, Heard, ask, random_model, trained_model
 from ollama_script import DIGEST, Server
+from patience import HANG_S
 from small_model import small_gguf
 from small_programs import line_document, packed
 
@@ -184,6 +186,17 @@ def test_a_header_of_empty_strings_is_refused_early(count: int, reason: str, tmp
         read_gguf_header(tmp_path / "x.gguf")
 
 
+def test_a_damaged_header_is_read_or_refused(tmp_path: Path) -> None:
+    header, path = b"GGUF" + struct.pack("<IQQQ1sIIQQ1s", 3, 0, 1, 1, b"a", 9, 8, 1, 1, b"b"), tmp_path / "x.gguf"
+    for place in range(len(header)):
+        path.write_bytes(header[:place])
+        with pytest.raises(LocalError, match="is no GGUF file"):
+            read_gguf_header(path)
+        path.write_bytes(header[:place] + b"\xff" + header[place + 1 :])
+        with suppress(LocalError):
+            assert read_gguf_header(path).context_length == 0
+
+
 def test_a_file_that_ends_in_its_last_array_is_refused(tmp_path: Path) -> None:
     (tmp_path / "x.gguf").write_bytes(b"GGUF" + struct.pack("<IQQQ1sIIQ", 3, 0, 1, 1, b"a", 9, 4, 1_000))
     with pytest.raises(LocalError, match="ends in its header"):
@@ -240,6 +253,27 @@ async def test_a_model_server_may_come_and_go(tmp_path: Path) -> None:
         async with server.listening(int(url.rpartition(":")[2])):
             await shelf.look()
             assert (await answer(shelf, task)).text == "Good day."
+
+
+async def test_an_unloaded_model_is_loaded_once_and_is_cold_until_then(tmp_path: Path) -> None:
+    server, task = Server(), ask("Hello")
+    async with server.listening() as url:
+        stored(tmp_path, await draft_ollama("mine", url, "tiny", PRICE))
+        async with opened(tmp_path, {"ollama": OllamaSource()}) as shelf:
+            await answer(shelf, task)
+            server.loaded, server.requests = False, []
+            async with server.disk:
+                with trio.fail_after(HANG_S):
+                    async with trio.open_nursery() as impatient:
+                        impatient.start_soon(answer, shelf, task)
+                        while not server.requests:  # noqa: ASYNC110
+                            await trio.sleep(0.01)
+                        impatient.cancel_scope.cancel()
+                await shelf.look()
+                assert server.loaded and not shelf.offers()[0].warm
+            assert (await answer(shelf, task)).text == "Good day."
+            assert [one["prompt"] for one in server.requests] == ["", "Hello"]
+            assert shelf.offers()[0].warm
 
 
 async def test_a_server_that_cannot_repeat_itself_is_not_for_sale() -> None:
