@@ -26,6 +26,7 @@ class DeviceSlot:
     mflop_per_s: Mapping[str, int] = field(default_factory=dict)  # by precision; one that is missing is not measured
     precisions: tuple[str, ...] = ("float32",)  # in which it takes jobs and judges them
     uplink_bytes_per_s: int = 0  # 0: not measured
+    utilization: float | None = None  # share of the last second in which the GPU computed; None where unreadable
 
     @property
     def memory_mb(self) -> int:

@@ -15,6 +15,7 @@ from cyxnode.protocol import inference, order
 from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.envelope.envelope import KINDS, Envelope
 from cyxnode.protocol.evidence import replies
+from cyxnode.protocol.evidence.frozen import receipt3
 from cyxnode.protocol.messages import deal, presence
 from cyxnode.scheduler.conversation.worker import CONVERSATION
 from cyxnode.scheduler.wire import protocols, wire
@@ -62,6 +63,7 @@ INNER: dict[str, tuple[type[msgspec.Struct], str]] = {
     "Turn": (inference.Turn, "inside InferTask"),
     "Penalties": (inference.Penalties, "inside InferTask"),
     "ClaimFile": (deal.ClaimFile, "encoded, inside Claimed, Summons and Accusation; its sha256 is on the chain"),
+    "WorkReport": (receipt3.WorkReport, "encoded, inside ClaimFile"),
     "Replies": (replies.Replies, "encoded: the blob that the ClaimFile of a job of prompts names"),
     "Reply": (replies.Reply, "inside Replies; encoded, inside Prompt, and the part 'w' of an answer's leaf"),
     "DataRequest": (deal.DataRequest, f"stream `{wire.DATA}`, first frame of the asker, without an envelope"),

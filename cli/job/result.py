@@ -72,12 +72,14 @@ def _say(name: str, state: str, reason: str, files: dict[str, str], money: Money
     """The files, and why one is missing."""
     from ...client.requester.book import RESULT_FILES, RESULTS
     from ...client.requester.results import money_json
+    from ...client.requester.worker_figures import saved_worker_figures
 
     shown = (*RESULT_FILES, *(what for what in ("adapter", "pinned") if what in files))
     here = any(what in files for what in RESULTS)
     if as_json:
         paths = {what: files.get(what, "") for what in shown}
-        click.echo(json.dumps({"job_id": name, "status": state, "reason": reason, **paths, **money_json(money)}))
+        figures = money_json(money) | saved_worker_figures(files)
+        click.echo(json.dumps({"job_id": name, "status": state, "reason": reason, **paths, **figures}))
     else:
         why = f": {plain(reason)}" if reason else ""
         lines = [f"job id        {name}", f"status        {state}{why}"]

@@ -88,6 +88,7 @@ METRICS: dict[str, Metric] = {
         "gauge", "Contracts that this node works under and that have not ended.", who="node"
     ),
     "cyxnode_jobs_started_total": Metric("counter", "Contracts begun.", who="node"),
+    "cyxnode_reports_queued_total": Metric("counter", "Claims that reached no buyer in five retries.", who="node"),
     "cyxnode_jobs_ended_total": Metric(
         "counter", "Contracts ended: paid, refunded, condemned, inconclusive.", ("ending",), "node"
     ),
@@ -195,6 +196,7 @@ class Gauges:
             "cyxnode_contracts_open": {(): len(node.worker.works)},
             "cyxnode_jobs_started_total": {(): counts["jobs_started"]},
             "cyxnode_jobs_ended_total": _labelled(counts, "jobs_ended/"),
+            "cyxnode_reports_queued_total": {(): counts["reports_queued"]},
             "cyxnode_judgements_open": {(): judging},
             "cyxnode_balance_micro_cyx": {(): purse.balance if purse else 0},
             "cyxnode_stake_micro_cyx": {(): purse.stake if purse else 0},

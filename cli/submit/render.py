@@ -11,6 +11,7 @@ from rich.console import Console
 from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
 from rich.table import Table
 
+from ...client.requester.worker_figures import worker_figures
 from ...client.text import plain, unmarked
 from ...scheduler.chronicle.phases import FINAL
 from ...scheduler.job.wish import JobResult, Measured, News, Stage
@@ -177,6 +178,22 @@ def last_lines(result: JobResult, files: Mapping[str, str], held_out: Mapping[st
         lines.insert(3, f"adapter       {files['adapter']}")
     if held_out:
         lines.insert(3, f"held out      {_measures(held_out)}")
+    lines += _end_metrics(result)
     if verified:
         lines.append(f"verified by   {', '.join(verified)}")
     return lines
+
+
+def _end_metrics(result: JobResult) -> list[str]:
+    """The worker's own figures, which no juror checks."""
+    names = ("final_loss", "final_accuracy", "best_epoch")
+    ended = {name: result.training_metrics[name] for name in names if name in result.training_metrics}
+    figures, work = worker_figures(result.receipt), list[str]()
+    if "compute_time_ms" in figures:
+        work.append(f"{figures['compute_time_ms'] / 1000:.2f} s")
+    if "tokens_generated" in figures:
+        work.append(f"{figures['tokens_generated']:,} tokens")
+    if "gpu_utilization" in figures:
+        work.append(f"GPU utilisation {figures['gpu_utilization']:.0%}")
+    lines = [f"end metrics   {_measures(ended)}"] if ended else []
+    return [*lines, f"compute       {', '.join(work)}, as the worker states"] if work else lines

@@ -15,6 +15,7 @@ from ...scheduler.chronicle.chronicle import Chronicle
 from ..files import read_or_map
 from ..text import plain
 from .pinning import ANSWERS_FIX, pin_result
+from .worker_figures import worker_figures
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +43,11 @@ class Result:
     def is_there(self) -> bool:
         """Whether the job has brought what it was for, or a part of it."""
         return self.weights is not None or self.outputs is not None or bool(self.answers)
+
+    @property
+    def worker_figures(self) -> dict[str, Any]:
+        """compute_time_ms, final_metrics, gpu_utilization and tokens_generated, where the worker has signed them."""
+        return worker_figures(self.receipt)
 
     def pin(self) -> str:
         """Pin the weights or outputs in your own Kubo; returns the `ipfs://` URI, which is the one in the receipt."""

@@ -22,6 +22,7 @@ from ...scheduler.job.wish import JobResult
 from ..files import write_atomically
 from ..text import size_text
 from .book import RESULT_FILES, RESULTS
+from .worker_figures import worker_figures
 
 BRINGS: Mapping[JobKind, str] = {"train": "weights", "predict": "outputs", "infer": "answers", "converse": "answers"}
 """Which of RESULTS a job of each kind leads to."""
@@ -135,5 +136,6 @@ def summary(result: JobResult, files: dict[str, str], validation: Mapping[str, f
         "verified_by": receipt.get("verified_by", []),
         "held_out": dict(validation),
         "training_metrics": dict(result.training_metrics),
+        **worker_figures(result.receipt),
         "timeline_ms": receipt.get("timeline_ms", {}),
     }

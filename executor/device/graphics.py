@@ -81,6 +81,16 @@ def free_vram_bytes(uuid: str) -> int | None:
     return None
 
 
+def gpu_utilization(uuid: str) -> float | None:
+    """The share of the last second in which the GPU with this UUID computed; None if the driver does not tell."""
+    with _opened() as (nvml, handles):
+        for handle in handles:
+            with suppress(nvml.NVMLError):
+                if _text(nvml.nvmlDeviceGetUUID(handle)) == uuid:
+                    return min(1.0, int(nvml.nvmlDeviceGetUtilizationRates(handle).gpu) / 100)
+    return None
+
+
 def used_by_others(ours: Collection[int], since_us: int) -> float:
     """The largest share of a card that processes other than `ours` have taken at a time since then, Unix time in 10^-6
     seconds."""

@@ -104,7 +104,8 @@ class TrainingWork:
                     yield replace(last, validation_micro=metrics, epoch_micro=means, elapsed_ms=elapsed_ms())
         yield replace(last, validation_micro=outcome.metrics_micro, epoch_micro=means, elapsed_ms=elapsed_ms())
         shown = _thinned(bytes(losses))
-        return WorkDone(outcome.units, outcome.root, shown, outcome.weights, outcome.fault, outcome.reason)
+        names = self._computation.metrics
+        return WorkDone(outcome.units, outcome.root, shown, outcome.weights, outcome.fault, outcome.reason, names)
 
 
 def _thinned(losses: bytes) -> bytes:

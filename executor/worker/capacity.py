@@ -14,7 +14,7 @@ from ...protocol.limits.shared import MICRO
 from ...protocol.precision import PRECISIONS
 from ...protocol.slots import DeviceSlot
 from ..device.class_digest import class_digest
-from ..device.graphics import free_vram_bytes
+from ..device.graphics import free_vram_bytes, gpu_utilization
 from ..device.memory import Memory, host_memory
 from .pipes import WorkerPipe
 from .wire import Ready
@@ -44,7 +44,10 @@ class SlotCapacity:
         memory_bytes: int,
         read_ram: Callable[[], Memory] = host_memory,
         read_vram: Callable[[str], int | None] = free_vram_bytes,
+        read_utilization: Callable[[str], float | None] = gpu_utilization,
     ) -> None:
+        self._read_utilization = read_utilization
+        self._utilization: float | None = None
         self._ready, self._read_ram, self._read_vram = ready, read_ram, read_vram
         self._memory_bytes = min(memory_bytes, read_ram().total_bytes)
         self._fingerprint = class_digest(ready.description)
@@ -67,6 +70,7 @@ class SlotCapacity:
             fingerprint=self._fingerprint,
             mflop_per_s=dict(self.mflop_per_s),
             precisions=self.precisions,
+            utilization=self._utilization,  # read above, with the free memory
         )
 
     def job_ram_bytes(self) -> int:
@@ -98,5 +102,6 @@ class SlotCapacity:
     def _free(self) -> tuple[int, int | None]:
         if self._reading is None or time.monotonic() - self._reading[0] >= READING_VALID_S:
             vram = None if self._ready.gpu is None else self._read_vram(self._ready.gpu.uuid)
+            self._utilization = None if self._ready.gpu is None else self._read_utilization(self._ready.gpu.uuid)
             self._reading = time.monotonic(), self._read_ram().free_bytes, vram
         return self._reading[1:]

@@ -17,6 +17,7 @@ from ...client.limits import JOBS_LISTED_MAX
 from ...client.requester.book import RESULTS
 from ...client.requester.desk import Desk
 from ...client.requester.summary import JobSummary
+from ...client.requester.worker_figures import saved_worker_figures
 from ...scheduler.chronicle.phases import FINAL, JobPhase
 from ...scheduler.job.wish import News, Stage
 from ...scheduler.wire.supervision import plain_nursery
@@ -62,6 +63,7 @@ async def show_job(counter: Counter, request: Request) -> Response:
     if one.status == JobPhase.SETTLED.value:
         files = counter.desk.book.results(await counter.desk.ended(one.job_id))
         card["receipt_id"] = one.job_id if "receipt" in files else None
+        card |= saved_worker_figures(files)
         if "answers" in files:
             card["result"] = (await counter.desk.result(one.job_id)).answers
     return written(card)

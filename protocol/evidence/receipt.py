@@ -117,6 +117,8 @@ def _findings(receipt: dict[str, Any], found: Settled) -> list[str]:
     ]
     if found.claim is not None:
         lines.append("the claim's file is the one that was signed for")
+    if "compute_time_ms" in receipt["metrics"]:
+        lines.append("the worker signed its compute time and other figures; they are its own statement")
     if found.evidence.answered:
         lines.append(f"the worker signed answer {receipt['result']['answer']}, its hash and its tokens; no jury saw it")
     if jurors:

@@ -4,6 +4,8 @@ from .shared import FRAME_MAX_BYTES, SLOT_HASHES_MAX, SLOT_MS_UNMEASURED
 from .trade import UNITS_MAX
 
 LOSSES_MAX = 2**15  # that a claim shows; of a longer training every second, fourth, … leaf
+WORK_REPORT_MAX_BYTES = 1_024  # of the figures in a claim: 16 metrics with names of 40 characters fit
+GPU_SAMPLE_S = 1.0  # between two readings of the GPU utilisation for them
 CLAIM_MAX_BYTES = 4 * LOSSES_MAX + 4_096
 assert CLAIM_MAX_BYTES + 4_096 < FRAME_MAX_BYTES, "a claim would fit no frame"
 PROOF_MAX = 32  # hashes that lead from a leaf to the root

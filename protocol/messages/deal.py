@@ -12,7 +12,7 @@ from msgspec import UNSET, Meta, UnsetType
 
 from ..limits.compute import LEARNING_RATE_NANO_MAX, METRICS_MAX
 from ..limits.data import RANGE_CHUNKS, STORED_MAX_BYTES
-from ..limits.deal import CLAIM_MAX_BYTES, LOSSES_MAX, MOMENTS_MAX, PROOF_MAX
+from ..limits.deal import CLAIM_MAX_BYTES, LOSSES_MAX, MOMENTS_MAX, PROOF_MAX, WORK_REPORT_MAX_BYTES
 from ..limits.shared import SPEC_MAX_BYTES
 from ..limits.trade import UNITS_MAX
 from ..limits.verification import SLICES_MAX
@@ -80,6 +80,8 @@ class ClaimFile(Message, frozen=True):
     result: CidText  # weights, outputs, or answers
     result_bytes: Millis
     ended: Text  # why before the last unit; empty when all is done
+    report: Annotated[bytes, Meta(max_length=WORK_REPORT_MAX_BYTES)] | UnsetType = UNSET  # an encoded WorkReport
+    report_signature: Sig | UnsetType = UNSET  # the worker's, over `receipt3.report_statement`
 
 
 class Claimed(JobMessage, frozen=True):

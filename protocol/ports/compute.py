@@ -16,6 +16,7 @@ from msgspec import Meta
 from ..contract.accounts import Contract
 from ..contract.statements import Kind
 from ..inference import Generated, InferenceCheck, InferTask, TokensGenerated
+from ..limits.compute import METRICS_MAX
 from ..limits.deal import LOSSES_MAX
 from ..messages.deal import ClaimFile, Leaf, Metrics
 from ..messages.presence import ModelOffer
@@ -74,6 +75,7 @@ class WorkDone:
     result: Buffer  # weights, outputs, or answers
     fault: bool  # the order's: the next unit cannot be computed by anybody
     ended: str  # why before the last unit; empty when all is done
+    metric_names: Annotated[tuple[str, ...], Meta(max_length=METRICS_MAX)] = ()  # of a training's `metrics_micro`
 
 
 @dataclass(frozen=True, slots=True)

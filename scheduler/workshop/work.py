@@ -24,14 +24,16 @@ from ...protocol.contract.money import PAYING
 from ...protocol.contract.statements import NO_DIGEST, Kind, verdict_message
 from ...protocol.envelope import codec
 from ...protocol.envelope.identity import verify
-from ...protocol.errors import CyxError, ExecutionFailed, LocalError
+from ...protocol.errors import CyxError, ExecutionFailed, LocalError, TransientError
+from ...protocol.evidence.frozen.receipt3 import report_statement
 from ...protocol.evidence.replies import charged
-from ...protocol.limits.deal import CLAIM_MARGIN_S, CONTRACT_READ_S, SIGNATURE_AGAIN_S, SIGNATURE_S
+from ...protocol.limits.deal import CLAIM_MARGIN_S, CONTRACT_READ_S, REPORT_S, SIGNATURE_AGAIN_S, SIGNATURE_S
 from ...protocol.limits.shared import TEXT_MAX_CHARS
 from ...protocol.limits.verification import DRAWN_SAVED_AFTER_S, SHOWS_UNTHROTTLED
 from ...protocol.messages.deal import AcceptAnswer, AcceptRequest, Claimed, ClaimFile
 from ...protocol.order import AnswerOrder, TrainOrder, decode_order
 from ...protocol.ports.compute import WorkDone
+from ...protocol.retry import NODE_DELAYS_S, retry
 from ...protocol.tree import Part, ShownState
 from ...protocol.units import JobId, NodeId, base58
 from ..chronicle.facts import Troubled, clipped, ending
@@ -45,6 +47,7 @@ from ..wire.protocols import ACCEPT, CLAIMED
 from ..wire.supervision import plain_nursery
 from .drawn_states import DrawnStates
 from .last_state import is_owed, store_last_state
+from .metering import WorkMeter
 from .overrun import wait_for_overrun
 from .withdrawal import withdraw_before_slashing
 from .workshop import Reports, Workshop
@@ -71,7 +74,9 @@ class Work:
     buyer_is_back: trio.Event = field(default_factory=trio.Event)
     _done: WorkDone | None = None
     _reports: Reports | None = None
+    _meter: WorkMeter | None = None
     _told: bool = False
+    _untold: trio.Event = field(default_factory=trio.Event)  # the first try to tell the buyer of the claim has failed
     _crowded: bool = False  # other work was told to make room
     _bench: Bench | None = None
     _claimed: trio.Event = field(default_factory=trio.Event)  # the chain has shown an open claim
@@ -90,6 +95,7 @@ class Work:
         """Until the contract has ended. Raises LocalError when the chain has begun anew."""
         async with plain_nursery() as nursery:
             nursery.start_soon(self._keep_stake)
+            nursery.start_soon(self._retry_claim)
             await self.office.follow(self.job, self._act, again_s=INTERRUPTED_S)
             nursery.cancel_scope.cancel()
         self._drawn.discard()
@@ -210,7 +216,9 @@ class Work:
 
         case = self.cases.of(self.job)
         reports = self._reports = Reports(self.office, contract, decode_order(case.order))
+        self._meter = self._meter or WorkMeter(self.workshop.compute)
         async with plain_nursery() as nursery:
+            nursery.start_soon(self._meter.run)
             nursery.start_soon(stop_in_time)
             nursery.start_soon(reports.run)
             if not isinstance(reports.order, AnswerOrder):  # answers are paid by the token, and differ in length
@@ -230,10 +238,14 @@ class Work:
         result = await self.office.data.store.put(done.result, until_ms=self.office.kept_until_ms())
         case = self.cases.of(self.job)
         order = decode_order(case.order)
+        assert self._meter is not None and self._reports is not None, "the work was computed by this process"
+        report = codec.encode(self._meter.report(order, done, self._reports.final_micro(done)))
+        statement = report_statement(self.office.config.genesis, self.job, result, report)
         claim = ClaimFile(
             spec_hash=contract.terms.spec_hash, units=done.units, charged=charged(order, done.units, done.result),
             root=done.root, losses=done.losses, result=result, result_bytes=len(done.result),
-            ended=done.ended[:TEXT_MAX_CHARS],
+            ended=done.ended[:TEXT_MAX_CHARS], report=report,
+            report_signature=self.office.party.wire.key.sign(statement),
         )  # fmt: skip
         # room that whole answers leave over is the order's doing; else the program would note it as our failure
         whole = isinstance(order, AnswerOrder) and done.units == order.units
@@ -375,13 +387,43 @@ class Work:
         if self._reports is not None and await self._reports.tell_end():
             self._reports = None
         wire = self.office.party.wire
-        case = self.cases.of(self.job)
-        raw = wire.seal(Claimed(job=self.job, file=case.file, first_proof=case.first_proof))
         try:
-            await wire.deliver(self.contract.requester, CLAIMED, raw, within_s=SIGNATURE_S)
+            await wire.deliver(self.contract.requester, CLAIMED, self._sealed_claim(), within_s=SIGNATURE_S)
             self._told = True
         except CyxError as error:
             log.info("buyer does not hear of the claim", job=base58(self.job), cause=str(error))
+        finally:  # also when the contract has moved on meanwhile
+            if not self._told:
+                self._untold.set()
+
+    def _sealed_claim(self) -> bytes:
+        case = self.cases.of(self.job)
+        return self.office.party.wire.seal(Claimed(job=self.job, file=case.file, first_proof=case.first_proof))
+
+    async def _retry_claim(self) -> None:
+        """Beside all else, so that neither jurors nor payment wait for an absent buyer. After the last retry the claim
+        stays queued in the journal: `_collect` sends it again, and a buyer that returns asks for it."""
+        await self._untold.wait()
+        await trio.sleep(NODE_DELAYS_S[0])
+        try:
+            await retry(self._send_claim, NODE_DELAYS_S[1:], trio.sleep)
+        except TransientError as error:
+            log.warning("completion report queued", job=base58(self.job), cause=str(error))
+            self.office.reached(self.job, "report queued", "the buyer is away; it gets the claim when it is back")
+            self.office.party.counts["reports_queued"] += 1
+
+    async def _send_claim(self) -> None:
+        """One try. Raises TransientError."""
+        if self._told:
+            return
+        if self._reports is not None and not await self._reports.tell_end(once=True):
+            raise TransientError("the buyer does not take the last progress report")
+        transport, buyer = self.office.party.wire.transport, self.contract.requester
+        try:
+            await transport.request(buyer, CLAIMED, self._sealed_claim(), timeout_s=REPORT_S)
+        except CyxError as error:
+            raise TransientError(str(error)) from None
+        self._told = True
 
     async def _ask_signature(self, contract: Contract, opinions: tuple[bytes, ...]) -> AcceptAnswer | None:
         """The buyer's signature for all that we claim, if it gives one."""

@@ -224,6 +224,11 @@ class Reports:
         """Units of this contract that the work has told of."""
         return max(0, self._now.step - self.order.before)
 
+    def final_micro(self, done: WorkDone) -> dict[str, int]:
+        """A training's metrics at its last step: on the validation data, or without any as means over the epoch."""
+        values = self._now.validation_micro or self._now.epoch_micro or ()
+        return dict(zip(done.metric_names, values, strict=False)) if self.reached() == done.units else {}
+
     async def run(self) -> None:
         """Tell the buyer, and whoever watches the job; until cancelled."""
         async with plain_nursery() as nursery:
@@ -265,6 +270,6 @@ class Reports:
         self._ended = [one for one in self._ended if one not in ended]
         return True
 
-    async def tell_end(self) -> bool:
+    async def tell_end(self, *, once: bool = False) -> bool:
         """The last figures, which are those of the result. Quick work may be done before its buyer sees it start."""
-        return self._now is NOTHING or await self._tell_progress(last=True)
+        return self._now is NOTHING or await self._tell_progress(last=not once)

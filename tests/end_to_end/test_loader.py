@@ -44,5 +44,8 @@ def test_a_sampled_padded_and_augmented_loader_is_verified_and_gives_the_loops_w
         torch.manual_seed(1)
         run = cyxnode.train(model, loader, epochs=EPOCHS, optimizer="sgd", learning_rate=RATE, validation=0)
     assert run.status == "settled" and verify_receipt(run.receipt)
+    signed = run.receipt["metrics"]
+    assert signed["compute_time_ms"] > 0
+    assert signed["final_metrics_micro"]["loss"] / 1e6 == run.final_metrics["final_loss"]
     torch.manual_seed(1)
     torch.testing.assert_close(run.state_dict(), dict(plain_loop(model, loader, EPOCHS)))

@@ -20,6 +20,7 @@ from .receipt2 import Settled
 
 STAGE_FIELDS = (
     "job", "worker", "status", "price_micro_cyx", "paid", "units", "verified_by", "result", "draw", "evidence",
+    "metrics",
 )  # fmt: skip
 STARTS = {"train": ("first_step", "first_state"), "predict": ("first_batch", "first_outputs")}
 """The fields of an order that say after how many units it begins, and from which blob."""
@@ -51,7 +52,8 @@ class ReceiptFormat(receipt3.ReceiptFormat):
                 raise RemoteError(f"stages[{index}]: {error}") from None
         paid = {name: sum(one["paid"][name] for one in entries) for name in ("worker", "jurors", "treasury")}
         units = {"paid": sum(one["units"]["paid"] for one in entries), "all": entries[0]["units"]["all"]}
-        return {"stages": entries, "total": {"paid_micro_cyx": sum(paid.values()), **paid, "units": units}}
+        total = {"paid_micro_cyx": sum(paid.values()), **paid, "units": units}
+        return {"stages": entries, "total": total | _total_report([one["metrics"] for one in entries])}
 
     def stage_entry(self, stage: ProvenStage) -> dict[str, Any]:
         """What a receipt says of one stage by itself."""
@@ -81,6 +83,17 @@ class ReceiptFormat(receipt3.ReceiptFormat):
             if receipt[name] != value:
                 raise LocalError("does not follow from the evidence", field=f"receipt.{name}")
         return found
+
+
+def _total_report(reports: Sequence[dict[str, Any]]) -> dict[str, int]:
+    """The sum of the compute times, and the GPU utilisation weighted by them; each only if all stages state it."""
+    if not all("compute_time_ms" in one for one in reports):
+        return {}
+    total = {"compute_time_ms": sum(one["compute_time_ms"] for one in reports)}
+    if total["compute_time_ms"] and all("gpu_utilization_ppm" in one for one in reports):
+        busy = sum(one["gpu_utilization_ppm"] * one["compute_time_ms"] for one in reports)
+        total["gpu_utilization_ppm"] = busy // total["compute_time_ms"]
+    return total
 
 
 def _continuation(before: ProvenStage | None, stage: ProvenStage) -> dict[str, Any]:

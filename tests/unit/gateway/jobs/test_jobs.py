@@ -30,6 +30,8 @@ async def test_a_job_is_followed_to_its_receipt(tmp_path: Path, autojump_clock: 
             done = (await client.get(job)).json()
             assert done["status"] == "completed" and done["completed_at"] and done["receipt_id"] == placed["job_id"]
             assert len(done["result"]) == 2 and all(answer["text"] for answer in done["result"])
+            assert done["tokens_generated"] == sum(answer["tokens_generated"] for answer in done["result"]) > 0
+            assert done["compute_time_ms"] > 0 and "gpu_utilization" not in done
             assert verify_receipt((await client.get(f"{job}/receipt")).json())
             (listed,) = (await client.get("/v1/jobs")).json()["data"]
             assert listed["job_id"] == placed["job_id"]

@@ -56,6 +56,13 @@ def test_it_covers_all_stages_and_all_that_was_paid(tmp_path):
     assert "total paid" in CliRunner().invoke(receipt_command, ["show", str(path)]).output
 
 
+def test_its_compute_time_is_that_of_all_stages():
+    receipt = staged()[0]
+    times = [one["metrics"]["compute_time_ms"] for one in receipt["stages"]]
+    assert receipt["total"]["compute_time_ms"] == sum(times) and min(times) > 0
+    assert "gpu_utilization_ppm" not in receipt["total"]
+
+
 def flip(text):
     return text[:-1] + ("0" if text[-1] != "0" else "1")
 

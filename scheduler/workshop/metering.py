@@ -1,0 +1,47 @@
+"""Measures a contract's work for the report in its claim: compute time and GPU utilisation."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+import trio
+
+from ...protocol.evidence.frozen.receipt3 import METRIC_NAME, WorkReport
+from ...protocol.evidence.replies import open_replies
+from ...protocol.limits.deal import GPU_SAMPLE_S
+from ...protocol.limits.shared import MICRO
+from ...protocol.order import AnswerOrder, AnyOrder
+from ...protocol.ports.compute import Compute, WorkDone
+
+
+@dataclass(slots=True)
+class WorkMeter:
+    compute: Compute
+    _seconds: float = 0.0
+    _utilization_sum: float = 0.0
+    _samples: int = 0
+
+    async def run(self) -> None:
+        """Beside the work, until cancelled."""
+        began_s = trio.current_time()
+        try:
+            while self.compute.slots[0].kind == "cuda":
+                await trio.sleep(GPU_SAMPLE_S)
+                if (utilization := self.compute.slots[0].utilization) is not None:
+                    self._utilization_sum += utilization
+                    self._samples += 1
+            await trio.sleep_forever()
+        finally:
+            self._seconds += trio.current_time() - began_s
+
+    def report(self, order: AnyOrder, done: WorkDone, final_micro: Mapping[str, int]) -> WorkReport:
+        """What could not be measured is left out."""
+        replies = open_replies(bytes(done.result)) if isinstance(order, AnswerOrder) else None
+        return WorkReport(
+            compute_time_ms=round(1_000 * self._seconds),
+            final_metrics_micro={name: one for name, one in final_micro.items() if re.match(METRIC_NAME, name)},
+            gpu_utilization_ppm=round(MICRO * self._utilization_sum / self._samples) if self._samples else None,
+            tokens_generated=None if replies is None else sum(len(reply.tokens) // 4 for reply in replies),
+        )
