@@ -7,6 +7,7 @@ tells them apart: a name that the file never reads itself can only be meant for 
 from __future__ import annotations
 
 import ast
+import os
 from collections.abc import Collection, Mapping
 from os import PathLike
 from pathlib import Path
@@ -28,6 +29,15 @@ _COMMON_WORDS = _OF_FILES | {"eps", "inputs", "scheduler", "dampening", "nestero
 """Settings whose names programs also use for other things."""
 _CLEAR_IN_CAPITALS = frozenset({"epochs", "max_steps", "learning_rate", "batch_size", "weight_decay", "accumulation"})
 """In capitals only these and aliases are settings even if the file reads them; MOMENTUM may be that of a norm."""
+_CORE = frozenset(
+    {
+        "model", "data", "target", "tokenizer", "loss", "metrics", "validation", "batch_size", "epochs", "optimizer",
+        "learning_rate", "schedule", "warmup", "weight_decay", "betas", "momentum", "clip", "accumulation", "seed",
+        "budget", "second_is_worth", "memory_mb", "region", "required_device", "patience",
+    }
+)  # fmt: skip
+"""A variable that the file reads itself is refused only if it resembles one of these. The set never grows, since that
+would refuse job files that have worked."""
 _TEAM = "say it in Python: cyxnode.train(…, nodes=4)"
 _ELSEWHERE = {"nodes": _TEAM, "replicas": _TEAM, "device": "leave it out, or call it required_device"}
 """What no job file can say, and what to do about it."""
@@ -48,7 +58,7 @@ def settings_in(found: Mapping[str, Any], path: Path, terms: Collection[str]) ->
     for name, value in found.items():
         if name not in known and name not in settings:
             _check_trainer(value, f"{path}: {name}", is_read=name in read)
-            _check_unused(name, value, f"{path}: {name}", known - _COMMON_WORDS if name in read else known)
+            _check_unused(name, value, f"{path}: {name}", _CORE if name in read else known)
             if name in assigned - read:
                 near = nearest(name, known | SYNONYMS.keys())
                 warn(f"{path}: nothing reads {name}: call it {near or f'_{name}, or leave it out'}")
@@ -68,12 +78,23 @@ def _is_also_setting(name: str, key: str, found: Mapping[str, Any]) -> bool:
     if setting in ("warmup", "schedule") and _has_scheduler(found):
         return False
     if name in _OF_FILES:
-        return isinstance(found.get("data"), str | PathLike)
+        return _applies_to_data(name, found)
     if name == "inputs":
         return isinstance(value, list | tuple) and all(isinstance(one, str) for one in value)
     if key in _COMMON_WORDS:
         return False
     return name == key or key in _CLEAR_IN_CAPITALS or key in SYNONYMS
+
+
+def _applies_to_data(name: str, found: Mapping[str, Any]) -> bool:
+    """`size = 32` beside a table is the width of a layer, and no size of pictures."""
+    if not isinstance(data := found.get("data"), str | PathLike):
+        return False
+    if name == "size":
+        return os.path.isdir(data)
+    if name == "max_length":
+        return found.get("tokenizer") is not None
+    return isinstance(found[name], list | tuple) and all(isinstance(one, str) for one in found[name])
 
 
 def _has_scheduler(found: Mapping[str, Any]) -> bool:

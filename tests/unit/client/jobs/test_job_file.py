@@ -41,3 +41,15 @@ def test_a_name_of_ones_own_beside_the_right_one(tmp_path: Path) -> None:
     job = tmp_path / "job.py"
     job.write_text(JOB + "lr = 0.1\nlearning_rate = lr / 2")
     assert read_job(job)[0].recipe.learning_rate == 0.05
+
+
+def test_variables_of_the_file_are_not_taken_for_settings_that_it_could_not_know(tmp_path):
+    job = tmp_path / "job.py"
+    job.write_text(
+        "from torch import nn\n"
+        "size, max_length, max_len, categorical, max_costs = 32, 7, 2, True, 1\n"
+        "model = nn.Linear(size + max_length, max_len + max_costs, bias=categorical)\n"
+        "data = 'table.csv'\n"
+    )
+    read = read_job(job)[0]
+    assert (read.size, read.max_length, read.categorical or None) == (None, None, None)
