@@ -77,7 +77,7 @@ def _converted(fields: Mapping[str, Any]) -> GraphJobRequest:
 def _from_tables(order: dict[str, Any]) -> dict[str, Any]:
     """The TOML form with the tables [model], [data], [training], [job] and [verification]."""
     if order.pop("kind", None) != "train":
-        raise LocalError("is not a kind of job", field="kind", fix='write kind = "train"')
+        raise LocalError('is missing, or is not "train"', field="kind", fix='write kind = "train"')
     for table, values in order.items():
         if table not in (*_TOML_KEYS, "training") or not isinstance(values, dict):
             raise LocalError("is not a known table", field=ascii(table[:60])[1:-1], fix="see docs/graph.md")
@@ -94,4 +94,4 @@ def _from_tables(order: dict[str, Any]) -> dict[str, Any]:
         warnings.warn_explicit(message, UserWarning, "cyxnode", 0)
     terms = {_TOML_TERMS[name]: value for name, value in job.items() if name in _TOML_TERMS}
     given = {FIELD: order["model"]["graph"], "dataset_uri": order["data"]["source"]}
-    return {**given, "hyperparameters": order.get("training", {}), **terms}
+    return {**given, "hyperparameters": {"loss": "cross_entropy"} | order.get("training", {}), **terms}

@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
+from torch import Tensor, nn
+from torch.nn import functional
+
 from ...protocol.errors import LocalError
 from ...protocol.units import parse_max_cost
 from ..graphs.modules import build_model
-from ..graphs.reader import check_batch, parse_graph
+from ..graphs.reader import Graph, check_batch, parse_graph
 from ..graphs.request import GraphJobRequest
 from .aliases import resolve_aliases
 from .definition import Job
@@ -38,12 +42,32 @@ def graph_job(request: GraphJobRequest) -> tuple[Job, dict[str, Any]]:
         settings = _settings(request.hyperparameters)
         job, terms = job_and_rest({**settings, "model": None, "data": request.dataset_uri}, {"patience"})
         check_batch(graph, whole("batch_size", settings.get("batch_size", int(job.batch_size)), 1, 2**31), "batch_size")
+        job = _with_classes_last(job, graph)
         seed = whole("seed", job.recipe.seed, 0, 2**53)
     except LocalError as error:
         raise LocalError(error.message, field=f"hyperparameters.{error.field}", fix=error.fix) from None
     terms |= {"budget": request.budget, "max_cost": request.payment_amount, "required_device": device}
     terms |= {"memory_mb": request.memory_mb, "region": request.region}
     return replace(job, model=build_model(graph, seed)), terms
+
+
+def _with_classes_last(job: Job, graph: Graph) -> Job:
+    """A graph has its classes in the last dimension, and PyTorch's cross entropy expects them in the second."""
+    if len(graph.output_shape) == 1 or job.loss not in (None, "cross_entropy"):
+        return job
+    if job.loss is None and graph.input_dtype != "int64":
+        message = f"is not given, and an output of shape {list(graph.output_shape)} may be classes or numbers"
+        raise LocalError(message, field="loss", fix="cross_entropy, mse or mae")
+    names = (job.metrics,) if isinstance(job.metrics, str) else job.metrics or ()
+    if any(name not in ("accuracy", "perplexity") for name in names):
+        raise LocalError("do not apply to a sequence of classes", field="metrics", fix="accuracy or perplexity")
+    return replace(job, loss=_sequence_loss, metrics=[name for name in names if name != "accuracy"])
+
+
+def _sequence_loss(module: nn.Module, batch: Mapping[str, Tensor]) -> dict[str, Tensor]:
+    logits, targets = module(batch["x"]).flatten(0, -2), batch["y"].flatten().long()
+    accuracy = (logits.argmax(-1) == targets).sum() / (targets >= 0).sum().clamp(min=1)
+    return {"loss": functional.cross_entropy(logits, targets), "accuracy": accuracy}
 
 
 def _settings(given: dict[str, Any]) -> dict[str, Any]:

@@ -138,6 +138,20 @@ def test_a_wrong_field_is_named(tmp_path, changes, field):
     assert raised.value.field == field
 
 
+def test_a_language_model_has_its_classes_last(tmp_path):
+    (tmp_path / "text.txt").write_text("The quick brown fox. " * 40)
+    letters = chain([64], ("Embedding", {"num_embeddings": 257, "embedding_dim": 2}), linear(2, 257), dtype="int64")
+    wish, prepared = read_order(
+        job_file(tmp_path, model_definition=letters, dataset_uri="text.txt", hyperparameters={})
+    )
+    x, y = (torch.tensor(prepared.train[name][:2]).long() for name in "xy")
+    expected = torch.nn.functional.cross_entropy(prepared.model(x).movedim(-1, 1), y)
+    torch.testing.assert_close(prepared.step(prepared.model, {"x": x, "y": y})["loss"], expected)
+    assert wish.metrics == ("loss", "accuracy")
+    with pytest.raises(LocalError, match=r"hyperparameters\.loss: is not given"):
+        read_job(job_file(tmp_path, model_definition=chain([3, 3], linear(3, 3))))
+
+
 def test_data_of_another_shape_is_refused(tmp_path):
     with pytest.raises(LocalError, match=r"examples have shape \[2\], and input.shape is \[3\]"):
         read_order(job_file(tmp_path, model_definition=chain([3], linear(3, 2))))
