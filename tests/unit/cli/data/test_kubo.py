@@ -10,6 +10,7 @@ import numpy as np
 import pytest
 from rich.console import Console
 
+from chat_tokenizers import assistant, tokenizer_of, user
 from command_line import refused
 from cyxnode.cli.submit.placing import conclude
 from cyxnode.cli.submit.render import JobView
@@ -118,3 +119,13 @@ def test_submit_pins_its_result_and_keeps_it_when_kubo_is_gone(kubo, tmp_path, m
     with pytest.raises(LocalError, match="cyxnode job result job --pin"):
         conclude(result, tmp_path / "later", view, as_json=True, pin=True)
     assert Path(json.loads(capsys.readouterr().out)["weights"]).read_bytes() == b"weights"
+
+
+@pytest.mark.parametrize("name", ["chats.jsonl", "chats.json", "arrays.npz"])
+def test_a_bare_cid_is_read_by_its_content(kubo, tmp_path, name):
+    chats = [{"messages": [user(f"Say {number}"), assistant(str(number))]} for number in range(3)]
+    (tmp_path / "chats.jsonl").write_text("\n".join(map(json.dumps, chats)))
+    (tmp_path / "chats.json").write_text(json.dumps(chats, indent=1))
+    np.savez(tmp_path / "arrays.npz", x=np.eye(3), y=np.arange(3))
+    choices = {"tokenizer": tokenizer_of("qwen2_5"), "length": 512} if name.startswith("chats") else {}
+    np.testing.assert_equal(dict(load(kubo.add(tmp_path / name), **choices)), dict(load(tmp_path / name, **choices)))
