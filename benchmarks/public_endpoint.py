@@ -1,9 +1,9 @@
 """Jobs of real processes behind a rate-limited public RPC endpoint, all from one IP address.
 
 Starts a local chain with `--endpoint public`, a bootstrap node and five nodes. A few jobs run alone, for the overhead
-of a small job. Then four buyers run `cyxnode submit train` side by side. Afterwards the buyers' transactions and balances
-are read from the chain: a job counts as paid exactly once if it started one contract, that contract was finished, and
-the buyer lost exactly what its receipts say.
+of a small job. Then four buyers run `cyxnode submit train` side by side. Afterwards the buyers' transactions and
+balances are read from the chain: a job counts as paid exactly once if it started one contract, that contract was
+finished, and the buyer lost exactly what its receipts say.
 
     .venv/bin/python benchmarks/public_endpoint.py [--jobs 20] [--at-once 4] [--alone 5] [--endpoint public]
 """
