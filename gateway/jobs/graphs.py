@@ -19,7 +19,6 @@ import trio
 from ...client.graphs.reader import parse_graph
 from ...client.graphs.request import GraphJobRequest
 from ...client.requester.packed import read_packed
-from ...executor.data import scratch
 from ...executor.ipfs.uri import is_ipfs, parse_uri
 from ...protocol.errors import LocalError
 from ...scheduler.job.wish import Wish
@@ -37,6 +36,8 @@ class GraphPacker:
 
     async def pack(self, request: GraphJobRequest, files: Files) -> tuple[Wish, list[str]]:
         """The order, and what was changed in its data. Raises LocalError."""
+        from ...executor.data import scratch  # loads numpy, which an idle gateway does without
+
         parse_graph(request.model_definition)
         with tempfile.TemporaryDirectory(prefix="cyxnode-graph-", dir=scratch.folder()) as name:
             folder = Path(name)
