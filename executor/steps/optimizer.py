@@ -1,6 +1,6 @@
 """AdamW, Adam and SGD with PyTorch's own kernels: one pass over a state, one launch for each parameter group.
 
-Their last bits depend on the processor. Jurors allow for that: they compare weights and moments with the formula, to
+Their last bits depend on the CPU model. Jurors allow for that: they compare weights and moments with the formula, to
 within the rounding of each number (`executor/judging/implied.py`).
 """
 
