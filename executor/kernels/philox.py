@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Sequence
+from copy import copy
 from functools import lru_cache
 from typing import Any
 
@@ -30,6 +31,12 @@ class PhiloxStream:
     def __init__(self, key: int) -> None:
         self._key, self._position = key, 0
         self._generator: np.random.Philox | None = None  # at `_position`, if there is one
+
+    def fork(self) -> PhiloxStream:
+        """An independent copy at the same position."""
+        other = copy(self)
+        other._generator = None
+        return other
 
     def uniform(self, shape: Sequence[int], kernels: DeviceKernels | None) -> Tensor:
         """Multiples of 2^-24 from 0 to 1, without 1."""

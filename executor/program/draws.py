@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
+from copy import copy
 from functools import cached_property
 from hashlib import sha256
 from typing import Literal
@@ -32,6 +33,12 @@ class Draws:
     def _stream(self) -> PhiloxStream:
         """Made at the first draw: many graphs have none."""
         return PhiloxStream(int.from_bytes(sha256(self._name).digest()[:16], "little"))
+
+    def fork(self) -> Draws:
+        """An independent copy that draws the same numbers from here on."""
+        other = copy(self)
+        other._stream = self._stream.fork()
+        return other
 
     def share(self, shape: Sequence[int], device: torch.device = CPU) -> Tensor:
         """Uniform float32 from 0 to 1, without 1."""

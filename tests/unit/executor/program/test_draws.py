@@ -53,3 +53,11 @@ def test_whole_numbers_and_orders() -> None:
     assert [int(one) for one in numbers.unique()] == [-3, -2, -1, 0, 1, 2, 3]
     assert float((numbers == 0).double().mean()) == pytest.approx(1 / 7, abs=0.005)
     assert sorted(draws.permutation(100).tolist()) == list(range(100))
+
+
+def test_a_fork_draws_the_same_numbers_and_leaves_the_original_where_it_was() -> None:
+    draws = Draws("step", 1, 2)
+    draws.share((5,))
+    fork = draws.fork()
+    assert torch.equal(fork.normal((7,)), draws.normal((7,)))
+    assert not torch.equal(fork.share((5,)), Draws("step", 1, 2).share((5,)))
