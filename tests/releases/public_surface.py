@@ -1,4 +1,4 @@
-"""What programs rely on: commands and flags, Python names, gateway routes and metrics, each with its properties.
+"""What programs rely on: commands and flags, Python names, job settings, routes, status keys and metrics.
 
 An entry that belongs to another is named `OWNER > PART`.
 """
@@ -13,16 +13,20 @@ import typing
 from unittest.mock import MagicMock
 
 import click
+import msgspec
 import trio
 
 import cyxnode
 from cyxnode.cli.main import cli
 from cyxnode.cli.node.metrics import METRICS
+from cyxnode.client.jobs.aliases import SYNONYMS
+from cyxnode.dashboard.status import Status
+from cyxnode.dashboard.web import dashboard_routes
 from cyxnode.gateway.app import gateway
 
 Parameter = inspect.Parameter
 PUBLIC_DUNDERS = {f"__{name}__" for name in ("enter", "exit", "aenter", "aexit", "iter", "aiter", "call", "getitem")}
-INTERNAL = {"python cyxnode.PredictJob > wish"}
+INTERNAL = {"python cyxnode.PredictJob > wish", "python Money > of_sum"}
 
 
 class Surface(dict):
@@ -36,6 +40,19 @@ class Surface(dict):
             self._add_callable(f"python cyxnode.{name}", one)
             if inspect.isclass(one):
                 self._add_members(f"python cyxnode.{name}", one)
+            if inspect.isclass(one) and issubclass(one, Exception):
+                bases = [base for base in one.__mro__[1:] if not _is_ours(base) or base in exported.values()]
+                caught = {
+                    "bases": sorted(base.__name__ for base in bases),
+                    "exit code": getattr(one, "exit_code", None),
+                }
+                self[f"python cyxnode.{name} > is caught as"] = caught
+        for name in cyxnode._HOMES.keys() - exported:  # importable for annotations
+            self[f"import cyxnode.{name}"] = {}
+            self._add_result(getattr(cyxnode, name))
+        self.update({f"job setting {alias}": {"stands for": setting} for alias, setting in SYNONYMS.items()})
+        self.update({f"dashboard GET {route.path}": {} for route in dashboard_routes(MagicMock())})
+        self._add_keys("status", Status)
         self._add_routes()
         self.update({f"metric {name}": {"kind": m.kind, "labels": sorted(m.labels)} for name, m in METRICS.items()})
 
@@ -46,6 +63,8 @@ class Surface(dict):
             spellings = [*parameter.opts, *parameter.secondary_opts]
             for part in [f"argument {position}"] if isinstance(parameter, click.Argument) else spellings:
                 self[f"{name} > {part}"] = _click_properties(parameter)
+            for former in getattr(parameter, "former", ()):
+                self[f"{name} > {former} > sets"] = {"same as": sorted({*parameter.opts, *parameter.former} - {former})}
         if isinstance(command, click.Group):
             context = click.Context(command)
             for word in command.list_commands(context):
@@ -60,10 +79,27 @@ class Surface(dict):
                 self[f"{name} > ({part})"] = properties
         if not inspect.isclass(function):  # what a function returns is public too
             for returned in _classes_in(function, function.__annotations__.get("return")):
-                if returned not in self._described:
-                    self._described.add(returned)
-                    self[f"python {returned.__name__}"] = {}
-                    self._add_members(f"python {returned.__name__}", returned)
+                self._add_result(returned)
+
+    def _add_result(self, cls):
+        """A class whose instances users get but do not construct, and those that its fields hold."""
+        if cls in self._described:
+            return
+        self._described.add(cls)
+        self[f"python {cls.__name__}"] = {}
+        self._add_members(f"python {cls.__name__}", cls)
+        for field, annotation in inspect.get_annotations(cls).items():
+            for held in () if field.startswith("_") else _classes_in(cls, annotation):
+                self._add_result(held)
+
+    def _add_keys(self, name, annotation):
+        for argument in typing.get_args(annotation):
+            self._add_keys(name, argument)
+        if hasattr(annotation, "__struct_fields__"):
+            self[name] = {}
+            for field in msgspec.structs.fields(annotation):
+                self[f"{name} > {field.encode_name}"] = {}
+                self._add_keys(f"{name} > {field.encode_name}", field.type)
 
     def _add_members(self, name, cls):
         for attribute in _attributes(cls):
@@ -112,6 +148,7 @@ def _click_properties(parameter):
         "repeats": parameter.multiple,
         "environment": [variables] if isinstance(variables, str) else sorted(variables or []),
         "setting": isinstance(parameter, click.Option) and parameter.name,
+        "top of config.toml": getattr(parameter, "shared", False),
     }
     if kind in ("Int", "Float"):
         found |= {"min": info["type"].get("min"), "max": info["type"].get("max")}
@@ -165,6 +202,8 @@ COMPATIBLE = {
     "choices": lambda old, new: new is None or _includes(old, new),
     "environment": _includes,
     "labels": _includes,
+    "bases": _includes,
+    "same as": _includes,
     "min": lambda old, new: new is None or (old is not None and new <= old),
     "max": lambda old, new: new is None or (old is not None and new >= old),
     "type": lambda old, new: new in (old, "String") or (old, new) == ("Int", "Float"),

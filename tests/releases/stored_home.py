@@ -1,8 +1,12 @@
 """Opens the home that a release has stored, with the commands and gateway requests that its `checks.json` lists.
 
-A check has `what` it opens and one action: `run` (a command that ends), `serve` (one that stays up) or `ask` (a request
-to the gateway). `gives` is the release's own output, apart from the keys in `without`. From the day in `until` on, the
-right outcome is a refusal that contains `then`.
+A check has `what` it opens and one action: `run` (a command that ends), `serve` (one that stays up), `python` (a
+program in the archive) or `ask` (a request to the gateway, or with `:PORT/path` to that port). `gives` is the release's
+own output, apart from the keys in `without`. From the day in `until` on, the right outcome is a refusal that contains
+`then`.
+
+Checks with `opened_at` resume a whole network with an open contract. Its signed invite names ports and its nodes forget
+a result after seven days, so they run in a network namespace of their own, with the clock set to that Unix time.
 
 `stored.tar.gz` holds `home/` and the files that the checks name. The release wrote it with CYXNODE_HOME set to
 /proc/self/cwd/home. All keys in it were made for these tests and hold play money only.
@@ -11,8 +15,11 @@ right outcome is a refusal that contains `then`.
 import json
 import os
 import re
+import subprocess
+import sys
 import tarfile
 import tempfile
+import time
 from contextlib import ExitStack, chdir, closing
 from datetime import date
 from hashlib import sha256
@@ -20,6 +27,7 @@ from pathlib import Path
 from unittest.mock import patch
 
 import httpx
+import pytest
 
 import commands
 from cyxnode.ledger.journal import LevelJournal
@@ -29,39 +37,57 @@ from patience import HANG_S
 
 RECORDED_CWD = "/proc/self/cwd/"  # journals hold absolute paths, so the release ran with its home under this one
 LISTENING = re.compile(r"127\.0\.0\.1:(\d+)")
+ISOLATED = ["unshare", "--user", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
+SHIFTED_CLOCK = """import time
+real_ns = time.time_ns
+time.time_ns = lambda: real_ns() - {}
+time.time = lambda: time.time_ns() / 1e9
+"""
 
 
 class StoredHome:
     """An unpacked copy in the working directory, and the processes that serve it."""
 
-    def __init__(self, folder, gateway_key, stack):
+    def __init__(self, folder, gateway_key, stack, isolated):
         self.folder, self.home, self.gateway_key, self.stack = folder, folder / "home", gateway_key, stack
-        self.urls = {}
-        plain_environment = commands.environment
-        stack.enter_context(patch.object(commands, "environment", lambda home: plain_environment(home) | self._rpc()))
+        self.urls, self.isolated = {}, isolated
+        self._plain_environment = commands.environment
+        stack.enter_context(patch.object(commands, "environment", self._environment))
 
-    def _rpc(self):
-        return {"CYXNODE_RPC": self.urls["chain"]} if "chain" in self.urls else {}
+    def _environment(self, home):
+        found = self._plain_environment(home)
+        if self.isolated:
+            del found["CYXNODE_ALLOW_BATTERY"]  # these homes have stored it, and `config show` names its source
+        return found | ({"CYXNODE_RPC": self.urls["chain"]} if "chain" in self.urls else {})
 
     def outcome(self, check):
-        (action,) = check.keys() & {"run", "serve", "ask"}
+        (action,) = check.keys() & {"run", "serve", "python", "ask"}
         return self._comparable(getattr(self, action)(check, *check[action]), check.get("without", ()))
 
     def run(self, check, *arguments):
-        done = commands.in_process(self.home, *(word.replace("{rpc}", self.urls["chain"]) for word in arguments))
+        rpc = self.urls.get("chain", "")
+        done = commands.in_process(self.home, *(word.replace("{rpc}", rpc) for word in arguments))
         if "until" in check and done.returncode and date.today().isoformat() >= check["until"]:
             assert check["then"] in done.stderr
             return check["gives"]
         assert done.returncode == 0, f"{check['what']}: {done.stderr}"
         return [json.loads(line) for line in done.stdout.splitlines()] if "--json" in arguments else []
 
+    def python(self, check, *arguments):
+        environment = commands.environment(self.home)
+        done = subprocess.run([sys.executable, *arguments], env=environment, capture_output=True, timeout=2 * HANG_S)
+        assert done.returncode == 0, f"{check['what']}: {done.stderr.decode()}"
+        return [json.loads(line) for line in done.stdout.splitlines()]
+
     def serve(self, check, command, *arguments):
-        """On a free port instead of the recorded one, which may belong to something else here."""
-        recorded_ports = LISTENING.findall(" ".join(arguments))
-        arguments = [LISTENING.sub("127.0.0.1:0", word) for word in arguments]
-        if command != "chain":
-            self._forget_peers()
-        log = self.folder / f"{command}.log"
+        """Unless isolated, on a free port instead of the recorded one, which may belong to something else here."""
+        recorded_ports = []
+        if not self.isolated:
+            recorded_ports = LISTENING.findall(" ".join(arguments))
+            arguments = [LISTENING.sub("127.0.0.1:0", word) for word in arguments]
+            if command != "chain":
+                self._forget_peers()
+        log = self.folder / (re.sub(r"\W+", "-", check["what"]) + ".log")
         process = self.stack.enter_context(commands.started(self.home, command, *arguments, "--json", log=log))
         try:
             ready = commands.ready_line(process)
@@ -84,7 +110,7 @@ class StoredHome:
 
     def ask(self, check, method, path, body=None):
         headers = {"x-api-key": self.gateway_key}
-        url = self.urls["gateway"] + path
+        url = ("http://127.0.0.1" if path.startswith(":") else self.urls["gateway"]) + path
         response = httpx.request(method, url, json=body, headers=headers, timeout=HANG_S, trust_env=False)
         assert response.is_success, f"{check['what']}: {response.text}"
         try:
@@ -116,9 +142,21 @@ def unpack(release, folder):
 
 def outcomes(release, checks, folder):
     """Each check with what it gives today."""
+    if "opened_at" not in checks:
+        return _outcomes_here(release, checks, folder)
+    if subprocess.run([*ISOLATED, "true"], capture_output=True).returncode:
+        pytest.skip("needs `ip` and unprivileged network namespaces")
+    (clock := folder / ".clock").mkdir()
+    (clock / "sitecustomize.py").write_text(SHIFTED_CLOCK.format(time.time_ns() - checks["opened_at"] * 10**9))
+    environment = os.environ | {"PYTHONPATH": os.pathsep.join([str(clock), str(Path(commands.__file__).parent)])}
+    subprocess.run([*ISOLATED, sys.executable, "-m", __name__, release, folder], env=environment, check=True)
+    return json.loads((folder / "outcomes.json").read_text())
+
+
+def _outcomes_here(release, checks, folder):
     unpack(release, folder)
     with chdir(folder), ExitStack() as stack:
-        home = StoredHome(folder, checks.get("gateway_key", ""), stack)
+        home = StoredHome(folder, checks.get("gateway_key", ""), stack, isolated="opened_at" in checks)
         return [(check, home.outcome(check)) for stage in checks["stages"] for check in stage]
 
 
@@ -134,6 +172,13 @@ def without_new_keys(now, recorded):
 def record(release):
     checks = json.loads((release / "checks.json").read_text())
     with tempfile.TemporaryDirectory() as folder:
-        for check, now in outcomes(release, checks, Path(folder).resolve()):
-            check.setdefault("gives", now)
+        found = outcomes(release, checks, Path(folder).resolve())
+    for check, (_, now) in zip((check for stage in checks["stages"] for check in stage), found, strict=True):
+        check.setdefault("gives", now)
     (release / "checks.json").write_text(json.dumps(checks, indent=1) + "\n")
+
+
+if __name__ == "__main__":
+    release, folder = map(Path, sys.argv[1:])
+    found = _outcomes_here(release, json.loads((release / "checks.json").read_text()), folder)
+    (folder / "outcomes.json").write_text(json.dumps(found))
