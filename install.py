@@ -109,7 +109,8 @@ def find_nvidia_gpus() -> NvidiaGpus | None:
 def choose_torch_build(gpus: NvidiaGpus | None) -> tuple[str, str]:
     """The build for these GPUs, and the reason.
 
-    CUDA 13 needs driver 580 and compute capability 7.5. CUDA 12.6 needs driver 525 and has no kernels from 10.0 on.
+    CUDA 13 needs driver 580 and compute capability 7.5. CUDA 12 needs driver 525, and only its 12.9 build has kernels
+    from 10.0 on.
     """
     if gpus is None:
         return "cpu", "no NVIDIA driver was found"
@@ -117,7 +118,8 @@ def choose_torch_build(gpus: NvidiaGpus | None) -> tuple[str, str]:
     if gpus.driver >= 580 and oldest >= 7.5:
         return "cu130", driver
     if max(gpus.capabilities, default=0) >= 10:
-        return "cu130", f"{driver}; the newest GPU needs CUDA 13, and CUDA 13 needs driver 580 or newer"
+        newest = f"{driver}, compute capability {max(gpus.capabilities)}"
+        return "cu130" if gpus.driver >= 580 else "cu129", newest
     if oldest < 5:
         return "cpu", f"PyTorch does not support GPUs of compute capability {oldest}"
     if gpus.driver >= 525:

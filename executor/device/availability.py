@@ -6,15 +6,17 @@ What only torch can tell (its build, the driver's age, the architecture) is chec
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 from contextlib import suppress
+from importlib import util
 from pathlib import Path
 
 from ...protocol.errors import LocalError
 
 _NVIDIA_VENDOR, _DISPLAY_CLASS = "0x10de", "0x03"
-_OTHER_DRIVERS = ("dxg", "kfd")  # WSL2 and ROCm have one device file each
+_WSL_CUDA = ("usr/lib/wsl/lib/libcuda.so*", "usr/lib/wsl/drivers/*/libcuda.so*")  # a container has only the second
 _MODPROBE_TIMEOUT_S = 20.0
 
 
@@ -23,7 +25,7 @@ def find_gpu(root: Path = Path("/")) -> bool:
     if os.environ.get("CUDA_VISIBLE_DEVICES", "0").strip() in ("", "-1"):
         return False  # the operator has hidden it
     dev = root / "dev"
-    if others := [dev / name for name in _OTHER_DRIVERS if (dev / name).exists() and not (dev / "nvidiactl").exists()]:
+    if not (dev / "nvidiactl").exists() and (others := _other_device_files(root)):
         _check_access(others)
         return True
     if not (dev / "nvidiactl").exists() and not (root / "proc/driver/nvidia").exists():
@@ -39,6 +41,24 @@ def find_gpu(root: Path = Path("/")) -> bool:
         raise _unusable(f"the NVIDIA driver is loaded, but /dev/{missing} is missing", fix)
     _check_access([dev / "nvidiactl", dev / "nvidia-uvm", *_gpu_files(dev)[:1]])
     return True
+
+
+def _other_device_files(root: Path) -> list[Path]:
+    """Those of WSL2 and ROCm, if PyTorch can compute through them. Any Windows machine has /dev/dxg, and any AMD
+    graphics, even a CPU's own, has /dev/kfd."""
+    present = [path for path in (root / "dev/dxg", root / "dev/kfd") if path.exists()]
+    if not present or _torch_is_for_rocm():
+        return present
+    has_cuda = any(any(root.glob(pattern)) for pattern in _WSL_CUDA)
+    return [path for path in present if path.name == "dxg" and has_cuda]
+
+
+def _torch_is_for_rocm() -> bool:
+    if (spec := util.find_spec("torch")) is not None and spec.origin is not None:
+        with suppress(OSError):
+            source = Path(spec.origin).with_name("version.py").read_text()
+            return re.search(r"^hip\b.*= '", source, re.MULTILINE) is not None
+    return False
 
 
 def _gpu_files(dev: Path) -> list[Path]:

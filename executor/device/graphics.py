@@ -44,6 +44,12 @@ def _opened() -> Iterator[tuple[Any, list[Any]]]:
         pynvml.nvmlShutdown()
 
 
+def nvml_refuses_a_gpu() -> bool:
+    """Whether NVML counts a GPU that it cannot open. NCCL opens all of them at its start, also those it never uses."""
+    with _opened() as (nvml, handles):
+        return bool(handles) and len(handles) < nvml.nvmlDeviceGetCount()
+
+
 def driver_version() -> str:
     """'unknown' where there is none."""
     with _opened() as (nvml, handles):

@@ -6,6 +6,7 @@ accelerator the same calls block, and on the CPU they copy nothing.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from functools import cache
 from typing import Any
@@ -15,6 +16,8 @@ from torch import Tensor
 
 PINNED_PIECE_BYTES = 64 * 1024**2
 """torch rounds a pinned allocation up to a power of two, so large tensors are downloaded in pieces of this size."""
+PINNED_DOWNLOAD_MAX_BYTES = 256 * 1024**2
+"""Of one download. WSL2 can pin as little as 0.5 GB in all, and torch never unpins memory."""
 
 
 class Download:
@@ -43,6 +46,7 @@ class Transfers:
 
     def __init__(self, device: torch.device) -> None:
         self._device = device
+        self._refused_bytes = math.inf  # the smallest pinned allocation that has failed
         module = None if device.type == "cpu" else torch.get_device_module(device)
         self._runtime: Any = module if hasattr(module, "Event") else None
         if self._runtime is not None:
@@ -50,11 +54,19 @@ class Transfers:
             self._uploads, self._downloads = self._runtime.Stream(device), self._runtime.Stream(device)
 
     def host_empty(self, shape: Sequence[int], dtype: torch.dtype) -> Tensor:
-        """Host memory for one copy, pinned if that helps. torch reuses it only when the copy is complete."""
+        """Host memory for one copy, pinned if that helps and the system has some left. torch reuses it only when the
+        copy is complete. Copies from and to pageable memory work as well, but make the host wait."""
         if self._runtime is None:
             return torch.empty(shape, dtype=dtype)
         if self._device.type == "cuda":
-            return torch.empty(shape, dtype=dtype, pin_memory=True)
+            if (size := math.prod(shape) * dtype.itemsize) < self._refused_bytes:
+                try:
+                    return torch.empty(shape, dtype=dtype, pin_memory=True)
+                except RuntimeError as error:
+                    if "out of memory" not in str(error):
+                        raise
+                    self._refused_bytes = size
+            return torch.empty(shape, dtype=dtype)
         pinned: Tensor = self._runtime.empty_pinned(shape, dtype)
         return pinned
 
@@ -83,7 +95,12 @@ class Transfers:
             return Download([[tensor.cpu()] for tensor in tensors])
         self._downloads.wait_stream(self._runtime.current_stream(self._device))
         with self._runtime.stream(self._downloads):
-            pieces = [[self._copy_to_host(piece) for piece in _pieces(tensor)] for tensor in tensors]
+            # the host waits for the pageable pieces, so they go first
+            left, pieces = sum(tensor.nbytes for tensor in tensors), [list[Tensor]() for _ in tensors]
+            for tensor, found in zip(tensors, pieces, strict=True):
+                for piece in _pieces(tensor):
+                    found.append(self._copy_to_host(piece) if left <= PINNED_DOWNLOAD_MAX_BYTES else piece.cpu())
+                    left -= piece.nbytes
         for tensor in tensors:
             tensor.record_stream(self._downloads)
         return Download(pieces, self._event(self._downloads))

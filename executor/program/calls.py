@@ -21,6 +21,7 @@ from .document import Document, Form, Graph, Node
 from .drawn import DRAWN
 from .draws import Draws
 from .edges import EDGES, POOL, Edges
+from .gpu_gaps import may_lack_kernel, with_cpu_fallback
 from .interruption import INTERRUPTION, Interrupted
 from .operations import operations
 from .upcasting import adapters
@@ -187,6 +188,8 @@ def _call(node: Node, device: torch.device, written: bool) -> _Call:
     packet, _, overload = (_SEEN if written else _RESHAPED).get(node.operation, node.operation).partition(".")
     function = getattr(getattr(torch.ops.aten, packet), overload) if overload else operator.getitem
     function = _ALIKE.get(node.operation, function)
+    if device.type == "cuda" and may_lack_kernel(node):
+        function = with_cpu_fallback(function, device)
     named = {key: _decode(value, device) for key, value in node.named.items()}
     if (known := operations().get(node.operation)) and "device" in known.named and named.get("device") is None:
         named["device"] = device  # torch's default is the CPU

@@ -15,6 +15,7 @@ from typing import Any
 SIGNAL = signal.SIGURG  # processes without a handler ignore it
 REASON = "the worker's owner paused it"
 LONG_STEP_S = 0.2  # from which the backward pass is watched too; hooks would slow down shorter ones
+HOOKS_MIN = 128  # a larger backward pass is checked at even intervals, since each hook costs as much as a launch
 
 
 class Interrupted(Exception):
@@ -51,15 +52,22 @@ class Interruption:
             self.due = self._allowed = False
             self._step_s = max(time.monotonic() - began_s, 0.99 * self._step_s)  # batches differ in size
 
-    def watch_backward(self, root: Any) -> None:
-        """Check before each operation of the backward pass from this autograd node. It is a single call into torch,
-        during which Python handles no signal. The hooks change no number."""
-        pending, seen = [root] if self._allowed and self._step_s >= LONG_STEP_S else [], set()
+    @contextmanager
+    def watching_backward(self, root: Any) -> Iterator[None]:
+        """Around the backward pass from this autograd node. That is a single call into torch, so hooks check between
+        its operations; they change no number. Python handles signals in the main thread only, so the pass runs in the
+        caller's thread and not in the one that autograd keeps for a GPU."""
+        import torch  # the node's own process needs this module and never imports torch
+
+        pending, seen = [root] if self._allowed and self._step_s >= LONG_STEP_S else [], dict[Any, None]()
         while pending:
             if (node := pending.pop()) is not None and node not in seen:
-                seen.add(node)
-                node.register_prehook(self._check)
+                seen[node] = None
                 pending += [following for following, _ in node.next_functions]
+        for node in list(seen)[:: max(1, len(seen) // HOOKS_MIN)]:
+            node.register_prehook(self._check)
+        with torch.autograd.set_multithreading_enabled(False):
+            yield
 
     def _check(self, _: object) -> None:
         if self.due:

@@ -13,6 +13,7 @@ from ..program.calls import Calls
 from ..program.check import LOSS_ITEMS, Program
 from ..program.draws import Draws
 from ..program.edges import Edges
+from ..program.gpu_gaps import aligned, alignment_sensitive
 from ..program.interruption import INTERRUPTION
 from .packing import copies, packed_copies
 
@@ -40,6 +41,7 @@ class Model:
         self._inputs = [one.name for one in program.training.graph.inputs]
         self._evaluation = Calls(document, program.evaluation.graph, device)
         self._fixed = dict(fixed)
+        self._aligned = alignment_sensitive(document, [one.graph for one in (*program.passes, program.evaluation)])
         self.names, self.buffers = document.names("trained"), document.names("written")
         self.edged = any(calls.edged for calls in self._training.values())
         shapes = {held.name: held.shape for held in document.tensors}
@@ -59,8 +61,7 @@ class Model:
         if share is not None and share not in self._seeds:
             self._seeds[share] = torch.full(loss.shape, share, dtype=loss.dtype, device=loss.device)
         seed = outputs[LOSS_ITEMS].detach() if share is None else self._seeds[share]
-        INTERRUPTION.watch_backward(loss.grad_fn)
-        with torch.enable_grad():
+        with torch.enable_grad(), INTERRUPTION.watching_backward(loss.grad_fn):
             found = torch.autograd.grad(loss, leaves, seed, allow_unused=True, materialize_grads=True)
         gradients = {name: gradient.contiguous() for name, gradient in zip(self.names, found, strict=True)}
         gradients |= self._zeros
@@ -81,7 +82,7 @@ class Model:
         leaves = {name: state[f"w.{name}"].detach().requires_grad_() for name in self.names}
         buffers = self._buffers_of(state)
         with torch.enable_grad():
-            outputs = self._run(leaves | buffers | self._fixed, batch, draws, edges)
+            outputs = self._run(aligned(leaves, self._aligned) | buffers | self._fixed, batch, draws, edges)
         return outputs, list(leaves.values()), {f"b.{name}": value.detach() for name, value in buffers.items()}
 
     def _run(self, tensors: State, batch: Mapping[str, Tensor], draws: Draws, edges: Edges | None) -> dict[str, Tensor]:
@@ -97,11 +98,12 @@ class Model:
 
     def _buffers_of(self, state: State) -> dict[str, Tensor]:
         """Copies, because graphs write to their buffers."""
-        return dict(zip(self.buffers, packed_copies([state[f"b.{name}"] for name in self.buffers]), strict=True))
+        found = packed_copies([state[f"b.{name}"] for name in self.buffers])
+        return aligned(dict(zip(self.buffers, found, strict=True)), self._aligned)
 
     @torch.no_grad()
     def evaluate(self, state: State, batch: Mapping[str, Tensor], draws: Draws) -> dict[str, Tensor]:
         """Outputs of the trained model: no dropout, and norms use their buffers."""
-        tensors = {name: state[f"w.{name}"] for name in self.names}
+        tensors = aligned({name: state[f"w.{name}"] for name in self.names}, self._aligned)
         tensors |= self._buffers_of(state)
         return self._evaluation.run(tensors | self._fixed, batch, draws)

@@ -34,6 +34,7 @@ _DRIVER_WRITES = ("/dev/null", "/dev/zero", "/proc/self/task")  # cuInit fails u
 _FILE_RIGHTS = (0, 13, 14, 15, 15, 16)  # how many there are, by version
 _TCP_SINCE, _TCP = 4, 0b11
 _SCOPES_SINCE, _SCOPES, _SIGNALS = 6, 0b11, 0b10
+_9P = 0x01021997  # the file system of Windows' drives under WSL2
 _PACKAGE = Path(__file__).resolve().parents[2]
 _libc = ctypes.CDLL(None, use_errno=True)
 
@@ -79,4 +80,13 @@ def _allow(rules: int, paths: Iterable[str], rights: int = _READ) -> None:
         place = os.open(path, os.O_PATH | os.O_CLOEXEC)
         granted = rights if os.path.isdir(path) else rights & ~_FOLDERS_ONLY
         _libc.syscall(_ADD_RULE, rules, _BENEATH, struct.pack("=Qi", granted, place), 0)
-        os.close(place)
+        # A rule belongs to an inode, and 9p makes a new one for each lookup of a path that nobody has open.
+        if _file_system(place) != _9P:
+            os.close(place)
+
+
+def _file_system(descriptor: int) -> int:
+    """Its magic number, the first field of `struct statfs`."""
+    fields = (ctypes.c_long * 32)()
+    _libc.fstatfs(descriptor, fields)
+    return int(fields[0])

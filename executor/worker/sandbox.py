@@ -41,6 +41,7 @@ SandboxChoice = Literal["auto", "bubblewrap", "none"]
 
 _PACKAGE = Path(__file__).resolve().parents[1]
 _INSIDE = "/app"
+_PYTHON = os.path.normpath(sys.executable)  # started as ../venv/bin/python, it leads through a hidden folder
 _SCRATCH = ("--size", str(WORKER_SCRATCH_MAX_BYTES), "--tmpfs")
 _GPU_VARIABLES = ("CUDA_VISIBLE_DEVICES", "CUDA_DEVICE_ORDER", "LD_LIBRARY_PATH")  # which GPU, and where its driver is
 _NO_KERNEL_CACHES = {"CUDA_CACHE_DISABLE": "1", "USE_PYTORCH_KERNEL_CACHE": "0"}  # they would lie in the home folder
@@ -67,7 +68,7 @@ def _probe() -> str | None:
     """Why bubblewrap cannot be used here, or None."""
     if shutil.which("bwrap") is None:
         return "bwrap is not installed"
-    command = bubblewrap([sys.executable, "-c", ""], {}, gpu=False)
+    command = bubblewrap([_PYTHON, "-c", ""], {}, gpu=False)
     try:
         outcome = subprocess.run(command, capture_output=True, timeout=WORKER_START_MAX_S, check=False)
     except (OSError, subprocess.TimeoutExpired) as error:
@@ -85,21 +86,26 @@ def worker_command(
     gpu: bool,
     module: str = "cyxnode.executor.worker",
     file: str = "",
+    all_gpus: bool = False,
 ) -> tuple[list[str], dict[str, str]]:
-    """Command line and environment that start `python -m MODULE`. `file`: what it may read beside libraries."""
-    python = [sys.executable, "-s", "-P", "-B", "-m", module, *arguments]
+    """Command line and environment that start `python -m MODULE`. `file`: what it may read beside libraries. With
+    `all_gpus` it also gets the device files of GPUs that it does not compute on."""
+    python = [_PYTHON, "-s", "-P", "-B", "-m", module, *arguments]
     if gpu:
         inherited = {name: os.environ[name] for name in _GPU_VARIABLES if name in os.environ}
         environment = {**inherited, **environment, **_NO_KERNEL_CACHES}
     if sandbox == "bubblewrap":
         inside = {**environment, "PYTHONPATH": _INSIDE, "HOME": "/tmp", "TMPDIR": "/tmp", "PATH": "/usr/bin:/bin"}
         # what bubblewrap itself is started with can be read inside, where /proc shows it
-        return bubblewrap(python, inside, gpu=gpu, file=file), {"PATH": os.environ.get("PATH", os.defpath)}
+        wrapped = bubblewrap(python, inside, gpu=gpu, file=file, all_gpus=all_gpus)
+        return wrapped, {"PATH": os.environ.get("PATH", os.defpath)}
     kept = {name: os.environ[name] for name in ("PATH", "LD_LIBRARY_PATH", "PYTHONPATH") if name in os.environ}
     return python, {**kept, **environment}
 
 
-def bubblewrap(command: Sequence[str], environment: Mapping[str, str], *, gpu: bool, file: str = "") -> list[str]:
+def bubblewrap(
+    command: Sequence[str], environment: Mapping[str, str], *, gpu: bool, file: str = "", all_gpus: bool = False
+) -> list[str]:
     """Wrap `command`. The command must end by itself when its standard input does, as a worker does.
 
     --die-with-parent is left out: a bubblewrap that is killed in its first milliseconds leaves a child behind that
@@ -122,7 +128,7 @@ def bubblewrap(command: Sequence[str], environment: Mapping[str, str], *, gpu: b
             wrapped += ["--ro-bind", prefix, prefix]
     wrapped += _interpreter_link()
     if gpu:
-        for node in gpu_files(environment.get("CUDA_VISIBLE_DEVICES", "")):
+        for node in gpu_files(environment.get("CUDA_VISIBLE_DEVICES", ""), all_gpus=all_gpus):
             wrapped += ["--dev-bind-try", node, node]
         # Debian links libcuda through it
         wrapped += ["--ro-bind-try", "/etc/alternatives", "/etc/alternatives"]
@@ -139,10 +145,11 @@ def bubblewrap(command: Sequence[str], environment: Mapping[str, str], *, gpu: b
     return [*wrapped, "--remount-ro", "/", "--chdir", "/tmp", "--", *command]
 
 
-def gpu_files(visible: str) -> list[str]:
-    """The device files for a value of CUDA_VISIBLE_DEVICES: where it lists UUIDs, none of any other GPU."""
+def gpu_files(visible: str, *, all_gpus: bool = False) -> list[str]:
+    """The device files for a value of CUDA_VISIBLE_DEVICES: where it lists UUIDs, none of any other GPU, unless
+    `all_gpus`."""
     known = gpu_minors()
-    minors = [known.get(uuid) for uuid in visible.split(",")]
+    minors = [known.get(uuid) for uuid in (known if all_gpus else visible.split(","))]
     if None in minors:
         return list(GPU_FILES)
     shared = [path for path in GPU_FILES if not path[-1].isdigit() and path != "/dev/dri"]
@@ -151,7 +158,7 @@ def gpu_files(visible: str) -> list[str]:
 
 def _interpreter_link() -> list[str]:
     """A virtual environment may reach Python through a link that the sandbox hides, such as ~/.local/bin/python3."""
-    path, visible = Path(sys.executable), ("/usr", "/bin", sys.prefix, sys.base_prefix)
+    path, visible = Path(_PYTHON), ("/usr", "/bin", sys.prefix, sys.base_prefix)
     while path.is_symlink():
         if not any(map(path.is_relative_to, visible)):
             real, base = path.resolve(), Path(sys.base_prefix).resolve()

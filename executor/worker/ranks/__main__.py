@@ -23,13 +23,14 @@ from ....protocol.errors import CyxError, DeviceFailed, ExecutionFailed, LocalEr
 from ....protocol.order import decode_order
 from ...device.determinism import Arithmetic
 from ...device.failures import failures_named
+from ...device.graphics import nvml_refuses_a_gpu
 from ...program.interruption import INTERRUPTION
 from ..__main__ import Worker, end_with_input, read_arguments
 from ..namespaces import die_with_parent
 from ..parent import REPORTS
 from ..sandbox import limit_self
 from ..wire import PRIVATE_TMP, Alive, LoadOrder, Ready, decode_frame, to_failure
-from .messages import COMMANDS, RankLink, RunStep, ValidationDone
+from .messages import COMMANDS, GPU_REFUSED, RankLink, RunStep, ValidationDone
 from .network import isolate_network
 
 if TYPE_CHECKING:
@@ -47,6 +48,8 @@ def main(arguments: list[str]) -> None:
         isolate_network(in_bubblewrap=PRIVATE_TMP in options)
     except ExecutionFailed as error:
         _exit_with(str(error))
+    if gpu and nvml_refuses_a_gpu():
+        _exit_with(GPU_REFUSED)
     Worker.load_torch(arithmetic)
     rank, links = _fork_ranks(size)
     if gpu:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 
+import structlog
+
 from ....protocol.errors import DeviceFailed, ExecutionFailed
 from ...limits import WORKER_START_MAX_S
 from ..launch import WorkerSettings
@@ -12,7 +14,9 @@ from ..pipes import WorkerPipe
 from ..pool import first_frame
 from ..sandbox import worker_command
 from ..wire import PRIVATE_TMP, Ready
+from .messages import GPU_REFUSED
 
+log = structlog.get_logger()
 MODULE = "cyxnode.executor.worker.ranks"
 
 
@@ -40,12 +44,26 @@ def can_run_ranks(settings: WorkerSettings, ready: Ready) -> bool:
 @asynccontextmanager
 async def rank_worker(slots: Sequence[WorkerSettings]) -> AsyncIterator[WorkerPipe]:
     """A new worker with one rank for each of these equal slots. Raises DeviceFailed when it does not start."""
+    try:
+        pipe = await _start(slots, all_gpus=False)
+    except DeviceFailed as error:
+        # No byte of a job has reached the worker yet, so no buyer can bring this about.
+        if GPU_REFUSED not in str(error):
+            raise
+        log.warning("NCCL needs the device files of all GPUs with this driver, so the job's sandbox gets them")
+        pipe = await _start(slots, all_gpus=True)
+    async with pipe:
+        yield pipe
+
+
+async def _start(slots: Sequence[WorkerSettings], *, all_gpus: bool) -> WorkerPipe:
     settings, chosen = slots[0], slots[0].arithmetic
     arguments = [str(len(slots)), settings.device, str(settings.memory_bytes), chosen.instructions, str(chosen.threads)]
     arguments += [PRIVATE_TMP] if settings.sandbox == "bubblewrap" else []
     on_gpu = settings.device != "cpu"
     visible = {"CUDA_VISIBLE_DEVICES": ",".join(slot.gpu for slot in slots)} if on_gpu else {}
-    command = worker_command(settings.sandbox, arguments, chosen.environment | visible, gpu=on_gpu, module=MODULE)
-    async with RanksPipe.start(*command) as pipe:
-        await first_frame(pipe, within_s=WORKER_START_MAX_S)
-        yield pipe
+    environment = chosen.environment | visible
+    command = worker_command(settings.sandbox, arguments, environment, gpu=on_gpu, module=MODULE, all_gpus=all_gpus)
+    pipe = RanksPipe.start(*command)
+    await first_frame(pipe, within_s=WORKER_START_MAX_S)
+    return pipe

@@ -14,6 +14,7 @@ from ....protocol.errors import DeviceFailed
 from ..wire import HEADER, Alive, Failure, LoadOrder, Ready, decode_frame, encode_frame, frame_length
 
 T = TypeVar("T")
+GPU_REFUSED = "NVML cannot open every GPU of this machine, as NCCL requires"
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sys
+
 import pytest
 
 from cyxnode.executor.device import availability
@@ -28,7 +30,17 @@ def machine(tmp_path, monkeypatch):
     return make
 
 
-@pytest.mark.parametrize(("files", "found"), [((), False), (USABLE, True), (("dev/dxg",), True)])
+@pytest.mark.parametrize(
+    ("files", "found"),
+    [
+        ((), False),
+        (USABLE, True),
+        (("dev/dxg", "usr/lib/wsl/lib/libcuda.so.1"), True),
+        (("dev/dxg", "usr/lib/wsl/drivers/nv_dispi.inf_amd64/libcuda.so.1.1"), True),
+        (("dev/dxg", "usr/lib/wsl/lib/libd3d12.so"), False),
+        (("dev/kfd",), False),
+    ],
+)
 def test_a_gpu_is_found_by_its_device_files(machine, files, found):
     assert find_gpu(machine(*files)) is found
 
@@ -39,6 +51,7 @@ def test_a_gpu_is_found_by_its_device_files(machine, files, found):
         (("dev/nvidiactl", "dev/nvidia0"), "/dev/nvidia-uvm is missing.*nvidia-modprobe -u"),
         (("proc/driver/nvidia/version",), "/dev/nvidiactl is missing.*--gpus all"),
         ((), "driver is not loaded.*install"),
+        (("dev/kfd",), "driver is not loaded.*install"),
     ],
 )
 def test_what_is_missing_is_named_unless_the_operator_hides_the_gpu(machine, monkeypatch, files, said):
@@ -47,6 +60,15 @@ def test_what_is_missing_is_named_unless_the_operator_hides_the_gpu(machine, mon
         find_gpu(root)
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "")
     assert not find_gpu(root)
+
+
+@pytest.mark.parametrize(("hip", "found"), [("'7.1.25424'", True), ("None", False)])
+def test_an_amd_gpu_counts_only_with_pytorch_for_rocm(machine, monkeypatch, hip, found):
+    root = machine("dev/kfd", "torch/__init__.py")
+    (root / "torch/version.py").write_text(f"cuda: Optional[str] = None\nhip: Optional[str] = {hip}\n")
+    monkeypatch.delitem(sys.modules, "torch")
+    monkeypatch.syspath_prepend(root)
+    assert find_gpu(root) is found
 
 
 def test_a_user_needs_access_to_one_gpu(machine, monkeypatch):

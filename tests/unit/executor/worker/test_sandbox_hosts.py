@@ -1,0 +1,93 @@
+"""The sandbox on unusual hosts: a relative interpreter path, WSL2's drives, and a driver that minds hidden GPUs."""
+
+import os
+import subprocess
+import sys
+from contextlib import nullcontext
+
+import pynvml
+import pytest
+
+from cyxnode.executor.device import graphics
+from cyxnode.executor.worker import landlock, sandbox
+from cyxnode.executor.worker.launch import WorkerSettings
+from cyxnode.executor.worker.ranks import launch
+from cyxnode.executor.worker.ranks.messages import GPU_REFUSED
+from cyxnode.protocol.errors import DeviceFailed
+from patience import HANG_S
+
+
+def output(python, code, folder):
+    return subprocess.run([python, "-c", code], cwd=folder, capture_output=True, timeout=HANG_S, check=True).stdout
+
+
+@pytest.mark.skipif(sandbox.choose_sandbox("auto") == "none", reason="bubblewrap does not run")
+def test_an_interpreter_that_was_started_by_a_relative_path_keeps_bubblewrap(tmp_path):
+    code = "from cyxnode.executor.worker.sandbox import choose_sandbox; print(choose_sandbox('auto'))"
+    assert output(os.path.relpath(sys.executable, tmp_path), code, tmp_path) == b"bubblewrap\n"
+
+
+KEPT_OPEN = """
+import os
+from cyxnode.executor.worker import landlock
+folder = os.open(".", os.O_PATH)
+landlock._9P = landlock._file_system(folder) + {other}
+os.close(folder)
+assert landlock.keep_to_libraries(os.getcwd())
+def is_here(number):
+    try:
+        return os.path.samestat(os.fstat(number), os.stat("."))
+    except OSError:
+        return False
+print(sum(map(is_here, range(64))))
+"""
+
+
+@pytest.mark.skipif(not landlock.version(), reason="this kernel has no Landlock")
+@pytest.mark.parametrize(("other", "kept"), [(0, 1), (1, 0)], ids=["9p", "another file system"])
+def test_a_folder_that_landlock_allows_stays_open_on_9p_alone(tmp_path, other, kept):
+    """Mounting 9p takes a server and privileges, so this folder's file system is declared to be it."""
+    assert int(output(sys.executable, KEPT_OPEN.format(other=other), tmp_path)) == kept
+
+
+def test_file_systems_are_told_by_their_magic_numbers():
+    folder = os.open("/proc", os.O_PATH)
+    assert landlock._file_system(folder) == 0x9FA0
+    os.close(folder)
+
+
+@pytest.mark.parametrize(("opened", "refuses"), [(3, False), (2, True)])
+def test_a_gpu_that_nvml_counts_and_cannot_open_is_noticed(monkeypatch, opened, refuses):
+    def handle(index):
+        if index >= opened:
+            raise pynvml.NVMLError(pynvml.NVML_ERROR_NO_PERMISSION)
+        return index
+
+    answers = {"nvmlInit": int, "nvmlShutdown": int, "nvmlDeviceGetCount": lambda: 3}
+    for name, answer in (answers | {"nvmlDeviceGetHandleByIndex": handle}).items():
+        monkeypatch.setattr(pynvml, name, answer)
+    assert graphics.nvml_refuses_a_gpu() is refuses
+
+
+@pytest.mark.parametrize(
+    ("failure", "starts"), [("", [False]), (GPU_REFUSED, [False, True]), ("the ranks cannot connect", [False])]
+)
+async def test_ranks_get_the_files_of_other_gpus_only_if_nvml_demands_them(monkeypatch, failure, starts):
+    def start(command, environment):
+        assert "/dev/nvidia0" in command and "/dev/nvidia1" in command
+        third_is_there.append("/dev/nvidia2" in command)
+        return nullcontext()
+
+    async def first_frame(pipe, within_s):
+        if failure and not third_is_there[-1]:
+            raise DeviceFailed(f"the worker process exited with 1: {failure}")
+
+    third_is_there = []
+    monkeypatch.setattr(sandbox, "gpu_minors", lambda: {"GPU-a": 0, "GPU-b": 1, "GPU-c": 2})
+    monkeypatch.setattr(launch.RanksPipe, "start", start)
+    monkeypatch.setattr(launch, "first_frame", first_frame)
+    slots = [WorkerSettings(sandbox="bubblewrap", device="cuda", memory_bytes=1, gpu=gpu) for gpu in ("GPU-a", "GPU-b")]
+    with pytest.raises(DeviceFailed, match=failure) if "connect" in failure else nullcontext():
+        async with launch.rank_worker(slots):
+            pass
+    assert third_is_there == starts
