@@ -9,7 +9,6 @@ every limit. The backward pass is tried as well. An error is an answer; a signal
 from __future__ import annotations
 
 import argparse
-import operator
 import os
 import random
 import resource
@@ -24,6 +23,7 @@ from torch import Tensor
 
 from cyxnode.executor.program.check import EMPTY_ALLOWED
 from cyxnode.executor.program.operations import SIZES, Operation, operations, read_operations
+from cyxnode.executor.program.operators import function_of
 
 MEMORY_MAX_BYTES = 4 << 30
 SECONDS_MAX = 60
@@ -64,8 +64,7 @@ def argument(kind: str, dice: random.Random, empty: bool) -> Any:
 
 def attempt(operation: Operation, calls: int) -> int:
     """How many calls gave a result."""
-    packet, _, overload = operation.name.partition(".")
-    function = getattr(getattr(torch.ops.aten, packet), overload) if overload else operator.getitem
+    function = function_of(operation.name)
     given, empty = 0, operation.family in EMPTY_ALLOWED
     for seed in range(calls):
         dice = random.Random(f"{operation.name} {seed}")

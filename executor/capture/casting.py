@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from ...protocol.units import Precision
 from ..program.dataflow import CASTS, Dataflow, cast_node, is_view, is_write, operands, renumbered
 from ..program.document import Document, Form, Graph, Held, Node, Type
+from ..program.fused import LINEAR_CROSS_ENTROPY, converted_by_operator
 from ..program.precision import check_precision
 from .autocast import Autocast
 from .autocast_policy import BF16, FLOAT32, FOLLOWING, PROMOTING
@@ -108,6 +109,8 @@ class _Caster:
             whole = self._results[self._numbers[read[0]]]
             part = whole[node.args[1]] if isinstance(whole, tuple) else None
             self._copy(node, None, part.dtype if part else None)
+        elif node.operation == LINEAR_CROSS_ENTROPY:
+            self._copy(node, "bfloat16" if autocast else "traced", None)
         elif autocast and plain and forms and name in BF16:
             self._copy(node, "bfloat16", "bfloat16")
         elif autocast and plain and forms and name in FLOAT32:
@@ -157,6 +160,7 @@ class _Caster:
             slot: self.as_type(slot, self.flow.dtype(slot) if operand_type == "traced" else operand_type, node.grad)
             for slot in operands(node)
         }
+        numbers |= {slot: self._numbers[slot] for slot in converted_by_operator(node)}
         args, named = (renumbered(one, numbers.__getitem__) for one in (node.args, node.named))
 
         def retyped(form: Form | None) -> Form | None:

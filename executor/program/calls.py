@@ -7,7 +7,6 @@ batch left there would decide about later ones, and jurors would compute somethi
 
 from __future__ import annotations
 
-import operator
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
@@ -24,6 +23,7 @@ from .edges import EDGES, POOL, Edges
 from .gpu_gaps import may_lack_kernel, with_cpu_fallback
 from .interruption import INTERRUPTION, Interrupted
 from .operations import operations
+from .operators import function_of
 from .upcasting import adapters
 
 _SEEN = {"_unsafe_view.default": "view.default"}
@@ -185,8 +185,7 @@ def _meet(edges: Edges, call: _Call, operation: str, args: list[Any]) -> Callabl
 
 
 def _call(node: Node, device: torch.device, written: bool) -> _Call:
-    packet, _, overload = (_SEEN if written else _RESHAPED).get(node.operation, node.operation).partition(".")
-    function = getattr(getattr(torch.ops.aten, packet), overload) if overload else operator.getitem
+    function = function_of((_SEEN if written else _RESHAPED).get(node.operation, node.operation))
     function = _ALIKE.get(node.operation, function)
     if device.type == "cuda" and may_lack_kernel(node):
         function = with_cpu_fallback(function, device)

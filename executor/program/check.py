@@ -16,6 +16,7 @@ from ...protocol.errors import LocalError
 from ...protocol.limits.compute import METRICS_MAX
 from ..limits import ACTIVATION_MAX_BYTES, ELEMENTS_MAX, LIST_MAX, OPERATIONS_MAX, SHAPES_NODES_MAX
 from .document import Document, Form, Graph, Held, Input, Node, decode_document
+from .fused import FUSED
 from .operations import SIZES, Operation, fits, operations, references
 
 _NORMS = ("batch_norm.default", "instance_norm.default")
@@ -204,7 +205,9 @@ class _Walk:
             self.activation_bytes += sum(form_bytes(form) for form in made)
         given = [math.prod(form.shape) for form in made]
         self.operations += sum(given) + sum(sizes)
-        if operation.family in _MULTIPLYING:
+        if node.operation in FUSED:
+            self.operations += self._fused_operations(node, where)
+        elif operation.family in _MULTIPLYING:
             self.operations += _products(operation.family, read, given[0] if given else 0, node.args)
         if self.activation_bytes > ACTIVATION_MAX_BYTES or self.operations > OPERATIONS_MAX:
             _refuse(
@@ -212,6 +215,12 @@ class _Walk:
                 "makes one step exceed a node's memory or compute limit",
                 "use a smaller batch or model",
             )
+
+    def _fused_operations(self, node: Node, where: str) -> int:
+        try:
+            return FUSED[node.operation](node, self.known).operations
+        except ValueError as error:
+            _refuse(self._place + where, f"needs {error}")
 
     def _form(self, slot: int, where: str) -> Form:
         form = self.known[slot]

@@ -14,6 +14,7 @@ import torch
 from torch import Tensor
 from torch.nn import functional
 
+from .blockwise_attention import Scoring, attention
 from .draws import CPU, Draws
 
 _ALPHA = 1.7580993408473766
@@ -142,9 +143,7 @@ def _attention(
     enable_gqa: bool = False,
 ) -> Tensor:
     if dropout_p == 0:
-        return functional.scaled_dot_product_attention(
-            query, key, value, attn_mask, is_causal=is_causal, scale=scale, enable_gqa=enable_gqa
-        )
+        return attention(query, key, value, attn_mask, Scoring(scale, is_causal), grouped=enable_gqa)
     if enable_gqa:
         groups = query.shape[-3] // key.shape[-3]
         key, value = key.repeat_interleave(groups, -3), value.repeat_interleave(groups, -3)

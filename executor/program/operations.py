@@ -1,7 +1,9 @@
 """Which operations a program may use, and what arguments they take: `operations.tsv`, one row for each. No torch.
 
-An operation is an ATen overload, named as `torch.ops.aten` has it. Its family says what it costs, and what it may be
-given. Types of arguments: T tensor (or a number), i integer, n f numbers, b flag, s word, d dtype, m memory format,
+An operation is an ATen overload, named as `torch.ops.aten` has it, or one of `fused.py`. Its family says what it costs,
+and what it may be given.
+
+Types of arguments: T tensor (or a number), i integer, n f numbers, b flag, s word, d dtype, m memory format,
 D device, G nothing; then `s` for a list, `?` where null is allowed, `=` where the argument may be left out. Named ones
 follow a bar. A new operation is a new row, once `scripts/fuzz_operations.py` has met it.
 """

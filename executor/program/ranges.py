@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
 from .document import Document, Form, Graph, Node
+from .fused import LINEAR_CROSS_ENTROPY
 from .operations import operations, references
 
 _AS_IT_IS = frozenset({"clone.default", "pad.default", "contiguous.default", "to.dtype", "lift_fresh_copy.default"})
@@ -89,6 +90,9 @@ def _shown(node: Node, origin: _Origin, before: Form | None) -> _Origin | None:
 
 
 def _limits(node: Node, forms: list[Form | None]) -> list[tuple[int, Range]]:
+    if node.operation == LINEAR_CROSS_ENTROPY:
+        weight = forms[node.args[1][0]["v"]]
+        return [] if weight is None else [(node.args[2]["v"], Range(weight.shape[0], _IGNORED, "classes"))]
     operands = references(node.args[:2])
     if len(operands) < 2:
         return []  # a number in the place of a tensor, which torch refuses

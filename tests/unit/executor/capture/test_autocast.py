@@ -177,9 +177,8 @@ def test_the_policy_has_every_operation_that_cuda_casts():
     promoted |= {"tensordot", "vdot", "binary_cross_entropy"}
     names = [name for name in operations() if name != "getitem"]
     has_kernel = torch._C._dispatch_has_kernel_for_dispatch_key
-    cast = {
-        name.split(".")[0] for name in names if has_kernel(f"aten::{name.removesuffix('.default')}", "AutocastCUDA")
-    }
+    aten = [name for name in names if "::" not in name]
+    cast = {name.split(".")[0] for name in aten if has_kernel(f"aten::{name.removesuffix('.default')}", "AutocastCUDA")}
     assert len(cast) > 50
     assert cast - policy.BF16 - policy.FLOAT32 == promoted
     known = {name.split(".")[0] for name in names}

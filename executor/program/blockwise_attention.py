@@ -1,0 +1,195 @@
+"""Attention for a block of heads and queries at a time, where no fused kernel can take the whole call.
+
+Only one block's scores and mask exist at once. Nothing of a block is saved: the backward pass computes it again.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from dataclasses import dataclass
+from itertools import product
+from typing import Any
+
+import torch
+from torch import Tensor
+from torch.autograd.function import once_differentiable
+from torch.autograd.graph import saved_tensors_hooks
+from torch.backends import cuda
+from torch.nn import functional
+
+from .fused import QUERIES_MAX, SCORES_MAX
+
+_Index = tuple[slice, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Scoring:
+    """Which keys a query sees, beside what a mask says, and how it weighs them."""
+
+    scale: float | None = None
+    causal: bool = False
+    window: int | None = None  # of causal attention: how many tokens a query sees, itself included
+    softcap: float | None = None
+
+
+def attention(
+    query: Tensor, key: Tensor, value: Tensor, mask: Tensor | None, scoring: Scoring, *, grouped: bool
+) -> Tensor:
+    """`scaled_dot_product_attention` without dropout, in blocks where PyTorch would hold large matrices."""
+    regular = _is_regular(query, key, value, mask, grouped) and not (scoring.causal and mask is not None)
+    large = regular and math.prod(query.shape[:3]) * key.shape[2] > SCORES_MAX
+    if large and not _is_fused(query, key, value, mask, scoring.causal):
+        if not _is_fused_ungrouped(query, key, value, mask, scoring.causal):
+            return blockwise_attention(query, key, value, scoring, mask=mask)
+        key, value = _repeated(key, query), _repeated(value, query)
+    return functional.scaled_dot_product_attention(
+        query, key, value, mask, is_causal=scoring.causal, scale=scoring.scale, enable_gqa=grouped
+    )
+
+
+def blockwise_attention(
+    query: Tensor,
+    key: Tensor,
+    value: Tensor,
+    scoring: Scoring,
+    *,
+    mask: Tensor | None = None,
+    sequence: Tensor | None = None,
+) -> Tensor:
+    """Operands and result are [rows, heads, tokens, width]. Attention is either causal or has a `mask`, or neither.
+    With `sequence` [rows, tokens], a query of causal attention sees only keys with its own number."""
+    mask = None if mask is None else mask[(None,) * (4 - mask.dim())]
+    mixed: Tensor = _Function.apply(scoring, sequence, query, key, value, mask)  # type: ignore[no-untyped-call]
+    return mixed
+
+
+def _is_regular(query: Tensor, key: Tensor, value: Tensor, mask: Any, grouped: bool) -> bool:
+    """Whether only the mask is broadcast. All other calls, the invalid ones too, are left to PyTorch."""
+    if not all(isinstance(one, Tensor) and one.dim() == 4 and one.numel() for one in (query, key, value)):
+        return False
+    heads_match = query.shape[1] % key.shape[1] == 0 if grouped else query.shape[1] == key.shape[1]
+    if not heads_match or len(query) != len(key) or key.shape[:3] != value.shape[:3]:
+        return False
+    if mask is None:
+        return True
+    scores = *query.shape[:3], key.shape[2]
+    sides = zip(reversed(mask.shape), reversed(scores), strict=False) if isinstance(mask, Tensor) else None
+    return sides is not None and 2 <= mask.dim() <= 4 and all(side in (1, whole) for side, whole in sides)
+
+
+def _is_fused(query: Tensor, key: Tensor, value: Tensor, mask: Tensor | None, causal: bool) -> bool:
+    """Whether PyTorch has a kernel for this call that holds no matrix, and may use it now."""
+    if not query.is_cuda:
+        trains_mask = mask is not None and mask.requires_grad
+        return bool(cuda.flash_sdp_enabled()) and query.shape[3] == value.shape[3] and not trains_mask  # type: ignore[no-untyped-call]
+    call = cuda.SDPAParams(query, key, value, mask, 0.0, causal, query.shape[1] != key.shape[1])
+    return cuda.can_use_flash_attention(call) or cuda.can_use_efficient_attention(call)
+
+
+def _is_fused_ungrouped(query: Tensor, key: Tensor, value: Tensor, mask: Tensor | None, causal: bool) -> bool:
+    """The same with a key and a value for each head of the query, as the memory-efficient kernel needs them."""
+    key, value = (one[:, :1].expand(-1, query.shape[1], -1, -1) for one in (key, value))
+    return _is_fused(query, key, value, mask, causal)
+
+
+def _repeated(shared: Tensor, query: Tensor) -> Tensor:
+    """A key or value for each head of the query."""
+    return shared[:, :, None].expand(-1, -1, query.shape[1] // shared.shape[1], -1, -1).flatten(1, 2)
+
+
+@dataclass(frozen=True, slots=True)
+class _Block:
+    """Where a block lies in the query and the result, and in the key and the value."""
+
+    queries: _Index
+    keys: _Index
+
+    def indices(self, mask: Tensor | None) -> list[_Index]:
+        """Into query, key, value and mask."""
+        parts = zip((*self.queries, self.keys[2]), () if mask is None else mask.shape, strict=False)
+        return [self.queries, self.keys, self.keys, tuple(part if side > 1 else slice(None) for part, side in parts)]
+
+
+def _blocks(query: Tensor, key: Tensor, value: Tensor, mask: Tensor | None, scoring: Scoring) -> Iterator[_Block]:
+    rows, heads, tokens, _ = query.shape
+    shared, keys = key.shape[1:3]
+    group = heads // shared
+    if (
+        query.is_cuda
+        and scoring.softcap is None
+        and mask is None
+        and _is_fused_ungrouped(query, key, value, None, False)
+    ):
+        # only a block's mask exists, which all heads share
+        at_once, heads_at_once, rows_at_once = max(1, min(QUERIES_MAX, SCORES_MAX // keys)), shared, 1
+    else:
+        at_once = max(1, min(QUERIES_MAX, tokens, SCORES_MAX // (group * keys)))
+        heads_at_once = max(1, min(shared, SCORES_MAX // (group * keys * at_once)))
+        rows_at_once = max(1, SCORES_MAX // (heads * keys * at_once))
+    for row, head, first in product(
+        range(0, rows, rows_at_once), range(0, shared, heads_at_once), range(0, tokens, at_once)
+    ):
+        end, some_rows = min(first + at_once, tokens), slice(row, row + rows_at_once)
+        seen = slice(max(0, first - (scoring.window or tokens) + 1), min(end, keys) if scoring.causal else keys)
+        yield _Block(
+            (some_rows, slice(head * group, (head + heads_at_once) * group), slice(first, end)),
+            (some_rows, slice(head, head + heads_at_once), seen),
+        )
+
+
+def _attend(block: _Block, scoring: Scoring, sequence: Tensor | None, pieces: list[Any]) -> Tensor:
+    query, key, value, mask = pieces
+    key, value = _repeated(key, query), _repeated(value, query)
+    if scoring.causal:
+        (rows, _, queries), keys = block.queries, block.keys[2]
+        own, other = (torch.arange(part.start, part.stop, device=query.device) for part in (queries, keys))
+        mask = other <= own[:, None]
+        if scoring.window is not None:
+            mask = mask & (other > own[:, None] - scoring.window)
+        if sequence is not None:
+            mask = mask & (sequence[rows, None, queries, None] == sequence[rows, None, None, keys])
+    if scoring.softcap is None:
+        return functional.scaled_dot_product_attention(query, key, value, mask, scale=scoring.scale)
+    scale = scoring.scale or query.shape[3] ** -0.5
+    scores = (query.float() @ key.float().mT * (scale / scoring.softcap)).tanh() * scoring.softcap
+    shares = scores.masked_fill(~mask, -math.inf).softmax(-1).to(value.dtype)
+    return (shares.float() @ value.float()).to(value.dtype)
+
+
+class _Function(torch.autograd.Function):
+    @staticmethod
+    def forward(ctx: Any, scoring: Scoring, sequence: Tensor | None, *operands: Any) -> Tensor:
+        query, key, value, mask = operands
+        # tokens before heads, as the fused kernels have it and the next layer reads it
+        mixed = query.new_empty(len(query), query.shape[2], query.shape[1], value.shape[3]).transpose(1, 2)
+        for block in _blocks(query, key, value, mask, scoring):
+            pairs = zip(operands, block.indices(mask), strict=True)
+            mixed[block.queries] = _attend(block, scoring, sequence, [_piece(one, at, False) for one, at in pairs])
+        ctx.save_for_backward(sequence, *operands)
+        ctx.scoring = scoring
+        return mixed.detach()
+
+    @staticmethod
+    @once_differentiable
+    def backward(ctx: Any, outer: Tensor) -> tuple[Tensor | None, ...]:
+        sequence, *operands = ctx.saved_tensors
+        query, key, value, mask = operands
+        wanted = [at for at, needed in enumerate(ctx.needs_input_grad[2:]) if needed]
+        # a query lies in one block, and the others are sums over several
+        wide = torch.promote_types(query.dtype, torch.float32)
+        totals = {at: torch.zeros_like(operands[at], dtype=wide if at else query.dtype) for at in wanted}
+        for block in _blocks(query, key, value, mask, ctx.scoring):
+            indices = block.indices(mask)
+            pieces = [_piece(one, indices[at], at in wanted) for at, one in enumerate(operands)]
+            # the hooks of whoever recomputes the whole step must not see this small graph
+            with torch.enable_grad(), saved_tensors_hooks(Tensor.detach, lambda saved: saved):
+                mixed = _attend(block, ctx.scoring, sequence, pieces)
+            found = torch.autograd.grad(mixed, [pieces[at] for at in wanted], outer[block.queries])
+            for at, gradient in zip(wanted, found, strict=True):
+                totals[at][indices[at]].add_(gradient)
+        return None, None, *(totals.pop(at).to(one.dtype) if at in wanted else None for at, one in enumerate(operands))
+
+
+def _piece(whole: Tensor | None, index: _Index, differentiated: bool) -> Any:
+    return None if whole is None else whole.detach()[index].requires_grad_(differentiated)

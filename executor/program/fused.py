@@ -1,0 +1,186 @@
+"""The fused operators, which are ours and not ATen's: which calls are valid, and what they cost. No torch.
+
+A new one needs a row in `operations.tsv`, an entry in FUSED, an entry in `operators.py`, and valid calls in
+`tests/fuzz/operation_calls.tsv`.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Protocol
+
+from ..limits import LIST_MAX
+from .document import Form, Node
+from .operations import SIZES, is_integer
+
+LINEAR_CROSS_ENTROPY = "cyxnode::linear_cross_entropy.default"
+PACKED_ATTENTION = "cyxnode::packed_attention.default"
+IGNORED = -100  # the target of a token that has no loss
+SCORES_MAX = 1 << 23  # attention scores that exist at once where no kernel fuses them
+QUERIES_MAX = 1_024  # of one block of attention
+_LOGITS_MAX = 1 << 25  # that exist at once
+_CHUNK_TOKENS_MAX = 512
+_SLICE_WEIGHTS_MAX = 1 << 23  # that are converted at once
+_TERMS_MAX = 4  # products that add up to the logits: the head, its bias, an adapter
+_CALL_FLOP = 4_000_000  # what one round of a loop in Python is charged, however small its tensors are
+_COMPUTED, _STORED = ("float32", "bfloat16"), ("float32", "bfloat16", "float16")
+_SM_MAX = 192  # streaming multiprocessors of a GPU, by which FlashAttention's backward pass splits its work
+
+
+class FusedCall(Protocol):
+    """One valid call of a fused operator."""
+
+    @property
+    def product_type(self) -> str:
+        """The type in which it multiplies matrices."""
+
+    @property
+    def operations(self) -> int:
+        """Multiplications and additions of its forward pass, at most."""
+
+    def saved_bytes(self, trained: Callable[[int], bool]) -> int:
+        """What it keeps for the backward pass beside its operands and its result. `trained` says whether the value of
+        that number needs a gradient."""
+
+    def scratch_bytes(self, *, perturbed: bool = False) -> int:
+        """The most that it holds for a moment, in either pass and on any device. `perturbed`: under a juror's noise."""
+
+
+def loss_chunks(classes: int, width: int) -> tuple[int, int]:
+    """How many tokens have their logits at once, and how many rows of a weight of this `width` are read at once."""
+    return max(1, min(_CHUNK_TOKENS_MAX, _LOGITS_MAX // classes)), max(1, _SLICE_WEIGHTS_MAX // width)
+
+
+@dataclass(frozen=True, slots=True)
+class LinearCrossEntropy:
+    """A call of `linear_cross_entropy.py`. It saves only gradients: none of its operands."""
+
+    product_type: str
+    tokens: int
+    classes: int
+    width: int  # of all terms together
+    capped: bool
+    differentiable: Mapping[int, Form]  # the inputs and the weights, by their numbers
+
+    @classmethod
+    def of(cls, node: Node, forms: Sequence[Any]) -> LinearCrossEntropy:
+        """Raises ValueError."""
+        inputs, weights = ([_form(one, forms, 2) for one in listed] for listed in node.args[:2])
+        target = _form(node.args[2], forms, 1)
+        _require(0 < len(inputs) == len(weights) <= _TERMS_MAX, f"1 to {_TERMS_MAX} inputs, each with a weight")
+        _require(target.dtype == "int64", "targets of int64")
+        (tokens,), classes, dtype = target.shape, weights[0].shape[0], inputs[0].dtype
+        for x, weight in zip(inputs, weights, strict=True):
+            _require(x.dtype == dtype in _COMPUTED and weight.dtype in _STORED, "inputs all in float32 or all in bf16")
+            matches = x.shape[0] == tokens and weight.shape == (classes, x.shape[1])
+            _require(matches, "inputs [tokens, width] and weights [classes, width]")
+        _require_positive(node, "scale", "softcap")
+        slots = [one["v"] for listed in node.args[:2] for one in listed]
+        width, capped = sum(x.shape[1] for x in inputs), node.named.get("softcap") is not None
+        return cls(dtype, tokens, classes, width, capped, {slot: forms[slot] for slot in slots})
+
+    @property
+    def operations(self) -> int:
+        tokens, rows = loss_chunks(self.classes, self.width)
+        rounds = -(-self.tokens // tokens) * -(-self.classes // rows)
+        return self.tokens * self.classes * (2 * self.width + 8) + (rounds - 1) * _CALL_FLOP
+
+    def saved_bytes(self, trained: Callable[[int], bool]) -> int:
+        return sum(4 * math.prod(form.shape) for slot, form in self.differentiable.items() if trained(slot))
+
+    def scratch_bytes(self, *, perturbed: bool = False) -> int:
+        tokens, rows = loss_chunks(self.classes, self.width)
+        tokens, rows = min(tokens, self.tokens), min(rows, self.classes)
+        logits, piece = 4 * tokens * self.classes, 4 * (rows * self.width + tokens * (rows + self.width))
+        # the matrices of a chunk and the pieces of a weight are not at their most together
+        matrices, pieces = (3, 4) if perturbed else (2.25, 2)
+        return math.ceil(self.capped * logits + max(matrices * logits + piece / 2, logits + pieces * piece))
+
+
+@dataclass(frozen=True, slots=True)
+class PackedAttention:
+    """A call of `packed_attention.py`. It saves its operands and its result."""
+
+    product_type: str
+    rows: int
+    heads: int
+    tokens: int  # of a row
+    width: int  # of a head: the larger of key and value
+    sequences: int  # of a row, at most
+    window: int
+
+    @classmethod
+    def of(cls, node: Node, forms: Sequence[Any]) -> PackedAttention:
+        """Raises ValueError."""
+        query, key, value = (_form(one, forms, 4) for one in node.args[:3])
+        rows, heads, tokens, width = query.shape
+        _require(query.dtype == key.dtype == value.dtype in _COMPUTED, "operands all in float32 or all in bf16")
+        matches = key.shape == (rows, key.shape[1], tokens, width) and value.shape[:3] == key.shape[:3]
+        _require(matches and heads % key.shape[1] == 0, "query, key and value of [rows, heads, tokens, width]")
+        _require(_form(node.args[3], forms, 2) == Form("int64", (rows, tokens)), "positions of int64 [rows, tokens]")
+        sequences, window = node.named.get("sequences"), node.named.get("window")
+        counted = is_integer(sequences, 1) and rows * node.named["sequences"] <= LIST_MAX
+        _require(counted, f"from 1 to {LIST_MAX} sequences in all rows together")
+        _require(window is None or is_integer(window, 1), "a window of at least 1")
+        _require_positive(node, "scale", "softcap")
+        width = max(width, value.shape[3])
+        return cls(query.dtype, rows, heads, tokens, width, node.named["sequences"], min(window or tokens, tokens))
+
+    @property
+    def operations(self) -> int:
+        # a window saves nothing in a block of queries that is longer than it
+        scores = self.rows * self.heads * self.tokens * min(self.tokens, self.window + QUERIES_MAX)
+        return 4 * scores * self.width + self.rows * self.sequences * _CALL_FLOP // 16
+
+    @property
+    def _elements(self) -> int:
+        return self.rows * self.heads * self.tokens * self.width
+
+    def saved_bytes(self, trained: Callable[[int], bool]) -> int:
+        """A copy of the query (FlashAttention) or of the result (CPU), and the logarithm of each softmax's sum."""
+        return SIZES[self.product_type] * self._elements + 4 * self.rows * self.heads * self.tokens
+
+    def scratch_bytes(self, *, perturbed: bool = False) -> int:
+        sequences = self.rows * self.sequences
+        splits, padded = -(-_SM_MAX // (sequences * self.heads)), self.rows * self.tokens + 128 * sequences
+        flash = 4 * splits * padded * self.heads * self.width + 12 * self._elements
+        blocks = 16 * self._elements + unfused_attention_bytes(self.rows * self.heads * self.tokens**2, perturbed)
+        return max(blocks, flash if self.product_type == "bfloat16" else 0)
+
+
+def unfused_attention_bytes(scores: int, perturbed: bool) -> int:
+    """The scratch memory of `blockwise_attention.py` for matrices of so many scores in all."""
+    return (8 if perturbed else 5) * 4 * min(scores, SCORES_MAX)
+
+
+FUSED: Mapping[str, Callable[[Node, Sequence[Any]], FusedCall]] = {
+    LINEAR_CROSS_ENTROPY: LinearCrossEntropy.of,
+    PACKED_ATTENTION: PackedAttention.of,
+}
+"""Each takes a node whose arguments fit `operations.tsv`, and the form of each value before it. For an invalid call it
+raises a ValueError that says what it needs."""
+
+
+def converted_by_operator(node: Node) -> list[int]:
+    """The operands that may keep their stored type, whatever the node computes in: it converts them piece by piece."""
+    return [one["v"] for one in node.args[1]] if node.operation == LINEAR_CROSS_ENTROPY else []
+
+
+def _form(argument: Any, forms: Sequence[Any], dims: int) -> Form:
+    form = forms[argument["v"]] if isinstance(argument, dict) and "v" in argument else None
+    if not isinstance(form, Form) or len(form.shape) != dims or 0 in form.shape:
+        raise ValueError(f"a tensor of {dims} dimensions where it has {ascii(argument)[:40]}")
+    return form
+
+
+def _require(condition: bool, what: str) -> None:
+    if not condition:
+        raise ValueError(what)
+
+
+def _require_positive(node: Node, *names: str) -> None:
+    for name in names:
+        value = node.named.get(name)
+        _require(value is None or (type(value) in (int, float) and 1e-9 <= value <= 1e9), f"a {name} from 1e-9 to 1e9")

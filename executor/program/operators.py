@@ -1,0 +1,56 @@
+"""From the name of an operation to its function, which is ATen's or that of a fused operator (`fused.py`).
+
+Importing this defines the fused ones as `torch.ops.cyxnode.*`. Capture records such a call as one operation, whereas
+autograd and a juror's noise see the ATen operations within it.
+"""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Callable
+from typing import Any
+
+import torch
+from torch._subclasses.fake_tensor import FakeTensor
+from torch.utils._pytree import tree_leaves
+
+from . import linear_cross_entropy, packed_attention
+
+Function = Callable[..., Any]
+_LIBRARY = torch.library.Library("cyxnode", "DEF")  # type: ignore[no-untyped-call]
+_FUSED: dict[str, Function] = {}
+
+
+def function_of(name: str) -> Function:
+    """What a node calls for an operation of `operations.tsv`."""
+    if name in _FUSED:
+        return _FUSED[name]
+    packet, _, overload = name.partition(".")
+    function: Function = getattr(getattr(torch.ops.aten, packet), overload) if overload else operator.getitem
+    return function
+
+
+def _define(function: Function, shapes_only: Function, schema: str) -> Function:
+    def call(*args: Any, **named: Any) -> Any:
+        fake = any(isinstance(one, FakeTensor) for one in tree_leaves(args))
+        return (shapes_only if fake else function)(*args, **named)
+
+    name = function.__name__
+    _LIBRARY.define(name + schema)  # type: ignore[no-untyped-call]
+    _LIBRARY.impl(name, call, "CompositeImplicitAutograd")  # type: ignore[no-untyped-call]
+    _FUSED[f"cyxnode::{name}.default"] = function
+    captured: Function = getattr(torch.ops.cyxnode, name).default
+    return captured
+
+
+fused_linear_cross_entropy = _define(
+    linear_cross_entropy.linear_cross_entropy,
+    linear_cross_entropy.shapes_only,
+    "(Tensor[] inputs, Tensor[] weights, Tensor target, *, float? scale=None, float? softcap=None) -> Tensor",
+)
+fused_packed_attention = _define(
+    packed_attention.packed_attention,
+    packed_attention.shapes_only,
+    "(Tensor query, Tensor key, Tensor value, Tensor positions, *, int sequences, float? scale=None, "
+    "int? window=None, float? softcap=None) -> Tensor",
+)

@@ -1,0 +1,176 @@
+"""The fused operators against plain PyTorch, and as a stranger may call them."""
+
+import contextlib
+import math
+
+import pytest
+import torch
+from torch.nn import functional
+from torch.utils._python_dispatch import TorchDispatchMode
+from torch.utils._pytree import tree_leaves
+
+from cyxnode.executor.judging.bf16_tolerance import unfused_attention
+from cyxnode.executor.judging.shaking import Dithered
+from cyxnode.executor.program import blockwise_attention, fused, linear_cross_entropy
+from cyxnode.executor.program.check import read_model
+from cyxnode.executor.program.drawn import DRAWN
+from cyxnode.executor.program.fused import IGNORED, LINEAR_CROSS_ENTROPY, PACKED_ATTENTION
+from cyxnode.executor.program.operators import fused_linear_cross_entropy, fused_packed_attention
+from cyxnode.executor.program.precision import check_precision
+from cyxnode.protocol.errors import LocalError
+from fuzz.operation_calls import document_of
+from packed_references import attention_operands, plain_packed_attention, positions_of, with_gradients
+from small_programs import packed
+
+LENGTHS = [[5, 1, 17, 9], [32]]
+
+
+class Largest(TorchDispatchMode):
+    """The most elements of any tensor that an operation has made."""
+
+    elements = 0
+
+    def __torch_dispatch__(self, func, types, args=(), kwargs=None):
+        result = func(*args, **(kwargs or {}))
+        if not func.is_view:
+            self.elements = max([self.elements, *(one.numel() for one in tree_leaves(result) if torch.is_tensor(one))])
+        return result
+
+
+@pytest.fixture
+def small_pieces(monkeypatch):
+    torch.manual_seed(0)
+    monkeypatch.setattr(fused, "_LOGITS_MAX", 700)
+    monkeypatch.setattr(fused, "_SLICE_WEIGHTS_MAX", 300)
+    monkeypatch.setattr(blockwise_attention, "SCORES_MAX", 400)
+
+
+def head_operands():
+    target = torch.randint(100, (40,)).masked_fill(torch.rand(40) < 0.3, IGNORED)
+    return [torch.randn(shape) for shape in ((40, 8), (40, 2), (100, 8), (100, 2))], target
+
+
+@pytest.mark.parametrize("skips", [True, False], ids=["cpu", "every token as on a gpu"])
+@pytest.mark.parametrize(("scale", "softcap"), [(None, None), (0.3, None), (0.5, 2.0)])
+def test_the_loss_and_its_gradients_are_those_of_all_logits(small_pieces, monkeypatch, skips, scale, softcap):
+    if not skips:
+        every = lambda target, size: [slice(at, at + size) for at in range(0, len(target), size)]  # noqa: E731
+        monkeypatch.setattr(linear_cross_entropy, "_chunks", every)
+    operands, target = head_operands()
+
+    def plain(x, low, weight, up):
+        logits = (x @ weight.T + low @ up.T) * (scale or 1)
+        logits = logits if softcap is None else softcap * torch.tanh(logits / softcap)
+        return functional.cross_entropy(logits, target, reduction="sum")
+
+    def own(*given):
+        return fused_linear_cross_entropy(given[:2], given[2:], target, scale=scale, softcap=softcap)
+
+    with Largest() as largest:
+        found = with_gradients(own, operands)
+    torch.testing.assert_close(found, with_gradients(plain, operands), rtol=1e-4, atol=1e-4)
+    assert largest.elements <= 800  # of 4,000 logits
+
+
+@pytest.mark.parametrize(("dtype", "fast"), [(torch.float32, True), (torch.bfloat16, True), (torch.bfloat16, False)])
+def test_a_bf16_weight_is_never_converted_whole(small_pieces, monkeypatch, dtype, fast):
+    monkeypatch.setattr(linear_cross_entropy, "has_fast_bf16", lambda _: fast)
+    x, weight, target = torch.randn(5, 16).to(dtype), torch.randn(100, 16).bfloat16(), torch.arange(5)
+    with Largest() as largest:
+        found = with_gradients(lambda x: fused_linear_cross_entropy([x], [weight], target), [x])
+    plain = lambda x: functional.cross_entropy((x @ weight.to(dtype).T).float(), target, reduction="sum")  # noqa: E731
+    tolerance = 1e-4 if dtype == torch.float32 else 3e-2
+    torch.testing.assert_close(found, with_gradients(plain, [x]), rtol=tolerance, atol=tolerance)
+    assert largest.elements < weight.numel() / 2
+
+
+def test_no_target_gives_zero_and_an_unknown_class_no_number():
+    x, weight = torch.randn(2, 4), torch.randn(3, 4)
+    loss, gradient = with_gradients(lambda x: fused_linear_cross_entropy([x], [weight], torch.full((2,), IGNORED)), [x])
+    assert loss == 0
+    assert not gradient.any()
+    assert all(fused_linear_cross_entropy([x], [weight], torch.tensor([0, wrong])).isnan() for wrong in (-1, 3))
+
+
+@pytest.mark.parametrize("unfused", [False, True])
+@pytest.mark.parametrize("options", [{}, {"window": 4, "scale": 0.7}, {"softcap": 1.5}], ids=str)
+def test_packed_attention_is_that_of_each_sequence_alone(small_pieces, options, unfused):
+    operands, positions = attention_operands(LENGTHS), positions_of(LENGTHS)
+    with unfused_attention() if unfused else contextlib.nullcontext():
+        found = with_gradients(lambda *qkv: fused_packed_attention(*qkv, positions, sequences=6, **options), operands)
+    wanted = with_gradients(lambda *qkv: plain_packed_attention(*qkv, LENGTHS, **options), operands)
+    torch.testing.assert_close(found, wanted, rtol=1e-4, atol=1e-5)
+
+
+def test_the_last_sequence_takes_in_those_beyond_the_declared_number():
+    operands, positions = attention_operands(LENGTHS), positions_of(LENGTHS)
+    positions[:, 0] = 7  # a row begins a sequence in any case
+    found = fused_packed_attention(*operands, positions, sequences=2)
+    torch.testing.assert_close(found, plain_packed_attention(*operands, [[5, 27], [32]]))
+
+
+def test_a_jurors_noise_reaches_both_operators():
+    (x, _, weight, _), target = head_operands()
+    operands, positions = attention_operands(LENGTHS), positions_of(LENGTHS)
+    for function, given in (
+        (lambda x: fused_linear_cross_entropy([x], [weight], target), [x.bfloat16()]),
+        (lambda *qkv: fused_packed_attention(*qkv, positions, sequences=4), [one.bfloat16() for one in operands]),
+    ):
+        exact = with_gradients(function, given)[1].float()
+        with Dithered(1, coarse=True):
+            moved = with_gradients(function, given)[1].float()
+        assert 1e-3 < (moved - exact).norm() / exact.norm() < 0.1
+
+
+@pytest.mark.parametrize("mask", [None, "causal", (32, 24), (2, 1, 1, 24), (1, 4, 32, 24)], ids=str)
+def test_unfused_attention_holds_one_block_of_scores(small_pieces, mask):
+    operands = [torch.randn(2, 4, 32, 2), torch.randn(2, 2, 24, 2), torch.randn(2, 2, 24, 2)]
+    operands += [torch.randn(mask)] if isinstance(mask, tuple) else []
+    options = {"is_causal": mask == "causal", "enable_gqa": True}
+    wanted = with_gradients(lambda *given: functional.scaled_dot_product_attention(*given, **options), operands)
+    own = DRAWN["scaled_dot_product_attention.default"]
+    with unfused_attention(), Largest() as largest:
+        found = with_gradients(lambda *given: own(None, *given, **options), operands)
+    torch.testing.assert_close(found, wanted, rtol=1e-4, atol=1e-5)
+    assert largest.elements <= max(one.numel() for one in operands)  # of 6,144 scores
+
+
+def tensor(*shape, dtype="float32"):
+    return {"T": [dtype, list(shape)]}
+
+
+TARGET, POSITIONS, HEADS = tensor(5, dtype="int64"), tensor(1, 6, dtype="int64"), tensor(1, 4, 6, 8)
+
+
+@pytest.mark.parametrize(
+    ("name", "args", "named"),
+    [
+        (LINEAR_CROSS_ENTROPY, [[], [], TARGET], {}),
+        (LINEAR_CROSS_ENTROPY, [[1.0], [tensor(7, 4)], TARGET], {}),
+        (LINEAR_CROSS_ENTROPY, [[tensor(5, 4)], [tensor(7, 3)], TARGET], {}),
+        (LINEAR_CROSS_ENTROPY, [[tensor(5, 4)], [tensor(7, 4)], tensor(5)], {}),
+        (LINEAR_CROSS_ENTROPY, [[tensor(5, 4, dtype="float16")], [tensor(7, 4)], TARGET], {}),
+        (LINEAR_CROSS_ENTROPY, [[tensor(5, 4)] * 2, [tensor(7, 4), tensor(1, 4)], TARGET], {}),
+        (LINEAR_CROSS_ENTROPY, [[tensor(5, 4)], [tensor(7, 4)], TARGET], {"softcap": 0.0}),
+        (PACKED_ATTENTION, [HEADS, HEADS, HEADS, POSITIONS], {}),
+        (PACKED_ATTENTION, [HEADS, HEADS, HEADS, POSITIONS], {"sequences": 0}),
+        (PACKED_ATTENTION, [HEADS, HEADS, HEADS, POSITIONS], {"sequences": 5_000}),
+        (PACKED_ATTENTION, [HEADS, HEADS, HEADS, POSITIONS], {"sequences": 2, "window": 0}),
+        (PACKED_ATTENTION, [HEADS, HEADS, HEADS, POSITIONS], {"sequences": 2, "scale": {"float": "nan"}}),
+        (PACKED_ATTENTION, [HEADS, HEADS, HEADS, tensor(1, 7, dtype="int64")], {"sequences": 2}),
+        (PACKED_ATTENTION, [HEADS, tensor(1, 3, 6, 8), tensor(1, 3, 6, 8), POSITIONS], {"sequences": 2}),
+        (PACKED_ATTENTION, [HEADS, HEADS, tensor(1, 4, 5, 8), POSITIONS], {"sequences": 2}),
+        (PACKED_ATTENTION, [HEADS, HEADS, tensor(1, 4, 6, 8, dtype="bfloat16"), POSITIONS], {"sequences": 2}),
+    ],
+)
+def test_an_invalid_call_is_refused_before_it_runs(name, args, named):
+    with pytest.raises(LocalError, match="needs "):
+        read_model(packed(document_of(name, args, named)))
+
+
+def test_the_products_within_the_loss_are_charged_and_bound_to_the_precision():
+    args = [[tensor(512, 64, dtype="bfloat16")], [tensor(1_000, 64)], tensor(512, dtype="int64")]
+    document, checked = read_model(packed(document_of(LINEAR_CROSS_ENTROPY, args, {})))
+    assert math.isclose(checked.operations, 2 * 512 * 64 * 1_000, rel_tol=0.1)
+    with pytest.raises(LocalError, match="computes in bfloat16"):
+        check_precision(document, "float32")
