@@ -15,12 +15,13 @@ ADD_EXTRAS := $(BIN)/python -P -m cyxnode.install --exact --torch none --extras
 ARGS ?=
 # Test files that run side by side. Many wait for processes or timers most of their time.
 JOBS ?= 4
+GPU_JOBS ?= 2
 PYTEST = $(BIN)/python -m pytest -n $(JOBS) --dist loadfile --no-loadscope-reorder
 
 # Networks of processes are played here: each would compile everything anew.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup demo test test-long test-cluster check static formatted linted typed layered program-rebuilt format bench gpu sim-soak program \
+.PHONY: help setup demo test test-long test-gpu mock-cuda test-cluster check static formatted linted typed layered program-rebuilt format bench gpu sim-soak program \
 	mutate-program fuzz clean distclean
 
 help:
@@ -28,6 +29,7 @@ help:
 	@echo 'make setup      set up .venv only (TORCH=cpu or TORCH=cuda overrides the build of PyTorch that it chooses)'
 	@echo 'make test       every test but the long ones (ARGS="-m \"not slow and not long\"" skips those that take over half a second)'
 	@echo 'make test-long  the long tests, which take minutes'
+	@echo 'make test-gpu   the GPU tests, on the CUDA build of PyTorch and a mock driver (make mock-cuda only builds .venv/cuda: 5 GB)'
 	@echo 'make test-cluster RPC=URL  deploy to a Solana test cluster and run real nodes on it (KEY=FILE pays instead of the faucet)'
 	@echo 'make check      format, lint, types, import contracts, program rebuild, tests; CI also runs the long ones'
 	@echo 'make format     rewrite the code in the checked format'
@@ -76,6 +78,18 @@ test: $(READY) $(MODELS_READY)
 
 test-long: $(READY) $(MODELS_READY) $(RAY_READY) $(PROGRAMS)/.ready
 	$(PYTEST) -m long $(ARGS)
+
+mock-cuda: $(READY)
+	$(BIN)/python -P tests/mock_cuda/build.py
+
+# Only the files with such tests are named, since to collect all takes a minute.
+test-gpu: $(READY) $(MODELS_READY)
+ifeq ($(shell uname -sm),Linux x86_64)
+	$(MAKE) mock-cuda
+	$(VENV)/cuda/bin/python -m pytest -n $(GPU_JOBS) -m gpu $(ARGS) $(shell grep -rl --include='test_*.py' 'mark\.gpu' tests)
+else
+	@echo 'skipped: the mock GPU needs Linux on x86_64'
+endif
 
 test-cluster: $(READY)
 	@$(BIN)/python scripts/check_cluster.py --rpc "$(RPC)" $(if $(KEY),--key "$(KEY)") $(ARGS)

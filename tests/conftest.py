@@ -17,6 +17,8 @@ from hypothesis import settings
 import cyxnode.p2p  # noqa: F401 -- lets tests import libp2p where fastecdsa is not installed
 from cyxnode.ledger.contracts import layout
 
+pytest_plugins = ["mock_cuda.fixtures"]
+
 settings.register_profile("local", deadline=None)
 settings.register_profile("ci", deadline=None, derandomize=True, print_blob=True)
 settings.load_profile("ci" if os.environ.get("CI") else "local")

@@ -35,6 +35,7 @@ ENVIRONMENT = {
     "MKL_DYNAMIC": "FALSE",
     "OMP_WAIT_POLICY": "PASSIVE",
     "CUBLAS_WORKSPACE_CONFIG": ":4096:8",
+    "TORCH_DISABLE_NATIVE_JIT": "1",  # or torch gives some CUDA operators to Triton, which starts a compiler
     "PYTHONHASHSEED": "0",
     # fresh pages from the system cost more than much of the arithmetic: keep what was freed, and take large pages
     "MALLOC_MMAP_THRESHOLD_": str(1024**3),

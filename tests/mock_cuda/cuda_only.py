@@ -1,0 +1,101 @@
+"""Loads aten/numbers.cpp, and gives numbers to the CUDA operators that have no CPU kernel."""
+
+import ctypes
+import math
+
+import torch
+
+from . import HERE
+
+aten = torch.ops.aten
+ctypes.PyDLL(str(HERE / "libnumbers.so")).mock_give_numbers()
+_LIBRARY = torch.library.Library("aten", "IMPL")
+
+
+def on_host(value):
+    """For a CUDA tensor, a CPU tensor over the same memory."""
+    if not isinstance(value, torch.Tensor) or not value.is_cuda:
+        return value
+    storage = value.untyped_storage()
+    alias = torch._C._construct_storage_from_data_pointer(storage.data_ptr(), torch.device("cpu"), storage.nbytes())
+    return torch.empty(0, dtype=value.dtype).set_(alias, value.storage_offset(), value.shape, value.stride())
+
+
+def numbers_of(name):
+    """Decorates a function that takes the operator's arguments by name, on the host, and returns its first results."""
+
+    def register(function):
+        real, schema = torch.library.get_kernel(f"aten::{name}", "CUDA"), getattr(aten, name).default._schema
+        defaults = {argument.name: argument.default_value for argument in schema.arguments}
+
+        def kernel(keys, *args, **named):
+            results = real.call_boxed(keys, *args, **named)
+            given = defaults | dict(zip(defaults, args, strict=False)) | named
+            with torch._C._DisableTorchDispatch(), torch.autocast("cpu", enabled=False), torch.no_grad():
+                computed = function(**{key: on_host(value) for key, value in given.items()})
+                for result, numbers in zip(results, computed, strict=False):
+                    if result is not None and numbers is not None and result.numel():
+                        on_host(result).copy_(numbers.sum_to_size(result.shape))
+            return results
+
+        _LIBRARY.impl(name, kernel, "CUDA", with_keyset=True, allow_override=True)
+        return function
+
+    return register
+
+
+@numbers_of("cudnn_batch_norm")
+def _batch_norm(input, weight, bias, running_mean, running_var, training, exponential_average_factor, epsilon):
+    momentum = exponential_average_factor
+    return aten.native_batch_norm(input, weight, bias, running_mean, running_var, training, momentum, epsilon)
+
+
+@numbers_of("cudnn_batch_norm_backward")
+def _batch_norm_backward(input, grad_output, weight, running_mean, running_var, save_mean, save_var, epsilon, **_):
+    statistics = running_mean, running_var, save_mean, save_var
+    return aten.native_batch_norm_backward(grad_output, input, weight, *statistics, True, epsilon, [True] * 3)
+
+
+@numbers_of("_fused_rms_norm_backward")
+def _rms_norm_backward(grad_out, input, normalized_shape, rstd, weight, **_):
+    dims = tuple(range(-len(normalized_shape), 0))
+    normed, of_normed = input.float() * rstd, grad_out.float() * (1 if weight is None else weight.float())
+    return (of_normed - normed * (of_normed * normed).mean(dims, keepdim=True)) * rstd, grad_out.float() * normed
+
+
+class _Attention:
+    """Operands in float32, with a key and a value for each head of the query, and the attention weights."""
+
+    def __init__(self, query, key, value, bias, is_causal, scale):
+        self.dtype, heads = query.dtype, query.shape[1]
+        self.query, self.key, self.value = (
+            one.float().repeat_interleave(heads // one.shape[1], 1) for one in (query, key, value)
+        )
+        self.scale = 1 / math.sqrt(query.shape[-1]) if scale is None else scale
+        scores = self.query @ self.key.mT * self.scale + (0 if bias is None else bias.float())
+        if is_causal:
+            scores = scores.masked_fill(torch.ones(scores.shape[-2:], dtype=torch.bool).triu(1), -math.inf)
+        self.weights = aten._safe_softmax(scores, -1)
+
+    def rounded(self, factor):
+        """The kernels multiply in the operands' type."""
+        return factor.to(self.dtype).float()
+
+
+@numbers_of("_scaled_dot_product_flash_attention")
+@numbers_of("_scaled_dot_product_efficient_attention")
+def _attention(query, key, value, is_causal, scale, attn_bias=None, **_):
+    wide = _Attention(query, key, value, attn_bias, is_causal, scale)
+    return (wide.rounded(wide.weights) @ wide.value,)
+
+
+@numbers_of("_scaled_dot_product_flash_attention_backward")
+@numbers_of("_scaled_dot_product_efficient_attention_backward")
+def _attention_backward(query, key, value, out, is_causal, scale, attn_bias=None, **named):
+    wide = _Attention(query, key, value, attn_bias, is_causal, scale)
+    of_out = named.get("grad_out", named.get("grad_out_")).float()
+    of_scores = wide.weights * (of_out @ wide.value.mT - (of_out * out.float()).sum(-1, keepdim=True))
+    of_query = wide.rounded(of_scores) @ wide.key * wide.scale
+    of_key = wide.rounded(of_scores).mT @ wide.query * wide.scale
+    of_value = wide.rounded(wide.weights).mT @ of_out
+    return of_query, *(one.unflatten(1, (key.shape[1], -1)).sum(2) for one in (of_key, of_value)), of_scores

@@ -1,0 +1,47 @@
+"""The pytest plugin. A test that is marked `gpu` runs only under the Python of `.venv/cuda`."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+
+import pytest
+
+import mock_cuda
+from cyxnode.executor.device.determinism import configure_environment
+
+
+def pytest_configure() -> None:
+    if mock_cuda.is_active():
+        configure_environment()  # as in a worker, and before torch is imported
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if not mock_cuda.is_active():
+        config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("gpu")])
+        items[:] = [item for item in items if not item.get_closest_marker("gpu")]
+
+
+@pytest.fixture
+def device() -> Iterator[object]:
+    """`cuda:0` as a worker has it: idle, with default settings and no counts. A race fails the test."""
+    import torch
+
+    from cyxnode.executor.device.determinism import pin_torch
+
+    assert mock_cuda.is_active(), "mark this test with `pytest.mark.gpu`"
+    pin_torch()
+    torch.cuda.synchronize()
+    mock_cuda.reset()
+    mock_cuda.configure(abort_on_race=False)
+    mock_cuda.take_counts()
+    mock_cuda.take_races()
+    yield torch.device("cuda", 0)
+    mock_cuda.reset()
+    assert not mock_cuda.take_races()
+
+
+@pytest.fixture
+def gpu_processes(monkeypatch: pytest.MonkeyPatch):
+    """A function that takes the settings of the processes that the test starts from then on, workers included."""
+    return lambda **settings: monkeypatch.setenv(mock_cuda.VARIABLE, json.dumps(settings))

@@ -1,0 +1,82 @@
+"""Plugs the mock GPU into a process of `.venv/cuda`. A .pth file calls `activate` before any other code runs."""
+
+from __future__ import annotations
+
+import functools
+import importlib
+import importlib.util
+import os
+import site
+import sys
+import traceback
+import warnings
+from pathlib import Path
+
+from . import HERE, VARIABLE, reset, settings
+
+
+def activate(outer_prefix: str, outer_packages: str) -> None:
+    """The arguments are the folders of `.venv`, which supplies every package but PyTorch's CUDA build."""
+    if outer_packages in sys.path:  # Python reads the .pth files of a virtual environment twice
+        return
+    site.addsitedir(outer_packages)
+    sys.prefix = outer_prefix  # what a sandboxed worker may read; it contains this environment
+    try:
+        reset()
+    except Exception:  # Python would go on, with other settings than were asked for
+        traceback.print_exc()
+        os._exit(2)
+    sys.meta_path.insert(0, _AfterImport())
+
+
+def _give_numbers(torch) -> None:
+    if settings().numbers:
+        with warnings.catch_warnings():
+            warnings.simplefilter("ignore")  # that kernels are overridden
+            importlib.import_module(".cuda_only", __package__)
+
+
+def _find_device_files(availability) -> None:
+    availability.find_gpu = functools.partial(availability.find_gpu, Path(HERE, "root"))
+
+
+def _pass_settings_on(sandbox) -> None:
+    sandbox._GPU_VARIABLES += (VARIABLE,)
+
+
+def _skip_test_of_numbers(selftest) -> None:
+    if not settings().numbers:  # or the node would hash on the host, unlike one with a real GPU
+        selftest.self_test = lambda kernels: None
+
+
+_HOOKS = {
+    "torch": _give_numbers,
+    "cyxnode.executor.device.availability": _find_device_files,
+    "cyxnode.executor.worker.sandbox": _pass_settings_on,
+    "cyxnode.executor.kernels.selftest": _skip_test_of_numbers,
+}
+"""All that the mock changes in other modules. It imports none of them: a node's own process must stay without torch."""
+
+
+class _AfterImport:
+    """A finder that runs a module's hook once the module is imported."""
+
+    def __init__(self) -> None:
+        self._finding = set[str]()
+
+    def find_spec(self, name, path=None, target=None):
+        if name not in _HOOKS or name in self._finding:
+            return None
+        self._finding.add(name)
+        try:
+            spec = importlib.util.find_spec(name)
+        finally:
+            self._finding.remove(name)
+        execute = spec.loader.exec_module
+
+        def execute_and_hook(module):
+            execute(module)
+            _HOOKS[name](module)
+
+        spec.loader.exec_module = execute_and_hook
+        return spec
