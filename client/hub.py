@@ -1,7 +1,8 @@
 """The port WeightHub over HTTP, for Hugging Face and its mirrors.
 
-A stranger chooses the file, so this client is stricter than `huggingface_hub`: it sends no token, follows redirects
-only to allowed hosts, reads no more bytes than the order names, and streams into the node's store without a cache.
+A stranger chooses the file, so this client is stricter than `huggingface_hub`: it follows redirects only to allowed
+hosts, reads no more bytes than the order names, and streams into the node's store without a cache. It sends a token
+only to the hub that issued it, and only after that hub has said that the repository is gated: never for a private one.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import os
 import re
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
+from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import urljoin, urlsplit
 
@@ -26,16 +28,33 @@ _STORAGE_DOMAINS = {"huggingface.co": "hf.co"}  # where a hub redirects to for l
 _SHA256 = re.compile(r"[0-9a-f]{64}")
 
 
-def allowed_hubs(urls: Sequence[str]) -> tuple[HttpHub, ...]:
-    """The hubs of `cyxnode run --hub`. Without any: HF_ENDPOINT, else Hugging Face. Raises LocalError."""
-    if list(urls) == ["none"]:
-        return ()
-    given = [url.rstrip("/") for url in urls or (os.environ.get("HF_ENDPOINT") or HUGGING_FACE,)]
+def allowed_hubs(urls: Sequence[str], *, gated: bool = False) -> tuple[HttpHub, ...]:
+    """The hubs of `cyxnode run --hub`. Without any: HF_ENDPOINT, else Hugging Face. With `gated`, that one gets the
+    operator's token, as it would from `huggingface_hub`. Raises LocalError."""
+    home = (os.environ.get("HF_ENDPOINT") or HUGGING_FACE).rstrip("/")
+    given = [] if list(urls) == ["none"] else [url.rstrip("/") for url in urls or (home,)]
     for url in given:
         if _origin(url) is None:
             fix = f"give a URL without credentials, such as {HUGGING_FACE}, or only `none`"
             raise LocalError(f"{url.rpartition('@')[2][:100]!r} is not allowed", field="hub", fix=fix)
-    return tuple(HttpHub(url, given) for url in given)
+    if gated and home not in given:
+        fix = "add that hub to --hub, or set HF_ENDPOINT to the hub that issued the token"
+        raise LocalError("the token's hub is not among the allowed ones", field="gated_models", fix=fix)
+    return tuple(HttpHub(url, given, _token() if gated and url == home else "") for url in given)
+
+
+def _token() -> str:
+    """From where `hf auth login` puts it. Nodes do not need `huggingface_hub`."""
+    cache = Path(os.environ.get("XDG_CACHE_HOME") or "~/.cache")
+    path = Path(os.environ.get("HF_TOKEN_PATH") or Path(os.environ.get("HF_HOME") or cache / "huggingface") / "token")
+    try:
+        token = (os.environ.get("HF_TOKEN") or path.expanduser().read_text()).strip()
+    except (OSError, ValueError):
+        token = ""
+    if not re.fullmatch(r"[!-~]+", token):
+        fix = "run `hf auth login`, or set HF_TOKEN"
+        raise LocalError("this machine has no valid Hugging Face token", field="gated_models", fix=fix)
+    return token
 
 
 def _origin(url: str) -> tuple[str, str, int] | None:
@@ -52,11 +71,16 @@ def _origin(url: str) -> tuple[str, str, int] | None:
 class HttpHub:
     """The hub at `url`. It may redirect to any of `allowed`, and over HTTPS to their subdomains."""
 
-    def __init__(self, url: str, allowed: Sequence[str]) -> None:
-        self.url = url
+    def __init__(self, url: str, allowed: Sequence[str], token: str = "") -> None:
+        self.url, self._token = url, token
         self._origins = {origin for one in allowed if (origin := _origin(one)) is not None}
         hosts = {host for _, host, _ in self._origins}
         self._domains = tuple(f".{host}" for host in (*hosts, *filter(None, map(_STORAGE_DOMAINS.get, hosts))))
+
+    @property
+    def has_token(self) -> bool:
+        """See the port."""
+        return bool(self._token)
 
     def allows(self, url: str) -> bool:
         """Whether a redirect to `url` is followed."""
@@ -96,6 +120,10 @@ class HttpHub:
         headers = {"Accept-Encoding": "identity"} | ({"Range": f"bytes={start}-"} if start else {})
         for hop in range(HUB_REDIRECTS_MAX + 1):
             response = await client.send(client.build_request("GET", url, headers=headers), stream=True)
+            if file.gated and self._token and _origin(url) == _origin(self.url) and _is_gated(response):
+                await response.aclose()
+                signed = headers | {"Authorization": f"Bearer {self._token}"}
+                response = await client.send(client.build_request("GET", url, headers=signed), stream=True)
             moved = response.has_redirect_location
             # the ETag of the storage behind a hub is not the file's hash
             tag = response.headers.get("x-linked-etag") or ("" if hop or moved else response.headers.get("etag", ""))
@@ -109,6 +137,10 @@ class HttpHub:
             if problem:
                 raise HubFailed(f"{self.url} {problem}")
         raise HubFailed(f"{self.url} redirects more than {HUB_REDIRECTS_MAX} times")
+
+
+def _is_gated(response: httpx2.Response) -> bool:
+    return response.status_code in (401, 403) and response.headers.get("x-error-code") == "GatedRepo"
 
 
 def _wrong_hash(etag: str, file: HubFile) -> str:

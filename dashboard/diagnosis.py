@@ -33,6 +33,7 @@ DECLINE_FIXES = {
     Reason.CHAIN: "Run `cyxnode doctor` to check the RPC endpoint and the SOL balance.",
     Reason.GPUS: "The job needs several equal GPUs, or CPU slots (--slots), in a bubblewrap sandbox.",
     Reason.DEVICE: "The buyer asked for another kind of device.",
+    Reason.GATED: "The model is gated. Get access to it on the hub, log in, and run the node with --gated-models.",
 }
 PAUSE_FIX = "It takes jobs again as soon as that is over. `cyxnode config show` lists the owner's rules."
 

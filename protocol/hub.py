@@ -1,17 +1,22 @@
 """Frozen weights that an order names instead of uploading them: files on a model hub, identified by their SHA-256.
 
 An order names a repository, a commit and a path, and never a host: each operator decides which hubs a node contacts.
+
+A node fetches a gated file with its operator's token, and whoever trains on a weight can read it. So the buyer must
+prove that it can read the file itself: its announcement has a hash of samples of the file and of the job's id.
 """
 
 from __future__ import annotations
 
 from base64 import b32encode
+from collections.abc import Iterable
+from hashlib import sha256
 from typing import Annotated, Literal
 
 import msgspec
-from msgspec import Meta
+from msgspec import UNSET, Meta, UnsetType
 
-from .limits.data import HUB_FILES_MAX, STORED_MAX_BYTES
+from .limits.data import ACCESS_SAMPLE_BYTES, ACCESS_SAMPLES, HUB_FILES_MAX, STORED_MAX_BYTES
 from .units import Bytes32
 
 _SEGMENT = r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,127}"  # never ".", "..", or anything that a URL would interpret
@@ -19,14 +24,17 @@ REPOSITORY_PATTERN = rf"^{_SEGMENT}(/{_SEGMENT})?\Z"
 PATH_PATTERN = rf"^({_SEGMENT}/){{0,4}}{_SEGMENT}\.safetensors\Z"
 StoredType = Literal["float32", "bfloat16", "float16"]
 _RAW_CID = b"\x01\x55\x12\x20"  # version 1, raw bytes, a SHA-256 of 32 bytes
+GATED = "bgated"  # how the name of a gated file begins, and no CID
 
 
-class HubTensor(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class HubTensor(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, omit_defaults=True):
     """Where one frozen tensor of the captured graph lies in a file. The graph has its shape."""
 
     index: Annotated[int, Meta(ge=0, lt=2**31)]  # among the graph's tensors
     dtype: StoredType  # in the file; the tensor is cast if the graph uses another one
     offset: Annotated[int, Meta(ge=0, lt=STORED_MAX_BYTES)]  # in bytes, from the start of the file
+    part: Annotated[int, Meta(ge=0, lt=2**31)] = 0
+    """A tensor may be stored in equal parts, such as one for each expert. They are numbered from 0 over all files."""
 
 
 class HubFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -38,11 +46,20 @@ class HubFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     sha256: Bytes32
     size: Annotated[int, Meta(ge=1, le=STORED_MAX_BYTES)]
     tensors: Annotated[tuple[HubTensor, ...], Meta(min_length=1)]
+    gated: Literal[True] | UnsetType = UNSET  # the hub gives it only to accounts that were granted access
 
     @property
     def cid(self) -> str:
-        """The name under which nodes store and exchange it."""
-        return digest_cid(self.sha256)
+        """The name under which nodes store and exchange it. An order that calls a gated file public cannot find it."""
+        return (GATED if self.gated else "") + digest_cid(self.sha256)
+
+    def samples(self, secret: bytes) -> list[tuple[int, int]]:
+        """Start and length of the bytes that the buyer of the order with this `secret` has to know."""
+        count = min(ACCESS_SAMPLE_BYTES, self.size)
+        draws = (
+            sha256(b"cyx/hub/sample" + secret + self.sha256 + bytes([at])).digest() for at in range(ACCESS_SAMPLES)
+        )
+        return [(int.from_bytes(draw, "big") % (self.size - count + 1), count) for draw in draws]
 
     def __str__(self) -> str:
         return f"{self.repository}/{self.path}"
@@ -51,6 +68,16 @@ class HubFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
 HubFiles = Annotated[tuple[HubFile, ...], Meta(min_length=1, max_length=HUB_FILES_MAX)]
 
 
-def digest_cid(sha256: bytes) -> str:
+def access_key(samples: Iterable[bytes]) -> bytes:
+    """Of the samples of all gated files of an order, in their order. It never leaves the buyer's machine."""
+    return sha256(b"".join(samples)).digest()
+
+
+def access_proof(key: bytes, job: bytes) -> bytes:
+    """What an announcement says. A job's id follows from its buyer's key, so nobody else can use the proof."""
+    return sha256(b"cyx/hub/access" + key + job).digest()
+
+
+def digest_cid(digest: bytes) -> str:
     """The CID of a file taken as one raw block. Unlike that of its chunks, it follows from the hub's metadata."""
-    return "b" + b32encode(_RAW_CID + sha256).decode().lower().rstrip("=")
+    return "b" + b32encode(_RAW_CID + digest).decode().lower().rstrip("=")

@@ -55,6 +55,16 @@ class _Order(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag_field=
         return sum(file.size for file in self.hub_files)
 
     @property
+    def gated_files(self) -> tuple[HubFile, ...]:
+        """The hub files that only accounts with access can download."""
+        return tuple(file for file in self.hub_files if file.gated)
+
+    @property
+    def public_hub_bytes(self) -> int:
+        """The size of the others. Jurors may have to fetch gated files from the worker, at the price of an upload."""
+        return self.hub_bytes - sum(file.size for file in self.gated_files)
+
+    @property
     def before(self) -> int:
         """Units that were done before this order, which goes on there."""
         return getattr(self, "first_step", 0) + getattr(self, "first_batch", 0)

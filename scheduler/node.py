@@ -255,6 +255,7 @@ class Node:
             rate_micro_per_s=self.settings.rate_micro_per_s, region=self.settings.region, model=model,
             host_memory_mb=slot.ram_mb, device=slot.kind, uplink_bytes_per_s=self.uplink_bytes_per_s,
             uses_hub=bool(self.juror.office.data.hub.hubs),
+            has_hub_token=any(hub.has_token for hub in self.juror.office.data.hub.hubs),
         )  # fmt: skip
 
     @property

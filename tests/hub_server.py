@@ -25,6 +25,8 @@ class HubServer(ThreadingHTTPServer):
         self.status = 0  # of every answer
         self.redirect = ""  # the URL of another hub
         self.break_after = 0  # bytes, in the next download
+        self.gated: dict[str, str] = {}  # by repository, the token that has access
+        self.private: dict[str, str] = {}  # the same
 
 
 class _Handler(BaseHTTPRequestHandler):
@@ -38,6 +40,10 @@ class _Handler(BaseHTTPRequestHandler):
         hub.requests.append({name.lower(): value for name, value in self.headers.items()})
         if hub.status:
             return self._headers(hub.status, 0, {"X-Error-Code": "GatedRepo"} if hub.status == 401 else {})
+        repository, token = "/".join(self.path.split("/")[1:3]), self.headers.get("Authorization")
+        for tokens, code in (hub.gated, "GatedRepo"), (hub.private, "RepoNotFound"):
+            if repository in tokens and token != f"Bearer {tokens[repository]}":
+                return self._headers(403 if token else 401, 0, {"X-Error-Code": code})
         if hub.redirect:
             return self._headers(302, 0, {"Location": hub.redirect + self.path})
         asked = re.fullmatch(r"/([\w.-]+/[\w.-]+)/resolve/(\w+)/([\w./-]+)", self.path)
@@ -83,3 +89,18 @@ def serving(folder: Path) -> Iterator[HubServer]:
         finally:
             server.shutdown()
             thread.join()
+
+
+def use_hub(server: HubServer, monkeypatch) -> None:
+    """Point `huggingface_hub` and `transformers` at it, with an empty cache and without a token."""
+    from huggingface_hub import HfApi, constants
+
+    monkeypatch.setattr(constants, "ENDPOINT", server.url)
+    template = server.url + "/{repo_id}/resolve/{revision}/{filename}"
+    monkeypatch.setattr(constants, "HUGGINGFACE_CO_URL_TEMPLATE", template)
+    monkeypatch.setattr(constants, "HF_HUB_CACHE", str(server.folder / "cache"))
+    monkeypatch.setattr(constants, "HF_TOKEN_PATH", str(server.folder / "token"))
+    monkeypatch.delenv("HF_TOKEN", raising=False)
+    monkeypatch.setattr("transformers.tokenization_utils_base.list_repo_templates", lambda *_, **__: [])
+    monkeypatch.setattr("transformers.utils.hub._hf_api", HfApi(server.url))  # else made once a process
+    monkeypatch.setenv("DISABLE_SAFETENSORS_CONVERSION", "1")

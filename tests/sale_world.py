@@ -159,11 +159,12 @@ class World:
         engage: Callable[[Contract], Awaitable[None]] | None = None,
         silent: bool = False,
         pool: bytes = POOL,
+        has_hub_token: bool = False,
     ) -> Seller:
         """One that works 1,000 MFLOP a second at `rate` micro-CYX. A silent one bids, and does nothing more."""
         party, compute, data = await self.party(), ModelCompute(pools=(pool,)), ModelData()
         self.chain.fund(party.me, stake=stake, pools=(POOL,))
-        offer = Offer(frozenset(["train"]), 8_000, 50_000, "", 1_000, rate)
+        offer = Offer(frozenset(["train"]), 8_000, 50_000, "", 1_000, rate, has_hub_token=has_hub_token)
         pace = Pace(party.journal, party.wire.clock, 1_000)
         shop = Shop(party, compute, lambda *_: offer, pace, judges_least=3)  # type: ignore[arg-type]
         engaged: list[tuple[Contract, Order]] = []

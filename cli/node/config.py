@@ -164,10 +164,13 @@ class NodeConfig(BootstrapConfig):
     # Models
     hub: tuple[str, ...] = setting(
         (),
-        "Model hub from which to download frozen weights, without a token. Repeatable; `none` allows no hub.",
+        "Model hub from which to download frozen weights. Repeatable; `none` allows no hub.",
         metavar="URL",
         multiple=True,
         show_default="HF_ENDPOINT, else https://huggingface.co",
+    )
+    gated_models: bool = setting(
+        False, "Download gated models with your Hugging Face token, for buyers who prove that they have access too."
     )
     no_models: bool = setting(False, "Serve no language models, even if some are registered.")
     models_memory: int | None = setting(

@@ -101,7 +101,7 @@ async def serve(
         deny_list=options.deny_list,
         lan=ways.lan,
         policy=send_policy(),
-        hubs=allowed_hubs(options.hub),
+        hubs=allowed_hubs(options.hub, gated=options.gated_models),
         store_bytes=options.owner.disk_share,
     )
     settings, say, rules = _settings(options, peers), partial(_say, options.as_json), list["Rule"]()

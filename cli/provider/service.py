@@ -19,9 +19,9 @@ STOP_TIMEOUT_S = round(LEAVING_S) + 30  # time to claim the work in hand, and to
 RESTART_AFTER_S = 15
 SYSTEMCTL_TIMEOUT_S = STOP_TIMEOUT_S + 30
 PASSED_VARIABLES = re.compile(
-    r"PATH|LD_LIBRARY_PATH|PYTHONPATH|CUDA_\w+|HF_(HOME|ENDPOINT|HUB_CACHE)|CYXNODE_(IPFS|LOG)_\w+|SSL_CERT_(FILE|DIR)|"
+    r"PATH|LD_LIBRARY_PATH|PYTHONPATH|CUDA_\w+|HF_(HOME|ENDPOINT|HUB_CACHE|TOKEN_PATH)|CYXNODE_(IPFS|LOG)_\w+|"
     r"RAY_(ADDRESS|AUTH_MODE|AUTH_TOKEN|AUTH_TOKEN_PATH|TMPDIR|USE_TLS|TLS_\w+)|"
-    r"TZ|(?i:(https?|all|no)_proxy)"
+    r"SSL_CERT_(FILE|DIR)|TZ|(?i:(https?|all|no)_proxy)"
 )
 """A service does not inherit the shell's environment. Variables that set options are saved with the other choices."""
 

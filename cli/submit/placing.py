@@ -35,10 +35,11 @@ def place(
     file: Path | None = None,
     *,
     adapter: str = "",
+    instead: Callable[[str], MakeWish | None] | None = None,
 ) -> int:
     """Submit what `make_wish` asks for, on the network that the options lead to; returns the exit code. `measure` finds
     further held-out metrics of the result; predictions also go to `file`, and a fine-tuning to the folder that
-    `adapter` plans."""
+    `adapter` plans. Given why a job brought nothing, `instead` may name another one to submit."""
     from rich.console import Console
 
     from ...client.profile import identity_folder
@@ -79,6 +80,8 @@ def place(
     result = trio.run(work)
     if result is None:
         return 0
+    if instead is not None and result.result is None and (other := instead(result.reason)) is not None:
+        return place(options, other, measure, file, adapter=adapter)
     if measure is not None and result.result is not None:
         view.validation = {**view.validation, **measure(result.result)}
     return conclude(result, results, view, as_json=options.as_json, file=file, adapter=adapter, pin=options.pin)

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from functools import reduce
+from functools import partial, reduce
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from ...client.jobs.job import Prepared
     from ...scheduler.job.wish import Wish
     from ...scheduler.requester import BuyerService
+    from .placing import MakeWish
 
 
 @click.group()
@@ -148,7 +149,7 @@ def submit_training(options: TrainOptions, title: str, wish: Wish, prepared: Pre
 
         return try_here(limited(wish, options.max_cost), as_json=options.as_json, pack=options.pack)
 
-    async def make_wish(_: BuyerService) -> Wish:
+    async def given(wish: Wish, _: BuyerService) -> Wish:
         await trio.lowlevel.checkpoint()
         return wish
 
@@ -157,7 +158,12 @@ def submit_training(options: TrainOptions, title: str, wish: Wish, prepared: Pre
 
         return measured_whole(prepared, weights)
 
-    return place(options, make_wish, measure, adapter=wish.adapter)
+    def instead(reason: str) -> MakeWish | None:
+        from ...client.jobs.hub_upload import needs_upload, with_weights_uploaded
+
+        return partial(given, with_weights_uploaded(wish)) if needs_upload(wish, reason) else None
+
+    return place(options, partial(given, wish), measure, adapter=wish.adapter, instead=instead)
 
 
 submit.add_command(submit_predict)

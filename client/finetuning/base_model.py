@@ -17,15 +17,26 @@ from ...proxies import route_hugging_face
 try:
     import peft  # noqa: F401 -- needed next, so its absence is reported before anything is downloaded
     import torch
-    from transformers import MODEL_FOR_CAUSAL_LM_MAPPING, AutoConfig, AutoModelForCausalLM, AutoTokenizer
+    from huggingface_hub.errors import GatedRepoError
+    from transformers import (
+        MODEL_FOR_CAUSAL_LM_MAPPING,
+        MODEL_FOR_IMAGE_TEXT_TO_TEXT_MAPPING,
+        AutoConfig,
+        AutoModelForCausalLM,
+        AutoModelForImageTextToText,
+        AutoTokenizer,
+    )
     from transformers.utils import logging
 except ImportError as _error:
     raise LocalError(f"needs {_error.name}", field="finetune", fix=extra_command("finetune")) from None
 
+from ..jobs.hub_index import NoAccess, no_access
 from ..jobs.hub_model import from_hub
+from ..jobs.hub_names import WrongCheckpoint
 from ..screen import is_watched
 
 _FIX = "give OWNER/NAME of a model on Hugging Face, or a folder written by save_pretrained"
+_WHOLE = "give a model that was saved as a causal language model"
 
 
 class BaseModel:
@@ -46,16 +57,13 @@ class BaseModel:
             read_gguf_header(path)  # bounded, unlike the reader of `transformers`
             self._source = {"pretrained_model_name_or_path": str(path.absolute().parent), "gguf_file": path.name}
         route_hugging_face()
-        with _errors_explained():
+        with _errors_explained(self.name):
             self._config = AutoConfig.from_pretrained(**self._source, trust_remote_code=False)
-        if type(self._config) not in MODEL_FOR_CAUSAL_LM_MAPPING or self._config.is_encoder_decoder:
-            fix = "use cyxnode.train for other kinds of models"
-            raise LocalError(f"is a {self._config.model_type}, not a causal language model", field="model", fix=fix)
+        self._auto_class, architecture = _classes(self._config)
         if getattr(self._config, "quantization_config", None) and path.suffix != ".gguf":
             raise LocalError("is quantized", field="model", fix="give the unquantized model")
         # Always named, because a config.json can name an attention kernel on the hub, which is code.
-        supports_sdpa = MODEL_FOR_CAUSAL_LM_MAPPING[type(self._config)]._supports_sdpa
-        self._attention = "sdpa" if supports_sdpa else "eager"
+        self._attention = "sdpa" if architecture._supports_sdpa else "eager"
 
     @property
     def context(self) -> int | None:
@@ -64,13 +72,13 @@ class BaseModel:
 
     def tokenizer(self) -> Any:
         """Its own."""
-        with _errors_explained():
+        with _errors_explained(self.name):
             return AutoTokenizer.from_pretrained(**self._source, trust_remote_code=False)
 
     def loaded(self, precision: Precision = "float32") -> Any:
         """The model with all its weights in memory."""
-        with _errors_explained(), _progress_if_watched():
-            model, report = AutoModelForCausalLM.from_pretrained(
+        with _errors_explained(self.name), _progress_if_watched():
+            model, report = self._auto_class.from_pretrained(
                 **self._source,
                 dtype=_dtype(precision),
                 attn_implementation=self._attention,
@@ -88,11 +96,15 @@ class BaseModel:
         try:
             model = from_hub(
                 self.name,
-                AutoModelForCausalLM,
+                self._auto_class,
                 revision=self.revision or "main",
                 dtype=_dtype(precision),
                 attn_implementation=self._attention,
             )
+        except WrongCheckpoint as error:
+            raise LocalError(error.message, field=error.field, fix=_WHOLE) from None
+        except NoAccess:
+            raise
         except (LocalError, TransientError) as error:
             reason = error.message if isinstance(error, LocalError) else str(error)
             text = f"nodes cannot fetch {self.name} from the hub ({reason}): its weights are loaded here and uploaded"
@@ -101,6 +113,18 @@ class BaseModel:
         if new := [name for name, parameter in model.named_parameters() if parameter.requires_grad]:
             raise _incomplete(new[0])
         return model
+
+
+def _classes(config: Any) -> tuple[Any, Any]:
+    """The auto class with which users load it, so that the adapter's names fit, and the class that it picks."""
+    if not config.is_encoder_decoder:
+        if type(config) in MODEL_FOR_CAUSAL_LM_MAPPING:
+            return AutoModelForCausalLM, MODEL_FOR_CAUSAL_LM_MAPPING[type(config)]
+        writes = type(config.get_text_config()) in MODEL_FOR_CAUSAL_LM_MAPPING
+        if writes and type(config) in MODEL_FOR_IMAGE_TEXT_TO_TEXT_MAPPING:
+            return AutoModelForImageTextToText, MODEL_FOR_IMAGE_TEXT_TO_TEXT_MAPPING[type(config)]
+    fix = "use cyxnode.train for other kinds of models"
+    raise LocalError(f"is a {config.model_type}, not a causal language model", field="model", fix=fix)
 
 
 def _dtype(precision: Precision) -> torch.dtype:
@@ -115,8 +139,7 @@ def _exists(path: Path) -> bool:
 
 
 def _incomplete(name: str) -> LocalError:
-    fix = "give a model that was saved as a causal language model"
-    return LocalError(f"has no weight {name}, which would stay random", field="model", fix=fix)
+    return LocalError(f"has no weight {name}, which would stay random", field="model", fix=_WHOLE)
 
 
 @contextmanager
@@ -134,10 +157,12 @@ def _progress_if_watched() -> Iterator[None]:
 
 
 @contextmanager
-def _errors_explained() -> Iterator[None]:
+def _errors_explained(name: str) -> Iterator[None]:
     try:
         yield
     except Exception as error:  # each reader of a damaged file has an error class of its own
+        if isinstance(error.__cause__, GatedRepoError):
+            raise no_access(name) from None
         cause = " ".join(str(error).split())
         if "trust_remote_code" in cause:
             fix = "use a model that transformers itself implements, or load it yourself and call cyxnode.train"

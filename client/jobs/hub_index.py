@@ -1,6 +1,6 @@
 """What a repository on Hugging Face holds, from its metadata and safetensors headers. No weights are downloaded.
 
-No token is sent: nodes have none, so the buyer sees exactly what they will see.
+The user's token is sent only for a gated repository, so the buyer sees exactly what a node with access will see.
 """
 
 from __future__ import annotations
@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -21,8 +22,9 @@ from ...executor.limits import WEIGHTS_HEADER_MAX_BYTES
 from ...hints import extra_command
 from ...protocol.envelope.codec import read_json
 from ...protocol.errors import LocalError, TransientError
-from ...protocol.hub import PATH_PATTERN, REPOSITORY_PATTERN
+from ...protocol.hub import PATH_PATTERN, REPOSITORY_PATTERN, HubFile, access_key
 from ...protocol.limits.data import HUB_FILES_MAX, HUB_TIMEOUT_S, STORED_MAX_BYTES
+from ...protocol.order import AnyOrder
 from ...proxies import route_hugging_face
 
 try:
@@ -32,6 +34,7 @@ except ImportError:
     raise LocalError("needs huggingface_hub", field="hub", fix=extra_command("finetune")) from None
 
 WEIGHTS = "model.safetensors"
+PARALLEL_REQUESTS = 8
 _INDEX = ".index.json"
 _RANK_MAX = 64  # PyTorch's own limit
 _Size = Annotated[int, Meta(ge=0, le=STORED_MAX_BYTES)]
@@ -47,6 +50,7 @@ class RemoteFile:
     sha256: bytes
     size: int
     header: bytes = field(repr=False)  # all that comes before the first tensor
+    gated: bool = False
 
     def __deepcopy__(self, memo: object) -> RemoteFile:
         return self
@@ -67,13 +71,15 @@ class RemoteTensor:
         """Its size in the file."""
         return math.prod(self.shape) * TYPES[self.dtype].itemsize
 
+    @property
+    def parts(self) -> tuple[RemoteTensor, ...]:
+        """Itself; a `StackedTensor` has several."""
+        return (self,)
+
     def download(self) -> bytes:
         """Its bytes alone. Raises LocalError or TransientError."""
-        file = self.file
-        with _errors_explained(file.repository):
-            return _read_range(
-                hf.hf_hub_url(file.repository, file.path, revision=file.revision), self.offset, self.nbytes
-            )
+        with _errors_explained(self.file.repository):
+            return _read_part(self.file, self.offset, self.nbytes)
 
     def __str__(self) -> str:
         return f"{self.file.repository}:{self.name}"
@@ -99,23 +105,51 @@ def read_index(repository: str, revision: str = "main", weights: str = WEIGHTS) 
         raise LocalError(f"{repository!r} is not a repository", field="hub", fix="give OWNER/NAME, as on Hugging Face")
     with _errors_explained(repository):
         try:
-            files = [_read_file(repository, revision, weights)]
-        except errors.RemoteEntryNotFoundError:
-            files = _read_shards(repository, revision, weights)
+            files = _read_files(repository, revision, weights, gated=False)
+        except errors.GatedRepoError:
+            if hf.get_token() is None:
+                raise
+            files = _read_files(repository, revision, weights, gated=True)
     return {tensor.name: tensor for file in files for tensor in _tensors_in(file)}
 
 
-def download_file(file: RemoteFile) -> Path:
+def download_file(file: RemoteFile | HubFile) -> Path:
     """The whole file, in the cache that `from_pretrained` uses too. Raises LocalError or TransientError."""
     with _errors_explained(file.repository):
-        return Path(hf.hf_hub_download(file.repository, file.path, revision=file.revision, token=False))
+        return Path(hf.hf_hub_download(file.repository, file.path, revision=file.revision, token=bool(file.gated)))
 
 
-def _read_shards(repository: str, revision: str, weights: str) -> list[RemoteFile]:
+def read_access_key(order: AnyOrder) -> bytes:
+    """What proves to nodes that this user can read the order's gated files. Raises LocalError or TransientError."""
+    samples = [(file, *sample) for file in order.gated_files for sample in file.samples(order.secret)]
+    with _errors_explained(order.gated_files[0].repository), ThreadPoolExecutor(PARALLEL_REQUESTS) as pool:
+        return access_key(pool.map(lambda sample: _read_part(*sample), samples))
+
+
+def no_access(repository: str) -> LocalError:
+    """The refusal of a gated repository."""
+    fix = f"request access on {hf.constants.ENDPOINT}/{repository}"
+    if hf.get_token() is None:
+        return NoAccess(f"{repository} is gated", field="model", fix=f"{fix}, and log in with `hf auth login`")
+    return NoAccess(f"{repository} is gated, and your account has no access", field="model", fix=fix)
+
+
+class NoAccess(LocalError):
+    """The user cannot read a gated repository."""
+
+
+def _read_files(repository: str, revision: str, weights: str, *, gated: bool) -> list[RemoteFile]:
+    try:
+        return [_read_file(repository, revision, weights, gated)]
+    except errors.RemoteEntryNotFoundError:
+        return _read_shards(repository, revision, weights, gated)
+
+
+def _read_shards(repository: str, revision: str, weights: str, gated: bool) -> list[RemoteFile]:
     commit = hf.get_hf_file_metadata(
-        hf.hf_hub_url(repository, weights + _INDEX, revision=revision), token=False
+        hf.hf_hub_url(repository, weights + _INDEX, revision=revision), token=gated
     ).commit_hash
-    index = Path(hf.hf_hub_download(repository, weights + _INDEX, revision=commit, token=False)).read_bytes()
+    index = Path(hf.hf_hub_download(repository, weights + _INDEX, revision=commit, token=gated)).read_bytes()
     try:
         shards = sorted(set(msgspec.json.decode(index, type=_ShardIndex).weight_map.values()))
     except msgspec.MsgspecError as error:
@@ -123,15 +157,15 @@ def _read_shards(repository: str, revision: str, weights: str) -> list[RemoteFil
     if not 1 <= len(shards) <= HUB_FILES_MAX:
         raise LocalError(f"{repository} has {len(shards)} shards", field="hub", fix=f"from 1 to {HUB_FILES_MAX}")
     folder = weights[: weights.rfind("/") + 1]
-    return [_read_file(repository, commit or revision, folder + shard) for shard in shards]
+    return [_read_file(repository, commit or revision, folder + shard, gated) for shard in shards]
 
 
-def _read_file(repository: str, revision: str, path: str) -> RemoteFile:
+def _read_file(repository: str, revision: str, path: str, gated: bool) -> RemoteFile:
     name = f"{repository}/{path[:200]}"
     if not re.match(PATH_PATTERN, path):
         raise LocalError(f"nodes do not fetch a file named {name}", field="hub", fix="name a .safetensors file")
     facts = hf.get_hf_file_metadata(
-        hf.hf_hub_url(repository, path, revision=revision), token=False, timeout=HUB_TIMEOUT_S
+        hf.hf_hub_url(repository, path, revision=revision), token=gated, timeout=HUB_TIMEOUT_S
     )
     commit, digest, size = facts.commit_hash or "", facts.etag or "", facts.size or 0
     if not re.fullmatch(r"[0-9a-f]{64}", digest) or not re.fullmatch(r"[0-9a-f]{40}", commit):
@@ -141,16 +175,23 @@ def _read_file(repository: str, revision: str, path: str) -> RemoteFile:
     if not 8 < size <= STORED_MAX_BYTES:
         raise LocalError(f"{name} has {size} bytes", field="hub", fix=f"shards of {STORED_MAX_BYTES >> 30} GiB at most")
     url = hf.hf_hub_url(repository, path, revision=commit)
-    length = int.from_bytes(_read_range(url, 0, 8), "little")
+    length = int.from_bytes(_read_range(url, 0, 8, gated), "little")
     if not 0 < length <= min(WEIGHTS_HEADER_MAX_BYTES, size - 8):
         raise _unreadable(name, f"its header would have {length} bytes")
-    return RemoteFile(repository, commit, path, bytes.fromhex(digest), size, _read_range(url, 0, 8 + length))
+    header = _read_range(url, 0, 8 + length, gated)
+    return RemoteFile(repository, commit, path, bytes.fromhex(digest), size, header, gated)
 
 
-def _read_range(url: str, start: int, count: int) -> bytes:
+def _read_part(file: RemoteFile | HubFile, start: int, count: int) -> bytes:
+    url = hf.hf_hub_url(file.repository, file.path, revision=file.revision)
+    return _read_range(url, start, count, bool(file.gated))
+
+
+def _read_range(url: str, start: int, count: int, gated: bool) -> bytes:
     if not count:
         return b""
     headers = {"Range": f"bytes={start}-{start + count - 1}", "Accept-Encoding": "identity"}
+    headers |= hf.utils.build_hf_headers(token=gated)  # httpx drops the token at a redirect to another host
     with hf.get_session().stream("GET", url, headers=headers, timeout=HUB_TIMEOUT_S) as response:
         hf.utils.hf_raise_for_status(response)
         if response.status_code != 206 or response.headers.get("content-length") != str(count):
@@ -189,8 +230,7 @@ def _errors_explained(repository: str) -> Iterator[None]:
     try:
         yield
     except errors.GatedRepoError:
-        fix = "use a public copy of it, or load it with from_pretrained and let the job upload its weights"
-        raise LocalError(f"{repository} is gated, and nodes have no token", field="hub", fix=fix) from None
+        raise no_access(repository) from None
     except errors.RepositoryNotFoundError:
         raise LocalError(f"the hub has no public repository {repository}", field="hub", fix="check its name") from None
     except errors.RevisionNotFoundError:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from fnmatch import fnmatchcase
 from typing import Any, TypeVar
@@ -14,10 +15,12 @@ from torch.nn.modules.module import register_module_parameter_registration_hook
 
 from ...executor.capture.placeholders import Placeholder
 from ...protocol.errors import LocalError
-from .hub_index import WEIGHTS, RemoteTensor, read_index
+from .hub_index import PARALLEL_REQUESTS, WEIGHTS, RemoteTensor, read_index
+from .hub_names import StoredWeight, StoredWeights, WrongCheckpoint
 from .hub_weights import FLOAT_TYPES, LINK
 
 Module = TypeVar("Module", bound=nn.Module)
+_LOAD_IT = "load the model yourself, and call cyxnode.link_to_hub(model, repository)"
 
 
 def from_hub(
@@ -45,13 +48,23 @@ def from_hub(
     if not index:
         raise LocalError(f"{repository} has no weights of a supported dtype", field="hub", fix="use another one")
     build = _builder(architecture, repository, index, dtype, config)
+    model = without_weights(build)
+    _fill(model, index, dtype, [load] if isinstance(load, str) else load)
+    return model
+
+
+def without_weights(build: Callable[[], object]) -> nn.Module:
+    """What `build` returns, with its parameters on the meta device. Raises LocalError."""
     with _parameters_on_meta():
         model = build()
     if not isinstance(model, nn.Module):
         raise LocalError(f"returns {type(model).__name__}", field="architecture", fix="return a torch.nn.Module")
     if callable(tie_weights := getattr(model, "tie_weights", None)):
         tie_weights()
-    _fill(model, index, dtype, [load] if isinstance(load, str) else load)
+    for part in model.modules():
+        # LongRoPE makes a table in its first call, which a capture from shapes would take for state between steps
+        if getattr(part, "rope_type", None) == "longrope":
+            part(torch.zeros(1), torch.zeros(1, 1, dtype=torch.int64))
     return model
 
 
@@ -61,10 +74,10 @@ def link_to_hub(model: Module, repository: str, *, revision: str = "main", weigh
     A job then uploads only the weights that are trainable or differ from the repository's at submission. Raises
     LocalError, or TransientError if the hub does not respond.
     """
-    index, linked = read_index(repository, revision, weights), 0
+    checkpoint, linked = StoredWeights(model, read_index(repository, revision, weights)), 0
     for tensor, names in _with_names(model.named_parameters(remove_duplicate=False)):
-        remote = _find(model, index, names)
-        if remote is not None and remote.shape == tensor.shape and remote.dtype in FLOAT_TYPES:
+        remote = checkpoint.find(names)
+        if isinstance(remote, RemoteTensor) and remote.shape == tensor.shape and remote.dtype in FLOAT_TYPES:
             setattr(tensor, LINK, remote)
             linked += 1
     if not linked:
@@ -92,7 +105,7 @@ def _builder(
     settings, unknown = AutoConfig.from_pretrained(
         repository,
         revision=largest.file.revision,
-        token=False,
+        token=largest.file.gated,
         trust_remote_code=False,
         return_unused_kwargs=True,
         **config,
@@ -120,9 +133,12 @@ def _fill(model: nn.Module, index: Mapping[str, RemoteTensor], dtype: torch.dtyp
     for pattern in load:
         if not any(fnmatchcase(name, pattern) for _, names in parameters for name in names):
             raise LocalError(f"{pattern!r} matches no weight", field="load", fix="see model.named_parameters()")
-    new = []
+    checkpoint, new = StoredWeights(model, index), []
+    if checkpoint.rearranged:
+        message = "is stored in a layout that only from_pretrained can convert"
+        raise LocalError(message, field=f"model.{min(checkpoint.rearranged)}", fix=_LOAD_IT)
     for tensor, names in parameters:
-        remote = _checked(_find(model, index, names), tensor, names[0])
+        remote = _checked(checkpoint.find(names), tensor, names[0])
         if remote is None:
             new += names
         elif remote.dtype not in FLOAT_TYPES:
@@ -133,9 +149,14 @@ def _fill(model: nn.Module, index: Mapping[str, RemoteTensor], dtype: torch.dtyp
             stored = getattr(torch, remote.dtype)
             _assign(model, names, nn.Parameter(Placeholder(remote.shape, dtype or stored, remote, stored), False))
     persistent = model.state_dict(keep_vars=True)
-    for buffer, names in _with_names(model.named_buffers(remove_duplicate=False)):
-        if names[0] in persistent and (remote := _checked(_find(model, index, names), buffer, names[0])) is not None:
-            buffer.copy_(_downloaded(remote))
+    buffers = {
+        buffer: remote
+        for buffer, names in _with_names(model.named_buffers(remove_duplicate=False))
+        if names[0] in persistent and (remote := _checked(checkpoint.find(names), buffer, names[0])) is not None
+    }
+    with ThreadPoolExecutor(PARALLEL_REQUESTS) as pool:  # Gemma 4 has hundreds of buffers of one number
+        for buffer, values in zip(buffers, pool.map(_downloaded, buffers.values()), strict=True):
+            buffer.copy_(values)
     if new:
         _initialise_head(model, new, next(iter(index.values())).file.repository)
 
@@ -152,8 +173,7 @@ def _initialise_head(model: nn.Module, names: list[str], repository: str) -> Non
             or not whole
             or not hasattr(owner, "reset_parameters")
         ):
-            fix = "load the model yourself, and call cyxnode.link_to_hub(model, repository)"
-            raise LocalError(f"{repository} has no weight of this name", field=f"model.{name}", fix=fix)
+            raise WrongCheckpoint(f"{repository} has no weight of this name", field=f"model.{name}", fix=_LOAD_IT)
     for path in dict.fromkeys(name.rpartition(".")[0] for name in names):
         layer: Any = model.get_submodule(path).to_empty(device="cpu").float()
         layer.reset_parameters()
@@ -168,17 +188,10 @@ def _with_names(named: Iterator[tuple[str, Tensor]]) -> list[tuple[Tensor, list[
     return list(found.values())
 
 
-def _find(model: nn.Module, index: Mapping[str, RemoteTensor], names: list[str]) -> RemoteTensor | None:
-    """Checkpoints of transformers are stored with or without the prefix of the base model."""
-    prefix = f"{getattr(model, 'base_model_prefix', '')}."
-    candidates = (*names, *(name.removeprefix(prefix) for name in names), *(prefix + name for name in names))
-    return next((index[name] for name in candidates if name in index), None)
-
-
-def _checked(remote: RemoteTensor | None, tensor: Tensor, name: str) -> RemoteTensor | None:
+def _checked(remote: StoredWeight | None, tensor: Tensor, name: str) -> StoredWeight | None:
     if remote is not None and remote.shape != tensor.shape:
         message = f"has the shape {list(tensor.shape)}, and {remote} has {list(remote.shape)}"
-        raise LocalError(message, field=f"model.{name}", fix="build the architecture of this repository")
+        raise WrongCheckpoint(message, field=f"model.{name}", fix="build the architecture of this repository")
     return remote
 
 
@@ -188,11 +201,11 @@ def _assign(model: nn.Module, names: list[str], parameter: nn.Parameter) -> None
         setattr(model.get_submodule(path), last, parameter)
 
 
-def _downloaded(remote: RemoteTensor) -> Tensor:
-    dtype = getattr(torch, remote.dtype)
-    if not remote.nbytes:
+def _downloaded(remote: StoredWeight) -> Tensor:
+    dtype, data = getattr(torch, remote.dtype), bytearray().join(part.download() for part in remote.parts)
+    if not data:
         return torch.empty(remote.shape, dtype=dtype)
-    return torch.frombuffer(bytearray(remote.download()), dtype=dtype).reshape(remote.shape)
+    return torch.frombuffer(data, dtype=dtype).reshape(remote.shape)
 
 
 def _name(dtype: object) -> str:

@@ -25,9 +25,11 @@ from ...executor.steps.layout import array_of
 from ...protocol.errors import LocalError
 from ...protocol.hub import HubFile, HubTensor, StoredType
 from ...protocol.limits.data import HUB_FILES_MAX
+from ...protocol.order import AnyOrder
 
 if TYPE_CHECKING:
     from .hub_index import RemoteFile, RemoteTensor
+    from .hub_names import StoredWeight
 
 FLOAT_TYPES: tuple[str, ...] = get_args(StoredType)
 LINK = "_cyxnode_hub_tensor"  # the attribute by which `link_to_hub` marks a parameter
@@ -48,14 +50,21 @@ def frozen_sources(
     frozen = {held.name: index for index, held in enumerate(document.tensors) if held.kind == "fixed"}
     remote = _on_hub(parameters, frozen)
     by_file: dict[bytes, tuple[RemoteFile, list[HubTensor]]] = {}
-    for name, one in remote.items():
-        stored = HubTensor(frozen[name], cast(StoredType, one.dtype), one.offset)
-        by_file.setdefault(one.file.sha256, (one.file, []))[1].append(stored)
+    for name, weight in remote.items():
+        for part, one in enumerate(weight.parts):
+            stored = HubTensor(frozen[name], cast(StoredType, one.dtype), one.offset, part)
+            by_file.setdefault(one.file.sha256, (one.file, []))[1].append(stored)
     if len(by_file) > HUB_FILES_MAX:
         raise LocalError(f"uses {len(by_file)} files on a hub", field="model", fix=f"at most {HUB_FILES_MAX}")
     files = tuple(
         HubFile(
-            repository=f.repository, revision=f.revision, path=f.path, sha256=f.sha256, size=f.size, tensors=tuple(used)
+            repository=f.repository,
+            revision=f.revision,
+            path=f.path,
+            sha256=f.sha256,
+            size=f.size,
+            tensors=tuple(used),
+            gated=f.gated or UNSET,
         )
         for f, used in by_file.values()
     )
@@ -63,13 +72,22 @@ def frozen_sources(
     return FrozenSources(spread(own) if own else None, files or UNSET)
 
 
-def _on_hub(parameters: Mapping[str, nn.Parameter], frozen: Mapping[str, int]) -> dict[str, RemoteTensor]:
+def access_key_of(order: AnyOrder) -> bytes:
+    """For its `Wish`. Raises LocalError or TransientError."""
+    if not order.gated_files:
+        return b""
+    from .hub_index import read_access_key
+
+    return read_access_key(order)
+
+
+def _on_hub(parameters: Mapping[str, nn.Parameter], frozen: Mapping[str, int]) -> dict[str, StoredWeight]:
     """The frozen parameters that a hub has exactly, by name."""
-    found = dict[str, "RemoteTensor"]()
+    found = dict[str, "StoredWeight"]()
     linked = dict["RemoteFile", dict[str, Tensor]]()
     for name, parameter in parameters.items():
         if isinstance(parameter, Placeholder):
-            found[name] = cast("RemoteTensor", parameter.source)
+            found[name] = cast("StoredWeight", parameter.source)
         elif hasattr(parameter, LINK):
             linked.setdefault(getattr(parameter, LINK).file, {})[name] = parameter
     changed = []
@@ -99,15 +117,20 @@ def _rebuilds(file: RemoteFile, tensors: Mapping[str, Tensor]) -> bool:
     return digest.digest() == file.sha256
 
 
-def _compared(file: RemoteFile, tensors: Mapping[str, Tensor]) -> set[str]:
-    """Names of those that equal the file's."""
+def verified_file(file: RemoteFile | HubFile) -> np.memmap:
+    """Its bytes, downloaded unless they are cached. Raises LocalError or TransientError."""
     from .hub_index import download_file
 
     path = download_file(file)
     with path.open("rb") as opened:
         if hashlib.file_digest(opened, "sha256").digest() != file.sha256:
             raise LocalError(f"{path} is not the file that the hub names", field="hub", fix="delete it, and try again")
-    data, equal = np.memmap(path, np.uint8, "r"), set()
+    return np.memmap(path, np.uint8, "r")
+
+
+def _compared(file: RemoteFile, tensors: Mapping[str, Tensor]) -> set[str]:
+    """Names of those that equal the file's."""
+    data, equal = verified_file(file), set()
     for name, tensor in tensors.items():
         remote: RemoteTensor = getattr(tensor, LINK)
         stored = np.asarray(data[remote.offset : remote.offset + remote.nbytes]).view(TYPES[remote.dtype])

@@ -28,7 +28,7 @@ from ...protocol.order import TrainOrder, mixed_precision_of
 from ...protocol.units import MicroCyx
 from ...scheduler.job.wish import Wish
 from .gpus import gpus_of
-from .hub_weights import frozen_sources
+from .hub_weights import access_key_of, frozen_sources
 from .optimization import optimization_of
 from .recipe import EPOCHS_MAX, number, whole
 from .recipe import Recipe as Recipe
@@ -141,4 +141,5 @@ def wish_of(
         worth_micro_per_s=worth_micro_per_s,
         metrics=program.training.metrics,
         patience=None if patience is None else whole("patience", patience, 1, EPOCHS_MAX),
+        access_key=access_key_of(order),
     )

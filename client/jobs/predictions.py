@@ -27,7 +27,7 @@ from ...protocol.units import MicroCyx, Precision
 from ...scheduler.job.wish import Wish
 from .data import load_job_data, load_like, load_named, text_options, training_encoding
 from .fitting import tensors_of
-from .hub_weights import frozen_sources
+from .hub_weights import access_key_of, frozen_sources
 from .job_file import Terms, read_job
 from .module import load_weights, main_output, output_of, seen_by, takes
 from .order import announced_memory_mb, named_blobs
@@ -167,4 +167,5 @@ def wish_of_predictions(
         device=terms.device,
         worth_micro_per_s=terms.second_is_worth,
         metrics=(),
+        access_key=access_key_of(order),
     )

@@ -44,6 +44,7 @@ class _Terms(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
     metrics: tuple[str, ...]
     patience: Annotated[int, Meta(ge=1)] | None
     max_cost: Amount = 0
+    access_key: Annotated[bytes, Meta(max_length=32)] = b""
 
 
 class _Head(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

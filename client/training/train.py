@@ -16,11 +16,12 @@ from torch import nn
 from torch.optim import Optimizer
 
 from ...executor.data.sources.chats import ChatTokenizer
-from ...protocol.errors import LocalError
+from ...protocol.errors import ExecutionFailed, LocalError
 from ...protocol.units import Precision
-from ...scheduler.job.wish import News
+from ...scheduler.job.wish import News, Wish
 from ..jobs.aliases import TrainerNames
 from ..jobs.fitting import Step
+from ..jobs.hub_upload import needs_upload, with_weights_uploaded
 from ..jobs.job import Job, prepare
 from ..jobs.job_file import TEAM_TERMS, TERMS, terms_of
 from ..jobs.metrics import Measure
@@ -29,7 +30,7 @@ from ..jobs.settings import default, job_and_rest, only_given
 from ..requester.client import Client
 from ..requester.orders import wish_of_job
 from ..requester.pinning import check_pin
-from ..requester.result import pin_or_warn
+from ..requester.result import Result, pin_or_warn
 from ..screen import progress_bar
 from .following import Diary, follow
 from .measuring import measured_whole
@@ -169,7 +170,7 @@ def run_job(
         show = stack.enter_context(progress_bar("training"))
         diary = Diary(show, record, watch)
         if team is None:
-            result = follow(network, network.submit(wish, wait=False), diary)
+            result = _submitted(network, wish, diary)
             jobs = [result]
         else:
             result, jobs = team.run(network, diary)
@@ -178,3 +179,13 @@ def run_job(
     if pin:
         pin_or_warn(result)
     return Run(job.model, result, diary.rows, prepared.train, jobs, prepared.captured.parameters)
+
+
+def _submitted(network: Client, wish: Wish, diary: Diary) -> Result:
+    """See `follow`. A gated model that no node could download is uploaded in a second job."""
+    try:
+        return follow(network, network.submit(wish, wait=False), diary)
+    except ExecutionFailed as error:
+        if not needs_upload(wish, str(error)):
+            raise
+    return follow(network, network.submit(with_weights_uploaded(wish), wait=False), diary)

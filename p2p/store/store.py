@@ -22,7 +22,6 @@ import trio
 
 from ...protocol.envelope.cid import CHUNK_BYTES, LEAF_BYTES, chunks_in, cid_of_leaves, is_cid, leaf_of
 from ...protocol.errors import LocalError, RemoteError
-from ...protocol.hub import digest_cid
 from ...protocol.limits.data import STORED_MAX_BYTES
 from ...protocol.limits.shared import MICRO
 from ...protocol.ports.machine import Blob, BlobFile, Clock
@@ -119,7 +118,7 @@ class BlobStore:
                 await self._append(new, chunk)
             return await self._finish(new, until_ms)
 
-    async def put_verified(self, pieces: AsyncIterable[bytes], size: int, sha256: bytes) -> bool:
+    async def put_verified(self, pieces: AsyncIterable[bytes], size: int, sha256: bytes, name: str) -> bool:
         """A download with another hash leaves nothing behind."""
         digest = hashlib.sha256()
         with self._new_blob(size) as new:
@@ -131,7 +130,7 @@ class BlobStore:
                     await self._append(new, chunk)
             if digest.digest() != sha256:
                 return False
-            self._link(digest_cid(sha256), await self._finish(new, self._clock.unix_ms() + _VERIFIED_KEPT_MS))
+            self._link(name, await self._finish(new, self._clock.unix_ms() + _VERIFIED_KEPT_MS))
             return True
 
     @contextmanager
@@ -159,7 +158,7 @@ class BlobStore:
         self._name(new.name, cid, new.size, until_ms)
         return cid
 
-    async def verify(self, cid: str, sha256: bytes) -> bool:
+    async def verify(self, cid: str, sha256: bytes, name: str) -> bool:
         """Reads all of it."""
         digest = hashlib.sha256()
         for index in range(chunks_in(self.size(cid) or 0)):
@@ -170,7 +169,7 @@ class BlobStore:
         if digest.digest() != sha256:
             return False
         self.keep(cid, self._clock.unix_ms() + _VERIFIED_KEPT_MS)
-        self._link(digest_cid(sha256), cid)
+        self._link(name, cid)
         return True
 
     def _link(self, name: str, cid: str) -> None:

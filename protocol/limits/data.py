@@ -27,6 +27,7 @@ TRIES_MAX = 3  # of one source, without a new chunk between them
 RETRY_S = 0.5
 HUB_TIMEOUT_S = 30.0  # for a model hub's answer, and between two pieces of a file
 HUB_REDIRECTS_MAX = 4
+ACCESS_SAMPLES, ACCESS_SAMPLE_BYTES = 8, 4_096  # of each gated file, by which a buyer proves that it can read the file
 LOAD_MB_PER_S = 50  # at which a worker is expected to check its data and load a model, before it tries the first step
 LOADED_AT_ONCE_MB = 1_024  # of memory that a worker fills within TRIAL_STARTS_MS
 WHOLE_MAX_BYTES = 16 * 1024**2  # of a larger dataset jurors get only the chunks with the examples of their steps

@@ -44,10 +44,11 @@ class Announce(Message, frozen=True):
     worth_micro_per_s: Amount  # what a second is worth to the buyer: 0 to take the cheapest, however slow
     addresses: Addresses
     tokens: Millis = 0  # weighed, of the longest answers to all prompts, or of a conversation
-    hub_mb: Count = 0  # the part of data_mb and of judged_mb that nodes fetch from a model hub
+    hub_mb: Count = 0  # the part of data_mb and of judged_mb that any node can fetch from a model hub
     slot_ms: Annotated[int, Meta(ge=SLOT_MS_MIN, lt=SLOT_MS)] | UnsetType = UNSET
     """The slot time that the buyer has measured, by which the award's times become slots. Absent for SLOT_MS."""
     gpus: Annotated[int, Meta(ge=2, le=GPUS_MAX)] | UnsetType = UNSET  # absent for one; `memory_mb` is that of each
+    access: Bytes32 | UnsetType = UNSET  # `hub.access_proof`; absent unless the order has gated files
 
     @property
     def ranks(self) -> int:
@@ -73,6 +74,7 @@ class Reason(IntEnum):
     ORDER = 13  # it is not what was announced, or cannot be computed or judged
     CHAIN = 14
     DEVICE = 15
+    GATED = 16  # it cannot download the order's gated weights, and could take the job if they were uploaded
     GPUS = 16  # it cannot lease as many equal slots as the job has ranks
 
 

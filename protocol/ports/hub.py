@@ -16,5 +16,9 @@ class HubFailed(TransientError):
 class WeightHub(Protocol):
     """One hub that the node's operator allows."""
 
+    @property
+    def has_token(self) -> bool:
+        """Whether the operator lets it download gated files."""
+
     def download(self, file: HubFile) -> AsyncGenerator[bytes, None]:
         """Exactly `file.size` bytes, in pieces; the caller verifies their hash. Raises HubFailed."""

@@ -68,14 +68,15 @@ class Store(Protocol):
     async def put(self, source: bytes | memoryview | Path | Iterable[bytes], *, until_ms: int) -> str:
         """Store bytes, a file, or pieces of any length; returns the CID."""
 
-    async def put_verified(self, pieces: AsyncIterable[bytes], size: int, sha256: bytes) -> bool:
-        """Store a download of `size` bytes if it has this hash; `resolve` then finds it. The caller must `keep` it."""
+    async def put_verified(self, pieces: AsyncIterable[bytes], size: int, sha256: bytes, name: str) -> bool:
+        """Store a download of `size` bytes if it has this hash; `resolve(name)` then finds it. The caller must `keep`
+        it."""
 
-    async def verify(self, cid: str, sha256: bytes) -> bool:
-        """Whether a stored blob has this hash as a whole; if so, `resolve` finds it from now on."""
+    async def verify(self, cid: str, sha256: bytes, name: str) -> bool:
+        """Whether a stored blob has this hash as a whole; if so, `resolve(name)` finds it from now on."""
 
     def resolve(self, name: str) -> str:
-        """The CID of the verified blob whose `hub.digest_cid` is `name`; any other name as it is."""
+        """The CID of the verified blob whose `HubFile.cid` is `name`; any other name as it is."""
 
     async def read(self, cid: str, start: int = 0, count: int | None = None) -> bytes | None:
         """A range of a blob, or the whole of it; None when it is not here, or is damaged there."""

@@ -16,9 +16,10 @@ import structlog
 import trio
 
 from ...protocol.errors import LocalError
-from ...protocol.hub import HubFile
+from ...protocol.hub import HubFile, access_key
 from ...protocol.limits.data import FETCHED_KEPT_S, FROZEN_KEPT_S, HUB_TIMEOUT_S, READS_MAX
 from ...protocol.limits.trade import DATA_LEAST_BYTES_PER_S
+from ...protocol.order import AnyOrder
 from ...protocol.ports.hub import HubFailed, WeightHub
 from ...protocol.ports.machine import Blob, Clock, Store
 from .source import Arrival, NotFetched
@@ -61,10 +62,21 @@ class HubFetcher:
         raise HubFailed(f"{'; '.join(problems) or 'this node uses no hub'} ({file})")
 
 
+async def stored_access_key(order: AnyOrder, store: Store) -> bytes:
+    """`access_key` of an order whose files are in the store. Raises HubFailed."""
+    samples = []
+    for file in order.gated_files:
+        for start, count in file.samples(order.secret):
+            if (sample := await store.read(store.resolve(file.cid), start, count)) is None:
+                raise HubFailed(f"{file} is corrupted on disk")
+            samples.append(sample)
+    return access_key(samples)
+
+
 async def _from_hub(hub: WeightHub, file: HubFile, store: Store) -> None:
     with trio.move_on_after(HUB_TIMEOUT_S + file.size / DATA_LEAST_BYTES_PER_S):
         async with aclosing(hub.download(file)) as pieces:
-            if not await store.put_verified(pieces, file.size, file.sha256):
+            if not await store.put_verified(pieces, file.size, file.sha256, file.cid):
                 raise HubFailed("the file from the hub does not match its hash")
         return
     raise HubFailed(f"the download from the hub is slower than {DATA_LEAST_BYTES_PER_S} bytes/s")
@@ -74,5 +86,5 @@ async def _from_peer(peer: Peer, file: HubFile, store: Store) -> None:
     async with AsyncExitStack() as stack:
         arrival = Arrival(store, stack, file.cid, file.size, until_ms=0, unverified=True)
         await peer(arrival)
-        if not await store.verify(arrival.stored, file.sha256):
+        if not await store.verify(arrival.stored, file.sha256, file.cid):
             raise HubFailed("the file from a peer does not match its hash")

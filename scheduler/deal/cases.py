@@ -21,6 +21,7 @@ from ...protocol.contract.money import PAYING
 from ...protocol.envelope import codec
 from ...protocol.envelope.envelope import Signed
 from ...protocol.errors import LocalError, Refusal, RemoteError
+from ...protocol.hub import GATED
 from ...protocol.latest import Latest
 from ...protocol.limits.deal import (
     CLAIM_MAX_BYTES,
@@ -170,7 +171,13 @@ class Cases:
     async def _entitles(self, cid: str, job: JobId, node: NodeId) -> bool:
         """From the journal, so that finished jobs take no memory. A stranger is refused before an order is decoded."""
         case = self.get(job)
-        return case is not None and await self.admits(job, node) and case.offers(cid)
+        if case is None or not await self.admits(job, node) or not case.offers(cid):
+            return False
+        if not cid.startswith(GATED):
+            return True
+        # only the worker has seen the buyer's proof of access, and only for the files of the order
+        proved = decode_order(case.order).gated_files if case.order and case.worker == self.office.party.me else ()
+        return any(cid == file.cid for file in proved)
 
     async def admits(self, job: JobId, node: NodeId) -> bool:
         """Whether a node is a party of a contract, or drawn to judge it. A buyer waits while the result is withheld."""

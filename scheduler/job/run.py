@@ -18,6 +18,7 @@ from msgspec import UNSET
 from ...protocol.contract.accounts import Contract, State
 from ...protocol.contract.statements import job_id
 from ...protocol.errors import CyxError, LocalError
+from ...protocol.hub import access_proof
 from ...protocol.limits import job as limits
 from ...protocol.limits.deal import RESULTS_KEPT_S
 from ...protocol.limits.job import ENDED_WITHIN_S
@@ -380,8 +381,9 @@ class JobRun:
             units=wish.units, work_mflop=wish.work_mflop, data_mb=in_mb(wish.data_bytes),
             state_mb=in_mb(wish.state_bytes), judged_mb=in_mb(wish.judged_bytes), memory_mb=wish.memory_mb,
             region=wish.region, device=wish.device, price_limit=wish.budget, fee=wish.fee,
-            worth_micro_per_s=wish.worth_micro_per_s, addresses=(), tokens=wish.tokens, hub_mb=in_mb(wish.hub_bytes),
-            gpus=getattr(wish.order, "gpus", UNSET),
+            worth_micro_per_s=wish.worth_micro_per_s, addresses=(), tokens=wish.tokens,
+            hub_mb=in_mb(wish.order.public_hub_bytes), gpus=getattr(wish.order, "gpus", UNSET),
+            access=access_proof(wish.access_key, job) if wish.order.gated_files else UNSET,
         )  # fmt: skip
         self._sale = Sale(self.buying, announce, encoded, self.record.tell, wish.sellers)
         until_ms = self.record.clock.unix_ms() + round(1_000 * limits.ORDER_KEPT_S)

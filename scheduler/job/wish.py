@@ -57,6 +57,7 @@ class Wish:
     replace_after_s: int = 0  # of a worker's silence, after which another may be bought; 0: by the job's length
     adapter: str = ""  # of a fine-tuning: how its result becomes a PEFT adapter, as JSON; never sent to a node
     name: str = ""  # the user's label for the job; never sent to a node
+    access_key: bytes = b""  # for gated weights, see `protocol/hub.py`; never sent to a node
 
     @property
     def kind(self) -> JobKind:
@@ -107,7 +108,7 @@ class Wish:
         """Of one juror: what looking costs it."""
         return fee_least(
             in_mb(self.state_bytes), in_mb(self.judged_bytes), self.work_mflop, self.units, self.kind,
-            pool=self.pool, hub_mb=in_mb(self.hub_bytes), price=self.going_price,
+            pool=self.pool, hub_mb=in_mb(self.order.public_hub_bytes), price=self.going_price,
         )  # fmt: skip
 
     @property

@@ -47,6 +47,7 @@ class Offer:
     device: str = "cpu"
     uplink_bytes_per_s: int = UPLINK_DEFAULT_BYTES_PER_S
     uses_hub: bool = True  # it fetches frozen weights from a hub
+    has_hub_token: bool = False  # also gated ones
     host_memory_mb: int = 0  # free RAM beside a GPU, through which checkpoints go
 
 
@@ -169,6 +170,8 @@ def _against(announce: Announce, offer: Offer, now: Situation, price: int, work_
             Reason.ROLL,
             f"{now.judges} nodes could verify the job, but {now.judges_least} are required",
         ),
+        # last, since it makes the buyer upload the weights
+        (bool(announce.access) and not offer.has_hub_token, Reason.GATED, "this node does not download gated models"),
     )
     return next(((reason, hint) for applies, reason, hint in checks if applies), None)
 

@@ -32,6 +32,7 @@ from ...protocol.errors import (
     TransientError,
 )
 from ...protocol.evidence.ranking import MB, AwardAudit, attempt_ms, audit, fetch_ms
+from ...protocol.hub import access_proof
 from ...protocol.latest import Latest
 from ...protocol.limits.trade import BID_MAX_BYTES, JOBS_HEARD_MAX, LOOK_AGAIN_S, VOID_SLOTS
 from ...protocol.messages.deal import Started
@@ -41,6 +42,7 @@ from ...protocol.ports.compute import Order, WorkSession
 from ...protocol.ports.hub import HubFailed
 from ...protocol.slots import Placement
 from ...protocol.units import JobId, base58
+from ..data.hub import stored_access_key
 from ..data.service import DataService, ask_order, gather_order
 from ..wire.protocols import STARTED
 from ..wire.supervision import plain_nursery, supervised
@@ -244,13 +246,18 @@ async def fetch(wire: Wire, data: DataService, award: AwardAudit) -> Order:
                 raise RemoteError(
                     "the order belongs to a different pool than was announced: other jurors must verify it"
                 )
-            if -(-order.hub_bytes // MB) != announce.hub_mb or announce.hub_mb > announce.memory_mb:
+            if -(-order.public_hub_bytes // MB) != announce.hub_mb or announce.hub_mb > announce.memory_mb:
                 raise RemoteError(
                     f"the order references {order.hub_bytes} bytes on a hub, which differs from the announcement"
                 )
-            return await gather_order(data, job, encoded, sources, most=announce.data_mb * MB, on_hub=on_hub.set)
+            if bool(order.gated_files) != bool(announce.access):
+                raise RemoteError("the order and its announcement disagree on whether the weights are gated")
+            whole = await gather_order(data, job, encoded, sources, most=announce.data_mb * MB, on_hub=on_hub.set)
+            if announce.access and announce.access != access_proof(await stored_access_key(order, data.store), job):
+                raise RemoteError("the buyer has not proved that it has access to the gated weights")
+            return whole
         except HubFailed as error:
-            raise Unfit(Reason.MODEL, str(error)) from None
+            raise Unfit(Reason.GATED if announce.access else Reason.MODEL, str(error)) from None
         except (Refusal, TransientError) as error:
             # without the order: a buyer that cancels is no cheat, nor is a broken line
             raise Unfit(Reason.SLOW, str(error), blamed=bool(encoded)) from None

@@ -18,6 +18,8 @@ from ...scheduler.node import Ports
 class _AllowedHub:
     """Stands in a node's list of hubs, so that the node bids for jobs that need one."""
 
+    has_token = False
+
     def download(self, file: HubFile) -> AsyncGenerator[bytes, None]:
         raise HubFailed(f"{file} is simulated, and has no bytes")
 

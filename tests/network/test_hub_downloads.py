@@ -155,3 +155,62 @@ async def test_no_more_is_downloaded_than_was_announced(hub) -> None:
         assert not hub.requests
         order = await gather_order(node, JOB, encoded, [buyer.wire.me], most=len(DATA) + 100)
         assert order.blobs[FILE.cid] == DATA
+
+
+GATED = replace(FILE, gated=True)
+
+
+async def node_with_token(world, number, monkeypatch, *urls):
+    monkeypatch.setenv("HF_ENDPOINT", urls[0])
+    monkeypatch.setenv("HF_TOKEN", "granted")
+    node = await world.node(number)
+    node.hub = HubFetcher(allowed_hubs(urls, gated=True))
+    return node
+
+
+async def test_a_gated_file_needs_the_operators_consent_and_is_never_taken_for_a_public_one(hub, monkeypatch) -> None:
+    hub.gated["me/model"] = "granted"
+    async with data_world() as world:
+        node, unwilling = await node_with_token(world, 1, monkeypatch, hub.url), await node_with(world, 2, hub.url)
+        with pytest.raises(HubFailed, match="HTTP 401"):
+            await unwilling.lend_hub_file(GATED, (), job=JOB)
+        assert await node.lend_hub_file(GATED, (), job=JOB) == DATA
+        with pytest.raises(HubFailed, match="HTTP 401"):
+            await node.lend_hub_file(FILE, (), job=JOB)
+        node.grant(GATED.cid, {unwilling.wire.me}, job=JOB, until_ms=LATER_MS)
+        assert await unwilling.lend_hub_file(GATED, [node.wire.me], job=JOB) == DATA
+
+
+async def test_the_token_opens_no_private_repository(hub, monkeypatch) -> None:
+    hub.private["me/model"] = "granted"
+    async with data_world() as world:
+        with pytest.raises(HubFailed, match="HTTP 401"):
+            await (await node_with_token(world, 1, monkeypatch, hub.url)).lend_hub_file(GATED, (), job=JOB)
+    assert not any("authorization" in request for request in hub.requests)
+
+
+async def test_the_token_goes_to_no_other_host(hub, tmp_path, monkeypatch) -> None:
+    with serving(tmp_path) as front:
+        front.gated["me/model"], front.redirect = "granted", hub.url
+        async with data_world() as world:
+            node = await node_with_token(world, 1, monkeypatch, front.url, hub.url)
+            assert await node.lend_hub_file(GATED, (), job=JOB) == DATA
+            hub.gated["me/model"] = "granted"  # the other host asks for it
+            with pytest.raises(HubFailed, match="HTTP 401"):
+                await (await node_with_token(world, 2, monkeypatch, front.url, hub.url)).lend_hub_file(
+                    GATED, (), job=JOB
+                )
+    assert front.requests[1]["authorization"] == "Bearer granted"
+    assert len(hub.requests) == 3 and not any("authorization" in request for request in hub.requests)
+
+
+def test_an_operator_is_told_what_gated_models_need(tmp_path, monkeypatch) -> None:
+    for name in "HF_TOKEN", "HF_TOKEN_PATH":
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setenv("HF_HOME", str(tmp_path))
+    with pytest.raises(LocalError, match=r"gated_models: .*hf auth login"):
+        allowed_hubs((), gated=True)
+    (tmp_path / "token").write_text("granted\n")
+    assert allowed_hubs((), gated=True)[0].has_token and not allowed_hubs(())[0].has_token
+    with pytest.raises(LocalError, match="not among the allowed ones"):
+        allowed_hubs(["none"], gated=True)

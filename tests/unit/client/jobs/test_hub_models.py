@@ -13,6 +13,7 @@ from torch import nn
 
 import cyxnode
 from commands import in_process
+from cyxnode.client.jobs.hub_upload import needs_upload, with_weights_uploaded
 from cyxnode.client.jobs.job import Job, prepare
 from cyxnode.client.jobs.job_file import Terms
 from cyxnode.client.jobs.order import Recipe
@@ -24,6 +25,7 @@ from cyxnode.executor.data.tensors import read_tensors
 from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.steps.predictions import Predictions, check_predictions
 from cyxnode.protocol.errors import LocalError, TransientError
+from cyxnode.protocol.hub import access_key
 from hub_server import COMMIT, serving
 from training_orders import CPU, finished
 
@@ -223,8 +225,37 @@ def test_what_is_wrong_with_a_repository_is_said(hub) -> None:
         with pytest.raises(LocalError, match=said):
             cyxnode.from_hub(**{"repository": "me/plain", "architecture": plain} | arguments)
     hub.status = 401
-    with pytest.raises(LocalError, match="is gated, and nodes have no token"):
+    with pytest.raises(LocalError, match="me/plain is gated"):
         shapes()
     hub.status = 418
     with pytest.raises(TransientError, match="does not serve me/plain now"):
         shapes()
+
+
+def test_a_gated_model_needs_the_buyers_own_access(hub, tmp_path, monkeypatch) -> None:
+    hub.gated["me/plain"] = "granted"
+    monkeypatch.setattr(constants, "HF_TOKEN_PATH", str(tmp_path / "token"))
+    monkeypatch.delenv("HF_TOKEN", raising=False)
+    with pytest.raises(LocalError, match=r"is gated \(fix: request access on .*/me/plain, and log in"):
+        shapes()
+    monkeypatch.setenv("HF_TOKEN", "another")
+    with pytest.raises(LocalError, match="your account has no access"):
+        shapes()
+    monkeypatch.setenv("HF_TOKEN", "granted")
+    wish = wish_for(job_of(shapes()))
+    (file,), data = wish.order.gated_files, (hub.folder / "me/plain/model.safetensors").read_bytes()
+    assert wish.access_key == access_key(data[at : at + count] for at, count in file.samples(wish.order.secret))
+    write_packed(wish, tmp_path / "order")
+    assert read_packed(tmp_path / "order").access_key == wish.access_key
+
+
+def test_a_gated_model_is_uploaded_in_its_stored_type_and_trains_alike(hub, monkeypatch, capsys) -> None:
+    hub.gated["me/plain"] = "granted"
+    monkeypatch.setenv("HF_TOKEN", "granted")
+    wish = wish_for(job_of(shapes()))
+    assert needs_upload(wish, "no node bid (2 MEMORY, 1 GATED)") and not needs_upload(wish, "no node bid (3 PRICE)")
+    uploaded = with_weights_uploaded(wish)
+    assert "no node with access to me/plain took the job: downloading its 1" in capsys.readouterr().err
+    assert not uploaded.order.hub_files and not uploaded.access_key
+    weights = finished(check_order(uploaded.order, uploaded.blobs))[2].weights
+    assert weights == finished(check_order(wish.order, with_files(hub, wish.order, wish.blobs)))[2].weights

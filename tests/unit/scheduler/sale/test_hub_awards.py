@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
+import msgspec
 import pytest
 import trio
 from msgspec.structs import replace
 
-from cyxnode.protocol.hub import HubFile, HubTensor
+from cyxnode.protocol.contract.statements import job_id
+from cyxnode.protocol.hub import HubFile, HubTensor, access_key, access_proof
 from cyxnode.protocol.order import decode_order, encode_order, order_hash
 from cyxnode.protocol.ports.hub import HubFailed
 from cyxnode.scheduler.chronicle.facts import Declined
-from cyxnode.scheduler.sale.buyer import Unsold
+from cyxnode.scheduler.sale.buyer import Sold, Unsold
 from sale_world import FEE, ORDER, announce, sale, world
 
 FILE = HubFile(
@@ -43,3 +47,39 @@ async def test_who_is_blamed(hub_mb, stalls, said, blamed, autojump_clock) -> No
         assert isinstance(await one.run(), Unsold) and not made.chain.program.contracts
         assert any(said in fact.hint for _, fact in news if isinstance(fact, Declined))
         assert bool(seller.shop.ignored["train"].left_s(buying.party.me, seller.shop.now_ms())) == blamed
+
+
+GATED = replace(FILE, gated=True)
+WITH_GATED = replace(decode_order(ORDER), hub=(GATED,))
+WEIGHTS = bytes(range(251)) * 20_000
+
+
+@pytest.mark.parametrize(
+    ("has_token", "known", "buyer", "said"),
+    [
+        (True, WEIGHTS, None, ""),
+        (True, bytes(FILE.size), None, "has not proved"),
+        (True, WEIGHTS, bytes(32), "has not proved"),  # the proof of somebody else's announcement
+        (True, None, None, "disagree on whether the weights are gated"),
+        (False, WEIGHTS, None, "does not download gated models"),
+    ],
+    ids=["access", "no access", "copied proof", "no proof", "no token"],
+)
+async def test_gated_weights_are_only_for_a_buyer_who_has_them(has_token, known, buyer, said, autojump_clock) -> None:
+    async def lend_hub_file(*arguments, **named):
+        return WEIGHTS
+
+    async def read(cid, start, count):
+        return WEIGHTS[start : start + count]
+
+    async with world() as made:
+        seller, buying, order = await made.seller(has_hub_token=has_token), await made.buyer(), encode_order(WITH_GATED)
+        seller.data.lend_hub_file, seller.data.store = lend_hub_file, SimpleNamespace(resolve=str, read=read)
+        key = known and access_key(known[at : at + count] for at, count in GATED.samples(WITH_GATED.secret))
+        proof = access_proof(key, job_id(buyer or buying.party.me, 1)) if key else msgspec.UNSET
+        told = announce(spec_hash=order_hash(order), data_mb=7, judged_mb=7, fee=2 * FEE, access=proof)
+        one, news = sale(buying, told, order)
+        outcome = await one.run()
+        assert isinstance(outcome, Unsold if said else Sold) and bool(seller.compute.opened) != bool(said)
+        assert not said or any(said in fact.hint for _, fact in news if isinstance(fact, Declined))
+        assert has_token or "(1 GATED)" in outcome.why

@@ -1,0 +1,41 @@
+"""Uploads the weights of a gated model after all, once no node with access has taken the job."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+
+import torch
+from msgspec import UNSET
+from msgspec.structs import replace as altered
+
+from ...executor.data.scratch import spread
+from ...executor.steps.layout import array_of
+from ...executor.steps.order import check_order, judged_bytes
+from ...protocol.envelope.cid import cid_of
+from ...protocol.messages.trade import Reason
+from ...protocol.order import TrainOrder
+from ...scheduler.job.wish import Wish
+from ..screen import tell
+from ..text import size_text
+from .hub_weights import verified_file
+
+
+def needs_upload(wish: Wish, reason: str) -> bool:
+    """Whether the job found no worker, for this `reason`, and some node declined only for its lack of access."""
+    return bool(wish.order.gated_files) and re.search(rf"\b\d+ {Reason.GATED.name}\b", reason) is not None
+
+
+def with_weights_uploaded(wish: Wish) -> Wish:
+    """The same training without hub files. The graph stays, so weights travel in the type that nodes would keep them
+    in. Raises LocalError or TransientError."""
+    order = wish.order
+    assert isinstance(order, TrainOrder)
+    size, repository = size_text(order.hub_bytes), order.gated_files[0].repository
+    tell([f"no node with access to {repository} took the job: downloading its {size} of weights, to upload them"])
+    files = {file.cid: verified_file(file).data for file in order.hub_files}
+    tensors = check_order(order, {**wish.blobs, **files}).frozen.on(torch.device("cpu"))
+    weights = spread({name: array_of(tensor) for name, tensor in tensors.items()})
+    order = altered(order, fixed=cid_of(weights), hub=UNSET)
+    blobs = {cid: weights if cid == order.fixed else wish.blobs[cid] for cid in order.blobs}
+    return replace(wish, order=order, blobs=blobs, judged_bytes=judged_bytes(check_order(order, blobs)), access_key=b"")
