@@ -20,6 +20,7 @@ from .document import Document, Form, Graph, Node
 from .drawn import DRAWN
 from .draws import Draws
 from .edges import EDGES, POOL, Edges
+from .embedding_bag import EMBEDDING_BAG, embedding_bag
 from .gpu_gaps import may_lack_kernel, with_cpu_fallback
 from .interruption import INTERRUPTION, Interrupted
 from .operations import operations
@@ -186,7 +187,7 @@ def _meet(edges: Edges, call: _Call, operation: str, args: list[Any]) -> Callabl
 
 def _call(node: Node, device: torch.device, written: bool) -> _Call:
     function = function_of((_SEEN if written else _RESHAPED).get(node.operation, node.operation))
-    function = _ALIKE.get(node.operation, function)
+    function = embedding_bag(node) if node.operation == EMBEDDING_BAG else _ALIKE.get(node.operation, function)
     if device.type == "cuda" and may_lack_kernel(node):
         function = with_cpu_fallback(function, device)
     named = {key: _decode(value, device) for key, value in node.named.items()}
