@@ -9,14 +9,15 @@ from __future__ import annotations
 import math
 import random
 from collections.abc import Callable, Generator, Mapping, Sequence
-from functools import cache
-from typing import Any
+from functools import cache, partial
+from typing import Any, cast
 
 import torch
 from torch import Tensor
 from torch.utils._python_dispatch import TorchDispatchMode
 
 from ...protocol.errors import OrderAtFault
+from .operand_copies import changed_copy, write_changed
 from .port import State
 
 REPETITIONS = 8  # enough that a switch which sits on its edge goes both ways at least once, in all but one of 128 cases
@@ -82,7 +83,8 @@ class Shaken(TorchDispatchMode):  # type: ignore[no-untyped-call]
     def __torch_dispatch__(
         self, func: Any, types: Sequence[type], args: tuple[Any, ...] = (), kwargs: Mapping[str, Any] | None = None
     ) -> Any:
-        moved = args if _keeps_operands(func) or _counts(kwargs) else [self._move(value) for value in args]
+        move = self._move_shared if func.overloadpacket.__name__.startswith("_scaled_dot_product") else self._move
+        moved = args if _keeps_operands(func) or _counts(kwargs) else [move(value) for value in args]
         if func.overloadpacket.__name__ in _OF_PROBABILITIES:
             moved = [_up_to_one(*pair) for pair in zip(args, moved, strict=True)]
         if "convolution" in func.overloadpacket.__name__:
@@ -98,7 +100,14 @@ class Shaken(TorchDispatchMode):  # type: ignore[no-untyped-call]
             return [self._move(each) for each in value]
         if not isinstance(value, Tensor) or not value.is_floating_point():
             return value
-        return value * self._noise.like(value)
+        return changed_copy(value, lambda piece: piece * self._noise.like(piece))
+
+    def _move_shared(self, value: object) -> object:
+        """An operand of fused attention. A mask that examples or heads share stays one matrix: they never meet."""
+        if not isinstance(value, Tensor) or value.dim() != 4 or 0 not in value.stride()[:2]:
+            return self._move(value)
+        shared = value[tuple(slice(None if stride else 1) for stride in value.stride()[:2])]
+        return cast(Tensor, self._move(shared)).expand(value.shape)
 
 
 class Dithered(Shaken):  # type: ignore[no-untyped-call]
@@ -118,7 +127,8 @@ class Dithered(Shaken):  # type: ignore[no-untyped-call]
     ) -> Any:
         rounds = func is torch.ops.aten._to_copy.default and (kwargs or {}).get("dtype") == torch.bfloat16
         if rounds and args[0].dtype == torch.float32:
-            return _dithered(args[0], self._before_cast)
+            rounded = torch.empty_like(args[0], dtype=torch.bfloat16)
+            return write_changed(args[0], partial(_dithered, noise=self._before_cast), rounded)
         if func.overloadpacket.__name__ in ("native_batch_norm", "cudnn_batch_norm"):
             # they write to the running statistics, which their schemas do not say: copies would lose the update
             return func(*map(self._move, args[:3]), *args[3:], **(kwargs or {}))
@@ -127,11 +137,12 @@ class Dithered(Shaken):  # type: ignore[no-untyped-call]
     def _move(self, value: object) -> object:
         if not isinstance(value, Tensor) or value.dtype != torch.bfloat16:
             return super()._move(value)
-        return value if self._of_operand is None else _dithered(value.float(), self._of_operand)
+        return value if self._of_operand is None else changed_copy(value, partial(_dithered, noise=self._of_operand))
 
 
 def _dithered(value: Tensor, noise: Noise) -> Tensor:
-    """Float32 numbers, moved and then rounded to bf16. The largest one, which masks use, does not become infinite."""
+    """Numbers moved in float32 and then rounded to bf16. The largest one, which masks use, does not become infinite."""
+    value = value.float()
     moved = (value * noise.like(value)).bfloat16()
     return torch.where(moved.isfinite(), moved, value.bfloat16())
 
