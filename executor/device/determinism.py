@@ -10,6 +10,7 @@ import os
 import platform
 from collections.abc import MutableMapping
 from dataclasses import dataclass, replace
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal
 
@@ -114,4 +115,24 @@ def choose_device(wanted: DeviceChoice) -> torch.device:
     available = torch.cuda.is_available()
     if wanted == "cuda" and not available:
         raise LocalError("torch finds no CUDA device", field="device", fix="install a CUDA build of torch, or use cpu")
-    return torch.device("cuda", 0) if available and wanted != "cpu" else torch.device("cpu")
+    if not available or wanted == "cpu":
+        return torch.device("cpu")
+    forbid_low_memory_fallbacks()
+    return torch.device("cuda", 0)
+
+
+@cache
+def forbid_low_memory_fallbacks() -> None:
+    """Make every failed allocation on a GPU reach the caller. Initialises CUDA.
+
+    PyTorch's cuDNN code catches the allocator's C++ exception, takes an engine that needs less workspace, and keeps it.
+    That engine rounds otherwise, so a step's bits would depend on what other programs held at the time, and the worker
+    could not repeat them for its jurors. An exception raised in Python passes those handlers.
+    """
+    import torch
+
+    def refuse(device: int, wanted_bytes: int, total_bytes: int, free_bytes: int) -> None:
+        free = f"{free_bytes // 10**6} of {total_bytes // 10**6} MB are free"
+        raise torch.OutOfMemoryError(f"CUDA cannot allocate {wanted_bytes // 10**6} MB on GPU {device}: {free}")
+
+    torch._C._cuda_attach_out_of_memory_observer(refuse)

@@ -11,6 +11,7 @@ from torch.nn import functional
 
 from ...hints import installer_command
 from ...protocol.errors import LocalError
+from .determinism import forbid_low_memory_fallbacks
 from .memory import GpuMemory
 
 
@@ -26,6 +27,7 @@ def open_gpu() -> torch.device:
             torch.cuda.init()  # type: ignore[no-untyped-call]
         if torch.version.cuda is not None:  # ROCm names its architectures otherwise
             check_architecture(torch.cuda.get_device_capability(device), torch.cuda.get_arch_list())
+        forbid_low_memory_fallbacks()
         exercise(device)
     except RuntimeError as error:
         raise explain(str(error), str(torch.version.cuda)) from None

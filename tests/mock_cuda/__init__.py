@@ -13,6 +13,8 @@ import ctypes
 import json
 import os
 from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, fields
 from functools import cache
 from pathlib import Path
@@ -148,3 +150,15 @@ def take_races() -> list[str]:
 def used_bytes() -> int:
     """The VRAM that this process holds, cached blocks of PyTorch's allocator included."""
     return library().mock_used_bytes()
+
+
+@contextmanager
+def without_cudnn() -> Iterator[None]:
+    """The mock lacks cuDNN's RNNs. In here recurrent layers take PyTorch's fused cells."""
+    import torch
+
+    before, torch.backends.cudnn.enabled = torch.backends.cudnn.enabled, False
+    try:
+        yield
+    finally:
+        torch.backends.cudnn.enabled = before

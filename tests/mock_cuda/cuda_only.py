@@ -1,4 +1,4 @@
-"""Loads aten/numbers.cpp, and gives numbers to the CUDA operators that have no CPU kernel."""
+"""Loads aten/numbers.cpp, and gives numbers to the CUDA operators that no CPU kernel matches."""
 
 import ctypes
 import math
@@ -99,3 +99,56 @@ def _attention_backward(query, key, value, out, is_causal, scale, attn_bias=None
     of_key = wide.rounded(of_scores).mT @ wide.query * wide.scale
     of_value = wide.rounded(wide.weights).mT @ of_out
     return of_query, *(one.unflatten(1, (key.shape[1], -1)).sum(2) for one in (of_key, of_value)), of_scores
+
+
+def _biased(gates, bias):
+    return gates if bias is None else gates + bias
+
+
+@numbers_of("_thnn_fused_lstm_cell")
+def _lstm_cell(input_gates, hidden_gates, cx, input_bias, hidden_bias):
+    i, f, g, o = (_biased(input_gates, input_bias) + _biased(hidden_gates, hidden_bias)).chunk(4, 1)
+    i, f, g, o = i.sigmoid(), f.sigmoid(), g.tanh(), o.sigmoid()
+    cy = f * cx + i * g
+    return o * cy.tanh(), cy, torch.cat([i, f, g, o], 1)
+
+
+@numbers_of("_thnn_fused_lstm_cell_backward_impl")
+def _lstm_cell_backward(grad_hy, grad_cy, cx, cy, workspace, **_):
+    i, f, g, o = workspace.chunk(4, 1)
+    of_hy = 0 if grad_hy is None else grad_hy
+    of_cy = _biased(of_hy * o * (1 - cy.tanh() ** 2), grad_cy)
+    of_each = (
+        of_cy * g * i * (1 - i),
+        of_cy * cx * f * (1 - f),
+        of_cy * i * (1 - g * g),
+        of_hy * cy.tanh() * o * (1 - o),
+    )
+    of_gates = torch.cat(of_each, 1)
+    return of_gates, of_cy * f, of_gates
+
+
+@numbers_of("_thnn_fused_gru_cell")
+def _gru_cell(input_gates, hidden_gates, hx, input_bias, hidden_bias):
+    given, own = _biased(input_gates, input_bias).chunk(3, 1), _biased(hidden_gates, hidden_bias).chunk(3, 1)
+    r, z = torch.sigmoid(given[0] + own[0]), torch.sigmoid(given[1] + own[1])
+    n = torch.tanh(given[2] + r * own[2])
+    return n + z * (hx - n), torch.cat([r, z, n, hx, own[2]], 1)
+
+
+@numbers_of("_thnn_fused_gru_cell_backward")
+def _gru_cell_backward(grad_hy, workspace, **_):
+    r, z, n, hx, own = workspace.chunk(5, 1)
+    of_n = grad_hy * (1 - z) * (1 - n * n)
+    of_r, of_z = of_n * own * r * (1 - r), grad_hy * (hx - n) * z * (1 - z)
+    of_input, of_hidden = torch.cat([of_r, of_z, of_n], 1), torch.cat([of_r, of_z, of_n * r], 1)
+    return of_input, of_hidden, grad_hy * z, of_input, of_hidden
+
+
+@numbers_of("_embedding_bag")
+@numbers_of("_embedding_bag_forward_only")
+def _embedding_bag(weight, indices, offsets, mode, include_last_offset, padding_idx, **_):
+    """The results for the backward pass, which the CPU leaves out of a sum and sizes otherwise."""
+    options = False, max(mode, 1), False, None, include_last_offset, padding_idx
+    _, bag_of_index, sizes, _ = aten._embedding_bag(weight, indices, offsets, *options)
+    return None, bag_of_index, torch.nn.functional.pad(sizes, (0, len(offsets) - len(sizes)))

@@ -27,7 +27,7 @@ def device() -> Iterator[object]:
     """`cuda:0` as a worker has it: idle, with default settings and no counts. A race fails the test."""
     import torch
 
-    from cyxnode.executor.device.determinism import pin_torch
+    from cyxnode.executor.device.determinism import choose_device, pin_torch
 
     assert mock_cuda.is_active(), "mark this test with `pytest.mark.gpu`"
     pin_torch()
@@ -36,7 +36,7 @@ def device() -> Iterator[object]:
     mock_cuda.configure(abort_on_race=False)
     mock_cuda.take_counts()
     mock_cuda.take_races()
-    yield torch.device("cuda", 0)
+    yield choose_device("cuda")
     mock_cuda.reset()
     assert not mock_cuda.take_races()
 
