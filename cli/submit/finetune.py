@@ -10,7 +10,6 @@ import click
 
 from ...client.finetuning.settings import (
     ALL_LINEAR,
-    BATCH_SIZE,
     EPOCHS,
     LEARNING_RATE,
     RANK,
@@ -28,7 +27,7 @@ class RecipeOptions:
 
     epochs: int | None
     max_steps: int | None
-    batch_size: int
+    batch_size: int | None
     accumulation: int
     learning_rate: float
     schedule: Literal["constant", "linear", "cosine"]
@@ -62,7 +61,7 @@ def _template_text(_: click.Context, __: click.Parameter, path: Path | None) -> 
 )
 @click.option("--epochs", type=int, help=f"Passes over the data.  [default: {EPOCHS}]")
 @click.option("--max-steps", type=int, help="Number of optimizer steps, instead of --epochs.")
-@click.option("--batch-size", type=int, default=BATCH_SIZE, help="Number of conversations per batch.")
+@click.option("--batch-size", type=int, help="Number of conversations per batch.  [default: packed by their tokens]")
 @click.option(
     "--accumulation", type=int, default=1, help="Gradient accumulation: number of batches per optimizer step."
 )

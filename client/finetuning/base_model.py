@@ -66,6 +66,11 @@ class BaseModel:
         self._attention = "sdpa" if architecture._supports_sdpa else "eager"
 
     @property
+    def config(self) -> Any:
+        """Its configuration, as transformers has it."""
+        return self._config
+
+    @property
     def context(self) -> int | None:
         """The most tokens that it takes, if its configuration says so."""
         return getattr(self._config.get_text_config(), "max_position_embeddings", None)

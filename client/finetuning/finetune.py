@@ -40,8 +40,9 @@ def finetune(
 
     `model` is OWNER/NAME on Hugging Face, or a folder. `data` holds conversations: a JSONL, JSON, Parquet or CSV file,
     a list, or a `datasets.Dataset`. `output` is the adapter's folder; by default it is created beside the job's result.
-    All other settings are those of `train`, such as `epochs` (3), `batch_size` (4), `learning_rate` (0.0002),
-    `validation` (none), `precision`, `budget` and `max_cost`.
+    All other settings are those of `train`, such as `epochs` (3), `learning_rate` (0.0002), `validation` (none),
+    `budget` and `max_cost`. Conversations are packed into rows of up to 2,048 tokens, unless `batch_size` says how many
+    a batch has. Without `precision`, a job for GPUs is bf16, and any other float32.
 
     Raises LocalError for invalid input, and ExecutionFailed if the job produced no result.
     """

@@ -1,4 +1,4 @@
-"""From a model's name and conversations to a `Job`: a model with a new LoRA adapter, and tokens."""
+"""From a model's name and conversations to a `Job`: a model with a new LoRA adapter, and batches of tokens."""
 
 from __future__ import annotations
 
@@ -13,16 +13,17 @@ from ...protocol.errors import LocalError
 from ...protocol.limits.compute import CONTEXT_MAX
 from ...protocol.precision import parse_precision
 from ..jobs.aliases import resolve_aliases
-from ..jobs.gpus import check_gpus
+from ..jobs.gpus import check_gpus, gpus_of
 from ..jobs.job import Job, load_named
 from ..jobs.job_file import terms_of
 from ..jobs.recipe import whole
 from ..jobs.settings import JOB_NAMES, job_and_rest
 from ..training.train import OTHER_NAMES
 from .base_model import BaseModel
-from .settings import ALL_LINEAR, BATCH_SIZE, CLIP, EPOCHS, LEARNING_RATE, FinetuneSettings
+from .batches import batched
+from .settings import ALL_LINEAR, CLIP, EPOCHS, LEARNING_RATE, FinetuneSettings
 
-_DEFAULTS = {"batch_size": BATCH_SIZE, "learning_rate": LEARNING_RATE, "clip": CLIP, "trim_padding": True}
+_DEFAULTS = {"learning_rate": LEARNING_RATE, "clip": CLIP, "trim_padding": True}
 _DECIDED_HERE = ("model", "data", "tokenizer", "target", "inputs")
 
 
@@ -33,15 +34,20 @@ def lora_job(
 
     `training` has settings as `train` takes them. They are checked first, then the data: the model may take minutes."""
     given = resolve_aliases(training)
+    if given.get("batch_size", 0) is None:
+        del given["batch_size"]
     for name in given.keys() & _DECIDED_HERE:
         raise LocalError("is not a setting of finetune", field=name, fix="leave it out, or use cyxnode.train")
     defaults = _DEFAULTS | ({} if given.get("max_steps") else {"epochs": EPOCHS})
     if "recipe" in given:  # it brings its own
         defaults = {name: value for name, value in defaults.items() if name in JOB_NAMES}
     job, terms = job_and_rest({**defaults, "validation": None, **given, "model": None, "data": None}, OTHER_NAMES)
-    terms_of(terms)
-    check_gpus(job)
-    precision, seed = parse_precision(job.recipe.precision or "float32"), whole("seed", job.recipe.seed, 0, 2**53)
+    device = terms_of(terms).device
+    if job.gives_batch_size:
+        whole("batch_size", job.batch_size, 1, 2**31)
+    check_gpus(job if job.gives_batch_size else replace(job, batch_size=gpus_of(job.recipe)))
+    parse_precision(job.recipe.precision or "float32")
+    seed = whole("seed", job.recipe.seed, 0, 2**53)
     validation = job.validation
     if not isinstance(model, str | PathLike) or not fspath(model):
         fix = "give a Hugging Face model name or a folder; for a loaded model, use cyxnode.train"
@@ -55,12 +61,13 @@ def lora_job(
         validation = train.held_out / train.rows
     elif not isinstance(validation, int | float):
         validation = _tokenized(validation, tokenizer, length)
+    job = batched(replace(job, data=train, validation=validation), base.config, device)
+    precision = job.recipe.precision or "float32"
     bare = base.loaded(precision) if settings.upload_base else base.for_nodes(precision)
     adapted = _with_adapter(bare, settings, seed)
     config = adapted.peft_config["default"].to_dict()
     config |= {"base_model_name_or_path": base.name, "revision": base.revision, "inference_mode": True}
-    job = replace(job, model=adapted, data=train, validation=validation)
-    return job, terms, json.loads(json.dumps(config, default=sorted))
+    return replace(job, model=adapted), terms, json.loads(json.dumps(config, default=sorted))
 
 
 def _max_length(given: int | None, context: int | None) -> int:

@@ -7,7 +7,8 @@ from dataclasses import dataclass
 from ...protocol.errors import LocalError
 from ...protocol.limits.compute import CONTEXT_MAX
 
-EPOCHS, BATCH_SIZE, LEARNING_RATE, CLIP = 3, 4, 2e-4, 1.0
+EPOCHS, LEARNING_RATE, CLIP = 3, 2e-4, 1.0
+BATCH_SIZE = 4  # conversations of mean length, whose tokens a step has at least if no batch size is given
 RANK = 8
 ALL_LINEAR = "all-linear"
 _RANK_MAX = 4_096

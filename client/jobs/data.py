@@ -48,6 +48,7 @@ class TrainingData:
     plan: BatchPlan | None  # None: nodes shuffle `train` into batches of `batch_size`
     batch_size: int  # on one GPU
     notes: tuple[str, ...]
+    evaluation_rows: int | None = None  # of a validation batch, where the data decides that
 
 
 def load_named(source: Any, target: str | None = None, **choices: Any) -> Columns:
@@ -98,6 +99,8 @@ def load_job_data(job: Job, *, paired: bool = True) -> Columns:
 
 def training_data(job: Job) -> TrainingData:
     """Read, split and draw. Raises LocalError for whatever could not be trained as it is."""
+    if isinstance(job.data, TrainingData):  # `finetune` makes its own batches
+        return job.data
     if job.gives_batch_size:
         whole("batch_size", job.batch_size, 1, 2**31)
     check_gpus(job)
@@ -121,13 +124,13 @@ def training_data(job: Job) -> TrainingData:
     plan = recorded.plan and recorded.plan.following(recorded.columns, train)
     batch_size = _batch_size_of(job, train.rows)
     notes = [*_encoding_notes(train), *recorded.notes]
-    if plan is None and (rest := train.rows % (batch_size * _length_of(job).accumulation)) not in (0, train.rows):
+    if plan is None and (rest := train.rows % (batch_size * training_length(job).accumulation)) not in (0, train.rows):
         notes.append(f"each epoch drops {rest} random examples of {train.rows:,}, which do not fill the last step")
     if flag("trim_padding", job.trim_padding):
         if plan is not None:
             message = "does not apply to batches from a DataLoader or a random Dataset"
             raise LocalError(message, field="trim_padding", fix="leave it out, and pad each batch in collate_fn")
-        length = _length_of(job)
+        length = training_length(job)
         plan = trimmed_plan(train, batch_size, length.epochs_for(train.rows // batch_size), _seed_of(job))
     if (gpus := job.recipe.gpus) > 1:
         plan = plan and split_plan(plan, gpus)
@@ -169,14 +172,14 @@ def _of_loader(job: Job, share: float | None) -> tuple[Recorded, Columns | None]
     # the split may leave a batch of one where the user's loop has none, and many models cannot take that
     rows_min = 2 if share or any(isinstance(part, nn.BatchNorm1d) for part in job.model.modules()) else 1
     distinct = {id(one): one for one in listeners}.values()
-    recorded = record_loader(loader, _length_of(job), distinct, rows_min * job.recipe.gpus)
+    recorded = record_loader(loader, training_length(job), distinct, rows_min * job.recipe.gpus)
     warn("data", recorded.columns.notes)
     return replace(recorded, notes=(*notes, *recorded.notes)), held_out
 
 
 def _of_examples(job: Job, share: float | None) -> tuple[Recorded, Columns | None]:
     """A source that is read once and split. A Dataset that draws anew is then read again for each further epoch."""
-    length, notes = _length_of(job), list[str]()
+    length, notes = training_length(job), list[str]()
     if isinstance(job.data, DataLoader):
         if length.max_steps is not None:
             message = "cannot be a fraction of a stream that may never end"
@@ -225,7 +228,8 @@ def _share_of(validation: Any) -> float | None:
     return float(validation)
 
 
-def _length_of(job: Job) -> TrainingLength:
+def training_length(job: Job) -> TrainingLength:
+    """How long it trains. Raises LocalError."""
     recipe = job.recipe
     return TrainingLength(
         whole("epochs", recipe.epochs, 1, EPOCHS_MAX),

@@ -60,8 +60,9 @@ def prepare(job: Job) -> Prepared:
         message = f"{next(iter(fit.whole_metrics))} is computed on this machine, where the model cannot run"
         raise LocalError(message, field="metrics", fix="leave it out, or return it from your loss for each batch")
     notes = [*data.notes, *fit.notes]
-    tried = None if held_out is None else _batch(held_out, _rows_evaluated(held_out.rows))
-    if held_out is not None and (rest := held_out.rows % _rows_evaluated(held_out.rows)):
+    rows = 1 if held_out is None else data.evaluation_rows or _rows_evaluated(held_out.rows)
+    tried = None if held_out is None else _batch(held_out, rows)
+    if held_out is not None and (rest := held_out.rows % rows):
         notes.append(f"validation drops the last {rest} of {held_out.rows:,} examples, which do not fill a batch")
     plan = data.plan and data.plan.following(data.train, train)
     first, *others = _first_batches(train, plan, data.batch_size)

@@ -29,10 +29,10 @@ class Wanted(msgspec.Struct, frozen=True, kw_only=True):
     train: str
     validation: str | None
     epochs: int
-    batch_size: int
+    batch_size: int | None
     learning_rate: float
     seed: int
-    precision: Precision = "float32"
+    precision: Precision | None = None
 
 
 class Refusal(msgspec.Struct, frozen=True):

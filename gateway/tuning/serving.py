@@ -51,7 +51,7 @@ class TuningFields(msgspec.Struct, kw_only=True):
     metadata: dict[str, str] | None = None
     budget: str | float = 0
     max_cost: str | float | None = None
-    precision: str = "float32"
+    precision: str | None = None
 
 
 TUNING = Body(TuningFields, NEUTRAL)
@@ -82,7 +82,7 @@ async def create_tuning(tuner: Tuner, request: Request) -> Response:
         max_cost=None if asked.max_cost is None else str(asked.max_cost),
         metadata=asked.metadata,
         suffix=asked.suffix,
-        precision=parse_precision(asked.precision),
+        precision=None if asked.precision is None else parse_precision(asked.precision),
     )
     tuner.jobs(key).add(job)
     tuner.begin(key, job)

@@ -20,7 +20,7 @@ import msgspec
 import trio
 from msgspec.structs import replace
 
-from ...client.finetuning.settings import BATCH_SIZE, EPOCHS, LEARNING_RATE
+from ...client.finetuning.settings import EPOCHS, LEARNING_RATE
 from ...client.local.shelf import is_on_shelf, name_of, put_on_shelf
 from ...client.requester.adapter import CONFIG, WEIGHTS, write_adapter_weights
 from ...client.requester.desk import Desk
@@ -28,6 +28,7 @@ from ...client.requester.orders import limited
 from ...client.requester.packed import read_packed
 from ...client.requester.result import Result
 from ...protocol.errors import CyxError, ExecutionFailed, LocalError
+from ...protocol.order import TrainOrder
 from ...protocol.units import JobId, parse_cyx
 from ...scheduler.job.wish import Measured, News
 from ...scheduler.sale.sellers import Sellers
@@ -120,7 +121,8 @@ class Tuner:
             budget, sellers = parse_cyx(job.budget, field="budget"), Sellers(only=self.market.only)
             wish = limited(await trio.to_thread.run_sync(read_packed, folder / PACKED), job.max_cost)
             contract = await self.orders.place(key, dataclasses.replace(wish, budget=budget, sellers=sellers))
-        return self._change(key, job, contract=contract, status="queued")
+        assert isinstance(wish.order, TrainOrder), "that is what a fine-tuning packs"
+        return self._change(key, job, contract=contract, status="queued", precision=wish.order.precision)
 
     async def _follow(self, key: Key, job: Tuning, folder: Path) -> None:
         assert job.contract is not None
@@ -208,7 +210,7 @@ def _wanted(job: Tuning, files: Files) -> Wanted:
         train=path(job.training_file),
         validation=None if job.validation_file is None else path(job.validation_file),
         epochs=EPOCHS if chosen.n_epochs == "auto" else chosen.n_epochs,
-        batch_size=BATCH_SIZE if chosen.batch_size == "auto" else chosen.batch_size,
+        batch_size=None if chosen.batch_size == "auto" else chosen.batch_size,
         learning_rate=LEARNING_RATE * factor,
         seed=job.seed,
         precision=job.precision,

@@ -15,7 +15,7 @@ Auto = Literal["auto"]
 
 
 class Hyperparameters(msgspec.Struct, frozen=True, kw_only=True):
-    """'auto' stands for EPOCHS, BATCH and a factor of 1."""
+    """'auto' stands for EPOCHS, packed batches and a factor of 1."""
 
     n_epochs: int | Auto = "auto"
     batch_size: int | Auto = "auto"
@@ -45,7 +45,7 @@ class Tuning(msgspec.Struct, frozen=True, kw_only=True):
     error: dict[str, Any] | None = None
     metadata: dict[str, str] | None = None
     suffix: str | None = None
-    precision: Precision = "float32"
+    precision: Precision | None = "float32"  # None until the model and the data have decided it
 
 
 class Event(msgspec.Struct, frozen=True, kw_only=True):

@@ -9,7 +9,7 @@ import torch
 
 from commands import assert_one_line, in_process
 from cyxnode.client.finetuning.settings import FinetuneSettings
-from cyxnode.client.jobs.job import prepare
+from cyxnode.client.jobs.job import load_named, prepare
 from cyxnode.client.requester.adapter import WEIGHTS, AdapterPlan, export_adapter
 from cyxnode.executor.steps.order import check_order
 from cyxnode.hints import extra_command
@@ -71,7 +71,8 @@ def test_the_adapter_of_a_hub_model_is_that_of_a_plain_loop(hub, folder, tmp_pat
     weights = finished(check_order(prepared.order, blobs))[2].weights
     adapter = export_adapter(AdapterPlan(config).encode(), "job", tmp_path, weights)
 
-    model, batch = job_of(folder, rank=2, alpha=6)[0].model, {name: torch.tensor(one) for name, one in job.data.items()}
+    model, padded = job_of(folder, rank=2, alpha=6)[0].model, load_named(CHATS, tokenizer=str(folder))
+    batch = {name: torch.tensor(one) for name, one in padded.items()}
     before = model(**batch).logits
     optimizer = torch.optim.AdamW([one for one in model.parameters() if one.requires_grad], lr=0.01, weight_decay=0)
     for _ in range(3):
@@ -128,7 +129,7 @@ def test_validation_data_is_cut_like_the_training_data(folder):
     long = [{"prompt": "Hi", "completion": "x" * 50}]
     with pytest.warns(UserWarning, match="cut after 20 tokens"):
         job, _ = job_of(folder, validation=long, max_length=20)
-    assert (job.data["labels"].shape[1], job.validation["labels"].shape[1]) == (10, 20)
+    assert (job.data.train["position_ids"].max(), job.data.held_out["position_ids"].max()) == (9, 19)
 
 
 def test_another_adapter_in_the_planned_folder_is_kept(tmp_path):

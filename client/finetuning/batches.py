@@ -1,0 +1,107 @@
+"""Decides how a fine-tuning is batched, and in which precision it computes if the user has not said so."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+import numpy as np
+
+from ...executor.data.columns import Columns
+from ...executor.data.scratch import in_pieces
+from ...executor.steps.order import LARGE_QUICKER
+from ...protocol.limits.shared import MICRO
+from ...protocol.limits.trade import LARGE_UNIT_MFLOP
+from ..jobs.data import TrainingData, training_data
+from ..jobs.definition import Job
+from ..jobs.recipe import warn
+from .families import family_of
+from .loss import PackedLoss
+from .rows import LONGEST_SHARE, NOT_PADDING, POSITIONS, Batching, arranged, lengths_of, sequences_in, step_tokens
+from .settings import BATCH_SIZE
+
+_ATTENTION_WIDTHS = 3
+"""In a row of so many times the hidden size, attention costs no more than the other layers. Most models have 5."""
+
+
+def batched(job: Job, config: Any, device: str) -> Job:
+    """`job`, whose data are conversations, with its batches, its loss and its precision. Raises LocalError.
+
+    `config` is that of the model, which need not be loaded yet. `device` is the one that the user requires, if any.
+    """
+    gpus, size = job.recipe.gpus, job.batch_size if job.gives_batch_size else None
+    if job.loss is not None or not _is_plain(job.data, job.validation):
+        if job.loss is None:
+            warn("conversations are not packed, since the data has other columns than input_ids and labels")
+        size = size or BATCH_SIZE
+        tokens = size * job.data["labels"].shape[-1]
+        return replace(_with_precision(job, _is_for_gpu(job, config, device, tokens)), batch_size=size)
+    # only to split the data: batches of one conversation drop nothing
+    split = training_data(
+        replace(job, batch_size=1, trim_padding=False, recipe=replace(job.recipe, gpus=1, accumulation=1))
+    )
+    lengths = np.maximum(lengths_of(split.train), 1)
+    tokens = step_tokens(lengths, for_gpu=False) if size is None else min(size, len(lengths)) * lengths.mean()
+    for_gpu = _is_for_gpu(job, config, device, tokens if size else max(tokens, gpus * LONGEST_SHARE * lengths.max()))
+    family = family_of(config, _longest(split))
+    if family.not_packed:
+        logits = "" if family.fused else ", and the loss holds all logits"
+        warn(f"conversations are not packed, since {family.not_packed}: batches are grouped by length{logits}")
+    batching = Batching(
+        packed=not family.not_packed,
+        size=size,
+        tokens=step_tokens(lengths, for_gpu=for_gpu),
+        attention_tokens=_ATTENTION_WIDTHS * _hidden_size(config),
+        extra_columns=(POSITIONS,) * family.fused + (NOT_PADDING,) * family.balances_experts,
+    )
+    data = arranged(split, job, batching)
+    loss = PackedLoss(family, sequences_in(data)) if family.fused else None
+    return replace(_with_precision(job, for_gpu), data=data, validation=None, loss=loss)
+
+
+def _is_plain(*parts: Any) -> bool:
+    """Whether tokens and labels say all: a mask may only hide the padding behind the last label."""
+    for columns in (part for part in parts if isinstance(part, Columns)):
+        shapes = {column.shape for column in columns.values()}
+        if columns.keys() - {"input_ids", "labels", "attention_mask"} or len(shapes) > 1 or len(shapes.pop()) != 2:
+            return False
+        if any(columns[name].dtype.kind not in "iu" for name in ("input_ids", "labels")):
+            return False
+        if (mask := columns.get("attention_mask")) is not None:
+            lengths, places = lengths_of(columns), np.arange(mask.shape[1])
+            if any(((mask[rows] == 0) & (places < lengths[rows, None])).any() for rows in in_pieces(mask)):
+                return False
+    return True
+
+
+def _longest(data: TrainingData) -> int:
+    return max(int(lengths_of(part).max()) for part in (data.train, data.held_out) if part is not None)
+
+
+def _hidden_size(config: Any) -> int:
+    return int(getattr(config.get_text_config(), "hidden_size", None) or 1_024)
+
+
+def _is_for_gpu(job: Job, config: Any, device: str, tokens: float) -> bool:
+    """Whether a GPU is required, or steps of batches of so many tokens go to a large pool, in which hardly any CPU is.
+
+    The model is not captured yet, so its work is estimated from its configuration, as `work_mflop` would weigh it.
+    """
+    if device:
+        return device == "cuda"
+    text, hidden = config.get_text_config(), _hidden_size(config)
+    inner = getattr(text, "intermediate_size", None)
+    layer = hidden * (4 * hidden + 3 * inner if isinstance(inner, int) else 12 * hidden)
+    layers = getattr(text, "num_hidden_layers", None) or 1
+    forward = 2 * (layers * layer + getattr(text, "vocab_size", 0) * hidden) + 4 * layers * hidden * tokens
+    return bool(3 * forward * tokens * job.recipe.accumulation / LARGE_QUICKER / MICRO > LARGE_UNIT_MFLOP)
+
+
+def _with_precision(job: Job, for_gpu: bool) -> Job:
+    if job.recipe.precision is not None or not for_gpu:
+        return job
+    warn(
+        "this job is for GPUs, so it computes in bf16, in which jurors cannot exclude a small deliberate change at "
+        'each step; for the stricter check, give precision "float32"'
+    )
+    return replace(job, recipe=replace(job.recipe, precision="bf16"))
