@@ -112,6 +112,13 @@ async def judged(device: torch.device, precision: Precision) -> tuple[bool, str]
     return not any(one.problem for one in found), f"largest distance in units of its limit: {'; '.join(details)}"
 
 
+async def graphs(device: torch.device, precision: Precision) -> tuple[bool, str]:
+    """CUDA graphs against eager launches."""
+    from cyxnode.client.hardware.graphs import compare_graphs
+
+    return compare_graphs(device, precision)
+
+
 async def throughput(device: torch.device, precision: Precision) -> tuple[bool, str]:
     """What a node would bid by."""
     from cyxnode.client.hardware.throughput import measure
@@ -157,6 +164,8 @@ async def results(wanted: DeviceChoice, runner: ProcessRunner, *, with_benchmark
         for model in MODELS:
             yield await guarded(f"repeatability, {model}, {precision}", partial(repeatable, runner, model, precision))
         yield await guarded(f"judging against the CPU, {precision}", partial(judged, device, precision))
+        if device.type == "cuda":
+            yield await guarded(f"CUDA graphs, {precision}", partial(graphs, device, precision))
         yield await guarded(f"throughput, {precision}", partial(throughput, device, precision))
     if with_benchmark:
         yield await guarded("speed against plain PyTorch", partial(benchmark, wanted))

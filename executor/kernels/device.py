@@ -59,6 +59,7 @@ class _PhiloxArguments(ctypes.Structure):
         ("low", c_uint64),
         ("span", c_uint64),
         ("scale", c_double),
+        ("origin", c_void_p),
     )
 
 
@@ -112,7 +113,7 @@ class DeviceKernels:
 
     def philox(
         self,
-        key: int,
+        key: int | Tensor,
         position: int,
         distribution: Distribution,
         shape: Sequence[int],
@@ -123,12 +124,17 @@ class DeviceKernels:
         source: Tensor | None = None,
     ) -> Tensor:
         """Numbers from the stream of a 128-bit key, from word `position` on, in one launch. The keywords are those of
-        `PhiloxArguments`; `source` is what a dropout multiplies."""
+        `PhiloxArguments`; `source` is what a dropout multiplies. A `key` of three int64 is read when the kernel
+        runs: the key's low and high word, and the position from which `position` counts."""
         dtype = _DTYPES.get(distribution, torch.float32)
         out = torch.empty(tuple(shape), dtype=dtype, device=self.device)
         arguments = _PhiloxArguments(
-            (key % 2**64, key >> 64), position, out.numel(), distribution, self._address(out), None, low, span, scale
+            (0, 0), position, out.numel(), distribution, self._address(out), None, low, span, scale
         )
+        if isinstance(key, Tensor):
+            arguments.origin = self._address(key)
+        else:
+            arguments.key[:] = key % 2**64, key >> 64
         if distribution >= Distribution.DROPOUT_FLOAT32:
             if source is None or source.shape != out.shape or source.dtype != dtype:
                 raise ValueError(f"a dropout needs a source of {dtype} {list(out.shape)}")

@@ -174,6 +174,7 @@ struct PhiloxArguments {
     u64 low;         // integers: the smallest; mask and dropout: the smallest 16-bit number that is kept
     u64 span;        // integers: how many there are, with 0 for 2^64
     double scale;    // mask and dropout: the factor of what is kept, exact in the output's type
+    const u64 *origin;  // if not null: the key, and a position that is added; a CUDA graph's arguments never change
 };
 
 FUNCTION void generate(u64 counter, u64 key0, u64 key1, u64 *words) {
@@ -200,9 +201,11 @@ FUNCTION u16 to_bfloat16(float x) {
 // A block generates its words into shared memory, so that neighbouring threads then write neighbouring numbers.
 KERNEL(PHILOX_THREADS) philox(const PhiloxArguments arguments) {
     __shared__ u64 generated[4 * PHILOX_THREADS];
-    const u64 position = arguments.position + (u64)blockIdx.x * PHILOX_BLOCK_WORDS;
+    const u64 *origin = arguments.origin;
+    const u64 key0 = origin ? origin[0] : arguments.key[0], key1 = origin ? origin[1] : arguments.key[1];
+    const u64 position = (origin ? origin[2] : 0) + arguments.position + (u64)blockIdx.x * PHILOX_BLOCK_WORDS;
     // numpy increments the counter before it generates
-    generate(position / 4 + threadIdx.x + 1, arguments.key[0], arguments.key[1], generated + 4 * threadIdx.x);
+    generate(position / 4 + threadIdx.x + 1, key0, key1, generated + 4 * threadIdx.x);
     __syncthreads();
 
     const u64 *words = generated + position % 4;

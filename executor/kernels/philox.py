@@ -26,9 +26,9 @@ _DROPOUTS = {torch.float32: Distribution.DROPOUT_FLOAT32, torch.bfloat16: Distri
 
 
 class PhiloxStream:
-    """The stream of one 128-bit key."""
+    """The stream of one 128-bit key, or the one whose `origin` a tensor on the device holds when a kernel runs."""
 
-    def __init__(self, key: int) -> None:
+    def __init__(self, key: int | Tensor) -> None:
         self._key, self._position = key, 0
         self._generator: np.random.Philox | None = None  # at `_position`, if there is one
 
@@ -37,6 +37,17 @@ class PhiloxStream:
         other = copy(self)
         other._generator = None
         return other
+
+    @property
+    def position(self) -> int:
+        """How many words have been drawn."""
+        return self._position
+
+    @property
+    def origin(self) -> tuple[int, int, int]:
+        """Where its next number comes from: the key's low and high word, and the position."""
+        assert isinstance(self._key, int), "only the device knows it"
+        return self._key % 2**64, self._key >> 64, self._position
 
     def uniform(self, shape: Sequence[int], kernels: DeviceKernels | None) -> Tensor:
         """Multiples of 2^-24 from 0 to 1, without 1."""
@@ -84,7 +95,7 @@ class PhiloxStream:
         if kernels is None or x.dtype not in _DROPOUTS or not x.is_contiguous() or is_in_torch_dispatch_mode():
             return x * self.mask(x.shape, dropped, kernels).to(x.device, x.dtype)
         distribution, (limit, scale) = _DROPOUTS[x.dtype], _limit_and_scale(dropped, x.dtype)
-        key, position = self._key, self._skip(distribution.words(x.numel()))
+        key, position = self._key, self.skip(distribution.words(x.numel()))
 
         def masked(source: Tensor) -> Tensor:
             source = source.resolve_neg().contiguous()
@@ -95,16 +106,18 @@ class PhiloxStream:
     def _generate(
         self, kernels: DeviceKernels, distribution: Distribution, shape: Sequence[int], **named: Any
     ) -> Tensor:
-        position = self._skip(distribution.words(math.prod(shape)))
+        position = self.skip(distribution.words(math.prod(shape)))
         return kernels.philox(self._key, position, distribution, shape, **named)
 
-    def _skip(self, words: int) -> int:
+    def skip(self, words: int) -> int:
         """Leave words to a kernel, and return the position of the first."""
         self._position, self._generator = self._position + words, None
         return self._position - words
 
     def _pieces(self, count: int, dtype: str) -> NDArray[np.unsignedinteger]:
         """The next words, cut into `count` unsigned numbers."""
+        if isinstance(self._key, Tensor):
+            raise ValueError("the host cannot draw from a stream whose key is on the device")
         if self._generator is None:
             self._generator = np.random.Philox(key=self._key, counter=self._position // 4)
             self._generator.random_raw(self._position % 4)

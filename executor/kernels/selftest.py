@@ -36,6 +36,10 @@ def self_test(kernels: DeviceKernels) -> None:
     for (name, found), (_, expected) in zip(_samples(kernels), _samples(None), strict=True):
         if not torch.equal(found.cpu(), expected):
             raise KernelError(f"the Philox kernel differs from numpy in {name}")
+    (stream := PhiloxStream(_KEY)).skip(_NUMBERS)
+    origin = torch.from_numpy(np.array(stream.origin, np.uint64).view(np.int64)).to(kernels.device)
+    if not torch.equal(PhiloxStream(origin).uniform((_NUMBERS,), kernels).cpu(), stream.uniform((_NUMBERS,), None)):
+        raise KernelError("the Philox kernel differs from numpy with a key in device memory")
 
 
 def _samples(kernels: DeviceKernels | None) -> Iterator[tuple[str, Tensor]]:

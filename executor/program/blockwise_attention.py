@@ -37,6 +37,8 @@ def attention(
     query: Tensor, key: Tensor, value: Tensor, mask: Tensor | None, scoring: Scoring, *, grouped: bool
 ) -> Tensor:
     """`scaled_dot_product_attention` without dropout, in blocks where PyTorch would hold large matrices."""
+    if isinstance(mask, Tensor) and mask.is_cuda and mask.requires_grad and not query.requires_grad:
+        query = query.detach().requires_grad_()  # CUDA's kernel saves nothing for the gradient of a mask alone
     regular = _is_regular(query, key, value, mask, grouped) and not (scoring.causal and mask is not None)
     large = regular and math.prod(query.shape[:3]) * key.shape[2] > SCORES_MAX
     if large and not _is_fused(query, key, value, mask, scoring.causal):

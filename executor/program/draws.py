@@ -40,6 +40,27 @@ class Draws:
         other._stream = self._stream.fork()
         return other
 
+    @classmethod
+    def from_device(cls, origin: Tensor) -> Draws:
+        """For a CUDA graph: each replay continues the stream whose `origin` this tensor holds by then."""
+        draws = cls("step")
+        draws._stream = PhiloxStream(origin)
+        return draws
+
+    @property
+    def origin(self) -> tuple[int, int, int]:
+        """See `PhiloxStream.origin`."""
+        return self._stream.origin
+
+    @property
+    def position(self) -> int:
+        """How many words of the stream have been drawn."""
+        return self._stream.position
+
+    def seek(self, position: int) -> None:
+        """Go on from there."""
+        self._stream.skip(position - self._stream.position)
+
     def share(self, shape: Sequence[int], device: torch.device = CPU) -> Tensor:
         """Uniform float32 from 0 to 1, without 1."""
         return self._stream.uniform(shape, kernels_for(device)).to(device)

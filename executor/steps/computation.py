@@ -12,6 +12,7 @@ from __future__ import annotations
 import math
 import operator
 from collections.abc import Generator, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from copy import copy
 from dataclasses import dataclass, replace
 from typing import Protocol
@@ -27,17 +28,19 @@ from ...protocol.units import Precision
 from ..data.tensors import write_tensors
 from ..device.failures import at_fault
 from ..device.readback import Readback
+from ..kernels.registry import kernels_for
 from ..limits import METRIC_MICRO_MAX
 from ..program.check import LOSS_ITEMS, METRIC_ITEMS, Program
 from ..program.draws import Draws
 from ..program.edges import Edges, Sides, Watched
 from ..program.variants import Variant, variant_of
 from .batches import Batch, TrainingBatches, gather, upload
+from .cuda_graphs import STEPS_MIN, BatchGraphs, Result
 from .delivery import delivered_name, delivered_parts
 from .layout import Layout, array_of, is_finite
 from .model import REFUSALS, Model, State
 from .optimizer import OptimizerSchedule, OptimizerStep
-from .order import CheckedOrder
+from .order import CheckedOrder, memory_bytes
 from .packing import copies
 
 _ITEMS_MIN = 1e-12  # a step without any item has a gradient of zero
@@ -85,11 +88,32 @@ class Computation:
         """For each metric, the output by which batches are weighted."""
         self._sides: Sides | None = None
         self.other_ranks: OtherRanks | None = None
+        self._graphs: BatchGraphs | None = None
+
+    @contextmanager
+    def graphed(self, steps: int) -> Iterator[BatchGraphs | None]:
+        """While this is open, batches run as CUDA graphs where they can, and the next step may overwrite the gradients
+        of a step. `steps` is how many are to come, on one state that is updated in place."""
+        kernels = kernels_for(self.device) if self.device.type == "cuda" and steps >= STEPS_MIN else None
+        graphs = self._graphs = kernels and BatchGraphs(self._model, kernels, memory_bytes(self.checked))
+        try:
+            yield graphs
+        finally:
+            self._graphs = None
+            if graphs is not None:
+                graphs.close()
+
+    def _attempt_batch(
+        self, state: State, batch: Batch, draws: Draws, share: float | None, edges: Edges | None
+    ) -> Result:
+        if self._graphs is None or edges is not None:
+            return self._model.attempt(state, batch, draws, share, edges)
+        return self._graphs.attempt(state, batch, draws, share)
 
     def on_one_device(self) -> Computation:
         """The same steps without the other ranks' devices, as a juror computes them."""
         other = copy(self)
-        other.other_ranks = None
+        other.other_ranks = other._graphs = None
         return other
 
     @property
@@ -178,7 +202,7 @@ class Computation:
             rows += (own_rows := len(next(iter(batch.values()))))
             share = None if by_items else own_rows / usual_rows if count > 1 else 1.0
             try:
-                outputs, found = self._model.attempt(state, batch, draws, share, edges)
+                outputs, found = self._attempt_batch(state, batch, draws, share, edges)
             except REFUSALS as error:
                 raise at_fault(error, f"step {step}", self.device) from None
             metrics += [outputs[name].detach().reshape(()) for name in self.metrics]
@@ -238,7 +262,7 @@ class Computation:
         for batch, draws in self._batches_of(step, rank):
             share = None if self._items else len(next(iter(batch.values()))) / usual_rows
             try:
-                outputs, found = self._model.attempt({**state, **buffers}, batch, draws, share, edges)
+                outputs, found = self._attempt_batch({**state, **buffers}, batch, draws, share, edges)
             except REFUSALS as error:
                 raise at_fault(error, f"step {step}", self.device) from None
             values = torch.stack([outputs[name].detach().reshape(()) for name in self.metrics]).float()
@@ -350,6 +374,8 @@ class Computation:
 
     def predict(self, state: State, batch: Mapping[str, Tensor], number: int) -> dict[str, Tensor]:
         """All outputs of the trained model for batch `number`. Raises OrderAtFault."""
+        if self._graphs is not None:
+            self._graphs.release()
         try:
             return self._model.evaluate(state, batch, Draws("evaluation", self.order.seed, number))
         except REFUSALS as error:

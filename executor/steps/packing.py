@@ -14,10 +14,15 @@ from ..device.transfers import byte_view
 def copies(tensors: Sequence[Tensor]) -> list[Tensor]:
     """Contiguous copies, in one launch per dtype."""
     found = [torch.empty_like(tensor, memory_format=torch.contiguous_format) for tensor in tensors]
-    for dtype in dict.fromkeys(tensor.dtype for tensor in tensors):
-        targets, sources = ([one for one in side if one.dtype == dtype] for side in (found, tensors))
-        torch._foreach_copy_(targets, sources)
+    copy_into(found, tensors)
     return found
+
+
+def copy_into(targets: Sequence[Tensor], sources: Sequence[Tensor]) -> None:
+    """Each source into its target, which has the same dtype; in one launch per dtype."""
+    for dtype in dict.fromkeys(tensor.dtype for tensor in sources):
+        to, of = ([one for one in side if one.dtype == dtype] for side in (targets, sources))
+        torch._foreach_copy_(to, of)
 
 
 def packed_copies(tensors: Sequence[Tensor]) -> list[Tensor]:

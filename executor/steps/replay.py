@@ -39,10 +39,11 @@ def rebuild(computation: Computation, checkpoints: Checkpoints, step: int) -> Ge
     else:
         stored = _split(computation, checkpoints.read(start))
         at, state = start, {name: one for part in STATE for name, one in layout.read(part, stored.pop(part)).items()}
-    while at < step:
-        state = computation.update(state, computation.attempt(state, at).tensors, at, spend=True)
-        at += 1
-        yield
+    with computation.graphed(step - at):
+        while at < step:
+            state = computation.update(state, computation.attempt(state, at).tensors, at, spend=True)
+            at += 1
+            yield
     return state
 
 

@@ -82,7 +82,11 @@ class Trainer:
             del state
             state = yield from rebuild(compute, checkpoints, step)
         refusal: OrderAtFault | None = None
-        with open_recorder(compute, checkpoints) as recorder, compute.batches.prefetching():
+        with (
+            open_recorder(compute, checkpoints) as recorder,
+            compute.batches.prefetching(),
+            compute.graphed(end - step),
+        ):
             while step < end and not self._stopped and log.fault is None:
                 try:
                     with INTERRUPTION.allowed(units is None):

@@ -5,11 +5,12 @@ import math
 
 import torch
 
-from . import HERE
+from . import HERE, library
 
 aten = torch.ops.aten
 ctypes.PyDLL(str(HERE / "libnumbers.so")).mock_give_numbers()
 _LIBRARY = torch.library.Library("aten", "IMPL")
+_GRAPH_NODES = []  # the driver keeps only their addresses
 
 
 def on_host(value):
@@ -31,11 +32,22 @@ def numbers_of(name):
         def kernel(keys, *args, **named):
             results = real.call_boxed(keys, *args, **named)
             given = defaults | dict(zip(defaults, args, strict=False)) | named
-            with torch._C._DisableTorchDispatch(), torch.autocast("cpu", enabled=False), torch.no_grad():
-                computed = function(**{key: on_host(value) for key, value in given.items()})
-                for result, numbers in zip(results, computed, strict=False):
-                    if result is not None and numbers is not None and result.numel():
-                        on_host(result).copy_(numbers.sum_to_size(result.shape))
+            with torch._C._DisableTorchDispatch():
+                operands = {key: on_host(value) for key, value in given.items()}
+                targets = [on_host(result) for result in results]
+
+            def compute():
+                with torch._C._DisableTorchDispatch(), torch.autocast("cpu", enabled=False), torch.no_grad():
+                    for target, numbers in zip(targets, function(**operands), strict=False):
+                        if target is not None and numbers is not None and target.numel():
+                            target.copy_(numbers.sum_to_size(target.shape))
+                return True
+
+            if torch.cuda.is_current_stream_capturing():
+                _GRAPH_NODES.append(ctypes.CFUNCTYPE(ctypes.c_bool)(compute))
+                library().mock_record_callback(_GRAPH_NODES[-1])
+            else:
+                compute()
             return results
 
         _LIBRARY.impl(name, kernel, "CUDA", with_keyset=True, allow_override=True)

@@ -3,6 +3,7 @@
 
 #include <cstddef>
 #include <cstdint>
+#include <functional>
 
 struct Settings {
     char name[96];
@@ -21,4 +22,12 @@ Settings *mock_settings();
 void mock_touch(const void *stream, const void *pointer, size_t bytes, bool write, const char *what);
 // Which of the two engines computed this thread's last convolution.
 int64_t mock_last_engine();
+bool mock_is_capturing(const void *stream);
+// How many nodes the graph that is being captured has; and dropping all but the first of them.
+size_t mock_recorded();
+void mock_forget_recorded(size_t kept);
 }
+
+// What a graph's replay does on a stream; false if that fails.
+using GraphNode = std::function<bool(const void *stream)>;
+void mock_record(GraphNode node);

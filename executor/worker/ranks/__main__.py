@@ -172,7 +172,7 @@ class FollowerProcess(RankProcess):
     def serve(self) -> NoReturn:
         """Load the order, then do what rank 0 says. A failure within a collective cannot be told to it, and so ends
         the process."""
-        with ExitStack() as self._prefetching:
+        with ExitStack() as self._contexts:
             self._do(self._next_command())
             try:
                 with failures_named():
@@ -187,7 +187,8 @@ class FollowerProcess(RankProcess):
     def _answer(self, command: Any) -> object:
         super()._answer(command)
         computation = self._training.load(self._order, self._device)
-        self._prefetching.enter_context(computation.batches.prefetching())
+        self._contexts.enter_context(computation.batches.prefetching())
+        self._contexts.enter_context(computation.graphed(computation.order.units))
         self._role = self._roles.FollowingRank(computation, self._group)
         return Alive()
 

@@ -35,6 +35,7 @@ const Names COMPOSITE = {"copy_", "convolution"};
 const Names PRODUCTS = {"mm", "addmm", "bmm", "baddbmm", "convolution", "convolution_backward"};
 
 thread_local int depth;  // of CUDA implementations that call other operators
+thread_local bool in_replay;
 
 // Operators that the mock calls for itself are hidden from autograd, autocast and dispatch modes.
 c10::impl::ExcludeDispatchKeyGuard hidden() {
@@ -49,9 +50,12 @@ Tensor on_host(const Tensor &tensor) {
     return alias;
 }
 
-// An argument with each CUDA tensor replaced, and the CPU for a device.
+// A CUDA tensor, or in a graph's replay what `as_captured` has left of one.
+bool is_on_device(const Tensor &tensor) { return tensor.defined() && (tensor.is_cuda() || in_replay); }
+
+// An argument with each tensor in device memory replaced, and the CPU for a device.
 template <typename Replace> IValue mapped(const IValue &value, Replace replace) {
-    if (value.isTensor()) return value.toTensor().defined() && value.toTensor().is_cuda() ? replace(value.toTensor()) : value;
+    if (value.isTensor()) return is_on_device(value.toTensor()) ? replace(value.toTensor()) : value;
     if (value.isDevice()) return c10::Device(at::kCPU);
     if (!value.isList()) return value;
     auto list = value.toList().copy();
@@ -59,13 +63,26 @@ template <typename Replace> IValue mapped(const IValue &value, Replace replace) 
     return list;
 }
 
+void *current_stream() {
+    const auto *cuda = c10::impl::getDeviceGuardImpl(at::kCUDA);
+    return cuda->getStreamNativeHandle(cuda->getStream({at::kCUDA, 0}));
+}
+
+// What a CUDA graph keeps of arguments: the addresses of CUDA tensors, which it does not own, and all else by value.
+IValue as_captured(const IValue &value) {
+    if (value.isTensor() && value.toTensor().defined())
+        return value.toTensor().is_cuda() ? on_host(value.toTensor()) : value.toTensor().clone();
+    if (!value.isList()) return value;
+    auto list = value.toList().copy();
+    for (size_t at = 0; at < list.size(); at++) list.set(at, as_captured(list.get(at)));
+    return list;
+}
+
 void touch(const IValue &value, bool write, const std::string &name) {
     mapped(value, [&](const Tensor &tensor) {
         int64_t span = 1;
         for (int64_t dim = 0; dim < tensor.dim(); dim++) span += (tensor.size(dim) - 1) * tensor.stride(dim);
-        const auto *cuda = c10::impl::getDeviceGuardImpl(at::kCUDA);
-        void *stream = cuda->getStreamNativeHandle(cuda->getStream(tensor.device()));
-        if (tensor.numel()) mock_touch(stream, tensor.data_ptr(), span * tensor.itemsize(), write, name.c_str());
+        if (tensor.numel()) mock_touch(current_stream(), tensor.data_ptr(), span * tensor.itemsize(), write, name.c_str());
         return tensor;
     });
 }
@@ -77,7 +94,7 @@ void fill(const IValue &target, const IValue &source) {
             fill(target.toList().get(at), source.toList().get(at));
     if (!target.isTensor() || !source.isTensor()) return;
     const Tensor &to = target.toTensor(), &from = source.toTensor();
-    if (to.defined() && from.defined() && to.is_cuda() && to.numel() && to.numel() == from.numel())
+    if (is_on_device(to) && from.defined() && to.numel() && to.numel() == from.numel())
         on_host(to).copy_(from.reshape(to.sizes()));
 }
 
@@ -99,6 +116,8 @@ class WithNumbers : public c10::OperatorKernel {
         if (name == "copy_" && !(given[0].toTensor().is_cuda() && given[1].toTensor().is_cuda()))
             return real.callBoxed(op, keys, stack);
 
+        if (mock_is_capturing(current_stream())) return capture(op, keys, stack, given);
+
         const OnCpu cpu = run_on_cpu(op, given);  // first, since the CUDA implementation may overwrite operands
         if (SIZED_BY_DATA.contains(name) && cpu.ran && !schema.is_mutable()) {
             for (const IValue &operand : given) touch(operand, false, name);
@@ -119,7 +138,7 @@ class WithNumbers : public c10::OperatorKernel {
             touch(given[at], is_written(schema.arguments()[at]), name);
             if (cpu.ran && may_be_written(schema.arguments()[at])) fill(given[at], cpu.operands[at]);
         }
-        if (cpu.ran) round_otherwise(cpu.results);
+        if (cpu.ran) round_otherwise(cpu.results, mock_last_engine());
         const size_t count = schema.returns().size();
         for (size_t at = 0; at < count; at++) {
             IValue &result = (*stack)[stack->size() - count + at];
@@ -163,8 +182,38 @@ class WithNumbers : public c10::OperatorKernel {
         return cpu;
     }
 
-    void round_otherwise(const Stack &results) const {
-        if (name == "convolution" && mock_last_engine()) results[0].toTensor().mul_(1 + 0x1p-23);
+    // Only the CUDA implementation runs now. The graph gets the CPU's kernel, in place of all that this records.
+    void capture(const c10::OperatorHandle &op, c10::DispatchKeySet keys, Stack *stack, const Stack &given) const {
+        const size_t recorded = mock_recorded();
+        real.callBoxed(op, keys, stack);
+        const Stack returned(stack->end() - op.schema().returns().size(), stack->end());
+        const auto guard = hidden();
+        if (op.hasComputedKernelForDispatchKey(DispatchKey::CPU)) {
+            Stack operands, results;
+            for (const IValue &operand : given) operands.push_back(as_captured(operand));
+            for (const IValue &result : returned) results.push_back(as_captured(result));
+            mock_forget_recorded(recorded);
+            mock_record([=, this, engine = mock_last_engine()](const void *) { return replay(op, operands, results, engine); });
+        }
+        for (size_t at = 0; at < given.size(); at++) touch(given[at], is_written(op.schema().arguments()[at]), name);
+        for (const IValue &result : returned) touch(result, true, name);
+    }
+
+    bool replay(const c10::OperatorHandle &op, const Stack &operands, const Stack &results, int64_t engine) const {
+        const auto guard = hidden();
+        in_replay = true;
+        const auto leave = c10::make_scope_exit([] { in_replay = false; });
+        const OnCpu cpu = run_on_cpu(op, operands);
+        if (!cpu.ran) return std::fprintf(stderr, "in a graph: %s\n", cpu.failure.c_str()), false;
+        for (size_t at = 0; at < operands.size(); at++)
+            if (may_be_written(op.schema().arguments()[at])) fill(operands[at], cpu.operands[at]);
+        round_otherwise(cpu.results, engine);
+        for (size_t at = 0; at < results.size(); at++) fill(results[at], cpu.results[at]);
+        return true;
+    }
+
+    void round_otherwise(const Stack &results, int64_t engine) const {
+        if (name == "convolution" && engine) results[0].toTensor().mul_(1 + 0x1p-23);
         if (const double rounding = mock_settings()->rounding; rounding && PRODUCTS.contains(name))
             for (const IValue &result : results) add_rounding(result, rounding);
     }

@@ -59,6 +59,13 @@ struct Accesses : std::map<uintptr_t, Access> {
 // A copy between pinned and device memory that the host has not yet seen complete.
 struct PendingCopy { Stream stream; uint64_t tick; void *host; std::string bytes; bool to_host; };
 
+// graphs.cpp
+bool is_capturing(Stream stream);
+cudaError_t capture_launch();     // counts one for the graph; fails once the capture is invalid
+bool forbids_unsafe_calls();      // to this thread: those that allocate, free, or ask the device
+cudaError_t refuse_in_capture();  // invalidates it
+inline thread_local bool replaying;  // then a graph's work counts as its one launch
+
 struct Device {
     std::recursive_mutex lock;
     Settings settings{};
@@ -76,7 +83,7 @@ struct Device {
     }
 
     void count(const char *kind, const std::string &name, uint64_t amount = 1) {
-        counts[kind + ("\t" + name)] += amount;
+        if (!replaying) counts[kind + ("\t" + name)] += amount;
     }
 
     Clock &tick(Stream stream) {
@@ -87,14 +94,17 @@ struct Device {
     }
 
     void launch(Stream stream, const char *kind, const std::string &name) {
+        if (is_capturing(stream)) return (void)capture_launch();
         tick(stream);
-        launched++;
+        launched += !replaying;
         count(kind, name);
     }
 
     // `what` accesses device memory on `stream`. The text must live as long as the process.
     void touch(Stream stream, const void *pointer, size_t bytes, bool write, const char *what) {
         if (!bytes) return;
+        if (is_capturing(stream))
+            return mock_record([=](Stream on) { return mock_touch(on, pointer, bytes, write, what), true; });
         Clock &clock = tick(stream);
         const uintptr_t start = (uintptr_t)pointer, end = start + bytes;
         auto check = [&](std::map<Stream, Accesses> &earlier, const char *verb) {
@@ -154,5 +164,3 @@ inline cudaError_t failed(cudaError_t error) { return last_error = error; }
 
 // kernels.cpp: checks a launch configuration as CUDA does, and counts the launch.
 cudaError_t queue_kernel(const char *name, dim3 grid, dim3 block, size_t shared_bytes, Stream stream);
-// graphs.cpp
-bool is_capturing(Stream stream);

@@ -28,6 +28,7 @@ cudaError_t queue_kernel(const char *name, dim3 grid, dim3 block, size_t shared_
         if (!gpu.settings.failure_after) return failed((cudaError_t)std::exchange(gpu.settings.failure, 0));
         gpu.settings.failure_after--;
     }
+    if (is_capturing(stream)) return capture_launch();
     gpu.launch(stream, "kernels", name ? name : "unnamed");
     return cudaSuccess;
 }
@@ -45,6 +46,7 @@ static size_t touch_operands(Device &gpu, const char *name, const void *paramete
     if (!std::strcmp(name, "philox")) {
         const auto &arguments = *(const PhiloxArguments *)parameter;
         const size_t each = arguments.distribution == INTEGERS ? 8 : arguments.distribution == DROPOUT_BFLOAT16 ? 2 : 4;
+        if (arguments.origin) gpu.touch(stream, arguments.origin, 3 * sizeof(u64), false, "the Philox kernel");
         if (arguments.in) gpu.touch(stream, arguments.in, each * arguments.count, false, "the Philox kernel");
         gpu.touch(stream, arguments.out, each * arguments.count, true, "the Philox kernel");
         return sizeof arguments;
@@ -111,6 +113,11 @@ CUresult cuLaunchKernel(CUfunction function, unsigned grid_x, unsigned grid_y, u
     if (queue_kernel(name, grid, block, shared, stream)) return (CUresult)cudaGetLastError();
     const size_t bytes = touch_operands(gpu, name, parameters[0], stream);
     if (!bytes || !gpu.settings.numbers) return CUDA_SUCCESS;
-    return launch(name, grid_x, block_x, parameters[0], bytes) ? CUDA_ERROR_INVALID_VALUE : CUDA_SUCCESS;
+    const GraphNode run = [=, arguments = std::string((const char *)parameters[0], bytes)](Stream) {
+        LOCKED;
+        return !launch(name, grid_x, block_x, arguments.data(), bytes);
+    };
+    if (is_capturing(stream)) return mock_record(run), CUDA_SUCCESS;
+    return run(stream) ? CUDA_SUCCESS : CUDA_ERROR_INVALID_VALUE;
 }
 }

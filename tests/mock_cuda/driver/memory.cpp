@@ -7,6 +7,7 @@
 // Neither kind of mapping counts against RLIMIT_DATA, as real device memory does not. One that is never written is
 // served by the kernel's page of zeros, and so costs no RAM.
 static cudaError_t allocate(Allocations &allocations, void **pointer, size_t bytes, bool writable) {
+    if (forbids_unsafe_calls()) return refuse_in_capture();
     const int protection = writable ? PROT_READ | PROT_WRITE : PROT_READ;
     bytes = std::max<size_t>(bytes, 1);
     *pointer = mmap(nullptr, bytes, protection, (writable ? MAP_SHARED : MAP_PRIVATE) | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
@@ -18,6 +19,7 @@ static cudaError_t allocate(Allocations &allocations, void **pointer, size_t byt
 
 static cudaError_t release(Allocations &allocations, void *pointer) {
     if (!pointer) return cudaSuccess;
+    if (forbids_unsafe_calls()) return refuse_in_capture();
     const auto found = allocations.extract((uintptr_t)pointer);
     if (!found) return failed(cudaErrorInvalidValue);
     device().wait_for_all();
@@ -53,8 +55,12 @@ cudaError_t cudaPointerGetAttributes(cudaPointerAttributes *found, const void *p
     return cudaSuccess;
 }
 
-cudaError_t cudaMemcpyAsync(void *to, const void *from, size_t bytes, cudaMemcpyKind, cudaStream_t stream) {
+cudaError_t cudaMemcpyAsync(void *to, const void *from, size_t bytes, cudaMemcpyKind kind, cudaStream_t stream) {
     LOCKED;
+    if (is_capturing(stream)) {
+        mock_record([=](Stream on) { return !cudaMemcpyAsync(to, from, bytes, kind, (cudaStream_t)on); });
+        return capture_launch();
+    }
     const bool from_device = gpu.memory.holds(from), to_device = gpu.memory.holds(to);
     const char *what = from_device == to_device ? "copy" : to_device ? "upload" : "download";
     gpu.launch(stream, "copies", what);
@@ -80,6 +86,10 @@ cudaError_t cudaMemcpy(void *to, const void *from, size_t bytes, cudaMemcpyKind 
 
 cudaError_t cudaMemsetAsync(void *to, int value, size_t bytes, cudaStream_t stream) {
     LOCKED;
+    if (is_capturing(stream)) {
+        mock_record([=](Stream on) { return !cudaMemsetAsync(to, value, bytes, (cudaStream_t)on); });
+        return capture_launch();
+    }
     gpu.launch(stream, "copies", "memset");
     gpu.touch(stream, to, bytes, true, "memset");
     if (gpu.settings.numbers) std::memset(to, value, bytes);

@@ -22,11 +22,15 @@ cudaError_t cudaStreamCreateWithPriority(cudaStream_t *stream, unsigned, int) { 
 cudaError_t cudaStreamDestroy(cudaStream_t) { return cudaSuccess; }
 cudaError_t cudaStreamSynchronize(cudaStream_t stream) {
     LOCKED;
-    if (is_capturing(stream)) return failed(cudaErrorStreamCaptureUnsupported);
+    if (is_capturing(stream) || forbids_unsafe_calls()) return refuse_in_capture();
     return gpu.wait_for(stream), cudaSuccess;
 }
 cudaError_t cudaStreamQuery(cudaStream_t stream) { return cudaStreamSynchronize(stream); }
-cudaError_t cudaDeviceSynchronize() { LOCKED; return gpu.wait_for_all(), cudaSuccess; }
+cudaError_t cudaDeviceSynchronize() {
+    LOCKED;
+    if (forbids_unsafe_calls()) return refuse_in_capture();
+    return gpu.wait_for_all(), cudaSuccess;
+}
 cudaError_t cudaStreamWaitEvent(cudaStream_t stream, cudaEvent_t event, unsigned) {
     LOCKED;
     return merge(gpu.streams[stream], event_of(event).clock), cudaSuccess;
@@ -44,11 +48,13 @@ cudaError_t cudaEventRecordWithFlags(cudaEvent_t event, cudaStream_t stream, uns
 }
 cudaError_t cudaEventSynchronize(cudaEvent_t event) {
     LOCKED;
+    if (forbids_unsafe_calls()) return refuse_in_capture();
     gpu.count("syncs", "event");
     return gpu.learn(event_of(event).clock), cudaSuccess;
 }
 cudaError_t cudaEventQuery(cudaEvent_t handle) {
     LOCKED;
+    if (forbids_unsafe_calls()) return refuse_in_capture();
     Event &event = event_of(handle);
     const bool queued = !seen_complete(gpu, event) && gpu.launched - event.launched < gpu.settings.queue_depth;
     if (queued && ++event.queries < QUERIES_MAX) return cudaErrorNotReady;

@@ -1,0 +1,247 @@
+"""The forward and backward pass of a batch as one CUDA graph: one launch instead of thousands, with the same bits.
+
+There is a graph for each batch shape, so accumulation and ranks can combine shapes freely. Adding gradients up,
+clipping, the optimizer and hashing take a few launches each, and stay outside.
+
+The graphs share one memory pool. Torch cannot lend a pool's memory to other work, so all graphs are released before
+anything large runs eagerly, and captured again when they are next needed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from functools import cache
+from typing import Any
+
+import torch
+from torch import Tensor
+
+from ..device.transfers import transfers_for
+from ..kernels.device import DeviceKernels
+from ..program.draws import Draws
+from ..program.interruption import INTERRUPTION, Interrupted
+from .model import REFUSALS, Model, State
+from .packing import copies, copy_into, packed_copies
+
+Result = tuple[dict[str, Tensor], dict[str, Tensor]]
+"""As `Model.attempt` returns it: outputs; gradients and buffers."""
+OTHER_BITS = "a replay gave other bits than the eager run"
+STEPS_MIN = 4  # fewer do not repay a capture
+BATCH_MAX_MS = 1_000.0
+"""A replay cannot be interrupted when the owner pauses the node, and so long a batch does not wait for its launches."""
+QUEUED_MS = 250.0  # the host waits for replays that it launched this much device time ago
+SHAPES_MAX = 32
+CAPTURES_PER_SHAPE, REPLAYS_PER_CAPTURE = 8, 4  # each capture beyond the former has to be earned by so many replays
+GRADIENT_COPIES = 3  # outside the pool: the graphs' output, the accumulated sum, and its clipped or flat copy
+SEGMENTS_BYTES = 32 * 1024**2  # a pool has partly used segments of its own
+DRIVER_BYTES = 256 * 1024**2  # left free for the driver, which keeps the graphs in the GPU's memory
+
+
+class _NoGraph(Exception):
+    """Why this job goes on eagerly."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Shape:
+    """A batch shape with its fixed input tensors, and the time of an eager run."""
+
+    inputs: dict[str, Tensor]
+    share: float | None
+    eager_ms: float
+
+
+@dataclass(frozen=True, slots=True)
+class _Graph:
+    """`outputs` and `buffers` lie in the pool, where the next replay of any graph may overwrite them."""
+
+    graph: torch.cuda.CUDAGraph
+    outputs: dict[str, Tensor]
+    buffers: dict[str, Tensor]
+    random_words: int
+
+
+class BatchGraphs:
+    """`Model.attempt` through CUDA graphs. The process's memory stays within `memory_bytes`, or its eager peak.
+
+    A shape first runs eagerly, and its graph is trusted only if a replay of that batch gives the same bits. If any
+    shape fails in that, or in capture, time or memory, all further batches run eagerly."""
+
+    def __init__(self, model: Model, kernels: DeviceKernels, memory_bytes: int) -> None:
+        self._model, self._kernels, self._device = model, kernels, kernels.device
+        self._memory_bytes = max(memory_bytes, torch.cuda.max_memory_reserved(self._device)) + SEGMENTS_BYTES
+        self.fallback_reason = ""
+        self.captures = self.replays = 0
+        self._weights = [f"w.{name}" for name in model.names]
+        self._addresses: list[int] = []
+        self._shapes: dict[object, _Shape] = {}
+        self._slow: set[object] = set()
+        self._graphs: dict[object, _Graph] = {}
+        self._buffers: dict[str, Tensor] = {}
+        self._gradients: dict[str, Tensor] = {}
+        self._origin = torch.empty(3, dtype=torch.int64, device=self._device)  # see `Draws.origin`
+        self._failed_pool: Any = None
+        self._queued_ms, self._last_event = 0.0, None
+
+    def attempt(self, state: State, batch: Mapping[str, Tensor], draws: Draws, share: float | None) -> Result:
+        """See `Model.attempt`. The next call may overwrite the gradients."""
+        if not self.fallback_reason:
+            key, before = (share, *(column.shape for column in batch.values())), draws.position
+            if (addresses := [state[name].data_ptr() for name in self._weights]) != self._addresses:
+                self.release()
+                self._addresses = addresses
+            try:
+                if key not in self._shapes:
+                    return self._first_attempt(key, state, batch, draws, share)
+                return self._replay(key, state, batch, draws)
+            except (_NoGraph, torch.OutOfMemoryError) as reason:
+                self.fallback_reason = str(reason)
+            self.close()  # not in the handler: its traceback holds tensors of the pool
+            draws.seek(before)
+        return self._model.attempt(state, batch, draws, share)
+
+    def release(self) -> None:
+        """Give the pool's memory back to the GPU."""
+        if self._graphs:
+            torch.cuda.synchronize(self._device)
+            self._graphs.clear()
+            _empty_cache()
+
+    def close(self) -> None:
+        """Give all memory back."""
+        had_graphs = bool(self._shapes)
+        self.release()
+        self._shapes, self._buffers, self._gradients = {}, {}, {}
+        if had_graphs:
+            _empty_cache()
+        pool, self._failed_pool = self._failed_pool, None
+        if pool is not None and torch.cuda.memory_snapshot(pool):  # PyTorch 2.13 keeps the pool of a failed capture
+            torch._C._cuda_releasePool(self._device.index, pool)
+            _empty_cache()
+
+    def _first_attempt(
+        self, key: object, state: State, batch: Mapping[str, Tensor], draws: Draws, share: float | None
+    ) -> Result:
+        """The eager run also makes all that a capture must not: library handles, plans and cached tensors."""
+        self.release()
+        _empty_cache()
+        again, allocated, began = draws.fork(), torch.cuda.memory_allocated(self._device), _recorded_event()
+        result = self._model.attempt(state, batch, draws, share)
+        (ended := _recorded_event()).synchronize()
+        eager_ms = began.elapsed_time(ended)
+        if eager_ms > BATCH_MAX_MS and key not in self._slow:
+            self._slow.add(key)  # loading kernels may have taken the time
+            return result
+        if reason := self._objection(eager_ms, allocated, state):
+            self.fallback_reason = reason
+            self.close()
+            return result
+        expected = self._digest(result)
+        del result
+        _empty_cache()  # or the tensors below would keep large cached segments alive
+        self._shapes[key] = _Shape(dict(zip(batch, copies(list(batch.values())), strict=True)), share, eager_ms)
+        if not self._gradients:
+            self._gradients = {f"g{name[1:]}": torch.empty_like(state[name]) for name in self._weights}
+            self._buffers = {f"b.{name}": torch.empty_like(state[f"b.{name}"]) for name in self._model.buffers}
+        result = self._replay(key, state, batch, again)
+        if self._digest(result) != expected or again.position != draws.position:
+            raise _NoGraph(OTHER_BITS)
+        return result
+
+    def _objection(self, eager_ms: float, allocated_before: int, state: State) -> str:
+        """Against a graph of the batch that has just run; empty if there is none."""
+        if eager_ms > BATCH_MAX_MS:
+            return f"a batch takes over {BATCH_MAX_MS / 1000:g} s"
+        if len(self._shapes) == SHAPES_MAX:
+            return f"the job has over {SHAPES_MAX} batch shapes"
+        reserved, free = torch.cuda.memory_reserved(self._device), torch.cuda.mem_get_info(self._device)[0]
+        self._memory_bytes = max(self._memory_bytes, reserved + SEGMENTS_BYTES)
+        gradients = GRADIENT_COPIES * sum(state[name].nbytes for name in self._weights)
+        # at worst, the eager run lay in gaps of segments that cannot be given back
+        gaps = min(
+            torch.cuda.memory_stats(self._device)["inactive_split_bytes.all.current"], reserved - allocated_before
+        )
+        if reserved + gradients > self._memory_bytes or gaps + gradients + DRIVER_BYTES > free:
+            return "a graph would need too much memory"
+        return ""
+
+    def _digest(self, result: Result) -> bytes:
+        tensors = [table[name] for table in result for name in sorted(table)]
+        return self._kernels.blake3([tensor.detach() for tensor in tensors]).cpu().numpy().tobytes()
+
+    def _replay(self, key: object, state: State, batch: Mapping[str, Tensor], draws: Draws) -> Result:
+        if not self._graphs:  # smaller shapes fit into the blocks of the largest, but not the other way round
+            sizes = {one: sum(map(torch.numel, shape.inputs.values())) for one, shape in self._shapes.items()}
+            self._capture(max(sizes, key=sizes.__getitem__), state)
+        if key not in self._graphs:
+            self._capture(key, state)
+        shape, graph = self._shapes[key], self._graphs[key]
+        self._limit_queue(shape.eager_ms)
+        if INTERRUPTION.due:
+            raise Interrupted
+        sources = [*(batch[name] for name in shape.inputs), *(state[name] for name in self._buffers)]
+        copy_into([*shape.inputs.values(), *self._buffers.values()], sources)
+        if graph.random_words:
+            origin = transfers_for(self._device).host_empty((3,), torch.int64)
+            origin.numpy().view("u8")[:] = draws.origin
+            self._origin.copy_(origin, non_blocking=True)
+            draws.seek(draws.position + graph.random_words)
+        graph.graph.replay()
+        self.replays += 1
+        outputs = dict(zip(graph.outputs, copies(list(graph.outputs.values())), strict=True))
+        buffers = dict(zip(graph.buffers, packed_copies(list(graph.buffers.values())), strict=True))
+        return outputs, self._gradients | buffers
+
+    def _limit_queue(self, next_ms: float) -> None:
+        """A launch queue holds a thousand graphs, and a pause would have to wait for them all."""
+        if self._queued_ms >= QUEUED_MS:
+            earlier, self._last_event, self._queued_ms = self._last_event, _recorded_event(), 0.0
+            if earlier is not None and not earlier.query():
+                earlier.synchronize()
+        self._queued_ms += next_ms
+
+    def _capture(self, key: object, state: State) -> None:
+        if self.captures >= CAPTURES_PER_SHAPE * len(self._shapes) + self.replays // REPLAYS_PER_CAPTURE:
+            raise _NoGraph("evaluations come so often that capturing again after each costs more than it saves")
+        self.captures += 1
+        shape, draws, graph = self._shapes[key], Draws.from_device(self._origin), torch.cuda.CUDAGraph()
+        pool = next(iter(self._graphs.values())).graph.pool() if self._graphs else torch.cuda.graph_pool_handle()
+        _empty_cache()
+        stream = _capture_stream(self._device)
+        try:
+            with torch.cuda.stream(stream):
+                graph.capture_begin(pool, capture_error_mode="thread_local")  # other threads prefetch and download
+                try:
+                    outputs, found = self._model.attempt({**state, **self._buffers}, shape.inputs, draws, shape.share)
+                    copy_into(list(self._gradients.values()), [found.pop(name) for name in self._gradients])
+                finally:
+                    self._failed_pool = pool
+                    graph.capture_end()
+                    self._failed_pool = None
+        except REFUSALS as error:
+            cause = str(error.__context__ or error).partition("\n")[0]
+            raise _NoGraph(f"a batch cannot be captured: {cause[:200]}") from None
+        finally:
+            torch.cuda.current_stream(self._device).wait_stream(stream)
+        outputs = {name: output.detach() for name, output in outputs.items()}
+        self._graphs[key] = _Graph(graph, outputs, found, draws.position)
+        if torch.cuda.memory_reserved(self._device) > self._memory_bytes:
+            raise _NoGraph("the graphs need too much memory")
+
+
+@cache
+def _capture_stream(device: torch.device) -> torch.cuda.Stream:
+    return torch.cuda.Stream(device)  # type: ignore[no-untyped-call]
+
+
+def _recorded_event() -> Any:
+    event = torch.cuda.Event(enable_timing=True, blocking=True)  # type: ignore[no-untyped-call]
+    event.record()  # type: ignore[no-untyped-call]
+    return event
+
+
+def _empty_cache() -> None:
+    """With cuBLAS's workspaces: it keeps one for each stream, and one that a capture has made would keep its pool."""
+    torch.cuda.synchronize()
+    torch._C._cuda_clearCublasWorkspaces()
+    torch.cuda.empty_cache()
