@@ -106,6 +106,8 @@ NAME_MAX_CHARS = TENSOR_NAME_MAX_CHARS
 LIST_MAX = 4_096  # items of an argument, and results of an operation
 RANK_MAX = 8
 SIDE_MAX = 1 << 31
+NF4_BLOCK = 64  # numbers that share a scale
+NF4_PIECE = 1 << 24  # numbers that are dequantized at once
 # Sanity bounds against hostile numbers. What a job may really need is limited by the device slot that bids for it.
 ELEMENTS_MAX = 1 << 39  # of one tensor, views included
 ACTIVATION_MAX_BYTES = 1 << 46  # of all results of one pass together

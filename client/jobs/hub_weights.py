@@ -68,8 +68,18 @@ def frozen_sources(
         )
         for f, used in by_file.values()
     )
-    own = {name: array_of(tensors[name]) for name in frozen if name not in remote}
-    return FrozenSources(spread(own) if own else None, files or UNSET)
+    own = {name: tensors[name] for name in frozen if name not in remote}
+    arrays = {name: array_of(_narrowed(one) if name in parameters else one) for name, one in own.items()}
+    return FrozenSources(spread(arrays) if arrays else None, files or UNSET)
+
+
+def _narrowed(weight: Tensor) -> Tensor:
+    """A float32 matrix in the 16-bit type that its checkpoint had, if that holds every number exactly."""
+    if weight.dtype == torch.float32 and weight.dim() > 1:
+        for dtype in (torch.bfloat16, torch.float16):
+            if _same(narrow := weight.detach().to("cpu", dtype), weight):
+                return narrow
+    return weight
 
 
 def access_key_of(order: AnyOrder) -> bytes:

@@ -17,7 +17,6 @@ from ...executor.data.plan import BatchPlan
 from ...executor.steps.order import check_order
 from ...protocol.errors import LocalError
 from ...protocol.order import TrainOrder
-from ..limits import EVALUATION_BATCH
 from .capturing import capture_training, warn_of_untrained
 from .data import load_job_data, training_data
 from .data import load_named as load_named
@@ -60,12 +59,15 @@ def prepare(job: Job) -> Prepared:
         message = f"{next(iter(fit.whole_metrics))} is computed on this machine, where the model cannot run"
         raise LocalError(message, field="metrics", fix="leave it out, or return it from your loss for each batch")
     notes = [*data.notes, *fit.notes]
-    rows = 1 if held_out is None else data.evaluation_rows or _rows_evaluated(held_out.rows)
-    tried = None if held_out is None else _batch(held_out, rows)
-    if held_out is not None and (rest := held_out.rows % rows):
-        notes.append(f"validation drops the last {rest} of {held_out.rows:,} examples, which do not fill a batch")
     plan = data.plan and data.plan.following(data.train, train)
     first, *others = _first_batches(train, plan, data.batch_size)
+    tried = None
+    if held_out is not None:
+        batch_size = max(len(next(iter(one.values()))) for one in (first, *others))
+        rows = data.evaluation_rows or _rows_evaluated(held_out.rows, batch_size)
+        tried = _batch(held_out, rows)
+        if rest := held_out.rows % rows:
+            notes.append(f"validation drops the last {rest} of {held_out.rows:,} examples, which do not fill a batch")
     warn_of_untrained(job.loss, job.model, job.recipe)
     captured = capture_training(
         job.model, fit.step, job.recipe, (train, held_out), first, validation=tried, other_shapes=others
@@ -88,9 +90,10 @@ def rows_of(job: Job, count: int) -> dict[str, Tensor]:
     return _batch(load_job_data(job), count)
 
 
-def _rows_evaluated(rows: int) -> int:
-    """Of a batch, so that few are left over at the end."""
-    return rows // -(-rows // EVALUATION_BATCH)
+def _rows_evaluated(rows: int, batch_size: int) -> int:
+    """Of a validation batch: at most as many as in training and at least half, so that fewest are left over."""
+    most = min(rows, batch_size)
+    return min(range(most, most // 2, -1), key=lambda size: rows % size)
 
 
 def _batch(columns: Columns, rows: int) -> dict[str, Tensor]:

@@ -21,6 +21,8 @@ _view = ctypes.pythonapi.PyMemoryView_FromMemory
 _view.restype = ctypes.py_object
 _view.argtypes = (ctypes.c_void_p, ctypes.c_ssize_t, ctypes.c_int)
 _READ_ONLY = 0x100
+_libc.madvise.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int)
+_mapped: list[range] = []  # the addresses of every view
 
 
 def map_file(descriptor: int, size: int) -> memoryview:
@@ -33,10 +35,18 @@ def map_file(descriptor: int, size: int) -> memoryview:
         address = _libc.mmap(None, size, mmap.PROT_READ, mmap.MAP_SHARED, descriptor, 0)
         if address == _FAILED:
             raise ExecutionFailed(f"out of memory: a blob of {size} bytes cannot be mapped")
+        _mapped.append(range(address, address + size))
         view: memoryview = _view(address, size, _READ_ONLY)
         return view
     finally:
         os.close(descriptor)
+
+
+def release_pages(address: int, size: int) -> None:
+    """Stop counting these bytes of a view as this process's memory; they are read again when needed. Other memory is
+    left alone."""
+    if any(address in one and address + size <= one.stop for one in _mapped):
+        _libc.madvise(address - address % mmap.PAGESIZE, size + address % mmap.PAGESIZE, mmap.MADV_DONTNEED)
 
 
 def bytes_of(blob: Blob) -> bytes | memoryview:

@@ -8,24 +8,30 @@ batch left there would decide about later ones, and jurors would compute somethi
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextlib import nullcontext
 from dataclasses import dataclass, field
 from typing import Any
 
 import torch
 from torch import Tensor
+from torch.autograd.graph import saved_tensors_hooks
 
 from ...protocol.errors import LocalError
-from .dataflow import Dataflow
+from .dataflow import Dataflow, deferred_casts, mutable_values, operands
 from .document import Document, Form, Graph, Node
 from .drawn import DRAWN
 from .draws import Draws
 from .edges import EDGES, POOL, Edges
 from .embedding_bag import EMBEDDING_BAG, embedding_bag
+from .fused import LINEAR_CROSS_ENTROPY
 from .gpu_gaps import may_lack_kernel, with_cpu_fallback
 from .interruption import INTERRUPTION, Interrupted
 from .operations import operations
 from .operators import function_of
-from .upcasting import adapters
+from .peak import Groups
+from .recompute import PassState, run_group
+from .stored_weights import StoredWeight, Weight, before_widening, deferred_cast, embedding, materialized, pack, unpack
+from .upcasting import needs_upcast, upcast
 
 _SEEN = {"_unsafe_view.default": "view.default"}
 """Who writes through the first is not counted, and what one step left in a fixed tensor would decide about the next."""
@@ -60,6 +66,18 @@ depends on a processor's instructions: here it has none. The variance of numbers
 a difference of squares on processors, of which nothing may be left, and none on graphics cards."""
 
 
+def _linear_cross_entropy(inputs: list[Weight], weights: list[Weight], target: Weight, **named: Any) -> Any:
+    stored = [materialized(before_widening(one)) for one in weights]
+    return function_of(LINEAR_CROSS_ENTROPY)(materialized(inputs), stored, materialized(target), **named)
+
+
+_TAKING_STORED: Mapping[str, Callable[..., Any]] = {
+    "embedding.default": embedding,
+    LINEAR_CROSS_ENTROPY: _linear_cross_entropy,
+}
+"""Operators that convert only the part of a `StoredWeight` that they need."""
+
+
 class _Slot(int):
     """The number of a value, where an argument refers to one."""
 
@@ -71,6 +89,7 @@ class _Call:
     named: dict[str, Any]
     grad: bool | None
     drawn: bool
+    converts: bool = False  # whether a `StoredWeight` may be among its arguments, and it needs a tensor
     direct: list[tuple[int, int]] = field(init=False)  # arguments that are values: (place, slot)
     nested: list[int] = field(init=False)  # arguments that are lists with values in them
     over: list[int] = field(default_factory=list)  # values that nobody needs after it
@@ -79,14 +98,14 @@ class _Call:
         self.direct = [(at, int(arg)) for at, arg in enumerate(self.args) if type(arg) is _Slot]
         self.nested = [at for at, arg in enumerate(self.args) if type(arg) is list and _slots(arg)]
 
-    def filled(self, values: list[Any]) -> list[Any]:
+    def filled(self, values: Mapping[int, Any]) -> list[Any]:
         """Its arguments, with values in their places."""
         args = self.args.copy()
         for at, slot in self.direct:
             args[at] = values[slot]
         for at in self.nested:
             args[at] = _fill(args[at], values)
-        return args
+        return materialized(args) if self.converts else args
 
 
 class Calls:
@@ -100,8 +119,20 @@ class Calls:
         self._first = len(self._names) + len(self._inputs)
         flow = Dataflow(document.tensors, graph)
         self._calls = [_call(node, device, flow.is_written(slot)) for slot, node in enumerate(graph.nodes, self._first)]
-        for place, adapter in adapters(document, graph, device).items():
-            self._calls[place].function = adapter(self._calls[place].function)
+        casts = deferred_casts(document.tensors, graph, flow)
+        frozen = casts | {slot for slot, held in enumerate(document.tensors) if held.kind == "fixed"}
+        self._converts = bool(casts)
+        for slot, (node, call) in enumerate(zip(graph.nodes, self._calls, strict=True), self._first):
+            if slot in casts:
+                call.function, call.named = deferred_cast, {"dtype": call.named["dtype"]}
+            elif node.operation in _TAKING_STORED:
+                call.function = _TAKING_STORED[node.operation]
+            else:
+                call.converts = not frozen.isdisjoint(operands(node))
+            if needs_upcast(node, device):
+                call.function, self._converts = upcast(call.function), True
+        self.mutable = mutable_values(document.tensors, graph, flow)
+        self._inputs_of: dict[range, set[int]] = {}
         self._confirmed = False
         self._plan_ends()
 
@@ -122,45 +153,62 @@ class Calls:
 
     def run(
         self,
-        tensors: Mapping[str, Tensor],
+        tensors: Mapping[str, Weight],
         batch: Mapping[str, Tensor],
         draws: Draws | None,
         edges: Edges | None = None,
+        recomputed: Groups = (),
     ) -> dict[str, Tensor]:
-        """The outputs by name. Without `draws`, torch's own generator serves. Raises LocalError for a false claim."""
-        values: list[Any] = [tensors[name] for name in self._names]
-        values += [batch[name] for name in self._inputs]
+        """The outputs by name. Without `draws`, torch's own generator serves, and nothing may be `recomputed`: see
+        `RecomputePlan`. Raises LocalError for a false claim."""
+        given = [*(tensors[name] for name in self._names), *(batch[name] for name in self._inputs)]
+        state = PassState(dict(enumerate(given)), draws, edges)
         before = [] if self._confirmed else self._versions(tensors)
+        for segments in recomputed:
+            run_group(self, segments, state)
+        converts = self._converts or StoredWeight in map(type, given)
+        with saved_tensors_hooks(pack, unpack) if converts else nullcontext():
+            self.execute(range(recomputed[-1][-1].stop if recomputed else 0, len(self._calls)), state)
+        if not self._confirmed:
+            self._confirm_held(tensors, before)
+        self._confirmed = True
+        return {name: materialized(state.values[slot]) for name, slot in self._graph.outputs.items()}
+
+    def execute(self, places: range, state: PassState) -> None:
+        """Run some consecutive nodes."""
+        values, draws, edges = state.values, state.draws, state.edges
         outer = enabled = torch.is_grad_enabled()
         try:
-            for place, call in enumerate(self._calls):
+            for place in places:
+                call, node = self._calls[place], self._graph.nodes[place]
                 if enabled is not (grad := outer and call.grad is not False):
                     torch.set_grad_enabled(grad)
                     enabled = grad
                 if INTERRUPTION.due:
                     raise Interrupted
                 args = call.filled(values)
-                function = (
-                    call.function if edges is None else _meet(edges, call, self._graph.nodes[place].operation, args)
-                )
-                named = {key: _fill(value, values) for key, value in call.named.items()} if call.named else {}
+                function = call.function if edges is None else _meet(edges, call, node.operation, args)
+                named = {key: materialized(_fill(one, values)) for key, one in call.named.items()} if call.named else {}
                 if draws is not None and call.drawn:
-                    result = DRAWN[self._graph.nodes[place].operation](draws, *args, **named)
+                    values[self._first + place] = DRAWN[node.operation](draws, *args, **named)
                 else:
-                    result = function(*args, **named)
+                    values[self._first + place] = function(*args, **named)
+                del args, named  # converted weights must not outlive their use
                 if not self._confirmed:
-                    _confirm(self._graph.nodes[place], result, place)
-                values.append(result)
+                    _confirm(node, values[self._first + place], place)
                 for slot in call.over:
-                    values[slot] = None
+                    del values[slot]
         finally:
             torch.set_grad_enabled(outer)
-        if not self._confirmed:
-            self._confirm_held(tensors, before)
-        self._confirmed = True
-        return {name: values[slot] for name, slot in self._graph.outputs.items()}
 
-    def _confirm_held(self, tensors: Mapping[str, Tensor], before: list[int]) -> None:
+    def inputs_of(self, places: range) -> set[int]:
+        """The earlier values that some consecutive nodes read."""
+        if places not in self._inputs_of:
+            read = (slot for place in places for slot in operands(self._graph.nodes[place]))
+            self._inputs_of[places] = {slot for slot in read if slot < self._first + places.start}
+        return self._inputs_of[places]
+
+    def _confirm_held(self, tensors: Mapping[str, Weight], before: list[int]) -> None:
         """Whether the model's own tensors are what the next step and its jurors will take them for."""
         fix = "keep changing state in a buffer, and capture it again"
         if self._versions(tensors) != before:
@@ -170,9 +218,10 @@ class Calls:
                 # a worker would go on with it, and a juror read the same bytes in the shape that is claimed
                 raise LocalError(f"changes the shape of {held.name[:60]!a}", field="program.nodes", fix=fix)
 
-    def _versions(self, tensors: Mapping[str, Tensor]) -> list[int]:
+    def _versions(self, tensors: Mapping[str, Weight]) -> list[int]:
         """Torch counts the writes to each tensor, through whatever views."""
-        return [tensors[held.name]._version for held in self._held if held.kind != "written"]
+        unwritten = (tensors[held.name] for held in self._held if held.kind != "written")
+        return [one._version for one in unwritten if isinstance(one, Tensor)]  # of others a graph gets only copies
 
 
 def _meet(edges: Edges, call: _Call, operation: str, args: list[Any]) -> Callable[..., Any]:
@@ -206,7 +255,7 @@ def _decode(value: Any, device: torch.device) -> Any:
     return _Slot(inner) if kind == "v" else device if kind == "device" else float(inner)
 
 
-def _fill(value: Any, values: list[Any]) -> Any:
+def _fill(value: Any, values: Mapping[int, Any]) -> Any:
     if type(value) is _Slot:
         return values[value]
     return [_fill(one, values) for one in value] if type(value) is list else value
@@ -230,6 +279,6 @@ def forms_of(result: Any) -> tuple[Form | None, tuple[Form | None, ...] | None]:
     """`result` and `results` of a node that gave this."""
     if isinstance(result, (list, tuple)):
         return None, tuple(forms_of(one)[0] for one in result)
-    if not isinstance(result, Tensor):
+    if not isinstance(result, Tensor | StoredWeight):
         return None, None
     return Form(str(result.dtype).removeprefix("torch."), tuple(result.shape)), None  # type: ignore[arg-type]

@@ -9,6 +9,7 @@ from .document import Form, Graph, Held, Node
 from .operations import operations, references
 
 CASTS = ("_to_copy.default", "to.device", "to.dtype", "to.dtype_layout", "type_as.default")
+FLOAT_TYPES = "float32", "bfloat16", "float16"  # in which a frozen weight may be stored
 _PRODUCT_FAMILIES = ("attention", "convolution", "einsum", "matmul", "recurrent")
 
 
@@ -68,7 +69,6 @@ class Dataflow:
         self.owners = list(range(self.first))
         """For each value, the one whose memory it may be a view of."""
         self._written = {slot for slot, held in enumerate(tensors) if held.kind == "written"}
-        self._held = len(tensors)
         for slot, node in enumerate(graph.nodes, self.first):
             source = next(iter(references(node.args[:1])), slot)
             self.forms.append(node.result)
@@ -87,6 +87,25 @@ class Dataflow:
         """Whether any node changes its memory."""
         return self.owners[slot] in self._written
 
-    def is_weight(self, slot: int) -> bool:
-        """Whether it is a tensor of the model that the graph only reads, or a view of one."""
-        return self.owners[slot] < self._held and not self.is_written(slot)
+
+def mutable_values(tensors: Sequence[Held], graph: Graph, flow: Dataflow) -> dict[int, int]:
+    """The buffers and inputs that may change, and what writes to them return, each with the tensor that it is."""
+    inputs = range(len(tensors), flow.first)
+    found = {slot: slot for slot, held in enumerate(tensors) if held.kind == "written"}
+    if any(map(flow.is_written, inputs)):  # they may be views of one tensor
+        found |= {slot: slot for slot in inputs}
+    for slot, node in enumerate(graph.nodes, flow.first):
+        if is_write(node) and (target := next(iter(references(node.args[:1])), slot)) in found:
+            found[slot] = found[target]
+    return found
+
+
+def deferred_casts(tensors: Sequence[Held], graph: Graph, flow: Dataflow) -> set[int]:
+    """The values that are only a frozen weight in another floating-point type. They are computed at each use."""
+    frozen, casts = {slot for slot, held in enumerate(tensors) if held.kind == "fixed"}, set[int]()
+    for slot, node in enumerate(graph.nodes, flow.first):
+        if node.operation == "_to_copy.default" and node.named.keys() == {"dtype"} and (read := operands(node)):
+            plain = {flow.dtype(slot), flow.dtype(read[0])} <= {*FLOAT_TYPES} and not flow.is_written(slot)
+            if plain and (read[0] in frozen or read[0] in casts) and node.named["dtype"] == {"dtype": flow.dtype(slot)}:
+                casts.add(slot)
+    return casts

@@ -103,6 +103,8 @@ class Document(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Further names of tensors that the module has in several places."""
     other_shapes: Annotated[tuple[Graph, ...], Meta(min_length=1, max_length=SHAPES_MAX - 1)] | UnsetType = UNSET
     """`training` again for each further shape of batch. Absent if all batches have one shape."""
+    nf4: Annotated[tuple[Name, ...], Meta(min_length=1, max_length=HELD_MAX)] | UnsetType = UNSET
+    """Frozen tensors that each node quantizes to NF4 when it loads them. The graphs use the dequantized numbers."""
 
     @property
     def graphs(self) -> tuple[Graph, ...]:

@@ -10,7 +10,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Mapping, Sequence
-from typing import Annotated, Any, Protocol
+from copy import copy
+from typing import Annotated, Any, Protocol, Self
 
 import msgspec
 import numpy as np
@@ -73,6 +74,9 @@ class Edges(Protocol):
     def pool(self, operand: Tensor, *window: Any) -> Tensor:
         """Stands for `POOL`, whose other arguments are `window`."""
 
+    def fork(self) -> Edges:
+        """A copy that treats the coming operands alike, for their recomputation. It adds nothing to this one."""
+
 
 class Watched:
     """Notes the sides as they fall.
@@ -110,6 +114,9 @@ class Watched:
         self._note(places, windows.chosen.reshape(-1)[places])
         pooled: Tensor = torch.ops.aten.max_pool2d.default(operand, *window)
         return pooled
+
+    def fork(self) -> Watched:
+        return Watched(cautious=self._cautious)
 
     def _note(self, places: Tensor, sides: Tensor) -> None:
         self._room -= 8 * len(places) + NOTE_BYTES
@@ -151,13 +158,15 @@ class _Told:
     """Meets one operation after another, and what a stranger has noted of each."""
 
     def __init__(self, noted: Sequence[_Note]) -> None:
-        self._left = iter(noted)
+        self._noted, self._met = noted, 0
+
+    def fork(self) -> Self:
+        return copy(self)
 
     def _next(self, count: int, device: torch.device) -> tuple[Tensor, Tensor]:
         """What was noted of the next operation, as far as it has such places."""
-        places, sides = (
-            torch.from_numpy(np.frombuffer(one, "<u4").astype(np.int64)) for one in next(self._left, (b"", b""))
-        )
+        note, self._met = self._noted[self._met] if self._met < len(self._noted) else (b"", b""), self._met + 1
+        places, sides = (torch.from_numpy(np.frombuffer(one, "<u4").astype(np.int64)) for one in note)
         there = places < count
         return places[there].to(device), sides[there].to(device)
 
@@ -193,7 +202,7 @@ class Settled(_Told):
 
     def __init__(self, noted: Sequence[_Note], runs: Sequence[Sequence[Tensor]] = ()) -> None:
         super().__init__(noted)
-        self._runs = zip(*runs, strict=True)
+        self._runs = list(zip(*runs, strict=True))
 
     def meet(self, operand: Tensor, edge: float, *, write: bool) -> Tensor:
         places, sides = self._next(operand.numel(), operand.device)
@@ -217,8 +226,8 @@ class Settled(_Told):
     def _near(self, apart: Tensor, operand: Tensor) -> Tensor:
         """Which numbers are so near that rounding can have moved them across."""
         near = apart.abs() <= 2 * NEAR * _scale(operand)
-        if runs := next(self._runs, ()):
-            near &= apart.abs() <= SWAYS * torch.stack(runs).sub_(apart).abs_().amax(0)
+        if self._met <= len(self._runs):
+            near &= apart.abs() <= SWAYS * torch.stack(self._runs[self._met - 1]).sub_(apart).abs_().amax(0)
         return near
 
 

@@ -1,120 +1,124 @@
-"""The peak memory of a graph's intermediate results, from the shapes that the graph declares. No torch.
-
-A result is freed after its last use, unless autograd saves it for the backward pass. Scratch memory inside an operation
-is counted only for attention, where it can exceed everything else.
-"""
+"""The peak memory of a graph's activations, and how much of it to recompute to stay within a budget. No torch."""
 
 from __future__ import annotations
 
 import math
-from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
+from dataclasses import dataclass
+from itertools import pairwise
 
-from .check import form_bytes
-from .document import Document, Form, Graph, Node
-from .operations import operations, references
+import numpy as np
 
-_CASTS = ("to", "type_as")  # views when the dtype stays, copies otherwise
-_SAVE_NOTHING = frozenset(
-    ("add", "sub", "rsub", "neg", "sum", "mean", "cat", "concat", "stack", "clone", "_to_copy", "pad", "repeat", "flip",
-     "constant_pad_nd", "roll", "where", "masked_fill", "embedding", "index_select", "add_", "sub_", "copy_")
-)  # fmt: skip
-_SAVE_RESULT = frozenset(("relu", "relu_", "sigmoid", "tanh", "exp", "sqrt", "rsqrt", "softmax", "log_softmax"))
-_ATTENTION_MATRICES = 3  # probabilities, dropout mask and their product, where attention cannot be fused
+from .activations import Activations
+from .document import Document, Graph
 
+_SEGMENT_COUNTS = tuple(1.5**power for power in range(1, 16))  # that are tried, roughly
+_PARTIAL_STEPS = 8  # in which the recomputed share of a graph grows
 
-def peak_bytes(document: Document, graph: Graph) -> int:
-    """Of a pass without gradients."""
-    return _Lifetimes(document, graph).peak(set())
+Groups = tuple[tuple[range, ...], ...]
 
 
-def training_peak_bytes(document: Document, graph: Graph) -> int:
-    """Of a forward and a backward pass, without the gradients of the weights."""
-    lifetimes = _Lifetimes(document, graph)
-    differentiable = {slot for slot, held in enumerate(document.tensors) if held.kind == "trained"}
-    saved, attention, largest = set[int](), 0, 0
-    for slot, node in enumerate(graph.nodes, lifetimes.first):
-        inputs = _inputs(node)
-        floats = any(form.dtype.startswith(("float", "bfloat", "complex")) for form in _forms(node))
-        if node.grad is False or node.operation == "detach.default" or not floats or differentiable.isdisjoint(inputs):
-            continue
-        differentiable.add(slot)
-        saved.update(lifetimes.owners[one] for one in _saved(node, slot, differentiable))
-        attention += _attention_bytes(node, lifetimes.forms)
-        largest = max(largest, lifetimes.sizes.get(slot, 0))
-    # the backward pass of an operation holds the gradients of its result and of its input
-    return lifetimes.peak(saved) + attention + 2 * largest
+@dataclass(frozen=True, slots=True)
+class RecomputePlan:
+    """Which nodes run again in the backward pass. Those after the last group keep their activations.
+
+    Only the inputs of each group are kept. A group of one segment runs once more. A group of several runs twice more,
+    first to find the inputs of its segments.
+    """
+
+    groups: Groups
+    peak_bytes: int  # of a forward and a backward pass, without the gradients of the weights
 
 
-class _Lifetimes:
-    """Which values of a graph own memory, and after which operation each is freed."""
+@dataclass(frozen=True, slots=True)
+class ActivationBudget:
+    """The memory that the training passes of one model may take. `stored` and `perturbed`: see `Activations`."""
 
-    def __init__(self, document: Document, graph: Graph) -> None:
-        self.first = len(document.tensors) + len(graph.inputs)
-        self.forms: list[Form | None] = [Form(one.dtype, one.shape) for one in document.tensors]
-        self.forms += [Form(one.dtype, one.shape) for one in graph.inputs]
-        self.owners = list(range(self.first))  # for each value, the one whose memory it uses
-        self.sizes: dict[int, int] = {}
-        self._last_use: dict[int, int] = {}
-        for slot, node in enumerate(graph.nodes, self.first):
-            inputs = _inputs(node)
-            shares = bool(inputs) and self._shares_memory(node, inputs[0])
-            self.forms.append(node.result)
-            self.owners.append(self.owners[inputs[0]] if shares else slot)
-            if not shares:
-                self.sizes[slot] = sum(map(form_bytes, _forms(node)))
-            self._last_use |= dict.fromkeys((self.owners[one] for one in (slot, *inputs)), slot)
-        self._outputs = {self.owners[slot] for slot in graph.outputs.values()}
+    document: Document
+    stored: Collection[str]
+    limit_bytes: float
+    perturbed: bool = True
 
-    def _shares_memory(self, node: Node, source: int) -> bool:
-        if _name(node) in _CASTS:
-            return node.result == self.forms[source]
-        return operations()[node.operation].family in ("view", "write") or _drops_nothing(node)
-
-    def peak(self, saved: set[int]) -> int:
-        """The most bytes that are alive at once, if `saved` stay until the end."""
-        freed, alive, peak = Counter[int](), 0, 0
-        for slot in range(self.first, len(self.owners)):
-            size = self.sizes.get(slot, 0)
-            if size and slot not in saved and slot not in self._outputs:
-                freed[self._last_use[slot]] += size
-            alive += size
-            peak = max(peak, alive)
-            alive -= freed[slot]
-        return peak
+    def plan(self, graph: Graph) -> RecomputePlan:
+        """The plan that recomputes least among those that fit; if none does, the one with the lowest peak."""
+        memory = Activations(self.document, graph, self.stored, training=True, perturbed=self.perturbed)
+        tried = []
+        for plan in recompute_plans(memory):
+            if plan.peak_bytes <= self.limit_bytes:
+                return plan
+            tried.append(plan)
+        return min(tried, key=lambda plan: plan.peak_bytes)
 
 
-def _saved(node: Node, slot: int, differentiable: set[int]) -> list[int]:
-    """The values that autograd keeps for one operation. Where unsure, its inputs."""
-    name, family, inputs = _name(node), operations()[node.operation].family, _inputs(node)
-    if family == "view" or name in _SAVE_NOTHING or _drops_nothing(node):
-        return []
-    if name in _SAVE_RESULT:
-        return [slot]
-    if family in ("matmul", "einsum") or name == "mul":  # a factor is needed for the gradients of the others
-        return [one for at, one in enumerate(inputs) if not differentiable.isdisjoint(inputs[:at] + inputs[at + 1 :])]
-    return [*inputs, slot] if family in ("attention", "recurrent") else inputs
+def peak_bytes(document: Document, graph: Graph, stored: Collection[str] = ()) -> int:
+    """Of a pass without gradients. `stored`: see `Activations`."""
+    memory = Activations(document, graph, stored, training=False)
+    return int((memory.unsaved + memory.scratch).max(initial=0))
 
 
-def _attention_bytes(node: Node, forms: list[Form | None]) -> int:
-    """What attention with dropout saves beside its operands."""
-    if operations()[node.operation].family != "attention" or len(node.args) < 5 or not node.args[4]:
-        return 0
-    shapes = [form.shape for slot in references(node.args[:2]) if (form := forms[slot]) and len(form.shape) > 1]
-    return _ATTENTION_MATRICES * 4 * math.prod(shapes[0][:-1]) * shapes[1][-2] if len(shapes) == 2 else 0
+def recompute_plans(memory: Activations) -> Iterator[RecomputePlan]:
+    """From the quickest to the slowest."""
+    yield _planned(memory, ())
+    total = int(memory.saved[-1]) if memory.length else 0
+    if not total:
+        return
+    whole = range(memory.length)
+    options = {total / count: _segments(memory, whole, total / count) for count in _SEGMENT_COUNTS}
+    size = min(options, key=lambda one: _planned(memory, _ungrouped(options[one][:-1])).peak_bytes)
+    segments = options[size]
+    for step in range(1, _PARTIAL_STEPS + 1):
+        yield _planned(memory, _ungrouped(segments[: (len(segments) - 1) * step // _PARTIAL_STEPS]))
+    starts = [one.start for one in segments[:: max(2, math.isqrt(len(segments)))]]
+    for share in (1, 2, 4):
+        *groups, last = (_segments(memory, range(*ends), size / share) for ends in pairwise([*starts, memory.length]))
+        yield _planned(memory, (*map(tuple, groups), *_ungrouped(last[:-1])))
 
 
-def _drops_nothing(node: Node) -> bool:
-    return node.operation == "dropout.default" and not all(node.args[1:])
+def _ungrouped(segments: list[range]) -> Groups:
+    return tuple((one,) for one in segments)
 
 
-def _inputs(node: Node) -> list[int]:
-    return references([node.args, *node.named.values()])
+def _segments(memory: Activations, places: range, saved_bytes: float) -> list[range]:
+    """Segments that each save a third of `saved_bytes` to all of it where they can, cut where least is alive."""
+    cuts = places.start + 1 + np.flatnonzero(memory.can_cut[places.start + 1 : places.stop])
+    saved_before, starts = memory.saved[cuts - 1], [places.start]
+    while memory.saved[places.stop - 1] - (begun := _saved_before(memory, starts[-1])) > saved_bytes:
+        low, high = np.searchsorted(saved_before, [begun + saved_bytes / 3, begun + saved_bytes], "right")
+        if low == len(cuts):
+            break
+        high = max(high, np.searchsorted(saved_before, saved_before[low], "right"))
+        candidates = cuts[low:high][::-1]
+        starts.append(int(candidates[memory.crossing[candidates].argmin()]))
+    return [range(*ends) for ends in pairwise([*starts, places.stop])]
 
 
-def _forms(node: Node) -> Iterator[Form]:
-    return (form for form in (node.result, *(node.results or ())) if form is not None)
+def _saved_before(memory: Activations, place: int) -> int:
+    return int(memory.saved[place - 1]) if place else 0
 
 
-def _name(node: Node) -> str:
-    return node.operation.partition(".")[0]
+def _planned(memory: Activations, groups: Groups) -> RecomputePlan:
+    every = *groups, (range(groups[-1][-1].stop if groups else 0, memory.length),)
+    starts, peak = [group[0].start for group in every], 0
+    kept = _kept_bytes(memory, starts)
+    for at, group in enumerate(every):
+        own = kept[at : at + 1]
+        if len(group) > 1:
+            own = _kept_bytes(memory, starts[:at] + [one.start for one in group])[at:]
+        peak = max(peak, *(int(before) + _segment_peak(memory, one) for before, one in zip(own, group, strict=True)))
+    return RecomputePlan(groups, peak)
+
+
+def _kept_bytes(memory: Activations, cuts: list[int]) -> list[int]:
+    """For each cut, the size of the values that are alive across it or across an earlier one."""
+    first = np.searchsorted(cuts, memory.born, "right")
+    crosses = np.array([*cuts, memory.length + 1])[first] <= memory.last_use
+    return list(map(int, np.bincount(first[crosses], memory.sizes[crosses], len(cuts)).cumsum()))
+
+
+def _segment_peak(memory: Activations, places: range) -> int:
+    """While a segment is recomputed, the gradients of its results are waiting."""
+    part = slice(places.start, places.stop)
+    waiting = memory.gradients_crossing[places.stop] if places.stop < memory.length else 0
+    either_pass = np.maximum(memory.unsaved[part] + waiting, memory.gradients[part] + memory.temporaries[part])
+    alive = memory.saved[part] - _saved_before(memory, places.start) + either_pass + memory.scratch[part]
+    return int(alive.max(initial=0))

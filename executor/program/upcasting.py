@@ -1,9 +1,7 @@
-"""Float32 arithmetic on bf16 tensors, without keeping float32 copies of them for the backward pass.
+"""bf16 products on CPUs without bf16 instructions, where they are some ten times slower than in float32.
 
-Two cases need it. A CPU without bf16 instructions multiplies bf16 matrices some ten times slower than float32, so
-there a product converts its operands, multiplies in float32 and rounds the result, as tensor cores do. And a juror's
-float32 gradient converts each frozen bf16 weight where it is used. Autograd would save all those copies; here it saves
-the bf16 original, and converts it again in the backward pass.
+There a product converts its operands, multiplies in float32 and rounds the result, as tensor cores do. Under the hooks
+of `stored_weights`, autograd keeps the bf16 originals and not the float32 copies.
 """
 
 from __future__ import annotations
@@ -16,12 +14,11 @@ import torch
 from torch import Tensor
 from torch.autograd.graph import saved_tensors_hooks
 
-from .dataflow import Dataflow, family_of, is_product, operands, result_forms
-from .document import Document, Graph
+from .dataflow import family_of, is_product, result_forms
+from .document import Node
+from .stored_weights import StoredWeight, mark_converted, pack, source_of, unpack
 
 Function = Callable[..., Any]
-Adapter = Callable[[Function], Function]
-_ORIGINAL = "_bf16_original"  # attribute of a float32 copy
 
 
 @cache
@@ -32,40 +29,37 @@ def has_fast_bf16(device: torch.device) -> bool:
     return bool(torch.backends.mkldnn.is_available() and torch.ops.mkldnn._is_mkldnn_bf16_supported())  # type: ignore[no-untyped-call]
 
 
-def adapters(document: Document, graph: Graph, device: torch.device) -> dict[int, Adapter]:
-    """By the place of a node, what wraps its function on this device. Empty for a graph without bf16."""
-    flow, found = Dataflow(document.tensors, graph), dict[int, Adapter]()
-    copies: set[int] = set()  # of frozen bf16 weights
-    for place, node in enumerate(graph.nodes):
-        read = operands(node)
-        if node.operation == "_to_copy.default" and read and flow.is_weight(read[0]):
-            if (flow.dtype(read[0]), flow.dtype(flow.first + place)) == ("bfloat16", "float32"):
-                copies.add(flow.first + place)
-                found[place] = _remembering
-        elif is_product(node) and any(form.dtype == "bfloat16" for form in result_forms(node)):
-            # the fused attention kernel is quick enough everywhere
-            if not has_fast_bf16(device) and family_of(node) != "attention":
-                found[place] = through_float32
-        elif is_product(node) and any(flow.owners[slot] in copies for slot in read):
-            found[place] = _saving_originals
-    return found
+def needs_upcast(node: Node, device: torch.device) -> bool:
+    """Whether it is a slow bf16 product on this device. The fused attention kernel is quick enough everywhere."""
+    if not is_product(node) or family_of(node) == "attention":
+        return False
+    return any(form.dtype == "bfloat16" for form in result_forms(node)) and not has_fast_bf16(device)
 
 
-def through_float32(function: Function) -> Function:
-    """`function` of bf16 tensors, computed in float32 and rounded to bf16 once."""
-    saving = _saving_originals(function)
+def upcast(function: Function) -> Function:
+    """`function` of bf16 tensors, computed in float32 and rounded to bf16 once. The caller installs the hooks."""
 
     def run(*args: Any, **named: Any) -> Any:
-        return _rounded(saving(*_upcast(args), **{key: _upcast(value) for key, value in named.items()}))
+        return _rounded(function(*_widened(args), **{key: _widened(value) for key, value in named.items()}))
 
     return run
 
 
-def _upcast(value: Any) -> Any:
+def through_float32(function: Function) -> Function:
+    """`upcast` with the hooks, for use outside a graph."""
+
+    def run(*args: Any, **named: Any) -> Any:
+        with saved_tensors_hooks(pack, unpack):
+            return upcast(function)(*args, **named)
+
+    return run
+
+
+def _widened(value: Any) -> Any:
     if isinstance(value, list | tuple):
-        return [_upcast(one) for one in value]
+        return [_widened(one) for one in value]
     if isinstance(value, Tensor) and value.dtype == torch.bfloat16:
-        return _remember(value.float(), value)
+        return mark_converted(value.float(), StoredWeight(source_of(value) or value.detach(), torch.float32))
     return value
 
 
@@ -73,38 +67,3 @@ def _rounded(value: Any) -> Any:
     if isinstance(value, list | tuple):
         return tuple(map(_rounded, value))
     return value.bfloat16() if isinstance(value, Tensor) else value
-
-
-def _remember(copy: Tensor, original: Tensor) -> Tensor:
-    setattr(copy, _ORIGINAL, original.detach())
-    return copy
-
-
-def _remembering(cast: Function) -> Function:
-    return lambda original, **named: _remember(cast(original, **named), original)
-
-
-def _saving_originals(function: Function) -> Function:
-    def run(*args: Any, **named: Any) -> Any:
-        with saved_tensors_hooks(_pack, _unpack):
-            return function(*args, **named)
-
-    return run
-
-
-_Saved = tuple[Tensor, int, tuple[Any, Any, Any] | None]
-"""A tensor, its version, and where the saved view lies in its float32 copy if it stands for one."""
-
-
-def _pack(saved: Tensor) -> _Saved:
-    original: Tensor | None = getattr(saved if saved._base is None else saved._base, _ORIGINAL, None)
-    if original is None or saved._version:
-        return saved.detach(), saved._version, None
-    return original, original._version, (saved.shape, saved.stride(), saved.storage_offset())
-
-
-def _unpack(packed: _Saved) -> Tensor:
-    tensor, version, view = packed
-    if tensor._version != version:  # autograd leaves this check to whoever installs hooks
-        raise RuntimeError("a tensor needed for the gradient has been modified by an inplace operation")
-    return tensor if view is None else tensor.float().as_strided(*view)

@@ -23,6 +23,7 @@ from torch import Tensor
 
 from ...protocol.errors import OrderAtFault
 from ...protocol.limits.shared import MICRO
+from ...protocol.slots import SLOT_MEMORY_MIN_MB
 from ...protocol.tree import Part
 from ...protocol.units import Precision
 from ..data.tensors import write_tensors
@@ -40,7 +41,7 @@ from .delivery import delivered_name, delivered_parts
 from .layout import Layout, array_of, is_finite
 from .model import REFUSALS, Model, State
 from .optimizer import OptimizerSchedule, OptimizerStep
-from .order import CheckedOrder, memory_bytes
+from .order import CheckedOrder, activation_budget, memory_bytes
 from .packing import copies
 
 _ITEMS_MIN = 1e-12  # a step without any item has a gradient of zero
@@ -67,15 +68,22 @@ class OtherRanks(Protocol):
 
 class Computation:
     """Every step of an order. One device computes all ranks in turn, unless `other_ranks` is set; the bits are the
-    same either way."""
+    same either way.
 
-    def __init__(self, checked: CheckedOrder, device: torch.device) -> None:
+    It recomputes activations as far as it must to stay within the memory that the order announces, or within
+    `available_bytes` if that is more. The bits do not depend on this either.
+    """
+
+    def __init__(self, checked: CheckedOrder, device: torch.device, available_bytes: int = 0) -> None:
         self.checked, self.order, self.device = checked, checked.order, device
         program = checked.program
         self.metrics = program.training.metrics
         """Names of what each batch is measured by, the loss first."""
         self._fixed = checked.frozen.on(device)
-        self._model = Model(program, self._fixed, device)
+        self.announced_bytes = memory_bytes(checked, SLOT_MEMORY_MIN_MB * MICRO)
+        self._budget = activation_budget(checked, self.announced_bytes)
+        own_budget = activation_budget(checked, max(self.announced_bytes, available_bytes))
+        self._model = Model(program, self._fixed, device, own_budget)
         self._evaluated = program.evaluation.rows
         self.batches = TrainingBatches(checked, device)
         self.layout = Layout(_example(checked), device)
@@ -95,7 +103,7 @@ class Computation:
         """While this is open, batches run as CUDA graphs where they can, and the next step may overwrite the gradients
         of a step. `steps` is how many are to come, on one state that is updated in place."""
         kernels = kernels_for(self.device) if self.device.type == "cuda" and steps >= STEPS_MIN else None
-        graphs = self._graphs = kernels and BatchGraphs(self._model, kernels, memory_bytes(self.checked))
+        graphs = self._graphs = kernels and BatchGraphs(self._model, kernels, self.announced_bytes)
         try:
             yield graphs
         finally:
@@ -111,9 +119,10 @@ class Computation:
         return self._graphs.attempt(state, batch, draws, share)
 
     def on_one_device(self) -> Computation:
-        """The same steps without the other ranks' devices, as a juror computes them."""
+        """The same steps as a juror computes them: without the other ranks' devices, in the announced memory."""
         other = copy(self)
         other.other_ranks = other._graphs = None
+        other._model = self._model.within(self._budget)
         return other
 
     @property
@@ -135,7 +144,8 @@ class Computation:
         first state, layout and data are shared, and so are the sides from `taking`."""
         other = self.on_one_device()
         other.checked = replace(self.checked, program=program)
-        other._model = Model(program, self._fixed, self.device)
+        other._budget = replace(self._budget, perturbed=False)
+        other._model = Model(program, self._fixed, self.device, other._budget)
         return other
 
     @property

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import warnings
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NoReturn
 
@@ -14,59 +14,125 @@ from torch import Tensor
 
 from ...protocol.errors import LocalError
 from ...protocol.hub import HubFile
+from ...protocol.limits.data import HUB_BYTES_PER_MEMORY_BYTE
 from ...protocol.order import ProgramOrder
+from ..data.mapped import release_pages
 from ..data.tensors import BFLOAT16, TYPES, Array, BadTensors, layout_of, read_tensors
-from ..program.check import form_bytes
+from ..limits import NF4_BLOCK
+from ..program.dataflow import FLOAT_TYPES
 from ..program.document import Document, Held
+from ..program.nf4 import quantize
 from ..program.operations import SIZES
+from ..program.stored_weights import StoredWeight, Weight
 from .layout import place
 
-_CAST_BETWEEN = ("float32", "bfloat16", "float16")
+_QUANTIZED_AT_ONCE = 1 << 21  # numbers
+
+
+@dataclass(frozen=True, slots=True)
+class FrozenTensor:
+    """One of them: what the graph expects, and how it is stored."""
+
+    held: Held
+    stored_dtype: str
+    array: Array | None  # a read-only view into a blob; None where a buyer checks its order without the hub's files
+    on_hub: bool
+    nf4: bool
+
+    @property
+    def is_converted(self) -> bool:
+        """Whether it is converted for each use. A vector is not worth that, and is converted once."""
+        narrower = SIZES[self.stored_dtype] < SIZES[self.held.dtype]
+        return self.nf4 or (narrower and len(self.held.shape) > 1)
+
+    @property
+    def memory_bytes(self) -> int:
+        """On the device."""
+        count = math.prod(self.held.shape)
+        if self.nf4:
+            return -(-count // NF4_BLOCK) * (NF4_BLOCK // 2 + 4)
+        return count * SIZES[self.stored_dtype if self.is_converted else self.held.dtype]
+
+    def on(self, device: torch.device) -> Weight:
+        """On a CPU a hub's tensor stays in its memory-mapped file, unless it is quantized."""
+        array, dtype = self.array, getattr(torch, self.held.dtype)
+        assert array is not None, "its file is here"
+        if self.nf4:
+            return StoredWeight(quantize(_pieces(array), torch.Size(self.held.shape), dtype, device), dtype)
+        tensor = shared_tensor(array) if self.on_hub and device.type == "cpu" else place(array, device)
+        if not tensor.is_cpu or not self.on_hub:
+            release_pages(array.ctypes.data, array.nbytes)
+        return StoredWeight(tensor, dtype) if self.is_converted else tensor.to(dtype)
+
+
+def _pieces(array: Array) -> Iterator[Tensor]:
+    """Flat. The file's pages are let go behind them, so that the unquantized model is never in memory."""
+    flat = array.reshape(-1)
+    for first in range(0, len(flat), _QUANTIZED_AT_ONCE):
+        piece = flat[first : first + _QUANTIZED_AT_ONCE]
+        yield shared_tensor(piece)
+        release_pages(piece.ctypes.data, piece.nbytes)
 
 
 @dataclass(frozen=True, slots=True)
 class FrozenWeights:
-    """Read-only views into an order's blobs, checked against its graph."""
+    """All frozen tensors of an order, checked against its graph."""
 
-    uploaded: Mapping[str, Array]
-    mapped: Mapping[str, tuple[Array, Held]]  # in the dtype of the hub's file, with what the graph expects
-    absent: tuple[HubFile, ...]  # a buyer checks its order without the hub's files
+    tensors: Sequence[FrozenTensor]
+    absent: tuple[HubFile, ...]
     fetched_bytes: int  # what a node downloads for them
     memory_bytes: int
 
-    def on(self, device: torch.device) -> dict[str, Tensor]:
-        """The tensors by name. On a CPU those of a hub stay in their memory-mapped file. Raises LocalError."""
+    @property
+    def converted(self) -> frozenset[str]:
+        """Names of those that are converted for each use."""
+        return frozenset(one.held.name for one in self.tensors if one.is_converted)
+
+    def on(self, device: torch.device) -> dict[str, Weight]:
+        """The tensors by name. Raises LocalError."""
         if self.absent:
             raise LocalError(f"{self.absent[0]} is missing", field="order", fix="fetch all files that it references")
-        tensors = {name: place(array, device) for name, array in self.uploaded.items()}
-        for name, (array, held) in self.mapped.items():
-            tensors[name] = shared_tensor(array).to(device, getattr(torch, held.dtype))
-        return tensors
+        return {one.held.name: one.on(device) for one in self.tensors}
 
 
 def read_frozen(order: ProgramOrder, document: Document, blobs: Mapping[str, bytes | memoryview]) -> FrozenWeights:
     """Raises LocalError unless every frozen tensor of the graph has exactly one source."""
     left = {index: held for index, held in enumerate(document.tensors) if held.kind == "fixed"}
-    mapped, in_graph = dict[str, tuple[Array, Held]](), 0
+    tensors, nf4 = list[FrozenTensor](), _quantized_names(document)
     for file in order.hub_files:
         blob = blobs.get(file.cid)
         if blob is not None and len(blob) != file.size:
             _refuse(file, f"has {len(blob)} bytes, not {file.size}")
         for stored in file.tensors:
             held = left.pop(stored.index, None)
-            if held is None or held.dtype not in _CAST_BETWEEN:
+            if held is None or held.dtype not in FLOAT_TYPES:
                 _refuse(file, f"tensor {stored.index} is not a frozen floating-point tensor, or is named twice")
-            count = math.prod(held.shape)
+            count, array = math.prod(held.shape), None
             if stored.offset + count * SIZES[stored.dtype] > file.size:
                 _refuse(file, f"{held.name[:60]!a} lies beyond its end")
-            in_graph += form_bytes(held)
             if blob is not None:
-                array = np.frombuffer(blob, TYPES[stored.dtype], count, stored.offset)
-                mapped[held.name] = array.reshape(held.shape), held
+                array = np.frombuffer(blob, TYPES[stored.dtype], count, stored.offset).reshape(held.shape)
+            tensors.append(FrozenTensor(held, stored.dtype, array, on_hub=True, nf4=held.name in nf4))
     uploaded = _read_uploaded(list(left.values()), b"" if order.fixed is None else blobs[order.fixed])
-    own = sum(array.nbytes for array in uploaded.values())
+    layout = layout_of(uploaded)
+    for held in left.values():
+        tensors.append(
+            FrozenTensor(held, layout[held.name][0], uploaded[held.name], on_hub=False, nf4=held.name in nf4)
+        )
     absent = tuple(file for file in order.hub_files if file.cid not in blobs)
-    return FrozenWeights(uploaded, mapped, absent, own + order.hub_bytes, own + max(in_graph, order.hub_bytes))
+    fetched = order.hub_bytes + sum(array.nbytes for array in uploaded.values())
+    # nodes bound what they download by the announced memory
+    memory = max(sum(one.memory_bytes for one in tensors), -(-order.hub_bytes // HUB_BYTES_PER_MEMORY_BYTE))
+    return FrozenWeights(tensors, absent, fetched, memory)
+
+
+def _quantized_names(document: Document) -> set[str]:
+    frozen = (held for held in document.tensors if held.kind == "fixed" and held.dtype in FLOAT_TYPES)
+    names = set(document.nf4 or ())
+    if odd := names - {held.name for held in frozen if math.prod(held.shape)}:
+        message = f"{min(odd)[:60]!a} is not a frozen floating-point tensor"
+        raise LocalError(message, field="program.nf4", fix="capture the module again")
+    return names
 
 
 def _refuse(file: HubFile, message: str) -> NoReturn:
@@ -80,6 +146,9 @@ def _read_uploaded(expected: list[Held], blob: bytes | memoryview) -> Mapping[st
         layout = layout_of(found)
     except BadTensors as error:
         raise LocalError(str(error), field="fixed", fix="capture the module again") from None
+    for name, (dtype, shape) in layout.items():
+        if dtype in FLOAT_TYPES and wanted.get(name) == ("float32", shape):  # it keeps the type that it is stored in
+            wanted[name] = dtype, shape
     if layout != wanted:
         odd = sorted(set(layout.items()) ^ set(wanted.items()))[0][0]
         raise LocalError(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
+from copy import copy
 
 import torch
 from torch import Tensor
@@ -15,10 +16,13 @@ from ..program.draws import Draws
 from ..program.edges import Edges
 from ..program.gpu_gaps import aligned, alignment_sensitive
 from ..program.interruption import INTERRUPTION
+from ..program.peak import ActivationBudget, Groups
+from ..program.stored_weights import Weight
 from .packing import copies, packed_copies
 
 State = Mapping[str, Tensor]
 """Named tensors: weights `w.*`, first moments `m.*`, second moments `v.*`, buffers `b.*`, gradients `g.*`."""
+Shapes = tuple[tuple[int, ...], ...]  # of the columns of a batch
 REFUSALS = (
     RuntimeError,
     IndexError,
@@ -33,10 +37,14 @@ REFUSALS = (
 
 
 class Model:
-    """All graphs over one set of tensors."""
+    """All graphs over one set of tensors. It recomputes as much as it must for its activations to fit `budget`."""
 
-    def __init__(self, program: Program, fixed: Mapping[str, Tensor], device: torch.device) -> None:
+    def __init__(
+        self, program: Program, fixed: Mapping[str, Weight], device: torch.device, budget: ActivationBudget
+    ) -> None:
         document = program.document
+        self._graphs = {one.shapes: one.graph for one in program.passes}
+        self._budget, self._recomputed = budget, dict[Shapes, Groups]()
         self._training = {one.shapes: Calls(document, one.graph, device) for one in program.passes}
         self._inputs = [one.name for one in program.training.graph.inputs]
         self._evaluation = Calls(document, program.evaluation.graph, device)
@@ -50,6 +58,14 @@ class Model:
         """The gradients of tensors that get nothing but rounding noise; `_still` has such ranges of other tensors."""
         self._still = [still for still in document.still if still.name not in whole]
         self._seeds: dict[float, Tensor] = {}
+
+    def within(self, budget: ActivationBudget) -> Model:
+        """The same graphs and tensors with another budget."""
+        if budget == self._budget:
+            return self
+        other = copy(self)
+        other._budget, other._recomputed = budget, {}
+        return other
 
     def attempt(
         self, state: State, batch: Mapping[str, Tensor], draws: Draws, share: float | None, edges: Edges | None = None
@@ -82,14 +98,18 @@ class Model:
         leaves = {name: state[f"w.{name}"].detach().requires_grad_() for name in self.names}
         buffers = self._buffers_of(state)
         with torch.enable_grad():
-            outputs = self._run(aligned(leaves, self._aligned) | buffers | self._fixed, batch, draws, edges)
+            outputs = self._run({**aligned(leaves, self._aligned), **buffers, **self._fixed}, batch, draws, edges)
         return outputs, list(leaves.values()), {f"b.{name}": value.detach() for name, value in buffers.items()}
 
-    def _run(self, tensors: State, batch: Mapping[str, Tensor], draws: Draws, edges: Edges | None) -> dict[str, Tensor]:
+    def _run(
+        self, tensors: Mapping[str, Weight], batch: Mapping[str, Tensor], draws: Draws, edges: Edges | None
+    ) -> dict[str, Tensor]:
         """The training graph for the shape of this batch."""
-        calls = self._training[tuple(tuple(batch[name].shape) for name in self._inputs)]
+        shapes = tuple(tuple(batch[name].shape) for name in self._inputs)
+        if shapes not in self._recomputed:
+            self._recomputed[shapes] = self._budget.plan(self._graphs[shapes]).groups
         try:
-            return calls.run(tensors, batch, draws, edges)
+            return self._training[shapes].run(tensors, batch, draws, edges, self._recomputed[shapes])
         except LocalError as error:
             if len(self._training) == 1:
                 raise
@@ -106,4 +126,4 @@ class Model:
         """Outputs of the trained model: no dropout, and norms use their buffers."""
         tensors = aligned({name: state[f"w.{name}"] for name in self.names}, self._aligned)
         tensors |= self._buffers_of(state)
-        return self._evaluation.run(tensors | self._fixed, batch, draws)
+        return self._evaluation.run({**tensors, **self._fixed}, batch, draws)

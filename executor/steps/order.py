@@ -5,8 +5,9 @@ A requester runs this before anything is sent or paid, and every node runs it ag
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import numpy as np
 from numpy.typing import NDArray
@@ -20,9 +21,10 @@ from ..data.columns import PLAN
 from ..data.examples import Bring, Examples, read_examples
 from ..data.scratch import in_pieces
 from ..limits import BATCH_COST_SPREAD_MAX
-from ..program.check import Pass, Program, read_program
-from ..program.peak import peak_bytes, training_peak_bytes
+from ..program.check import Pass, Program, form_bytes, read_program
+from ..program.peak import ActivationBudget, peak_bytes
 from ..program.precision import program_in
+from ..program.variants import variant_graph
 from .delivery import check_deliverable
 from .frozen import FrozenWeights, read_frozen
 from .optimizer_table import OptimizerTable, read_table
@@ -38,6 +40,9 @@ twice of what was reckoned."""
 STATES_IN_MEMORY = 4  # a juror's: the first, the two that a step lies between, and what it derives from them
 GRADIENTS_IN_MEMORY = 2  # the sum so far and that of the next batch, or a juror's own and the worker's
 RANK_GRADIENTS_IN_MEMORY = 1  # more with several ranks: the sum of those that are done
+BATCHES_IN_MEMORY = 2  # the next one is uploaded during a step
+WORKSPACE_BYTES = 128 * MICRO  # of cuBLAS, and the allocator's blocks that are partly used
+FRAGMENTATION = 1.15  # what the allocator reserves for activations, in units of their size
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,15 +69,33 @@ def state_bytes(program: Program, optimizer: str) -> int:
     return program.bytes_of("trained") * (2 if optimizer == "sgd" else 3) + program.bytes_of("written")
 
 
-def memory_bytes(checked: CheckedOrder) -> int:
-    """The peak memory of the device that trains or judges it. Data stays on the disk, and is not counted."""
-    program, document = checked.program, checked.program.document
-    activations = max(training_peak_bytes(document, one.graph) for one in program.passes)
-    if checked.validation is not None:
-        activations = max(activations, peak_bytes(document, program.evaluation.graph))
+def memory_bytes(checked: CheckedOrder, at_least: int = 0) -> int:
+    """The least device memory with which a worker, its trial and a juror can do it, recomputing all that helps. Data
+    stays on the disk, and is not counted."""
+    program, budget = checked.program, activation_budget(checked, at_least)
+    graphs = [(one.graph, True) for one in sorted(program.passes, key=lambda one: -one.activation_bytes)]
+    if checked.order.precision == "bf16":  # jurors compute each step in float32 too
+        graphs[:0] = [(variant_graph(program.document.tensors, graph, "float32"), False) for graph, _ in graphs]
+    peak = 0 if checked.validation is None else peak_bytes(program.document, program.evaluation.graph, budget.stored)
+    for graph, perturbed in graphs:
+        within = replace(budget, limit_bytes=max(peak, budget.limit_bytes), perturbed=perturbed)
+        peak = max(peak, within.plan(graph).peak_bytes)
+    return max(at_least, _resident_bytes(checked) + math.ceil(FRAGMENTATION * peak))
+
+
+def activation_budget(checked: CheckedOrder, available_bytes: int) -> ActivationBudget:
+    """What is left for activations on a device that has so much memory for the order."""
+    left = (available_bytes - _resident_bytes(checked)) / FRAGMENTATION
+    return ActivationBudget(checked.program.document, checked.frozen.converted, left)
+
+
+def _resident_bytes(checked: CheckedOrder) -> int:
+    """All but the activations."""
+    program = checked.program
     states = STATES_IN_MEMORY * state_bytes(program, checked.order.optimizer)
     gradients = GRADIENTS_IN_MEMORY + (RANK_GRADIENTS_IN_MEMORY if checked.order.ranks > 1 else 0)
-    return checked.frozen.memory_bytes + states + gradients * program.bytes_of("trained") + activations
+    batches = BATCHES_IN_MEMORY * max(sum(map(form_bytes, one.graph.inputs)) for one in program.passes)
+    return checked.frozen.memory_bytes + states + gradients * program.bytes_of("trained") + batches + WORKSPACE_BYTES
 
 
 def steps_of(order: TrainOrder, batches_per_epoch: int) -> int:

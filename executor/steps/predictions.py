@@ -69,7 +69,8 @@ class CheckedPredictions:
     @property
     def memory_bytes(self) -> int:
         """The peak: the result exists twice while it is written, and operations need scratch memory."""
-        return self.frozen.memory_bytes + 2 * self.result_bytes + 2 * peak_bytes(self.document, self.used.graph)
+        activations = peak_bytes(self.document, self.used.graph, self.frozen.converted)
+        return self.frozen.memory_bytes + 2 * self.result_bytes + 2 * activations
 
     @property
     def work_mflop(self) -> int:

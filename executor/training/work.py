@@ -19,20 +19,27 @@ from ...protocol.ports.compute import Attempt, BatchDone, Order, WorkDone
 from ...protocol.tree import Part, ShownState
 from ..data.examples import Bring
 from ..data.mapped import bytes_of
+from ..device.allocator import free_vram_bytes
 from ..steps import events
 from ..steps.computation import Computation
 from ..steps.order import check_order
 from ..steps.trainer import Trainer
 from .trial import try_training
 
+VRAM_SHARE, RAM_SHARE = 0.85, 0.7
+"""Of the free memory, that a worker plans with. The rest is for other programs, and for a fragmented heap."""
 
-def load(order: Order, device: torch.device, *, judging: bool = False, bring: Bring | None = None) -> Computation:
+
+def load(
+    order: Order, device: torch.device, *, judging: bool = False, bring: Bring | None = None, available_bytes: int = 0
+) -> Computation:
     """The steps of an order. Raises LocalError when it is no training, or does not fit its data. `bring`: see
-    `Examples`."""
+    `Examples`. `available_bytes`: see `Computation`."""
     asked = as_judged(decode_order(order.encoded)) if judging else decode_order(order.encoded)
     if not isinstance(asked, TrainOrder):
         raise LocalError("is not a training order", field="order", fix="send it to nodes that serve its model")
-    return Computation(check_order(asked, {cid: bytes_of(blob) for cid, blob in order.blobs.items()}, bring), device)
+    checked = check_order(asked, {cid: bytes_of(blob) for cid, blob in order.blobs.items()}, bring)
+    return Computation(checked, device, available_bytes)
 
 
 def start_threads(count: int) -> None:
@@ -42,11 +49,17 @@ def start_threads(count: int) -> None:
 
 
 class TrainingWork:
-    """One order at work. Checkpoints take `scratch_bytes` at most, in the open file `scratch` or a new one."""
+    """One order at work. Checkpoints take `scratch_bytes` at most, in the open file `scratch` or a new one.
 
-    def __init__(self, order: Order, device: torch.device, scratch_bytes: int = 0, scratch: int | None = None) -> None:
+    It keeps as many activations as fit into the free VRAM, or on a CPU into `ram_bytes`, and recomputes the others.
+    """
+
+    def __init__(
+        self, order: Order, device: torch.device, scratch_bytes: int = 0, scratch: int | None = None, ram_bytes: int = 0
+    ) -> None:
         self._scratch_bytes, self._scratch = scratch_bytes, scratch
-        self._computation = load(order, device)
+        available = VRAM_SHARE * free_vram_bytes(device) if device.type == "cuda" else RAM_SHARE * ram_bytes
+        self._computation = load(order, device, available_bytes=int(available))
         self._device = device
         self._trainer: Trainer | None = None
 

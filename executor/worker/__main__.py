@@ -193,6 +193,7 @@ class Worker(Service):
             case LoadOrder(encoded, sizes, in_part):
                 if command.memory_bytes is not None:
                     lower_memory_limit(max(0, self._memory_bytes - command.memory_bytes), gpu=self._gpu)
+                    self._memory_bytes = min(self._memory_bytes, command.memory_bytes)
                 allow_mapped(sum(sizes.values()), scratch_bytes=command.scratch_bytes)
                 self._scratch = command.scratch_bytes, self._files.pop() if command.scratch_bytes else None
                 blobs = zip(sizes.items(), self._files, strict=True)
@@ -228,7 +229,7 @@ class Worker(Service):
     def _working(self) -> ProgramWork:
         """The order, loaded when it is first needed."""
         if self._work is None:
-            self._work = self._programs.open_work(self._order, self._device, *self._scratch)
+            self._work = self._programs.open_work(self._order, self._device, *self._scratch, self._memory_bytes)
         return self._work
 
     def _judge(self, looking: Judging) -> Finding:

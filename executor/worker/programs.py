@@ -18,9 +18,13 @@ from ..training.work import TrainingWork
 ProgramWork = TrainingWork | PredictionWork
 
 
-def open_work(order: Order, device: torch.device, scratch_bytes: int = 0, scratch: int | None = None) -> ProgramWork:
+def open_work(
+    order: Order, device: torch.device, scratch_bytes: int = 0, scratch: int | None = None, ram_bytes: int = 0
+) -> ProgramWork:
     """A worker's, with a file for checkpoints. Raises LocalError when the order is invalid."""
-    return PredictionWork(order, device) if _predicts(order) else TrainingWork(order, device, scratch_bytes, scratch)
+    if _predicts(order):
+        return PredictionWork(order, device)
+    return TrainingWork(order, device, scratch_bytes, scratch, ram_bytes)
 
 
 def judge(order: Order, case: Case, bring: Bring | None = None, device: torch.device = CPU) -> Judging:

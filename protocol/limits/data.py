@@ -7,6 +7,8 @@ from .trade import DATA_LEAST_BYTES_PER_S
 STORED_MAX_BYTES = 64 * 1024**3  # of one blob: the frozen weights of a large model
 FETCHED_KEPT_S = 3_600.0  # for a blob that was fetched and that no contract needs yet, and for one that came in part
 FROZEN_KEPT_S = 30 * 24 * 3_600.0  # for weights that no step changes and later jobs may need; less if room is short
+HUB_BYTES_PER_MEMORY_BYTE = 8
+"""The most that an order's hub files may exceed its announced memory by: float32 is 7.1 times as large as NF4."""
 HUB_FILES_MAX = 128  # of one order. A worker process gets them all as descriptors in one message, which carries 253.
 # serving
 SERVED_MAX = 32  # streams at once. Each holds one chunk in memory, and what its connection has not yet taken.

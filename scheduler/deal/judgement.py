@@ -22,6 +22,7 @@ from ...protocol.contract.statements import Kind, verdict_message
 from ...protocol.envelope.envelope import open_as, seal_again
 from ...protocol.errors import CyxError, ExecutionFailed, LocalError, Refusal, RemoteError
 from ...protocol.evidence.replies import charged
+from ...protocol.limits.data import HUB_BYTES_PER_MEMORY_BYTE
 from ...protocol.limits.deal import LAST_SHARE
 from ...protocol.limits.shared import MICRO, TEXT_MAX_CHARS
 from ...protocol.messages.deal import ClaimFile, Opinion
@@ -122,8 +123,8 @@ class Judgement:
             asked, patience = decode_order(encoded), self._patience
             if isinstance(asked, ConversationOrder):
                 return Finding(Kind.FALSE, 1, "a conversation is paid by its buyer's signature, never by a claim")
-            if asked.hub_bytes > contract.terms.memory_mb * MICRO:
-                return Finding(None, 0, "the order references more bytes on a hub than the contract's memory limit")
+            if asked.hub_bytes > HUB_BYTES_PER_MEMORY_BYTE * contract.terms.memory_mb * MICRO:
+                return Finding(None, 0, "the order references more bytes on a hub than the contract's memory allows")
             holders = contract.worker, *contract.right, *self.accused
             order = await gather_order(self.office.data, self.job, encoded, parties, juror=patience, holders=holders)
             most_bytes = min(claim.result_bytes, state_most_bytes(contract.terms))

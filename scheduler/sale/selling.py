@@ -34,6 +34,7 @@ from ...protocol.errors import (
 from ...protocol.evidence.ranking import MB, AwardAudit, attempt_ms, audit, fetch_ms
 from ...protocol.hub import access_proof
 from ...protocol.latest import Latest
+from ...protocol.limits.data import HUB_BYTES_PER_MEMORY_BYTE
 from ...protocol.limits.trade import BID_MAX_BYTES, JOBS_HEARD_MAX, LOOK_AGAIN_S, VOID_SLOTS
 from ...protocol.messages.deal import Started
 from ...protocol.messages.trade import Announce, Award, Bid, NoBid, Reason
@@ -246,7 +247,8 @@ async def fetch(wire: Wire, data: DataService, award: AwardAudit) -> Order:
                 raise RemoteError(
                     "the order belongs to a different pool than was announced: other jurors must verify it"
                 )
-            if -(-order.public_hub_bytes // MB) != announce.hub_mb or announce.hub_mb > announce.memory_mb:
+            most_mb = HUB_BYTES_PER_MEMORY_BYTE * announce.memory_mb
+            if -(-order.public_hub_bytes // MB) != announce.hub_mb or announce.hub_mb > most_mb:
                 raise RemoteError(
                     f"the order references {order.hub_bytes} bytes on a hub, which differs from the announcement"
                 )

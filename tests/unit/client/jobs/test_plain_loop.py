@@ -354,10 +354,9 @@ def test_a_batch_without_labels_does_not_end_the_training():
     assert_same(trained(checked), model)
 
 
-def test_validation_is_a_mean_over_tokens(monkeypatch):
-    monkeypatch.setattr("cyxnode.client.jobs.job.EVALUATION_BATCH", 2)
+def test_validation_is_a_mean_over_tokens():
     model, y, loss = Tagger(), padded(-100), nn.CrossEntropyLoss(torch.tensor([1.0, 9.0, 2.0, 0.1, 1.0]))
-    checked = ordered(model, (TOKENS, y), validation=(TOKENS, y), loss=loss)
+    checked = ordered(model, (TOKENS, y), validation=(TOKENS, y), loss=loss, batch_size=2)
     outcome = finished(checked)[2]
     model.load_state_dict(load(bytes(outcome.weights)))
     output = model(TOKENS).detach()

@@ -54,7 +54,8 @@ class Watching(TorchDispatchMode):
 
     def __torch_dispatch__(self, func, types, args=(), kwargs=None):
         result = func(*args, **(kwargs or {}))
-        if func is torch.ops.aten._to_copy.default and (result.dtype, result.shape) == (torch.float32, (WIDTH, WIDTH)):
+        converts = func in (torch.ops.aten._to_copy.default, torch.ops.aten.copy_.default)
+        if converts and (result.dtype, result.shape) == (torch.float32, (WIDTH, WIDTH)):
             self.copies.append(StorageWeakRef(result.untyped_storage()))
             self.most = max(self.most, sum(not one.expired() for one in self.copies))
         if func in (torch.ops.aten.mm.default, torch.ops.aten.addmm.default):
