@@ -12,6 +12,7 @@ from ...client.finetuning.settings import (
     ALL_LINEAR,
     EPOCHS,
     LEARNING_RATE,
+    QUANTIZATIONS,
     RANK,
     FinetuneSettings,
     module_names,
@@ -58,6 +59,9 @@ def _template_text(_: click.Context, __: click.Parameter, path: Path | None) -> 
     default=ALL_LINEAR,
     callback=lambda _, __, text: module_names(text),
     help="Layers that get an adapter, such as q_proj,v_proj.",
+)
+@click.option(
+    "--quantize", type=click.Choice(QUANTIZATIONS), help="QLoRA: nodes keep the base model's linear layers in 4 bits."
 )
 @click.option("--epochs", type=int, help=f"Passes over the data.  [default: {EPOCHS}]")
 @click.option("--max-steps", type=int, help="Number of optimizer steps, instead of --epochs.")

@@ -31,6 +31,7 @@ def finetune(
     revision: str | None = None,
     chat_template: str | None = None,
     upload_base: bool = False,
+    quantize: str | None = None,
     watch: Callable[[News], None] | None = None,
     tensorboard: str | PathLike[str] | None = None,
     client: Client | None = None,
@@ -40,6 +41,7 @@ def finetune(
 
     `model` is OWNER/NAME on Hugging Face, or a folder. `data` holds conversations: a JSONL, JSON, Parquet or CSV file,
     a list, or a `datasets.Dataset`. `output` is the adapter's folder; by default it is created beside the job's result.
+    `quantize="nf4"` trains on a 4-bit base model (QLoRA).
     All other settings are those of `train`, such as `epochs` (3), `learning_rate` (0.0002), `validation` (none),
     `budget` and `max_cost`. Conversations are packed into rows of up to 2,048 tokens, unless `batch_size` says how many
     a batch has. Without `precision`, a job for GPUs is bf16, and any other float32.
@@ -48,6 +50,8 @@ def finetune(
     """
     for name in training.keys() & _PEFT_NAMES:
         raise LocalError("is not a setting of finetune", field=name, fix=f"rename it to {_PEFT_NAMES[name]}")
+    for name in training.keys() & {"load_in_4bit", "quantization_config"}:
+        raise LocalError("is not a setting of finetune", field=name, fix='use quantize="nf4"')
     settings = FinetuneSettings(
         rank=rank,
         alpha=alpha,
@@ -57,6 +61,7 @@ def finetune(
         revision=revision,
         chat_template=chat_template,
         upload_base=upload_base,
+        quantize=quantize,
     )
     from .lora import lora_job  # says what to install if peft is missing
 

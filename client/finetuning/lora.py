@@ -16,6 +16,7 @@ from ..jobs.aliases import resolve_aliases
 from ..jobs.gpus import check_gpus, gpus_of
 from ..jobs.job import Job, load_named
 from ..jobs.job_file import terms_of
+from ..jobs.quantization import mark_nf4
 from ..jobs.recipe import whole
 from ..jobs.settings import JOB_NAMES, job_and_rest
 from ..training.train import OTHER_NAMES
@@ -64,6 +65,8 @@ def lora_job(
     job = batched(replace(job, data=train, validation=validation), base.config, device)
     precision = job.recipe.precision or "float32"
     bare = base.loaded(precision) if settings.upload_base else base.for_nodes(precision)
+    if settings.quantize:
+        _quantize(bare)
     adapted = _with_adapter(bare, settings, seed)
     config = adapted.peft_config["default"].to_dict()
     config |= {"base_model_name_or_path": base.name, "revision": base.revision, "inference_mode": True}
@@ -84,6 +87,20 @@ def _tokenized(source: Any, tokenizer: Any, length: int) -> Columns:
     if (width := columns["input_ids"].shape[-1]) > length:
         raise columns.refusal(f"is already tokenized, with {width} tokens per row", f"truncate its rows to {length}")
     return replace(columns, notes=())  # they have been told
+
+
+def _quantize(model: Any) -> None:
+    """The layers that transformers gives to bitsandbytes, so that the adapter meets the same weights there."""
+    from torch.nn import Linear
+    from transformers.quantizers.base import HfQuantizer
+    from transformers.quantizers.quantizers_utils import should_convert_module
+
+    kept = HfQuantizer.get_modules_to_not_convert(model, keep_in_fp32_modules=model._keep_in_fp32_modules)
+    layers = [one for name, one in model.named_modules() if type(one) is Linear and should_convert_module(name, kept)]
+    if not layers:
+        raise LocalError("the model has no nn.Linear layers to quantize", field="quantize", fix="leave it out")
+    for layer in layers:
+        mark_nf4(layer.weight)
 
 
 def _with_adapter(model: Any, settings: FinetuneSettings, seed: int) -> Any:

@@ -11,6 +11,7 @@ EPOCHS, LEARNING_RATE, CLIP = 3, 2e-4, 1.0
 BATCH_SIZE = 4  # conversations of mean length, whose tokens a step has at least if no batch size is given
 RANK = 8
 ALL_LINEAR = "all-linear"
+QUANTIZATIONS = ("nf4",)
 _RANK_MAX = 4_096
 _ALPHA_MAX = 1e6
 
@@ -27,6 +28,7 @@ class FinetuneSettings:
     revision: str | None = None  # of a model on the hub
     chat_template: str | None = None  # Jinja text that replaces the tokenizer's
     upload_base: bool = False  # whether to upload base weights that nodes could fetch from the hub
+    quantize: str | None = None  # one of QUANTIZATIONS
 
     def __post_init__(self) -> None:
         if type(self.rank) is not int or not 1 <= self.rank <= _RANK_MAX:
@@ -35,6 +37,8 @@ class FinetuneSettings:
             raise _refused("alpha", self.alpha, "a number above 0, such as twice the rank")
         if not (isinstance(self.dropout, int | float) and 0 <= self.dropout < 1):
             raise _refused("dropout", self.dropout, "a number from 0 to below 1")
+        if self.quantize not in (None, *QUANTIZATIONS):
+            raise _refused("quantize", self.quantize, f"{' or '.join(QUANTIZATIONS)}, or leave it out")
         names = self.target_modules
         if not names or not all(isinstance(name, str) and name for name in names) or ALL_LINEAR in names[1:]:
             raise _refused("target_modules", names, f"{ALL_LINEAR}, or names such as q_proj,v_proj")

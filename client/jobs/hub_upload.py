@@ -5,12 +5,10 @@ from __future__ import annotations
 import re
 from dataclasses import replace
 
-import torch
 from msgspec import UNSET
 from msgspec.structs import replace as altered
 
 from ...executor.data.scratch import spread
-from ...executor.steps.layout import array_of
 from ...executor.steps.order import check_order, judged_bytes
 from ...protocol.envelope.cid import cid_of
 from ...protocol.messages.trade import Reason
@@ -27,15 +25,15 @@ def needs_upload(wish: Wish, reason: str) -> bool:
 
 
 def with_weights_uploaded(wish: Wish) -> Wish:
-    """The same training without hub files. The graph stays, so weights travel in the type that nodes would keep them
-    in. Raises LocalError or TransientError."""
+    """The same training without hub files. The graph stays, and weights travel in their stored type.
+    Raises LocalError or TransientError."""
     order = wish.order
     assert isinstance(order, TrainOrder)
     size, repository = size_text(order.hub_bytes), order.gated_files[0].repository
     tell([f"no node with access to {repository} took the job: downloading its {size} of weights, to upload them"])
     files = {file.cid: verified_file(file).data for file in order.hub_files}
-    tensors = check_order(order, {**wish.blobs, **files}).frozen.on(torch.device("cpu"))
-    weights = spread({name: array_of(tensor) for name, tensor in tensors.items()})
+    tensors = check_order(order, {**wish.blobs, **files}).frozen.tensors
+    weights = spread({one.held.name: one.array for one in tensors if one.array is not None})
     order = altered(order, fixed=cid_of(weights), hub=UNSET)
     blobs = {cid: weights if cid == order.fixed else wish.blobs[cid] for cid in order.blobs}
     return replace(wish, order=order, blobs=blobs, judged_bytes=judged_bytes(check_order(order, blobs)), access_key=b"")

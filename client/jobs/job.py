@@ -25,6 +25,7 @@ from .fitting import Step, fitted, tensors_of
 from .loss import named_loss
 from .metrics import Measure
 from .order import order_of
+from .quantization import with_quantization
 from .verifiability import check_training
 
 
@@ -72,6 +73,7 @@ def prepare(job: Job) -> Prepared:
     captured = capture_training(
         job.model, fit.step, job.recipe, (train, held_out), first, validation=tried, other_shapes=others
     )
+    captured = with_quantization(captured)
     order, blobs = order_of(captured, train, held_out, job.recipe, plan)
     if order.precision == "bf16" and not order.hub_files:  # else the worker's trial finds out
         check_training(check_order(order, blobs))

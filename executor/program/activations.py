@@ -30,7 +30,7 @@ _SAVE_RESULT = frozenset(("relu", "relu_", "sigmoid", "tanh", "exp", "sqrt", "rs
 _COPY_IF_STRIDED = frozenset(("contiguous", "flatten", "ravel", "reshape", "reshape_as", "view", "view_as"))
 _KEEP_LAYOUT = _COPY_IF_STRIDED | {"alias", "detach", "getitem", "squeeze", "to", "type_as", "unflatten", "unsqueeze"}
 _SAVED_BESIDE = {"dropout": 1, "dropout_": 1, "rms_norm": 1, "max_pool1d": 2, "max_pool2d": 2, "max_pool3d": 2,
-                 "gru": 8, "lstm": 12, "rnn_relu": 3, "rnn_tanh": 3, "gru_cell": 8, "lstm_cell": 6}  # fmt: skip
+                 "gru": 8, "lstm": 20, "rnn_relu": 3, "rnn_tanh": 3, "gru_cell": 8, "lstm_cell": 6}  # fmt: skip
 """Masks, indices and gates that an operator saves without returning them, in units of its result in float32."""
 _TEMPORARIES = {"pow": 2, "div": 2, "rms_norm": 3, "cosine_similarity": 3}
 """Temporaries of a backward pass, in units of the largest operand, where that is more than one."""

@@ -147,7 +147,7 @@ def _read_uploaded(expected: list[Held], blob: bytes | memoryview) -> Mapping[st
     except BadTensors as error:
         raise LocalError(str(error), field="fixed", fix="capture the module again") from None
     for name, (dtype, shape) in layout.items():
-        if dtype in FLOAT_TYPES and wanted.get(name) == ("float32", shape):  # it keeps the type that it is stored in
+        if dtype in FLOAT_TYPES and any(wanted.get(name) == (other, shape) for other in FLOAT_TYPES):  # its stored type
             wanted[name] = dtype, shape
     if layout != wanted:
         odd = sorted(set(layout.items()) ^ set(wanted.items()))[0][0]

@@ -1,0 +1,62 @@
+"""NF4 against bitsandbytes, and the same bytes on every device."""
+
+from __future__ import annotations
+
+from hashlib import sha256
+
+import numpy as np
+import pytest
+import torch
+
+from cyxnode.executor.judging.shaking import Dithered
+from cyxnode.executor.program.nf4 import quantize
+
+CPU = torch.device("cpu")
+
+
+def weight(rows=37, columns=101, dtype=torch.bfloat16):
+    """With a block of zeros, an outlier, tiny numbers, and a last block that is not full."""
+    words = np.random.Philox(key=1).random_raw(rows * columns)
+    numbers = torch.from_numpy(((words % 2001).astype(np.float32) - 1000) / 4096)
+    numbers[64:128], numbers[130] = 0, 40
+    numbers[192:256] *= 2.0**-100
+    return numbers.view(rows, columns).to(dtype)
+
+
+def quantized(plain, device=CPU, piece=640):
+    return quantize(plain.view(-1).split(piece), plain.shape, plain.dtype, device)
+
+
+def digest(packed):
+    return sha256(packed.codes.cpu().numpy().tobytes() + packed.scales.cpu().numpy().tobytes()).hexdigest()[:32]
+
+
+FROZEN = "f0ccaba7ec36ce2f6ba6740ca8400926"
+
+
+def test_the_bytes_that_all_nodes_make():
+    """Whoever changes them makes each node judge every other wrong."""
+    assert digest(quantized(weight())) == digest(quantized(weight(), piece=64_000)) == FROZEN
+
+
+@pytest.mark.gpu
+def test_a_gpu_makes_the_same_bytes_and_numbers(device):
+    packed = quantized(weight(), device)
+    assert digest(packed) == FROZEN and torch.equal(packed.dequantize().cpu(), quantized(weight()).dequantize())
+
+
+@pytest.mark.parametrize("dtype", [torch.bfloat16, torch.float32])
+def test_bitsandbytes_has_the_same_bytes_and_numbers(dtype):
+    functional = pytest.importorskip("bitsandbytes.functional")
+    plain = weight(1_000, 576, dtype)
+    codes, state = functional.quantize_4bit(plain, blocksize=64, quant_type="nf4")
+    packed = quantized(plain, piece=64_000)
+    assert torch.equal(packed.codes.view(-1), codes.view(-1)) and torch.equal(packed.scales.view(-1), state.absmax)
+    torch.testing.assert_close(packed.dequantize(), functional.dequantize_4bit(codes, state), rtol=0, atol=0)
+
+
+def test_a_jurors_perturbation_leaves_the_weights_alone():
+    packed = quantized(weight(dtype=torch.float32))
+    with Dithered(0, coarse=True):
+        shaken = packed.dequantize()
+    assert torch.equal(shaken, packed.dequantize())
