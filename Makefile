@@ -52,10 +52,10 @@ $(READY): pyproject.toml constraints.txt
 		--torch $(TORCH) --extras dev,data,ollama
 	@touch $@
 
-# What only tests want: llama.cpp, transformers, a real small model from the hub (tests that need it are skipped where
+# What only tests want: llama.cpp, transformers, references, a real small model from the hub (tests that need it are skipped where
 # there is none).
 $(MODELS_READY): $(READY)
-	$(ADD_EXTRAS) finetune,llama
+	$(ADD_EXTRAS) finetune,llama,references
 	PYTHONPATH=tests $(BIN)/python tests/small_model.py
 	@touch $@
 
