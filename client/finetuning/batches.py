@@ -43,7 +43,8 @@ def batched(job: Job, config: Any, device: str) -> Job:
     lengths = np.maximum(lengths_of(split.train), 1)
     tokens = step_tokens(lengths, for_gpu=False) if size is None else min(size, len(lengths)) * lengths.mean()
     for_gpu = _is_for_gpu(job, config, device, tokens if size else max(tokens, gpus * LONGEST_SHARE * lengths.max()))
-    family = family_of(config, _longest(split))
+    longest = _longest(split)
+    family = family_of(config, longest, wide_rows=size is not None and size > gpus * BATCH_SIZE)
     if family.not_packed:
         logits = "" if family.fused else ", and the loss holds all logits"
         warn(f"conversations are not packed, since {family.not_packed}: batches are grouped by length{logits}")
@@ -55,7 +56,7 @@ def batched(job: Job, config: Any, device: str) -> Job:
         extra_columns=(POSITIONS,) * family.fused + (NOT_PADDING,) * family.balances_experts,
     )
     data = arranged(split, job, batching)
-    loss = PackedLoss(family, sequences_in(data)) if family.fused else None
+    loss = PackedLoss(family, sequences_in(data), longest) if family.fused else None
     return replace(_with_precision(job, for_gpu), data=data, validation=None, loss=loss)
 
 

@@ -32,8 +32,9 @@ class Family:
     balances_experts: bool = False  # whether its loss has the routers' auxiliary loss in it
 
 
-def family_of(config: Any, longest: int) -> Family:
-    """By the configuration of a model of transformers, for conversations of up to `longest` tokens."""
+def family_of(config: Any, longest: int, *, wide_rows: bool) -> Family:
+    """By the configuration of a model of transformers, for conversations of up to `longest` tokens.
+    `wide_rows`: a packed row would have many of them."""
     kind, text = config.model_type, config.get_text_config()
     if unknown := [one for one in (kind, text.model_type) if one not in PACKED | RECURRENT]:
         return Family(not_packed=f"packing has not been verified for {unknown[0]} models", fused=False)
@@ -47,6 +48,8 @@ def family_of(config: Any, longest: int) -> Family:
         not_packed = "the model's recurrent layers would carry one conversation into the next"
     elif longest > _fixed_rotation_tokens(text):
         not_packed = "the model's rotary embedding depends on the longest conversation of a batch"
+    elif wide_rows and (getattr(text, "attention_dropout", 0) or getattr(text, "attn_pdrop", 0)):
+        not_packed = "attention with dropout holds a matrix that would grow with the square of batch_size"
     scale = text.logit_scale if kind in ("cohere", "cohere2") else None
     return Family(
         not_packed=not_packed,

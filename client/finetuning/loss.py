@@ -29,6 +29,7 @@ class PackedLoss:
 
     family: Family
     sequences: int  # of a row, at most
+    longest: int  # tokens of a conversation
 
     def __call__(self, module: Any, batch: Mapping[str, Tensor]) -> dict[str, Tensor]:
         model, positions = module.get_base_model(), batch[POSITIONS]
@@ -37,7 +38,7 @@ class PackedLoss:
                 input_ids=batch["input_ids"],
                 position_ids=positions,
                 use_cache=False,
-                packed=(positions, self.sequences),
+                packed=(positions, self.sequences, self.longest),
             )
         target = functional.pad(batch["labels"][:, 1:], (0, 1), value=IGNORED).flatten()
         inputs, weights = _terms(model.get_output_embeddings(), outputs.last_hidden_state.flatten(0, 1))
@@ -88,25 +89,26 @@ def _attention(
     value: Tensor,
     attention_mask: None,
     *,
-    packed: tuple[Tensor, int],
+    packed: tuple[Tensor, int, int],
     dropout: float = 0.0,
     scaling: float | None = None,
     sliding_window: int | None = None,
     softcap: float | None = None,
     **_: Any,
 ) -> tuple[Tensor, None]:
-    positions, sequences = packed
+    positions, sequences, longest = packed
+    window = min(sliding_window or longest, longest)  # tells nodes that a wide row costs no more than its parts
     if not dropout:
         dtype = value.dtype  # a rotary embedding in float32 may have widened the others
         mixed = fused_packed_attention(
             query.to(dtype), key.to(dtype), value, positions,
-            sequences=sequences, scale=scaling, window=sliding_window, softcap=softcap,
+            sequences=sequences, scale=scaling, window=window, softcap=softcap,
         )  # fmt: skip
         return mixed, None
     # No fused kernel draws the protocol's random numbers, so attention with dropout holds its matrix.
     sequence, place = (positions == 0).cumsum(1), torch.arange(positions.shape[1], device=positions.device)
     behind = place[:, None] - place
-    seen = (sequence[:, :, None] == sequence[:, None]) & (behind >= 0) & (behind < (sliding_window or len(place)))
+    seen = (sequence[:, :, None] == sequence[:, None]) & (behind >= 0) & (behind < window)
     key, value = (one.repeat_interleave(query.shape[1] // one.shape[1], 1) for one in (key, value))
     scores = query @ key.transpose(2, 3) * (scaling or query.shape[3] ** -0.5)
     scores = scores if softcap is None else torch.tanh(scores / softcap) * softcap

@@ -113,6 +113,39 @@ def _attention_backward(query, key, value, out, is_causal, scale, attn_bias=None
     return of_query, *(one.unflatten(1, (key.shape[1], -1)).sum(2) for one in (of_key, of_value)), of_scores
 
 
+def _sequences(boundaries, longest, window_size_left, *operands):
+    """For each sequence of a variable-length call: the bias of its window, and the operands of a dense call."""
+    lengths = boundaries.diff().tolist()
+    assert (boundaries[0], boundaries[-1]) == (0, len(operands[0])), "tokens outside all sequences stay unwritten"
+    assert 0 <= min(lengths) <= max(lengths) <= longest, "the kernel would read out of bounds"
+    for length, *pieces in zip(lengths, *(one.split(lengths) for one in operands), strict=True):
+        left = length if window_size_left in (None, -1) else window_size_left
+        yield torch.full((length, length), -math.inf).tril(-left - 1), [one.transpose(0, 1)[None] for one in pieces]
+
+
+def _joined(results):
+    return [torch.cat([one[0].transpose(0, 1) for one in pieces]) for pieces in zip(*results, strict=True)]
+
+
+@numbers_of("_flash_attention_forward")
+def _varlen_attention(query, key, value, cum_seq_q, max_q, is_causal, scale, window_size_left, **_):
+    if cum_seq_q is None:  # a dense call, whose caller has numbers
+        return ()
+    sequences = _sequences(cum_seq_q, max_q, window_size_left, query, key, value)
+    return _joined(_attention(*operands, is_causal, scale, bias) for bias, operands in sequences)
+
+
+@numbers_of("_flash_attention_backward")
+def _varlen_attention_backward(grad_out, query, key, value, out, cum_seq_q, max_q, is_causal, scale, **named):
+    if cum_seq_q is None:
+        return ()
+    sequences = _sequences(cum_seq_q, max_q, named["window_size_left"], grad_out, query, key, value, out)
+    return _joined(
+        _attention_backward(*operands, is_causal, scale, bias, grad_out=outer)[:3]
+        for bias, (outer, *operands) in sequences
+    )
+
+
 def _biased(gates, bias):
     return gates if bias is None else gates + bias
 

@@ -98,6 +98,12 @@ def test_a_model_that_might_leak_is_not_packed_and_says_so(kind, changes, reason
     assert job.data.train.rows == len(LENGTHS)
 
 
+def test_a_large_batch_is_not_packed_where_attention_holds_its_matrix():
+    with pytest.warns(UserWarning, match="not packed, since attention with dropout"):
+        job = job_of(tiny_adapted(tiny_config("gpt2", attn_pdrop=0.1)), [9] * 8)
+    assert job.data.train.rows == 8
+
+
 def computation_of(job):
     prepared = prepare(job)
     return Computation(check_order(prepared.order, prepared.blobs), torch.device("cpu"))

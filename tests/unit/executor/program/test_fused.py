@@ -9,6 +9,7 @@ from torch.nn import functional
 from torch.utils._python_dispatch import TorchDispatchMode
 from torch.utils._pytree import tree_leaves
 
+import mock_cuda
 from cyxnode.executor.judging.bf16_tolerance import unfused_attention
 from cyxnode.executor.judging.shaking import Dithered
 from cyxnode.executor.program import blockwise_attention, fused, linear_cross_entropy
@@ -23,6 +24,7 @@ from packed_references import attention_operands, plain_packed_attention, positi
 from small_programs import packed
 
 LENGTHS = [[5, 1, 17, 9], [32]]
+ATTENTION_KERNELS = "flash_fwd", "flash_bwd", "fmha_cutlassF", "fmha_cutlassB"
 
 
 class Largest(TorchDispatchMode):
@@ -133,6 +135,69 @@ def test_unfused_attention_holds_one_block_of_scores(small_pieces, mask):
         found = with_gradients(lambda *given: own(None, *given, **options), operands)
     torch.testing.assert_close(found, wanted, rtol=1e-4, atol=1e-5)
     assert largest.elements <= max(one.numel() for one in operands)  # of 6,144 scores
+
+
+def on_gpu(function, operands, device):
+    """`with_gradients` there, and what that asked of the mock GPU."""
+    operands = [one.to(device) for one in operands]
+    if not mock_cuda.is_active():
+        return [one.cpu() for one in with_gradients(function, operands)], None
+    leaves = [one.requires_grad_() for one in operands]
+    mock_cuda.take_counts()
+    function(*leaves).sum().backward()
+    counts = mock_cuda.take_counts()
+    assert not counts.syncs
+    assert not counts.copies["upload"] + counts.copies["download"]  # neither could be part of a CUDA graph
+    return [one.cpu() for one in with_gradients(function, operands)], counts
+
+
+@pytest.mark.gpu
+@pytest.mark.parametrize(
+    ("dtype", "options", "unfused", "kernels"),
+    [
+        (torch.bfloat16, {}, False, {"flash_fwd", "flash_bwd"}),
+        (torch.bfloat16, {"window": 4, "scale": 0.7}, False, {"flash_fwd", "flash_bwd"}),
+        (torch.float32, {"window": 4}, False, {"fmha_cutlassF", "fmha_cutlassB"}),
+        (torch.bfloat16, {"softcap": 1.5}, False, set()),
+        (torch.bfloat16, {}, True, set()),
+    ],
+    ids=str,
+)
+def test_packed_attention_on_a_gpu_takes_the_best_kernel(device, small_pieces, dtype, options, unfused, kernels):
+    operands, positions = [one.to(dtype) for one in attention_operands(LENGTHS)], positions_of(LENGTHS).to(device)
+    with unfused_attention() if unfused else contextlib.nullcontext():
+        found, counts = on_gpu(
+            lambda *qkv: fused_packed_attention(*qkv, positions, sequences=6, **options), operands, device
+        )
+    wanted = with_gradients(
+        lambda *qkv: plain_packed_attention(*qkv, LENGTHS, **options), [one.float() for one in operands]
+    )
+    tolerance = 1e-4 if dtype == torch.float32 else 6e-2
+    torch.testing.assert_close(found, wanted, rtol=tolerance, atol=tolerance, check_dtype=False)
+    assert counts is None or {name for name in ATTENTION_KERNELS if counts.launches_of(name)} == kernels
+
+
+@pytest.mark.gpu
+def test_float32_attention_with_shared_keys_takes_the_memory_efficient_kernel(device, small_pieces):
+    operands, options = attention_operands(LENGTHS), {"is_causal": True, "enable_gqa": True}
+    own = DRAWN["scaled_dot_product_attention.default"]
+    found, counts = on_gpu(lambda *qkv: own(None, *qkv, **options), operands, device)
+    wanted = with_gradients(lambda *qkv: functional.scaled_dot_product_attention(*qkv, **options), operands)
+    torch.testing.assert_close(found, wanted, rtol=1e-4, atol=1e-4)
+    assert counts is None or counts.launches_of("fmha_cutlassF") == counts.launches_of("fmha_cutlassB") == 1
+
+
+@pytest.mark.gpu
+@pytest.mark.parametrize(("dtype", "tolerance"), [(torch.float32, 1e-4), (torch.bfloat16, 6e-2)])
+def test_the_loss_on_a_gpu_is_that_of_the_cpu(device, small_pieces, dtype, tolerance):
+    operands, target = head_operands()
+    operands[:2] = [one.to(dtype) for one in operands[:2]]
+
+    def loss(target):
+        return lambda *given: fused_linear_cross_entropy(given[:2], given[2:], target, scale=0.5, softcap=2.0)
+
+    found, _ = on_gpu(loss(target.to(device)), operands, device)
+    torch.testing.assert_close(found, with_gradients(loss(target), operands), rtol=tolerance, atol=tolerance)
 
 
 def tensor(*shape, dtype="float32"):
