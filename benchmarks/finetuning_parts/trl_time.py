@@ -93,9 +93,12 @@ def _saved_model(folder: Path) -> Path:
 
 def _worker_seconds(checked: CheckedOrder) -> float:
     trainer = Trainer(Computation(checked, torch.device("cpu")), bytes_max=CHECKPOINT_BYTES)
-    began = time.process_time()
-    for _ in trainer.train():
-        pass
+    began, training = time.process_time(), trainer.train()
+    try:
+        while True:
+            next(training)
+    except StopIteration as ended:
+        assert ended.value.step == checked.order.steps, ended.value.reason
     return time.process_time() - began
 
 

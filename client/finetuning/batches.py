@@ -9,6 +9,7 @@ import numpy as np
 
 from ...executor.data.columns import Columns
 from ...executor.data.scratch import in_pieces
+from ...executor.program.fused import QUERIES_MAX
 from ...executor.steps.order import LARGE_QUICKER
 from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import LARGE_UNIT_MFLOP
@@ -34,16 +35,17 @@ def batched(job: Job, config: Any, device: str) -> Job:
         if job.loss is None:
             warn("conversations are not packed, since the data has other columns than input_ids and labels")
         size = size or BATCH_SIZE
-        tokens = size * job.data["labels"].shape[-1]
-        return replace(_with_precision(job, _is_for_gpu(job, config, device, tokens)), batch_size=size)
+        tokens = size * (width := job.data["labels"].shape[-1])
+        return replace(_with_precision(job, _is_for_gpu(job, config, device, tokens, width)), batch_size=size)
     # only to split the data: batches of one conversation drop nothing
     split = training_data(
         replace(job, batch_size=1, trim_padding=False, recipe=replace(job.recipe, gpus=1, accumulation=1))
     )
     lengths = np.maximum(lengths_of(split.train), 1)
     tokens = step_tokens(lengths, for_gpu=False) if size is None else min(size, len(lengths)) * lengths.mean()
-    for_gpu = _is_for_gpu(job, config, device, tokens if size else max(tokens, gpus * LONGEST_SHARE * lengths.max()))
     longest = _longest(split)
+    tokens = tokens if size else max(tokens, gpus * LONGEST_SHARE * longest)
+    for_gpu = _is_for_gpu(job, config, device, tokens, min(tokens, longest + QUERIES_MAX))
     family = family_of(config, longest, wide_rows=size is not None and size > gpus * BATCH_SIZE)
     if family.not_packed:
         logits = "" if family.fused else ", and the loss holds all logits"
@@ -83,10 +85,11 @@ def _hidden_size(config: Any) -> int:
     return int(getattr(config.get_text_config(), "hidden_size", None) or 1_024)
 
 
-def _is_for_gpu(job: Job, config: Any, device: str, tokens: float) -> bool:
+def _is_for_gpu(job: Job, config: Any, device: str, tokens: float, keys: float) -> bool:
     """Whether a GPU is required, or steps of batches of so many tokens go to a large pool, in which hardly any CPU is.
 
     The model is not captured yet, so its work is estimated from its configuration, as `work_mflop` would weigh it.
+    Attention is charged for so many `keys` a token.
     """
     if device:
         return device == "cuda"
@@ -94,7 +97,7 @@ def _is_for_gpu(job: Job, config: Any, device: str, tokens: float) -> bool:
     inner = getattr(text, "intermediate_size", None)
     layer = hidden * (4 * hidden + 3 * inner if isinstance(inner, int) else 12 * hidden)
     layers = getattr(text, "num_hidden_layers", None) or 1
-    forward = 2 * (layers * layer + getattr(text, "vocab_size", 0) * hidden) + 4 * layers * hidden * tokens
+    forward = 2 * (layers * layer + getattr(text, "vocab_size", 0) * hidden) + 4 * layers * hidden * keys
     return bool(3 * forward * tokens * job.recipe.accumulation / LARGE_QUICKER / MICRO > LARGE_UNIT_MFLOP)
 
 

@@ -48,7 +48,7 @@ def family_of(config: Any, longest: int, *, wide_rows: bool) -> Family:
         not_packed = "the model's recurrent layers would carry one conversation into the next"
     elif longest > _fixed_rotation_tokens(text):
         not_packed = "the model's rotary embedding depends on the longest conversation of a batch"
-    elif wide_rows and (getattr(text, "attention_dropout", 0) or getattr(text, "attn_pdrop", 0)):
+    elif wide_rows and any(getattr(text, name, None) for name in ("attention_dropout", "attn_pdrop")):
         not_packed = "attention with dropout holds a matrix that would grow with the square of batch_size"
     scale = text.logit_scale if kind in ("cohere", "cohere2") else None
     return Family(

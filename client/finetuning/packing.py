@@ -141,7 +141,7 @@ def few_widths(needed: Lengths) -> Lengths:
         widths = np.unique(widths[np.searchsorted(widths, np.geomspace(widths[0], widths[-1], _CANDIDATES_MAX) - 0.5)])
     up_to = np.searchsorted(np.sort(needed), widths, side="right")
     # tokens[i]: of all rows up to widths[i], with that width and as many smaller ones as there have been rounds
-    tokens, rounds = (up_to * widths).astype(float), []
+    tokens, rounds = (up_to * widths).astype(float), list[NDArray[np.intp]]()
     added = np.where(widths[:, None] < widths, (up_to - up_to[:, None]) * widths, np.inf)
     while len(rounds) + 1 < min(_WIDTHS_MAX, len(widths)) and tokens[-1] > (1 + _PADDING_WANTED) * needed.sum():
         totals = tokens[:, None] + added

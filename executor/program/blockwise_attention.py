@@ -141,8 +141,8 @@ def _blocks(query: Tensor, key: Tensor, value: Tensor, mask: Tensor | None, scor
 
 
 def _attend(block: _Block, scoring: Scoring, sequence: Tensor | None, pieces: list[Any]) -> Tensor:
-    query, key, value, mask = pieces
-    key, value = _repeated(key, query), _repeated(value, query)
+    query: Tensor = pieces[0]
+    key, value, mask = _repeated(pieces[1], query), _repeated(pieces[2], query), pieces[3]
     if scoring.causal:
         (rows, _, queries), keys = block.queries, block.keys[2]
         own, other = (torch.arange(part.start, part.stop, device=query.device) for part in (queries, keys))
@@ -164,7 +164,7 @@ class _Function(torch.autograd.Function):
     def forward(ctx: Any, scoring: Scoring, sequence: Tensor | None, *operands: Any) -> Tensor:
         query, key, value, mask = operands
         # tokens before heads, as the fused kernels have it and the next layer reads it
-        mixed = query.new_empty(len(query), query.shape[2], query.shape[1], value.shape[3]).transpose(1, 2)
+        mixed: Tensor = query.new_empty(len(query), query.shape[2], query.shape[1], value.shape[3]).transpose(1, 2)
         for block in _blocks(query, key, value, mask, scoring):
             pairs = zip(operands, block.indices(mask), strict=True)
             mixed[block.queries] = _attend(block, scoring, sequence, [_piece(one, at, False) for one, at in pairs])

@@ -51,7 +51,7 @@ def shapes_only(query: Tensor, key: Tensor, value: Tensor, positions: Tensor, **
 def _one_by_one(query: Tensor, key: Tensor, value: Tensor, sequence: Tensor, scoring: Scoring) -> Tensor:
     lengths = [length for row in sequence for length in row.bincount().tolist()]
     # split with the tokens first, so that the backward pass joins the gradients in the layout that they came from
-    pieces = (one.transpose(1, 2).flatten(0, 1)[None].split(lengths, 1) for one in (query, key, value))
+    pieces = (torch.split(one.transpose(1, 2).flatten(0, 1)[None], lengths, 1) for one in (query, key, value))
     mixed = []
     for length, *own in zip(lengths, *pieces, strict=True):
         its_query, its_key, its_value = (one.transpose(1, 2) for one in own)
