@@ -89,7 +89,9 @@ def measure(epochs: int, room: int) -> dict[str, object]:
     begun = time.process_time()
     outcome = finish(trainer.train())
     training = time.process_time() - begun
-    claimed = Claimed(order.order, outcome.root, outcome.units, cid_of(outcome.weights))
+    claimed = Claimed(
+        order.order, outcome.root, outcome.units, cid_of(outcome.weights), reference_entries=outcome.reference_entries
+    )
     drawn = random.Random(1).sample(range(1, claimed.units + 1), min(20, claimed.units))
 
     def jurors() -> list[Work]:

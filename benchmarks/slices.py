@@ -11,9 +11,7 @@ from __future__ import annotations
 import argparse
 import json
 import random
-import statistics
 import sys
-from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from itertools import count
@@ -32,8 +30,8 @@ from cyxnode.executor.steps import checkpoints, trainer
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
 from cyxnode.protocol.tree import Part, ShownState
-from judged_orders import Cheating, claim_of, drive, judged_order, mlp, pictures, shown_by
-from jumps import cut, freeze, gains, jumping, mute, zero
+from judged_orders import Cheating, claim_of, drive, judged_order, mlp, pictures, shown_by, train
+from jumps import cut, freeze, jumping, mute, zero
 from training_orders import CPU, make_order, result_of
 
 REPLAY_LIMIT, DOWNLOAD_LIMIT = 0.03, 3.0
@@ -51,9 +49,9 @@ CORNERS = [0, 11, 132, 143]  # pixels that no image uses
 class Claim:
     """A finished job, to be judged by one jury after another."""
 
-    def __init__(self, worker: Computation, bytes_max: int = 1 << 32) -> None:
-        self.trainer = trainer.Trainer(worker, bytes_max=bytes_max)
-        self.claimed = claim_of(worker, result_of(self.trainer.train()))
+    def __init__(self, worker: Computation, *, stops: bool = True) -> None:
+        self.trainer, outcome = train(worker, stops=stops)
+        self.claimed = claim_of(worker, outcome)
         self._own = Computation(worker.checked, CPU)
 
     def judge(self, seed: int, among: range | None = None) -> tuple[Judgement, float]:
@@ -122,24 +120,14 @@ def timed_checkpoints(step_s: float, *arguments: Any, **options: Any) -> checkpo
     return Timed(*arguments, clock=lambda: now[0], **options)
 
 
-def jumps(seeds: int = 8) -> dict[str, dict[str, float]]:
-    """No drawn step is a false one, so the search alone can find the jump."""
+def jumps(seeds: int = 8) -> dict[str, dict[str, int]]:
+    """One false step leads to a state with cheap steps, and is not drawn. How often is the claim paid?"""
     found = {}
-    plans: list[tuple[str, Callable[..., State], str, int, int, int]] = [
-        *(("wide", way, "adamw", 512, 1, 1) for way in (zero, cut, mute, freeze)),
-        *(("wide", way, "adamw", 512, 64, 4) for way in (zero, cut, mute)),
-        *(("wide", way, "adamw", 2_048, 600, 1) for way in (zero, cut, mute)),
-        *(("wide", way, "sgd", 512, 64, 4) for way in (zero, cut)),
-        *(("gpt", gains, "adamw", 256, moves, 1) for moves in (1, 64)),
-    ]
-    for kind, way, optimizer, steps, moves, apart in plans:
-        claim = Claim(jumping(judged_order(kind, optimizer, steps), way, moves, apart))
-        judged = [claim.judge(seed, range(21 + moves * apart, steps + 1)) for seed in range(seeds)]
-        found[f"{way.__name__}, {optimizer}, {moves} moves in {steps} steps"] = {
-            "found": sum(verdict.verdict is Verdict.FALSE for verdict, _ in judged),
-            "of": seeds,
-            "states": round(statistics.mean(states for _, states in judged), 1),
-        }
+    for way in zero, cut, mute, freeze:
+        for optimizer in ("adamw",) if way is freeze else ("adamw", "sgd"):
+            claim = Claim(jumping(judged_order("wide", optimizer, 128), way, 1), stops=False)
+            verdicts = [claim.judge(seed, range(22, 129))[0].verdict for seed in range(seeds)]
+            found[f"{way.__name__}, {optimizer}"] = {"paid": verdicts.count(Verdict.RIGHT), "of": seeds}
     return found
 
 

@@ -112,4 +112,3 @@ NF4_PIECE = 1 << 24  # numbers that are dequantized at once
 ELEMENTS_MAX = 1 << 39  # of one tensor, views included
 ACTIVATION_MAX_BYTES = 1 << 46  # of all results of one pass together
 OPERATIONS_MAX = 1 << 56  # multiplications and additions of one pass
-REPLACED_MAX = 16  # further draws, for steps that rounding decides

@@ -114,6 +114,8 @@ class TrainOrder(_Order, frozen=True, kw_only=True, tag="train"):
     optimizer_steps: Annotated[int, Meta(ge=1, le=STEPS_MAX)] | UnsetType = UNSET
     """Steps that the optimizer made before step 0, in earlier jobs. With it, the first state has its moments."""
     also_deliver: Literal["optimizer_state"] | UnsetType = UNSET  # beside the weights, for a job that follows
+    reference_entries: Annotated[int, Meta(ge=0, le=2**53)] | UnsetType = UNSET
+    """The reference for dead steps (`dead_steps.py`); 0 allows them. Absent: this order's first step sets it."""
 
     def __post_init__(self) -> None:
         if self.accumulation % self.ranks:

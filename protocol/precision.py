@@ -12,8 +12,8 @@ PRECISIONS: tuple[Precision, ...] = get_args(Precision)
 _GUARANTEES: dict[Precision, str] = {
     "float32": (
         "Jurors recompute randomly selected steps or batches and accept only float32 rounding differences. This "
-        "shows that the work was done, and that those checked hold no deliberate change larger than float32 "
-        "rounding."
+        "shows that the work was done, but excludes neither one false step nor tiny deliberate changes, which can "
+        "plant a backdoor. Evaluate the result."
     ),
     "bf16": (
         "Jurors recompute randomly selected steps or batches and accept a small multiple of the bf16 rounding "

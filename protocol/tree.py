@@ -1,8 +1,9 @@
 """What a worker binds itself to: one hash over all states of its training, from which each can be proven alone.
 
-A state has four parts, and each part its own hash, so that weights can be shown without moments. A leaf is the hash of
-those four. The root stands over all leaves; a node without a partner is carried up. Leaves and inner nodes are hashed
-under different prefixes, so that none can be shown as the other. All hashes are blake3, 32 bytes.
+A state has four parts, and each part its own hash, so that weights can be shown without moments. The first leaf is the
+hash of those four. Each later leaf of a training also covers the step that led there: the hash of the gradient that
+entered the optimizer, and the loss. The root stands over all leaves; a node without a partner is carried up. Leaves and
+inner nodes are hashed under different prefixes, so that none can be shown as the other. All hashes are blake3.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from .errors import RemoteError
 from .limits.deal import PROOF_MAX
 from .units import Buffer
 
-HASH_BYTES = 32
+HASH_BYTES, LOSS_BYTES = 32, 4
 Hash = Annotated[bytes, Meta(min_length=HASH_BYTES, max_length=HASH_BYTES)]
 SHARED_FROM_BYTES = 4_000_000  # less is not worth the start of threads
 
@@ -31,24 +32,33 @@ class Part(Enum):
     MOMENTS = "m"  # first moments; of momentum SGD, its velocity
     SQUARES = "v"  # second moments; empty for SGD
     BUFFERS = "b"
+    GRADIENT = "g"  # of the step that led there, laid out as the weights are; empty at the first leaf
     SIDES = "s"
     """None of the state: on which side of an edge numbers fell in the step that led there. No leaf covers it, and
     whoever judges takes it only where rounding decides."""
 
 
 STATE = Part.WEIGHTS, Part.MOMENTS, Part.SQUARES, Part.BUFFERS  # in the order in which a leaf covers them
+HASHED = *STATE, Part.GRADIENT
 
 
 class PartHashes(NamedTuple):
-    """Hashes of a state's four parts, in the order in which a leaf covers them."""
+    """What a leaf covers: the hashes of a state's four parts and, if a training step led there, the hash of that step's
+    gradient and its loss (float32, little-endian)."""
 
     weights: Hash
     moments: Hash
     squares: Hash
     buffers: Hash
+    gradient: Annotated[bytes, Meta(max_length=HASH_BYTES)] = b""
+    loss: Annotated[bytes, Meta(max_length=LOSS_BYTES)] = b""
 
     def of(self, part: Part) -> bytes:
-        return self[STATE.index(part)]
+        return self[HASHED.index(part)]
+
+    @property
+    def state(self) -> tuple[bytes, ...]:
+        return self[: len(STATE)]
 
 
 def part_hash(data: bytes | memoryview, threads: int = 1) -> bytes:
@@ -56,11 +66,24 @@ def part_hash(data: bytes | memoryview, threads: int = 1) -> bytes:
     return blake3(data, max_threads=threads if len(data) >= SHARED_FROM_BYTES else 1).digest()
 
 
-def leaf_hash(hashes: PartHashes) -> bytes:
-    """The leaf of a state. Raises RemoteError when a hash has another length: their border would not be certain."""
-    if len(hashes) != len(STATE) or any(len(value) != HASH_BYTES for value in hashes):
+def state_hash(hashes: PartHashes) -> bytes:
+    """Raises RemoteError when a hash has another length: their border would not be certain."""
+    if any(len(value) != HASH_BYTES for value in hashes.state):
         raise RemoteError("a checkpoint must have four hashes of 32 bytes")
-    return blake3(b"".join(hashes)).digest()
+    return blake3(b"".join(hashes.state)).digest()
+
+
+def step_leaf(state: bytes, gradient: bytes, loss: bytes) -> bytes:
+    """The leaf after a training step, from the hashes of its state and gradient. Raises RemoteError."""
+    if (len(gradient), len(loss)) != (HASH_BYTES, LOSS_BYTES):
+        raise RemoteError("a step must have a gradient hash of 32 bytes and a loss of 4")
+    return blake3(state + gradient + loss).digest()
+
+
+def leaf_hash(hashes: PartHashes) -> bytes:
+    """Raises RemoteError."""
+    state = state_hash(hashes)
+    return step_leaf(state, hashes.gradient, hashes.loss) if hashes.gradient or hashes.loss else state
 
 
 def single(data: bytes | memoryview) -> PartHashes:
@@ -117,7 +140,7 @@ class ShownState:
         """Hold it against leaf `index` of `count` under `root`. Raises RemoteError."""
         check_proof(root, count, index, leaf_hash(self.hashes), self.proof)
         for part, data in self.parts.items():
-            if part in STATE and part_hash(data) != self.hashes.of(part):
+            if part in HASHED and part_hash(data) != (self.hashes.of(part) or part_hash(b"")):
                 raise RemoteError(f"the {part.name.lower()} provided for leaf {index} do not match the claim")
 
 

@@ -7,8 +7,10 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Collection, Iterator
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import numpy as np
 import torch
@@ -20,6 +22,7 @@ from cyxnode.executor.judging.juror import Ask, Claimed, Judgement, Work
 from cyxnode.executor.judging.port import State
 from cyxnode.executor.judging.shaking import Noise, Shaken
 from cyxnode.executor.program.edges import Edges, Watched
+from cyxnode.executor.steps import recorder
 from cyxnode.executor.steps.computation import Attempt, Computation
 from cyxnode.executor.steps.events import Outcome
 from cyxnode.executor.steps.order import CheckedOrder, check_order
@@ -211,16 +214,30 @@ class Cheating(Computation):
         return self._spoil(step, state, super().update(state, gradient, step))
 
 
-def train(compute: Computation) -> tuple[Trainer, Outcome]:
-    """A worker that has done its work and remembers all of it."""
-    trainer = Trainer(compute, bytes_max=1 << 30)
-    outcome: Outcome = result_of(trainer.train())
+def stepped(compute: Computation, before: State, gradient: State, step: int) -> State:
+    """What a worker shows of a step: the state after it, and its gradient."""
+    return {**gradient, **compute.update(before, gradient, step)}
+
+
+def train(compute: Computation, *, stops: bool = True) -> tuple[Trainer, Outcome]:
+    """A worker that has done its work and remembers all of it. One that never `stops` claims dead steps too."""
+    trainer = Trainer(compute, bytes_max=1 << 32)
+    with nullcontext() if stops else patch.object(recorder, "dead_step", lambda *_: None):
+        outcome: Outcome = result_of(trainer.train())
     return trainer, outcome
 
 
 def claim_of(compute: Computation, outcome: Outcome) -> Claimed:
     """What its worker binds itself to."""
-    return Claimed(compute.order, outcome.root, outcome.units, cid_of(outcome.weights), outcome.fault)
+    return Claimed(
+        compute.order,
+        outcome.root,
+        outcome.units,
+        cid_of(outcome.weights),
+        outcome.fault,
+        b"",
+        outcome.reference_entries,
+    )
 
 
 def drive(work: Work, show: Callable[[Ask], ShownState | None]) -> Judgement:
@@ -245,12 +262,12 @@ def shown_by(trainer: Trainer) -> Callable[[Ask], ShownState | None]:
     return show
 
 
-def states_of(folder: Path, kind: str, optimizer: str) -> Iterator[tuple[int, bytes, bytes, bytes]]:
-    """Step, the states before and after it, and how numbers near an edge fell in it, as a machine left them."""
+def states_of(folder: Path, kind: str, optimizer: str) -> Iterator[tuple[int, State, State, bytes]]:
+    """Step, the state before it, what is shown of it, and its activation masks, as a machine left them."""
     place = folder / f"{kind}-{optimizer}"
     for sides in sorted(place.glob("*.sides"), key=lambda path: int(path.stem)):
         step = int(sides.stem)
-        before, after = ((place / f"{at}.state").read_bytes() for at in (step, step + 1))
+        before, after = torch.load(place / f"{step}.states")
         yield step, before, after, sides.read_bytes()
 
 
@@ -262,12 +279,12 @@ def work(folder: Path, steps: int, kept: Collection[int], kinds: Collection[str]
             place.mkdir()
             compute = Computation(judged_order(kind, optimizer, steps), CPU)
             state = compute.first
-            for step in range(max(kept) + 2):
-                if {step, step - 1} & set(kept):
-                    (place / f"{step}.state").write_bytes(compute.layout.save(state))
+            for step in range(max(kept) + 1):
+                after = stepped(compute, state, compute.gradient(state, step), step)
                 if step in kept:
+                    torch.save((state, after), place / f"{step}.states")
                     (place / f"{step}.sides").write_bytes(compute.sides(state, step))
-                state = compute.update(state, compute.gradient(state, step), step)
+                state = after
 
 
 if __name__ == "__main__":

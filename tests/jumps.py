@@ -34,9 +34,9 @@ def cut(done: float, first: State, after: State) -> State:
 
 
 def mute(done: float, first: State, after: State) -> State:
-    """Seven tenths of the hidden units never fire again, by biases that fall faster than weights can follow."""
+    """Nine tenths of the hidden units never fire again, by biases that fall faster than weights can follow."""
     found = {name: value.clone() for name, value in after.items()}
-    kept = 3 * len(first["w.1.bias"]) // 10
+    kept = len(first["w.1.bias"]) // 10
     for name in ("1.bias", "4.bias"):
         found[f"w.{name}"][kept:] = first[f"w.{name}"][kept:] - 100 * done
         found[f"m.{name}"][kept:] = 0
@@ -46,12 +46,6 @@ def mute(done: float, first: State, after: State) -> State:
 def freeze(done: float, first: State, after: State) -> State:
     """Second moments so large that no weight moves."""
     return {name: torch.full_like(value, 1e30) if name[0] == "v" else value for name, value in after.items()}
-
-
-def gains(done: float, first: State, after: State) -> State:
-    """The gains of a transformer's norms shrink to nothing, and with them every gradient behind them."""
-    norms = [name for name, value in first.items() if name[0] == "w" and bool((value == 1).all())]
-    return {**after, **{name: (1 - done) * first[name] for name in norms}}
 
 
 def jumping(checked: CheckedOrder, way: Callable[[float, State, State], State], moves: int, apart: int = 1) -> Cheating:

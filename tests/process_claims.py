@@ -19,6 +19,7 @@ def claimed(order: Order, done: WorkDone) -> tuple[ClaimFile, Contract]:
     claim = ClaimFile(
         spec_hash=order_hash(order.encoded), units=done.units, charged=done.units, root=done.root, losses=done.losses,
         result=cid_of(done.result), result_bytes=len(done.result), ended=done.ended,
+        reference_entries=done.reference_entries,
     )  # fmt: skip
     terms = Terms(1, bytes(32), claim.spec_hash, MicroCyx(1), MicroCyx(1), 24, 1, 1, 1)
     contract = Contract(

@@ -90,7 +90,7 @@ class Job:
         own = self.compute.gradient(before, step)
 
         def judge(gradient: State) -> Finding:
-            after = self.compute.update(before, gradient, step)
+            after = {**gradient, **self.compute.update(before, gradient, step)}
             return result_of(judge_step(juror.anew(), step, before, after, own, 1_000 * step, None))
 
         return judge

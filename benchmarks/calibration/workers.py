@@ -8,6 +8,7 @@ from typing import Any
 
 import torch
 from torch import Tensor
+from torch.nn import functional
 from torch.utils._python_dispatch import TorchDispatchMode
 
 from cyxnode.executor.device.determinism import Arithmetic
@@ -33,6 +34,36 @@ class SplitSums(_Mode):
         left, right = (args[at].float() for at in _MATRIX_OPERANDS[func])
         parts = [(a @ b).bfloat16().float() for a, b in zip(left.chunk(4, -1), right.chunk(4, -2), strict=True)]
         return sum(parts, args[0].float() if func is aten.addmm.default else 0).bfloat16()
+
+
+class Winograd(_Mode):
+    """The weight gradients of 3x3 convolutions by Winograd's F(4x4, 3x3), as cuDNN may compute them in float32."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        points = torch.tensor([0.0, 1, -1, 2, -2], dtype=torch.float64)
+
+        def evaluation(terms: int) -> Tensor:
+            """Of a polynomial at the five points and at infinity."""
+            return torch.cat([torch.vander(points, terms, increasing=True), torch.eye(terms)[-1:]])
+
+        scale = torch.tensor([4.0, -6, -6, 24, 24, 1])[:, None]  # makes the input's transform whole numbers
+        self._input = (torch.linalg.inv(evaluation(6)).T * scale).round().float()
+        self._output, self._filter = evaluation(4).float(), (evaluation(3) / scale).float()
+
+    def __torch_dispatch__(self, func: Any, types: Any, args: Sequence[Any] = (), kwargs: Any = None) -> Any:
+        found = func(*args, **(kwargs or {}))
+        if func is not aten.convolution_backward.default or found[1] is None:
+            return found
+        errors, x, weight, _, stride, padding, dilation, transposed, _, groups = args[:10]
+        if (*weight.shape[2:], *stride, *padding, *dilation, transposed, groups) != (3, 3, 1, 1, 1, 1, 1, 1, False, 1):
+            return found
+        down, right = (-side % 4 for side in x.shape[2:])
+        tiles = functional.pad(x, (1, 1 + right, 1, 1 + down)).unfold(2, 6, 4).unfold(3, 6, 4)
+        errors = functional.pad(errors, (0, right, 0, down)).unfold(2, 4, 4).unfold(3, 4, 4)
+        factors = self._input @ tiles @ self._input.T, self._output @ errors @ self._output.T
+        products = torch.einsum("nchwij,nkhwij->kcij", *factors)
+        return found[0], (self._filter.T @ products @ self._filter).contiguous(), found[2]
 
 
 class Quantized(_Mode):

@@ -53,7 +53,8 @@ def judge_steps(
 
     state, worst = working.first, 0.0
     for step in range(count):
-        after = working.update(state, working.gradient(state, step), step)
+        shown = working.gradient(state, step)
+        after = {**shown, **working.update(state, shown, step)}
         shown_before, shown_after = ({name: one.to(juror) for name, one in each.items()} for each in (state, after))
         gradient = attempt_gradient(judging, shown_before, step)
         sides = partial(with_sides, state, step)

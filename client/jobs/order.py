@@ -30,7 +30,7 @@ from ...scheduler.job.wish import Wish
 from .gpus import gpus_of
 from .hub_weights import access_key_of, frozen_sources
 from .optimization import optimization_of
-from .recipe import EPOCHS_MAX, number, whole
+from .recipe import EPOCHS_MAX, flag, number, whole
 from .recipe import Recipe as Recipe
 
 MEMORY_LEAST_MB = 1_024
@@ -77,6 +77,7 @@ def order_of(
         secret=os.urandom(32),
         mixed_precision=mixed_precision_of(captured.precision),
         gpus=gpus if gpus > 1 else UNSET,
+        reference_entries=UNSET if flag("stop_on_dead_gradient", recipe.stop_on_dead_gradient) else 0,
     )
     return order, blobs
 

@@ -42,6 +42,8 @@ class Recipe:
     dampening: float = 0.0  # likewise
     nesterov: bool = False  # likewise
     clip: float | None = None  # maximum gradient norm, as in `clip_grad_norm_`
+    stop_on_dead_gradient: bool = True
+    """End the job before a step that has a gradient for under an eighth as many weights as the first step."""
     accumulation: int = 1  # batches whose gradients make one step
     gpus: int = 1
     """GPUs of one node that share each batch. `batch_size` is that of all together, and must be a multiple of it."""

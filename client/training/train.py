@@ -55,6 +55,7 @@ class More(TrainerNames, total=False):
     dampening: float
     nesterov: bool
     clip: float | None
+    stop_on_dead_gradient: bool
     accumulation: int
     gpus: int
     """GPUs of one node that share each batch. `batch_size` is that of all together, and must be a multiple of it."""
@@ -112,8 +113,8 @@ def train(
 
     See `Job` for `data`, `tokenizer`, `loss`, `metrics` and `validation`, and `Recipe` for the hyperparameters.
     `optimizer` and `scheduler` may be `torch.optim` objects, and the argument names of Hugging Face's Trainer also
-    work. `precision="bf16"` trains in mixed precision, as does `torch.autocast` in the step. Jurors then verify that
-    the work was done, but cannot exclude a small deliberate change at each step, as they can in float32. `patience`
+    work. `precision="bf16"` trains in mixed precision, as does `torch.autocast` in the step. Jurors verify that the
+    work was done, but in no precision can they exclude a small deliberate change, so evaluate the result. `patience`
     stops early after that many epochs without a better validation loss, and returns the last weights.
 
     `budget` limits the total price of the job's contracts in CYX, and `max_cost` also covers juror fees; without them

@@ -47,10 +47,10 @@ class Workload(msgspec.Struct, frozen=True):
     @property
     def juror_states_mb(self) -> float:
         """What one juror fetches of states. Of a sliced one: the weights before each drawn step, the first and the
-        last weights, and slices of all else before and after each step."""
+        last weights, and slices of the gradient and of all else before and after each step."""
         if self.state_mb * MICRO <= SLICED_FROM_BYTES:
             return STATES_JUDGED * self.state_mb
-        slices_mb = STEPS_CHECKED * (2 * self.state_mb - self.weights_mb) / SLICE_SHARE
+        slices_mb = STEPS_CHECKED * 2 * self.state_mb / SLICE_SHARE
         return (STEPS_CHECKED + 2) * self.weights_mb + slices_mb
 
     def blob(self) -> bytes:
@@ -133,6 +133,7 @@ class StoredStates:
     spacing: int
     units: int
     _rebuilt: Latest[int, None] = field(default_factory=lambda: Latest(REBUILT_KEPT))
+    _gradients: set[int] = field(default_factory=set)
     _device: trio.Lock = field(default_factory=trio.Lock)
 
     async def open(self, leaf: int, unit_s: float) -> float:
@@ -144,3 +145,12 @@ class StoredStates:
                 await trio.sleep(replay_s)
                 self._rebuilt[leaf] = None
             return replay_s
+
+    async def open_gradient(self, leaf: int, unit_s: float) -> float:
+        """Compute the step that led to a leaf once more, for all jurors; returns the seconds of computing."""
+        async with self._device:
+            if leaf in self._gradients:
+                return 0.0
+            await trio.sleep(unit_s)
+            self._gradients.add(leaf)
+            return unit_s

@@ -29,16 +29,17 @@ from ...protocol.messages.presence import ModelOffer
 from ...protocol.order import TrainOrder
 from ...protocol.ports.compute import Attempt, BatchDone, Finding, Order, Show, WorkDone
 from ...protocol.slots import DeviceSlot
-from ...protocol.tree import STATE, Part, PartHashes, ShownState, Tree, leaf_hash, part_hash
+from ...protocol.tree import LOSS_BYTES, STATE, Part, PartHashes, ShownState, Tree, leaf_hash, part_hash
 from ...protocol.units import Buffer
 from ..data.mapped import bytes_of
 from .costs import STATES_SHOWN, Hardware, StoredStates, Uplink, Workload, workload_in
 
 POOL = pool_id("float32")
 STATE_BYTES = 276
+REFERENCE_ENTRIES = 64
 REPORTS, REPORT_MOST_S = 8, 60.0  # of one order, about; of a long one more, each with a checkpoint
 _LOST = bytes(32)
-"""Weights that no step changes any more: to go on from there costs nothing, and every step of it is right."""
+"""Weights that no step changes any more: every step from there is right, and dead."""
 _BROKEN = b"broken in unit "
 Emit = Callable[[BatchDone], Awaitable[None]]
 Says = Callable[[Contract], Awaitable[Finding]]
@@ -50,7 +51,7 @@ class Lies:
 
     false_units: frozenset[int] = frozenset()
     false_share: float = 0.0  # of all units, others in each order
-    jumps: bool = False  # the first unit leads to a state in which all others are free, and right
+    jumps: bool = False  # the first unit leads to a state in which all others are right, and dead
     costs: float = 1.0  # the share of the time that is left to spend
     quits: int = 0  # units after which it claims what it has, and leaves the rest to others; 0: none
     hides: Callable[[int], bool] = lambda leaf: False
@@ -87,10 +88,15 @@ def parts_of(weights: bytes) -> dict[Part, bytes]:
     return {Part.WEIGHTS: weights * 8, Part.MOMENTS: weights[:16], Part.SQUARES: b"", Part.BUFFERS: weights[16:20]}
 
 
-def hashes_of(weights: bytes) -> PartHashes:
-    """Of a whole state."""
-    parts = parts_of(weights)
-    return PartHashes(*(part_hash(parts[part]) for part in STATE))
+def gradient_at(weights: bytes) -> bytes:
+    """Of the unit that begins with these weights."""
+    return (_LOST if weights == _LOST else sha256(weights + b"gradient").digest()) * 8
+
+
+def hashes_of(weights: bytes, before: bytes = b"") -> PartHashes:
+    """Of a whole state, and of the unit that led there from the weights `before`."""
+    parts, step = parts_of(weights), (part_hash(gradient_at(before)), bytes(LOSS_BYTES)) if before else ()
+    return PartHashes(*(part_hash(parts[part]) for part in STATE), *step)
 
 
 def broken_data(unit: int) -> bytes:
@@ -215,14 +221,15 @@ class SimulatedWork:
         self._result_mb = 0.0 if self.workload is None else self.workload.weights_mb
         first = bytes(bytes_of(self.order.blobs.get(self.spec.first_state, b""))) if self.spec.first_step else b""
         self.weights = states(self.order.encoded, units, self.compute.lies, first[:32] if len(first) >= 32 else b"")
-        self.tree = Tree([leaf_hash(hashes_of(weights)) for weights in self.weights])
+        self.tree = Tree(list(map(leaf_hash, map(hashes_of, self.weights, [b"", *self.weights]))))
         result = b"rubbish" if self.compute.lies.other_result else self.weights[-1] * 8
-        return WorkDone(units, self.tree.root, b"", result, fault, ended)
+        return WorkDone(units, self.tree.root, b"", result, fault, ended, reference_entries=REFERENCE_ENTRIES)
 
     async def show(self, leaf: int, part: Part, slices: bytes = b"") -> ShownState:
         """See the port."""
         shown = await self.copy(leaf, part)
-        await self._upload()
+        if part is not Part.GRADIENT:  # its bytes count with those of the state
+            await self._upload()
         return shown
 
     async def copy(self, leaf: int, part: Part) -> ShownState:
@@ -232,10 +239,13 @@ class SimulatedWork:
         if self.tree is None or compute.lies.hides(leaf):
             raise LocalError("the simulated worker withholds this checkpoint")
         replay_s = await self._stored.open(leaf, self.unit_s * compute.lies.costs)
+        if part is Part.GRADIENT and self.workload is not None:
+            replay_s += await self._stored.open_gradient(leaf, self.unit_s * compute.lies.costs)
         compute.worked_s += replay_s
         compute.replayed_s += replay_s
-        weights = self.weights[leaf]
-        return ShownState({part: parts_of(weights).get(part, b"")}, hashes_of(weights), self.tree.proof(leaf))
+        weights, before = self.weights[leaf], self.weights[leaf - 1] if leaf else b""
+        parts = parts_of(weights) | {Part.GRADIENT: before and gradient_at(before)}
+        return ShownState({part: parts.get(part, b"")}, hashes_of(weights, before), self.tree.proof(leaf))
 
     async def _upload(self) -> None:
         """Wait for as long as uploading a state takes. The buyer's result shares the line."""
@@ -257,24 +267,15 @@ async def _look(order: Order, unit: int, claim: ClaimFile, show: Show) -> Findin
         return (
             Finding(Kind.RIGHT, 0, "") if broken else Finding(Kind.FALSE, unit, "the order does not fail at this unit")
         )
-    before, after = await _weights(show, unit - 1), await _weights(show, unit)
+    before, after = await _weights(show, unit - 1), await show(unit, (Part.WEIGHTS, Part.GRADIENT))
     if before is None or after is None:
         return Finding(None, 0, f"the checkpoints of unit {unit} were not provided")
-    if _step(before[:32]) != after[:32]:
+    weights, gradient = bytes(after.parts[Part.WEIGHTS]), bytes(after.parts[Part.GRADIENT])
+    if gradient != gradient_at(before[:32]) or _step(before[:32]) != weights[:32]:
         return Finding(Kind.FALSE, unit, f"unit {unit} is invalid")
-    if after[:32] == _LOST and unit > 1:
-        return await _look(order, await _lost_in(unit, show), claim, show)
+    if not any(gradient) and _decode(order).reference_entries != 0:
+        return Finding(Kind.FALSE, unit, f"unit {unit} is dead")
     return Finding(Kind.RIGHT, 0, "")
-
-
-async def _lost_in(unit: int, show: Show) -> int:
-    """Halve the way back to the unit that led to where nothing is left to compute."""
-    alive, lost = 0, unit - 1
-    while lost - alive > 1:
-        middle = (alive + lost) // 2
-        seen = await _weights(show, middle)
-        alive, lost = (alive, middle) if seen is None or seen[:32] == _LOST else (middle, lost)
-    return lost
 
 
 @dataclass
@@ -355,6 +356,8 @@ class SimulatedCompute:
             return Finding(
                 Kind.FALSE if last is not None else None, claim.units, "the result does not match the final checkpoint"
             )
+        if last is not None and last[:32] == _LOST and not objected:
+            return await _look(order, claim.units, claim, show)
         return Finding(Kind.RIGHT, 0, "")
 
 

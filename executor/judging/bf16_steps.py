@@ -1,4 +1,4 @@
-"""Judges one step of a bf16 training: the optimizer's formula exactly, gradient and buffers by `bf16_tolerance.py`.
+"""Judges the gradient and the buffers of one step of a bf16 training, by `bf16_tolerance.py`.
 
 Nothing here depends on the shapes of tensors, so a juror may pass a sample of each.
 """
@@ -14,25 +14,21 @@ from torch import Tensor
 from torch.utils._python_dispatch import _disable_current_modes
 
 from ...protocol.errors import OrderAtFault
+from .arithmetic import length, means_rounding, ulp
 from .bf16_tolerance import Distances, Measurement, is_verifiable, judge_distances
 from .finding import Finding
-from .implied import compare_implied, means_rounding, ulp
-from .moments import length
 from .port import State, Training
 
 
-def judge_bf16_step(
-    compute: Training, step: int, before: State, after: State, gradient: State, seed: int, *, hidden: bool
+def judge_bf16_gradient(
+    compute: Training, step: int, before: State, after: State, gradient: State, seed: int
 ) -> Generator[None, None, Finding]:
-    """`gradient` is the juror's own in bf16. `hidden`: the moments are so large that any gradient fits them."""
+    """`after` has the worker's gradient and buffers, and `gradient` the juror's own in bf16."""
     yield
     exact = _float32_gradient(compute, before, step)
-    implied = compare_implied(compute.optimizer(step), before, after, exact or gradient, None)
-    if implied.formula.false:
-        return implied.formula
-    if exact is None or hidden:
-        return Finding(math.inf, "rounding errors hide the gradient", unclear=True)
-    tensors = [implied.tensors[name[2:]].distance for name in _names(exact, "g.")]
+    if exact is None:
+        return Finding(math.inf, "its gradient cannot be computed in float32", unclear=True)
+    tensors = _lengths(after[name] - exact[name] for name in _names(exact, "g."))
     shown = _with_whole(tensors, _buffer_distances(before, after, exact))
     return (yield from judge_distances(_measure(compute, step, before, gradient, exact), shown, seed))
 

@@ -13,9 +13,9 @@ from collections.abc import Callable, Generator
 import torch
 from torch import Tensor
 
+from .arithmetic import ROUNDING_ALLOWED
 from .bf16_outputs import batch_can_be_judged_in_bf16, judge_bf16_batch
 from .finding import Finding
-from .implied import ROUNDING_ALLOWED
 from .port import Batches
 from .rule import TENSOR_MAX, WHOLE_MAX, bounded_rounding
 

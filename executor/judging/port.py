@@ -1,6 +1,7 @@
 """All that judging knows of a training: pure functions of states, whoever computes them.
 
 A state is named tensors: weights `w.*`, first moments `m.*`, second moments `v.*` (none for SGD), buffers `b.*`.
+The gradient of a step is `g.*`.
 """
 
 from __future__ import annotations
@@ -8,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Protocol
 
+from msgspec import UnsetType
 from torch import Tensor
 
 from ...protocol.tree import Part, PartHashes
@@ -51,9 +53,6 @@ class Optimizer(Protocol):
     def of(self, name: str) -> ParameterGroup:
         """The group of a trained tensor. Tensors of one group get equal, hashable objects."""
 
-    def kept(self, name: str) -> float:
-        """Share of its first value that decay alone leaves until this step."""
-
 
 class Order(Protocol):
     """Unit `n` is the step from leaf `n - 1` to leaf `n`."""
@@ -67,6 +66,10 @@ class Order(Protocol):
     @property
     def also_deliver(self) -> object:
         """Truthy if the result holds the optimizer state too."""
+
+    @property
+    def reference_entries(self) -> int | UnsetType:
+        """See `protocol/dead_steps.py`."""
 
 
 class Layout(Protocol):
@@ -82,9 +85,8 @@ class Layout(Protocol):
 class Training(Protocol):
     """The steps of an order on this machine. Steps are numbered from 0."""
 
-    @property
-    def first(self) -> State:
-        """The state that the order begins with."""
+    def new_first(self) -> State:
+        """The state that the order begins with. Only the caller keeps it in memory."""
 
     @property
     def layout(self) -> Layout: ...

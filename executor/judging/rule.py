@@ -1,36 +1,43 @@
 """Is this the state after that one? The check of a single step, across machines whose rounding differs.
 
-The worker's own moments imply a gradient. It must be the juror's, within limits that no honest step of 3,024 on six
-kinds of machines has reached and every cheaper arithmetic exceeds; and weights and second moments must follow from the
-moments by the optimizer's formula, to the last bits. Looser limits that first come to mind let a worker plant a
-backdoor: where no gradient ever was, Adam turns a push of any size into a full step. All arithmetic here is float64.
+The worker shows the gradient that entered its optimizer. Moments and weights must follow from it (`update.py`), and it
+must be the juror's own gradient, overall and in each tensor: otherwise a worker could shrink the last layer until the
+gradients of all others no longer count, and skip the backward pass. All arithmetic here is float64.
 
-That is the rule for float32. Steps of a bf16 order enter here too, and go on to `bf16_steps.py`.
+These are the limits of float32. Steps of a bf16 order enter here too, and go on to `bf16_steps.py`.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Callable, Generator, Iterator
+from dataclasses import replace
 from typing import TypeVar
 
 import torch
 
 from ...protocol.errors import OrderAtFault
 from ...protocol.units import Precision
-from .bf16_steps import can_be_judged_in_bf16, judge_bf16_step
+from .arithmetic import (
+    ROUNDING_ALLOWED,
+    UNDERFLOW,
+    batches,
+    chunks,
+    length,
+    means_rounding,
+    of_kinds,
+    piece_lengths,
+    ulp,
+)
+from .bf16_steps import can_be_judged_in_bf16, judge_bf16_gradient
 from .finding import Finding as Finding
-from .implied import compare_implied, means_rounding, piece_lengths, ulp
-from .moments import hidden_share, length
-from .port import Optimizer, State, Training
+from .port import State, Training
 from .shaking import REPETITIONS, failures, rounding, swayed
+from .update import check_update
 
 WHOLE_MAX = 1e-4
 """Distance of the two gradients, of the juror's length. Honest: 5e-5 at most; TF32 arithmetic: 1.8e-4 at least."""
 TENSOR_MAX = 1e-3  # the same within each tensor
-EFFECT_MAX = 1e-3
-"""What Adam makes of that distance, in units of the learning rate (rms in a tensor). Honest: 5e-4 at most. Pushed this
-far at each step, a backdoor worked in 0.7 % of cases after 4,000 steps, where 0.2 % do by chance."""
 BUFFERS_MAX = 1e-3  # distance of the buffers, of their change. Honest: 3e-4 at most.
 NOISE_MAX = 0.02  # share of the gradient that rounding may decide. Honest: 0.013 at most. Beyond, anything would pass.
 GRAVE = 10  # times a limit, from which on no honest juror can have overlooked it
@@ -48,30 +55,43 @@ def judge_step(
     seed: int,
     elsewhere: Callable[[], Generator[Y, S, Training]],
 ) -> Generator[Y | None, S, Finding]:
-    """Judge `step` from the state `before` it to the one `after` it; yields None to show that it is alive.
+    """Judge `step` from the state `before` it to the one `after` it, which holds the worker's gradient too."""
+    update = check_update(compute.optimizer(step), before, after)
+    if update.false:
+        return update
+    finding = yield from judge_gradient(compute, step, before, after, gradient, seed, elsewhere)
+    return replace(finding, excess=max(finding.excess, update.excess))
+
+
+def judge_gradient(
+    compute: Training,
+    step: int,
+    before: State,
+    after: State,
+    gradient: State | None,
+    seed: int,
+    elsewhere: Callable[[], Generator[Y, S, Training]],
+) -> Generator[Y | None, S, Finding]:
+    """Judge the worker's gradient and buffers, which are in `after`; yields None to show that it is alive.
 
     `gradient` is what `attempt_gradient` found at `before`. `seed` is the juror's own: nobody can prepare for it.
     `elsewhere` gives `compute` with the sides on which numbers fell for the worker, see `Training.taking`.
     """
-    optimizer = compute.optimizer(step)
     if gradient is None:
         failed = yield from failures(lambda: compute.gradient(before, step), seed)
         return Finding(math.inf, "this step fails when it is recomputed", unclear=failed < REPETITIONS)
     if compute.precision == "bf16":
-        hidden = hidden_share(optimizer, before, gradient) > NOISE_MAX
-        return (yield from judge_bf16_step(compute, step, before, after, gradient, seed, hidden=hidden))
-    formula, first_look = _compare(optimizer, before, after, gradient, None)
-    if formula.excess <= 1 and hidden_share(optimizer, before, gradient) > NOISE_MAX:
-        return Finding(first_look.excess, "rounding in the optimizer state hides the gradient", unclear=True)
-    if formula.excess > 1 or first_look.excess <= 1:
-        return max(formula, first_look, key=lambda finding: finding.excess)
+        return (yield from judge_bf16_gradient(compute, step, before, after, gradient, seed))
+    first_look = _compare(before, after, gradient, None)
+    if first_look.excess <= 1:
+        return first_look
     fallen = gradient
     if compute.edged:
         there = yield from elsewhere()
         # a state may be so made that all numbers look near an edge: whoever chose their sides could leave out the work
         if (yield from swayed(lambda: there.sway(before, step), seed)):
             fallen = attempt_gradient(there, before, step) or gradient
-        second_look = _compare(optimizer, before, after, fallen, None)[1]
+        second_look = _compare(before, after, fallen, None)
         if second_look.excess <= 1:
             return second_look
     # of the juror's own sides: strange ones must not make a step unclear
@@ -80,7 +100,7 @@ def judge_step(
         return Finding(
             first_look.excess, "it is numerically unstable: rounding errors dominate the result", unclear=True
         )
-    return _compare(optimizer, before, after, fallen, noise)[1]
+    return _compare(before, after, fallen, noise)
 
 
 def can_be_judged(
@@ -88,7 +108,7 @@ def can_be_judged(
 ) -> Generator[None, None, bool]:
     """Whether machines would agree about `step` from `state`. A worker looks before it binds itself to an order."""
     gradient = attempt_gradient(compute, state, step)
-    if gradient is None or hidden_share(compute.optimizer(step), state, gradient) > NOISE_MAX:
+    if gradient is None:
         return False
     if compute.precision == "bf16":
         return (yield from can_be_judged_in_bf16(compute, step, state, gradient, seed, repetitions))
@@ -110,7 +130,7 @@ def _bounded_rounding(
         settled = compute.taking(compute.sides(state, step, cautious=True)) if compute.edged else compute
     except OrderAtFault:
         return None
-    found = {name: value for name, value in gradient.items() if name.startswith("g.")}
+    found = of_kinds(gradient, "g")
     return (yield from bounded_rounding(lambda: settled.gradient(state, step), found, seed, repetitions))
 
 
@@ -131,22 +151,26 @@ def attempt_gradient(compute: Training, state: State, step: int) -> State | None
     return gradient if math.isfinite(length(gradient)) else None
 
 
-def _compare(
-    optimizer: Optimizer, before: State, after: State, gradient: State, noise: State | None
-) -> tuple[Finding, Finding]:
-    """What the formula says, and what the gradient and the buffers say."""
-    found, apart, size = compare_implied(optimizer, before, after, gradient, noise), 0.0, 0.0
-    tensors: list[tuple[float, str]] = []
-    for name, (count, distance, own, effect) in found.tensors.items():
-        apart, size = math.hypot(apart, distance), math.hypot(size, own)
-        tensors.append((_ratio(distance, own) / TENSOR_MAX, f"the gradient of {name} differs"))
-        tensors.append((effect / math.sqrt(count) / EFFECT_MAX, f"the update of {name} is outside the tolerance"))
-    whole, still = (
-        (_ratio(apart, size) / WHOLE_MAX, "the gradient differs"),
-        (found.woken, "weights changed without a gradient"),
-    )
-    measures = [whole, still, *tensors, *_buffers(before, after, gradient)]
-    return found.formula, _worst(measures)
+def _compare(before: State, after: State, gradient: State, noise: State | None) -> Finding:
+    """`noise` is what rounding may do to each number of the juror's `gradient`, if that was measured."""
+    distances = dict(_distances(after, gradient, noise))
+    apart, size = (math.hypot(*column) for column in zip(*distances.values(), strict=True))
+    tensors = [(_ratio(*pair) / TENSOR_MAX, f"the gradient of {name[2:]} differs") for name, pair in distances.items()]
+    whole = _ratio(apart, size) / WHOLE_MAX, "the gradient differs"
+    return _worst([whole, *tensors, *_buffers(before, after, gradient)])
+
+
+def _distances(shown: State, own: State, noise: State | None) -> Iterator[tuple[str, tuple[float, ...]]]:
+    """For each tensor: the distance of the two gradients beyond what rounding explains, and the length of `own`."""
+    sizes = {name: value.numel() for name, value in of_kinds(own, "g").items()}
+    for names in batches(sizes):
+        sums: list[tuple[float, ...]] = [(0.0, 0.0)] * len(names)
+        for rows in chunks([[table[name] for name in names] for table in (shown, own, noise) if table is not None]):
+            allowed = UNDERFLOW if noise is None else UNDERFLOW + ROUNDING_ALLOWED * rows[2]
+            beyond = ((rows[0] - rows[1]).abs_() - allowed).clamp_(min=0)
+            lengths = piece_lengths([beyond, rows[1]], [min(sizes[name], len(beyond)) for name in names])
+            sums = [tuple(map(math.hypot, *pair)) for pair in zip(sums, lengths, strict=True)]
+        yield from zip(names, sums, strict=True)
 
 
 def _buffers(before: State, after: State, gradient: State) -> Iterator[tuple[float, str]]:

@@ -1,9 +1,9 @@
 """A step of a large job, judged on a sample of slices.
 
-The juror computes the whole gradient from the whole weights. Of the optimizer's state, and of the weights after the
-step, it sees only the slices that the contract's seed names: one in SLICE_SHARE, and some of every tensor. The rule
-then judges those numbers as if they were the state. A sample can pass a step but never rejects one: a step that does
-not pass is fetched whole and judged again.
+The juror computes the whole gradient from the whole weights. Of the worker's gradient, the optimizer's state and the
+weights after the step, it sees only the slices that the contract's seed names: one in SLICE_SHARE, and some of every
+tensor. The rule then judges those numbers as if they were all. A sample can pass a step but never rejects one: a step
+that does not pass is fetched whole and judged again.
 """
 
 from __future__ import annotations
@@ -55,14 +55,8 @@ def draw_slices(spans: Mapping[str, range], seed: bytes) -> set[int]:
     return chosen
 
 
-def moved_most(spans: Mapping[str, range], one: State, other: State) -> set[int]:
-    """Of each tensor, the slice with the weight that differs most between two states."""
-    places = {name: (one[f"w.{name}"] - other[f"w.{name}"]).abs_().argmax() for name, span in spans.items() if span}
-    return {(spans[name].start + int(place)) // _NUMBERS for name, place in places.items()}
-
-
 class Sample:
-    """Some slices of weights and moments, which lie alike in their parts."""
+    """Some slices of weights, moments and gradient, which lie alike in their parts."""
 
     def __init__(self, spans: Mapping[str, range], slices: Iterable[int], device: torch.device) -> None:
         self._device, self._count = device, sum(map(len, spans.values()))

@@ -42,7 +42,8 @@ class Outcome:
     weights: bytes  # the model at the last leaf, as safetensors
     metrics_micro: tuple[int, ...]  # held out, scale 10^6
     reason: str = ""  # why it ended early
-    fault: bool = False  # the order's: nobody can do the next step
+    fault: bool = False  # the order's: nobody can do the next step, or it is dead
+    reference_entries: int = 0  # see `protocol/dead_steps.py`
 
 
 Event = Progress | EpochDone | Leaves

@@ -103,6 +103,8 @@ class Layout:
 
     def read(self, part: Part, data: bytes | memoryview) -> dict[str, Tensor]:
         """One part from a stranger's bytes, whatever numbers they hold. Raises RemoteError."""
+        if part is Part.GRADIENT:
+            return {f"g.{name[2:]}": value for name, value in self.read(Part.WEIGHTS, data).items()}
         if len(data) != self._sizes[part]:
             raise RemoteError(f"{part.name.lower()} of this model have {self._sizes[part]} bytes, not {len(data)}")
         if part is not Part.BUFFERS:

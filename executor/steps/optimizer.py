@@ -1,7 +1,7 @@
 """AdamW, Adam and SGD with PyTorch's own kernels: one pass over a state, one launch for each parameter group.
 
 Their last bits depend on the CPU model. Jurors allow for that: they compare weights and moments with the formula, to
-within the rounding of each number (`executor/judging/implied.py`).
+within the rounding of each number (`executor/judging/update.py`).
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from functools import cached_property, lru_cache
+from functools import lru_cache
 
 import numpy as np
 import torch
@@ -17,7 +17,7 @@ from torch import Tensor
 
 from ...protocol.limits.shared import MICRO
 from ...protocol.order import TrainOrder
-from .optimizer_table import Matrix, OptimizerTable
+from .optimizer_table import OptimizerTable
 
 DEFAULT_EPSILON = 1e-8
 _NANO = 1_000_000_000
@@ -91,10 +91,6 @@ class OptimizerStep:
         """The group of a trained tensor."""
         return self.groups[self.schedule.group_of[name]]
 
-    def kept(self, name: str) -> float:
-        """The share of a trained tensor's first value that weight decay alone leaves until this step."""
-        return self.schedule.kept(self.schedule.group_of[name], self.step)
-
     def update(
         self,
         weights: list[Tensor],
@@ -139,20 +135,6 @@ class OptimizerSchedule:
             for row in rows
         ]
         return OptimizerStep(step, groups, self)
-
-    def kept(self, group: int, step: int) -> float:
-        """See `OptimizerStep.kept`. Of Adam's coupled decay it is only the order of magnitude."""
-        logs = self._kept_logs[:, group]
-        return math.exp(step * logs[0] if len(logs) == 1 else logs[step - 1] if step else 0.0)
-
-    @cached_property
-    def _kept_logs(self) -> Matrix:
-        """The logarithm of what is left after each step; a single row if every step takes the same share."""
-        settings = (self._table or table_of(self._order, len(self.group_of))).settings
-        pull = settings["lr"] * settings["weight_decay"]
-        if self._order.optimizer == "sgd":
-            pull = pull * (1 - settings["dampening"]) / (1 - settings["beta1"])
-        return np.cumsum(np.log1p(-np.minimum(pull, 0.999)), axis=0)
 
 
 def table_of(order: TrainOrder, tensors: int) -> OptimizerTable:

@@ -4,7 +4,7 @@ A buyer runs its own optimizer and scheduler objects ahead of time and sends the
 node, and every machine reads the same bits. The blob is safetensors: `group` gives each trained tensor's column, and
 each setting is a float64 matrix, with a single row if it never changes.
 
-The ranges are those within which jurors can check a step (`executor/judging/implied.py`).
+The ranges are those within which jurors can check a step (`executor/judging/update.py`).
 """
 
 from __future__ import annotations

@@ -1,14 +1,15 @@
-"""Records each training step without holding up the next one: its leaf, its metrics, whether it is finite, and a
-checkpoint when one is due.
+"""Records each training step without holding up the next one: its leaf, its metrics, whether it is finite or dead,
+and a checkpoint when one is due.
 
 The optimizer updates the state in place. A recorder may read the state during the next step's forward and backward
-passes, and `release_state` orders the next update after that. Only states that are known to be finite are stored.
+passes, and `release_state` orders the next update after that. Only states of steps that count are stored.
 """
 
 from __future__ import annotations
 
 import math
 import os
+import struct
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Iterator, Sequence
@@ -20,19 +21,23 @@ import torch
 from blake3 import blake3
 from torch import Tensor
 
+from ...protocol.dead_steps import WORKER_FLOOR, dead_step
 from ...protocol.errors import OrderAtFault
-from ...protocol.tree import STATE, PartHashes, leaf_hash
+from ...protocol.tree import STATE, PartHashes, state_hash
 from ..device.readback import Readback
 from ..device.transfers import Download, transfers_for
 from ..kernels.device import DeviceKernels
 from ..kernels.registry import kernels_for
 from .checkpoints import Checkpoints
-from .computation import Computation, not_finite
+from .computation import Attempt, Computation, not_finite
+from .gradients import DeviceEntryCounter, count_active, flatten, gradients_of
 from .layout import bytes_of, hash_pieces, is_finite, part_hashes
 from .model import State
+from .step_journal import StepDigest
 
 OVERLAP_FROM_BYTES = 1024**2  # a CPU hashes a smaller state faster than a thread wakes up
 HASHING_RANKS_MAX = 4  # each hashing thread reserves 64 MiB of rank 0's limited address space
+_FLOAT32_MAX = torch.finfo(torch.float32).max
 STAGED_MAX_BYTES = 256 * 1024**2
 """Host memory for checkpoints on their way from a GPU to the disk. A larger state is staged one at a time."""
 
@@ -42,22 +47,26 @@ class StepRecord:
     """What is known once `step` steps are done. With a `fault` the last of them does not count."""
 
     step: int
-    leaf: bytes
+    digest: StepDigest
     metrics: tuple[float, ...]
     fault: OrderAtFault | None
 
 
 class StepRecorder(ABC):
-    """Call `record` after each update and `release_state` before the next."""
+    """Call `record` after each update and `release_state` before the next. Without a `reference` for dead steps, the
+    first step sets it."""
 
-    def __init__(self, computation: Computation, checkpoints: Checkpoints, thread: Executor) -> None:
+    def __init__(
+        self, computation: Computation, checkpoints: Checkpoints, thread: Executor, reference: int | None
+    ) -> None:
+        self._reference = reference
         self._computation, self._checkpoints, self._thread = computation, checkpoints, thread
         self._transfers = transfers_for(computation.device)
-        self._finite = True  # so far
+        self._faultless = True  # so far
 
     @abstractmethod
-    def record(self, step: int, state: State, metrics: Sequence[Tensor]) -> None:
-        """Start to record the state after `step` steps, and the metrics of the last one."""
+    def record(self, step: int, state: State, attempt: Attempt) -> None:
+        """Start to record the state after `step` steps, and the gradient and metrics of the last one."""
 
     @abstractmethod
     def release_state(self) -> None:
@@ -79,42 +88,54 @@ class StepRecorder(ABC):
         checked = self._computation.finite_if(state, step - 1)
         return list(torch._foreach_norm(checked, math.inf)) if checked else []
 
-    def _conclude(self, step: int, hashes: PartHashes, metrics: Sequence[Tensor], finite: bool) -> StepRecord:
-        values, fault = tuple(map(float, metrics)), None
+    def _conclude(
+        self, step: int, hashes: PartHashes, metrics: Sequence[Tensor], finite: bool, active: int
+    ) -> StepRecord:
+        values = tuple(map(float, metrics))
+        reference = self._reference = active if self._reference is None else self._reference
+        fault = dead_step(step - 1, active, reference)
         if not math.isfinite(values[0]):
             fault = not_finite("the loss of", step - 1)
         elif not finite:
             fault = not_finite("the training state after", step - 1)
-        self._finite &= fault is None
-        return StepRecord(step, leaf_hash(hashes), values, fault)
+        self._faultless &= fault is None
+        loss = struct.pack("<f", max(-_FLOAT32_MAX, min(values[0], _FLOAT32_MAX)))
+        return StepRecord(step, StepDigest(state_hash(hashes), hashes.gradient, loss, reference), values, fault)
 
     def _store(self, step: int, parts: Sequence[Sequence[Tensor]]) -> None:
         self._checkpoints.write(step, (bytes_of(piece) for pieces in parts for piece in pieces))
 
 
 class DeviceRecorder(StepRecorder):
-    """Hashes with the device's kernel. A step sends some 150 bytes to the host, and the host does not wait for them."""
+    """Hashes with the device's kernel. A step sends some 200 bytes to the host, and the host does not wait for them."""
 
     def __init__(
-        self, computation: Computation, checkpoints: Checkpoints, thread: Executor, kernels: DeviceKernels
+        self,
+        computation: Computation,
+        checkpoints: Checkpoints,
+        thread: Executor,
+        reference: int | None,
+        kernels: DeviceKernels,
     ) -> None:
-        super().__init__(computation, checkpoints, thread)
+        super().__init__(computation, checkpoints, thread, reference)
+        self._counter: DeviceEntryCounter | None = None
         self._kernels, self._readback = kernels, Readback[int](computation.device)
         self._records: list[StepRecord] = []
-        self._confirmed = -1  # the last step known to be finite
+        self._confirmed = -1  # the last step known to count
         self._reading: Download | None = None
         self._downloads: deque[tuple[int, Download]] = deque()
         self._writes: deque[Future[None]] = deque()
         self._staged_max = max(1, STAGED_MAX_BYTES // computation.layout.state_bytes)
 
-    def record(self, step: int, state: State, metrics: Sequence[Tensor]) -> None:
-        parts = self._parts(state)
+    def record(self, step: int, state: State, attempt: Attempt) -> None:
+        parts, gradients = self._parts(state), gradients_of(attempt.tensors)
         if self._checkpoints.due(step):
             self._make_room()
             self._reading = self._transfers.download_beside(parts)
             self._downloads.append((step, self._reading))
-        scalars = *metrics, *self._extremes(state, step)
-        self._readback.put(step, [self._kernels.blake3(parts), *scalars])
+        self._counter = self._counter or DeviceEntryCounter(gradients)
+        scalars = self._counter.count(gradients), *attempt.metrics, *self._extremes(state, step)
+        self._readback.put(step, [self._kernels.blake3([*parts, flatten(gradients)]), *scalars])
 
     def release_state(self) -> None:
         if self._reading is not None:
@@ -134,10 +155,10 @@ class DeviceRecorder(StepRecorder):
 
     def _collect(self, *, wait: bool) -> None:
         count = len(self._computation.metrics)
-        for step, (digests, *scalars) in self._readback.take(wait=wait):
+        for step, (digests, active, *scalars) in self._readback.take(wait=wait):
             finite = all(map(math.isfinite, scalars[count:]))
-            self._records.append(self._conclude(step, part_hashes(digests), scalars[:count], finite))
-            self._confirmed = step if self._finite else self._confirmed
+            self._records.append(self._conclude(step, part_hashes(digests), scalars[:count], finite, int(active)))
+            self._confirmed = step if self._faultless else self._confirmed
 
     def _start_writes(self, *, wait: bool) -> None:
         while self._writes and self._writes[0].done():
@@ -145,7 +166,7 @@ class DeviceRecorder(StepRecorder):
         while self._downloads and self._downloads[0][0] <= self._confirmed and (wait or self._downloads[0][1].done()):
             step, download = self._downloads.popleft()
             self._writes.append(self._thread.submit(self._store, step, download.result()))
-        if not self._finite:
+        if not self._faultless:
             self._downloads = deque(staged for staged in self._downloads if staged[0] <= self._confirmed)
 
     def _make_room(self) -> None:
@@ -162,8 +183,10 @@ class HostRecorder(StepRecorder):
 
     On the CPU the thread reads the state itself. From a device it gets a copy, of which one exists at a time."""
 
-    def __init__(self, computation: Computation, checkpoints: Checkpoints, thread: Executor) -> None:
-        super().__init__(computation, checkpoints, thread)
+    def __init__(
+        self, computation: Computation, checkpoints: Checkpoints, thread: Executor, reference: int | None
+    ) -> None:
+        super().__init__(computation, checkpoints, thread, reference)
         self._on_cpu, cores = computation.device.type == "cpu", _cores()
         self._overlap = not self._on_cpu or (cores > 1 and computation.layout.state_bytes >= OVERLAP_FROM_BYTES)
         # Ranks wait for the slowest one, so the hash takes equally from the cores of several.
@@ -174,21 +197,24 @@ class HostRecorder(StepRecorder):
         self._storing: Future[None] | None = None
         self._records: list[StepRecord] = []
 
-    def record(self, step: int, state: State, metrics: Sequence[Tensor]) -> None:
+    def record(self, step: int, state: State, attempt: Attempt) -> None:
         self.finish()
+        gradients = gradients_of(attempt.tensors)
         checked = self._computation.finite_if(state, step - 1) if self._on_cpu else self._extremes(state, step)
-        scalars = [torch.as_tensor(value).view(1) for value in metrics]
+        scalars = [torch.as_tensor(value).view(1) for value in attempt.metrics]
         self._reading = self._transfers.download_beside(
             [*self._parts(state), *scalars, *(one.view(-1) for one in checked)]
         )
-        is_due = self._checkpoints.due(step)
+        # the thread empties this list, so that the next step finds the gradients' memory free
+        pending = [self._transfers.download_beside(gradients if self._on_cpu else [flatten(gradients)])]
+        sizes, is_due = [one.numel() for one in gradients], self._checkpoints.due(step)
         if self._overlap:
-            self._hashing = self._thread.submit(self._hash, step, self._reading, len(scalars))
-            self._storing = self._thread.submit(self._store_if_finite, step, self._reading) if is_due else None
+            self._hashing = self._thread.submit(self._hash, step, self._reading, len(scalars), pending, sizes)
+            self._storing = self._thread.submit(self._store_if_faultless, step, self._reading) if is_due else None
         else:
-            self._records.append(self._hash(step, self._reading, len(scalars)))
+            self._records.append(self._hash(step, self._reading, len(scalars), pending, sizes))
             if is_due:
-                self._store_if_finite(step, self._reading)
+                self._store_if_faultless(step, self._reading)
 
     def release_state(self) -> None:
         if self._on_cpu:
@@ -214,14 +240,25 @@ class HostRecorder(StepRecorder):
         if hashing is not None:
             self._records.append(hashing.result())
 
-    def _hash(self, step: int, download: Download, metrics: int) -> StepRecord:
+    def _hash(
+        self, step: int, download: Download, metrics: int, pending: list[Download], sizes: list[int]
+    ) -> StepRecord:
+        gradient, active = self._measure_gradient(pending.pop(), sizes)
         found = download.result()
         parts, rest = found[: len(STATE)], [piece for pieces in found[len(STATE) :] for piece in pieces]
         hashes = PartHashes(*(hash_pieces(map(bytes_of, pieces), self._threads) for pieces in parts))
-        return self._conclude(step, hashes, rest[:metrics], all(map(is_finite, rest[metrics:])))
+        finite = all(map(is_finite, rest[metrics:]))
+        return self._conclude(step, hashes._replace(gradient=gradient), rest[:metrics], finite, active)
 
-    def _store_if_finite(self, step: int, download: Download) -> None:
-        if self._finite:
+    def _measure_gradient(self, download: Download, sizes: list[int]) -> tuple[bytes, int]:
+        """Its hash, and its active entries as far as they decide whether the step is dead."""
+        pieces = [piece for pieces in download.result() for piece in pieces]
+        tensors = pieces if self._on_cpu else torch.cat(pieces).split_with_sizes(sizes)
+        enough = math.inf if self._reference is None else WORKER_FLOOR * self._reference
+        return hash_pieces(map(bytes_of, pieces), self._threads), count_active(tensors, enough=enough)
+
+    def _store_if_faultless(self, step: int, download: Download) -> None:
+        if self._faultless:
             self._store(step, download.result()[: len(STATE)])
 
 
@@ -230,11 +267,11 @@ def _cores() -> int:
 
 
 @contextmanager
-def open_recorder(computation: Computation, checkpoints: Checkpoints) -> Iterator[StepRecorder]:
+def open_recorder(computation: Computation, checkpoints: Checkpoints, reference: int | None) -> Iterator[StepRecorder]:
     """The recorder for the computation's device. When the block ends, its checkpoints are stored."""
     kernels = kernels_for(computation.device)
     with ThreadPoolExecutor(1, "recorder") as thread:
-        arguments = computation, checkpoints, thread
+        arguments = computation, checkpoints, thread, reference
         recorder = HostRecorder(*arguments) if kernels is None else DeviceRecorder(*arguments, kernels)
         yield recorder
         recorder.finish()

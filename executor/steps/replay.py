@@ -1,6 +1,7 @@
 """Opens any state of a finished job for jurors: from a checkpoint, or replayed from the nearest one before it.
 
-A replayed state is stored, so the other jurors get it at no further cost. No state stays in the device's memory.
+A replayed state is stored, so the other jurors get it at no further cost. A gradient is computed again from the state
+before it. Nothing stays in the device's memory.
 """
 
 from __future__ import annotations
@@ -16,13 +17,16 @@ from ...protocol.evidence.subtrees import Words
 from ...protocol.latest import Latest
 from ...protocol.limits.verification import PIECE_BYTES, REBUILT_KEPT
 from ...protocol.tree import STATE, Part, PartHashes, ShownState, Tree, leaf_hash, part_hash
+from ...protocol.units import Buffer
 from ..kernels.registry import kernels_for
 from .checkpoints import Checkpoints
 from .computation import Computation
-from .layout import Layout, place
+from .gradients import flatten, gradients_of
+from .layout import Layout, bytes_of, place
 from .model import State
+from .step_journal import StepDigest
 
-_OPENINGS_KEPT, _OPENINGS_KEPT_BYTES = 64, 512 * 1024**2  # of slices and of activation masks
+_OPENINGS_KEPT, _OPENINGS_KEPT_BYTES = 64, 512 * 1024**2  # of slices, gradients and activation masks
 
 
 def pieces_of(layout: Layout, state: State) -> Iterator[memoryview]:
@@ -56,13 +60,16 @@ def _split(computation: Computation, data: memoryview) -> dict[Part, memoryview]
 
 
 class Replay:
-    """The states behind `leaves`, of which `checkpoints` holds some."""
+    """The states behind `leaves`, of which `checkpoints` holds some. `digests` belong to the leaves after the first."""
 
-    def __init__(self, computation: Computation, checkpoints: Checkpoints, leaves: Sequence[bytes]) -> None:
+    def __init__(
+        self, computation: Computation, checkpoints: Checkpoints, leaves: Sequence[bytes], digests: Sequence[StepDigest]
+    ) -> None:
+        self._digests = digests
         self._computation, self._checkpoints, self._leaves = computation, checkpoints, leaves
         self._first, self._tree = computation.order.first_step, Tree(leaves)
         self._hashes: Latest[int, PartHashes] = Latest(4 * REBUILT_KEPT)
-        self._openings: Latest[tuple[int, Part, bytes], bytes] = Latest(_OPENINGS_KEPT)
+        self._openings: Latest[tuple[int, Part, bytes], Buffer] = Latest(_OPENINGS_KEPT)
         self.replayed = 0
         """Steps that were computed again."""
 
@@ -83,6 +90,8 @@ class Replay:
         if Part.SIDES in parts:
             shown[Part.SIDES] = yield from self._opening(step, Part.SIDES, b"")
         hashes = self._hashes.get(step) or (yield from self._check(step))
+        if Part.GRADIENT in parts:
+            shown[Part.GRADIENT] = yield from self._opening(step, Part.GRADIENT, slices)
         for part in (part for part in parts if part in STATE):
             if slices:
                 shown[part] = yield from self._opening(step, part, slices)
@@ -94,25 +103,39 @@ class Replay:
     def _check(self, step: int) -> Generator[None, None, PartHashes]:
         stored = yield from self._stored(step)
         hashes = PartHashes(*(part_hash(stored[part], blake3.AUTO) for part in STATE))
+        if step > self._first:
+            digest = self._digests[step - self._first - 1]
+            hashes = hashes._replace(gradient=digest.gradient, loss=digest.loss)
         if leaf_hash(hashes) != self._leaves[step - self._first]:
             raise ExecutionFailed(f"replay does not reproduce the checkpoint after step {step}")
         self._hashes[step] = hashes
         return hashes
 
-    def _opening(self, step: int, part: Part, slices: bytes) -> Generator[None, None, bytes]:
+    def _opening(self, step: int, part: Part, slices: bytes) -> Generator[None, None, Buffer]:
         opening = self._openings.get((step, part, slices))
         if opening is None:
-            if part in STATE:
-                data = (yield from self._stored(step))[part]
-                opening = yield from open_slices(data, slices, self._slice_values(data))
-            elif step == self._first:
+            if part not in STATE and step == self._first:
                 opening = b""
+            elif part is not Part.SIDES:
+                data = (yield from self._stored(step))[part] if part in STATE else (yield from self._gradient(step))
+                opening = (yield from open_slices(data, slices, self._slice_values(data))) if slices else data
             else:
                 opening = self._computation.sides((yield from self._state(step - 1)), step - 1)
             self._openings[step, part, slices] = opening
             while len(self._openings) > 1 and sum(map(len, self._openings.values())) > _OPENINGS_KEPT_BYTES:
                 self._openings.popitem(last=False)
         return opening
+
+    def _gradient(self, step: int) -> Generator[None, None, memoryview]:
+        """The bytes of the gradient that led to the state after `step` steps."""
+        if (kept := self._openings.get((step, Part.GRADIENT, b""))) is not None:
+            return memoryview(kept)
+        state = yield from self._state(step - 1)
+        self.replayed += 1
+        data = bytes_of(flatten(gradients_of(self._computation.attempt(state, step - 1).tensors)))
+        if part_hash(data, blake3.AUTO) != self._digests[step - self._first - 1].gradient:
+            raise ExecutionFailed(f"replay does not reproduce the gradient of step {step - 1}")
+        return data
 
     def _slice_values(self, data: memoryview) -> Words | None:
         """Where the device has a hash kernel; numpy takes four seconds a gigabyte."""

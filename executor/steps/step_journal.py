@@ -1,7 +1,8 @@
-"""The leaves and losses of a training on disk, so that it can go on from a checkpoint after a restart.
+"""The steps of a training on disk, so that it can go on from a checkpoint after a restart.
 
 They lie at the start of the scratch file, one fixed record for each step. Nothing is synced: a record that a power cut
-has torn fails its checksum, and a checkpoint counts only if it hashes to one of the leaves before that.
+has torn fails its checksum, and a checkpoint counts only if it hashes to one of the states before that. The shorter
+records of earlier releases fail it too, so their trainings start over.
 """
 
 from __future__ import annotations
@@ -11,10 +12,26 @@ import os
 import struct
 from collections.abc import Sequence
 from contextlib import suppress
+from typing import NamedTuple
 from zlib import crc32
 
-_RECORD = struct.Struct("<32s4sI")  # the leaf, the float32 loss of the step that led there, and their checksum
-_LOSS_BYTES = 4
+from ...protocol.tree import step_leaf
+
+_FIELDS, _CHECKSUM = struct.Struct("<32s32s4sQ"), struct.Struct("<I")
+_RECORD_BYTES = _FIELDS.size + _CHECKSUM.size
+
+
+class StepDigest(NamedTuple):
+    """What the leaf of a step covers, and the job's reference for dead steps."""
+
+    state: bytes  # the hash of the state after it
+    gradient: bytes  # the hash of its gradient
+    loss: bytes  # float32
+    reference_entries: int
+
+    @property
+    def leaf(self) -> bytes:
+        return step_leaf(self.state, self.gradient, self.loss)
 
 
 class StepJournal:
@@ -22,28 +39,27 @@ class StepJournal:
 
     def __init__(self, descriptor: int, units: int) -> None:
         self._file, self._units = descriptor, units
-        self.size = -(-units * _RECORD.size // mmap.ALLOCATIONGRANULARITY) * mmap.ALLOCATIONGRANULARITY
+        self.size = -(-journal_bytes(units) // mmap.ALLOCATIONGRANULARITY) * mmap.ALLOCATIONGRANULARITY
 
-    def write(self, unit: int, leaves: Sequence[bytes], losses: bytes) -> None:
+    def write(self, unit: int, steps: Sequence[StepDigest]) -> None:
         """Record the units from this one on, counted from 1. A full disk only shortens what a restart finds."""
-        each = (losses[at : at + _LOSS_BYTES] for at in range(0, len(losses), _LOSS_BYTES))
-        records = (_RECORD.pack(leaf, loss, crc32(leaf + loss)) for leaf, loss in zip(leaves, each, strict=True))
+        records = (fields + _CHECKSUM.pack(crc32(fields)) for fields in (_FIELDS.pack(*step) for step in steps))
         with suppress(OSError):
-            os.pwrite(self._file, b"".join(records), (unit - 1) * _RECORD.size)
+            os.pwrite(self._file, b"".join(records), journal_bytes(unit - 1))
 
-    def read(self) -> tuple[list[bytes], bytes]:
-        """The leaves after the first one and their losses, up to the first record that is missing or damaged."""
-        leaves, losses = list[bytes](), bytearray()
+    def read(self) -> list[StepDigest]:
+        """The steps up to the first record that is missing or damaged."""
+        steps = []
         with suppress(OSError):
-            data = os.pread(self._file, self._units * _RECORD.size, 0)
-            for leaf, loss, checksum in _RECORD.iter_unpack(data[: len(data) - len(data) % _RECORD.size]):
-                if checksum != crc32(leaf + loss):
+            data = os.pread(self._file, journal_bytes(self._units), 0)
+            for at in range(0, len(data) - _RECORD_BYTES + 1, _RECORD_BYTES):
+                fields = data[at : at + _FIELDS.size]
+                if _CHECKSUM.unpack_from(data, at + _FIELDS.size) != (crc32(fields),):
                     break
-                leaves.append(leaf)
-                losses += loss
-        return leaves, bytes(losses)
+                steps.append(StepDigest(*_FIELDS.unpack(fields)))
+        return steps
 
 
 def journal_bytes(units: int) -> int:
     """What the records of so many units take."""
-    return units * _RECORD.size
+    return units * _RECORD_BYTES

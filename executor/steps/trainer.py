@@ -1,8 +1,8 @@
 """A worker's training: on from any state, leaf by leaf, with any of its states again afterwards.
 
 Its generators yield events, and None where they merely show that they are alive, so the same code runs in a process of
-its own and in the caller's. A training ends early when it is told to stop, or when the order is at fault; what was done
-until then counts.
+its own and in the caller's. A training ends early when it is told to stop, or when the order is at fault: its next step
+fails or is dead. What was done until then counts.
 
 The loop only launches work. Leaves, metrics and faults of a step arrive some steps later, from a `StepRecorder`.
 """
@@ -17,19 +17,22 @@ import time
 from collections.abc import Collection, Generator, Iterable
 
 from blake3 import blake3
+from msgspec import UNSET
 
+from ...protocol.dead_steps import dead_step
 from ...protocol.errors import CyxError, DeviceFailed, OrderAtFault
 from ...protocol.limits.shared import PROGRESS_INTERVAL_MS
 from ...protocol.ports.compute import SavedCheckpoint
-from ...protocol.tree import STATE, Part, PartHashes, ShownState, leaf_hash, part_hash
+from ...protocol.tree import STATE, Part, PartHashes, ShownState, part_hash, state_hash
 from ..program.interruption import INTERRUPTION, REASON, Interrupted
 from .checkpoints import Checkpoints, Scratch
 from .computation import Computation, to_micro
 from .events import EpochDone, Event, Leaves, Outcome, Progress
+from .gradients import count_active, gradients_of
 from .model import State
 from .recorder import StepRecord, open_recorder
 from .replay import Replay, pieces_of, rebuild
-from .step_journal import StepJournal, journal_bytes
+from .step_journal import StepDigest, StepJournal, journal_bytes
 
 LAST_LOOK_S = 20.0  # for held-out examples, once it was told to stop: its deadline may be a minute away
 
@@ -76,14 +79,14 @@ class Trainer:
             self._scratch, first_step=step, units=end - step, state_bytes=layout.state_bytes, on_cpu=on_cpu
         )
         state = compute.new_first()
-        log = _StepLog(step, leaf_hash(layout.hashes(state)), self._journal)
+        log = _StepLog(step, state_hash(layout.hashes(state)), self._journal)
         self._progress = checkpoints, log
         if (step := (yield from self._recover(checkpoints, log, end))) > order.first_step:
             del state
             state = yield from rebuild(compute, checkpoints, step)
         refusal: OrderAtFault | None = None
         with (
-            open_recorder(compute, checkpoints) as recorder,
+            open_recorder(compute, checkpoints, self._reference(log)) as recorder,
             compute.batches.prefetching(),
             compute.graphed(end - step),
         ):
@@ -100,7 +103,7 @@ class Trainer:
                     self._stopped = REASON
                     break
                 step += 1
-                recorder.record(step, state, attempt.metrics)  # leaf, finiteness, and a checkpoint if one is due
+                recorder.record(step, state, attempt)  # leaf, faults, and a checkpoint if one is due
                 del attempt  # the next step needs the gradients' memory
                 epoch = compute.epoch_of(step - 1)
                 epoch_ended = compute.epoch_of(step) != epoch
@@ -118,27 +121,34 @@ class Trainer:
         checkpoints.end(step, lambda: pieces_of(layout, state))
         yield from log.news(compute)
         figures = yield from self._evaluate(step, state)
-        self.replay = Replay(compute, checkpoints, log.leaves)
+        self.replay = Replay(compute, checkpoints, log.leaves, log.digests)
         weights = compute.deliver(state)
-        return Outcome(len(log.leaves) - 1, step, self.replay.root, weights, figures, self._stopped, fault is not None)
+        units, reference = len(log.digests), self._reference(log) or 0
+        return Outcome(units, step, self.replay.root, weights, figures, self._stopped, fault is not None, reference)
+
+    def _reference(self, log: _StepLog) -> int | None:
+        """For dead steps: the order's, or that of the first step once it is done."""
+        if self._order.reference_entries is not UNSET:
+            return self._order.reference_entries
+        return log.digests[0].reference_entries if log.digests else None
 
     def _recover(self, checkpoints: Checkpoints, log: _StepLog, end: int) -> Generator[Event | None, None, int]:
         """Fill `log` up to the latest checkpoint of an earlier process, but not beyond `end`; returns its step."""
         first, layout = self._order.first_step, self._computation.layout
-        leaves, losses = self._journal.read() if self._journal is not None else ([], b"")
-        steps = dict(zip(leaves, range(first + 1, end + 1), strict=False))
+        digests = self._journal.read() if self._journal is not None else []
+        steps = dict(zip((one.state for one in digests), range(first + 1, end + 1), strict=False))
 
         def step_of(data: memoryview) -> int | None:
             hashes = []
             for size in map(layout.part_bytes, STATE):
                 hashes.append(part_hash(data[:size], blake3.AUTO))
                 data = data[size:]
-            return steps.get(leaf_hash(PartHashes(*hashes)))
+            return steps.get(state_hash(PartHashes(*hashes)))
 
         step = (yield from checkpoints.recover(step_of)) if steps else first
         if done := step - first:
-            yield log.resume(leaves[:done], losses[: 4 * done])
-            (loss,) = struct.unpack_from("<f", losses, 4 * (done - 1))
+            yield log.resume(digests[:done])
+            (loss,) = struct.unpack("<f", digests[done - 1].loss)
             yield Progress(step, self._computation.epoch_of(step - 1), (to_micro(loss),))
         return step
 
@@ -151,12 +161,17 @@ class Trainer:
         state = yield from rebuild(compute, checkpoints, log.step)
         if compute.device.type == "cpu":
             return state
-        if leaf_hash(compute.layout.hashes(state)) == log.leaves[-1]:
+        if state_hash(compute.layout.hashes(state)) == (log.digests[-1].state if log.digests else log.leaves[0]):
             try:
-                compute.update(state, compute.gradient(state, log.step), log.step)
+                gradient = compute.gradient(state, log.step)
+                if dead_step(log.step, count_active(gradients_of(gradient)), self._reference(log) or 0):
+                    return state
+                compute.update(state, gradient, log.step)
             except OrderAtFault:
                 return state
-        raise DeviceFailed(f"step {log.step} was not finite on {compute.device}, and a second run gave other numbers")
+        raise DeviceFailed(
+            f"step {log.step} was not finite or was dead on {compute.device}, and a second run gave other numbers"
+        )
 
     def _evaluate(self, step: int, state: State) -> Generator[None, None, tuple[int, ...]]:
         """Held-out metrics. No juror looks at them, so they must not cost the work either: where they fail, or are not
@@ -186,25 +201,28 @@ class _StepLog:
 
     def __init__(self, step: int, leaf: bytes, journal: StepJournal | None) -> None:
         self.step, self.leaves, self._journal = step, [leaf], journal
+        self.digests: list[StepDigest] = []  # of each leaf after the first
         self.fault: OrderAtFault | None = None
         self.journaled_step = step
         self._reported = 0  # leaves
         self._unreported: list[StepRecord] = []
         self._epoch, self._epoch_steps, self._epoch_sums = -1, 0, list[float]()
 
-    def resume(self, leaves: list[bytes], losses: bytes) -> Leaves:
+    def resume(self, digests: list[StepDigest]) -> Leaves:
         """Take over the first steps from an earlier process."""
-        self.leaves += leaves
-        self.step, self._reported = self.step + len(leaves), len(self.leaves)
+        self.digests += digests
+        self.leaves += [one.leaf for one in digests]
+        self.step, self._reported = self.step + len(digests), len(self.leaves)
         self.journaled_step = self.step
-        return Leaves(0, tuple(self.leaves), losses)
+        return Leaves(0, tuple(self.leaves), b"".join(one.loss for one in digests))
 
     def extend(self, records: Iterable[StepRecord]) -> None:
         for record in records:
             self.fault = self.fault or record.fault
             if self.fault is None:
                 self.step = record.step
-                self.leaves.append(record.leaf)
+                self.digests.append(record.digest)
+                self.leaves.append(record.digest.leaf)
                 self._unreported.append(record)
 
     def news(self, compute: Computation) -> Generator[Event | None, None, None]:
@@ -219,9 +237,9 @@ class _StepLog:
         if records:
             means = tuple(to_micro(total / self._epoch_steps) for total in self._epoch_sums)
             yield Progress(self.step, self._epoch, tuple(map(to_micro, records[-1].metrics)), means)
-        losses = struct.pack(f"<{len(records)}f", *(record.metrics[0] for record in records))
+        losses = b"".join(record.digest.loss for record in records)
         if records and self._journal is not None:
-            self._journal.write(len(self.leaves) - len(records), self.leaves[-len(records) :], losses)
+            self._journal.write(len(self.leaves) - len(records), self.digests[-len(records) :])
             self.journaled_step = self.step
         yield Leaves(first, tuple(self.leaves[first:]), losses) if first < len(self.leaves) else None
 

@@ -21,6 +21,7 @@ class Case:
     objected: int  # the unit that an objection names; 0 without one
     delivered: Buffer = b""  # the result itself
     seed: bytes = b""  # the contract's: it names the slices that all jurors ask for
+    reference_entries: int = 0  # the claim's, see `protocol/dead_steps.py`
 
 
 @dataclass(frozen=True, slots=True)

@@ -30,7 +30,7 @@ def judge(order: Order, case: Case, bring: Bring | None = None, device: torch.de
     compute = load(order, device, judging=True, bring=bring)
     asked = compute.order
     try:
-        claimed = Claimed(asked, case.root, case.units, case.result, case.fault, case.seed)
+        claimed = Claimed(asked, case.root, case.units, case.result, case.fault, case.seed, case.reference_entries)
     except RemoteError as error:
         return Finding(Kind.FALSE, case.units, str(error))
     seed = secrets.randbits(60)

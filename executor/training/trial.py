@@ -15,15 +15,19 @@ from dataclasses import dataclass, replace
 
 import torch
 
+from ...protocol.dead_steps import dead_step
 from ...protocol.errors import DeviceFailed, OrderAtFault
 from ...protocol.limits.trade import REFERENCE_MFLOP_PER_S
 from ...protocol.ports.compute import Attempt
-from ...protocol.tree import leaf_hash
+from ...protocol.tree import state_hash
 from ..device.clock import clock_of
 from ..device.description import CPU
 from ..judging.rule import can_be_judged, why_unverifiable
 from ..judging.shaking import REPETITIONS
+from ..kernels.registry import kernels_for
 from ..steps.computation import Computation
+from ..steps.gradients import count_active, flatten, gradients_of
+from ..steps.layout import bytes_of, hash_pieces
 from ..steps.model import State
 from ..steps.order import held_out_batches, judged_bytes, memory_bytes, step_mflop, work_mflop
 
@@ -135,12 +139,21 @@ def _time_later_steps(compute: Computation, unit_s: float, deadline: float) -> G
 
 
 def first_leaf(compute: Computation) -> bytes:
-    """Do the first step and hash its state."""
-    return _leaf_after(compute, compute.order.first_step)
+    """Do the first step and hash its state and gradient. Raises OrderAtFault if it fails or is dead."""
+    return _leaf_after(compute, compute.order.first_step, compute.order.reference_entries or 0)
 
 
-def _leaf_after(compute: Computation, step: int) -> bytes:
-    return leaf_hash(compute.layout.hashes(compute.update(compute.first, compute.gradient(compute.first, step), step)))
+def _leaf_after(compute: Computation, step: int, reference: int = 0) -> bytes:
+    found = compute.gradient(compute.first, step)
+    state, gradients = (
+        state_hash(compute.layout.hashes(compute.update(compute.first, found, step))),
+        gradients_of(found),
+    )
+    if reference and (dead := dead_step(step, count_active(gradients), reference)):
+        raise dead
+    if (kernels := kernels_for(compute.device)) is not None:
+        return state + bytes(bytes_of(kernels.blake3([flatten(gradients)])))
+    return state + hash_pieces(map(bytes_of, gradients), 1)
 
 
 def _first_unit(compute: Computation) -> None:

@@ -124,7 +124,16 @@ class TrainingWork:
         yield replace(last, validation_micro=outcome.metrics_micro, epoch_micro=means, elapsed_ms=elapsed_ms())
         shown = _thinned(bytes(losses))
         names = self._computation.metrics
-        return WorkDone(outcome.units, outcome.root, shown, outcome.weights, outcome.fault, outcome.reason, names)
+        return WorkDone(
+            outcome.units,
+            outcome.root,
+            shown,
+            outcome.weights,
+            outcome.fault,
+            outcome.reason,
+            names,
+            outcome.reference_entries,
+        )
 
 
 def _thinned(losses: bytes) -> bytes:

@@ -20,7 +20,6 @@ from ...protocol.messages.deal import ClaimFile
 from ...protocol.ports.compute import Attempt, BatchDone, Finding, Show, WorkDone
 from ...protocol.tree import Part, ShownState
 from ...protocol.units import Buffer
-from ..limits import REPLACED_MAX
 from ..training.case import Case, Wanted, WantedChunks
 from .conversation import Conversation
 from .large import RESULT, Collector, pieces_of
@@ -101,11 +100,12 @@ def case_of(claim: ClaimFile, contract: Contract, delivered: Buffer) -> Case:
         units=claim.units,
         result=claim.result,
         fault=contract.fault,
-        drawn=tuple(islice(steps_drawn(contract), STEPS_CHECKED + REPLACED_MAX)),
+        drawn=tuple(islice(steps_drawn(contract), STEPS_CHECKED)),
         count=STEPS_CHECKED,
         objected=contract.step if contract.state is State.OBJECTED else 0,
         delivered=delivered,
         seed=contract.seed,
+        reference_entries=claim.reference_entries or 0,
     )
 
 

@@ -22,7 +22,7 @@ from ..units import Bytes32, NodeId
 from . import codec
 from .identity import KeyPair, verify
 
-PROTOCOL_VERSION = 2
+PROTOCOL_VERSION = 3
 """Raised when a signed message differs from the last release's (docs/versions.md)."""
 
 M = TypeVar("M", bound=msgspec.Struct)

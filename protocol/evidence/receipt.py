@@ -21,12 +21,13 @@ from ..envelope.identity import KeyPair
 from ..errors import CyxError, LocalError
 from ..precision import guarantee
 from ..units import format_cyx
-from .frozen import receipt1, receipt2, receipt3, receipt4
+from .frozen import receipt1, receipt2, receipt3, receipt4, receipt5, receipt6
 from .frozen.receipt2 import Evidence, ReceiptFormat, Settled
 
 RECEIPT_MAX_BYTES = 64 * 1024 * 1024  # a stage takes half a megabyte at most
-NEWEST, STAGED = receipt3.ReceiptFormat(), receipt4.ReceiptFormat()  # for one contract, and for a row of them
-FORMATS: dict[int, ReceiptFormat] = {one.version: one for one in (receipt2.ReceiptFormat(), NEWEST, STAGED)}
+NEWEST, STAGED = receipt5.ReceiptFormat(), receipt6.ReceiptFormat()  # for one contract, and for a row of them
+_RELEASED = receipt2.ReceiptFormat(), receipt3.ReceiptFormat(), receipt4.ReceiptFormat()
+FORMATS: dict[int, ReceiptFormat] = {one.version: one for one in (*_RELEASED, NEWEST, STAGED)}
 
 
 def format_for(evidence: Evidence) -> ReceiptFormat:

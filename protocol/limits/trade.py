@@ -66,7 +66,7 @@ JUROR_COST_MICRO = 50_000  # to come at all; and JUROR_COST_MICRO_PER_MB for all
 JUROR_COST_MICRO_PER_MB = 2_000
 HUB_CHEAPER = 8  # times that a byte from a hub costs less than one from a peer: plain HTTPS, and kept for later jobs
 STATES_JUDGED = 13  # states that a juror fetches, as a rule, where they are too small to be judged on slices
-UNITS_COMPUTED = 8  # a juror's work in units: it looks at STEPS_CHECKED, at some twice, and sometimes searches
+UNITS_COMPUTED = 8  # a juror's work in units: STEPS_CHECKED, some of them twice, and the claim's two ends
 assert UNITS_COMPUTED >= STEPS_CHECKED, "looking would cost more than it pays"
 BF16_JUDGING_CPU, BF16_JUDGING_GPU = 2, 5
 """Times that judging a bf16 step costs more than judging a float32 step, relative to the step itself. The juror

@@ -9,7 +9,7 @@ SLICE_SHARE = 64  # one slice in so many is sampled
 SLICES_SAMPLED_MAX = 16_384  # by that share; each tensor gets a few slices besides
 SLICES_MAX = 57_344  # in one request
 assert 4 * SLICES_MAX + 4_096 < FRAME_MAX_BYTES, "a request for slices would fit no frame"
-SLICED_STATES_JUDGED = 3  # what a juror downloads of a sliced job, in states, unless it searches or rejects
+SLICED_STATES_JUDGED = 3  # what a juror downloads of a sliced job, in states, unless it rejects a step
 # the worker's disk
 CHECKPOINTS_MAX = 192
 """A worker keeps between half as many and this many. Opening four random steps then replays 1 to 2 % of the job."""
@@ -19,7 +19,7 @@ REBUILT_KEPT = 10  # states that were rebuilt for one juror and are kept for the
 PIECE_BYTES = 8 * 1024**2  # of a state or a result, in memory at a time
 IN_MEMORY_MAX_BYTES = 1024**2  # a larger part of a state is received into a file
 KEEPALIVE_INTERVAL_S = 10.0  # between two empty frames, which say that a state is still being rebuilt
-SHOWS_UNTHROTTLED = 128  # parts that one peer is shown at full speed; four steps take 36, and one search about 80
+SHOWS_UNTHROTTLED = 128  # parts that one peer is shown at full speed; four steps take 40, or 80 if all fail
 # a juror's patience, for all states of one claim together
 WAITING_LEAST_S = 600.0
 WAITING_MICRO_PER_S = 200  # of the fee that buys one more second: the fee for a megabyte buys ten

@@ -20,7 +20,7 @@ from ..units import Bytes32, CidText
 from .fields import Count, Evidence, JobMessage, Message, Micro, Millis, Ppm, Sig, Text
 
 Leaf = Annotated[int, Meta(ge=0, le=UNITS_MAX)]  # 0 is the first state; unit n leads from leaf n - 1 to leaf n
-PartName = Literal["w", "m", "v", "b", "s"]
+PartName = Literal["w", "m", "v", "b", "g", "s"]
 """`tree.Part`. An answer to a prompt is the part 'w' of its leaf, and the others are empty."""
 Metrics = Annotated[tuple[Micro, ...], Meta(max_length=METRICS_MAX)]
 
@@ -82,6 +82,8 @@ class ClaimFile(Message, frozen=True):
     ended: Text  # why before the last unit; empty when all is done
     report: Annotated[bytes, Meta(max_length=WORK_REPORT_MAX_BYTES)] | UnsetType = UNSET  # an encoded WorkReport
     report_signature: Sig | UnsetType = UNSET  # the worker's, over `receipt3.report_statement`
+    reference_entries: Millis | UnsetType = UNSET
+    """Of a training, see `dead_steps.py`. Claims of protocol version 2 lack it, and their leaves cover no gradient."""
 
 
 class Claimed(JobMessage, frozen=True):
@@ -133,17 +135,20 @@ class ShowRequest(JobMessage, frozen=True):
     """A party or a juror asks for parts of a state."""
 
     leaf: Leaf
-    parts: Annotated[tuple[PartName, ...], Meta(min_length=1, max_length=4)]
+    parts: Annotated[tuple[PartName, ...], Meta(min_length=1, max_length=5)]
     slices: Annotated[bytes, Meta(max_length=4 * SLICES_MAX)] = b""  # see `evidence/slices.py`; empty: the parts whole
 
 
 class Shown(Message, frozen=True):
     """One for each part that was asked for; `size` bytes follow. `parts` are the hashes of all parts of this state,
-    which give its leaf; `proof` leads from there to the claim's root. Until it is ready, empty frames come."""
+    which give its leaf with `gradient` and `loss` (`tree.PartHashes`); `proof` leads from there to the claim's root.
+    Until it is ready, empty frames come."""
 
     size: Annotated[int, Meta(ge=-1, le=2**53)]  # -1: not shown, nor is any other part
     parts: Annotated[tuple[Bytes32, ...], Meta(max_length=4)]
     proof: Annotated[tuple[Bytes32, ...], Meta(max_length=PROOF_MAX)]
+    gradient: Annotated[bytes, Meta(max_length=32)] = b""
+    loss: Annotated[bytes, Meta(max_length=4)] = b""
 
 
 class AcceptRequest(JobMessage, frozen=True):

@@ -89,9 +89,10 @@ class WorkDone:
     root: Bytes32
     losses: Annotated[bytes, Meta(max_length=4 * LOSSES_MAX)]
     result: Buffer  # weights, outputs, or answers
-    fault: bool  # the order's: the next unit cannot be computed by anybody
+    fault: bool  # the order's: nobody can compute the next unit, or it is a dead step
     ended: str  # why before the last unit; empty when all is done
     metric_names: Annotated[tuple[str, ...], Meta(max_length=METRICS_MAX)] = ()  # of a training's `metrics_micro`
+    reference_entries: Annotated[int, Meta(ge=0, le=2**53)] = 0  # of a training, see `dead_steps.py`
 
 
 @dataclass(frozen=True, slots=True)

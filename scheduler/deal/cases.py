@@ -30,7 +30,7 @@ from ...protocol.limits.deal import (
 )
 from ...protocol.limits.shared import SLOT_MS
 from ...protocol.messages.deal import Claimed, ClaimFile, ClaimRequest, OrderAnswer, OrderRequest
-from ...protocol.order import decode_order
+from ...protocol.order import AnyOrder, TrainOrder, decode_order
 from ...protocol.tree import PartHashes
 from ...protocol.units import JobId, NodeId, base58
 from ..wire.protocols import CLAIM_FILE, JUDGED_ORDER
@@ -84,6 +84,11 @@ class Case(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def claim(self) -> ClaimFile | None:
         return codec.decode(self.file, ClaimFile, max_bytes=CLAIM_MAX_BYTES) if self.file else None
+
+
+def is_outdated(order: AnyOrder, claim: ClaimFile) -> bool:
+    """Whether a training was claimed under protocol version 2. No node can show or judge its leaves any more."""
+    return isinstance(order, TrainOrder) and claim.reference_entries is msgspec.UNSET
 
 
 @dataclass(slots=True)

@@ -33,7 +33,7 @@ from ...protocol.tree import Part, ShownState
 from ...protocol.units import Buffer, JobId, NodeId
 from ..data.service import ask_order, gather_order
 from ..data.source import SlowSource, slow_source
-from .cases import Cases
+from .cases import Cases, is_outdated
 from .office import Office
 from .retention import SIGNED
 from .showing import state_most_bytes, waiting_s
@@ -123,6 +123,8 @@ class Judgement:
             asked, patience = decode_order(encoded), self._patience
             if isinstance(asked, ConversationOrder):
                 return Finding(Kind.FALSE, 1, "a conversation is paid by its buyer's signature, never by a claim")
+            if is_outdated(asked, claim):  # not withheld: its worker may be honest, and it is never paid
+                return Finding(None, 0, "the claim was made by an earlier release, and cannot be verified any more")
             if asked.hub_bytes > HUB_BYTES_PER_MEMORY_BYTE * contract.terms.memory_mb * MICRO:
                 return Finding(None, 0, "the order references more bytes on a hub than the contract's memory allows")
             holders = contract.worker, *contract.right, *self.accused

@@ -28,7 +28,7 @@ from ...protocol.limits.verification import (
 from ...protocol.messages.deal import ClaimFile, Shown, ShowRequest
 from ...protocol.ports.machine import Store
 from ...protocol.ports.transport import Stream
-from ...protocol.tree import STATE, Part, PartHashes, ShownState, check_proof, leaf_hash
+from ...protocol.tree import HASHED, STATE, Part, PartHashes, ShownState, check_proof, leaf_hash
 from ...protocol.units import Buffer, JobId, NodeId
 from ..data.places import Places
 from ..wire.supervision import plain_nursery
@@ -81,7 +81,9 @@ async def show(wire: Wire, stream: Stream, may: May, places: Places) -> None:
                 await stream.send(absent)
                 break
             data = found.parts[part]
-            await stream.send(wire.seal(Shown(size=len(data), parts=found.hashes, proof=found.proof)))
+            hashes = found.hashes
+            head = Shown(len(data), hashes.state, found.proof, hashes.gradient, hashes.loss)
+            await stream.send(wire.seal(head))
             for start in range(0, len(data), limits.BLOB_CHUNK_BYTES):
                 chunk = bytes(data[start : start + limits.BLOB_CHUNK_BYTES])
                 await send_frame(stream, chunk, limits.BLOB_FRAME_TIMEOUT_S)
@@ -113,15 +115,14 @@ async def look(
             head = await _head(wire, stream)
             if head.size == ABSENT:
                 return None
-            room = most_bytes - sum(map(len, parts.values())) if part in STATE else SIDES_MAX_BYTES
-            _check_place(claim, asked.leaf, head, room)
-            hashes = PartHashes(*head.parts)
+            room = most_bytes - sum(map(len, parts.values())) if part in HASHED else SIDES_MAX_BYTES
+            hashes = _proven_hashes(claim, asked.leaf, head, room)
             parts[part], digest = await _receive(stream, head.size, store, on_bytes)
-            if part in STATE and asked.slices:
+            if part in HASHED and asked.slices:
                 from ...protocol.evidence.slices import check_slices  # numpy: an idle node does without it
 
                 check_slices(parts[part], asked.slices, hashes.of(part))
-            elif part in STATE and digest != hashes.of(part):
+            elif part in HASHED and digest != hashes.of(part):
                 raise RemoteError("the checkpoint part does not match the claimed hash", peer=node)
     finally:
         await stream.reset()
@@ -140,11 +141,13 @@ async def _head(wire: Wire, stream: Stream) -> Shown:
     return signed.message
 
 
-def _check_place(claim: ClaimFile, leaf: int, head: Shown, room: int) -> None:
+def _proven_hashes(claim: ClaimFile, leaf: int, head: Shown, room: int) -> PartHashes:
     """Before anything large is taken: are these the hashes of that leaf, and is there `room` for the part?"""
     if head.size > room or len(head.parts) != len(STATE) or len(head.proof) > PROOF_MAX:
         raise RemoteError(f"a checkpoint cannot have {head.size} bytes in {len(head.parts)} parts")
-    check_proof(claim.root, claim.units + 1, leaf, leaf_hash(PartHashes(*head.parts)), head.proof)
+    hashes = PartHashes._make((*head.parts, head.gradient, head.loss))
+    check_proof(claim.root, claim.units + 1, leaf, leaf_hash(hashes), head.proof)
+    return hashes
 
 
 async def _receive(stream: Stream, size: int, store: Store, on_bytes: Callable[[int], None]) -> tuple[Buffer, bytes]:

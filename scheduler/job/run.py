@@ -176,9 +176,9 @@ class JobRun:
                 await purchase.ended.wait()
             self._stages.add(purchase)
             view, most = self.buyer.office.data.view, state_most_bytes(contract.terms)
-            wish = wish.going_on(
-                outcome.leaf, outcome.state, await view(outcome.state, (), job=purchase.job, most_bytes=most)
-            )
+            state = await view(outcome.state, (), job=purchase.job, most_bytes=most)
+            claim = purchase.cases.of(purchase.job).claim
+            wish = wish.going_on(outcome.leaf, outcome.state, state, claim.reference_entries if claim else UNSET)
         elif not purchase.ended.is_set():
             self._given_up = _GivenUp(purchase, self.record.told.evidence.get("award", b""))
             if purchase.job in self._taken_back:  # once is enough

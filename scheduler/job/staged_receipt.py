@@ -8,10 +8,12 @@ from typing import Any
 
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import RemoteError
-from ...protocol.evidence.frozen.receipt4 import ProvenStage, is_leaf
-from ...protocol.evidence.receipt import NEWEST, STAGED, open_receipt
+from ...protocol.evidence.frozen import receipt3, receipt4
+from ...protocol.evidence.frozen.receipt4 import is_leaf
+from ...protocol.evidence.frozen.receipt6 import ProvenStage
+from ...protocol.evidence.receipt import NEWEST, STAGED, format_for, open_receipt
 from ...protocol.order import decode_order
-from ...protocol.tree import leaf_hash
+from ...protocol.tree import state_hash
 from ...protocol.units import Buffer
 from ..chronicle.facts import Kept
 from ..deal.cases import Case
@@ -83,7 +85,8 @@ class StageLog:
 def _stage(receipt: Receipt, case: Case) -> dict[str, Any]:
     stage = ProvenStage(open_receipt(receipt), case.order, case.first_proof)
     if (last := case.last_state) is not None:
-        stage = replace(stage, last_leaf=leaf_hash(last.hashes), last_proof=last.proof)
+        step = last.hashes.gradient + last.hashes.loss
+        stage = replace(stage, last_leaf=state_hash(last.hashes), last_proof=last.proof, last_step=step)
     return STAGED.stage_entry(stage) | {name: receipt[name] for name in OWN_FIELDS}
 
 
@@ -96,7 +99,10 @@ def staged_receipt(records: Sequence[dict[str, Any]], key: KeyPair) -> Receipt:
         if claim is None or not is_leaf(claim.root, claim.charged + 1, 0, first, stage.first_proof):
             stage = replace(stage, first_proof=())  # a worker must not spoil the receipt with a false proof
         stages.append(stage)
-    writer = STAGED if len(stages) > 1 else NEWEST
+    # a receipt that release 0.3.0 could write keeps its bytes
+    is_older = all(format_for(one.found.evidence) is not NEWEST and not one.last_step for one in stages)
+    single, staged = (receipt3.ReceiptFormat(), receipt4.ReceiptFormat()) if is_older else (NEWEST, STAGED)
+    writer = staged if len(stages) > 1 else single
     receipt = {"version": writer.version, **{name: records[-1][name] for name in OWN_FIELDS}}
-    receipt |= writer.derive(stages[-1].found) | (STAGED.derive_stages(stages) if len(stages) > 1 else {})
+    receipt |= writer.derive(stages[-1].found) | (staged.derive_stages(stages) if len(stages) > 1 else {})
     return writer.sign(receipt, key)

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Literal
 
+from msgspec import UNSET, UnsetType
 from msgspec.structs import replace as altered
 
 from ...protocol.contract.footprint import computing_ms, fetch_s
@@ -143,13 +144,17 @@ class Wish:
             return max(1, (computing_s + fetch_s(in_mb(self.data_bytes))) * ranks * offer.rate_micro_per_s)
         return next(one.cost(self.tokens) for one in offer.models if one.model == self.order.model)
 
-    def going_on(self, leaf: int, state: str, blob: bytes | memoryview) -> Wish:
-        """The rest of a training, from the state at `leaf` on; or of predictions, after those in `state`."""
+    def going_on(self, leaf: int, state: str, blob: bytes | memoryview, reference: int | UnsetType = UNSET) -> Wish:
+        """The rest of a training, from the state at `leaf` on; or of predictions, after those in `state`. A
+        training keeps the `reference` for dead steps that its first claim has stated."""
         order = self.order
         if not isinstance(order, ProgramOrder) or not leaf:
             return self
         if isinstance(order, TrainOrder):
-            going_on: ProgramOrder = altered(order, first_step=order.first_step + leaf, first_state=state)
+            reference = reference if order.reference_entries is UNSET else order.reference_entries
+            going_on: ProgramOrder = altered(
+                order, first_step=order.first_step + leaf, first_state=state, reference_entries=reference
+            )
         else:
             going_on = altered(order, first_batch=order.first_batch + leaf, first_outputs=state)
         work = max(1, self.work_mflop * going_on.units // order.units)

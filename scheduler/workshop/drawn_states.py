@@ -20,7 +20,7 @@ from ...protocol.contract.draw import steps_drawn
 from ...protocol.envelope.cid import CHUNK_BYTES
 from ...protocol.limits.shared import ID_BYTES
 from ...protocol.limits.trade import STEPS_CHECKED
-from ...protocol.tree import STATE, Part, PartHashes, ShownState
+from ...protocol.tree import HASHED, STATE, Part, PartHashes, ShownState
 from ...protocol.units import Buffer, JobId, base58
 from ..deal.office import Office
 
@@ -34,10 +34,12 @@ class StoredPart(msgspec.Struct, frozen=True):
 
 
 def drawn_parts(contract: Contract) -> list[tuple[int, Part]]:
-    """Leaves and parts, in the order in which jurors ask: both ends of the claim, then both ends of each drawn step."""
+    """Leaves and parts, in the order in which jurors ask: both ends of the claim, then both ends of each drawn step.
+    A training that ends with a fault may end in a dead state, and then jurors check its last step too."""
     wanted = [(0, Part.BUFFERS), *((contract.units, part) for part in STATE)]
-    for unit in islice(steps_drawn(contract), STEPS_CHECKED):
-        wanted += [(leaf, part) for leaf in (unit - 1, unit) for part in STATE] + [(unit, Part.SIDES)]
+    for unit in (*islice(steps_drawn(contract), STEPS_CHECKED), *([contract.units] if contract.fault else [])):
+        wanted += [(leaf, part) for leaf in (unit - 1, unit) for part in STATE]
+        wanted += [(unit, Part.GRADIENT), (unit, Part.SIDES)]
     return list(dict.fromkeys(wanted))
 
 
@@ -86,7 +88,7 @@ class DrawnStates:
         if blob is None:
             return None
         data = memoryview(blob)[len(self.job) :]
-        opened = await _open_slices(data, slices) if slices and part in STATE else data
+        opened = await _open_slices(data, slices) if slices and part in HASHED else data
         return ShownState({part: opened}, found.hashes, found.proof)
 
     def discard(self) -> None:

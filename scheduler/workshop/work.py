@@ -15,6 +15,7 @@ from functools import partial
 from hashlib import sha256
 
 import trio
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from ...protocol.contract.accounts import Contract, State
@@ -39,7 +40,7 @@ from ...protocol.units import JobId, NodeId, base58
 from ..chronicle.facts import Troubled, clipped, ending
 from ..data.service import ask_order
 from ..deal.bench import Bench, redraw, seat
-from ..deal.cases import Cases
+from ..deal.cases import Cases, is_outdated
 from ..deal.office import Office, log, pauses
 from ..deal.panel import Panel
 from ..deal.voting import evict_absent
@@ -91,6 +92,11 @@ class Work:
     def _drawn(self) -> DrawnStates:
         return DrawnStates(self.office, self.job)
 
+    @property
+    def _has_outdated_claim(self) -> bool:
+        case = self.cases.of(self.job)
+        return case.claim is not None and is_outdated(decode_order(case.order), case.claim)
+
     async def run(self) -> None:
         """Until the contract has ended. Raises LocalError when the chain has begun anew."""
         async with plain_nursery() as nursery:
@@ -117,7 +123,7 @@ class Work:
 
     async def show_to(self, asker: NodeId, leaf: int, part: Part, slices: bytes) -> ShownState | None:
         """Each request may cost a replay, for which the other jurors wait. So a peer that has had SHOWS_UNTHROTTLED
-        parts gets a quarter of our time from then on. It is never refused: an honest search may need many."""
+        parts gets a quarter of our time from then on. It is never refused: rejecting a step may take many."""
         await trio.sleep_until(self._next_show_s.get(asker, 0.0))
         self._shows[asker] += 1
         if self._bench is not None:
@@ -134,6 +140,8 @@ class Work:
         claim = case.claim if case is not None else None
         if claim is None:
             return None
+        if self._has_outdated_claim:  # no replay gives its root
+            return await self._drawn.show(leaf, part, slices)
         if self.contract.state is State.CARRIED:  # the session may have been closed
             await self.workshop.restore(claim)
         if not self.workshop.is_restoring:  # which may take hours
@@ -171,6 +179,8 @@ class Work:
                 case State.CLAIMED if not contract.jury:
                     nursery.start_soon(self._tell_claim)
                     await seat(self.office, contract)
+                case State.CLAIMED | State.OBJECTED if self._has_outdated_claim:
+                    nursery.start_soon(self._tell_claim)  # jurors sign nothing, so it ends by its deadline
                 case State.CLAIMED:
                     await self._convince(contract, nursery)
                 case State.CARRIED:
@@ -184,7 +194,7 @@ class Work:
 
     async def _work(self, contract: Contract) -> None:
         claim = self.cases.of(self.job).claim
-        if claim is None:
+        if claim is None or self._has_outdated_claim:
             done = self._done = self._done or await self._compute(contract)
             claim = await self._write(contract, done) if done is not None and done.units else None
         if claim is None or not await self._can_show(claim):
@@ -251,6 +261,7 @@ class Work:
             root=done.root, losses=done.losses, result=result, result_bytes=len(done.result),
             ended=done.ended[:TEXT_MAX_CHARS], report=report,
             report_signature=self.office.party.wire.key.sign(statement),
+            reference_entries=done.reference_entries if isinstance(order, TrainOrder) else UNSET,
         )  # fmt: skip
         # room that whole answers leave over is the order's doing; else the program would note it as our failure
         whole = isinstance(order, AnswerOrder) and done.units == order.units

@@ -1,4 +1,7 @@
-"""A job that a release left open is finished, paid and proven after the whole network has been upgraded."""
+"""A job that a release left open is finished, paid and proven after the whole network has been upgraded.
+
+A claim whose leaves cover no gradients lapses instead: nobody is slashed, and the job is sold again.
+"""
 
 import json
 import tarfile
@@ -34,7 +37,7 @@ async def resume(folder):
         (told,) = read_chronicles(buyer.journal, 2)
         assert not told.ended and not told.damaged
         assert await world.ledger(buyer.key).contract(told.job) is not None
-        with trio.fail_after(600), buyer.service.running(keep) as run:
+        with trio.fail_after(16 * 3_600), buyer.service.running(keep) as run:
             result = await run.resume(told)
         await trio.sleep(10)
         gains = {}
@@ -56,15 +59,17 @@ def test_an_open_contract_goes_on_after_the_upgrade(archive, moment, tmp_path):
         result, gains = trio.run(resume, tmp_path / moment, clock=clock)
 
     assert [one for one in logs if "protocol version" in str(one)] == [], "nothing stored is sent in its old envelope"
+    if archive.parent.name == "156f1690" and moment != "working":  # 0.2.0 kept no order that could be sold again
+        assert (result.phase, set(gains.values())) == (JobPhase.FAILED, {0}), "refunded, and nobody is slashed"
+        return
     assert (result.phase, result.result.hex()) == (JobPhase.SETTLED, expected["result"])
     assert verify_receipt(result.receipt)
-    if moment == "working":  # this release makes the claim, and adds the worker's report to it
-        assert result.receipt["metrics"]["compute_time_ms"] > 0
-        expected["receipt"]["result"]["claim_sha256"] = result.receipt["result"]["claim_sha256"]
-    same = ("job", "worker", "status", "price_micro_cyx", "result")
+    assert result.receipt["metrics"]["compute_time_ms"] > 0, "this release has made the claim"
+    same = ("status", "job", "worker", "price_micro_cyx") if moment == "working" else ("status",)
     assert [result.receipt[name] for name in same] == [expected["receipt"][name] for name in same]
+    assert result.receipt["result"]["uri"] == expected["receipt"]["result"]["uri"]
     found, paid = open_receipt(result.receipt), result.receipt["paid"]
     assert (result.receipt["version"], result.receipt["precision"]) == (NEWEST.version, "float32")
-    assert gains[found.contract.worker] == paid["worker"] == expected["receipt"]["paid"]["worker"]
+    assert gains[found.contract.worker] == paid["worker"] == result.receipt["price_micro_cyx"] * 9 // 10
     assert min(gain for node, gain in gains.items() if node != found.contract.requester) == 0, "nobody is slashed"
     assert gains[found.contract.requester] == -(paid["worker"] + paid["jurors"] + paid["treasury"])

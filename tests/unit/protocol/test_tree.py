@@ -51,9 +51,13 @@ def test_an_inner_node_is_no_leaf() -> None:
 
 def test_a_leaf_covers_each_part_by_itself() -> None:
     hashes = PartHashes(*(part_hash(part.value.encode()) for part in STATE))
-    assert [hashes.of(part) for part in STATE] == list(hashes)
-    changed = {leaf_hash(hashes._replace(**{name: bytes(32)})) for name in PartHashes._fields}
-    assert len(changed | {leaf_hash(hashes)}) == 5
+    assert [hashes.of(part) for part in STATE] == list(hashes.state)
+    stepped = hashes._replace(gradient=part_hash(b"g"), loss=b"loss")
+    changed = {leaf_hash(stepped._replace(**{name: bytes(len(one))})) for name, one in stepped._asdict().items()}
+    assert len(changed | {leaf_hash(hashes), leaf_hash(stepped)}) == 8
+    for partial in hashes._replace(loss=b"loss"), stepped._replace(loss=b""), stepped._replace(gradient=bytes(31)):
+        with pytest.raises(RemoteError):
+            leaf_hash(partial)
 
 
 def test_the_border_between_two_hashes_is_certain() -> None:

@@ -28,7 +28,16 @@ def judged(order: Order, worked: Order, objected: int) -> Finding:
     """What a juror says of work that was done for another order."""
     work = TrainingWork(worked, CPU)
     done = result_of(work.work())
-    case = Case(done.root, done.units, cid_of(done.result), False, (5, 9, 2, 17), 4, objected)
+    case = Case(
+        done.root,
+        done.units,
+        cid_of(done.result),
+        False,
+        (5, 9, 2, 17),
+        4,
+        objected,
+        reference_entries=done.reference_entries,
+    )
     looking, shown = judge(order, case), None
     while True:
         try:

@@ -50,7 +50,7 @@ def small_order():
 
 def judged(compute, gradient, before=None, change=dict):
     before = before or compute.first
-    after = change(compute.update(before, gradient, 0))
+    after = change({**gradient, **compute.update(before, gradient, 0)})
     return result_of(judge_step(compute, 0, before, after, attempt_gradient(compute, before, 0), 5, None))
 
 
@@ -92,7 +92,7 @@ def test_the_optimizers_formula_is_exact(compute):
         }
 
     finding = judged(compute, compute.gradient(compute.first, 0), change=slower)
-    assert (finding.false, finding.reason) == (True, "the weights are inconsistent with the optimizer state")
+    assert (finding.false, finding.reason) == (True, "the weights do not follow from the optimizer state")
 
 
 @pytest.mark.parametrize("name", ["b.1.running_var", "b.1.num_batches_tracked"])
@@ -126,7 +126,7 @@ class Cancelling(nn.Module):
 
 
 def test_a_state_with_a_huge_rounding_error_proves_nothing():
-    """So the juror treats it as one that has lost its health, and searches for the jump that led to it."""
+    """So a claim in which it is drawn is not approved."""
     torch.manual_seed(0)
     compute = Computation(check_order(*order_for(Cancelling())), CPU)
     jumped = {**compute.first, "w.offset": torch.full((8,), 1_000.0)}

@@ -41,12 +41,10 @@ class Muting(Computation):
 
 
 class Hiding(Computation):
-    """Its moments are so long that no gradient shows in them."""
+    """Its moments are so long that no gradient shows in them, so it shows the same one for every step."""
 
     def attempt(self, state: Any, step: int, edges: Edges | None = None) -> Attempt:
-        if step <= JUMP:
-            return super().attempt(state, step, edges)
-        return Attempt((1.0, 0.5), {f"g.{name}": torch.zeros_like(state[f"w.{name}"]) for name in self._model.names})
+        return super().attempt(state, step, edges) if step <= JUMP else super().attempt(self.first, JUMP)
 
     def update(self, state: Any, gradient: Any, step: int, *, spend: bool = False) -> State:
         after = super().update(state, gradient, step, spend=spend)
@@ -61,6 +59,6 @@ def test_a_state_from_which_any_gradient_passes_is_of_no_use(
 ) -> None:
     checked = judged_order("mlp", "adamw", 64)
     worker = make(checked, CPU)
-    trainer, outcome = train(worker)
+    trainer, outcome = train(worker, stops=False)
     juror = judge_claim(Computation(checked, CPU), claim_of(worker, outcome), drawn, count=4, seed=1)
     assert drive(juror, shown_by(trainer)).verdict is Verdict.FALSE

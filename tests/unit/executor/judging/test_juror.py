@@ -1,4 +1,4 @@
-"""A juror with real trainings: honest claims are right, jumps are found, and nothing shown is trusted."""
+"""A juror with real trainings: honest claims are right, false steps are found, and nothing shown is trusted."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import dataclasses
 from collections.abc import Callable
 from typing import Any
 
-import numpy as np
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -15,14 +14,12 @@ from torch import nn
 from cyxnode.executor.judging import shaking
 from cyxnode.executor.judging.juror import Ask, Claimed, Judgement, Verdict, judge_claim, judge_unit
 from cyxnode.executor.judging.port import State
-from cyxnode.executor.judging.search import SPEED, Origin
 from cyxnode.executor.judging.shaking import Noise, Shaken
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import CheckedOrder
 from cyxnode.protocol.errors import RemoteError
-from cyxnode.protocol.tree import STATE, Part, ShownState
+from cyxnode.protocol.tree import Part, ShownState
 from judged_orders import Cheating, Coarse, claim_of, drive, judged_order, shown_by, train
-from jumps import cut, freeze, jumping, mute, zero
 from training_orders import CPU, TRAIN, small_order
 
 
@@ -67,7 +64,7 @@ def test_numbers_near_an_edge_fall_as_they_did_for_the_worker(monkeypatch: pytes
     assert (silent.verdict, "was not provided" in silent.reason) == (Verdict.NOT_SHOWN, True)
 
 
-def test_a_matrix_that_begins_with_zeros_has_nothing_to_remember() -> None:
+def test_a_matrix_that_begins_with_zeros_is_no_obstacle() -> None:
     """As the second one of every LoRA adapter does."""
 
     def adapted() -> nn.Module:
@@ -95,57 +92,6 @@ def test_weights_and_beginning_are_held_against_the_claim() -> None:
     doubled = {name: value * 2 for name, value in worker.first.items()}
     worker.new_first = lambda: {name: value.clone() for name, value in doubled.items()}
     assert judge(checked, worker).unit == 1
-
-
-def check_jump(
-    way: Callable[[float, State, State], State],
-    steps: int,
-    moves: int,
-    seeds: int = 1,
-    drawn: tuple[int, ...] = (),
-) -> None:
-    checked = judged_order("mlp", "adamw", steps)
-    worker = jumping(checked, way, moves)
-    trainer, outcome = train(worker)
-    drawn = drawn or tuple(int(unit) for unit in np.linspace(20 + moves + 1, steps, 6))
-    for seed in range(seeds):
-        claimed = dataclasses.replace(claim_of(worker, outcome), draw=bytes([seed]))
-        work = judge_claim(Computation(checked, CPU), claimed, drawn, count=4, seed=seed)
-        found = drive(work, shown_by(trainer))
-        assert found.verdict is Verdict.FALSE, (way.__name__, moves, seed, found)
-        assert found.unit is not None
-        assert 21 <= found.unit <= 20 + moves
-
-
-@pytest.mark.parametrize("way", [zero, cut, mute, freeze])
-def test_a_jump_behind_all_steps_that_are_drawn_is_found_by_the_last_state(way: Any) -> None:
-    check_jump(way, 128, 1, drawn=(3, 17, 9, 12))
-
-
-def test_an_honest_loss_of_speed_does_not_lead_the_search_away_from_a_jump(monkeypatch: pytest.MonkeyPatch) -> None:
-    health = Origin.health
-
-    def converging(self: Origin, state: State, gradient: State, now: Any) -> dict[str, float]:
-        return health(self, state, gradient, now) | {f"{SPEED}6.bias": float(now.step < 100)}
-
-    monkeypatch.setattr(Origin, "health", converging)
-    check_jump(mute, 128, 1, drawn=(3, 17, 9, 12))
-
-
-def test_a_jump_to_a_cheap_state_is_found() -> None:
-    check_jump(zero, 128, 1)
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("way", [zero, cut, mute, freeze])
-def test_every_jump_is_found(way: Callable[[float, State, State], State]) -> None:
-    check_jump(way, 512, 1, seeds=4)
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("way", [zero, cut, mute])
-def test_a_jump_in_hundreds_of_small_moves_is_found(way: Callable[[float, State, State], State]) -> None:
-    check_jump(way, 2048, 300, seeds=4)
 
 
 def test_an_order_built_to_deceive_cannot_be_judged() -> None:
@@ -218,12 +164,12 @@ def test_strange_bytes_are_never_used(claim: Any, data: st.DataObject) -> None:
         if ask.step != 4:
             return shown
         if field == "parts":
-            part = data.draw(st.sampled_from(STATE))
-            bytes_ = shown.parts[part]
+            part = data.draw(st.sampled_from(ask.parts))
+            bytes_ = bytes(shown.parts[part])
             strange = data.draw(st.sampled_from([b"", bytes_ + b"\0", bytes_[:-4], bytes_[::-1], b"x"]))
             return dataclasses.replace(shown, parts={**shown.parts, part: strange if strange != bytes_ else b"x"})
         if field == "hashes":
-            place = data.draw(st.integers(0, 3))
+            place = data.draw(st.integers(0, 5))
             hashes = shown.hashes._replace(**{shown.hashes._fields[place]: data.draw(st.binary(max_size=40))})
             return dataclasses.replace(shown, hashes=hashes)
         return dataclasses.replace(shown, proof=tuple(data.draw(st.lists(st.binary(max_size=33), max_size=5))))

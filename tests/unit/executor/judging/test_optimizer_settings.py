@@ -14,20 +14,17 @@ from cyxnode.client.jobs.order import Recipe, order_of
 from cyxnode.executor.capture.capture import capture
 from cyxnode.executor.data.tensors import write_tensors
 from cyxnode.executor.judging import juror
-from cyxnode.executor.judging.implied import compare_implied
 from cyxnode.executor.judging.juror import Verdict, judge_claim
-from cyxnode.executor.judging.rule import EFFECT_MAX
-from cyxnode.executor.judging.search import SPEED, Origin
+from cyxnode.executor.judging.update import check_update
 from cyxnode.executor.steps import optimizer_table
 from cyxnode.executor.steps.computation import Computation
-from cyxnode.executor.steps.optimizer import GroupStep, OptimizerSchedule
+from cyxnode.executor.steps.optimizer import GroupStep
 from cyxnode.executor.steps.optimizer_table import RANGES, RATE_MIN, OptimizerTable, read_table
 from cyxnode.executor.steps.order import check_order, judged_bytes, work_mflop
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.order import decode_order, encode_order
-from judged_orders import Cheating, claim_of, drive, mlp, pictures, shown_by, train
-from jumps import freeze
+from judged_orders import claim_of, drive, mlp, pictures, shown_by, train
 from standin_process import on_standin
 from training_orders import CPU, classified
 
@@ -126,25 +123,6 @@ def test_no_setting_hides_half_a_batch(optimizer, extreme):
     assert verdict(HalfBatch(checked, CPU), checked) is Verdict.FALSE
 
 
-def test_a_large_epsilon_does_not_hide_a_jump():
-    checked = table_order("adamw", eps=[[1.0] * 3], beta2=[[0.999] * 3])
-    worker = Cheating(checked, lambda step, _, after: freeze(1, {}, after) if step == 6 else after)
-    assert verdict(worker, checked) is Verdict.FALSE
-    honest = Computation(checked, CPU)
-    state = honest.update(honest.first, gradient := honest.gradient(honest.first, 0), 0)
-    health = Origin(honest.first, honest.optimizer(0)).health(state, gradient, honest.optimizer(1))
-    assert {value for name, value in health.items() if name.startswith(SPEED)} == {1.0}
-
-
-def test_a_tiny_epsilon_does_not_turn_rounding_into_a_push():
-    group, zeros = GroupStep(0, 1e-3, 0.0, 0.9, 0.999, False, 1e-16), torch.zeros(4)
-    before = dict.fromkeys(("w.a", "m.a", "v.a"), zeros)
-    after = {name: zeros.clone() for name in before}
-    group.update(*([value] for value in after.values()), [torch.tensor([1.0, 1.0, 1.0, 1e-13])])
-    found = compare_implied(OneGroup(group), before, after, {"g.a": torch.tensor([1.0, 1.0, 1.0, -1e-13])}, None)
-    assert 0 < found.tensors["a"].effect < EFFECT_MAX
-
-
 def extremes(name, *usual):
     return st.sampled_from([*RANGES[name], *usual])
 
@@ -169,9 +147,40 @@ class OneGroup:
         return self.group
 
 
-@settings(max_examples=300, derandomize=True)
-@given(groups(), st.integers(0, 2**32))
-def test_the_formula_holds_for_numbers_of_any_size(group, seed):
+def cuda_update(group, weights, moments, squares, gradient):
+    """As torch's `ATen/native/cuda/fused_adam_utils.cuh`, which rounds every setting to float32 first."""
+
+    def fma(a, b, c):
+        return (a.double() * b.double() + c.double()).float()
+
+    if not group.beta2:
+        return group.update(weights, moments, squares, gradient)
+    (w,), (m,), (v,), (g,) = weights, moments, squares, gradient
+    rate, beta1, beta2, decay, eps = torch.tensor([group.rate, group.beta1, group.beta2, group.decay, group.epsilon])
+    if group.coupled:
+        g = g + w * decay
+    else:
+        w -= rate * decay * w
+    m.copy_(fma(beta1, m, fma(-beta1, g, g)))
+    v.copy_(fma(beta2, v, fma(-beta2, g * g, g * g)))
+    count = group.step + 1
+    w -= rate / (1 - beta1**count) * m / (v.sqrt() / (1 - beta2**count).sqrt() + eps)
+
+
+@pytest.mark.parametrize("update", [GroupStep.update, cuda_update])
+@pytest.mark.parametrize("step", [0, 1, 1_000])
+def test_a_rate_that_is_a_thousandth_off_is_false(update, step):
+    group, gradient = GroupStep(step, 1e-3, 0.01, 0.9, 0.999, False), torch.linspace(-1, 1, 100)
+    before = dict.fromkeys(("w.a", "m.a", "v.a"), torch.zeros(100))
+    for rate, false in (1e-3, False), (1.001e-3, True):
+        after = {name: value.clone() for name, value in before.items()}
+        update(dataclasses.replace(group, rate=rate), *([value] for value in after.values()), [gradient])
+        assert check_update(OneGroup(group), before, after | {"g.a": gradient}).false is false
+
+
+@settings(max_examples=400, derandomize=True)
+@given(groups(), st.integers(0, 2**32), st.sampled_from([GroupStep.update, cuda_update]))
+def test_the_formula_holds_for_numbers_of_any_size(group, seed, update):
     source = torch.Generator().manual_seed(seed)
 
     def numbers(largest):
@@ -182,12 +191,9 @@ def test_the_formula_holds_for_numbers_of_any_size(group, seed):
     before, gradient = {"w.a": numbers(2), "m.a": numbers(2), "v.a": numbers(4).abs()}, numbers(2)
     after = {name: value.clone() for name, value in before.items()}
     kept = gradient.clone()
-    group.update([after["w.a"]], [after["m.a"]], [after["v.a"]] if group.beta2 else [], [gradient])
-    found = compare_implied(OneGroup(group), before, after, {"g.a": gradient}, None)
+    update(group, [after["w.a"]], [after["m.a"]], [after["v.a"]] if group.beta2 else [], [gradient])
     assert torch.equal(gradient, kept)
-    assert found.formula.excess <= 0.75
-    assert found.woken <= 1
-    assert found.tensors["a"].distance <= 1e-6 * found.tensors["a"].own
+    assert check_update(OneGroup(group), before, after | {"g.a": gradient}).excess <= 0.6
 
 
 def test_weights_that_overflow_beside_finite_squares_end_the_training():
@@ -233,14 +239,6 @@ def test_a_table_is_bounded_and_paid_for(monkeypatch):
     monkeypatch.setattr(optimizer_table, "TABLE_MAX_BYTES", 500)
     with pytest.raises(LocalError, match="MiB of settings"):
         table_order("adamw")
-
-
-def test_constant_settings_of_many_groups_are_not_spread_over_the_steps():
-    count, order = 4_000, replace(plain_order("adamw", "float32")[0], steps=10**6)
-    table = OptimizerTable(np.arange(count), {name: np.full((1, count), 1e-3) for name in ADAM})
-    schedule = OptimizerSchedule(order, list(map(str, range(count))), table)
-    assert schedule.at(10**6).kept("7") == pytest.approx(np.exp(-1), rel=1e-5)
-    assert schedule._kept_logs.size == count
 
 
 def test_an_order_without_a_table_does_not_mention_one():

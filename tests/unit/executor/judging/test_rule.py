@@ -12,16 +12,21 @@ from pathlib import Path
 import pytest
 import torch
 from msgspec.structs import replace
+from torch import nn
 
 import judged_orders
-from cyxnode.executor.judging.implied import ulp
+from cyxnode.executor.judging.arithmetic import ulp
 from cyxnode.executor.judging.port import State
 from cyxnode.executor.judging.rule import Finding, attempt_gradient, can_be_judged, judge_step
 from cyxnode.executor.judging.shaking import Noise, Shaken
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.optimizer import OptimizerSchedule
-from judged_orders import MODULES, RATES, Arithmetic, judged_order, states_of
-from training_orders import CPU, result_of
+from cyxnode.executor.steps.order import check_order
+from judged_orders import MODULES, RATES, Arithmetic, judged_order, pictures, states_of, stepped
+from training_orders import CPU, make_order, result_of
+
+sys.path.append(str(Path(__file__).parents[4] / "benchmarks"))
+from calibration.workers import Winograd
 
 MACHINES = {
     "avx2": {"ATEN_CPU_CAPABILITY": "avx2", "ONEDNN_MAX_CPU_ISA": "AVX2", "MKL_CBWR": "AVX2"},
@@ -55,7 +60,7 @@ def test_an_honest_step_passes_on_another_machine(tmp_path: Path) -> None:
     states_from("no vector unit", tmp_path, 16, [0, 1, 12], ["gpt"])
     compute, differ = Computation(judged_order("gpt", "adamw", 16), CPU), 0
     for step, before, after, sides in states_of(tmp_path, "gpt", "adamw"):
-        finding = judge(compute, step, compute.layout.load(before), compute.layout.load(after), sides)
+        finding = judge(compute, step, before, after, sides)
         assert not finding.false, (step, finding)
         assert not finding.unclear
         differ += finding.excess > 0
@@ -72,7 +77,7 @@ def test_honest_steps_pass_on_all_machines(machine: str, tmp_path: Path) -> None
         for optimizer in RATES:
             compute = Computation(judged_order(kind, optimizer, 256), CPU)
             for step, before, after, sides in states_of(tmp_path, kind, optimizer):
-                finding = judge(compute, step, compute.layout.load(before), compute.layout.load(after), sides)
+                finding = judge(compute, step, before, after, sides)
                 findings.append((finding.excess, kind, optimizer, step, finding))
     assert len(findings) >= 28 * len(MODULES) * len(RATES)
     assert not [found for found in findings if found[-1].false or found[-1].unclear], max(findings)
@@ -86,16 +91,16 @@ def cheats(compute: Computation, step: int, earlier: State, before: State) -> di
     with Arithmetic(7):
         bf16 = compute.gradient(before, step)
     found = {
-        "tf32": compute.update(before, tf32, step),
-        "bf16": compute.update(before, bf16, step),
-        "another batch": compute.update(before, compute.gradient(before, step + 1), step),
-        "gradient of the last step": compute.update(before, compute.gradient(earlier, step - 1), step),
-        "skipped": before,
-        "half a batch": compute.update(before, half_batch(compute, before, step), step),
+        "tf32": stepped(compute, before, tf32, step),
+        "bf16": stepped(compute, before, bf16, step),
+        "another batch": stepped(compute, before, compute.gradient(before, step + 1), step),
+        "gradient of the last step": stepped(compute, before, compute.gradient(earlier, step - 1), step),
+        "skipped": {**own, **before},
+        "half a batch": stepped(compute, before, half_batch(compute, before, step), step),
     }
     schedule, slower = compute._schedule, replace(order, learning_rate_nano=round(order.learning_rate_nano * 0.99))
     compute._schedule = OptimizerSchedule(slower, list(schedule.group_of))
-    found["a rate of 0.99"] = compute.update(before, own, step)
+    found["a rate of 0.99"] = stepped(compute, before, own, step)
     compute._schedule = schedule
     return found
 
@@ -115,9 +120,9 @@ def check_cheats(kind: str, optimizer: str, steps: int) -> None:
     compute = Computation(judged_order(kind, optimizer, steps), CPU)
     earlier, state = compute.first, compute.first
     for step in range(steps - 2):
-        earlier, state = state, compute.update(state, compute.gradient(state, step), step)
+        earlier, state = state, stepped(compute, state, compute.gradient(state, step), step)
     step = steps - 2
-    assert judge(compute, step, state, compute.update(state, compute.gradient(state, step), step)).excess <= 1
+    assert judge(compute, step, state, stepped(compute, state, compute.gradient(state, step), step)).excess <= 1
     for name, after in cheats(compute, step, earlier, state).items():
         finding = judge(compute, step, state, after)
         assert finding.false, (kind, optimizer, name, finding)
@@ -136,35 +141,69 @@ def test_cheaper_steps_are_found_everywhere(kind: str, optimizer: str) -> None:
         check_cheats(kind, optimizer, steps)
 
 
-def test_a_push_where_no_gradient_is_opens_no_backdoor() -> None:
-    """Four black pixels never have a gradient; Adam would turn a push of 10^-6 of the others into full steps."""
+def test_a_push_within_the_tolerance_passes_and_moves_weights_that_have_no_gradient() -> None:
+    """The limit that docs/verification.md states: Adam turns a tiny push on black pixels into most of a step."""
     compute = Computation(judged_order(), CPU)
     gradient = dict(compute.gradient(compute.first, 0))
-    weights = gradient["g.1.weight"]
-    pushed = torch.where(weights == 0, 1e-6 * weights.norm() / math.sqrt(int((weights == 0).sum())), weights)
-    assert float((pushed - weights).norm()) <= 1.1e-6 * float(weights.norm())
-    after = compute.update(compute.first, gradient | {"g.1.weight": pushed}, 0)
+    unused = (weights := gradient["g.1.weight"]) == 0
+    for share, false in (5e-5, False), (5e-4, True):
+        pushed = torch.where(unused, share * weights.norm() / math.sqrt(int(unused.sum())), weights)
+        after = stepped(compute, compute.first, gradient | {"g.1.weight": pushed}, 0)
+        assert judge(compute, 0, compute.first, after).false is false
+        assert (after["w.1.weight"] - compute.first["w.1.weight"])[unused].abs().min() > 0.5 * RATES["adamw"]
+
+
+def test_a_muted_last_layer_does_not_hide_a_skipped_backward_pass() -> None:
+    compute = Computation(judged_order(), CPU)
+    muted = {**compute.first, "w.6.weight": 1e-6 * compute.first["w.6.weight"]}
+    shown = {name: one * name.startswith("g.6.") for name, one in compute.gradient(muted, 0).items()}
+    finding = judge(compute, 0, muted, stepped(compute, muted, shown, 0))
+    assert (finding.false, finding.reason) == (True, "the gradient of 1.weight differs")
+
+
+def test_the_right_gradient_does_not_cover_an_update_with_another() -> None:
+    compute = Computation(judged_order(), CPU)
+    after = {
+        **compute.update(compute.first, compute.gradient(compute.first, 1), 0),
+        **compute.gradient(compute.first, 0),
+    }
     finding = judge(compute, 0, compute.first, after)
-    assert finding.false
-    assert "without a gradient" in finding.reason
+    assert (finding.false, finding.reason) == (True, "the optimizer state does not follow from the gradient")
+
+
+def test_a_winograd_kernel_passes_although_it_leaves_noise_where_the_gradient_is_zero() -> None:
+    def convolutions() -> nn.Module:
+        layers = nn.Conv2d(1, 16, 3, padding=1), nn.ReLU(), nn.Conv2d(16, 32, 3, padding=1), nn.ReLU(), nn.MaxPool2d(3)
+        return nn.Sequential(*layers, nn.Conv2d(32, 32, 3, padding=1), nn.ReLU(), nn.Flatten(), nn.Linear(512, 10))
+
+    compute = Computation(check_order(*make_order(convolutions, pictures(128, 2), pictures(32, 3), batch=16)), CPU)
+    state, noisy = compute.first, 0
+    for step in range(6):
+        with Winograd():
+            shown = compute.gradient(state, step)
+        noisy += sum(int(shown[name][own == 0].count_nonzero()) for name, own in compute.gradient(state, step).items())
+        after = stepped(compute, state, shown, step)
+        finding, state = judge(compute, step, state, after), after
+        assert finding.excess < 0.5 and not finding.unclear, finding
+    assert noisy > 100
 
 
 def test_an_order_on_which_machines_disagree_cannot_be_judged() -> None:
     compute = Computation(judged_order("trapped"), CPU)
     with Shaken(Noise(77)):  # an honest worker whose rounding is another
         gradient = compute.gradient(compute.first, 0)
-    assert judge(compute, 0, compute.first, compute.update(compute.first, gradient, 0)).unclear
+    assert judge(compute, 0, compute.first, stepped(compute, compute.first, gradient, 0)).unclear
     assert not result_of(can_be_judged(compute, 0, compute.first, 3))
     for kind in ("mlp", "spectrum"):
         honest = Computation(judged_order(kind), CPU)
         assert result_of(can_be_judged(honest, 0, honest.first, 3))
 
 
-@pytest.mark.parametrize("part", ["w", "m", "v", "b"])
+@pytest.mark.parametrize("part", ["w", "m", "v", "b", "g"])
 @pytest.mark.parametrize("value", [math.nan, math.inf, -math.inf, 3e38])
 def test_numbers_that_no_honest_worker_has(part: str, value: float) -> None:
     compute = Computation(judged_order("cnn"), CPU)
-    after = dict(compute.update(compute.first, compute.gradient(compute.first, 0), 0))
+    after = dict(stepped(compute, compute.first, compute.gradient(compute.first, 0), 0))
     name = next(name for name, one in after.items() if name.startswith(f"{part}.") and one.is_floating_point())
     after[name] = after[name].clone()
     after[name].view(-1)[0] = value
@@ -173,7 +212,7 @@ def test_numbers_that_no_honest_worker_has(part: str, value: float) -> None:
 
 def test_a_mean_that_should_be_zero_may_be_any_rounding() -> None:
     compute = Computation(judged_order("centred"), CPU)
-    after = compute.update(compute.first, compute.gradient(compute.first, 0), 0)
+    after = stepped(compute, compute.first, compute.gradient(compute.first, 0), 0)
     mean, spread = "b.3.running_mean", after["b.3.running_var"].sqrt()
     assert float((after[mean] / spread).abs().max()) < 1e-6
     for far, false in ((5e-7, False), (1e-4, True)):
@@ -183,7 +222,7 @@ def test_a_mean_that_should_be_zero_may_be_any_rounding() -> None:
 
 def test_a_counter_must_be_right() -> None:
     compute = Computation(judged_order("cnn"), CPU)
-    after = dict(compute.update(compute.first, compute.gradient(compute.first, 0), 0))
+    after = dict(stepped(compute, compute.first, compute.gradient(compute.first, 0), 0))
     assert not judge(compute, 0, compute.first, after).false
     after["b.1.num_batches_tracked"] = after["b.1.num_batches_tracked"] + 1
     assert "num_batches_tracked" in judge(compute, 0, compute.first, after).reason

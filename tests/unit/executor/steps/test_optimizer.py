@@ -32,12 +32,6 @@ def test_it_follows_torch(name: str) -> None:
     assert torch.allclose(start, theirs.detach(), rtol=1e-5, atol=1e-6)
 
 
-def test_what_decay_leaves() -> None:
-    assert recipe().at(30).kept("w") == pytest.approx(0.999**30)
-    assert recipe(optimizer="sgd").at(30).kept("w") == pytest.approx(0.99**30)
-    assert recipe(weight_decay=0.0).at(30).kept("w") == 1
-
-
 @pytest.mark.parametrize(
     ("schedule", "middle", "last"), [("constant", 0.01, 0.01), ("linear", 0.005, 0.0003125), ("cosine", 0.005, 2.4e-5)]
 )

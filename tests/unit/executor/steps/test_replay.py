@@ -7,7 +7,7 @@ from cyxnode.executor.steps.trainer import Trainer
 from cyxnode.protocol.errors import ExecutionFailed
 from cyxnode.protocol.evidence import slices
 from cyxnode.protocol.evidence.slices import encode_slices
-from cyxnode.protocol.tree import STATE, Part
+from cyxnode.protocol.tree import HASHED, STATE, Part
 from judged_orders import judged_order
 from standin_process import on_standin
 from training_orders import CPU, result_of, small_order
@@ -25,7 +25,7 @@ def test_a_state_is_rebuilt_once_for_all_jurors():
     leaves = [0, 256, 44, 45, 130, 131, 9, 10, 222, 223]
 
     def juror():
-        return [result_of(trainer.show(leaf, STATE)) for leaf in leaves]
+        return [result_of(trainer.show(leaf, HASHED)) for leaf in leaves]
 
     first, replayed = juror(), trainer.replay.replayed
     assert 0 < replayed <= 4 * 64
@@ -41,12 +41,22 @@ def test_a_state_that_comes_out_differently_is_not_shown(monkeypatch):
         result_of(trainer.show(3, (Part.WEIGHTS,)))
 
 
+def test_a_gradient_that_comes_out_differently_is_not_shown(monkeypatch):
+    compute, trainer = trained(slots=20)
+    result_of(trainer.show(2, STATE))
+    result_of(trainer.show(3, STATE))
+    attempt = compute.attempt
+    monkeypatch.setattr(compute, "attempt", lambda state, step: attempt(state, step + 1))
+    with pytest.raises(ExecutionFailed, match="replay does not reproduce the gradient of step 2"):
+        result_of(trainer.show(3, (Part.GRADIENT,)))
+
+
 @on_standin
 def test_a_device_opens_the_same_slices_with_its_kernel(device, monkeypatch):
     def opened(on):
         trainer = Trainer(Computation(judged_order("mlp", steps=16), on), bytes_max=1 << 20)
         result_of(trainer.train(3))
-        return result_of(trainer.show(2, STATE[:3], encode_slices([1, 7, 13])))
+        return result_of(trainer.show(2, (*STATE[:3], Part.GRADIENT), encode_slices([1, 7, 13])))
 
     on_cpu = opened(CPU)
     monkeypatch.setattr(slices, "slice_values", None)

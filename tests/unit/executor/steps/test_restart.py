@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import os
+from zlib import crc32
 
 import pytest
 
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.events import Leaves, Progress
+from cyxnode.executor.steps.step_journal import StepJournal, journal_bytes
 from cyxnode.executor.steps.trainer import Trainer
 from cyxnode.executor.worker.kept_checkpoints import KeptCheckpoints
 from cyxnode.protocol.evidence.frozen.receipt4 import is_leaf
-from cyxnode.protocol.tree import STATE, leaf_hash
+from cyxnode.protocol.tree import HASHED, STATE, state_hash
 from training_orders import CPU, finished, result_of, small_order
 
 JOB = bytes(range(32))
@@ -53,7 +55,7 @@ def test_a_restarted_training_goes_on_and_claims_the_same(kept, room, first):
         assert outcome == whole
         assert losses == b"".join(event.losses for event in events if isinstance(event, Leaves))
         for leaf in range(25):
-            result_of(trainer.show(leaf, STATE)).check(whole.root, 25, leaf)
+            result_of(trainer.show(leaf, HASHED)).check(whole.root, 25, leaf)
 
 
 @pytest.mark.parametrize("units", [24, 10])
@@ -71,10 +73,21 @@ def test_what_a_power_cut_has_damaged_is_computed_again(kept, damage):
         if damage == "cut off":
             file.truncate(size // 2)
         else:
-            os.pwrite(file.fileno(), b"torn", 40 * 9 if damage == "leaf" else size - 100)
+            os.pwrite(file.fileno(), b"torn", journal_bytes(9) if damage == "leaf" else size - 100)
         _, _, again, computed = train(file)
     assert again == whole
     assert 0 < computed[0] <= {"leaf": 9, "last checkpoint": 23, "cut off": 12}[damage]
+
+
+def test_the_file_of_release_0_3_is_not_continued(kept):
+    """Its records have the leaves of protocol version 2, which are today's state hashes, and no gradient."""
+    with kept.open(JOB) as file:
+        whole, journal = train(file)[2], StepJournal(file.fileno(), 24)
+        records = [one.state + one.loss for one in journal.read()]
+        old = b"".join(one + crc32(one).to_bytes(4, "little") for one in records)
+        os.pwrite(file.fileno(), old.ljust(journal.size, b"\0"), 0)
+        _, _, again, computed = train(file)
+    assert (len(records), again, computed) == (24, whole, list(range(24)))
 
 
 def test_other_hardware_starts_over_and_an_ended_job_leaves_nothing(kept):
@@ -90,10 +103,10 @@ def test_other_hardware_starts_over_and_an_ended_job_leaves_nothing(kept):
     assert not list(kept.folder.iterdir())
 
 
-def test_a_stage_begins_with_the_leaf_that_the_one_before_ended_with():
+def test_a_stage_begins_with_the_state_that_the_one_before_ended_with():
     """A receipt chains stages by that."""
     trainer, _, _ = finished(small_order())
     last = result_of(trainer.show(10, STATE))
     following, _, outcome = finished(small_order(b"".join(last.parts.values()), first_step=10))
     first = result_of(following.show(10, STATE[-1:]))
-    assert is_leaf(outcome.root, outcome.units + 1, 0, leaf_hash(last.hashes), first.proof)
+    assert is_leaf(outcome.root, outcome.units + 1, 0, state_hash(last.hashes), first.proof)

@@ -44,7 +44,7 @@ def test_reports_survive_the_trip(message: object) -> None:
         b"\x82\xa4kind\xa9BatchDone\xa4body" + b"\x91" * 100_000 + b"\xc0",
         wire.encode_frame(BatchDone(1, 0, (0,) * (METRICS_MAX + 1), 1, 1))[4:],
         wire.encode_frame(WorkDone(1, bytes(32), bytes(4 * LOSSES_MAX + 4), b"", fault=False, ended=""))[4:],
-        wire.encode_frame(ShownState({}, (bytes(32),) * 5, ()))[4:],  # type: ignore[arg-type]
+        wire.encode_frame(ShownState({}, (bytes(32),) * 7, ()))[4:],  # type: ignore[arg-type]
         wire.encode_frame(ShownState({}, single(b"")._replace(weights=bytes(33)), ()))[4:],
         wire.encode_frame(ShownState({}, single(b""), (bytes(32),) * (PROOF_MAX + 1)))[4:],
     ],

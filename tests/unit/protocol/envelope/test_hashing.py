@@ -18,7 +18,7 @@ def test_an_envelope_message_is_one_sentence_only() -> None:
 
 def test_no_hash_has_changed() -> None:
     values = {
-        "envelope_message": envelope_message(run(160), "Bid", b"body"),
+        "envelope_message": envelope_message(run(160), "Bid", b"body", version=2),
         "membership_digest": membership_digest([run(64), run(32)]),
         "membership_digest.alone": membership_digest([run(32)]),
     }

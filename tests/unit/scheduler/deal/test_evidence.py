@@ -191,7 +191,9 @@ async def test_a_claim_on_a_conversation_is_false(autojump_clock):
     async with open_deals(7) as world:
         talk = Order(encode_order(ConversationOrder(model=bytes(32), secret=bytes(32))), {})
         contract, _ = world.start("buyer", "worker", order=talk)
-        file = codec.encode(ClaimFile(contract.terms.spec_hash, 20, 20, bytes(32), b"", cid_of(b"x"), 1, ""))
+        file = codec.encode(
+            ClaimFile(contract.terms.spec_hash, 20, 20, bytes(32), b"", cid_of(b"x"), 1, "", reference_entries=1)
+        )
         world.actors["worker"].cases.open(contract, order=talk.encoded, file=file)
         world.chain.program.execute(world.id("worker"), [Claim(contract.job, 20, False, sha256(file).digest())])
         await world.ended(contract.job, within_s=HOUR / 2)

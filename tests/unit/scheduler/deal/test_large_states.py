@@ -20,8 +20,8 @@ PAID = (PRICE * 9 // 10,)
 
 class SlowWork(SimulatedWork):
     async def show(self, leaf, part, slices=b""):
-        self.compute.shown[leaf] += 1
-        await trio.sleep(self.compute.show_s)
+        self.compute.shown[leaf, part] += 1
+        await trio.sleep(1 if part is Part.GRADIENT else self.compute.show_s)  # a gradient takes one step
         return await super().show(leaf, part, slices)
 
 

@@ -136,7 +136,7 @@ async def test_sides_have_a_bound_of_their_own(monkeypatch: pytest.MonkeyPatch) 
         replace(proven(4), parts={Part.WEIGHTS: parts_of(STATES[4])[Part.MOMENTS]}),
         replace(proven(4), parts={Part.WEIGHTS: parts_of(STATES[4])[Part.WEIGHTS][:-1] + b"x"}),
         replace(proven(4), hashes=proven(5).hashes),
-        replace(proven(4), hashes=proven(4).hashes[:3]),  # type: ignore[arg-type]
+        replace(proven(4), hashes=hashes_of(STATES[4], STATES[3])),
         replace(proven(4), proof=proven(4).proof[1:]),
         replace(proven(4), proof=()),
     ],
@@ -188,7 +188,7 @@ async def test_nobody_sees_in_anothers_name() -> None:
 
 
 async def test_no_state_is_taken_that_is_larger_than_any() -> None:
-    head = Shown(size=STATE_MAX_BYTES + 1, parts=proven(4).hashes, proof=proven(4).proof)
+    head = Shown(size=STATE_MAX_BYTES + 1, parts=proven(4).hashes.state, proof=proven(4).proof)
     ours, theirs = MemoryStream.pair(
         WORKER.node_id, JUROR.node_id, lambda act: act(), lambda act: act(), lambda *_: None
     )

@@ -9,14 +9,17 @@ from functools import cache
 import pytest
 import trio
 from click.testing import CliRunner
+from msgspec import UNSET
 from trio.testing import MockClock
 
 from cyxnode.cli.job.receipt import receipt as receipt_command
+from cyxnode.executor.inprocess.simulated import REFERENCE_ENTRIES
 from cyxnode.ledger.server.direct import DirectRpc
 from cyxnode.ledger.wallet.receipts import check_on_chain
 from cyxnode.protocol.errors import LocalError, RemoteError
 from cyxnode.protocol.evidence.frozen.receipt4 import is_leaf
 from cyxnode.protocol.evidence.receipt import STAGED, contract_receipts, load_receipt, sign_receipt, verify_receipt
+from cyxnode.protocol.order import decode_order
 from cyxnode.protocol.tree import Tree
 from cyxnode.simulation.world.world import STAKE
 from laptop_world import MACHINE, open_laptop
@@ -43,7 +46,7 @@ def staged():
 def test_it_covers_all_stages_and_all_that_was_paid(tmp_path):
     receipt, _, spent, on_chain = staged()
     stages = receipt["stages"]
-    assert (receipt["version"], len(stages), receipt["total"]["paid_micro_cyx"]) == (4, 3, spent)
+    assert (receipt["version"], len(stages), receipt["total"]["paid_micro_cyx"]) == (6, 3, spent)
     assert [one["first_unit"] + one["units"]["paid"] for one in stages] == [
         *(one["first_unit"] for one in stages[1:]),
         1_800,
@@ -92,6 +95,20 @@ def test_not_even_its_buyer_can_change_the_stages(forgery):
     with pytest.raises(LocalError) as refused:
         verify_receipt(sign_receipt(forged, key))
     assert refused.value.field.startswith("receipt.stages")
+
+
+def test_later_stages_inherit_the_reference_for_dead_steps():
+    orders = [decode_order(bytes.fromhex(one["order"])) for one in staged()[0]["stages"]]
+    assert [one.reference_entries for one in orders] == [UNSET, REFERENCE_ENTRIES, REFERENCE_ENTRIES]
+
+
+@pytest.mark.parametrize("change", [lambda step: "", lambda step: "00" * 36, lambda step: step + "00"])
+def test_the_last_step_of_a_stage_is_proven_with_its_state(change):
+    receipt, key, _, _ = staged()
+    forged = deepcopy(receipt)
+    forged["stages"][0]["last_step"] = change(forged["stages"][0]["last_step"])
+    with pytest.raises(LocalError, match="does not prove its last state"):
+        verify_receipt(sign_receipt(forged, key))
 
 
 def test_the_total_follows_from_the_stages():
