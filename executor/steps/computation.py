@@ -82,7 +82,8 @@ class Computation:
         self._fixed = checked.frozen.on(device)
         self.announced_bytes = memory_bytes(checked, SLOT_MEMORY_MIN_MB * MICRO)
         self._budget = activation_budget(checked, self.announced_bytes)
-        own_budget = activation_budget(checked, max(self.announced_bytes, available_bytes))
+        self._available_bytes = max(self.announced_bytes, available_bytes)
+        own_budget = activation_budget(checked, self._available_bytes)
         self._model = Model(program, self._fixed, device, own_budget)
         self._evaluated = program.evaluation.rows
         self.batches = TrainingBatches(checked, device)
@@ -103,9 +104,11 @@ class Computation:
         """While this is open, batches run as CUDA graphs where they can, and the next step may overwrite the gradients
         of a step. `steps` is how many are to come, on one state that is updated in place."""
         kernels = kernels_for(self.device) if self.device.type == "cuda" and steps >= STEPS_MIN else None
-        graphs = self._graphs = kernels and BatchGraphs(self._model, kernels, self.announced_bytes)
+        graphs = self._graphs = None if kernels is None else BatchGraphs(self._model, kernels, self._available_bytes)
         try:
             yield graphs
+            if graphs is not None:
+                graphs.finish()
         finally:
             self._graphs = None
             if graphs is not None:

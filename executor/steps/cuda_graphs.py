@@ -10,6 +10,7 @@ anything large runs eagerly, and captured again when they are next needed.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache
 from typing import Any
@@ -74,6 +75,7 @@ class BatchGraphs:
         self.captures = self.replays = 0
         self._weights = [f"w.{name}" for name in model.names]
         self._addresses: list[int] = []
+        self._state: State = {}  # whose weights lie there
         self._shapes: dict[object, _Shape] = {}
         self._slow: set[object] = set()
         self._graphs: dict[object, _Graph] = {}
@@ -89,7 +91,7 @@ class BatchGraphs:
             key, before = (share, *(column.shape for column in batch.values())), draws.position
             if (addresses := [state[name].data_ptr() for name in self._weights]) != self._addresses:
                 self.release()
-                self._addresses = addresses
+                self._addresses, self._state = addresses, state
             try:
                 if key not in self._shapes:
                     return self._first_attempt(key, state, batch, draws, share)
@@ -107,15 +109,28 @@ class BatchGraphs:
             self._graphs.clear()
             _empty_cache()
 
+    def finish(self) -> None:
+        """Close, and take the memory of eager steps back by running one: jurors may ask for replays much later, when
+        another program could have taken it."""
+        shape, state = self._shapes[self._largest()] if self._shapes else None, self._state
+        self.close()
+        if shape is not None and not INTERRUPTION.requested:
+            with suppress(torch.OutOfMemoryError):
+                self._model.attempt(state, shape.inputs, Draws("step"), shape.share)
+
+    def _largest(self) -> object:
+        return max(self._shapes, key=lambda key: sum(map(torch.numel, self._shapes[key].inputs.values())))
+
     def close(self) -> None:
         """Give all memory back."""
         had_graphs = bool(self._shapes)
         self.release()
-        self._shapes, self._buffers, self._gradients = {}, {}, {}
+        self._shapes, self._buffers, self._gradients, self._state = {}, {}, {}, {}
         if had_graphs:
             _empty_cache()
         pool, self._failed_pool = self._failed_pool, None
-        if pool is not None and torch.cuda.memory_snapshot(pool):  # PyTorch 2.13 keeps the pool of a failed capture
+        # PyTorch 2.13 keeps the pool of a failed capture
+        if pool is not None and torch.cuda.memory_snapshot(pool):  # type: ignore[no-untyped-call]
             torch._C._cuda_releasePool(self._device.index, pool)
             _empty_cache()
 
@@ -171,8 +186,7 @@ class BatchGraphs:
 
     def _replay(self, key: object, state: State, batch: Mapping[str, Tensor], draws: Draws) -> Result:
         if not self._graphs:  # smaller shapes fit into the blocks of the largest, but not the other way round
-            sizes = {one: sum(map(torch.numel, shape.inputs.values())) for one, shape in self._shapes.items()}
-            self._capture(max(sizes, key=sizes.__getitem__), state)
+            self._capture(self._largest(), state)
         if key not in self._graphs:
             self._capture(key, state)
         shape, graph = self._shapes[key], self._graphs[key]
@@ -236,7 +250,7 @@ def _capture_stream(device: torch.device) -> torch.cuda.Stream:
 
 def _recorded_event() -> Any:
     event = torch.cuda.Event(enable_timing=True, blocking=True)  # type: ignore[no-untyped-call]
-    event.record()  # type: ignore[no-untyped-call]
+    event.record()
     return event
 
 

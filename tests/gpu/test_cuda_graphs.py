@@ -40,9 +40,9 @@ def opened(device, monkeypatch):
 
 
 def root(checked, device):
-    outcome = finished(checked, device=device)[2]
+    _, events, outcome = finished(checked, device=device)
     assert (outcome.units, outcome.reason) == (checked.order.units, "")
-    return outcome.root, outcome.metrics_micro
+    return outcome.root, outcome.metrics_micro, b"".join(getattr(event, "losses", b"") for event in events)
 
 
 def eager_root(checked, device):
@@ -141,7 +141,7 @@ def test_a_later_shape_that_cannot_be_captured_leaves_the_step_whole(device, ope
     """It fails in a later batch of a step, whose random stream earlier ones have advanced."""
     checked = three_shapes(accumulation=3, precision="bf16")
     expected = eager_root(checked, device)
-    after_each_batch(monkeypatch, lambda outputs: opened[0].captures > 2 and wait_for_the_device(outputs))
+    after_each_batch(monkeypatch, lambda outputs: opened[0].captures > 1 and wait_for_the_device(outputs))
     assert root(checked, device) == expected
     assert opened[0].replays > 0 and "cannot be captured" in opened[0].fallback_reason
 
@@ -172,7 +172,8 @@ def test_the_pool_takes_the_place_of_the_eager_memory(device, opened, monkeypatc
     real = Calls.run
     monkeypatch.setattr(Calls, "run", run)
     for checked in (three_shapes(), small_order(epochs=2)):
-        assert peak(root, checked) <= peak(eager_root, checked) + cuda_graphs.SEGMENTS_BYTES
+        assert peak(eager_root, checked) + cuda_graphs.SEGMENTS_BYTES >= peak(root, checked)
+        assert torch.cuda.memory_reserved() > 200 * MB, "it stays reserved for the jurors' replays"
     assert [graphs.fallback_reason for graphs in opened] == ["", ""]
 
 
