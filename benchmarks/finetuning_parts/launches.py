@@ -57,10 +57,12 @@ def trainer_step(checked: CheckedOrder) -> tuple[float, int]:
     import mock_cuda
     from cyxnode.executor.steps.computation import Computation
     from cyxnode.executor.steps.trainer import Trainer
+    from cyxnode.executor.training.work import VRAM_SHARE
 
     torch.cuda.empty_cache()
     torch.cuda.reset_peak_memory_stats()
-    compute, launches = Computation(checked, torch.device("cuda", 0)), []
+    available = int(VRAM_SHARE * torch.cuda.mem_get_info()[0])
+    compute, launches = Computation(checked, torch.device("cuda", 0), available), []
     for steps in (1, FEWER_STEPS, MORE_STEPS):  # the first warms up
         deque(Trainer(compute, bytes_max=0).train(steps), maxlen=0)
         launches.append(mock_cuda.take_counts().launches)

@@ -118,7 +118,7 @@ class Worker(Service):
         self._ranks = ranks
         self._arithmetic, self._memory_bytes, self._gpu = arithmetic, memory_bytes, gpu
         self._work: ProgramWork | None = None
-        self._leased = False
+        self._lease: Lease | None = None
 
     @staticmethod
     def load_torch(arithmetic: Arithmetic) -> None:
@@ -182,10 +182,13 @@ class Worker(Service):
         self._send(replace(self._ready, seccomp=confined, forks=False))
 
     def _send(self, message: object) -> None:
-        # not later: by then the pages of a dataset that were read count as resident, too
-        if not self._leased and isinstance(message, Attempt | BatchDone):
-            self._leased, ram_bytes = True, 1024 * resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-            super()._send(Lease(self._ranks * ram_bytes, self._startup.peak_vram_bytes(self._device)))
+        if isinstance(message, Attempt | BatchDone):
+            # RAM is measured once: later the pages of a dataset that were read count as resident, too
+            first = self._lease or Lease(self._ranks * 1024 * resource.getrusage(resource.RUSAGE_SELF).ru_maxrss)
+            lease = replace(first, vram_bytes=self._startup.peak_vram_bytes(self._device))  # CUDA graphs may add some
+            if lease != self._lease:
+                self._lease = lease
+                super()._send(lease)
         super()._send(message)
 
     def _answer(self, command: Command) -> object:

@@ -52,7 +52,7 @@ class Ready:
 
 @dataclass(frozen=True, slots=True)
 class Lease:
-    """Worker to node, once, after its first steps: the most memory that it has needed."""
+    """Worker to node, after its first steps and whenever its VRAM has grown: the most memory that it has needed."""
 
     ram_bytes: Annotated[int, msgspec.Meta(ge=0)] = 0
     vram_bytes: Annotated[int, msgspec.Meta(ge=0)] = 0

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from functools import cache
 
@@ -11,17 +12,23 @@ from torch import nn
 from torch.utils.data import DataLoader
 
 import mock_cuda
+from cyxnode.client.finetuning.lora import lora_job
+from cyxnode.client.finetuning.settings import FinetuneSettings
 from cyxnode.client.hardware import graphs as hardware_graphs
+from cyxnode.client.jobs.job import prepare
 from cyxnode.executor.program.calls import Calls
 from cyxnode.executor.program.interruption import INTERRUPTION, REASON
+from cyxnode.executor.program.recompute import _Segment
 from cyxnode.executor.steps import computation, cuda_graphs
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.model import Model
-from cyxnode.executor.steps.order import check_order
+from cyxnode.executor.steps.order import activation_budget, check_order
 from cyxnode.executor.steps.packing import copy_into
 from cyxnode.executor.steps.trainer import Trainer
 from cyxnode.protocol.tree import Part
 from data_jobs import prepared
+from hub_server import serving, use_hub
+from tiny_model import conversations, save_tiny_model
 from training_orders import finished, posted, result_of, small_order
 from worker_processes import ignore, runner_without_leaks
 
@@ -87,6 +94,25 @@ def test_graphs_give_the_bits_of_eager_launches(device, opened, name):
     checked = ORDERS[name]()
     assert root(checked, device) == eager_root(checked, device)
     assert (opened[0].fallback_reason, opened[0].replays) == ("", checked.order.units * checked.order.accumulation)
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:the model was captured from its shapes")
+def test_a_packed_qlora_that_recomputes_is_replayed_with_the_bits_of_an_eager_one_that_does_not(
+    device, opened, tmp_path, monkeypatch
+):
+    folder, chats = save_tiny_model(tmp_path / "me/tiny"), list(map(json.loads, conversations(16).splitlines()))
+    with serving(tmp_path) as server:
+        use_hub(server, monkeypatch)
+        training = {"precision": "bf16", "epochs": 1, "validation": 0}
+        ready = prepare(lora_job("me/tiny", chats, FinetuneSettings(quantize="nf4", dropout=0.2), training)[0])
+    weights = {ready.order.hub_files[0].cid: (folder / "model.safetensors").read_bytes()}
+    checked = check_order(ready.order, {**ready.blobs, **weights})
+    expected, recomputed, recompute = eager_root(checked, device), [], _Segment.recompute
+    monkeypatch.setattr(_Segment, "recompute", lambda segment: recomputed.append(recompute(segment)))
+    monkeypatch.setattr(computation, "activation_budget", lambda checked, _: activation_budget(checked, 0))
+    assert root(checked, device) == expected
+    assert recomputed and (opened[0].fallback_reason, opened[0].replays) == ("", checked.order.units)
 
 
 def test_a_replayed_step_takes_few_launches_and_no_wait(device):
