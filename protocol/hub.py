@@ -27,14 +27,12 @@ _RAW_CID = b"\x01\x55\x12\x20"  # version 1, raw bytes, a SHA-256 of 32 bytes
 GATED = "bgated"  # how the name of a gated file begins, and no CID
 
 
-class HubTensor(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, omit_defaults=True):
+class HubTensor(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """Where one frozen tensor of the captured graph lies in a file. The graph has its shape."""
 
     index: Annotated[int, Meta(ge=0, lt=2**31)]  # among the graph's tensors
     dtype: StoredType  # in the file; the tensor is cast if the graph uses another one
     offset: Annotated[int, Meta(ge=0, lt=STORED_MAX_BYTES)]  # in bytes, from the start of the file
-    part: Annotated[int, Meta(ge=0, lt=2**31)] = 0
-    """A tensor may be stored in equal parts, such as one for each expert. They are numbered from 0 over all files."""
 
 
 class HubFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -47,6 +45,13 @@ class HubFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     size: Annotated[int, Meta(ge=1, le=STORED_MAX_BYTES)]
     tensors: Annotated[tuple[HubTensor, ...], Meta(min_length=1)]
     gated: Literal[True] | UnsetType = UNSET  # the hub gives it only to accounts that were granted access
+    parts: tuple[Annotated[int, Meta(ge=0, lt=2**31)], ...] | UnsetType = UNSET
+    """A tensor may be stored in equal parts, such as one for each expert, which are numbered from 0 over all files.
+    This has the number of each of `tensors`, and is absent if all are 0."""
+
+    def __post_init__(self) -> None:
+        if self.parts is not UNSET and len(self.parts) != len(self.tensors):
+            raise ValueError(f"has {len(self.tensors)} tensors and {len(self.parts)} numbers of parts")
 
     @property
     def cid(self) -> str:

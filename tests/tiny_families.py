@@ -77,6 +77,15 @@ def tiny_adapted(config, targets=None):
     model = auto.from_config(config, attn_implementation="eager")
     if (bias := model.get_output_embeddings().bias) is not None:
         torch.nn.init.normal_(bias)
-    targets = targets or ["q_proj", "v_proj", "o_proj", "qkv_proj", "c_attn", "query_key_value"]
+    targets = targets or [
+        "q_proj",
+        "v_proj",
+        "o_proj",
+        "qkv_proj",
+        "c_attn",
+        "query_key_value",
+        "in_proj_qkv",
+        "in_proj_a",
+    ]
     lora = LoraConfig(r=2, target_modules=targets, init_lora_weights=False, fan_in_fan_out=config.model_type == "gpt2")
     return get_peft_model(model, lora).train()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager
+from copy import deepcopy
 from pathlib import Path
 from typing import Any
 
@@ -30,8 +31,9 @@ try:
 except ImportError as _error:
     raise LocalError(f"needs {_error.name}", field="finetune", fix=extra_command("finetune")) from None
 
+from ..jobs.fused_layers import fuse_layers
 from ..jobs.hub_index import NoAccess, no_access
-from ..jobs.hub_model import from_hub
+from ..jobs.hub_model import from_hub, shapes_only
 from ..jobs.hub_names import WrongCheckpoint
 from ..screen import is_watched
 
@@ -92,12 +94,19 @@ class BaseModel:
             )
         if missing := sorted(report["missing_keys"]):
             raise _incomplete(missing[0])
+        fuse_layers(model)
         return model
 
+    def shapes(self, precision: Precision) -> Any:
+        """The model from its configuration alone. It can be captured, and not ordered."""
+        settings = {"dtype": _dtype(precision), "attn_implementation": self._attention, "trust_remote_code": False}
+        with _errors_explained(self.name):
+            return shapes_only(lambda: self._auto_class.from_config(deepcopy(self.config), **settings))
+
     def for_nodes(self, precision: Precision) -> Any:
-        """The model with its weights left on the hub, if nodes can fetch them there; else loaded, to be uploaded."""
+        """The model with its weights left on the hub, or None if nodes cannot fetch them there."""
         if self.is_local:
-            return self.loaded(precision)
+            return None
         try:
             model = from_hub(
                 self.name,
@@ -114,7 +123,7 @@ class BaseModel:
             reason = error.message if isinstance(error, LocalError) else str(error)
             text = f"nodes cannot fetch {self.name} from the hub ({reason}): its weights are loaded here and uploaded"
             warnings.warn_explicit(text, UserWarning, "cyxnode", 0)
-            return self.loaded(precision)
+            return None
         if new := [name for name, parameter in model.named_parameters() if parameter.requires_grad]:
             raise _incomplete(new[0])
         return model

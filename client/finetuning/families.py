@@ -1,7 +1,8 @@
 """Which models can be packed, and how their logits follow from their hidden states.
 
 Only what the tests compare with the model's own loss and gradient is listed. A recurrent or convolutional layer carries
-state from one conversation into the next whatever attention does, and a new model may have one.
+state from one conversation into the next whatever attention does, and a new model may have one. Those of Qwen 3.5
+are replaced by ours, which do not (`jobs/fused_layers.py`).
 """
 
 from __future__ import annotations
@@ -13,11 +14,9 @@ PACKED = frozenset(
     (
         "cohere", "cohere2", "gemma", "gemma2", "gemma3", "gemma3_text", "gemma4", "gemma4_text", "gpt2", "gpt_neox",
         "granite", "llama", "ministral", "ministral3", "mistral", "mistral3", "mixtral", "olmo2", "olmo3", "phi",
-        "phi3", "qwen2", "qwen3", "qwen3_moe", "smollm3", "starcoder2",
+        "phi3", "qwen2", "qwen3", "qwen3_5", "qwen3_5_text", "qwen3_moe", "smollm3", "starcoder2",
     )
 )  # fmt: skip
-RECURRENT = frozenset(("qwen3_5", "qwen3_5_text"))
-"""Their loss and attention are replaced too, but each conversation has its own row."""
 _CAPPED = ("gemma2", "gemma3_text", "gemma4", "gemma4_text")
 
 
@@ -36,7 +35,7 @@ def family_of(config: Any, longest: int, *, wide_rows: bool) -> Family:
     """By the configuration of a model of transformers, for conversations of up to `longest` tokens.
     `wide_rows`: a packed row would have many of them."""
     kind, text = config.model_type, config.get_text_config()
-    if unknown := [one for one in (kind, text.model_type) if one not in PACKED | RECURRENT]:
+    if unknown := [one for one in (kind, text.model_type) if one not in PACKED]:
         return Family(not_packed=f"packing has not been verified for {unknown[0]} models", fused=False)
     if getattr(text, "use_bidirectional_attention", None) in (True, "all") or not getattr(text, "is_causal", True):
         return Family(not_packed="the model's attention is not causal", fused=False)
@@ -44,9 +43,7 @@ def family_of(config: Any, longest: int, *, wide_rows: bool) -> Family:
     if balances and kind not in ("mixtral", "qwen3_moe"):
         return Family(not_packed=f"packing has not been verified for the router loss of {kind} models", fused=False)
     not_packed = ""
-    if kind in RECURRENT:
-        not_packed = "the model's recurrent layers would carry one conversation into the next"
-    elif longest > _fixed_rotation_tokens(text):
+    if longest > _fixed_rotation_tokens(text):
         not_packed = "the model's rotary embedding depends on the longest conversation of a batch"
     elif wide_rows and any(getattr(text, name, None) for name in ("attention_dropout", "attn_pdrop")):
         not_packed = "attention with dropout holds a matrix that would grow with the square of batch_size"

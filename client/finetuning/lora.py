@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import json
+import warnings
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import replace
 from os import PathLike, fspath
 from typing import Any
 
+from ...executor.capture.placeholders import NeedsWeights
 from ...executor.data.columns import Columns
+from ...executor.steps.order import check_order
 from ...protocol.errors import LocalError
 from ...protocol.limits.compute import CONTEXT_MAX
 from ...protocol.precision import parse_precision
 from ..jobs.aliases import resolve_aliases
 from ..jobs.gpus import check_gpus, gpus_of
-from ..jobs.job import Job, load_named
+from ..jobs.job import Job, load_named, prepare
 from ..jobs.job_file import terms_of
 from ..jobs.quantization import mark_nf4
 from ..jobs.recipe import whole
@@ -22,7 +26,8 @@ from ..jobs.settings import JOB_NAMES, job_and_rest
 from ..training.train import OTHER_NAMES
 from .base_model import BaseModel
 from .batches import batched
-from .settings import ALL_LINEAR, CLIP, EPOCHS, LEARNING_RATE, FinetuneSettings
+from .settings import CLIP, EPOCHS, LEARNING_RATE, FinetuneSettings
+from .targets import lora_targets
 
 _DEFAULTS = {"learning_rate": LEARNING_RATE, "clip": CLIP, "trim_padding": True}
 _DECIDED_HERE = ("model", "data", "tokenizer", "target", "inputs")
@@ -64,13 +69,22 @@ def lora_job(
         validation = _tokenized(validation, tokenizer, length)
     job = batched(replace(job, data=train, validation=validation), base.config, device)
     precision = job.recipe.precision or "float32"
-    bare = base.loaded(precision) if settings.upload_base else base.for_nodes(precision)
-    if settings.quantize:
-        _quantize(bare)
+    bare = None if settings.upload_base else base.for_nodes(precision)
+    if bare is None:
+        if not base.is_local:
+            _check_by_shapes(replace(job, model=_with_adapter(base.shapes(precision), settings, seed)))
+        bare = base.loaded(precision)
     adapted = _with_adapter(bare, settings, seed)
     config = adapted.peft_config["default"].to_dict()
     config |= {"base_model_name_or_path": base.name, "revision": base.revision, "inference_mode": True}
     return replace(job, model=adapted), terms, json.loads(json.dumps(config, default=sorted))
+
+
+def _check_by_shapes(job: Job) -> None:
+    """Refuse before a download whatever would be refused after it. Some code runs only with real weights."""
+    with warnings.catch_warnings(action="ignore"), suppress(NeedsWeights):
+        prepared = prepare(job)
+        check_order(prepared.order, prepared.blobs)
 
 
 def _max_length(given: int | None, context: int | None) -> int:
@@ -108,21 +122,14 @@ def _with_adapter(model: Any, settings: FinetuneSettings, seed: int) -> Any:
     from peft import LoraConfig, get_peft_model
     from transformers.pytorch_utils import Conv1D
 
-    modules = dict(model.named_modules())
-    all_linear = settings.target_modules == (ALL_LINEAR,)
-    for target in () if all_linear else settings.target_modules:
-        if not any(f".{name}".endswith(f".{target}") for name in modules):  # peft is content if any one matches
-            linear = {
-                name.rpartition(".")[2] for name, one in modules.items() if isinstance(one, torch.nn.Linear | Conv1D)
-            }
-            fix = f"{ALL_LINEAR}, or some of {', '.join(sorted(linear))}"
-            raise LocalError(f"the model has no module {target!r}", field="target_modules", fix=fix)
+    if settings.quantize:
+        _quantize(model)
     config = LoraConfig(
         r=settings.rank,
         lora_alpha=2 * settings.rank if settings.alpha is None else settings.alpha,
         lora_dropout=settings.dropout,
-        target_modules=ALL_LINEAR if all_linear else list(settings.target_modules),
-        fan_in_fan_out=any(isinstance(one, Conv1D) for one in modules.values()),
+        target_modules=lora_targets(model, settings.target_modules),
+        fan_in_fan_out=any(isinstance(one, Conv1D) for one in model.modules()),
         task_type="CAUSAL_LM",
     )
     with torch.random.fork_rng(devices=[]):

@@ -15,7 +15,9 @@ from torch.nn.modules.module import register_module_parameter_registration_hook
 
 from ...executor.capture.placeholders import Placeholder
 from ...protocol.errors import LocalError
-from .hub_index import PARALLEL_REQUESTS, WEIGHTS, RemoteTensor, read_index
+from ...protocol.limits.data import STORED_MAX_BYTES
+from .fused_layers import fuse_layers
+from .hub_index import PARALLEL_REQUESTS, WEIGHTS, RemoteFile, RemoteTensor, read_index
 from .hub_names import StoredWeight, StoredWeights, WrongCheckpoint
 from .hub_weights import FLOAT_TYPES, LINK
 
@@ -48,12 +50,21 @@ def from_hub(
     if not index:
         raise LocalError(f"{repository} has no weights of a supported dtype", field="hub", fix="use another one")
     build = _builder(architecture, repository, index, dtype, config)
-    model = without_weights(build)
+    model = _without_weights(build)
     _fill(model, index, dtype, [load] if isinstance(load, str) else load)
     return model
 
 
-def without_weights(build: Callable[[], object]) -> nn.Module:
+def shapes_only(build: Callable[[], object]) -> nn.Module:
+    """What `build` returns, with placeholders that name no real file: to check a job, never to order it."""
+    model, file = _without_weights(build), RemoteFile("none/none", "0" * 40, WEIGHTS, bytes(32), STORED_MAX_BYTES, b"")
+    for tensor, names in _with_names(model.named_parameters(remove_duplicate=False)):
+        remote = RemoteTensor(file, names[0], _name(tensor.dtype), tuple(tensor.shape), 0)
+        _assign(model, names, nn.Parameter(Placeholder(tensor.shape, tensor.dtype, remote, tensor.dtype), False))
+    return model
+
+
+def _without_weights(build: Callable[[], object]) -> nn.Module:
     """What `build` returns, with its parameters on the meta device. Raises LocalError."""
     with _parameters_on_meta():
         model = build()
@@ -61,6 +72,7 @@ def without_weights(build: Callable[[], object]) -> nn.Module:
         raise LocalError(f"returns {type(model).__name__}", field="architecture", fix="return a torch.nn.Module")
     if callable(tie_weights := getattr(model, "tie_weights", None)):
         tie_weights()
+    fuse_layers(model)
     for part in model.modules():
         # LongRoPE makes a table in its first call, which a capture from shapes would take for state between steps
         if getattr(part, "rope_type", None) == "longrope":

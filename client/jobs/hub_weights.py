@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, cast, get_args
 
 import numpy as np
 import torch
-from msgspec import UNSET, UnsetType
+from msgspec import UNSET, UnsetType, msgpack
 from torch import Tensor, nn
 
 from ...executor.capture.placeholders import Placeholder
@@ -25,6 +25,7 @@ from ...executor.steps.layout import array_of
 from ...protocol.errors import LocalError
 from ...protocol.hub import HubFile, HubTensor, StoredType
 from ...protocol.limits.data import HUB_FILES_MAX
+from ...protocol.limits.shared import SPEC_MAX_BYTES
 from ...protocol.order import AnyOrder
 
 if TYPE_CHECKING:
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
 
 FLOAT_TYPES: tuple[str, ...] = get_args(StoredType)
 LINK = "_cyxnode_hub_tensor"  # the attribute by which `link_to_hub` marks a parameter
+_NAMED_MAX_BYTES = SPEC_MAX_BYTES - 2_048  # the rest of an order is smaller than that
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,11 +51,12 @@ def frozen_sources(
     """Raises LocalError, or TransientError when a file is needed for comparison and the hub does not answer."""
     frozen = {held.name: index for index, held in enumerate(document.tensors) if held.kind == "fixed"}
     remote = _on_hub(parameters, frozen)
-    by_file: dict[bytes, tuple[RemoteFile, list[HubTensor]]] = {}
+    by_file: dict[bytes, tuple[RemoteFile, list[HubTensor], list[int]]] = {}
     for name, weight in remote.items():
         for part, one in enumerate(weight.parts):
-            stored = HubTensor(frozen[name], cast(StoredType, one.dtype), one.offset, part)
-            by_file.setdefault(one.file.sha256, (one.file, []))[1].append(stored)
+            _, used, parts = by_file.setdefault(one.file.sha256, (one.file, [], []))
+            used.append(HubTensor(frozen[name], cast(StoredType, one.dtype), one.offset))
+            parts.append(part)
     if len(by_file) > HUB_FILES_MAX:
         raise LocalError(f"uses {len(by_file)} files on a hub", field="model", fix=f"at most {HUB_FILES_MAX}")
     files = tuple(
@@ -65,9 +68,13 @@ def frozen_sources(
             size=f.size,
             tensors=tuple(used),
             gated=f.gated or UNSET,
+            parts=tuple(parts) if any(parts) else UNSET,
         )
-        for f, used in by_file.values()
+        for f, used, parts in by_file.values()
     )
+    if (size := len(msgpack.encode(files))) > _NAMED_MAX_BYTES:
+        message = f"has so many tensors that naming them takes {size} bytes, and {_NAMED_MAX_BYTES} are allowed"
+        raise LocalError(message, field="model", fix="use a model with fewer experts")
     own = {name: tensors[name] for name in frozen if name not in remote}
     arrays = {name: array_of(_narrowed(one) if name in parameters else one) for name, one in own.items()}
     return FrozenSources(spread(arrays) if arrays else None, files or UNSET)

@@ -25,7 +25,13 @@ from ...protocol.errors import CyxError, LocalError
 READY_TIMEOUT_S = 240.0
 """For a child that hangs: one that ends is noticed at once, and a busy machine may need minutes for all of them."""
 STOP_TIMEOUT_S = 5.0
-INHERITED_VARIABLES = ("CYXNODE_IPFS_", "CYXNODE_FAST_GOSSIP", "CYXNODE_RPC_RATE_LIMIT", "CYXNODE_COMMITMENT")
+INHERITED_VARIABLES = (
+    "CYXNODE_IPFS_",
+    "CYXNODE_FAST_GOSSIP",
+    "CYXNODE_RPC_RATE_LIMIT",
+    "CYXNODE_COMMITMENT",
+    "CYXNODE_GATED_MODELS",
+)
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,7 +17,7 @@ def _names(text: str) -> frozenset[str]:
 BF16 = _names("""
     addmm addmv baddbmm bmm conv1d conv2d conv3d conv_transpose1d conv_transpose2d conv_transpose3d convolution
     convolution_backward einsum gru_cell linalg_vecdot linear lstm_cell matmul mm mv prelu rnn_tanh_cell
-    scaled_dot_product_attention cyxnode::packed_attention
+    scaled_dot_product_attention cyxnode::expert_linear cyxnode::packed_attention
 """)
 FLOAT32 = _names("""
     acos asin binary_cross_entropy_with_logits cdist cosh cosine_embedding_loss cosine_similarity cross_entropy_loss

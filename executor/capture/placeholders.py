@@ -21,6 +21,10 @@ _COPIES = (_aten.detach.default, _aten.alias.default, _aten.clone.default)
 _FLOATS = (torch.float32, torch.bfloat16, torch.float16)
 
 
+class NeedsWeights(LocalError):
+    """A model cannot be captured from its shapes, and perhaps can with its weights."""
+
+
 class Placeholder(Tensor):
     """A tensor without memory. `source` says where its numbers are, and `stored` in which dtype."""
 
@@ -60,7 +64,7 @@ class Placeholder(Tensor):
 
     def _refusal(self, what: str) -> LocalError:
         fix = "to use or change this weight here, name it in from_hub(..., load=[...]), or use from_pretrained"
-        return LocalError(f"{what} needs the values of {self.source}, which are on the hub", field="model", fix=fix)
+        return NeedsWeights(f"{what} needs the values of {self.source}, which are on the hub", field="model", fix=fix)
 
 
 def has_numbers(tensor: Tensor) -> bool:

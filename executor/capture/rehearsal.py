@@ -20,7 +20,7 @@ from torch import Tensor, nn
 from torch.autograd.function import BackwardCFunction
 
 from ...protocol.errors import LocalError
-from .placeholders import has_numbers
+from .placeholders import NeedsWeights, has_numbers
 from .places import outwards, place, place_of
 from .questions import Answers, Recorded
 from .step import Step, program_name
@@ -76,8 +76,13 @@ def rehearse_shapes(step: Step, batch: dict[str, Tensor]) -> Rehearsal:
     Raises LocalError.
     """
     before, attributes = _chance(), _attributes(step.module)
-    with Recorded() as recorded:
-        results = _attempt(step, batch)
+    try:
+        with Recorded() as recorded:
+            results = _attempt(step, batch)
+    except LocalError as error:
+        if error.__cause__ is None:
+            raise
+        raise NeedsWeights(error.message, field=error.field, fix=error.fix) from error.__cause__
     loss = results["loss"]
     _check_gradient(loss)
     _check_chance(before, step, batch)
@@ -89,7 +94,7 @@ def rehearse_shapes(step: Step, batch: dict[str, Tensor]) -> Rehearsal:
     lost += [f"{name}, which changes in a step" for name in _changed(step.module, attributes)]
     if lost:
         fix = "remove it, or load the whole model and call cyxnode.link_to_hub"
-        raise LocalError(f"without the weights, capture cannot check that it keeps {lost[0]}", field="model", fix=fix)
+        raise NeedsWeights(f"without the weights, capture cannot check that it keeps {lost[0]}", field="model", fix=fix)
     return Rehearsal(results, {name: value.detach() for name, value in trained.items()}, {}, (), (), recorded.answers)
 
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from contextlib import nullcontext
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 import torch
@@ -21,9 +22,9 @@ from .dataflow import Dataflow, deferred_casts, mutable_values, operands
 from .document import Document, Form, Graph, Node
 from .drawn import DRAWN
 from .draws import Draws
-from .edges import EDGES, POOL, Edges
+from .edges import EDGES, POOL, TOP_K, Edges, top_k
 from .embedding_bag import EMBEDDING_BAG, embedding_bag
-from .fused import LINEAR_CROSS_ENTROPY
+from .fused import EXPERT_LINEAR, LINEAR_CROSS_ENTROPY
 from .gpu_gaps import may_lack_kernel, with_cpu_fallback
 from .interruption import INTERRUPTION, Interrupted
 from .operations import operations
@@ -71,9 +72,14 @@ def _linear_cross_entropy(inputs: list[Weight], weights: list[Weight], target: W
     return function_of(LINEAR_CROSS_ENTROPY)(materialized(inputs), stored, materialized(target), **named)
 
 
+def _expert_linear(input: Weight, weight: Weight, experts: Weight) -> Any:
+    return function_of(EXPERT_LINEAR)(*materialized([input, before_widening(weight), experts]))
+
+
 _TAKING_STORED: Mapping[str, Callable[..., Any]] = {
     "embedding.default": embedding,
     LINEAR_CROSS_ENTROPY: _linear_cross_entropy,
+    EXPERT_LINEAR: _expert_linear,
 }
 """Operators that convert only the part of a `StoredWeight` that they need."""
 
@@ -149,7 +155,7 @@ class Calls:
     @property
     def edged(self) -> bool:
         """Whether rounding may decide about something: see `edges`."""
-        return any(node.operation in EDGES or node.operation == POOL for node in self._graph.nodes)
+        return any(node.operation in EDGES or node.operation in (POOL, TOP_K) for node in self._graph.nodes)
 
     def run(
         self,
@@ -226,6 +232,8 @@ class Calls:
 
 def _meet(edges: Edges, call: _Call, operation: str, args: list[Any]) -> Callable[..., Any]:
     """What is called instead of an operation that has edges, or with which arguments. Others only pass numbers on."""
+    if operation == TOP_K and isinstance(args[0], Tensor) and args[0].is_floating_point():
+        return partial(top_k, edges)
     edged = operation in EDGES or operation == POOL
     if not edged or not isinstance(args[0], Tensor) or not args[0].requires_grad or args[0].is_complex():
         return call.function

@@ -33,6 +33,9 @@ NOTE_BYTES = 256
 """That a note of one operation counts for beside what it says: a stranger's empty ones cost memory, too."""
 POOL = "max_pool2d.default"
 """It passes the gradient to the largest number of each window: an edge where two are nearly equal."""
+TOP_K = "topk.default"
+"""An edge between the last number that it takes and the first that it leaves, as where a router chooses experts."""
+_MASKED = 1e8
 Find = Callable[[Sequence[Any]], tuple[float, ...]]
 _Note = tuple[bytes, bytes]
 """Of one operation: places, and what is so at each, the side or the place that a window has chosen."""
@@ -76,6 +79,21 @@ class Edges(Protocol):
 
     def fork(self) -> Edges:
         """A copy that treats the coming operands alike, for their recomputation. It adds nothing to this one."""
+
+
+def top_k(edges: Edges, operand: Tensor, k: int, dim: int = -1, *order: bool) -> tuple[Tensor, Tensor]:
+    """Stands for `TOP_K`. Its edge lies halfway between those two numbers."""
+    if operand.dim() and 0 < k < operand.shape[dim]:
+        numbers = operand.detach()
+        apart = numbers - numbers.topk(k + 1, dim, *order[:1]).values.narrow(dim, k - 1, 2).mean(dim, keepdim=True)
+        # beside the huge numbers of a mask, all others would look close to the edge
+        bound = 2 * apart.abs().where(apart.abs() < _MASKED, 0).amax()
+        apart = apart.clamp(-bound, bound)
+        if (moved := edges.meet(apart, 0, write=False)) is not apart:
+            chosen = moved.topk(k, dim, *order).indices
+            return operand.gather(dim, chosen), chosen
+    values, chosen = operand.topk(k, dim, *order)
+    return values, chosen
 
 
 class Watched:

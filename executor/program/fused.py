@@ -13,13 +13,16 @@ from typing import Any, Protocol
 
 from ..limits import LIST_MAX
 from .document import Form, Node
-from .operations import SIZES, is_integer
+from .operations import SIZES, is_integer, references
 
 LINEAR_CROSS_ENTROPY = "cyxnode::linear_cross_entropy.default"
 PACKED_ATTENTION = "cyxnode::packed_attention.default"
+EXPERT_LINEAR = "cyxnode::expert_linear.default"
+GATED_DELTA_RULE = "cyxnode::gated_delta_rule.default"
 IGNORED = -100  # the target of a token that has no loss
 SCORES_MAX = 1 << 23  # attention scores that exist at once where no kernel fuses them
 QUERIES_MAX = 1_024  # of one block of attention
+DELTA_CHUNK = 64  # tokens whose updates of the state the gated delta rule solves together
 _LOGITS_MAX = 1 << 25  # that exist at once
 _CHUNK_TOKENS_MAX = 512
 _SLICE_WEIGHTS_MAX = 1 << 23  # that are converted at once
@@ -155,9 +158,84 @@ def unfused_attention_bytes(scores: int, perturbed: bool) -> int:
     return (8 if perturbed else 5) * 4 * min(scores, SCORES_MAX)
 
 
+@dataclass(frozen=True, slots=True)
+class ExpertLinear:
+    """A call of `expert_linear.py`. It saves its weight, and its input only if the weight is trained."""
+
+    product_type: str
+    rows: int
+    experts: int
+    outputs: int
+    inputs: int
+
+    @classmethod
+    def of(cls, node: Node, forms: Sequence[Any]) -> ExpertLinear:
+        """Raises ValueError."""
+        x, weight, chosen = (_form(one, forms, dims) for one, dims in zip(node.args, (2, 3, 1), strict=True))
+        _require(x.dtype in _COMPUTED and weight.dtype in _STORED, "an input in float32 or bf16, and a float weight")
+        _require(weight.shape[2] == x.shape[1], "an input [rows, width] and a weight [experts, outputs, width]")
+        _require(chosen == Form("int64", x.shape[:1]), "an int64 expert for each row")
+        _require(weight.shape[0] <= LIST_MAX, f"at most {LIST_MAX} experts")
+        return cls(x.dtype, x.shape[0], *weight.shape)
+
+    @property
+    def operations(self) -> int:
+        return 2 * self.rows * self.outputs * self.inputs + min(self.rows, self.experts) * _CALL_FLOP // 16
+
+    def saved_bytes(self, trained: Callable[[int], bool]) -> int:
+        """The order of the rows."""
+        return 8 * self.rows
+
+    def scratch_bytes(self, *, perturbed: bool = False) -> int:
+        """Sorted rows and results, and the product of one expert, which may have all rows."""
+        rows, weight = 4 * self.rows * (self.inputs + self.outputs), 4 * self.inputs * self.outputs
+        return (4 if perturbed else 2) * (rows + weight) + 48 * self.rows
+
+
+@dataclass(frozen=True, slots=True)
+class GatedDeltaRule:
+    """A call of `gated_delta_rule.py`. Autograd saves what the operations within it need."""
+
+    heads: int  # of all rows
+    chunks: int
+    key_width: int
+    value_width: int
+    product_type: str = "float32"
+
+    @classmethod
+    def of(cls, node: Node, forms: Sequence[Any]) -> GatedDeltaRule:
+        """Raises ValueError."""
+        *floats, positions = (_form(one, forms, dims) for one, dims in zip(node.args, (4, 4, 4, 3, 3, 2), strict=True))
+        query, key, *others = floats
+        rows, heads, tokens, width = query.shape
+        _require(all(one.dtype == "float32" for one in floats), "operands in float32")
+        matches = key == query and all(one.shape[:3] == (rows, heads, tokens) for one in others)
+        _require(matches, "query, key and value of [rows, heads, tokens, width], and gates of [rows, heads, tokens]")
+        _require(positions == Form("int64", (rows, tokens)), "positions of int64 [rows, tokens]")
+        _require(tokens <= LIST_MAX * DELTA_CHUNK, f"at most {LIST_MAX * DELTA_CHUNK} tokens in a row")
+        return cls(rows * heads, -(-tokens // DELTA_CHUNK), width, others[0].shape[3])
+
+    @property
+    def operations(self) -> int:
+        key, value = self.key_width, self.value_width
+        per_token = DELTA_CHUNK * (5 * key + 3 * value + 8) + 6 * key * value
+        return self.chunks * (self.heads * DELTA_CHUNK * per_token + _CALL_FLOP // 4)
+
+    def saved_bytes(self, trained: Callable[[int], bool]) -> int:
+        key, value = self.key_width, self.value_width
+        per_chunk = DELTA_CHUNK * (8 * key + 4 * value + 6 * DELTA_CHUNK) + key * value
+        return 4 * self.heads * self.chunks * per_chunk
+
+    def scratch_bytes(self, *, perturbed: bool = False) -> int:
+        """Without gradients it holds for a moment what it would save, and with them the gradients of that."""
+        return (3 if perturbed else 2) * self.saved_bytes(lambda _: True) // 2
+
+
 FUSED: Mapping[str, Callable[[Node, Sequence[Any]], FusedCall]] = {
     LINEAR_CROSS_ENTROPY: LinearCrossEntropy.of,
     PACKED_ATTENTION: PackedAttention.of,
+    EXPERT_LINEAR: ExpertLinear.of,
+    GATED_DELTA_RULE: GatedDeltaRule.of,
 }
 """Each takes a node whose arguments fit `operations.tsv`, and the form of each value before it. For an invalid call it
 raises a ValueError that says what it needs."""
@@ -165,6 +243,8 @@ raises a ValueError that says what it needs."""
 
 def converted_by_operator(node: Node) -> list[int]:
     """The operands that may keep their stored type, whatever the node computes in: it converts them piece by piece."""
+    if node.operation == EXPERT_LINEAR:
+        return references(node.args[1:2])
     return [one["v"] for one in node.args[1]] if node.operation == LINEAR_CROSS_ENTROPY else []
 
 

@@ -14,7 +14,7 @@ import torch
 from torch._subclasses.fake_tensor import FakeTensor
 from torch.utils._pytree import tree_leaves
 
-from . import linear_cross_entropy, packed_attention
+from . import expert_linear, gated_delta_rule, linear_cross_entropy, packed_attention
 
 Function = Callable[..., Any]
 _LIBRARY = torch.library.Library("cyxnode", "DEF")  # type: ignore[no-untyped-call]
@@ -53,4 +53,12 @@ fused_packed_attention = _define(
     packed_attention.shapes_only,
     "(Tensor query, Tensor key, Tensor value, Tensor positions, *, int sequences, float? scale=None, "
     "int? window=None, float? softcap=None) -> Tensor",
+)
+fused_expert_linear = _define(
+    expert_linear.expert_linear, expert_linear.shapes_only, "(Tensor input, Tensor weight, Tensor experts) -> Tensor"
+)
+fused_gated_delta_rule = _define(
+    gated_delta_rule.gated_delta_rule,
+    gated_delta_rule.shapes_only,
+    "(Tensor query, Tensor key, Tensor value, Tensor decay, Tensor beta, Tensor positions) -> Tensor",
 )

@@ -34,6 +34,7 @@ from ..limits import METRIC_MICRO_MAX
 from ..program.check import LOSS_ITEMS, METRIC_ITEMS, Program
 from ..program.draws import Draws
 from ..program.edges import Edges, Sides, Watched
+from ..program.fused import EXPERT_LINEAR
 from ..program.variants import Variant, variant_of
 from .batches import Batch, TrainingBatches, gather, upload
 from .cuda_graphs import STEPS_MIN, BatchGraphs, Result
@@ -103,7 +104,8 @@ class Computation:
     def graphed(self, steps: int) -> Iterator[BatchGraphs | None]:
         """While this is open, batches run as CUDA graphs where they can, and the next step may overwrite the gradients
         of a step. `steps` is how many are to come, on one state that is updated in place."""
-        kernels = kernels_for(self.device) if self.device.type == "cuda" and steps >= STEPS_MIN else None
+        waits = any(node.operation == EXPERT_LINEAR for node in self.checked.program.training.graph.nodes)
+        kernels = kernels_for(self.device) if self.device.type == "cuda" and steps >= STEPS_MIN and not waits else None
         graphs = self._graphs = None if kernels is None else BatchGraphs(self._model, kernels, self._available_bytes)
         try:
             yield graphs

@@ -13,7 +13,7 @@ import torch
 from torch import Tensor
 
 from ...protocol.errors import LocalError
-from ...protocol.hub import HubFile
+from ...protocol.hub import HubFile, HubTensor
 from ...protocol.limits.data import HUB_BYTES_PER_MEMORY_BYTE
 from ...protocol.order import ProgramOrder
 from ..data.mapped import release_pages
@@ -38,6 +38,7 @@ class FrozenTensor:
     array: Array | None  # a read-only view into a blob; None where a buyer checks its order without the hub's files
     on_hub: bool
     nf4: bool
+    parts: Sequence[Array] = ()  # instead of `array`, where it is stored in several: flat, and in their order
 
     @property
     def is_converted(self) -> bool:
@@ -56,6 +57,9 @@ class FrozenTensor:
     def on(self, device: torch.device) -> Weight:
         """On a CPU a hub's tensor stays in its memory-mapped file, unless it is quantized."""
         array, dtype = self.array, getattr(torch, self.held.dtype)
+        if self.parts:
+            stacked = self._stacked(device)
+            return StoredWeight(stacked, dtype) if self.is_converted else stacked.to(dtype)
         assert array is not None, "its file is here"
         if self.nf4:
             return StoredWeight(quantize(_pieces(array), torch.Size(self.held.shape), dtype, device), dtype)
@@ -63,6 +67,13 @@ class FrozenTensor:
         if not tensor.is_cpu or not self.on_hub:
             release_pages(array.ctypes.data, array.nbytes)
         return StoredWeight(tensor, dtype) if self.is_converted else tensor.to(dtype)
+
+    def _stacked(self, device: torch.device) -> Tensor:
+        stacked = torch.empty(self.held.shape, dtype=getattr(torch, self.stored_dtype), device=device)
+        for row, part in zip(stacked.view(len(self.parts), -1), self.parts, strict=True):
+            row.copy_(shared_tensor(part))
+            release_pages(part.ctypes.data, part.nbytes)
+        return stacked
 
 
 def _pieces(array: Array) -> Iterator[Tensor]:
@@ -99,20 +110,11 @@ def read_frozen(order: ProgramOrder, document: Document, blobs: Mapping[str, byt
     """Raises LocalError unless every frozen tensor of the graph has exactly one source."""
     left = {index: held for index, held in enumerate(document.tensors) if held.kind == "fixed"}
     tensors, nf4 = list[FrozenTensor](), _quantized_names(document)
-    for file in order.hub_files:
-        blob = blobs.get(file.cid)
-        if blob is not None and len(blob) != file.size:
-            _refuse(file, f"has {len(blob)} bytes, not {file.size}")
-        for stored in file.tensors:
-            held = left.pop(stored.index, None)
-            if held is None or held.dtype not in FLOAT_TYPES:
-                _refuse(file, f"tensor {stored.index} is not a frozen floating-point tensor, or is named twice")
-            count, array = math.prod(held.shape), None
-            if stored.offset + count * SIZES[stored.dtype] > file.size:
-                _refuse(file, f"{held.name[:60]!a} lies beyond its end")
-            if blob is not None:
-                array = np.frombuffer(blob, TYPES[stored.dtype], count, stored.offset).reshape(held.shape)
-            tensors.append(FrozenTensor(held, stored.dtype, array, on_hub=True, nf4=held.name in nf4))
+    for index, parts in _hub_parts(order, blobs).items():
+        held = left.pop(index, None)
+        if held is None or held.dtype not in FLOAT_TYPES:
+            _refuse(parts[0][0], f"tensor {index} is not a frozen floating-point tensor")
+        tensors.append(_from_hub(held, parts, blobs, nf4=held.name in nf4))
     uploaded = _read_uploaded(list(left.values()), b"" if order.fixed is None else blobs[order.fixed])
     layout = layout_of(uploaded)
     for held in left.values():
@@ -124,6 +126,36 @@ def read_frozen(order: ProgramOrder, document: Document, blobs: Mapping[str, byt
     # nodes bound what they download by the announced memory
     memory = max(sum(one.memory_bytes for one in tensors), -(-order.hub_bytes // HUB_BYTES_PER_MEMORY_BYTE))
     return FrozenWeights(tensors, absent, fetched, memory)
+
+
+_Parts = list[tuple[HubFile, HubTensor, int]]  # each with its number
+
+
+def _hub_parts(order: ProgramOrder, blobs: Mapping[str, bytes | memoryview]) -> dict[int, _Parts]:
+    """By the index of each tensor, in their order."""
+    found: dict[int, _Parts] = {}
+    for file in order.hub_files:
+        if (blob := blobs.get(file.cid)) is not None and len(blob) != file.size:
+            _refuse(file, f"has {len(blob)} bytes, not {file.size}")
+        for stored, part in zip(file.tensors, file.parts or [0] * len(file.tensors), strict=True):
+            found.setdefault(stored.index, []).append((file, stored, part))
+    return {index: sorted(parts, key=lambda one: one[2]) for index, parts in found.items()}
+
+
+def _from_hub(held: Held, parts: _Parts, blobs: Mapping[str, bytes | memoryview], *, nf4: bool) -> FrozenTensor:
+    (count, rest), dtype, arrays = divmod(math.prod(held.shape), len(parts)), parts[0][1].dtype, []
+    for number, (file, stored, part) in enumerate(parts):
+        if part != number:
+            _refuse(file, f"{held.name[:60]!a} is named twice, or lacks a part")
+        if rest or stored.dtype != dtype or (number and (nf4 or not count)):
+            _refuse(file, f"{held.name[:60]!a} cannot be made of these {len(parts)} parts")
+        if stored.offset + count * SIZES[dtype] > file.size:
+            _refuse(file, f"{held.name[:60]!a} lies beyond its end")
+        if (blob := blobs.get(file.cid)) is not None:
+            arrays.append(np.frombuffer(blob, TYPES[dtype], count, stored.offset))
+    if len(parts) == len(arrays) == 1:
+        return FrozenTensor(held, dtype, arrays[0].reshape(held.shape), on_hub=True, nf4=nf4)
+    return FrozenTensor(held, dtype, None, on_hub=True, nf4=nf4, parts=arrays)
 
 
 def _quantized_names(document: Document) -> set[str]:

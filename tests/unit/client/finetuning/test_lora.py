@@ -14,7 +14,7 @@ from cyxnode.client.requester.adapter import WEIGHTS, AdapterPlan, export_adapte
 from cyxnode.executor.steps.order import check_order
 from cyxnode.hints import extra_command
 from cyxnode.protocol.errors import LocalError
-from hub_server import serving
+from hub_server import serving, use_hub
 from tiny_model import conversations, save_tiny_model
 from training_orders import finished
 
@@ -35,16 +35,8 @@ def folder(saved, tmp_path):
 
 @pytest.fixture
 def hub(folder, tmp_path, monkeypatch):
-    from huggingface_hub import HfApi, constants
-
     with serving(tmp_path) as server:
-        monkeypatch.setattr(constants, "ENDPOINT", server.url)
-        template = server.url + "/{repo_id}/resolve/{revision}/{filename}"
-        monkeypatch.setattr(constants, "HUGGINGFACE_CO_URL_TEMPLATE", template)
-        monkeypatch.setattr(constants, "HF_HUB_CACHE", str(tmp_path / "cache"))
-        monkeypatch.setattr("transformers.tokenization_utils_base.list_repo_templates", lambda *_, **__: [])
-        monkeypatch.setattr("transformers.utils.hub._hf_api", HfApi(server.url))  # else made once a process
-        monkeypatch.setenv("DISABLE_SAFETENSORS_CONVERSION", "1")
+        use_hub(server, monkeypatch)
         yield server
 
 
@@ -94,6 +86,31 @@ def test_weights_that_nodes_cannot_fetch_are_uploaded_with_a_warning(hub, folder
     with pytest.warns(UserWarning, match="loaded here and uploaded"):
         model = job_of("me/tiny")[0].model
     assert model(torch.tensor([[1, 2]])).logits.isfinite().all()
+
+
+@pytest.mark.parametrize(
+    ("changes", "settings", "problem"),
+    [
+        ({"num_hidden_layers": 3}, {}, r"model.model.layers.2.*has no weight of this name"),
+        ({"intermediate_size": 48}, {}, r"has the shape \[48, 32\]"),
+        ({}, {"upload_base": True, "target_modules": ("v_prj",)}, "has no module 'v_prj'"),
+        ({"vocab_size": 64}, {"upload_base": True}, "and there are 64"),
+    ],
+)
+def test_what_cannot_work_is_refused_before_any_download(hub, folder, changes, settings, problem):
+    configure(folder, **changes)
+    with pytest.raises(LocalError, match=problem):
+        job_of("me/tiny", **settings)
+    assert hub.sent_bytes < (folder / "model.safetensors").stat().st_size / 10
+
+
+def test_a_gated_model_stays_on_the_hub_for_a_buyer_with_access(hub, folder, monkeypatch):
+    hub.gated["me/tiny"] = "granted"
+    with pytest.raises(LocalError, match=r"model: me/tiny is gated .*hf auth login"):
+        job_of("me/tiny")
+    monkeypatch.setenv("HF_TOKEN", "granted")
+    [file] = prepare(job_of("me/tiny")[0]).order.gated_files
+    assert hub.sent_bytes < file.size / 10
 
 
 @pytest.mark.parametrize("name", ["folder", "hub"])

@@ -1,6 +1,6 @@
 """The loss of packed rows against the model's own on the same conversations, one in each row."""
 
-import contextlib
+import copy
 
 import numpy as np
 import pytest
@@ -9,8 +9,9 @@ import torch
 pytest.importorskip("peft")
 
 from cyxnode.client.finetuning.batches import batched
-from cyxnode.client.finetuning.families import PACKED, RECURRENT
+from cyxnode.client.finetuning.families import PACKED
 from cyxnode.client.jobs.fitting import tensors_of
+from cyxnode.client.jobs.fused_layers import fuse_layers
 from cyxnode.client.jobs.job import Job, prepare
 from cyxnode.client.jobs.recipe import Recipe
 from cyxnode.executor.data.columns import Columns
@@ -47,17 +48,17 @@ def own_loss(model, lengths=LENGTHS):
 
 
 def assert_equals_own(model, job):
-    found, wanted = job.loss(model, tensors_of(job.data.train, slice(None)))["loss"], own_loss(model)
+    fuse_layers(fused := copy.deepcopy(model))
+    found, wanted = job.loss(fused, tensors_of(job.data.train, slice(None)))["loss"], own_loss(model)
     torch.testing.assert_close(found, wanted, rtol=1e-5, atol=0)
-    torch.testing.assert_close(gradient_of(model, found), gradient_of(model, wanted), rtol=1e-3, atol=2e-5)
+    torch.testing.assert_close(gradient_of(fused, found), gradient_of(model, wanted), rtol=1e-3, atol=2e-5)
 
 
-@pytest.mark.parametrize("kind", sorted(PACKED | RECURRENT))
+@pytest.mark.parametrize("kind", sorted(PACKED))
 def test_loss_and_gradient_are_the_models_own(kind):
     model = tiny_adapted(tiny_config(kind))
-    with pytest.warns(UserWarning, match="recurrent layers") if kind in RECURRENT else contextlib.nullcontext():
-        job = job_of(model)
-    assert job.data.train.rows == (len(LENGTHS) if kind in RECURRENT else 1)
+    job = job_of(model)
+    assert job.data.train.rows == 1
     assert_equals_own(model, job)
 
 

@@ -7,6 +7,7 @@ import copy
 import numpy as np
 import pytest
 import torch
+from msgspec import UNSET, msgpack
 from msgspec.structs import replace
 from safetensors.torch import load_file, save_file
 from torch import nn
@@ -26,6 +27,7 @@ from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.steps.predictions import Predictions, check_predictions
 from cyxnode.protocol.errors import LocalError, TransientError
 from cyxnode.protocol.hub import access_key
+from cyxnode.protocol.order import encode_order
 from hub_server import COMMIT, serving
 from training_orders import CPU, finished
 
@@ -162,13 +164,16 @@ def test_a_node_computes_on_the_file_itself(hub) -> None:
     start = np.frombuffer(blobs[file.cid], np.uint8).ctypes.data
     assert weight.dtype == torch.bfloat16 and start < weight.data_ptr() < start + file.size
     first, second = file.tensors
-    for tensors, said in (
-        ((replace(first, offset=file.size - 2), second), "lies beyond its end"),
-        ((first, first), "is named twice"),
-        ((first,), "does not match the captured graph"),
+    for tensors, parts, said in (
+        ((replace(first, offset=file.size - 2), second), UNSET, "lies beyond its end"),
+        ((first, first), UNSET, "is named twice"),
+        ((first, first, second), (0, 2, 0), "lacks a part"),
+        ((first, first, first, second), (0, 1, 2, 0), "cannot be made of these 3 parts"),
+        ((first, replace(first, dtype="float16"), second), (0, 1, 0), "cannot be made of these 2 parts"),
+        ((first,), UNSET, "does not match the captured graph"),
     ):
         with pytest.raises(LocalError, match=said):
-            check_order(replace(prepared.order, hub=(replace(file, tensors=tensors),)), blobs)
+            check_order(replace(prepared.order, hub=(replace(file, tensors=tensors, parts=parts),)), blobs)
 
 
 def test_a_linked_weight_that_was_changed_is_uploaded_and_not_replaced(hub) -> None:
@@ -259,3 +264,9 @@ def test_a_gated_model_is_uploaded_in_its_stored_type_and_trains_alike(hub, monk
     assert not uploaded.order.hub_files and not uploaded.access_key
     weights = finished(check_order(uploaded.order, uploaded.blobs))[2].weights
     assert weights == finished(check_order(wish.order, with_files(hub, wish.order, wish.blobs)))[2].weights
+
+
+def test_a_public_file_of_whole_tensors_is_encoded_as_in_earlier_orders(hub) -> None:
+    (file,) = msgpack.decode(encode_order(prepare(job_of(shapes())).order))["hub"]
+    assert list(file) == ["repository", "revision", "path", "sha256", "size", "tensors"]
+    assert {len(tensor) for tensor in file["tensors"]} == {3}

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from torch import Tensor
 
 from cyxnode.executor.program import edges
-from cyxnode.executor.program.edges import EDGES, NEAR, POOL, Edges, Sides, Watched
+from cyxnode.executor.program.edges import EDGES, NEAR, POOL, Edges, Sides, Watched, top_k
 from cyxnode.protocol.errors import RemoteError
 
 ATEN = torch.ops.aten
@@ -132,3 +132,12 @@ def test_what_may_be_zero_elsewhere_is_not_settled(size: float) -> None:
         set(np.frombuffer(msgspec.msgpack.decode(one.encoded())[0][0], "<u4").tolist()) for one in (there, here)
     )
     assert settled <= told
+
+
+@pytest.mark.parametrize("masked", [-2.0, -torch.inf, -3e38])
+def test_a_router_takes_the_workers_expert_only_where_two_are_nearly_equal(masked: float) -> None:
+    ours = torch.tensor([[3.0, 1.0, 1.0 + 1e-6, masked], [3.0, 1.0, 1.5, masked]])
+    theirs, watched = torch.tensor([[3.0, 1.0 + 1e-6, 1.0, masked]] * 2), Watched()
+    assert top_k(watched, theirs, 2)[1].tolist() == [[0, 1], [0, 1]]
+    values, chosen = top_k(Sides(watched.encoded()).settled(), ours, 2)
+    assert chosen.tolist() == [[0, 1], [0, 2]] and torch.equal(values, ours.gather(1, chosen))
