@@ -103,12 +103,12 @@ async def several_gpus(wanted: DeviceChoice, *, with_benchmark: bool) -> list[Re
     return found
 
 
-async def judged(device: torch.device, precision: Precision) -> tuple[bool, str]:
+async def judged(device: torch.device, model: str, precision: Precision) -> tuple[bool, str]:
     """Device and CPU judge one another."""
     from cyxnode.client.hardware.comparison import compare_with_cpu
 
-    found = list(compare_with_cpu(device, precision))
-    details = (f"{one.model} on {one.worker}: {one.excess:.2g} {one.problem}".strip() for one in found)
+    found = list(compare_with_cpu(device, precision, [model]))
+    details = (f"trained on {one.worker}: {one.excess:.2g} {one.problem}".strip() for one in found)
     return not any(one.problem for one in found), f"largest distance in units of its limit: {'; '.join(details)}"
 
 
@@ -163,7 +163,9 @@ async def results(wanted: DeviceChoice, runner: ProcessRunner, *, with_benchmark
     for precision in (one for one in PRECISIONS if one in runner.slot.precisions):
         for model in MODELS:
             yield await guarded(f"repeatability, {model}, {precision}", partial(repeatable, runner, model, precision))
-        yield await guarded(f"judging against the CPU, {precision}", partial(judged, device, precision))
+            yield await guarded(
+                f"judging against the CPU, {model}, {precision}", partial(judged, device, model, precision)
+            )
         if device.type == "cuda":
             yield await guarded(f"CUDA graphs, {precision}", partial(graphs, device, precision))
         yield await guarded(f"throughput, {precision}", partial(throughput, device, precision))

@@ -5,7 +5,7 @@ The limits of judging were measured on CPUs. A GPU that rounds more coarsely fin
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
 
@@ -18,7 +18,7 @@ from ...executor.steps.model import State
 from ...executor.steps.order import CheckedOrder, check_order
 from ...protocol.units import Precision
 from .driving import result_of
-from .models import MODELS, STEPS, fixed_order
+from .models import STEPS, USUAL_MODELS, fixed_order
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,9 +33,11 @@ class Comparison:
     problem: str  # empty if every step was accepted
 
 
-def compare_with_cpu(device: torch.device, precision: Precision) -> Iterator[Comparison]:
-    """For each of the fixed models, in both directions."""
-    for name in MODELS:
+def compare_with_cpu(
+    device: torch.device, precision: Precision, models: Iterable[str] = USUAL_MODELS
+) -> Iterator[Comparison]:
+    """For each of these fixed models, in both directions."""
+    for name in models:
         checked = check_order(*fixed_order(name, precision))
         for worker, juror in ((device, CPU), (CPU, device)):
             yield Comparison(name, precision, worker.type, juror.type, *judge_steps(checked, worker, juror))

@@ -1,8 +1,9 @@
-"""Three small, fixed trainings that together use the kernels of most jobs: an MLP, a CNN and a transformer."""
+"""Small, fixed training jobs: some that use the kernels of most jobs, and some that take rarer paths on a GPU."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 import numpy as np
 import torch
@@ -20,19 +21,53 @@ Blobs = dict[str, bytes | memoryview]
 
 
 class SmallTransformer(nn.Module):
-    """One block with causal attention, which classifies by the last position."""
+    """One block with causal attention, which classifies by the last position.
 
-    def __init__(self) -> None:
+    If `masked`, it is one position shorter and passes a mask, whose rows PyTorch then has to pad for CUDA's kernel.
+    """
+
+    def __init__(self, *, masked: bool = False) -> None:
         super().__init__()
+        self.masked = masked
         self.embedding, self.norm = nn.Embedding(CLASSES, WIDTH), nn.LayerNorm(WIDTH)
         self.qkv, self.head = nn.Linear(WIDTH, 3 * WIDTH, bias=False), nn.Linear(WIDTH, CLASSES)
         self.feed = nn.Sequential(nn.LayerNorm(WIDTH), nn.Linear(WIDTH, 128), nn.GELU(), nn.Linear(128, WIDTH))
 
     def forward(self, tokens: Tensor) -> Tensor:
-        x = self.embedding(tokens)
+        x, mask = self.embedding(tokens[:, self.masked :]), None
+        if self.masked:
+            mask = torch.ones(x.shape[1], x.shape[1], dtype=torch.bool).tril()
         query, key, value = self.qkv(self.norm(x)).unflatten(-1, (3, 2, -1)).permute(2, 0, 3, 1, 4).unbind()
-        x = x + functional.scaled_dot_product_attention(query, key, value, is_causal=True).transpose(1, 2).flatten(2)
+        attended = functional.scaled_dot_product_attention(query, key, value, mask, is_causal=mask is None)
+        x = x + attended.transpose(1, 2).flatten(2)
         logits: Tensor = self.head((x + self.feed(x))[:, -1])
+        return logits
+
+
+class AttentionPooling(nn.Module):
+    """Its backward pass has an outer product, which PyTorch's CUDA build can hand to Triton's compiler."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.embedding = nn.Embedding(CLASSES, WIDTH)
+        self.score, self.head = nn.Linear(WIDTH, 1, bias=False), nn.Linear(WIDTH, CLASSES)
+
+    def forward(self, tokens: Tensor) -> Tensor:
+        x = self.embedding(tokens)
+        logits: Tensor = self.head((self.score(x).softmax(1).mT @ x)[:, 0])
+        return logits
+
+
+class Recurrent(nn.Module):
+    """An LSTM, which is one call of cuDNN on a GPU."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.embedding, self.lstm = nn.Embedding(CLASSES, WIDTH), nn.LSTM(WIDTH, WIDTH, batch_first=True)
+        self.head = nn.Linear(WIDTH, CLASSES)
+
+    def forward(self, tokens: Tensor) -> Tensor:
+        logits: Tensor = self.head(self.lstm(self.embedding(tokens))[0][:, -1])
         return logits
 
 
@@ -46,7 +81,28 @@ def _cnn() -> nn.Module:
     return nn.Sequential(*first, *second, nn.Flatten(), nn.Linear(32 * 4 * 4, CLASSES))
 
 
-MODELS: dict[str, Callable[[], nn.Module]] = {"mlp": _mlp, "cnn": _cnn, "transformer": SmallTransformer}
+def _vgg() -> nn.Module:
+    """Without normalization some gradients behind a ReLU are exactly zero, where Winograd's algorithm leaves noise."""
+    first = nn.Conv2d(3, 32, 3, padding=1), nn.ReLU(), nn.MaxPool2d(2), nn.Conv2d(32, 32, 3, padding=1), nn.ReLU()
+    second = nn.MaxPool2d(2), nn.Conv2d(32, 64, 3, padding=1), nn.ReLU()
+    return nn.Sequential(*first, *second, nn.Flatten(), nn.Linear(64 * 4 * 4, CLASSES))
+
+
+def _embedding_bag() -> nn.Module:
+    return nn.Sequential(nn.EmbeddingBag(CLASSES, WIDTH, mode="sum"), nn.Linear(WIDTH, CLASSES))
+
+
+_OF_IMAGES: dict[str, Callable[[], nn.Module]] = {"mlp": _mlp, "cnn": _cnn, "vgg": _vgg}
+MODELS = _OF_IMAGES | {
+    "transformer": SmallTransformer,
+    "masked attention": partial(SmallTransformer, masked=True),
+    "attention pooling": AttentionPooling,
+    "embedding bag": _embedding_bag,
+    "lstm": Recurrent,
+}
+"""`make gpu` runs them all."""
+USUAL_MODELS = ("mlp", "cnn", "vgg", "transformer")
+"""A node compares these with its CPU before it takes work: a GPU that fails them is of no use."""
 
 
 def fixed_order(name: str, precision: Precision) -> tuple[TrainOrder, Blobs]:
@@ -54,7 +110,7 @@ def fixed_order(name: str, precision: Precision) -> tuple[TrainOrder, Blobs]:
     random, count = np.random.Generator(np.random.Philox(key=0)), BATCH * STEPS
     y = random.integers(0, CLASSES, count)
     tokens, images = random.integers(0, CLASSES, (count, POSITIONS)), random.standard_normal((count, 3, 16, 16), "f4")
-    x = tokens if name == "transformer" else images
+    x = images if name in _OF_IMAGES else tokens
     with torch.random.fork_rng(devices=[]):
         torch.default_generator.manual_seed(0)
         batch = torch.from_numpy(x[:BATCH]), torch.from_numpy(y[:BATCH])
