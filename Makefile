@@ -117,7 +117,7 @@ format: $(READY)
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
 
-bench: $(READY) $(RAY_READY)
+bench: $(READY) $(RAY_READY) mock-cuda
 	@missed=; for script in benchmarks/*.py; do \
 		echo "== $$script"; $(BIN)/python "$$script" || missed="$$missed $$script"; done; \
 		test -z "$$missed" || { echo "missed a target:$$missed"; exit 1; }

@@ -1,9 +1,10 @@
-"""What a training step asks of an accelerator, counted on the stand-in device: host waits, bytes and launches.
+"""What a training step asks of an accelerator, counted on the mock GPU: host waits, bytes and launches.
 
 A worker's trainer runs with hashing, and the counts are those of 24 steps after a warm-up. One checkpoint falls among
 them; only its bytes are left out. The device is as far behind the host as CUDA's launch queue allows. `launch_ratio`
 compares with a plain loop with fused AdamW, under autocast for bf16. No figure depends on this machine's speed.
 
+    make mock-cuda
     .venv/bin/python benchmarks/accelerator.py [--json] [--only mlp cnn resnet18 gpt lora] [--precision float32 bf16]
 """
 
@@ -21,7 +22,7 @@ import torch
 from workloads import models
 from workloads.loops import order_for, plain_loop
 
-from cyxnode.executor.device.determinism import pin_torch
+from cyxnode.executor.device.determinism import choose_device, pin_torch
 from cyxnode.executor.steps.checkpoints import Checkpoints
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.trainer import Trainer
@@ -29,7 +30,7 @@ from cyxnode.protocol.precision import PRECISIONS
 from cyxnode.protocol.units import Precision
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
-import standin
+import mock_cuda
 
 LIMITS = {"syncs_per_step": 0.1, "bytes_to_host_per_step": 1_000, "launch_ratio": 1.15}
 WARM_UP, COUNTED, BATCH = 4, 24, 2
@@ -49,9 +50,12 @@ class CountedComputation(Computation):
     def __init__(self, *arguments) -> None:
         super().__init__(*arguments)
         self.counts: dict[int, Counter[str]] = {}
+        self._total = Counter[str]()
 
     def attempt(self, state, step, edges=None):
-        self.counts[step] = standin.COUNTS.copy()
+        counts = mock_cuda.take_counts()
+        self._total.update(launches=counts.launches, syncs=counts.syncs.total(), bytes_to_host=counts.bytes["download"])
+        self.counts[step] = self._total.copy()
         return super().attempt(state, step, edges)
 
 
@@ -67,14 +71,15 @@ def measure(name: str, precision: Precision, device: torch.device) -> dict[str, 
     ours = compute.counts[WARM_UP + COUNTED] - compute.counts[WARM_UP]
     plain = plain_loop(workload, BATCH, device, precision)
     plain(1)
-    standin.reset_counts()
+    mock_cuda.take_counts()
     plain(1)
+    plain_launches = mock_cuda.take_counts().launches
     return {
         "syncs_per_step": ours["syncs"] / COUNTED,
         "bytes_to_host_per_step": (ours["bytes_to_host"] - compute.layout.state_bytes) / COUNTED,
-        "launch_ratio": round(ours["launches"] / COUNTED / standin.COUNTS["launches"], 3),
+        "launch_ratio": round(ours["launches"] / COUNTED / plain_launches, 3),
         "launches_per_step": ours["launches"] / COUNTED,
-        "plain_launches_per_step": standin.COUNTS["launches"],
+        "plain_launches_per_step": plain_launches,
     }
 
 
@@ -90,8 +95,9 @@ def main() -> int:
     parser.add_argument("--only", nargs="+", choices=list(MODELS), default=list(MODELS))
     parser.add_argument("--precision", nargs="+", choices=PRECISIONS, default=list(PRECISIONS))
     options = parser.parse_args()
+    mock_cuda.restart_on_mock()
     pin_torch()
-    device, figures = standin.install(), {}
+    device, figures = choose_device("cuda"), {}
     for name in options.only:
         for precision in options.precision:
             label = name if precision == "float32" else f"{name}_{precision}"

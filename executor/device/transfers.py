@@ -56,19 +56,14 @@ class Transfers:
     def host_empty(self, shape: Sequence[int], dtype: torch.dtype) -> Tensor:
         """Host memory for one copy, pinned if that helps and the system has some left. torch reuses it only when the
         copy is complete. Copies from and to pageable memory work as well, but make the host wait."""
-        if self._runtime is None:
-            return torch.empty(shape, dtype=dtype)
-        if self._device.type == "cuda":
-            if (size := math.prod(shape) * dtype.itemsize) < self._refused_bytes:
-                try:
-                    return torch.empty(shape, dtype=dtype, pin_memory=True)
-                except RuntimeError as error:
-                    if "out of memory" not in str(error):
-                        raise
-                    self._refused_bytes = size
-            return torch.empty(shape, dtype=dtype)
-        pinned: Tensor = self._runtime.empty_pinned(shape, dtype)
-        return pinned
+        if self._runtime is not None and (size := math.prod(shape) * dtype.itemsize) < self._refused_bytes:
+            try:
+                return torch.empty(shape, dtype=dtype, pin_memory=True)
+            except RuntimeError as error:
+                if "out of memory" not in str(error):
+                    raise
+                self._refused_bytes = size
+        return torch.empty(shape, dtype=dtype)
 
     def upload(self, tensors: Sequence[Tensor]) -> list[Tensor]:
         """Copy tensors from `host_empty` to the device, beside the work that is already queued there."""

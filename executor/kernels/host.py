@@ -24,20 +24,17 @@ _FAILURES = {1: "no such kernel", 2: "invalid grid or arguments", 3: "some threa
 
 
 class HostLauncher:
-    """Runs kernels at once, on CPU memory. A simulated device passes `address`, which finds the memory behind one of
-    its tensors, and `on_launch`, which gets the name of each kernel that a GPU would launch."""
+    """Runs kernels at once, on CPU memory. `on_launch` gets the name of each kernel that a GPU would launch."""
 
-    def __init__(
-        self, address: Callable[[Tensor], int] = Tensor.data_ptr, on_launch: Callable[[str], object] | None = None
-    ) -> None:
-        self._address, self._on_launch = address, on_launch
+    def __init__(self, on_launch: Callable[[str], object] | None = None) -> None:
+        self._on_launch = on_launch
         # PyDLL keeps the interpreter lock: the harness has one set of shared memory
         self._launch = ctypes.PyDLL(str(build())).launch
         self._launch.argtypes = [ctypes.c_char_p, ctypes.c_uint, ctypes.c_uint, ctypes.c_void_p, ctypes.c_uint64]
 
     def address(self, tensor: Tensor) -> int:
         """See `Launcher`."""
-        return self._address(tensor)
+        return tensor.data_ptr()
 
     def launch(self, name: str, blocks: int, arguments: ctypes.Structure) -> None:
         """See `Launcher`."""

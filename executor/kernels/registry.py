@@ -19,13 +19,6 @@ _LAUNCHERS: dict[str, Callable[[torch.device], Launcher]] = {"cuda": cuda_launch
 _LOADED: dict[torch.device, DeviceKernels | str] = {}
 
 
-def register_launcher(device_type: str, make: Callable[[torch.device], Launcher]) -> None:
-    """Say how a type of device runs kernels. What was loaded for that type before is forgotten."""
-    _LAUNCHERS[device_type] = make
-    for device in [one for one in _LOADED if one.type == device_type]:
-        del _LOADED[device]
-
-
 def kernels_for(device: torch.device) -> DeviceKernels | None:
     """The device's kernels; None for the CPU, and where `fallback_reason` gives one."""
     found = _load(device)

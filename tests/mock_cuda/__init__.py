@@ -12,6 +12,7 @@ from __future__ import annotations
 import ctypes
 import json
 import os
+import sys
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -55,6 +56,7 @@ class Settings(ctypes.Structure):
         ("convolution_workspace_bytes", ctypes.c_size_t),  # of cuDNN's first engine
         ("numbers", ctypes.c_bool),  # without them nothing is computed, and device memory reads as 0 and costs no RAM
         ("abort_on_race", ctypes.c_bool),  # otherwise they are kept for `take_races`
+        ("loads_modules", ctypes.c_bool),  # otherwise the driver refuses what NVRTC has compiled
         ("rounding", ctypes.c_double),  # relative noise on matrix products and convolutions, the same at each call
         ("launch_ms", ctypes.c_double),  # virtual duration of a launch, for `Event.elapsed_time`
         ("queue_depth", ctypes.c_uint64),  # launches by which the device lags behind the host
@@ -70,6 +72,7 @@ _DEFAULTS = {
     "convolution_workspace_bytes": 1 << 20,
     "numbers": True,
     "abort_on_race": True,
+    "loads_modules": True,
     "rounding": 0.0,
     "launch_ms": 0.01,
     "queue_depth": 1_024,
@@ -99,6 +102,17 @@ class Counts:
 def is_active() -> bool:
     """Whether this process has the mock GPU."""
     return DRIVER.exists()
+
+
+def restart_on_mock() -> None:
+    """For a script: unless it has the mock GPU, run it again under the Python that has, in a worker's environment."""
+    from cyxnode.executor.device.determinism import USUAL
+
+    python = Path(sys.prefix, "cuda", "bin", "python")
+    if not python.exists():
+        sys.exit("error: this needs the mock GPU (fix: make mock-cuda)")
+    if not is_active():
+        os.execve(python, [python, *sys.argv], os.environ | USUAL.environment)
 
 
 @cache

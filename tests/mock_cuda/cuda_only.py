@@ -34,7 +34,7 @@ def numbers_of(name):
             given = defaults | dict(zip(defaults, args, strict=False)) | named
             with torch._C._DisableTorchDispatch():
                 operands = {key: on_host(value) for key, value in given.items()}
-                targets = [on_host(result) for result in results]
+                targets = [on_host(result) for result in (results if len(schema.returns) > 1 else [results])]
 
             def compute():
                 with torch._C._DisableTorchDispatch(), torch.autocast("cpu", enabled=False), torch.no_grad():
@@ -66,6 +66,21 @@ def _batch_norm(input, weight, bias, running_mean, running_var, training, expone
 def _batch_norm_backward(input, grad_output, weight, running_mean, running_var, save_mean, save_var, epsilon, **_):
     statistics = running_mean, running_var, save_mean, save_var
     return aten.native_batch_norm_backward(grad_output, input, weight, *statistics, True, epsilon, [True] * 3)
+
+
+@numbers_of("cudnn_grid_sampler")
+def _grid_sampler(self, grid):
+    return (aten.grid_sampler_2d(self, grid, 0, 0, True),)
+
+
+@numbers_of("cudnn_grid_sampler_backward")
+def _grid_sampler_backward(self, grid, grad_output):
+    return aten.grid_sampler_2d_backward(grad_output, self, grid, 0, 0, True, [True, True])
+
+
+@numbers_of("log_sigmoid_backward")
+def _log_sigmoid_backward(grad_output, self, **_):
+    return (grad_output * torch.sigmoid(-self),)
 
 
 @numbers_of("_fused_rms_norm_backward")

@@ -21,6 +21,7 @@ def activate(outer_prefix: str, outer_packages: str) -> None:
         return
     site.addsitedir(outer_packages)
     sys.prefix = outer_prefix  # what a sandboxed worker may read; it contains this environment
+    os.environ.update(CUDA_CACHE_DISABLE="1", USE_PYTORCH_KERNEL_CACHE="0")  # tests leave nothing in the home folder
     try:
         reset()
     except Exception:  # Python would go on, with other settings than were asked for
@@ -49,11 +50,19 @@ def _skip_test_of_numbers(selftest) -> None:
         selftest.self_test = lambda kernels: None
 
 
+def _measure_small_layers(throughput) -> None:
+    from unittest.mock import patch
+
+    if settings().numbers:  # the CPU would need minutes for a GPU's reference order
+        throughput.measure = patch.object(throughput, "GPU_SHAPE", throughput.CPU_SHAPE)(throughput.measure)
+
+
 _HOOKS = {
     "torch": _give_numbers,
     "cyxnode.executor.device.availability": _find_device_files,
     "cyxnode.executor.worker.sandbox": _pass_settings_on,
     "cyxnode.executor.kernels.selftest": _skip_test_of_numbers,
+    "cyxnode.client.hardware.throughput": _measure_small_layers,
 }
 """All that the mock changes in other modules. It imports none of them: a node's own process must stay without torch."""
 

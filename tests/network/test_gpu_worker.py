@@ -1,4 +1,4 @@
-"""A node with a GPU, in real worker processes on the stand-in device: walls, leases, jurors, and what it reports."""
+"""A node with a GPU, in real worker processes on the mock GPU: walls, leases, jurors, and what it reports."""
 
 from __future__ import annotations
 
@@ -12,25 +12,29 @@ from pathlib import Path
 import pytest
 import torch
 
+import mock_cuda
 from cyxnode.cli.doctor import gpu as doctor
 from cyxnode.cli.doctor.checkup import Level
 from cyxnode.cli.node.decoys import spoiled
 from cyxnode.cli.node.hardware import slot_lines
+from cyxnode.client.hardware.models import fixed_order
+from cyxnode.executor.device import startup
+from cyxnode.executor.kernels.registry import kernels_for
+from cyxnode.executor.kernels.selftest import self_test
 from cyxnode.executor.worker import landlock, launch
 from cyxnode.protocol.contract.statements import Kind
 from cyxnode.protocol.errors import DeviceFailed, LocalError
+from cyxnode.protocol.order import encode_order
+from cyxnode.protocol.ports.compute import Order
 from patience import HANG_S
 from predict_orders import asked
 from predict_orders import posted as posted_predictions
 from process_claims import claimed, shown_by
-from standin_process import on_standin
-from standin_worker import as_gpu_machine
 from training_orders import posted
 from worker_processes import ignore, only_worker, runner_without_leaks
 
 pytestmark = pytest.mark.slow
 CHECK_GPU = Path(__file__).parents[2] / "scripts" / "check_gpu.py"
-FAILURE = "cuDNN error: CUDNN_STATUS_INTERNAL_ERROR"
 
 
 async def judged(juror, order, work, done, **terms):
@@ -39,11 +43,13 @@ async def judged(juror, order, work, done, **terms):
     return (await juror.judge(order, claim, done.result, contract, shown_by(work))).kind
 
 
-async def test_a_gpu_worker_keeps_its_walls_and_its_lease_and_a_cpu_juror_accepts_it(monkeypatch):
-    as_gpu_machine(monkeypatch, kernels=True, rounding=1e-7)
+@pytest.mark.gpu
+async def test_a_gpu_worker_keeps_its_walls_and_its_lease_and_a_cpu_juror_accepts_it(gpu_processes):
+    gpu_processes(rounding=1e-7)
     order = posted(epochs=1)
     async with runner_without_leaks(device="auto", memory_bytes=2 * 10**9) as gpu:
-        assert (gpu.slot.kind, gpu.slot.vram_mb, "kernel_fallback" in gpu.description) == ("cuda", 16_000, False)
+        free_mb = gpu.slot.vram_mb
+        assert (gpu.slot.kind, free_mb > 12_000, "kernel_fallback" in gpu.description) == ("cuda", True, False)
         async with gpu.work(order) as work:
             assert not (await work.attempt()).objection
             worker = only_worker()
@@ -51,18 +57,28 @@ async def test_a_gpu_worker_keeps_its_walls_and_its_lease_and_a_cpu_juror_accept
             soft, hard = worker.rlimit(resource.RLIMIT_DATA)
             assert 0 < soft == hard <= 2 * 10**9 + worker.memory_info().data
             done = await work.work(ignore)
-            assert gpu.slot.vram_mb == 15_000 and gpu.slot.ram_mb < 1_950
+            assert free_mb - 200 < gpu.slot.vram_mb < free_mb and gpu.slot.ram_mb < 1_950
             async with runner_without_leaks() as cpu:
                 assert await judged(cpu, order, work, done) is Kind.RIGHT
-        assert gpu.slot.vram_mb == 16_000
+        assert gpu.slot.vram_mb == free_mb
 
 
-async def test_a_gpu_juror_accepts_an_honest_cpu_worker_and_rejects_a_cheat(monkeypatch):
-    as_gpu_machine(monkeypatch, rounding=1e-7)
+@pytest.mark.gpu
+async def test_no_operator_of_a_gpu_worker_needs_a_compiler():
+    """The sandbox would forbid it. PyTorch registers all operators that it compiles at run time in one table."""
+    order, blobs = fixed_order("attention pooling", "float32")
+    async with runner_without_leaks(device="cuda") as gpu, gpu.work(Order(encode_order(order), blobs)) as work:
+        assert not (await work.attempt()).objection
+    assert not [name for name, nodes in torch._native.registry._graphs.items() if any(node.active for node in nodes)]
+
+
+@pytest.mark.gpu
+async def test_a_gpu_juror_accepts_an_honest_cpu_worker_and_rejects_a_cheat(monkeypatch, gpu_processes):
+    gpu_processes(rounding=1e-7, loads_modules=False)
     order, started = posted(epochs=1), []
     start = launch.start_worker
     async with runner_without_leaks() as cpu, runner_without_leaks(device="cuda") as gpu:
-        assert "hashed on the CPU, which is slower: the self-test failed" in slot_lines([gpu.slot], gpu.description)[2]
+        assert "hashed on the CPU, which is slower: CUDA error" in slot_lines([gpu.slot], gpu.description)[2]
         monkeypatch.setattr(launch, "start_worker", lambda path: started.append(path.device) or start(path))
         async with cpu.work(order) as work:
             assert (await judged(gpu, order, work, await work.work(ignore)), started) == (Kind.RIGHT, [])
@@ -70,27 +86,37 @@ async def test_a_gpu_juror_accepts_an_honest_cpu_worker_and_rejects_a_cheat(monk
             assert (await judged(gpu, order, work, await work.work(ignore)), started) == (Kind.FALSE, ["cpu"])
 
 
-@pytest.mark.long
-async def test_a_gpu_judges_predictions(monkeypatch):
-    as_gpu_machine(monkeypatch, rounding=1e-7)
+@pytest.mark.gpu
+async def test_a_gpu_judges_predictions(gpu_processes):
+    gpu_processes(rounding=1e-7)
     order = posted_predictions(asked()[0])
     async with runner_without_leaks() as cpu, runner_without_leaks(device="cuda") as gpu, cpu.work(order) as work:
         assert await judged(gpu, order, work, await work.work(ignore), memory_mb=10**6) is Kind.RIGHT
 
 
-@pytest.mark.long
-async def test_a_gpu_that_fails_or_miscomputes_rejects_nobody_and_blames_no_order(monkeypatch):
-    settings, order = as_gpu_machine(monkeypatch, rounding=1e-3), posted(epochs=1)
+def launches_of_a_start(device):
+    mock_cuda.take_counts()
+    startup.open_gpu()
+    self_test(kernels_for(device))
+    startup.exercise(device)
+    return mock_cuda.take_counts().kernels.total()
+
+
+@pytest.mark.gpu
+async def test_a_gpu_that_fails_or_miscomputes_rejects_nobody_and_blames_no_order(device, gpu_processes):
+    gpu_processes(rounding=1e-3)
+    order, _ = posted(epochs=1), kernels_for(device)
     async with runner_without_leaks() as cpu, runner_without_leaks(device="cuda") as gpu, cpu.work(order) as work:
         done = await work.work(ignore)
         assert await judged(gpu, order, work, done) is Kind.RIGHT, "the CPU does not confirm it"
-        settings.update(rounding=0.0, failure=FAILURE, failure_after=100)
-        with pytest.raises(DeviceFailed, match=FAILURE):
+        free_mb = gpu.slot.vram_mb
+        gpu_processes(failure=mock_cuda.LAUNCH_FAILURE, failure_after=launches_of_a_start(device) + 30)
+        with pytest.raises(DeviceFailed, match="launch failure"):
             await judged(gpu, order, work, done, memory_mb=10**6)  # too large for its CPU
         async with gpu.work(order) as failing:
-            with pytest.raises(DeviceFailed, match=FAILURE):
+            with pytest.raises(DeviceFailed, match="launch failure"):
                 await failing.work(ignore)
-            assert gpu.slot.vram_mb == 16_000, "its successor has the memory"
+            assert gpu.slot.vram_mb == free_mb, "its successor has the memory"
 
 
 @pytest.mark.skipif(torch.cuda.is_available(), reason="this machine's GPU is usable")
@@ -160,18 +186,20 @@ def test_make_gpu_says_so_where_there_is_none(monkeypatch, capsys):
     assert "no GPU" in capsys.readouterr().out
 
 
-@pytest.mark.long
-@on_standin
-def test_make_gpu_writes_a_report(device, monkeypatch, tmp_path):
-    from cyxnode.client.hardware import models, throughput
+@pytest.mark.gpu
+def test_make_gpu_writes_a_report(device, monkeypatch, gpu_processes, tmp_path):
+    from cyxnode.client.hardware import models
 
-    as_gpu_machine(monkeypatch, rounding=1e-7)
-    monkeypatch.setattr("cyxnode.executor.device.availability.find_gpu", lambda: True)
-    monkeypatch.setattr("cyxnode.executor.device.determinism.choose_device", lambda wanted: device)
-    monkeypatch.setattr(throughput, "GPU_SHAPE", (32, 64))
-    for name in ("mlp", "cnn"):
+    gpu_processes(card="t4", loads_modules=False)  # without bf16
+    for name in models.MODELS.keys() - {"attention pooling"}:
         monkeypatch.delitem(models.MODELS, name)
     assert runpy.run_path(str(CHECK_GPU))["main"](["--no-benchmark", "--out", str(tmp_path / "report.md")]) == 1
     rows = [line.split(" | ") for line in (tmp_path / "report.md").read_text().splitlines() if " | " in line][1:]
-    assert len(rows) == 8
-    assert [row for row in rows if row[1] != "ok"] == [["| kernels", "FAILED", "the self-test failed |"]]
+    assert [(row[0][2:], row[1]) for row in rows] == [
+        ("sandbox", "ok"),
+        ("kernels", "FAILED"),
+        ("repeatability, attention pooling, float32", "ok"),
+        ("judging against the CPU, attention pooling, float32", "ok"),
+        ("CUDA graphs, float32", "ok"),
+        ("throughput, float32", "ok"),
+    ]

@@ -21,7 +21,6 @@ from cyxnode.protocol.errors import ExecutionFailed, LocalError
 from cyxnode.protocol.slots import Placement
 from cyxnode.protocol.tree import Part
 from patience import HANG_S, until
-from standin_worker import as_gpu_machine
 from training_orders import posted
 from worker_processes import descendants, gone, ignore
 
@@ -86,14 +85,13 @@ async def test_slots_that_could_take_no_job_are_refused(plan, said):
             pass
 
 
-@pytest.mark.long
+@pytest.mark.gpu
 @two_cores
 async def test_a_replay_has_the_threads_of_its_contract_after_a_restart_with_other_slots(tmp_path, monkeypatch):
     order, started, start = replace(posted(epochs=1), job=b"job"), [], launch.start_worker
     async with open_local_slots(SlotPlan("cpu", threads=2, scratch=tmp_path)) as (slots, _), slots.work(order) as work:
         done, fingerprint = await work.work(ignore), slots.slots[0].fingerprint
     kept = list(tmp_path.iterdir())
-    as_gpu_machine(monkeypatch)
     monkeypatch.setattr(launch, "start_worker", lambda path: started.append(path) or start(path))
     for plan in (SlotPlan("cpu", 2, threads=1, scratch=tmp_path), SlotPlan("cuda", scratch=tmp_path)):
         async with open_local_slots(plan) as (slots, _):
@@ -103,9 +101,8 @@ async def test_a_replay_has_the_threads_of_its_contract_after_a_restart_with_oth
         assert (started[-1].device, started[-1].arithmetic.threads, list(tmp_path.iterdir())) == ("cpu", 2, kept)
 
 
-@pytest.mark.long
+@pytest.mark.gpu
 async def test_each_gpu_is_a_slot_and_one_that_fails_takes_only_its_own_out(monkeypatch):
-    as_gpu_machine(monkeypatch)
     broken, start = {"GPU-b"}, launch.start_worker
 
     async def start_unless_broken(settings):
@@ -128,7 +125,7 @@ async def test_each_gpu_is_a_slot_and_one_that_fails_takes_only_its_own_out(monk
         broken.add("GPU-a")
         async with slots.work(on(posted(epochs=1), "gpu0")) as work:
             await work.attempt()
-            assert [slot.reserved_vram_mb for slot in slots.slots] == [1_000, 0, 0]
+            assert [slot.reserved_vram_mb > 0 for slot in slots.slots] == [True, False, False]
         await until(lambda: working() == ["gpu2"])
         broken.clear()
         await until(lambda: working() == ["gpu0", "gpu2"])

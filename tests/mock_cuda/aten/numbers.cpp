@@ -154,6 +154,10 @@ class WithNumbers : public c10::OperatorKernel {
     c10::SafeKernelFunction real;
     std::string name;
 
+    // The CPU's kernel of that one wants a buffer which CUDA's forward pass leaves empty.
+    static bool has_cpu_kernel(const c10::OperatorHandle &op) {
+        return op.hasComputedKernelForDispatchKey(DispatchKey::CPU) && op.schema().name() != "aten::log_sigmoid_backward";
+    }
     static bool is_written(const c10::Argument &argument) {
         return argument.alias_info() && argument.alias_info()->isWrite();
     }
@@ -165,7 +169,7 @@ class WithNumbers : public c10::OperatorKernel {
     // Operands that the kernel writes to are copied. cuda_only.py serves the operators without a CPU kernel.
     static OnCpu run_on_cpu(const c10::OperatorHandle &op, const Stack &given) {
         OnCpu cpu;
-        if (!op.hasComputedKernelForDispatchKey(DispatchKey::CPU)) return cpu;
+        if (!has_cpu_kernel(op)) return cpu;
         try {
             const auto guard = hidden();
             for (size_t at = 0; at < given.size(); at++) {
@@ -188,7 +192,7 @@ class WithNumbers : public c10::OperatorKernel {
         real.callBoxed(op, keys, stack);
         const Stack returned(stack->end() - op.schema().returns().size(), stack->end());
         const auto guard = hidden();
-        if (op.hasComputedKernelForDispatchKey(DispatchKey::CPU)) {
+        if (has_cpu_kernel(op)) {
             Stack operands, results;
             for (const IValue &operand : given) operands.push_back(as_captured(operand));
             for (const IValue &result : returned) results.push_back(as_captured(result));
@@ -222,6 +226,8 @@ class WithNumbers : public c10::OperatorKernel {
 
 extern "C" void mock_give_numbers() {
     static auto *library = new torch::Library(torch::Library::IMPL, "aten", DispatchKey::CUDA, __FILE__, __LINE__);
+    struct : c10::WarningHandler { void process(const c10::Warning &) override {} } silent;  // about overriding kernels
+    const c10::WarningUtils::WarningHandlerGuard quiet(&silent);
     auto &dispatcher = c10::Dispatcher::singleton();
     for (const c10::OperatorName &full : dispatcher.getAllOpNames()) {
         const auto op = dispatcher.findSchema(full);

@@ -112,6 +112,8 @@ cudaError_t cudaGetDriverEntryPointByVersion(const char *name, void **function, 
     return cudaSuccess;
 }
 CUresult cuGetErrorString(CUresult, const char **text) { return *text = "the mock driver refuses", CUDA_SUCCESS; }
+// NVRTC asks for an undocumented table, to cache what it compiles.
+CUresult cuGetExportTable(const void **, const CUuuid *) { return CUDA_ERROR_NOT_SUPPORTED; }
 CUresult cuDeviceGet(CUdevice *found, int index) {
     return *found = index, index ? CUDA_ERROR_INVALID_DEVICE : CUDA_SUCCESS;
 }

@@ -101,7 +101,9 @@ cudaError_t cudaOccupancyMaxActiveBlocksPerMultiprocessorWithFlags(int *blocks, 
 
 // ---- the driver: kernels that NVRTC has compiled. A function's handle is its name.
 
-CUresult cuModuleLoadData(CUmodule *module, const void *) { return *module = (CUmodule) new char, CUDA_SUCCESS; }
+CUresult cuModuleLoadData(CUmodule *module, const void *) {
+    return *module = (CUmodule) new char, device().settings.loads_modules ? CUDA_SUCCESS : CUDA_ERROR_INVALID_IMAGE;
+}
 CUresult cuModuleGetFunction(CUfunction *function, CUmodule, const char *name) {
     return *function = (CUfunction)strdup(name), CUDA_SUCCESS;
 }

@@ -26,7 +26,8 @@ SUCCEEDS(cublasSetPointerMode_v2) SUCCEEDS(cublasGetPointerMode_v2) SUCCEEDS(cub
 SUCCEEDS(cublasLtMatmulDescSetAttribute) SUCCEEDS(cublasLtMatrixLayoutSetAttribute)
 SUCCEEDS(cublasLtMatmulPreferenceSetAttribute)
 #define PRODUCTS(type) \
-    LAUNCHES(cublas##type##gemm_v2) LAUNCHES(cublas##type##gemv_v2) LAUNCHES(cublas##type##gemmStridedBatched)
+    LAUNCHES(cublas##type##gemm_v2) LAUNCHES(cublas##type##gemv_v2) LAUNCHES(cublas##type##gemmStridedBatched) \
+    LAUNCHES(cublas##type##trsm_v2) LAUNCHES(cublas##type##trsmBatched)
 PRODUCTS(S) PRODUCTS(D) PRODUCTS(C) PRODUCTS(Z)
 LAUNCHES(cublasSdot_v2) LAUNCHES(cublasDdot_v2) LAUNCHES(cublasCdotu_v2) LAUNCHES(cublasCdotc_v2) LAUNCHES(cublasDotEx)
 LAUNCHES(cublasGemmEx) LAUNCHES(cublasSgemmEx) LAUNCHES(cublasGemmStridedBatchedEx) LAUNCHES(cublasLtMatmul)
@@ -43,7 +44,7 @@ extern "C" int cufftXtMakePlanMany(int, int, long, long, long, long, int, long, 
     return *bytes = 0, 0;
 }
 
-// ---- cuDNN's batch normalization. The real library serves its descriptors, for which it needs no device.
+// ---- cuDNN's batch normalization and grid sampler. The real library serves descriptors, for which it needs no device.
 
 #define NO_WORKSPACE(name, ...) extern "C" int name(__VA_ARGS__, size_t *bytes) { return *bytes = 0, 0; }
 NO_WORKSPACE(cudnnGetBatchNormalizationForwardTrainingExWorkspaceSize, long, long, long, long, long, long, long, long)
@@ -51,6 +52,7 @@ NO_WORKSPACE(cudnnGetBatchNormalizationBackwardExWorkspaceSize, long, long, long
 NO_WORKSPACE(cudnnGetBatchNormalizationTrainingExReserveSpaceSize, long, long, long, long, long)
 LAUNCHES(cudnnBatchNormalizationForwardTrainingEx) LAUNCHES(cudnnBatchNormalizationBackwardEx)
 LAUNCHES(cudnnBatchNormalizationForwardInference)
+LAUNCHES(cudnnSpatialTfSamplerForward) LAUNCHES(cudnnSpatialTfSamplerBackward)
 
 // ---- NVML. Each process sees only its own use of the GPU.
 

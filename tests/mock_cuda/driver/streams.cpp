@@ -49,7 +49,7 @@ cudaError_t cudaEventRecordWithFlags(cudaEvent_t event, cudaStream_t stream, uns
 cudaError_t cudaEventSynchronize(cudaEvent_t event) {
     LOCKED;
     if (forbids_unsafe_calls()) return refuse_in_capture();
-    gpu.count("syncs", "event");
+    if (!seen_complete(gpu, event_of(event))) gpu.count("syncs", "event");
     return gpu.learn(event_of(event).clock), cudaSuccess;
 }
 cudaError_t cudaEventQuery(cudaEvent_t handle) {

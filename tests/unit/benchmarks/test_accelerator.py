@@ -8,10 +8,8 @@ from pathlib import Path
 
 import pytest
 
-import standin
-from standin_process import on_standin
+import mock_cuda
 
-LONG = pytest.mark.long
 NEEDS_PEFT = pytest.mark.skipif(
     not find_spec("peft"), reason="NO PEFT HERE: python -m cyxnode.install --extras finetune"
 )
@@ -30,12 +28,12 @@ def benchmark(monkeypatch):
         ("mlp", "float32"),
         ("cnn", "float32"),
         ("mlp", "bf16"),
-        pytest.param("resnet18", "float32", marks=LONG),
-        pytest.param("gpt", "bf16", marks=LONG),
-        pytest.param("lora", "bf16", marks=[LONG, NEEDS_PEFT]),
+        ("resnet18", "float32"),
+        ("gpt", "bf16"),
+        pytest.param("lora", "bf16", marks=NEEDS_PEFT),
     ],
 )
-@on_standin
+@pytest.mark.gpu
 def test_a_step_meets_its_targets(device, monkeypatch, model, precision):
     accelerator = benchmark(monkeypatch)
     figures = accelerator.measure(model, precision, device)
@@ -43,10 +41,10 @@ def test_a_step_meets_its_targets(device, monkeypatch, model, precision):
     assert figures["bytes_to_host_per_step"] >= 4 * 32, "the hashes did not reach the host"
 
 
-@on_standin
+@pytest.mark.gpu
 def test_the_host_seldom_waits_even_for_a_device_that_does_nothing_until_it_is_waited_for(device, monkeypatch):
     accelerator = benchmark(monkeypatch)
     monkeypatch.setattr(accelerator, "COUNTED", 96)
-    standin.SETTINGS.queue_depth = float("inf")
+    mock_cuda.configure(queue_depth=mock_cuda.UNLIMITED)
     figures = accelerator.measure("mlp", "float32", device)
     assert 0 < figures["syncs_per_step"] <= 0.1

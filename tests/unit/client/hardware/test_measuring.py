@@ -1,46 +1,54 @@
-"""Throughput and the comparison with the CPU, on the stand-in device."""
+"""Throughput and the comparison with the CPU, on the mock GPU."""
 
 from __future__ import annotations
 
+from contextlib import nullcontext
+
 import pytest
 
-import standin
+import mock_cuda
 from cyxnode.client.hardware import throughput
 from cyxnode.client.hardware.comparison import compare_with_cpu, judge_steps
-from cyxnode.client.hardware.models import fixed_order
+from cyxnode.client.hardware.models import MODELS, fixed_order
 from cyxnode.executor.steps.order import check_order, work_mflop
 from cyxnode.executor.training import trial
 from cyxnode.protocol.precision import PRECISIONS
-from standin_process import on_standin
 from training_orders import CPU
 
 A100_FLOP_PER_S, LAUNCH_S = 312e12, 10e-6  # at its peak in bf16
 
 
 @pytest.mark.parametrize("precision", PRECISIONS)
-@on_standin
+@pytest.mark.gpu
 def test_a_gpu_is_timed_on_layers_that_launches_do_not_bound(device, monkeypatch, precision):
     real = throughput.reference_order(*throughput.GPU_SHAPE, precision)
-    monkeypatch.setattr(throughput, "GPU_SHAPE", (32, 64))  # the same launches
-    monkeypatch.setattr(trial, "clock_of", lambda _: lambda: standin.COUNTS["launches"] * LAUNCH_S)
-    small = throughput.reference_order(32, 64, precision)
+    launches = []
+
+    def clock():
+        launches.append(mock_cuda.take_counts().launches)
+        return sum(launches) * LAUNCH_S
+
+    monkeypatch.setattr(trial, "clock_of", lambda _: clock)
+    small = throughput.reference_order(*throughput.CPU_SHAPE, precision)  # the mock's, with the same launches
     launching_s = work_mflop(small) / throughput.measure(device, precision)
     assert 30 * LAUNCH_S < launching_s < 3 * real.program.training.operations / A100_FLOP_PER_S
     assert real.order.precision == precision
 
 
-@pytest.mark.parametrize("precision", ["float32", pytest.param("bf16", marks=pytest.mark.long)])
-@on_standin
-def test_a_gpu_that_only_rounds_otherwise_and_the_cpu_accept_one_another(device, precision):
-    standin.SETTINGS.rounding = 1e-7
-    found = list(compare_with_cpu(device, precision))
+@pytest.mark.parametrize("precision", PRECISIONS)
+@pytest.mark.parametrize("model", MODELS)
+@pytest.mark.gpu
+def test_a_gpu_that_only_rounds_otherwise_and_the_cpu_accept_one_another(device, model, precision):
+    mock_cuda.configure(rounding=1e-7)
+    with mock_cuda.without_cudnn() if model == "lstm" else nullcontext():
+        found = list(compare_with_cpu(device, precision, [model]))
     assert [one for one in found if one.problem] == []
-    assert [one.worker for one in found] == 3 * ["standin", "cpu"]
+    assert [one.worker for one in found] == ["cuda", "cpu"]
 
 
-@on_standin
+@pytest.mark.gpu
 def test_a_gpu_with_the_rounding_of_tf32_is_found_out_as_worker_and_as_juror(device):
-    standin.SETTINGS.rounding = 5e-4
+    mock_cuda.configure(rounding=5e-4)
     checked = check_order(*fixed_order("transformer", "float32"))
     for worker, juror in ((device, CPU), (CPU, device)):
         excess, problem = judge_steps(checked, worker, juror)

@@ -14,7 +14,7 @@ from torch import nn, optim
 from torch.nn import functional
 from torch.optim import lr_scheduler
 
-import standin
+import mock_cuda
 from cyxnode.client.jobs.job import prepare
 from cyxnode.client.jobs.module import load_weights
 from cyxnode.client.jobs.order import Recipe, order_of
@@ -27,7 +27,6 @@ from cyxnode.executor.steps.order import check_order
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.errors import LocalError
 from judged_orders import claim_of, drive, shown_by, train
-from standin_process import on_standin
 from training_orders import CPU, finished
 
 SOURCE = torch.Generator().manual_seed(1)
@@ -463,16 +462,15 @@ def test_only_what_an_order_cannot_hold_needs_a_table():
     assert table(optimizer=optim.AdamW([{"params": [one]} for one in prepared.model.parameters()])).groups == 1
 
 
-@pytest.mark.long
-@on_standin
+@pytest.mark.gpu
 def test_groups_and_weighted_batches_never_wait_for_the_device(device):
     model = Tagger()
     optimizer = optim.SGD(model.parameters(), 0.1, momentum=0.9, nesterov=True)
     names = {"optimizer": optimizer, "scheduler": SCHEDULERS[7], "batch_size": 2, "accumulation": 2}
     compute = Computation(ordered(model, (TOKENS, padded(-100)), **names), device)
     state = compute.new_first()
-    standin.reset_counts()
+    mock_cuda.take_counts()
     for step in range(compute.order.steps):
         state = compute.update(state, compute.attempt(state, step).tensors, step, spend=True)
-    assert standin.LAUNCHES["_fused_sgd_"] == compute.order.steps
-    assert not standin.SYNCS
+    counts = mock_cuda.take_counts()
+    assert counts.launches_of("FusedSgd") == compute.order.steps and not counts.syncs

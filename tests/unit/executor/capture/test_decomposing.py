@@ -18,7 +18,6 @@ from cyxnode.executor.program.calls import Calls
 from cyxnode.executor.program.check import read_model, read_program
 from cyxnode.executor.program.operations import operations
 from cyxnode.executor.program.ranges import input_ranges
-from standin_process import on_standin
 
 CPU, RULES = torch.device("cpu"), {**FORWARD, **BACKWARD}
 
@@ -189,7 +188,7 @@ def loss_and_gradients(captured, batch, device):
     return loss.detach().cpu(), {name: value.cpu() for name, value in zip(leaves, gradients, strict=True)}
 
 
-@on_standin
+@pytest.mark.gpu
 def test_a_captured_step_runs_deterministically_on_a_device_and_matches_torch(device):
     module, batch = everything()
     torch._C._set_deterministic_algorithms(False)

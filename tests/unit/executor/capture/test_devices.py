@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import copy
 
+import pytest
 import torch
 from torch import nn
 from torch.nn import functional
 
 from cyxnode.executor.capture.capture import capture
 from cyxnode.executor.capture.use import capture_model
-from standin_process import on_standin
 
 
 class Tied(nn.Module):
@@ -40,7 +40,7 @@ def loss_on(device: torch.device):
     return loss
 
 
-@on_standin
+@pytest.mark.gpu
 def test_a_training_is_captured_as_on_a_cpu_and_the_module_is_left_as_it_was(device) -> None:
     module, batch = Tied(), {"x": torch.arange(4), "y": torch.tensor([1, 0, 3, 2])}
     expected = capture(module, loss_on(torch.device("cpu")), batch)
@@ -54,13 +54,13 @@ def test_a_training_is_captured_as_on_a_cpu_and_the_module_is_left_as_it_was(dev
     assert all(torch.equal(value.cpu(), module.state_dict()[name]) for name, value in moved.state_dict().items())
 
 
-@on_standin
+@pytest.mark.gpu
 def test_predictions_are_captured_as_on_a_cpu(device) -> None:
     module, x = Tied(), torch.arange(4)
     assert capture_model(on(module, device), x.to(device), "y").document == capture_model(module, x, "y").document
 
 
-@on_standin
+@pytest.mark.gpu
 def test_a_job_takes_module_loss_and_data_from_the_device(device) -> None:
     from cyxnode import Job, predict
     from cyxnode.client.jobs.job import prepare

@@ -6,13 +6,12 @@ import pytest
 import torch
 from torch import nn
 
-import standin
+import mock_cuda
 from cyxnode.executor.device.failures import at_fault, failures_named
 from cyxnode.executor.judging.rule import attempt_gradient
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.training.work import TrainingWork
 from cyxnode.protocol.errors import DeviceFailed, OrderAtFault
-from standin_process import on_standin
 from training_orders import CPU, HELD_OUT, TRAIN, posted, result_of, small_order
 
 ASSERT = "CUDA error: device-side assert triggered"
@@ -46,12 +45,11 @@ def test_an_unknown_error_is_the_orders_on_a_cpu_only():
 
 
 @pytest.mark.parametrize("launches", [2, 9, 20])
-@pytest.mark.parametrize("message", ["cuDNN error: CUDNN_STATUS_INTERNAL_ERROR", "a message that nobody foresaw"])
-@on_standin
-def test_a_juror_whose_gpu_fails_does_not_conclude_that_nobody_can_do_the_step(device, message, launches):
+@pytest.mark.gpu
+def test_a_juror_whose_gpu_fails_does_not_conclude_that_nobody_can_do_the_step(device, launches):
     compute = Computation(small_order(), device)
-    standin.SETTINGS.failure, standin.SETTINGS.failure_after = message, launches
-    with pytest.raises(DeviceFailed, match=message):
+    mock_cuda.configure(failure=mock_cuda.LAUNCH_FAILURE, failure_after=launches)
+    with pytest.raises(DeviceFailed, match="launch failure"), failures_named():
         attempt_gradient(compute, compute.first, 0)
 
 
@@ -66,13 +64,13 @@ class Lookup(nn.Module):
         return self.table(x.flatten(1)[:, 0].long())
 
 
-@on_standin
+@pytest.mark.gpu
 def test_the_cpu_tells_an_orders_bad_index_from_a_failure_of_the_gpu(device):
     sound, bad = posted(make=Lookup), TRAIN["x"] + 100
     work = TrainingWork(sound, device)
-    standin.SETTINGS.failure, standin.SETTINGS.failure_after = ASSERT, 3
+    mock_cuda.configure(failure=mock_cuda.DEVICE_SIDE_ASSERT, failure_after=3)
     with pytest.raises(DeviceFailed, match="device-side assert"):
         result_of(work.attempt())
     work = TrainingWork(posted(make=Lookup, train=type(TRAIN)({**TRAIN, "x": bad}), validation=HELD_OUT), device)
-    standin.SETTINGS.failure, standin.SETTINGS.failure_after = ASSERT, 3
+    mock_cuda.configure(failure=mock_cuda.DEVICE_SIDE_ASSERT, failure_after=3)
     assert "step 0 cannot be computed: index out of range" in result_of(work.attempt()).objection

@@ -30,7 +30,6 @@ from cyxnode.executor.steps.predictions import Predictions, check_predictions
 from cyxnode.executor.training.trial import try_training
 from cyxnode.protocol.errors import LocalError, OrderAtFault
 from cyxnode.protocol.order import mixed_precision_of
-from standin_process import on_standin
 from training_orders import CPU, TRAIN, classified, result_of, small_module
 
 sys.path.append(str(Path(__file__).parents[4] / "benchmarks"))
@@ -212,7 +211,7 @@ def test_whole_numbers_are_no_bf16_outputs():
         predictions_of(Scores(lambda scores: scores.argmax(-1)))
 
 
-@on_standin
+@pytest.mark.gpu
 def test_a_juror_on_a_device_judges_a_cpu(device):
     checked = check_order(*small_order())
     worker, juror = Computation(checked, CPU), Computation(checked, device)

@@ -25,7 +25,6 @@ from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.order import decode_order, encode_order
 from judged_orders import claim_of, drive, mlp, pictures, shown_by, train
-from standin_process import on_standin
 from training_orders import CPU, classified
 
 STEPS, DATA = 16, pictures(256, 2)
@@ -247,9 +246,8 @@ def test_an_order_without_a_table_does_not_mention_one():
     assert decode_order(encode_order(order)).blobs == (*plain.blobs, order.optimizer_table)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("optimizer", ["adamw", "sgd"])
-@on_standin
+@pytest.mark.gpu
 def test_groups_on_a_device(device, optimizer):
     checked = table_order(optimizer)
     assert verdict(Computation(checked, device), checked) is Verdict.RIGHT

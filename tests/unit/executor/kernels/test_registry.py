@@ -1,16 +1,15 @@
-"""Loading, the self-test and the fallback, through `Draws` on the stand-in device."""
+"""Loading, the self-test and the fallback, through `Draws` on the mock GPU."""
 
 import pytest
 import torch
 
-import standin
+import mock_cuda
 from cyxnode.executor.judging.shaking import Noise, Shaken
 from cyxnode.executor.kernels import registry
 from cyxnode.executor.kernels.host import HostLauncher
 from cyxnode.executor.kernels.launcher import KernelError
 from cyxnode.executor.kernels.registry import fallback_reason, kernels_for
 from cyxnode.executor.program.draws import Draws
-from standin_process import on_standin
 
 
 def draw_all(device):
@@ -27,14 +26,14 @@ def assert_as_on_the_cpu(found, device):
 
 def load_with(monkeypatch, make):
     monkeypatch.setattr(registry, "_LOADED", {})
-    monkeypatch.setitem(registry._LAUNCHERS, "standin", make)
+    monkeypatch.setitem(registry._LAUNCHERS, "cuda", make)
 
 
 class FaultyLauncher(HostLauncher):
     """Leaves out the last block of one kernel's grid."""
 
     def __init__(self, kernel):
-        super().__init__(torch.standin.host_pointer)
+        super().__init__()  # the mock's device memory is host memory
         self._kernel = kernel
 
     def launch(self, name, blocks, arguments):
@@ -46,19 +45,20 @@ def test_the_cpu_has_no_kernels_and_needs_no_reason():
     assert fallback_reason(torch.device("meta")) == "there are no kernels for devices of type meta"
 
 
-@on_standin
+@pytest.mark.gpu
 def test_draws_neither_wait_nor_upload(device):
-    assert fallback_reason(device) is None and kernels_for(torch.device("standin")) is kernels_for(device)
-    standin.reset_counts()
+    assert fallback_reason(device) is None and kernels_for(torch.device("cuda")) is kernels_for(device)
+    mock_cuda.take_counts()
     found = draw_all(device)
-    assert (standin.COUNTS["syncs"], standin.COUNTS["bytes_to_device"], standin.LAUNCHES["philox"]) == (0, 0, 7)
+    counts = mock_cuda.take_counts()
+    assert (counts.syncs.total(), counts.bytes["upload"], counts.kernels["philox"]) == (0, 0, 7)
     assert_as_on_the_cpu(found, device)
 
 
 @pytest.mark.parametrize(
     ("kernel", "reason"), [("blake3_chunks", "wrong digest"), ("blake3_merge", "wrong digest"), ("philox", "numpy")]
 )
-@on_standin
+@pytest.mark.gpu
 def test_a_wrong_kernel_is_named_and_not_used(device, monkeypatch, kernel, reason):
     # fresh memory could hold the right values from an earlier self-test
     monkeypatch.setattr(torch.utils.deterministic, "fill_uninitialized_memory", True)
@@ -67,7 +67,7 @@ def test_a_wrong_kernel_is_named_and_not_used(device, monkeypatch, kernel, reaso
     assert_as_on_the_cpu(draw_all(device), device)
 
 
-@on_standin
+@pytest.mark.gpu
 def test_a_failed_compilation_is_reported_and_not_repeated(device, monkeypatch):
     tries = []
 
@@ -80,7 +80,7 @@ def test_a_failed_compilation_is_reported_and_not_repeated(device, monkeypatch):
     assert fallback_reason(device) == "no compiler" and tries == [device]
 
 
-@on_standin
+@pytest.mark.gpu
 def test_a_jurors_perturbation_reaches_dropout_but_not_the_self_test(device, monkeypatch):
     monkeypatch.setattr(registry, "_LOADED", {})
     x = torch.ones(1000, device=device)

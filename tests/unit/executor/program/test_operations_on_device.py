@@ -1,4 +1,4 @@
-"""Every operation that a program may use, forward and backward on the stand-in device, against the CPU."""
+"""Every operation that a program may use, forward and backward on the mock GPU, against the CPU."""
 
 import contextlib
 import warnings
@@ -7,6 +7,7 @@ import pytest
 import torch
 from torch.utils._pytree import tree_leaves
 
+import mock_cuda
 from cyxnode.executor.capture.decompositions import BACKWARD, FORWARD
 from cyxnode.executor.device.failures import device_failure
 from cyxnode.executor.program.calls import Calls, forms_of
@@ -16,11 +17,12 @@ from cyxnode.executor.program.operations import operations
 from cyxnode.executor.steps.model import REFUSALS
 from fuzz.operation_calls import document_of, valid_calls
 from small_programs import graph, node, packed, value
-from standin_process import on_standin
 
 CPU = torch.device("cpu")
 FAMILIES = sorted({row.family for row in operations().values()})
 UNDECOMPOSED = {"scatter_reduce.two", "scatter_reduce_.two", "scatter_.reduce"}  # as products
+NOT_OF_SCALARS = {"index_add.default", "index_add_.default", "max.dim", "min.dim", "topk.default"}
+"""In deterministic mode CUDA indexes the operand, or its gradient, which fails if it has no dimension."""
 
 
 def numbers(held, generator):
@@ -77,17 +79,21 @@ def problems_of(name, device):
         except REFUSALS as error:
             # capture decomposes these; where an order has one all the same, the node declines it as its own limitation
             refused = "deterministic implementation" in str(error) and device_failure(error) is not None
-            if not (refused and name in {*FORWARD, *BACKWARD, *UNDECOMPOSED}):
+            of_scalar = name in NOT_OF_SCALARS and "tensor of dimension 0" in str(error)
+            if not (of_scalar or (refused and name in {*FORWARD, *BACKWARD, *UNDECOMPOSED})):
                 yield f"{name} {call}: {error!r:.300}"
     if not compared:
         yield f"{name} has no call in operation_calls.tsv that the CPU accepts"
 
 
 @pytest.mark.parametrize("family", FAMILIES)
-@on_standin
+@pytest.mark.gpu
 def test_every_operation_gives_what_the_cpu_gives(device, family):
     names = [name for name, row in operations().items() if row.family == family and name != "getitem"]
-    with warnings.catch_warnings(action="ignore"):
+    with (
+        warnings.catch_warnings(action="ignore"),
+        mock_cuda.without_cudnn() if family == "recurrent" else contextlib.nullcontext(),
+    ):
         problems = [problem for name in names for problem in problems_of(name, device)]
     assert not problems, "\n".join(problems)
 

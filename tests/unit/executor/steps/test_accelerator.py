@@ -1,4 +1,4 @@
-"""On the stand-in device a job gives the CPU's results, although the host runs ahead and learns of each step late."""
+"""On the mock GPU a job gives the CPU's results, although the host runs ahead and learns of each step late."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 import torch
 
-import standin
+import mock_cuda
 from cyxnode.executor.device import readback, transfers
 from cyxnode.executor.judging.juror import Verdict, judge_claim
 from cyxnode.executor.kernels import registry
@@ -20,7 +20,6 @@ from cyxnode.protocol.errors import DeviceFailed
 from cyxnode.protocol.tree import STATE
 from judged_orders import claim_of, drive, shown_by
 from predict_orders import asked, posted
-from standin_process import on_standin
 from training_orders import CPU, examples, finished, make_order, result_of, small_order
 
 LONG_EPOCH = examples(800, 1)  # 100 steps
@@ -50,23 +49,23 @@ def without_kernels(monkeypatch, device):
 
 @pytest.mark.parametrize("kernels", [True, False])
 @pytest.mark.parametrize("changes", [{}, {"optimizer": "adam", "clip": 0.1, "accumulation": 2}])
-@on_standin
+@pytest.mark.gpu
 def test_leaves_losses_validation_and_checkpoints_are_those_of_the_cpu(device, monkeypatch, kernels, changes):
     monkeypatch.setattr(transfers, "PINNED_PIECE_BYTES", 256)
     monkeypatch.setattr(layout, "PIECE_MAX_BYTES", 256)
     if not kernels:
         without_kernels(monkeypatch, device)
     assert not assert_as_on_the_cpu(small_order(epochs=2, **changes), device).fault
-    assert bool(standin.LAUNCHES["blake3_chunks"]) == kernels
+    assert bool(mock_cuda.take_counts().launches_of("blake3_chunks")) == kernels
 
 
-@on_standin
+@pytest.mark.gpu
 def test_a_state_too_large_to_stage_twice_loses_no_checkpoint(device, monkeypatch):
     monkeypatch.setattr(recorder, "STAGED_MAX_BYTES", 1)
     assert_as_on_the_cpu(small_order(epochs=1), device)
 
 
-@on_standin
+@pytest.mark.gpu
 def test_a_device_without_streams_gives_the_same(device, monkeypatch):
     without_kernels(monkeypatch, device)
     monkeypatch.setattr(transfers.transfers_for(device), "_runtime", None)
@@ -74,25 +73,25 @@ def test_a_device_without_streams_gives_the_same(device, monkeypatch):
 
 
 @pytest.mark.parametrize("momentum", [0.9, 0.0])
-@on_standin
+@pytest.mark.gpu
 def test_a_juror_on_the_cpu_accepts_fused_sgd(device, momentum):
     checked = small_order(optimizer="sgd", momentum=momentum, epochs=1)
     trainer, _, outcome = finished(checked, device=device)
-    assert standin.LAUNCHES["_fused_sgd_"] == (8 if momentum else 0)
+    assert mock_cuda.take_counts().launches_of("FusedSgd") == (8 if momentum else 0)
     juror = Computation(checked, CPU)
     judging = judge_claim(juror, claim_of(juror, outcome), (1, 3, 5, 7), count=4, seed=1)
     assert drive(judging, shown_by(trainer)).verdict is Verdict.RIGHT
 
 
 @pytest.mark.parametrize("kernels", [True, False])
-@on_standin
+@pytest.mark.gpu
 def test_a_step_that_is_found_late_not_to_be_finite_ends_the_job_where_the_cpu_ends_it(device, monkeypatch, kernels):
     if not kernels:
         without_kernels(monkeypatch, device)
     checked = check_order(*make_order(train=LONG_EPOCH, learning_rate=10, weight_decay=1, epochs=1))
     outcome = assert_as_on_the_cpu(checked, device)
     assert outcome.fault and "not finite" in outcome.reason
-    assert not kernels or standin.LAUNCHES["_fused_adamw_"] > outcome.units + 3, "the host was not ahead"
+    assert not kernels or mock_cuda.take_counts().launches_of("FusedAdam") > outcome.units + 3, "the host was not ahead"
 
 
 class Glitching(Computation):
@@ -108,38 +107,38 @@ class Glitching(Computation):
         return attempt
 
 
-@on_standin
+@pytest.mark.gpu
 def test_a_fault_that_does_not_recur_is_the_failure_of_the_device(device):
     with pytest.raises(DeviceFailed, match="step 5 was not finite"):
         result_of(Trainer(Glitching(small_order(), device), bytes_max=1 << 24).train())
 
 
 @pytest.mark.parametrize(("launch_ms", "ahead"), [(0.01, readback.AHEAD_MAX), (100, readback.AHEAD_MIN)])
-@on_standin
+@pytest.mark.gpu
 def test_the_slower_the_steps_the_fewer_are_queued_when_it_is_told_to_stop(device, monkeypatch, launch_ms, ahead):
     monkeypatch.setattr("cyxnode.executor.steps.trainer.PROGRESS_INTERVAL_MS", 0)
-    standin.SETTINGS.launch_ms, standin.SETTINGS.queue_depth = launch_ms, float("inf")
+    mock_cuda.configure(launch_ms=launch_ms, queue_depth=mock_cuda.UNLIMITED)
     trainer = Trainer(Computation(check_order(*make_order(train=LONG_EPOCH)), device), bytes_max=0)
     work = trainer.train()
     seen = next(event.step for event in work if isinstance(event, Progress) and event.step >= 20)
     trainer.stop("enough")
     assert seen < result_of(work).step <= seen + ahead
-    assert (standin.SYNCS["event"] > 8) == (ahead == readback.AHEAD_MIN)
+    assert (mock_cuda.take_counts().syncs["event"] > 8) == (ahead == readback.AHEAD_MIN)
 
 
-@on_standin
+@pytest.mark.gpu
 def test_validation_does_not_wait_for_each_batch(device):
     checked = check_order(*make_order(validation=examples(20, 2)))
     many = {name: np.repeat(column, 100, axis=0) for name, column in checked.validation.columns.items()}
     object.__setattr__(checked.validation, "columns", many)
     compute, expected = Computation(checked, device), Computation(checked, CPU)
-    standin.reset_counts()
-    standin.SETTINGS.queue_depth = float("inf")
+    mock_cuda.take_counts()
+    mock_cuda.configure(queue_depth=mock_cuda.UNLIMITED)
     assert result_of(compute.evaluate(compute.first)) == result_of(expected.evaluate(expected.first))
-    assert compute.held_out >= 100 and standin.COUNTS["syncs"] <= compute.held_out / 10
+    assert compute.held_out >= 100 and mock_cuda.take_counts().syncs.total() <= compute.held_out / 10
 
 
-@on_standin
+@pytest.mark.gpu
 def test_results_of_any_dtype_and_shape_come_back_as_they_were(device):
     values = [
         torch.tensor([True]),
@@ -154,27 +153,27 @@ def test_results_of_any_dtype_and_shape_come_back_as_they_were(device):
     torch.testing.assert_close(found, values, rtol=0, atol=0)
 
 
-@on_standin
+@pytest.mark.gpu
 def test_predictions_are_those_of_the_cpu_and_do_not_wait_for_each_batch(device):
     order = posted(asked(data=torch.randn(401, 1, 4, 4))[0])
     work = PredictionWork(order, device)
     registry.kernels_for(device)
-    standin.reset_counts()
-    standin.SETTINGS.queue_depth = float("inf")
+    mock_cuda.take_counts()
+    mock_cuda.configure(queue_depth=mock_cuda.UNLIMITED)
     done = result_of(work.work())
     assert done == result_of(PredictionWork(order, CPU).work())
-    assert done.units == 101 and standin.COUNTS["syncs"] <= 10
+    assert done.units == 101 and mock_cuda.take_counts().syncs.total() <= 10
 
 
 @pytest.mark.parametrize(("floats", "launches"), [(4, 1), (3, 3)])  # after three floats an int64 would be misaligned
-@on_standin
+@pytest.mark.gpu
 def test_packed_copies_are_independent_tensors_with_the_same_bytes(device, floats, launches):
     values = [torch.rand(floats), torch.tensor(7), torch.rand(2, 2)]
     sources = [value.to(device) for value in values]
-    standin.reset_counts()
+    mock_cuda.take_counts()
     found = packing.packed_copies(sources)
     joined = packing.joined_bytes(found)
-    assert standin.COUNTS["launches"] == launches
+    assert mock_cuda.take_counts().launches == launches
     assert joined.cpu().numpy().tobytes() == b"".join(value.numpy().tobytes() for value in values)
     version = found[0]._version
     found[1].add_(1)
@@ -191,7 +190,7 @@ class Poisoned(Computation):
         return attempt
 
 
-@on_standin
+@pytest.mark.gpu
 def test_a_buffer_that_is_not_finite_ends_the_job(device):
     for place in (CPU, device):
         outcome = result_of(Trainer(Poisoned(small_order(), place), bytes_max=1 << 24).train())

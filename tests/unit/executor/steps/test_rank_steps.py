@@ -7,7 +7,7 @@ import pytest
 import torch
 from msgspec.structs import replace
 
-import standin
+import mock_cuda
 from cyxnode.executor.judging.juror import Verdict, judge_claim
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
@@ -15,7 +15,6 @@ from cyxnode.protocol.errors import RemoteError
 from cyxnode.protocol.order import decode_order, encode_order
 from cyxnode.protocol.tree import STATE
 from judged_orders import Coarse, claim_of, drive, shown_by, train
-from standin_process import on_standin
 from training_orders import CPU, examples, finished, make_order, result_of, small_order
 
 
@@ -73,14 +72,14 @@ def test_another_node_resumes_from_a_state_and_ends_with_the_same_weights():
     assert (rest.units, rest.weights) == (whole.units - 5, whole.weights)
 
 
-@on_standin
+@pytest.mark.gpu
 def test_a_step_of_several_ranks_does_not_wait_for_the_host(device):
     checked = check_order(*make_order(train=examples(800, 1), gpus=2, clip=0.1, epochs=1))
     compute = Computation(checked, device)
     state = compute.new_first()
     compute.attempt(state, 0)
-    before = standin.SYNCS.total()
+    mock_cuda.take_counts()
     for step in range(3):
         state = compute.update(state, compute.attempt(state, step).tensors, step, spend=True)
-    assert standin.SYNCS.total() == before
+    assert not mock_cuda.take_counts().syncs
     assert finished(checked, device=device)[2] == finished(checked)[2]

@@ -9,7 +9,6 @@ from cyxnode.protocol.evidence import slices
 from cyxnode.protocol.evidence.slices import encode_slices
 from cyxnode.protocol.tree import HASHED, STATE, Part
 from judged_orders import judged_order
-from standin_process import on_standin
 from training_orders import CPU, result_of, small_order
 
 
@@ -51,7 +50,7 @@ def test_a_gradient_that_comes_out_differently_is_not_shown(monkeypatch):
         result_of(trainer.show(3, (Part.GRADIENT,)))
 
 
-@on_standin
+@pytest.mark.gpu
 def test_a_device_opens_the_same_slices_with_its_kernel(device, monkeypatch):
     def opened(on):
         trainer = Trainer(Computation(judged_order("mlp", steps=16), on), bytes_max=1 << 20)

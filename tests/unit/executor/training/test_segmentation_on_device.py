@@ -14,7 +14,6 @@ from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.steps.trainer import Trainer
 from cyxnode.executor.training.trial import try_training
 from cyxnode.protocol.errors import DeviceFailed
-from standin_process import on_standin
 from training_orders import CPU, result_of
 
 
@@ -44,14 +43,14 @@ def final_loss(checked, device):
     return outcome.metrics_micro[0] / 1e6
 
 
-@on_standin
+@pytest.mark.gpu
 def test_it_passes_the_trial_and_learns(device):
     checked = segmentation_order()
     assert result_of(try_training(Computation(checked, device), device, float("inf"))).objection == ""
     assert final_loss(checked, device) < 0.3  # guessing gives 0.69
 
 
-@on_standin
+@pytest.mark.gpu
 def test_an_undecomposed_order_runs_on_a_cpu_and_a_gpu_declines_it_as_its_own_limitation(device, monkeypatch):
     decomposed = final_loss(segmentation_order(), CPU)
     monkeypatch.setattr(capturing, "may_decompose", lambda _: False)

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-import standin
+import mock_cuda
 from cyxnode.executor.judging import shaking
 from cyxnode.executor.training import trial
 from cyxnode.executor.training.work import TrainingWork
@@ -18,7 +18,6 @@ from cyxnode.executor.worker.wire import COMMANDS, decode_frame, encode_frame
 from cyxnode.protocol.errors import DeviceFailed
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import Order
-from standin_process import on_standin
 from training_orders import CPU, order_without_figures, posted, result_of
 
 
@@ -73,24 +72,27 @@ def test_an_evaluation_that_fails_is_found_before_anything_is_bound():
     assert "the evaluation cannot be computed" in found.objection
 
 
-@on_standin
+@pytest.mark.gpu
 def test_the_trial_on_a_gpu_computes_nothing_on_the_cpu(device, monkeypatch):
     work = TrainingWork(posted(), device)
     monkeypatch.setattr(trial, "Computation", None)
-    standin.SETTINGS.rounding = 1e-7
+    mock_cuda.configure(rounding=1e-7)
     found = result_of(work.attempt())
     assert (found.objection, found.unit_ms > 0) == ("", True)
-    assert standin.LAUNCHES["convolution_backward"] >= 3 + shaking.REPETITIONS
+    assert mock_cuda.take_counts().launches_of("cuDNN") >= 3 + shaking.REPETITIONS
 
 
-@on_standin
+@pytest.mark.gpu
 def test_a_gpus_cold_start_is_not_the_time_of_a_step(device, monkeypatch):
-    slept = []
-    monkeypatch.setattr(standin.time, "sleep", slept.append)
-    monkeypatch.setattr(trial, "clock_of", lambda device: lambda: sum(slept))
-    work = TrainingWork(posted(), device)
-    standin.SETTINGS.cold_start_s = 30.0
-    assert (result_of(work.attempt()).unit_ms, slept) == (1, [30.0])
+    launched = []
+
+    def clock():
+        """The first convolution takes 30 s."""
+        launched.append(mock_cuda.take_counts().launches_of("cuDNN"))
+        return 30.0 * any(launched)
+
+    monkeypatch.setattr(trial, "clock_of", lambda device: clock)
+    assert (result_of(TrainingWork(posted(), device).attempt()).unit_ms, clock()) == (1, 30.0)
 
 
 @pytest.mark.parametrize(("slow_runs", "unit_ms"), [(math.inf, 250), (1, 10)], ids=["slower", "disturbed once"])

@@ -1,15 +1,16 @@
-"""Every example trains on the stand-in GPU. The small ones also pass the trial, and are accepted by a CPU juror."""
+"""Every example trains on the mock GPU. The small ones also pass the trial, and are accepted by a CPU juror."""
 
 from __future__ import annotations
 
 import runpy
 import sys
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
 import torch
 
-import standin
+import mock_cuda
 from cyxnode.client.hardware.comparison import judge_steps
 from cyxnode.client.jobs.job import prepare
 from cyxnode.client.jobs.job_file import read_job
@@ -22,10 +23,9 @@ from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import Order
 from predict_orders import asked, assert_outputs, posted
 from small_model import small_gguf
-from standin_process import on_standin
 from training_orders import CPU, result_of
 
-EXAMPLES = Path(__file__).parents[3] / "examples"
+EXAMPLES = Path(__file__).parents[2] / "examples"
 SOURCES = {path.stem: path.read_text() for path in sorted(EXAMPLES.glob("*.py"))}
 FROM_HUB = [name for name, source in SOURCES.items() if "from_pretrained" in source]
 SMALL = [name for name in SOURCES if name not in (*FROM_HUB, "predict_pictures")]
@@ -47,9 +47,8 @@ def _hub():
     small_gguf()  # skips the test where there is no hub
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", SMALL)
-@on_standin
+@pytest.mark.gpu
 def test_an_example_runs_on_a_gpu(device, monkeypatch, tmp_path, name):
     monkeypatch.chdir(tmp_path)
     monkeypatch.delitem(sys.modules, "digits", raising=False)
@@ -57,29 +56,28 @@ def test_an_example_runs_on_a_gpu(device, monkeypatch, tmp_path, name):
         weights = read_job(EXAMPLES / "digits.py")[0].model.state_dict()
         Path("digits.safetensors").write_bytes(write_tensors({key: array_of(one) for key, one in weights.items()}))
     order, checked = order_of_example(name)
-    work = TrainingWork(order, device)
-    assert result_of(work.attempt(deadline=0.0)).objection == ""
-    done = result_of(work.repeat(3))
-    assert (done.units, done.fault) == (3, False)
-    standin.SETTINGS.rounding = 1e-7
-    assert judge_steps(checked, device, CPU, 1)[1] == ""
+    with mock_cuda.without_cudnn() if name == "lstm" else nullcontext():
+        work = TrainingWork(order, device)
+        assert result_of(work.attempt(deadline=0.0)).objection == ""
+        done = result_of(work.repeat(3))
+        assert (done.units, done.fault) == (3, False)
+        mock_cuda.configure(rounding=1e-7)
+        assert judge_steps(checked, device, CPU, 1)[1] == ""
 
 
-@pytest.mark.long
 @pytest.mark.usefixtures("_hub")
 @pytest.mark.parametrize("name", FROM_HUB)
-@on_standin
+@pytest.mark.gpu
 def test_an_example_with_a_pretrained_model_trains_on_a_gpu(device, name):
     done = result_of(TrainingWork(order_of_example(name)[0], device).repeat(2))
-    assert (done.units, done.fault) == (2, False) and standin.LAUNCHES["mm"]
+    assert (done.units, done.fault) == (2, False) and mock_cuda.take_counts().launches_of("cublas")
 
 
-@pytest.mark.long
-@on_standin
+@pytest.mark.gpu
 def test_the_model_of_predict_pictures_predicts_on_a_gpu(device):
     shapes = runpy.run_path(str(EXAMPLES / "shapes.py"))
     wish, wanted = asked(shapes["model"], torch.rand(9, 3, shapes["SIDE"], shapes["SIDE"]))
     work = PredictionWork(posted(wish), device)
     assert result_of(work.attempt()).objection == ""
     assert_outputs(result_of(work.work()).result, wanted)
-    assert standin.LAUNCHES["convolution"]
+    assert mock_cuda.take_counts().launches_of("cuDNN")

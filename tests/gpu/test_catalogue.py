@@ -1,0 +1,68 @@
+"""Each model of benchmarks/architectures passes a GPU's trial, and a juror on the GPU accepts a CPU's step of it."""
+
+from __future__ import annotations
+
+import importlib
+import sys
+from collections.abc import Mapping
+from contextlib import nullcontext
+from pathlib import Path
+from unittest.mock import patch
+
+import pytest
+import torch
+from torch import nn
+
+import mock_cuda
+from cyxnode.client.hardware.comparison import judge_steps
+from cyxnode.client.jobs.order import Recipe, order_of
+from cyxnode.executor.capture.capture import capture
+from cyxnode.executor.data.columns import Columns
+from cyxnode.executor.steps.computation import Computation
+from cyxnode.executor.steps.layout import array_of
+from cyxnode.executor.steps.order import check_order
+from cyxnode.executor.training.trial import try_training
+from training_orders import CPU, result_of
+
+pytestmark = [pytest.mark.gpu, pytest.mark.filterwarnings("ignore")]
+SOURCES = ("attention", "language", "layers", "losses", "oddities", "sounds", "vision")
+NOT_CAPTURED = {"longformer_classifier", "segformer", "dense_prediction"}
+UNSTABLE = {"funnel_classifier", "layoutlm_classifier", "spatial_transformer", "mobilenet_v2"}
+"""With these weights and batches, rounding may decide their gradient on any device."""
+
+
+def catalogue():
+    """Where capture refuses a model as its author wrote it, the model with the change that the refusal names."""
+    if not mock_cuda.is_active():
+        return {"not loaded": None}
+    with patch.object(sys, "path", [str(Path(__file__).parents[2] / "benchmarks"), *sys.path]):
+        for source in SOURCES:
+            importlib.import_module(f"architectures.{source}")
+        from architectures.catalogue import ARCHITECTURES, CHANGED
+    return ARCHITECTURES | CHANGED
+
+
+MODELS = catalogue()
+
+
+def order_for(module, loss, batch, precision):
+    columns = batch if isinstance(batch, Mapping) else dict(zip("xy", batch, strict=True))
+    data = Columns({key: array_of(value) for key, value in columns.items()}, as_tuple=columns is not batch)
+    captured = capture(module.train(), loss, batch, precision=precision)
+    return check_order(*order_of(captured, data, data, Recipe(clip=1.0, epochs=2)))
+
+
+def objection(checked, device):
+    return result_of(try_training(Computation(checked, device), device, deadline=0.0)).objection
+
+
+@pytest.mark.parametrize("name", [name for name in MODELS if name not in NOT_CAPTURED])
+def test_a_gpu_takes_and_judges_what_a_cpu_takes(device, name):
+    torch.manual_seed(7)
+    module, loss, batch = MODELS[name]()
+    checked = order_for(module, loss, batch, "bf16" if name == "autocast" else "float32")
+    with mock_cuda.without_cudnn() if any(isinstance(one, nn.RNNBase) for one in module.modules()) else nullcontext():
+        if declined := objection(checked, device):
+            assert name in UNSTABLE and declined == objection(checked, CPU)
+        else:
+            assert judge_steps(checked, CPU, device, 1)[1] == ""
