@@ -22,7 +22,7 @@ GATED_DELTA_RULE = "cyxnode::gated_delta_rule.default"
 IGNORED = -100  # the target of a token that has no loss
 SCORES_MAX = 1 << 23  # attention scores that exist at once where no kernel fuses them
 QUERIES_MAX = 1_024  # of one block of attention
-DELTA_CHUNK = 64  # tokens whose updates of the state the gated delta rule solves together
+DELTA_CHUNK = 64  # tokens whose updates of the state the gated delta rule solves together; a power of 2
 _LOGITS_MAX = 1 << 25  # that exist at once
 _CHUNK_TOKENS_MAX = 512
 _SLICE_WEIGHTS_MAX = 1 << 23  # that are converted at once
@@ -218,7 +218,7 @@ class GatedDeltaRule:
     @property
     def operations(self) -> int:
         key, value = self.key_width, self.value_width
-        per_token = DELTA_CHUNK * (5 * key + 3 * value + 8) + 6 * key * value
+        per_token = DELTA_CHUNK * (6 * key + 4 * value + 26 * DELTA_CHUNK) + 6 * key * value
         return self.chunks * (self.heads * DELTA_CHUNK * per_token + _CALL_FLOP // 4)
 
     def saved_bytes(self, trained: Callable[[int], bool]) -> int:

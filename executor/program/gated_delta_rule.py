@@ -7,8 +7,11 @@ is S' query. Within a chunk these updates are one triangular system of equations
 
 from __future__ import annotations
 
+from typing import Any
+
 import torch
 from torch import Tensor
+from torch.autograd.function import once_differentiable
 from torch.nn import functional
 
 from .fused import DELTA_CHUNK
@@ -28,10 +31,8 @@ def gated_delta_rule(
     from_start = _kept(causal @ decay, sequence == 0)
     to_end = between[..., -1:, :].mT
 
-    system = (beta * key) @ key.mT * between
-    right = beta * torch.cat([value, key * from_start], -1)
-    solved = torch.linalg.solve_triangular(system, right, upper=False, unitriangular=True)
-    fresh, recalled = solved.split([value.shape[-1], width], -1)
+    inverse = _UnitTriangularInverse.apply((beta * key) @ key.mT * between)  # type: ignore[no-untyped-call]
+    fresh, recalled = inverse @ (beta * value), inverse @ (beta * from_start * key)
     operands = fresh, recalled, query @ key.mT * between, query * from_start, key * to_end, from_start[..., -1:, :]
 
     state, results = key.new_zeros(rows, heads, width, value.shape[-1]), []
@@ -45,6 +46,28 @@ def gated_delta_rule(
 def shapes_only(query: Tensor, key: Tensor, value: Tensor, decay: Tensor, beta: Tensor, positions: Tensor) -> Tensor:
     """For fake tensors: a result of the right form that depends on the same operands."""
     return (value * ((query * key).sum(-1) * decay * beta)[..., None]).contiguous()
+
+
+class _UnitTriangularInverse(torch.autograd.Function):
+    """Of the identity plus what lies below the diagonal. It takes matrix products alone, which every device pins and
+    a CUDA graph can hold: each round joins the inverses of two diagonal blocks."""
+
+    @staticmethod
+    def forward(ctx: Any, matrix: Tensor) -> Tensor:
+        places = torch.arange(DELTA_CHUNK, device=matrix.device)
+        inverse = (places[:, None] == places).to(matrix.dtype)
+        for level in range(DELTA_CHUNK.bit_length() - 1):
+            block = places >> level
+            joining = (block[:, None] == block + 1) & (block % 2 == 0)
+            inverse = inverse - inverse @ (matrix * joining) @ inverse
+        ctx.save_for_backward(inverse)
+        return inverse
+
+    @staticmethod
+    @once_differentiable
+    def backward(ctx: Any, outer: Tensor) -> Tensor:
+        inverse: Tensor = ctx.saved_tensors[0]
+        return -(inverse.mT @ outer @ inverse.mT).tril(-1)
 
 
 def _chunks(x: Tensor) -> Tensor:
