@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -10,6 +9,7 @@ from pathlib import Path
 from unittest.mock import patch
 
 import cyxnode
+from cyxnode.client.local import network as local
 from cyxnode.client.local.context import LocalNetwork
 
 WORKER = "node1"
@@ -19,19 +19,17 @@ WORKER = "node1"
 @contextmanager
 def gpu_network(*worker_options: str) -> Iterator[LocalNetwork]:
     """`cyxnode.local_network` with a worker on `cuda:0`, and three jurors with the CPU build of `.venv`."""
-    start = subprocess.Popen
+    start_nodes = local.start_nodes
 
-    def start_in_role(command, **options):
-        if WORKER in command:
-            return start([*command, "--device", "cuda", *worker_options], **options)
-        role = ["--device", "cpu", "--judge-only"] if "--stake" in command else []
-        return start([Path(sys.prefix, "bin", "python"), *command[1:], *role], **options)
+    async def start_in_roles(stack, home, options):
+        (worker,) = await start_nodes(
+            stack, home, {WORKER: [*options.pop(WORKER), "--device", "cuda", *worker_options]}
+        )
+        assert worker.facts["device"] == "cuda:0" and worker.facts["sandbox"] != "none", worker.facts
+        assert "kernel_fallback" not in worker.facts, worker.facts
+        jurors = {name: [*own, "--device", "cpu", "--judge-only"] for name, own in options.items()}
+        with patch.object(sys, "executable", str(Path(sys.prefix, "bin", "python"))):
+            return [worker, *await start_nodes(stack, home, jurors)]
 
-    network = cyxnode.local_network(nodes=4)
-    with patch("cyxnode.client.local.processes.subprocess", wraps=subprocess) as patched:
-        patched.configure_mock(Popen=start_in_role, PIPE=subprocess.PIPE, TimeoutExpired=subprocess.TimeoutExpired)
-        network.start()
-    try:
+    with patch.object(local, "start_nodes", start_in_roles), cyxnode.local_network(nodes=4) as network:
         yield network
-    finally:
-        network.stop()

@@ -14,11 +14,12 @@ pytestmark = pytest.mark.gpu
 
 def test_a_gpu_worker_is_paid(gpu_processes, tmp_path):
     gpu_processes(rounding=1e-7)
+    (file := tmp_path / "job.py").write_text((EXAMPLES / "digits.py").read_text() + "epochs = 1\n")
     with gpu_network() as network:
-        options = f"--epochs 1 --rpc {network.rpc} --faucet --json --output {tmp_path / 'weights.safetensors'}"
-        ended = in_process(network.home, "submit", "train", str(EXAMPLES / "digits.py"), *options.split())
-        assert ended.returncode == 0, ended.stderr
+        options = f"--rpc {network.rpc} --faucet --json --output {tmp_path / 'result'}"
+        ended = in_process(network.home, "submit", "train", str(file), *options.split())
+        assert ended.returncode == 0, ended.stderr + (network.home / f"{WORKER}.log").read_text()
         job = json.loads(ended.stdout)
-        print(job, (network.home / f"{WORKER}.log").read_text())
-        assert (job["status"], job["worker"], len(job["verified_by"])) == ("settled", network.nodes[WORKER], 3)
-        assert job["paid"]["worker"] > 0 and verify_receipt(json.loads(Path(job["receipt"]).read_text()))
+        assert job["status"] == "settled" and job["paid"]["worker"] > 0
+        assert verify_receipt(json.loads(Path(job["receipt"]).read_text()))
+        assert set(job["verified_by"]) == {node for name, node in network.nodes.items() if name != WORKER}
