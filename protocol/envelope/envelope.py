@@ -24,6 +24,7 @@ from .identity import KeyPair, verify
 
 PROTOCOL_VERSION = 3
 """Raised when a signed message differs from the last release's (docs/versions.md)."""
+_OPINION_SINCE_VERSION = 2  # from which on an Opinion has today's fields and meaning
 
 M = TypeVar("M", bound=msgspec.Struct)
 M_co = TypeVar("M_co", bound=msgspec.Struct, covariant=True)
@@ -116,3 +117,15 @@ def open_as(data: bytes, genesis: bytes, kind: type[M], *, max_bytes: int = RESP
     if not isinstance(signed.message, kind):
         raise RemoteError(f"expected {kind.__name__}, got {type(signed.message).__name__}", peer=signed.sender)
     return Signed(signed.sender, signed.message, data)
+
+
+def open_opinion(data: bytes, genesis: bytes) -> Signed[deal.Opinion]:
+    """Open a juror's opinion, also one that others have stored since before an upgrade: they cannot seal it again."""
+    try:
+        return open_as(data, genesis, deal.Opinion)
+    except VersionMismatch:  # its signature holds
+        envelope = codec.decode(data, Envelope, max_bytes=RESPONSE_MAX_BYTES)
+        if envelope.kind != "Opinion" or not _OPINION_SINCE_VERSION <= envelope.version < PROTOCOL_VERSION:
+            raise
+        message = codec.decode(envelope.body, deal.Opinion, max_bytes=RESPONSE_MAX_BYTES)
+        return Signed(NodeId(envelope.sender), message, data)

@@ -11,7 +11,7 @@ from ...protocol.contract.draw import can_redraw, can_seat, candidates, majority
 from ...protocol.contract.instructions import Judge, JudgeInconclusive, Redraw, Seat, Signatures
 from ...protocol.contract.money import due
 from ...protocol.contract.statements import Kind, verdict_message
-from ...protocol.envelope.envelope import Signed, open_as
+from ...protocol.envelope.envelope import Signed, open_opinion
 from ...protocol.envelope.identity import verify
 from ...protocol.errors import CyxError, RemoteError
 from ...protocol.limits.deal import CHAIN_AGAIN_S, JUROR_AGAIN_S, JUROR_SILENT_S, LAST_SHARE
@@ -148,7 +148,7 @@ class Bench:
 def sound(raw: bytes, contract: Contract, network: tuple[bytes, bytes]) -> Signed[Opinion]:
     """An opinion out of its envelope. Raises RemoteError when it is not one of this draw, or not signed as the program
     wants it."""
-    signed = open_as(raw, network[0], Opinion)
+    signed = open_opinion(raw, network[0])
     said, juror = signed.message, signed.sender
     if juror not in contract.jury or said.job != contract.job or said.draw != contract.draw:
         raise RemoteError("the verdict belongs to a different juror selection", peer=juror)

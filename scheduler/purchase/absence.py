@@ -13,7 +13,7 @@ from ...protocol.contract.accounts import Contract, State, Terms
 from ...protocol.contract.draw import JURORS_MIN
 from ...protocol.contract.statements import NO_DIGEST, Kind, verdict_message
 from ...protocol.envelope import codec
-from ...protocol.envelope.envelope import Signed, open_as
+from ...protocol.envelope.envelope import Signed, open_opinion
 from ...protocol.envelope.identity import verify
 from ...protocol.errors import RemoteError
 from ...protocol.evidence.receipt import NEWEST
@@ -59,7 +59,7 @@ def approvals(office: Office, contract: Contract, envelopes: Iterable[bytes]) ->
     found = {}
     for raw in envelopes:
         with suppress(RemoteError):
-            signed = open_as(raw, office.config.genesis, Opinion)
+            signed = open_opinion(raw, office.config.genesis)
             message = verdict_message(*office.network, replace(contract, draw=signed.message.draw), Kind.RIGHT)
             if signed.message.kind == Kind.RIGHT.value and verify(signed.sender, message, signed.message.signature):
                 found[signed.sender] = signed

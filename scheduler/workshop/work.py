@@ -179,8 +179,6 @@ class Work:
                 case State.CLAIMED if not contract.jury:
                     nursery.start_soon(self._tell_claim)
                     await seat(self.office, contract)
-                case State.CLAIMED | State.OBJECTED if self._has_outdated_claim:
-                    nursery.start_soon(self._tell_claim)  # jurors sign nothing, so it ends by its deadline
                 case State.CLAIMED:
                     await self._convince(contract, nursery)
                 case State.CARRIED:
@@ -318,7 +316,10 @@ class Work:
             await trio.sleep(CONTRACT_READ_S[1])
 
     def _needs_device(self, contract: Contract) -> bool:
-        """Jurors of answers read the result alone. An objection may name any unit."""
+        """Jurors of answers read the result alone. An objection may name any unit. An outdated claim has the
+        signatures that jurors gave before the upgrade, and gets no more."""
+        if self._has_outdated_claim:
+            return False
         case = self.cases.of(self.job)
         if contract.state is not State.CLAIMED or case.claim is None:
             return True
@@ -357,7 +358,8 @@ class Work:
 
     async def _ask_jurors(self, contract: Contract, nursery: trio.Nursery) -> Bench:
         """As soon as they can be shown the states."""
-        nursery.start_soon(self._keep_showing)
+        if not self._has_outdated_claim:
+            nursery.start_soon(self._keep_showing)
         if self._needs_device(contract):
             await self._restored()
         panel = Panel.of(contract, Kind.RIGHT, self.office.party.ledger.slot_ms)

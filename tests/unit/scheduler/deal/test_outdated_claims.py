@@ -46,6 +46,25 @@ async def test_an_approved_claim_is_fetched_and_paid(autojump_clock):
         assert world.reached("buyer", "fetched") and trio.current_time() - began_s < 3_600
 
 
+async def test_signatures_from_before_the_upgrade_are_submitted(autojump_clock):
+    async def never(self, verdict):
+        await trio.sleep_forever()
+
+    async with open_deals(3, worker=(worker := SimulatedCompute())) as world:
+        with old_release(jurors_too=True), pytest.MonkeyPatch.context() as patch:
+            patch.setattr(work.Bench, "decided", never)
+            contract, order = world.start("buyer", "worker")
+            world.begin("worker", contract, order)
+            await trio.sleep(120)
+            assert world.chain.program.contracts[contract.job].state is State.CLAIMED
+            world.kill("worker")
+        worker.lies = Lies(frozenset({1}))
+        await world.restart("worker")
+        world.follow("buyer", contract, order)
+        await world.ended(contract.job, within_s=600)
+        assert gains(world, "worker") == (PRICE * 9 // 10,)
+
+
 async def test_an_open_claim_costs_nobody_anything(autojump_clock):
     async with open_deals(3, worker=(worker := SimulatedCompute())) as world:
         await upgraded_at(world, State.CLAIMED, worker)
