@@ -80,6 +80,8 @@ class Model:
         with torch.enable_grad(), INTERRUPTION.watching_backward(loss.grad_fn):
             found = torch.autograd.grad(loss, leaves, seed, allow_unused=True, materialize_grads=True)
         gradients = {name: gradient.contiguous() for name, gradient in zip(self.names, found, strict=True)}
+        if loss.is_cuda:  # the order of a norm's sum depends on the alignment, and a CUDA graph's outputs are aligned
+            gradients = aligned(gradients, self.names)
         gradients |= self._zeros
         if self._still:
             names = list(dict.fromkeys(still.name for still in self._still))
