@@ -98,7 +98,7 @@ def arranged(data: TrainingData, job: Job, batching: Batching) -> TrainingData:
     padding = 1 - sum(lengths[row].sum() for batch in batches for row in batch.rows) / sum(sizes)
     how = "packed into" if batching.packed else "grouped by length into"
     notes.append(
-        f"{train.rows:,} conversations are {how} {count:,} batches of up to "
+        f"{train.rows:,} conversations are {how} {count:,} batch{'es' * (count > 1)} of up to "
         f"{max(sizes):,} tokens, with {padding:.1%} padding"
     )
     return TrainingData(columns, held_out, plan, 1, (*data.notes, *notes), evaluation_rows=1)

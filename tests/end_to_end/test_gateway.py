@@ -153,7 +153,7 @@ def test_a_model_is_fine_tuned_by_openais_client(gateway: dict[str, Any], tmp_pa
     model = str(save_tiny_model(tmp_path / "tiny"))
     with OpenAI(base_url=f"{gateway['url']}/v1", api_key=gateway["key"], timeout=HANG_S) as client:
         file = client.files.create(file=("chats.jsonl", conversations(8)), purpose="fine-tune")
-        jobs, rounds = client.fine_tuning.jobs, {"n_epochs": 2, "batch_size": 4}
+        jobs, rounds = client.fine_tuning.jobs, {"n_epochs": 2, "batch_size": "auto" if precision == "float32" else 4}
         method: Any = {"type": "supervised", "supervised": {"hyperparameters": rounds}}
         more = {} if precision == "float32" else {"precision": precision}
         job = jobs.create(model=model, training_file=file.id, method=method, extra_body=more)
@@ -161,7 +161,7 @@ def test_a_model_is_fine_tuned_by_openais_client(gateway: dict[str, Any], tmp_pa
         done = jobs.retrieve(job.id)
         assert done.status == "succeeded", done.error
         receipt = client.get(f"/jobs/{done.to_dict()['contract']}/receipt", cast_to=object)
-        assert receipt["precision"] == precision
+        assert receipt["precision"] == done.to_dict()["precision"] == precision
         with ZipFile(BytesIO(client.files.content(done.result_files[0]).read())) as adapter:
             assert set(adapter.namelist()) == {"adapter_config.json", "adapter_model.safetensors"}
         told = jobs.list_events(job.id).data
