@@ -36,6 +36,7 @@ CONVERSATIONS, MEDIAN, LONGEST = 48, 100, 512
 VOCABULARY, WIDTH, LAYERS = 8_192, 512, 4
 ROUNDS = 2
 CHECKPOINT_BYTES = 1 << 28
+AVAILABLE_BYTES = 4 << 30  # as on a node that need not recompute
 TRL_SETTINGS: dict[str, dict[str, Any]] = {
     "packed": {"packing": True, "per_device_train_batch_size": 1},
     "padding-free": {"padding_free": True, "per_device_train_batch_size": 4, "max_length": None},
@@ -92,7 +93,7 @@ def _saved_model(folder: Path) -> Path:
 
 
 def _worker_seconds(checked: CheckedOrder) -> float:
-    trainer = Trainer(Computation(checked, torch.device("cpu")), bytes_max=CHECKPOINT_BYTES)
+    trainer = Trainer(Computation(checked, torch.device("cpu"), AVAILABLE_BYTES), bytes_max=CHECKPOINT_BYTES)
     began, training = time.process_time(), trainer.train()
     try:
         while True:

@@ -7,9 +7,11 @@ from pathlib import Path
 from typing import Literal
 
 import click
+from click.core import ParameterSource
 
 from ...client.finetuning.settings import (
     ALL_LINEAR,
+    BATCH_SIZE,
     EPOCHS,
     LEARNING_RATE,
     QUANTIZATIONS,
@@ -46,6 +48,11 @@ def _template_text(_: click.Context, __: click.Parameter, path: Path | None) -> 
         raise LocalError(f"{path} cannot be read: {error}", field="chat_template", fix="give a Jinja file") from None
 
 
+def _if_given(context: click.Context, _: click.Parameter, size: int) -> int | None:
+    """A batch size that the user gives counts conversations exactly; the default only sizes packed batches."""
+    return None if context.get_parameter_source("batch_size") is ParameterSource.DEFAULT else size
+
+
 @click.command(context_settings={"show_default": True})
 @click.argument("model")
 @click.argument("data")
@@ -65,7 +72,14 @@ def _template_text(_: click.Context, __: click.Parameter, path: Path | None) -> 
 )
 @click.option("--epochs", type=int, help=f"Passes over the data.  [default: {EPOCHS}]")
 @click.option("--max-steps", type=int, help="Number of optimizer steps, instead of --epochs.")
-@click.option("--batch-size", type=int, help="Number of conversations per batch.  [default: packed by their tokens]")
+@click.option(
+    "--batch-size",
+    type=int,
+    default=BATCH_SIZE,
+    callback=_if_given,
+    help="Number of conversations per batch. Unless it is given, batches are packed by their tokens, "
+    "starting from those of so many mean conversations.",
+)
 @click.option(
     "--accumulation", type=int, default=1, help="Gradient accumulation: number of batches per optimizer step."
 )

@@ -176,6 +176,14 @@ def test_a_dry_run_tells_what_is_left_out(folder, tmp_path):
     assert json.loads(ended.stdout)["steps"] == 4
 
 
+@pytest.mark.parametrize(("options", "steps"), [([], 3), (["--batch-size", "4"], 2)])
+def test_only_a_given_batch_size_counts_conversations(folder, tmp_path, options, steps):
+    data = tmp_path / "chats.jsonl"
+    data.write_bytes(conversations(10))
+    ended = in_process(tmp_path, "finetune", str(folder), str(data), "--epochs", "1", "--dry-run", "--json", *options)
+    assert json.loads(ended.stdout)["steps"] == steps
+
+
 @pytest.mark.parametrize(
     ("options", "field"),
     [
