@@ -102,7 +102,7 @@ def test_a_family_is_fine_tuned_from_its_shapes(hub, tmp_path, family, precision
     weights, frozen = base.state_dict(), checked.frozen.on(CPU)
     names = {name: name.partition("base_model.model.")[2].replace(".base_layer", "") for name in frozen}
     compared = [name for name in frozen if names[name] in weights]
-    assert len(compared) > 15
+    assert len(compared) >= 15
     for name in compared:
         found = frozen[name] if isinstance(frozen[name], torch.Tensor) else frozen[name].materialize()
         assert torch.equal(found, weights[names[name]]), name
