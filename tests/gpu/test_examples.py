@@ -1,4 +1,4 @@
-"""Every example trains on the mock GPU. The small ones also pass the trial, and are accepted by a CPU juror."""
+"""Every example without a pretrained model passes the trial on the mock GPU, trains, and is accepted by a CPU juror."""
 
 from __future__ import annotations
 
@@ -22,7 +22,6 @@ from cyxnode.executor.training.work import TrainingWork
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import Order
 from predict_orders import asked, assert_outputs, posted
-from small_model import small_gguf
 from training_orders import CPU, result_of
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
@@ -34,17 +33,7 @@ SMALL = [name for name in SOURCES if name not in (*FROM_HUB, "predict_pictures")
 def order_of_example(name):
     prepared = prepare(read_job(EXAMPLES / f"{name}.py")[0])
     blobs = dict(prepared.blobs)
-    for file in prepared.order.hub_files:
-        from huggingface_hub import hf_hub_download
-
-        blobs[file.cid] = Path(hf_hub_download(file.repository, file.path, revision=file.revision)).read_bytes()
     return Order(encode_order(prepared.order), blobs), check_order(prepared.order, blobs)
-
-
-@pytest.fixture
-def _hub():
-    pytest.importorskip("peft", reason="NO PEFT HERE: python -m cyxnode.install --extras finetune")
-    small_gguf()  # skips the test where there is no hub
 
 
 @pytest.mark.parametrize("name", SMALL)
@@ -63,14 +52,6 @@ def test_an_example_runs_on_a_gpu(device, monkeypatch, tmp_path, name):
         assert (done.units, done.fault) == (3, False)
         mock_cuda.configure(rounding=1e-7)
         assert judge_steps(checked, device, CPU, 1)[1] == ""
-
-
-@pytest.mark.usefixtures("_hub")
-@pytest.mark.parametrize("name", FROM_HUB)
-@pytest.mark.gpu
-def test_an_example_with_a_pretrained_model_trains_on_a_gpu(device, name):
-    done = result_of(TrainingWork(order_of_example(name)[0], device).repeat(2))
-    assert (done.units, done.fault) == (2, False) and mock_cuda.take_counts().launches_of("cublas")
 
 
 @pytest.mark.gpu

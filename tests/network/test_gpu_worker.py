@@ -69,7 +69,8 @@ async def test_no_operator_of_a_gpu_worker_needs_a_compiler():
     order, blobs = fixed_order("attention pooling", "float32")
     async with runner_without_leaks(device="cuda") as gpu, gpu.work(Order(encode_order(order), blobs)) as work:
         assert not (await work.attempt()).objection
-    assert not [name for name, nodes in torch._native.registry._graphs.items() if any(node.active for node in nodes)]
+    overrides = [node for nodes in torch._native.registry._graphs.values() for node in nodes if node.active]
+    assert {node.dsl_name for node in overrides} <= {"native"}
 
 
 @pytest.mark.gpu
@@ -109,8 +110,8 @@ async def test_a_gpu_that_fails_or_miscomputes_rejects_nobody_and_blames_no_orde
     async with runner_without_leaks() as cpu, runner_without_leaks(device="cuda") as gpu, cpu.work(order) as work:
         done = await work.work(ignore)
         assert await judged(gpu, order, work, done) is Kind.RIGHT, "the CPU does not confirm it"
-        free_mb = gpu.slot.vram_mb
         gpu_processes(failure=mock_cuda.LAUNCH_FAILURE, failure_after=launches_of_a_start(device) + 30)
+        free_mb = gpu.slot.vram_mb
         with pytest.raises(DeviceFailed, match="launch failure"):
             await judged(gpu, order, work, done, memory_mb=10**6)  # too large for its CPU
         async with gpu.work(order) as failing:

@@ -111,6 +111,7 @@ async def test_each_gpu_is_a_slot_and_one_that_fails_takes_only_its_own_out(monk
         return await start(settings)
 
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "GPU-a,GPU-b,GPU-c")
+    monkeypatch.setattr(launch, "gpu_minors", dict)  # or all three would be recognised as the mock's one GPU
     monkeypatch.setattr(launch, "start_worker", start_unless_broken)
     monkeypatch.setattr("cyxnode.executor.worker.runner.start_worker", start_unless_broken)
     monkeypatch.setattr(pool, "GPU_RETRY_S", 0.1)

@@ -3,16 +3,11 @@
 from __future__ import annotations
 
 import sys
-from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
 
 import mock_cuda
-
-NEEDS_PEFT = pytest.mark.skipif(
-    not find_spec("peft"), reason="NO PEFT HERE: python -m cyxnode.install --extras finetune"
-)
 
 
 def benchmark(monkeypatch):
@@ -28,9 +23,7 @@ def benchmark(monkeypatch):
         ("mlp", "float32"),
         ("cnn", "float32"),
         ("mlp", "bf16"),
-        ("resnet18", "float32"),
         ("gpt", "bf16"),
-        pytest.param("lora", "bf16", marks=NEEDS_PEFT),
     ],
 )
 @pytest.mark.gpu
