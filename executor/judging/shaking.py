@@ -179,8 +179,10 @@ def _up_to_one(value: object, moved: object) -> object:
 @cache
 def _keeps_operands(func: Any) -> bool:
     """Views and writes must have the very tensors that they are given. And what only decides rounds nothing: its
-    operands have moved where they were computed, and where they are data they are the same everywhere."""
-    return func.overloadpacket.__name__ in _DECIDING or any(one.alias_info for one in func._schema.arguments)
+    operands have moved where they were computed, and where they are data they are the same everywhere. Nor does a
+    lookup round, and its table may have gigabytes."""
+    name = func.overloadpacket.__name__
+    return name in _DECIDING or name == "embedding" or any(one.alias_info for one in func._schema.arguments)
 
 
 def _counts(named: Mapping[str, Any] | None) -> bool:

@@ -6,7 +6,8 @@ Only one block's scores and mask exist at once. Nothing of a block is saved: the
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from itertools import product
 from typing import Any
@@ -17,6 +18,7 @@ from torch.autograd.function import once_differentiable
 from torch.autograd.graph import saved_tensors_hooks
 from torch.backends import cuda
 from torch.nn import functional
+from torch.utils._python_dispatch import _disable_current_modes
 
 from .fused import QUERIES_MAX, SCORES_MAX
 
@@ -162,35 +164,49 @@ def _attend(block: _Block, scoring: Scoring, sequence: Tensor | None, pieces: li
 class _Function(torch.autograd.Function):
     @staticmethod
     def forward(ctx: Any, scoring: Scoring, sequence: Tensor | None, *operands: Any) -> Tensor:
-        query, key, value, mask = operands
-        # tokens before heads, as the fused kernels have it and the next layer reads it
-        mixed: Tensor = query.new_empty(len(query), query.shape[2], query.shape[1], value.shape[3]).transpose(1, 2)
-        for block in _blocks(query, key, value, mask, scoring):
-            pairs = zip(operands, block.indices(mask), strict=True)
-            mixed[block.queries] = _attend(block, scoring, sequence, [_piece(one, at, False) for one, at in pairs])
         ctx.save_for_backward(sequence, *operands)
         ctx.scoring = scoring
+        query, _, value, _ = operands
+        # tokens before heads, as the fused kernels have it and the next layer reads it
+        mixed: Tensor = query.new_empty(len(query), query.shape[2], query.shape[1], value.shape[3]).transpose(1, 2)
+        with _as_one_kernel(operands) as (query, key, value, mask):
+            for block in _blocks(query, key, value, mask, scoring):
+                pairs = zip((query, key, value, mask), block.indices(mask), strict=True)
+                mixed[block.queries] = _attend(block, scoring, sequence, [_piece(one, at, False) for one, at in pairs])
         return mixed.detach()
 
     @staticmethod
     @once_differentiable
     def backward(ctx: Any, outer: Tensor) -> tuple[Tensor | None, ...]:
-        sequence, *operands = ctx.saved_tensors
-        query, key, value, mask = operands
+        sequence, *saved = ctx.saved_tensors
         wanted = [at for at, needed in enumerate(ctx.needs_input_grad[2:]) if needed]
         # a query lies in one block, and the others are sums over several
-        wide = torch.promote_types(query.dtype, torch.float32)
-        totals = {at: torch.zeros_like(operands[at], dtype=wide if at else query.dtype) for at in wanted}
-        for block in _blocks(query, key, value, mask, ctx.scoring):
-            indices = block.indices(mask)
-            pieces = [_piece(one, indices[at], at in wanted) for at, one in enumerate(operands)]
-            # the hooks of whoever recomputes the whole step must not see this small graph
-            with torch.enable_grad(), saved_tensors_hooks(Tensor.detach, lambda saved: saved):
-                mixed = _attend(block, ctx.scoring, sequence, pieces)
-            found = torch.autograd.grad(mixed, [pieces[at] for at in wanted], outer[block.queries])
-            for at, gradient in zip(wanted, found, strict=True):
-                totals[at][indices[at]].add_(gradient)
-        return None, None, *(totals.pop(at).to(one.dtype) if at in wanted else None for at, one in enumerate(operands))
+        wide = torch.promote_types(outer.dtype, torch.float32)
+        totals = {at: torch.zeros_like(saved[at], dtype=wide if at else outer.dtype) for at in wanted}
+        with _as_one_kernel(saved) as operands:
+            query, key, value, mask = operands
+            for block in _blocks(query, key, value, mask, ctx.scoring):
+                indices = block.indices(mask)
+                pieces = [_piece(one, indices[at], at in wanted) for at, one in enumerate(operands)]
+                # the hooks of whoever recomputes the whole step must not see this small graph
+                with torch.enable_grad(), saved_tensors_hooks(Tensor.detach, lambda saved: saved):
+                    mixed = _attend(block, ctx.scoring, sequence, pieces)
+                found = torch.autograd.grad(mixed, [pieces[at] for at in wanted], outer[block.queries])
+                for at, gradient in zip(wanted, found, strict=True):
+                    totals[at][indices[at]].add_(gradient)
+        return None, None, *(totals.pop(at).to(one.dtype) if at in wanted else None for at, one in enumerate(saved))
+
+
+@contextmanager
+def _as_one_kernel(operands: Sequence[Any]) -> Iterator[Sequence[Any]]:
+    """A juror's perturbation reaches query, key and value once, through their copies, as it does with a fused kernel.
+    In every operator of every block, it would cost a long sequence minutes of Python."""
+    if not torch._C._len_torch_dispatch_stack():
+        yield operands
+        return
+    copies = [*(one.clone() for one in operands[:3]), operands[3]]
+    with _disable_current_modes():
+        yield copies
 
 
 def _piece(whole: Tensor | None, index: _Index, differentiated: bool) -> Any:
