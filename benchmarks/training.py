@@ -66,7 +66,7 @@ def measure(case: Case, device: torch.device, precision: Precision, pairs: int) 
     torch.set_num_threads(len(os.sched_getaffinity(0)))  # capture runs some steps on the CPU
     checked = order_for(workload, case.batch, pairs + 1, precision)
     torch.set_num_threads(threads)
-    compute = Computation(checked, device)
+    compute = Computation(checked, device, sys.maxsize)  # with memory to spare, as the plain loop
     training = Trainer(compute, bytes_max=CHECKPOINT_BYTES).train()
     plain = plain_loop(workload, case.batch, device, precision)
 

@@ -62,7 +62,7 @@ def _delta_net(self: Any, hidden_states: Tensor, attention_mask: Tensor | None =
     for back in range(1, min(len(taps), tokens)):
         earlier = functional.pad(projected[:, :-back], (0, 0, back, 0)).masked_fill(positions[..., None] < back, 0)
         mixed = mixed + earlier * taps[-1 - back]
-    query, key, value = functional.silu(mixed).split([self.key_dim, self.key_dim, self.value_dim], -1)
+    query, key, value = torch.split(functional.silu(mixed), [self.key_dim, self.key_dim, self.value_dim], -1)
 
     def normalized(x: Tensor) -> Tensor:
         x = x.reshape(rows, tokens, self.num_k_heads, -1).transpose(1, 2)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import msgspec
-from torch import nn
+from torch import Tensor
 
 from ...executor.capture.capture import Captured
 from ...executor.program.document import decode_document, encode_document
@@ -13,7 +13,7 @@ from ...executor.program.document import decode_document, encode_document
 _NF4 = "_cyxnode_nf4"  # attribute of a parameter
 
 
-def mark_nf4(weight: nn.Parameter) -> None:
+def mark_nf4(weight: Tensor) -> None:
     """Have nodes quantize a frozen weight. Its numbers on this machine stay as they are."""
     setattr(weight, _NF4, True)
 

@@ -135,4 +135,4 @@ def forbid_low_memory_fallbacks() -> None:
         free = f"{free_bytes // 10**6} of {total_bytes // 10**6} MB are free"
         raise torch.OutOfMemoryError(f"CUDA cannot allocate {wanted_bytes // 10**6} MB on GPU {device}: {free}")
 
-    torch._C._cuda_attach_out_of_memory_observer(refuse)
+    torch._C._cuda_attach_out_of_memory_observer(refuse)  # type: ignore[attr-defined]

@@ -33,7 +33,7 @@ def write_changed(value: Tensor, change: Change, out: Tensor) -> Tensor:
         return out.copy_(change(value))
     outermost = max((dim for dim in range(out.dim()) if out.shape[dim] > 1), key=out.stride)
     rows = max(1, PIECE_ELEMENTS * value.shape[outermost] // value.numel())
-    for piece, target in zip(value.split(rows, outermost), out.split(rows, outermost), strict=True):
+    for piece, target in zip(torch.split(value, rows, outermost), torch.split(out, rows, outermost), strict=True):
         write_changed(piece, change, target)
     return out
 

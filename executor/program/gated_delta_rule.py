@@ -72,7 +72,7 @@ class _UnitTriangularInverse(torch.autograd.Function):
 
 def _chunks(x: Tensor) -> Tensor:
     """[rows, heads, chunks, tokens of a chunk, width], with zeros after the last token."""
-    return functional.pad(x, (0, 0, 0, -x.shape[2] % DELTA_CHUNK)).unflatten(2, (-1, DELTA_CHUNK))
+    return torch.unflatten(functional.pad(x, (0, 0, 0, -x.shape[2] % DELTA_CHUNK)), 2, (-1, DELTA_CHUNK))
 
 
 def _kept(logarithm: Tensor, reaches: Tensor) -> Tensor:

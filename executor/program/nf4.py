@@ -43,7 +43,9 @@ class Nf4Weight:
         step = min(blocks, (_CPU_PIECE if device.type == "cpu" else NF4_PIECE) // NF4_BLOCK)
         whole = torch.empty(blocks, NF4_BLOCK, dtype=self.dtype, device=device)
         scratch = torch.empty(step * NF4_BLOCK // 2, dtype=torch.int64, device=device)
-        for codes, scales, piece in zip(*(one.split(step) for one in (self.codes, self.scales, whole)), strict=True):
+        for codes, scales, piece in zip(
+            *(torch.split(one, step) for one in (self.codes, self.scales, whole)), strict=True
+        ):
             pairs = torch.index_select(_level_pairs(device), 0, codes.view(-1).int(), out=scratch[: codes.numel()])
             torch.mul(pairs.view(torch.float32).view(piece.shape), scales, out=piece)
         return whole.view(-1)[: math.prod(self.shape)].view(self.shape)

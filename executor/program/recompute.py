@@ -34,8 +34,9 @@ class PassState:
 class Interpreter(Protocol):
     """Runs parts of one graph."""
 
-    mutable: Mapping[int, int]
-    """See `dataflow.mutable_values`."""
+    @property
+    def mutable(self) -> Mapping[int, int]:
+        """See `dataflow.mutable_values`."""
 
     def inputs_of(self, places: range) -> Collection[int]:
         """The earlier values that these nodes read."""

@@ -172,7 +172,7 @@ def _refuse(file: HubFile, message: str) -> NoReturn:
 
 
 def _read_uploaded(expected: list[Held], blob: bytes | memoryview) -> Mapping[str, Array]:
-    wanted = {held.name: (held.dtype, held.shape) for held in expected}
+    wanted: dict[str, tuple[str, tuple[int, ...]]] = {held.name: (held.dtype, held.shape) for held in expected}
     try:
         found = read_tensors(blob) if blob else {}
         layout = layout_of(found)

@@ -37,8 +37,8 @@ LARGE_FLOP, LARGE_QUICKER = 16_000_000, 16
 """What an operation has beyond so many is done so many times as fast: large products keep a whole processor busy. By
 the speed that a machine had measured, steps of eleven models, from tables to transformers, took between a third and
 twice of what was reckoned."""
-STATES_IN_MEMORY = 4  # a juror's: the first, the two that a step lies between, and what it derives from them
-GRADIENTS_IN_MEMORY = 2  # the sum so far and that of the next batch, or a juror's own and the worker's
+STATES_IN_MEMORY = 2  # a juror's: the two that a step lies between
+GRADIENTS_IN_MEMORY = 3  # a juror's: the worker's, its own, and that of a perturbed run
 RANK_GRADIENTS_IN_MEMORY = 1  # more with several ranks: the sum of those that are done
 BATCHES_IN_MEMORY = 2  # the next one is uploaded during a step
 WORKSPACE_BYTES = 128 * MICRO  # of cuBLAS, and the allocator's blocks that are partly used

@@ -19,7 +19,7 @@ from ...protocol.ports.compute import Attempt, BatchDone, Order, WorkDone
 from ...protocol.tree import Part, ShownState
 from ..data.examples import Bring
 from ..data.mapped import bytes_of
-from ..device.allocator import free_vram_bytes
+from ..device.startup import gpu_memory
 from ..steps import events
 from ..steps.computation import Computation
 from ..steps.order import check_order
@@ -58,7 +58,7 @@ class TrainingWork:
         self, order: Order, device: torch.device, scratch_bytes: int = 0, scratch: int | None = None, ram_bytes: int = 0
     ) -> None:
         self._scratch_bytes, self._scratch = scratch_bytes, scratch
-        available = VRAM_SHARE * free_vram_bytes(device) if device.type == "cuda" else RAM_SHARE * ram_bytes
+        available = VRAM_SHARE * gpu_memory(device).free_bytes if device.type == "cuda" else RAM_SHARE * ram_bytes
         self._computation = load(order, device, available_bytes=int(available))
         self._device = device
         self._trainer: Trainer | None = None

@@ -23,8 +23,8 @@ def network():
         yield started
 
 
-def test_smollm2_learns_from_one_command(network, tmp_path):
-    from transformers import AutoModelForCausalLM, AutoTokenizer
+def test_smollm2_learns_in_nf4_and_has_the_reported_loss_in_peft(network, tmp_path):
+    from transformers import AutoModelForCausalLM, AutoTokenizer, BitsAndBytesConfig
 
     from cyxnode.client.jobs.hub_index import read_index
     from cyxnode.client.jobs.job import load_named
@@ -36,6 +36,7 @@ def test_smollm2_learns_from_one_command(network, tmp_path):
     data, adapter = tmp_path / "chats.jsonl", tmp_path / "adapter"
     data.write_text("\n".join((EXAMPLES / "lora.jsonl").read_text().splitlines()[:2]))
     options = f"--rank 2 --epochs 4 --lr 0.002 --max-cost 100 --rpc {network.rpc} --faucet --json --output {adapter}"
+    options += f" --quantize nf4 --validation {data}"
     ended = in_process(network.home, "finetune", SMOLLM2, str(data), *options.split())
     assert ended.returncode == 0, ended.stderr
     job = json.loads(ended.stdout)
@@ -44,10 +45,12 @@ def test_smollm2_learns_from_one_command(network, tmp_path):
 
     columns = load_named(data, tokenizer=AutoTokenizer.from_pretrained(SMOLLM2))
     batch = {name: torch.tensor(column) for name, column in columns.items()}
-    base = AutoModelForCausalLM.from_pretrained(SMOLLM2, dtype=torch.float32)
-    with torch.no_grad():
-        before = base(**batch).loss
-        assert peft.PeftModel.from_pretrained(base, adapter)(**batch).loss < 0.7 * before
+    nf4 = BitsAndBytesConfig(load_in_4bit=True, bnb_4bit_quant_type="nf4")
+    base = AutoModelForCausalLM.from_pretrained(SMOLLM2, dtype=torch.float32, quantization_config=nf4)
+    with torch.no_grad():  # in training mode, or bitsandbytes computes in bf16 on some CPUs
+        before = float(base.train()(**batch).loss)
+        after = float(peft.PeftModel.from_pretrained(base, adapter).train()(**batch).loss)
+    assert job["final_metrics"]["loss"] == pytest.approx(after, abs=1e-4) and after < 0.7 * before
 
 
 def test_a_folder_is_fine_tuned_from_python(network, tmp_path):

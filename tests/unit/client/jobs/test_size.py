@@ -17,8 +17,10 @@ from cyxnode.client.requester.orders import wish_of_job
 from cyxnode.executor.data import scratch
 from cyxnode.executor.data.tensors import read_tensors, write_tensors
 from cyxnode.executor.program.check import read_program
+from cyxnode.executor.steps.order import WORKSPACE_BYTES, check_order
 from cyxnode.protocol.errors import LocalError
 from small_programs import graph, line_document, node, packed, value
+from training_orders import finished
 
 
 def needed_mb(module: nn.Module, rows: int = 8, requested_mb: int = 1) -> int:
@@ -29,8 +31,33 @@ def needed_mb(module: nn.Module, rows: int = 8, requested_mb: int = 1) -> int:
 
 def test_frozen_weights_count_once_and_data_not_at_all() -> None:
     module = nn.Sequential(nn.Linear(1_000, 2_500, bias=False).requires_grad_(False), nn.Linear(2_500, 1))  # 10 MB
-    assert needed_mb(module) == needed_mb(module, rows=2_000) == 11
+    # and once more while a juror perturbs the largest matrix
+    assert needed_mb(module) == needed_mb(module, rows=2_000) == WORKSPACE_BYTES // 10**6 + 22
     assert needed_mb(module, requested_mb=500) == 500
+
+
+@pytest.mark.parametrize(("held_out", "rows"), [(256, 8), (35, 7), (3, 3), (97, 8)])
+def test_validation_batches_are_no_larger_than_those_of_training(held_out, rows) -> None:
+    data, validation = ((torch.zeros(count, 3), torch.zeros(count, 1)) for count in (16, held_out))
+    prepared = prepare(Job(model=nn.Linear(3, 1), data=data, batch_size=8, validation=validation))
+    assert read_program(prepared.captured.document).evaluation.rows == rows
+    assert any("drops the last 1 of 97" in note for note in prepared.notes) == (held_out == 97)
+
+
+def test_weights_of_a_16_bit_checkpoint_travel_and_stay_in_that_type_and_train_alike(monkeypatch) -> None:
+    def trained():
+        torch.manual_seed(0)
+        base = nn.Sequential(nn.Embedding(9, 64), nn.Linear(64, 64)).bfloat16().float().requires_grad_(False)
+        data = torch.arange(8), torch.randn(8, 1)
+        module = nn.Sequential(base, nn.Linear(64, 64), base[1], nn.Linear(64, 1))
+        prepared = prepare(Job(model=module, data=data, batch_size=4, validation=0))
+        checked = check_order(prepared.order, prepared.blobs)
+        return checked.frozen.fetched_bytes, checked.frozen.memory_bytes, finished(checked)[2].weights
+
+    *sizes, weights = trained()
+    assert sizes == [2 * (9 + 64) * 64 + 4 * 64] * 2
+    monkeypatch.setattr("cyxnode.client.jobs.hub_weights._narrowed", lambda weight: weight)
+    assert trained() == (*[4 * (9 + 64 + 1) * 64] * 2, weights)
 
 
 def test_activations_beyond_any_one_gpu_are_left_to_the_bidders() -> None:

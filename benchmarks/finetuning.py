@@ -1,0 +1,84 @@
+"""What `cyxnode finetune` needs: VRAM, padding, time against TRL, and kernel launches.
+
+Each module of `finetuning_parts/` states its method. Memory and launches are measured on the mock GPU, which needs
+`make mock-cuda`. `--cards` adds which GPU fits which model.
+
+    .venv/bin/python benchmarks/finetuning.py [--json] [--cards] [--only PART ...]
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from finetuning_parts import memory, tokens, trl_time
+
+HERE = Path(__file__).parent
+LIMITS = {
+    "peak_gb_bf16": 22,
+    "peak_gb_nf4": 11,
+    "peak_of_announced": 1.05,
+    "tokens_per_useful_token": 1.05,
+    "time_of_trl": 1.05,
+    "launches_of_plain": 0.05,
+}
+
+
+def on_mock_gpu(part: str) -> dict[str, Any]:
+    """The figures that a part prints in a process with PyTorch's CUDA build."""
+    python = Path(sys.prefix, "cuda", "bin", "python")
+    if not python.exists():
+        sys.exit("error: there is no mock GPU (fix: make mock-cuda)")
+    environment = os.environ | {"PYTHONPATH": str(HERE)}
+    done = subprocess.run(
+        [python, "-m", f"finetuning_parts.{part}"], env=environment, stdout=subprocess.PIPE, check=True
+    )
+    found: dict[str, Any] = json.loads(done.stdout)
+    return found
+
+
+def against_trl() -> dict[str, Any]:
+    """With the times behind the ratio."""
+    times = {name: round(ms, 2) for name, ms in trl_time.ms_per_useful_token().items()}
+    fastest = min(times[name] for name in trl_time.TRL_SETTINGS)
+    return {"time_of_trl": round(times["cyxnode"] / fastest, 2), "ms_per_useful_token": times}
+
+
+PARTS: dict[str, Callable[[], dict[str, Any]]] = {
+    "memory": lambda: on_mock_gpu("memory"),
+    "tokens": lambda: {
+        "tokens_per_useful_token": round(tokens.tokens_per_useful_token(), 3),
+        "tokens_per_useful_token_batch_size_4": round(tokens.tokens_per_useful_token(4), 3),
+    },
+    "trl": against_trl,
+    "launches": lambda: on_mock_gpu("launches"),
+}
+
+
+def main() -> int:
+    """Print the figures; exit code 1 when a limit is exceeded."""
+    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
+    parser.add_argument("--json", action="store_true")
+    parser.add_argument("--cards", action="store_true")
+    parser.add_argument("--only", nargs="*", choices=list(PARTS), default=list(PARTS))
+    options = parser.parse_args()
+    figures = {key: value for name in options.only for key, value in PARTS[name]().items()}
+    if options.cards:
+        figures["cards"] = memory.cards()
+    if options.json:
+        print(json.dumps(figures, indent=2))
+    else:
+        for key, value in figures.items():
+            for name, one in value.items() if isinstance(value, dict) else [(key, value)]:
+                print(f"{name}: {one}" + (f" (at most {LIMITS[name]})" if name in LIMITS else ""))
+    return int(any(figures.get(key, 0) > limit for key, limit in LIMITS.items()))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

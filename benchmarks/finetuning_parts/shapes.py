@@ -1,0 +1,85 @@
+"""Orders of `cyxnode finetune` for models of real sizes, from a hub on loopback whose files hold only headers."""
+
+from __future__ import annotations
+
+import json
+import math
+import mmap
+import os
+import struct
+import tempfile
+import warnings
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+import torch
+from transformers import AutoModelForCausalLM, LlamaConfig, Qwen3Config
+
+from cyxnode.client.finetuning.lora import lora_job
+from cyxnode.client.finetuning.settings import FinetuneSettings
+from cyxnode.client.jobs.job import prepare
+from cyxnode.executor.steps.order import CheckedOrder, check_order
+from hub_server import serving, use_hub
+from tiny_model import save_tiny_model
+
+_LONG = {"max_position_embeddings": 32_768, "num_key_value_heads": 8, "num_attention_heads": 32}
+MODELS = {
+    "Llama 3.2 1B": LlamaConfig(
+        vocab_size=128_256, hidden_size=2_048, intermediate_size=8_192, num_hidden_layers=16, tie_word_embeddings=True,
+        **_LONG,
+    ),
+    "Qwen3 4B": Qwen3Config(
+        vocab_size=151_936, hidden_size=2_560, intermediate_size=9_728, num_hidden_layers=36, head_dim=128,
+        tie_word_embeddings=True, **_LONG,
+    ),
+    "Llama 3.1 8B": LlamaConfig(
+        vocab_size=128_256, hidden_size=4_096, intermediate_size=14_336, num_hidden_layers=32, **_LONG
+    ),
+}  # fmt: skip
+STEPS = 4
+
+
+def lora_order(config: Any, rows: int, tokens: int, precision: str, quantize: str | None) -> CheckedOrder:
+    """The default adapter, on batches of `rows` conversations of `tokens` each. All frozen weights are zero."""
+    turns = [{"role": "user", "content": "Go"}, {"role": "assistant", "content": "x" * (tokens - 6)}]
+    chats = [{"messages": turns}] * rows
+    training = {"precision": precision, "batch_size": rows, "epochs": STEPS, "validation": chats}
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        serving(Path(folder)) as hub,
+        pytest.MonkeyPatch.context() as patches,
+        warnings.catch_warnings(action="ignore"),
+    ):
+        use_hub(hub, patches)
+        hub.digests = {"model.safetensors": "ab" * 32}
+        _write_shapes(save_tiny_model(Path(folder, "shapes/model")), config)
+        ready = prepare(lora_job("shapes/model", chats, FinetuneSettings(quantize=quantize), training)[0])
+    (file,) = ready.order.hub_files
+    zeros = mmap.mmap(-1, file.size, mmap.MAP_PRIVATE, mmap.PROT_READ)  # which take no RAM
+    return check_order(ready.order, {**ready.blobs, file.cid: memoryview(zeros)})
+
+
+def unquantized(checked: CheckedOrder) -> CheckedOrder:
+    """The same order without `--quantize`, which spares a second capture."""
+    document = msgspec.structs.replace(checked.program.document, nf4=msgspec.UNSET)
+    tensors = [replace(one, nf4=False) for one in checked.frozen.tensors]
+    frozen = replace(checked.frozen, tensors=tensors, memory_bytes=sum(one.memory_bytes for one in tensors))
+    return replace(checked, program=replace(checked.program, document=document), frozen=frozen)
+
+
+def _write_shapes(folder: Path, config: Any) -> None:
+    """Beside a tokenizer of bytes: the configuration, and a sparse file of bf16 weights."""
+    config.save_pretrained(folder)
+    with torch.device("meta"):
+        model = AutoModelForCausalLM.from_config(config)
+    header, size = {}, 0
+    for name, weight in model.named_parameters():
+        offsets = [size, size := size + 2 * math.prod(weight.shape)]
+        header[name] = {"dtype": "BF16", "shape": list(weight.shape), "data_offsets": offsets}
+    text = json.dumps(header).encode()
+    text = text.ljust(len(text) + -len(text) % 8)
+    (folder / "model.safetensors").write_bytes(struct.pack("<Q", len(text)) + text)
+    os.truncate(folder / "model.safetensors", 8 + len(text) + size)
