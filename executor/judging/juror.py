@@ -26,7 +26,7 @@ from ...protocol.errors import OrderAtFault, RemoteError
 from ...protocol.evidence.slices import check_slices
 from ...protocol.limits.verification import SLICED_FROM_BYTES
 from ...protocol.tree import HASHED, STATE, Part, PartHashes, ShownState
-from ..steps.gradients import count_active, gradients_of
+from ..device.gradients import count_active, gradients_of
 from .arithmetic import of_kinds
 from .port import Order, State, Training
 from .rule import GRAVE, Finding, attempt_gradient, judge_gradient

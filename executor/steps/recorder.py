@@ -24,13 +24,13 @@ from torch import Tensor
 from ...protocol.dead_steps import WORKER_FLOOR, dead_step
 from ...protocol.errors import OrderAtFault
 from ...protocol.tree import STATE, PartHashes, state_hash
+from ..device.gradients import DeviceEntryCounter, count_active, flatten, gradients_of
 from ..device.readback import Readback
 from ..device.transfers import Download, transfers_for
 from ..kernels.device import DeviceKernels
 from ..kernels.registry import kernels_for
 from .checkpoints import Checkpoints
 from .computation import Attempt, Computation, not_finite
-from .gradients import DeviceEntryCounter, count_active, flatten, gradients_of
 from .layout import bytes_of, hash_pieces, is_finite, part_hashes
 from .model import State
 from .step_journal import StepDigest

@@ -18,10 +18,10 @@ from ...protocol.latest import Latest
 from ...protocol.limits.verification import PIECE_BYTES, REBUILT_KEPT
 from ...protocol.tree import STATE, Part, PartHashes, ShownState, Tree, leaf_hash, part_hash
 from ...protocol.units import Buffer
+from ..device.gradients import flatten, gradients_of
 from ..kernels.registry import kernels_for
 from .checkpoints import Checkpoints
 from .computation import Computation
-from .gradients import flatten, gradients_of
 from .layout import Layout, bytes_of, place
 from .model import State
 from .step_journal import StepDigest

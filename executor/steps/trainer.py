@@ -24,11 +24,11 @@ from ...protocol.errors import CyxError, DeviceFailed, OrderAtFault
 from ...protocol.limits.shared import PROGRESS_INTERVAL_MS
 from ...protocol.ports.compute import SavedCheckpoint
 from ...protocol.tree import STATE, Part, PartHashes, ShownState, part_hash, state_hash
+from ..device.gradients import count_active, gradients_of
 from ..program.interruption import INTERRUPTION, REASON, Interrupted
 from .checkpoints import Checkpoints, Scratch
 from .computation import Computation, to_micro
 from .events import EpochDone, Event, Leaves, Outcome, Progress
-from .gradients import count_active, gradients_of
 from .model import State
 from .recorder import StepRecord, open_recorder
 from .replay import Replay, pieces_of, rebuild

@@ -22,11 +22,11 @@ from ...protocol.ports.compute import Attempt
 from ...protocol.tree import state_hash
 from ..device.clock import clock_of
 from ..device.description import CPU
+from ..device.gradients import count_active, flatten, gradients_of
 from ..judging.rule import can_be_judged, why_unverifiable
 from ..judging.shaking import REPETITIONS
 from ..kernels.registry import kernels_for
 from ..steps.computation import Computation
-from ..steps.gradients import count_active, flatten, gradients_of
 from ..steps.layout import bytes_of, hash_pieces
 from ..steps.model import State
 from ..steps.order import held_out_batches, judged_bytes, memory_bytes, step_mflop, work_mflop

@@ -10,11 +10,11 @@ from torch import nn
 import mock_cuda
 from cyxnode.client.jobs.order import Recipe, order_of
 from cyxnode.executor.capture.capture import capture
+from cyxnode.executor.device.gradients import DeviceEntryCounter, count_active, flatten, gradients_of
 from cyxnode.executor.judging import juror
 from cyxnode.executor.judging.juror import Judgement, Verdict, judge_claim
 from cyxnode.executor.judging.shaking import Noise, Shaken
 from cyxnode.executor.steps.computation import Attempt, Computation
-from cyxnode.executor.steps.gradients import DeviceEntryCounter, count_active, flatten, gradients_of
 from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.steps.trainer import Trainer
 from cyxnode.executor.training.trial import try_training

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from itertools import accumulate
 
 import numpy as np
@@ -15,14 +15,13 @@ from torch import Tensor
 from torch._utils import _flatten_dense_tensors
 
 from ...protocol.dead_steps import ACTIVE_SHARE_OF_RMS
-from .model import State
 
 _THRESHOLD_MIN, _NORM_MAX = 1e-18, 1e18  # beyond these, squares leave float32's range, and machines would disagree
 _CHUNK = 1 << 16  # entries that a CPU counts at once
 _ROW = 256  # on a device each tensor is padded to whole rows of this length
 
 
-def gradients_of(tensors: State) -> list[Tensor]:
+def gradients_of(tensors: Mapping[str, Tensor]) -> list[Tensor]:
     """The gradients `g.*` among these tensors, which come in the order of the weights."""
     return [value for name, value in tensors.items() if name.startswith("g.")]
 
