@@ -1,10 +1,11 @@
-"""Lets the experts and the linear attention of a model of transformers call operators that nodes have.
+"""Replaces what a graph cannot hold in a model of transformers: its experts, linear attention and LongRoPE.
 
 The model computes the same function afterwards, and keeps the names of its weights.
 """
 
 from __future__ import annotations
 
+from copy import copy
 from types import MethodType
 from typing import Any
 
@@ -24,12 +25,21 @@ def fuse_layers(model: nn.Module) -> None:
             part.forward = MethodType(_experts, part)
         elif type(part).__name__ in _DELTA_NETS:
             part.forward = MethodType(_delta_net, part)
+        elif getattr(part, "rope_type", None) == "longrope" and "inv_freq" in part._buffers:
+            part.forward = MethodType(_long_rope, part)
 
 
 def is_experts(part: nn.Module) -> bool:
     """Whether it holds the gated experts of one layer, in transformers' common form."""
     flags = vars(part)
     return bool(flags.get("has_gate")) and "is_transposed" in flags and not flags.get("has_post_expert_norm")
+
+
+def _long_rope(self: Any, *args: Any, **named: Any) -> Any:
+    """transformers keeps each batch's frequencies in the module. On a copy, they do not become training state."""
+    scratch = copy(self)
+    scratch._buffers = self._buffers | {"inv_freq": self.inv_freq.clone()}
+    return type(self).forward(scratch, *args, **named)
 
 
 def _experts(self: Any, hidden_states: Tensor, top_k_index: Tensor, top_k_weights: Tensor) -> Tensor:

@@ -73,10 +73,6 @@ def _without_weights(build: Callable[[], object]) -> nn.Module:
     if callable(tie_weights := getattr(model, "tie_weights", None)):
         tie_weights()
     fuse_layers(model)
-    for part in model.modules():
-        # LongRoPE makes a table in its first call, which a capture from shapes would take for state between steps
-        if getattr(part, "rope_type", None) == "longrope":
-            part(torch.zeros(1), torch.zeros(1, 1, dtype=torch.int64))
     return model
 
 

@@ -26,6 +26,7 @@ from model_families import FAMILIES, save_family  # noqa: E402
 
 pytestmark = pytest.mark.filterwarnings("ignore:the model was captured from its shapes")
 LAYERS_MAX = 64  # of Qwen 3 32B
+IN_BF16 = "llama", "qwen3-moe", "qwen3.5", "gemma3", "gemma4", "phi-longrope"  # the others add no kind of layer
 CHATS = [
     {"prompt": "Count" + " on" * size, "completion": " ".join(map(str, range(size, 3 * size)))}
     for size in (2, 11, 4, 7)
@@ -92,8 +93,9 @@ def is_right(finding) -> bool:
     return not (finding.false or finding.unclear or finding.inconclusive)
 
 
-@pytest.mark.parametrize("precision", ["float32", "bf16"])
-@pytest.mark.parametrize("family", FAMILIES)
+@pytest.mark.parametrize(
+    ("family", "precision"), [*((one, "float32") for one in FAMILIES), *((one, "bf16") for one in IN_BF16)]
+)
 @pytest.mark.long
 def test_a_family_is_fine_tuned_from_its_shapes(hub, tmp_path, family, precision):
     _, checked, config = ordered(hub, family, precision)
