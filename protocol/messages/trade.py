@@ -6,7 +6,7 @@ busy says so when it is awarded.
 
 from __future__ import annotations
 
-from enum import IntEnum
+from enum import IntEnum, unique
 from typing import Annotated, Literal
 
 from msgspec import UNSET, Meta, UnsetType
@@ -56,6 +56,7 @@ class Announce(Message, frozen=True):
         return self.gpus or 1
 
 
+@unique
 class Reason(IntEnum):
     """Why a node does not bid, or leaves what it was awarded."""
 
@@ -74,8 +75,8 @@ class Reason(IntEnum):
     ORDER = 13  # it is not what was announced, or cannot be computed or judged
     CHAIN = 14
     DEVICE = 15
-    GATED = 16  # it cannot download the order's gated weights, and could take the job if they were uploaded
     GPUS = 16  # it cannot lease as many equal slots as the job has ranks
+    GATED = 17  # it cannot download the order's gated weights, and could take the job if they were uploaded
 
 
 class NoBid(JobMessage, frozen=True):
