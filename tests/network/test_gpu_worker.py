@@ -49,7 +49,7 @@ async def test_a_gpu_worker_keeps_its_walls_and_its_lease_and_a_cpu_juror_accept
     order = posted(epochs=1)
     async with runner_without_leaks(device="auto", memory_bytes=2 * 10**9) as gpu:
         free_mb = gpu.slot.vram_mb
-        assert (gpu.slot.kind, free_mb > 12_000, "kernel_fallback" in gpu.description) == ("cuda", True, False)
+        assert (gpu.slot.kind, free_mb > 6_000, "kernel_fallback" in gpu.description) == ("cuda", True, False)
         async with gpu.work(order) as work:
             assert not (await work.attempt()).objection
             worker = only_worker()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from functools import partial
 
 import pytest
@@ -59,10 +60,12 @@ def test_cudas_attention_accepts_a_perturbed_mask_of_any_length(device, dtype, p
 
 
 def peak_bytes(compute):
+    """As requested: the blocks that the allocator hands out depend on what it has cached."""
+    gc.collect()
     torch.cuda.reset_peak_memory_stats()
-    before = torch.cuda.memory_allocated()
+    before = torch.cuda.memory_stats()["requested_bytes.all.current"]
     compute()
-    return torch.cuda.max_memory_allocated() - before
+    return torch.cuda.memory_stats()["requested_bytes.all.peak"] - before
 
 
 @pytest.mark.gpu
