@@ -87,6 +87,10 @@ class Shaken(TorchDispatchMode):  # type: ignore[no-untyped-call]
         moved = args if _keeps_operands(func) or _counts(kwargs) else [move(value) for value in args]
         if func.overloadpacket.__name__ in _OF_PROBABILITIES:
             moved = [_up_to_one(*pair) for pair in zip(args, moved, strict=True)]
+        if func is torch.ops.aten._log_softmax_backward_data.default and args[1].dtype == torch.float32:
+            # a log-probability near 0 is the logarithm of a sum near 1, so its error does not shrink with it
+            copy = cast(Tensor, moved[1])
+            write_changed(copy, lambda piece: piece + (self._noise.like(piece) - 1), copy)
         if "convolution" in func.overloadpacket.__name__:
             infinite = self._noise.one_of(0.0, math.nan)
             moved = [_without_infinity(value, infinite) for value in moved]

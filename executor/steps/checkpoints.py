@@ -1,8 +1,8 @@
 """A worker's checkpoints: whole states in the slots of one scratch file.
 
 They are evenly spaced, at multiples of a power of two. When the file is full the spacing doubles and every second
-checkpoint goes, so a job that is stopped early has them as evenly as one that runs to its end. A juror can tell from
-the number of steps alone where they are likely to lie. The last state and states rebuilt for jurors are kept too.
+checkpoint goes, so a job that is stopped early has them as evenly as one that runs to its end. The last state and
+states rebuilt for jurors are kept too.
 """
 
 from __future__ import annotations

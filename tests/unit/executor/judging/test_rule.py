@@ -18,7 +18,7 @@ import judged_orders
 from cyxnode.executor.judging.arithmetic import ulp
 from cyxnode.executor.judging.port import State
 from cyxnode.executor.judging.rule import Finding, attempt_gradient, can_be_judged, judge_step
-from cyxnode.executor.judging.shaking import Noise, Shaken
+from cyxnode.executor.judging.shaking import Noise, Shaken, rounding
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.optimizer import OptimizerSchedule
 from cyxnode.executor.steps.order import check_order
@@ -186,6 +186,20 @@ def test_a_winograd_kernel_passes_although_it_leaves_noise_where_the_gradient_is
         finding, state = judge(compute, step, state, after), after
         assert finding.excess < 0.5 and not finding.unclear, finding
     assert noisy > 100
+
+
+def test_shaking_covers_the_rounding_of_a_fitted_classifier() -> None:
+    """Its gradient is 1 - p with p near 1, so one rounding of p changes it by more than the fixed limit."""
+    logits = torch.randn(64, 10, generator=torch.Generator().manual_seed(0)) + 13 * (torch.arange(10) == 0)
+
+    def attempt(dtype: torch.dtype = torch.float32) -> State:
+        leaf = logits.to(dtype).detach().requires_grad_()
+        return {"g": torch.autograd.grad(nn.functional.cross_entropy(leaf, torch.zeros(64).long()), leaf)[0]}
+
+    own = attempt()
+    error, noise = (attempt(torch.float64)["g"] - own["g"]).abs(), result_of(rounding(attempt, own, 1))["g"]
+    assert error.norm() > 1e-4 * own["g"].norm()
+    assert (error - 2 * noise).clamp(min=0).norm() < 1e-5 * own["g"].norm()
 
 
 def test_an_order_on_which_machines_disagree_cannot_be_judged() -> None:
