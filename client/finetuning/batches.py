@@ -36,16 +36,18 @@ def batched(job: Job, config: Any, device: str) -> Job:
             warn("conversations are not packed, since the data has other columns than input_ids and labels")
         size = size or BATCH_SIZE
         tokens = size * (width := job.data["labels"].shape[-1])
-        return replace(_with_precision(job, _is_for_gpu(job, config, device, tokens, width)), batch_size=size)
+        return replace(_with_precision(job, _is_large(job, config, device, tokens, width)), batch_size=size)
     # only to split the data: batches of one conversation drop nothing
     split = training_data(
         replace(job, batch_size=1, trim_padding=False, recipe=replace(job.recipe, gpus=1, accumulation=1))
     )
     lengths = np.maximum(lengths_of(split.train), 1)
-    tokens = step_tokens(lengths, for_gpu=False) if size is None else min(size, len(lengths)) * lengths.mean()
+    tokens = (
+        step_tokens(lengths, for_gpu=device == "cuda") if size is None else min(size, len(lengths)) * lengths.mean()
+    )
     longest = _longest(split)
     tokens = tokens if size else max(tokens, gpus * LONGEST_SHARE * longest)
-    for_gpu = _is_for_gpu(job, config, device, tokens, min(tokens, longest + QUERIES_MAX))
+    large = _is_large(job, config, device, tokens, min(tokens, longest + QUERIES_MAX))
     family = family_of(config, longest, wide_rows=size is not None and size > gpus * BATCH_SIZE)
     if family.not_packed:
         logits = "" if family.fused else ", and the loss holds all logits"
@@ -53,13 +55,13 @@ def batched(job: Job, config: Any, device: str) -> Job:
     batching = Batching(
         packed=not family.not_packed,
         size=size,
-        tokens=step_tokens(lengths, for_gpu=for_gpu),
+        tokens=step_tokens(lengths, for_gpu=large or device == "cuda"),
         attention_tokens=_ATTENTION_WIDTHS * _hidden_size(config),
         extra_columns=(POSITIONS,) * family.fused + (NOT_PADDING,) * family.balances_experts,
     )
     data = arranged(split, job, batching)
     loss = PackedLoss(family, sequences_in(data), longest) if family.fused else None
-    return replace(_with_precision(job, for_gpu), data=data, validation=None, loss=loss)
+    return replace(_with_precision(job, large), data=data, validation=None, loss=loss)
 
 
 def _is_plain(*parts: Any) -> bool:
@@ -85,14 +87,14 @@ def _hidden_size(config: Any) -> int:
     return int(getattr(config.get_text_config(), "hidden_size", None) or 1_024)
 
 
-def _is_for_gpu(job: Job, config: Any, device: str, tokens: float, keys: float) -> bool:
-    """Whether a GPU is required, or steps of batches of so many tokens go to a large pool, in which hardly any CPU is.
+def _is_large(job: Job, config: Any, device: str, tokens: float, keys: float) -> bool:
+    """Whether steps of batches of so many tokens go to a large pool of GPUs.
 
     The model is not captured yet, so its work is estimated from its configuration, as `work_mflop` would weigh it.
     Attention is charged for so many `keys` a token.
     """
-    if device:
-        return device == "cuda"
+    if device == "cpu":
+        return False
     text, hidden = config.get_text_config(), _hidden_size(config)
     inner = getattr(text, "intermediate_size", None)
     layer = hidden * (4 * hidden + 3 * inner if isinstance(inner, int) else 12 * hidden)
@@ -101,8 +103,9 @@ def _is_for_gpu(job: Job, config: Any, device: str, tokens: float, keys: float) 
     return bool(3 * forward * tokens * job.recipe.accumulation / LARGE_QUICKER / MICRO > LARGE_UNIT_MFLOP)
 
 
-def _with_precision(job: Job, for_gpu: bool) -> Job:
-    if job.recipe.precision is not None or not for_gpu:
+def _with_precision(job: Job, large: bool) -> Job:
+    """A small job stays float32 even on a GPU: with the default stake, no GPU is a juror in the small bf16 pool."""
+    if job.recipe.precision is not None or not large:
         return job
     warn(
         "this job is for GPUs, so it computes in bf16, in which jurors cannot exclude a small deliberate change at "

@@ -44,7 +44,7 @@ def finetune(
     `quantize="nf4"` trains on a 4-bit base model (QLoRA).
     All other settings are those of `train`, such as `epochs` (3), `learning_rate` (0.0002), `validation` (none),
     `budget` and `max_cost`. Conversations are packed into rows of up to 2,048 tokens, unless `batch_size` says how many
-    a batch has. Without `precision`, a job for GPUs is bf16, and any other float32.
+    a batch has. Without `precision`, a job for the large GPU pools is bf16, and any other float32.
 
     Raises LocalError for invalid input, and ExecutionFailed if the job produced no result.
     """

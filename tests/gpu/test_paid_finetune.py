@@ -12,7 +12,6 @@ pytestmark = [pytest.mark.gpu, pytest.mark.filterwarnings("ignore:the model was 
 SMOLLM2 = "HuggingFaceTB/SmolLM2-135M-Instruct"
 
 
-@pytest.mark.filterwarnings("ignore:this job is for GPUs")
 def test_a_qlora_on_a_gpu_is_verified_and_paid(tmp_path):
     from cyxnode.client.jobs.hub_index import read_index
 
@@ -23,7 +22,7 @@ def test_a_qlora_on_a_gpu_is_verified_and_paid(tmp_path):
     data, adapter = tmp_path / "chats.jsonl", tmp_path / "adapter"
     data.write_text("\n".join((EXAMPLES / "lora.jsonl").read_text().splitlines()[:2]))
     with gpu_network() as network:
-        options = "--quantize nf4 --required-device cuda --rank 2 --epochs 2 --lr 0.002 --max-cost 100 --faucet --json"
+        options = "--quantize nf4 --precision bf16 --rank 2 --epochs 2 --lr 0.002 --max-cost 100 --faucet --json"
         places = "--rpc", network.rpc, "--output", str(adapter)
         ended = in_process(network.home, "finetune", SMOLLM2, str(data), *options.split(), *places)
         assert ended.returncode == 0, ended.stderr

@@ -117,13 +117,13 @@ def test_a_mask_that_hides_more_than_padding_is_kept():
         assert job_of(Columns({**data, "attention_mask": mask})).data["attention_mask"] is mask
 
 
-@pytest.mark.parametrize(("config", "device"), [(LLAMA_8B, ""), (SMOLLM2, "cuda")])
+@pytest.mark.parametrize(("config", "device"), [(LLAMA_8B, ""), (LLAMA_8B, "cuda")])
 def test_a_job_for_gpus_is_bf16_and_says_so(config, device):
     with pytest.warns(UserWarning, match="computes in bf16"):
         assert job_of([100] * 8, config, device).recipe.precision == "bf16"
     assert job_of([100] * 8, config, device, precision="float32").recipe.precision == "float32"
 
 
-@pytest.mark.parametrize(("config", "device"), [(LLAMA_8B, "cpu"), (SMOLLM2, "")])
-def test_a_job_for_cpus_stays_float32(config, device):
+@pytest.mark.parametrize(("config", "device"), [(LLAMA_8B, "cpu"), (SMOLLM2, ""), (SMOLLM2, "cuda")])
+def test_a_job_for_cpus_or_a_small_pool_stays_float32(config, device):
     assert job_of([500] * 8, config, device).recipe.precision is None
