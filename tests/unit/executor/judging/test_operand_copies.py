@@ -72,10 +72,10 @@ def peak_bytes(compute):
 @pytest.mark.parametrize(("dtype", "perturbation"), PERTURBATIONS)
 def test_a_large_weight_costs_one_copy_in_its_own_type(device, monkeypatch, dtype, perturbation):
     monkeypatch.setattr(operand_copies, "PIECE_ELEMENTS", 2**14)
-    weight, index = torch.ones(2048, 1024, dtype=dtype, device=device), torch.zeros(1, dtype=torch.int64, device=device)
+    weight = torch.ones(2048, 1024, dtype=dtype, device=device)
     with perturbation():
         weight[:1].neg()  # draws the noise
-        assert weight.nbytes <= peak_bytes(lambda: functional.embedding(index, weight)) < 1.1 * weight.nbytes
+        assert weight.nbytes <= peak_bytes(weight.amax) < 1.1 * weight.nbytes
 
 
 @pytest.mark.gpu
