@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 pytest.importorskip("peft")
 
-from transformers import LlamaConfig, Qwen3_5TextConfig
+from transformers import LlamaConfig, Qwen3NextConfig
 
 from cyxnode.client.finetuning.batches import batched
 from cyxnode.client.jobs.job import Job
@@ -18,12 +18,12 @@ from cyxnode.executor.data.columns import Columns
 from cyxnode.executor.limits import BATCH_COST_SPREAD_MAX
 from cyxnode.protocol.errors import LocalError
 
-pytestmark = pytest.mark.filterwarnings("ignore:conversations are not packed, since the model's recurrent")
+pytestmark = pytest.mark.filterwarnings("ignore:conversations are not packed, since packing has not been verified")
 SMOLLM2 = LlamaConfig(
     vocab_size=49_152, hidden_size=576, intermediate_size=1_536, num_hidden_layers=30, num_attention_heads=9
 )
 LLAMA_8B = LlamaConfig(vocab_size=128_256, intermediate_size=14_336)
-RECURRENT = Qwen3_5TextConfig(vocab_size=99, hidden_size=256, intermediate_size=512, num_hidden_layers=4)
+RECURRENT = Qwen3NextConfig(vocab_size=99, hidden_size=256, intermediate_size=512, num_hidden_layers=4)
 
 
 def conversations(lengths):
