@@ -22,6 +22,7 @@ from cyxnode.executor.judging.rule import judge_step
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.steps.predictions import Predictions, check_predictions
+from cyxnode.protocol.units import Precision
 
 from .families import EXAMPLES, FAMILIES, add_loss_weights, weighted_loss
 from .workers import QUANTIZED, SWITCHED
@@ -41,13 +42,13 @@ class Plan:
 class Job:
     """Captures the plan's model, and trains it."""
 
-    def __init__(self, plan: Plan) -> None:
+    def __init__(self, plan: Plan, precision: Precision = "bf16") -> None:
         family, self.plan = FAMILIES[plan.family], plan
         torch.manual_seed(plan.recipe.seed)
         self._module, data = family.make(plan.width), family.data()
         batch = {name: column[: family.batch_size] for name, column in data.items()}
         add_loss_weights(self._module, batch)
-        self._captured = capture(self._module, weighted_loss, batch, precision="bf16")
+        self._captured = capture(self._module, weighted_loss, batch, precision=precision)
         self._data, self._rows = Columns({name: one.numpy() for name, one in data.items()}), family.batch_size
         self._recipe = replace(plan.recipe, epochs=1 + plan.steps[-1] * family.batch_size // EXAMPLES)
         self.order, self.blobs = order_of(self._captured, self._data, None, self._recipe)
@@ -60,6 +61,11 @@ class Job:
                 self.states[step] = state
             state = self.compute.update(state, self.compute.gradient(state, step), step)
         self._module.load_state_dict({name[2:]: one for name, one in state.items() if name[0] in "wb"}, strict=False)
+
+    def at_rate(self, learning_rate: float) -> Computation:
+        """The same job with another learning rate."""
+        recipe = replace(self._recipe, learning_rate=learning_rate)
+        return Computation(check_order(*order_of(self._captured, self._data, None, recipe)), CPU)
 
     def _switched_computations(self) -> Iterator[tuple[str, Computation]]:
         for name, change in SWITCHED.items():

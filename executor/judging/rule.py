@@ -36,7 +36,7 @@ from .shaking import REPETITIONS, failures, rounding, swayed
 from .update import check_update
 
 WHOLE_MAX = 1e-4
-"""Distance of the two gradients, of the juror's length. Honest: 5e-5 at most; TF32 arithmetic: 1.8e-4 at least."""
+"""Distance of the two gradients, of the juror's length. docs/figures.md has the calibration."""
 TENSOR_MAX = 1e-3  # the same within each tensor
 BUFFERS_MAX = 1e-3  # distance of the buffers, of their change. Honest: 3e-4 at most.
 NOISE_MAX = 0.02  # share of the gradient that rounding may decide. Honest: 0.013 at most. Beyond, anything would pass.
