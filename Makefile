@@ -52,8 +52,8 @@ $(READY): pyproject.toml constraints.txt
 		--torch $(TORCH) --extras dev,data,ollama
 	@touch $@
 
-# What only tests want: llama.cpp, transformers, references, a real small model from the hub (tests that need it are skipped where
-# there is none).
+# What only tests want: llama.cpp, transformers, references, a real small model from the hub (tests that need it are
+# skipped where there is none).
 $(MODELS_READY): $(READY)
 	$(ADD_EXTRAS) finetune,llama,references
 	PYTHONPATH=tests $(BIN)/python tests/small_model.py
@@ -86,7 +86,7 @@ mock-cuda: $(READY)
 test-gpu: $(READY) $(MODELS_READY)
 ifeq ($(shell uname -sm),Linux x86_64)
 	$(MAKE) mock-cuda
-	$(VENV)/cuda/bin/python -m pytest -n $(GPU_JOBS) -m gpu $(ARGS) $(shell grep -rl --include='test_*.py' 'mark\.gpu' tests)
+	$(VENV)/cuda/bin/python -m pytest -n $(GPU_JOBS) -m 'gpu and not long' $(ARGS) $(shell grep -rl --include='test_*.py' 'mark\.gpu' tests)
 else
 	@echo 'skipped: the mock GPU needs Linux on x86_64'
 endif

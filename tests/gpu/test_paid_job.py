@@ -1,4 +1,4 @@
-"""A job is trained on `cuda:0` in a worker's sandbox, verified by jurors on CPUs, and paid."""
+"""Jobs are trained on `cuda:0` in a worker's sandbox, verified by jurors on CPUs, and paid."""
 
 import json
 from pathlib import Path
@@ -6,20 +6,50 @@ from pathlib import Path
 import pytest
 
 from commands import EXAMPLES, in_process
+from cyxnode.protocol.errors import TransientError
 from cyxnode.protocol.evidence.receipt import verify_receipt
 from gpu_network import WORKER, gpu_network
+from tiny_model import save_tiny_model
 
-pytestmark = pytest.mark.gpu
+pytestmark = [pytest.mark.gpu, pytest.mark.filterwarnings("ignore:the model was captured from its shapes")]
+SMOLLM2 = "HuggingFaceTB/SmolLM2-135M-Instruct"
 
 
-def test_a_gpu_worker_is_paid(gpu_processes, tmp_path):
+def assert_paid(network, output, *command):
+    options = f"--rpc {network.rpc} --max-cost 100 --faucet --json --output {output}"
+    ended = in_process(network.home, *map(str, command), *options.split())
+    assert ended.returncode == 0, ended.stderr + (network.home / f"{WORKER}.log").read_text()
+    job = json.loads(ended.stdout)
+    assert job["status"] == "settled" and job["paid"]["worker"] > 0
+    assert verify_receipt(json.loads(Path(job["receipt"]).read_text()))
+    assert set(job["verified_by"]) == {node for name, node in network.nodes.items() if name != WORKER}
+
+
+def assert_qlora_paid(network, model, folder, options):
+    data, adapter = folder / "chats.jsonl", folder / "adapter"
+    data.write_text("\n".join((EXAMPLES / "lora.jsonl").read_text().splitlines()[:2]))
+    options += " --quantize nf4 --required-device cuda --rank 2 --lr 0.002"
+    assert_paid(network, adapter, "finetune", model, data, *options.split())
+    assert (adapter / "adapter_model.safetensors").exists()
+
+
+def test_a_gpu_worker_is_paid_for_a_cnn_and_for_a_qlora_in_bf16(gpu_processes, tmp_path):
     gpu_processes(rounding=1e-7)
     (file := tmp_path / "job.py").write_text((EXAMPLES / "digits.py").read_text() + "epochs = 1\n")
     with gpu_network() as network:
-        options = f"--rpc {network.rpc} --faucet --json --output {tmp_path / 'result'}"
-        ended = in_process(network.home, "submit", "train", str(file), *options.split())
-        assert ended.returncode == 0, ended.stderr + (network.home / f"{WORKER}.log").read_text()
-        job = json.loads(ended.stdout)
-        assert job["status"] == "settled" and job["paid"]["worker"] > 0
-        assert verify_receipt(json.loads(Path(job["receipt"]).read_text()))
-        assert set(job["verified_by"]) == {node for name, node in network.nodes.items() if name != WORKER}
+        assert_paid(network, tmp_path / "result", "submit", "train", file)
+        model = save_tiny_model(tmp_path / "tiny")
+        assert_qlora_paid(network, model, tmp_path, "--precision bf16 --epochs 6 --dropout 0.1")
+
+
+@pytest.mark.long
+def test_a_qlora_of_smollm2_is_paid(tmp_path):
+    """It needs an idle machine: the mock computes on the CPU, and the buyer waits only so long for a trial."""
+    from cyxnode.client.jobs.hub_index import read_index
+
+    try:
+        read_index(SMOLLM2)
+    except TransientError as error:
+        pytest.skip(f"NO HUB HERE: {error}")
+    with gpu_network() as network:
+        assert_qlora_paid(network, SMOLLM2, tmp_path, "--epochs 2")
