@@ -3,7 +3,8 @@
 An entry of a gradient is *active* if it exceeds a thousandth of its tensor's root mean square. Each step is compared
 with the *reference*: the number of active entries in the job's first step. Entries that have no gradient in either,
 such as unused rows of an embedding, count for neither. The worker states the reference in the job's first claim, and
-the buyer copies it into the orders that continue the job. With a reference of 0 no step is dead.
+the buyer copies it into the orders that continue the job. With a reference of 0 no step is dead. Nor is a step
+whose batches have no labels: the buyer's data decides that, and not the worker.
 """
 
 from __future__ import annotations

@@ -260,12 +260,17 @@ class _Juror:
         if (update := check_update(self._compute.optimizer(step), before, after)).false:
             return update
         before, after = of_kinds(before, "wb"), of_kinds(after, "gb")  # the activations need the memory
-        # The worker has counted these very numbers, so rounding is no excuse. But it could add noise to them.
-        if self._is_dead(after, JUROR_FLOOR * self._reference):
-            return Finding(math.inf, _DEAD)
         own = attempt_gradient(self._compute, before, step)
+        # The worker has counted these very numbers, so rounding is no excuse. But it could add noise to them.
+        shown_is_dead = self._is_dead(after, JUROR_FLOOR * self._reference)
+        own_is_dead = own is not None and self._is_dead(own, max(1, self._floor))
+        is_empty = own_is_dead and self._compute.has_no_items(before, step)
+        if shown_is_dead and not is_empty:
+            return Finding(math.inf, _DEAD)
         finding = yield from self._judge_gradient(self._compute, unit, before, after, own)
-        if not finding.false and own is not None and self._is_dead(own, self._floor):
+        if is_empty and finding.excess <= 1:  # half of nothing passes too, which makes no step unclear
+            return Finding(finding.excess)
+        if not finding.false and own_is_dead and self._floor:
             return Finding(finding.excess, _DEAD, unclear=True)
         return finding
 
@@ -295,7 +300,8 @@ class _Juror:
         def attempt() -> None:
             gradient = self._compute.gradient(state, failed)
             active = count_active(gradients_of(gradient), scale=_HIGH)
-            if dead := dead_step(failed, int(ROUNDING_MARGIN * active), self._reference):
+            dead = dead_step(failed, int(ROUNDING_MARGIN * active), self._reference)
+            if dead and not self._compute.has_no_items(state, failed):
                 raise dead
             self._compute.update(state, gradient, failed)
 

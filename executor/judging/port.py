@@ -113,6 +113,10 @@ class Training(Protocol):
     def gradient(self, state: State, step: int) -> State:
         """Gradients `g.*` of `step`, and buffers `b.*` after it; needs no moments. Raises OrderAtFault."""
 
+    def has_no_items(self, state: State, step: int) -> bool:
+        """Whether the loss of `step` is a mean of nothing, so that the data leaves it no gradient. Raises
+        OrderAtFault."""
+
     def update(self, state: State, gradient: State, step: int) -> State:
         """The state after `step`. Raises OrderAtFault."""
 

@@ -55,6 +55,7 @@ class Attempt:
 
     metrics: Sequence[Tensor]
     tensors: State
+    items: Tensor | None = None  # that its loss is the mean of, such as labelled tokens, if the graph counts them
 
 
 class OtherRanks(Protocol):
@@ -228,9 +229,11 @@ class Computation:
                 gradients = [found.pop(name) for name in names]
                 gradients = copies(gradients) if count > 1 else gradients
             state = {**state, **found}  # the buffers
+        counted = outputs[LOSS_ITEMS].detach() if self._items else None
         if by_items:  # the mean over all items, as if they had been one batch
             values, weights = torch.stack(metrics + items).view(2, count, -1).unbind()
-            inverse = weights.sum(0).clamp(min=_ITEMS_MIN).reciprocal()
+            totals = weights.sum(0)
+            counted, inverse = totals[0], totals.clamp(min=_ITEMS_MIN).reciprocal()
             torch._foreach_mul_(gradients, inverse[0])
             metrics = list(((values * weights).sum(0) * inverse).unbind())
         elif count > 1:
@@ -239,7 +242,7 @@ class Computation:
             metrics = list(torch.stack(metrics).view(count, -1).mean(0, dtype=torch.float64).unbind())
         if self.order.clip_micro:
             gradients = self._clipped(gradients)
-        return Attempt(metrics, dict(zip(names, gradients, strict=True)) | found)
+        return Attempt(metrics, dict(zip(names, gradients, strict=True)) | found, counted)
 
     def _attempt_by_ranks(self, state: State, step: int, edges: Edges | None) -> Attempt:
         """The ranks' sums are added from the last to the first. The buffers are those of rank 0, as in PyTorch's
@@ -259,7 +262,7 @@ class Computation:
         if self.order.clip_micro:
             gradients = self._clipped(gradients)
         named = {f"g.{name}": gradient for name, gradient in zip(self._model.names, gradients, strict=True)}
-        return Attempt((values * inverse).unbind(), {**named, **buffers})
+        return Attempt((values * inverse).unbind(), {**named, **buffers}, weights[0] if self._items else None)
 
     @property
     def rank_sum_length(self) -> int:
@@ -298,6 +301,10 @@ class Computation:
     def gradient(self, state: State, step: int) -> State:
         """Gradients `g.*` of `step`, and buffers `b.*` after it. Raises OrderAtFault."""
         return _checked(self.attempt(state, step), step).tensors
+
+    def has_no_items(self, state: State, step: int) -> bool:
+        """Whether the loss of `step` is a mean of nothing, as in a batch without labels. Raises OrderAtFault."""
+        return bool(self._items) and not self.attempt(state, step).items
 
     def _clipped(self, gradients: list[Tensor]) -> list[Tensor]:
         """Scaled down to the order's maximum gradient norm. Below it the factor, a device scalar, is exactly 1."""

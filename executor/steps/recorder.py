@@ -89,11 +89,13 @@ class StepRecorder(ABC):
         return list(torch._foreach_norm(checked, math.inf)) if checked else []
 
     def _conclude(
-        self, step: int, hashes: PartHashes, metrics: Sequence[Tensor], finite: bool, active: int
+        self, step: int, hashes: PartHashes, scalars: Sequence[Tensor], finite: bool, active: int
     ) -> StepRecord:
-        values = tuple(map(float, metrics))
+        """`scalars` are those of `_scalars`."""
+        count = len(self._computation.metrics)
+        values, has_no_items = tuple(map(float, scalars[:count])), list(map(float, scalars[count:])) == [0]
         reference = self._reference = active if self._reference is None else self._reference
-        fault = dead_step(step - 1, active, reference)
+        fault = None if has_no_items else dead_step(step - 1, active, reference)
         if not math.isfinite(values[0]):
             fault = not_finite("the loss of", step - 1)
         elif not finite:
@@ -119,6 +121,7 @@ class DeviceRecorder(StepRecorder):
     ) -> None:
         super().__init__(computation, checkpoints, thread, reference)
         self._counter: DeviceEntryCounter | None = None
+        self._scalar_count = 0
         self._kernels, self._readback = kernels, Readback[int](computation.device)
         self._records: list[StepRecord] = []
         self._confirmed = -1  # the last step known to count
@@ -134,7 +137,8 @@ class DeviceRecorder(StepRecorder):
             self._reading = self._transfers.download_beside(parts)
             self._downloads.append((step, self._reading))
         self._counter = self._counter or DeviceEntryCounter(gradients)
-        scalars = self._counter.count(gradients), *attempt.metrics, *self._extremes(state, step)
+        self._scalar_count = len(_scalars(attempt))
+        scalars = self._counter.count(gradients), *_scalars(attempt), *self._extremes(state, step)
         self._readback.put(step, [self._kernels.blake3([*parts, flatten(gradients)]), *scalars])
 
     def release_state(self) -> None:
@@ -154,7 +158,7 @@ class DeviceRecorder(StepRecorder):
             self._writes.popleft().result()
 
     def _collect(self, *, wait: bool) -> None:
-        count = len(self._computation.metrics)
+        count = self._scalar_count
         for step, (digests, active, *scalars) in self._readback.take(wait=wait):
             finite = all(map(math.isfinite, scalars[count:]))
             self._records.append(self._conclude(step, part_hashes(digests), scalars[:count], finite, int(active)))
@@ -201,7 +205,7 @@ class HostRecorder(StepRecorder):
         self.finish()
         gradients = gradients_of(attempt.tensors)
         checked = self._computation.finite_if(state, step - 1) if self._on_cpu else self._extremes(state, step)
-        scalars = [torch.as_tensor(value).view(1) for value in attempt.metrics]
+        scalars = [torch.as_tensor(value).view(1) for value in _scalars(attempt)]
         self._reading = self._transfers.download_beside(
             [*self._parts(state), *scalars, *(one.view(-1) for one in checked)]
         )
@@ -260,6 +264,11 @@ class HostRecorder(StepRecorder):
     def _store_if_faultless(self, step: int, download: Download) -> None:
         if self._faultless:
             self._store(step, download.result()[: len(STATE)])
+
+
+def _scalars(attempt: Attempt) -> list[Tensor]:
+    """Its metrics, and its items if they are counted."""
+    return [*attempt.metrics] if attempt.items is None else [*attempt.metrics, attempt.items]
 
 
 def _cores() -> int:

@@ -149,7 +149,8 @@ def _leaf_after(compute: Computation, step: int, reference: int = 0) -> bytes:
         state_hash(compute.layout.hashes(compute.update(compute.first, found, step))),
         gradients_of(found),
     )
-    if reference and (dead := dead_step(step, count_active(gradients), reference)):
+    dead = dead_step(step, count_active(gradients), reference) if reference else None
+    if dead and not compute.has_no_items(compute.first, step):
         raise dead
     if (kernels := kernels_for(compute.device)) is not None:
         return state + bytes(bytes_of(kernels.blake3([flatten(gradients)])))

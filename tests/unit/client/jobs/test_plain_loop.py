@@ -353,6 +353,17 @@ def test_a_batch_without_labels_does_not_end_the_training():
     assert_same(trained(checked), model)
 
 
+@pytest.mark.parametrize("names", [{}, {"precision": "bf16"}, {"batch_size": 2, "gpus": 2}], ids=str)
+def test_a_step_without_labels_is_not_dead_for_worker_or_juror(names):
+    labels = TAGS.masked_fill(torch.arange(24)[:, None] % 3 == 1, -100)
+    worker = Computation(ordered(Tagger(), (TOKENS, labels), **{"batch_size": 1, "epochs": 3, **names}), CPU)
+    empty = [step + 1 for step in range(worker.order.steps) if worker.has_no_items(worker.first, step)]
+    trainer, outcome = train(worker)
+    assert empty and outcome.reference_entries and not outcome.reason
+    work = judge_claim(Computation(worker.checked, CPU), claim_of(worker, outcome), empty, count=2, seed=1)
+    assert drive(work, shown_by(trainer)).verdict is Verdict.RIGHT
+
+
 def test_validation_is_a_mean_over_tokens():
     model, y, loss = Tagger(), padded(-100), nn.CrossEntropyLoss(torch.tensor([1.0, 9.0, 2.0, 0.1, 1.0]))
     checked = ordered(model, (TOKENS, y), validation=(TOKENS, y), loss=loss, batch_size=2)
