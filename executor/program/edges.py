@@ -89,9 +89,9 @@ def top_k(edges: Edges, operand: Tensor, k: int, dim: int = -1, *order: bool) ->
         # beside the huge numbers of a mask, all others would look close to the edge
         bound = 2 * apart.abs().where(apart.abs() < _MASKED, 0).amax()
         apart = apart.clamp(-bound, bound)
-        if (moved := edges.meet(apart, 0, write=False)) is not apart:
-            chosen = moved.topk(k, dim, *order).indices
-            return operand.gather(dim, chosen), chosen
+        moved = edges.meet(apart, 0, write=False)
+        chosen = (numbers if moved is apart else moved).topk(k, dim, *order).indices
+        return operand.gather(dim, chosen), chosen  # either way, so that a recomputation saves the same tensors
     values, chosen = operand.topk(k, dim, *order)
     return values, chosen
 

@@ -33,19 +33,21 @@ class _Function(torch.autograd.Function):
     @staticmethod
     def forward(ctx: Any, input: Tensor, weight: Tensor, experts: Tensor) -> Tensor:
         numbers, order = experts.sort(stable=True)
-        ctx.bounds = torch.searchsorted(numbers, torch.arange(len(weight) + 1, device=experts.device)).tolist()
-        ctx.save_for_backward(input if ctx.needs_input_grad[1] else None, weight, order)
-        return _products(input, weight.mT, order, ctx.bounds)
+        bounds = torch.searchsorted(numbers, torch.arange(len(weight) + 1, device=experts.device)).cpu()
+        # saved with the order: recomputed under a juror's perturbation, a row may go to another expert
+        ctx.save_for_backward(input if ctx.needs_input_grad[1] else None, weight, order, bounds)
+        return _products(input, weight.mT, order, bounds.tolist())
 
     @staticmethod
     @once_differentiable
     def backward(ctx: Any, outer: Tensor) -> tuple[Tensor | None, Tensor | None, None]:
-        input, weight, order = ctx.saved_tensors
-        of_input = _products(outer, weight, order, ctx.bounds) if ctx.needs_input_grad[0] else None
+        input, weight, order, saved_bounds = ctx.saved_tensors
+        bounds = saved_bounds.tolist()
+        of_input = _products(outer, weight, order, bounds) if ctx.needs_input_grad[0] else None
         of_weight = None
         if input is not None:
             of_weight = torch.zeros_like(weight)
-            for expert, rows in _groups(ctx.bounds):
+            for expert, rows in _groups(bounds):
                 of_weight[expert] = _product(outer[order[rows]].T, input[order[rows]])
         return of_input, of_weight, None
 

@@ -76,3 +76,14 @@ def test_operands_that_do_not_match_are_refused(operation, shapes) -> None:
         for wrong in Form("int8", form.shape), Form(form.dtype, tuple(side + 1 for side in form.shape)):
             with pytest.raises(ValueError, match=r"float|int64|\["):
                 FUSED[operation](node, [*forms[:at], wrong, *forms[at + 1 :]])
+
+
+def test_experts_take_the_groups_that_belong_to_a_recomputed_order():
+    """Under a juror's perturbation, the second run of a segment may route a row elsewhere."""
+    rows, weight, recomputed = torch.randn(6, 3, requires_grad=True), torch.randn(2, 4, 3), []
+    routes = torch.tensor([0, 0, 0, 1, 1, 1]), torch.tensor([0, 1, 0, 1, 1, 1])
+    with torch.autograd.graph.saved_tensors_hooks(recomputed.append, lambda saved: saved):
+        expert_linear(rows, weight, routes[1])
+    with torch.autograd.graph.saved_tensors_hooks(lambda _: recomputed.pop(0), lambda saved: saved):
+        total = expert_linear(rows, weight, routes[0]).sum()
+    torch.testing.assert_close(torch.autograd.grad(total, rows)[0], weight[routes[1]].sum(1))
