@@ -29,9 +29,8 @@ from releases.test_open_contracts import resume
 
 pytestmark = pytest.mark.slow
 PROGRAM = Pubkey.from_bytes(LOCAL_PROGRAM_ID)
-ARCHIVES = pytest.mark.parametrize(
-    "archive", sorted(Path(__file__).parent.glob(f"*/{ARCHIVE}")), ids=lambda at: at.parent.name
-)
+ARCHIVES = pytest.mark.parametrize("archive", [Path(__file__).parent / "156f1690" / ARCHIVE], ids=["156f1690"])
+"""Of the releases whose Solana program is not today's."""
 
 
 def money(cluster):
@@ -58,7 +57,7 @@ def unpack(archive, folder):
 
 @pytest.mark.parametrize("moment", MOMENTS)
 @ARCHIVES
-def test_an_open_contract_is_paid_after_an_upgrade_through_a_public_endpoint(archive, moment, tmp_path):
+def test_an_open_contract_ends_after_an_upgrade_through_a_public_endpoint(archive, moment, tmp_path):
     async def deploy(endpoint):
         plan = DeploymentPlan(endpoint.cluster.faucet, local_keypair("contracts"), program_elf(), upgrade=True)
         await deploy_network(connect(endpoint), plan, warn=print)
@@ -69,6 +68,9 @@ def test_an_open_contract_is_paid_after_an_upgrade_through_a_public_endpoint(arc
     clock.jump(float((folder / "time_s").read_text()) + 120)
     result, gains = trio.run(resume, folder, clock=clock)
 
+    if moment == "claimed":  # in a format that no juror can judge any more
+        assert (result.phase, set(gains.values())) == (JobPhase.FAILED, {0}), "refunded, and nobody is slashed"
+        return
     expected = json.loads((tmp_path / "expected.json").read_text())
     assert (result.phase, result.result.hex()) == (JobPhase.SETTLED, expected["result"])
     assert verify_receipt(result.receipt) and result.receipt["job"] == expected["receipt"]["job"]

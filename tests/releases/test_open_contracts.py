@@ -1,6 +1,7 @@
 """A job that a release left open is finished, paid and proven after the whole network has been upgraded.
 
-A claim whose leaves cover no gradients lapses instead: nobody is slashed, and the job is sold again.
+A claim whose leaves cover no gradients, and that jurors have not approved, lapses instead: nobody is slashed, and the
+job is sold again.
 """
 
 import json
@@ -59,13 +60,14 @@ def test_an_open_contract_goes_on_after_the_upgrade(archive, moment, tmp_path):
         result, gains = trio.run(resume, tmp_path / moment, clock=clock)
 
     assert [one for one in logs if "protocol version" in str(one)] == [], "nothing stored is sent in its old envelope"
-    if archive.parent.name == "156f1690" and moment != "working":  # 0.2.0 kept no order that could be sold again
+    if archive.parent.name == "156f1690" and moment == "claimed":  # 0.2.0 kept no order that could be sold again
         assert (result.phase, set(gains.values())) == (JobPhase.FAILED, {0}), "refunded, and nobody is slashed"
         return
     assert (result.phase, result.result.hex()) == (JobPhase.SETTLED, expected["result"])
     assert verify_receipt(result.receipt)
-    assert result.receipt["metrics"]["compute_time_ms"] > 0, "this release has made the claim"
-    same = ("status", "job", "worker", "price_micro_cyx") if moment == "working" else ("status",)
+    if moment != "judging":  # else jurors had approved the old claim
+        assert result.receipt["metrics"]["compute_time_ms"] > 0, "this release has made the claim"
+    same = ("status",) if moment == "claimed" else ("status", "job", "worker", "price_micro_cyx")
     assert [result.receipt[name] for name in same] == [expected["receipt"][name] for name in same]
     assert result.receipt["result"]["uri"] == expected["receipt"]["result"]["uri"]
     found, paid = open_receipt(result.receipt), result.receipt["paid"]
