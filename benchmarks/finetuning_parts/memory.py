@@ -15,6 +15,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING
+from unittest.mock import patch
 
 if TYPE_CHECKING:
     from cyxnode.executor.steps.order import CheckedOrder
@@ -41,7 +42,11 @@ def orders() -> Iterator[tuple[str, CheckedOrder]]:
     yield "Llama 3.2 1B, 4 x 512, float32", lora_order(MODELS["Llama 3.2 1B"], 4, 512, "float32", None)
     gpt = models.gpt(4, width=768, blocks=6, context=1_024, vocabulary=8_192)
     yield "GPT of 56M, 4 x 1,024, bf16, all weights", order_for(gpt, 4, STEPS, "bf16")
-    yield "ResNet-18, 48 x 224 x 224, float32", order_for(models.resnet18(48, side=224), 48, STEPS, "float32")
+    with patch(
+        "cyxnode.executor.capture.capture.still_numbers", lambda *_: ()
+    ):  # minutes, for nothing that counts here
+        resnet = order_for(models.resnet18(48, side=224), 48, STEPS, "float32")
+    yield "ResNet-18, 48 x 224 x 224, float32", resnet
 
 
 def measure() -> dict[str, object]:

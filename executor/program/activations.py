@@ -1,4 +1,4 @@
-"""When each intermediate result of a graph is alive, and what autograd saves of them, from declared shapes. No torch.
+"""When each intermediate result of a graph is alive, and what autograd saves of them, from declared shapes.
 
 The rules follow what PyTorch's operators allocate. Where they are unsure they count too much.
 """
@@ -16,6 +16,7 @@ from ..limits import NF4_PIECE
 from .check import form_bytes
 from .dataflow import CASTS, Dataflow, deferred_casts, family_of, is_product, mutable_values, operands, result_forms
 from .document import Document, Form, Graph, Node
+from .edges import EDGES, POOL, TOP_K
 from .fused import FUSED, LINEAR_CROSS_ENTROPY, converted_by_operator, unfused_attention_bytes
 from .operations import SIZES, references
 
@@ -34,6 +35,7 @@ _SAVED_BESIDE = {"dropout": 1, "dropout_": 1, "rms_norm": 1, "max_pool1d": 2, "m
 """Masks, indices and gates that an operator saves without returning them, in units of its result in float32."""
 _TEMPORARIES = {"pow": 2, "div": 2, "rms_norm": 3, "cosine_similarity": 3}
 """Temporaries of a backward pass, in units of the largest operand, where that is more than one."""
+_EDGE_TEMPORARIES = 4  # with which a juror finds and moves the numbers near an edge, in units of the operand
 _ATTENTION_MATRICES = 3  # probabilities, dropout mask and their product, where attention cannot be fused
 _EMPTY = Form("bool", (0,))
 _LAYERS_COUNTED = 64  # of a stacked recurrent operator, whose argument may be any number
@@ -164,7 +166,9 @@ class _Walk:
         scratch = sum(self._converting.get(one, 0) for one in read if one not in as_stored)
         given = sum(form_bytes(form) for one in read if one not in as_stored and _is_float(form := self._form(one)))
         if self._perturbed and family != "write":
-            scratch += given + made
+            scratch += (given + made) * (2 if family == "convolution" else 1)
+        if self._perturbed and (node.operation in EDGES or node.operation in (POOL, TOP_K)):
+            scratch += _EDGE_TEMPORARIES * given
         if is_product(node) and family != "attention" and "bfloat16" in (form.dtype for form in forms):
             scratch += 2 * given + 3 * made  # a CPU may multiply float32 copies
         if node.operation in FUSED:

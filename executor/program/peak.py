@@ -1,4 +1,4 @@
-"""The peak memory of a graph's activations, and how much of it to recompute to stay within a budget. No torch."""
+"""The peak memory of a graph's activations, and how much of it to recompute to stay within a budget."""
 
 from __future__ import annotations
 
