@@ -6,6 +6,7 @@ Each length of a batch is a graph of its own that has to be traced, so there are
 from __future__ import annotations
 
 import heapq
+import math
 from bisect import bisect_right
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -34,7 +35,7 @@ class Batch:
 
 def rounded(tokens: float) -> int:
     """Up to a width."""
-    return int(-(-tokens // MULTIPLE) * MULTIPLE)
+    return math.ceil(tokens / MULTIPLE) * MULTIPLE
 
 
 def packed_rows(lengths: Lengths, tokens: int) -> list[Row]:

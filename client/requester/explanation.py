@@ -25,6 +25,7 @@ ADVICE = {
     "REGION": "remove the region requirement",
     "DEVICE": "remove the device requirement",
     "GPUS": "ask for fewer gpus, or wait for a node with that many GPUs or CPU slots (cyxnode run --slots N)",
+    "GATED": "ask an operator with access to the model to run with --gated-models, or upload the weights",
     "STAKE": "wait: their stakes are locked by other jobs, or too small for this price",
     "DRAINING": "wait for other nodes: these are shutting down or paused",
     "MODEL": "see what is served: cyxnode market models",

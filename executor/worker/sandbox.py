@@ -41,7 +41,6 @@ SandboxChoice = Literal["auto", "bubblewrap", "none"]
 
 _PACKAGE = Path(__file__).resolve().parents[1]
 _INSIDE = "/app"
-_PYTHON = os.path.normpath(sys.executable)  # started as ../venv/bin/python, it leads through a hidden folder
 _SCRATCH = ("--size", str(WORKER_SCRATCH_MAX_BYTES), "--tmpfs")
 _GPU_VARIABLES = ("CUDA_VISIBLE_DEVICES", "CUDA_DEVICE_ORDER", "LD_LIBRARY_PATH")  # which GPU, and where its driver is
 _NO_KERNEL_CACHES = {"CUDA_CACHE_DISABLE": "1", "USE_PYTORCH_KERNEL_CACHE": "0"}  # they would lie in the home folder
@@ -68,7 +67,7 @@ def _probe() -> str | None:
     """Why bubblewrap cannot be used here, or None."""
     if shutil.which("bwrap") is None:
         return "bwrap is not installed"
-    command = bubblewrap([_PYTHON, "-c", ""], {}, gpu=False)
+    command = bubblewrap([_python(), "-c", ""], {}, gpu=False)
     try:
         outcome = subprocess.run(command, capture_output=True, timeout=WORKER_START_MAX_S, check=False)
     except (OSError, subprocess.TimeoutExpired) as error:
@@ -90,7 +89,7 @@ def worker_command(
 ) -> tuple[list[str], dict[str, str]]:
     """Command line and environment that start `python -m MODULE`. `file`: what it may read beside libraries. With
     `all_gpus` it also gets the device files of GPUs that it does not compute on."""
-    python = [_PYTHON, "-s", "-P", "-B", "-m", module, *arguments]
+    python = [_python(), "-s", "-P", "-B", "-m", module, *arguments]
     if gpu:
         inherited = {name: os.environ[name] for name in _GPU_VARIABLES if name in os.environ}
         environment = {**inherited, **environment, **_NO_KERNEL_CACHES}
@@ -156,9 +155,14 @@ def gpu_files(visible: str, *, all_gpus: bool = False) -> list[str]:
     return [*shared, *(f"/dev/nvidia{minor}" for minor in minors)]
 
 
+def _python() -> str:
+    """Started as ../venv/bin/python, its path would lead through a hidden folder."""
+    return os.path.normpath(sys.executable)
+
+
 def _interpreter_link() -> list[str]:
     """A virtual environment may reach Python through a link that the sandbox hides, such as ~/.local/bin/python3."""
-    path, visible = Path(_PYTHON), ("/usr", "/bin", sys.prefix, sys.base_prefix)
+    path, visible = Path(_python()), ("/usr", "/bin", sys.prefix, sys.base_prefix)
     while path.is_symlink():
         if not any(map(path.is_relative_to, visible)):
             real, base = path.resolve(), Path(sys.base_prefix).resolve()
