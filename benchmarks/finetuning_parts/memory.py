@@ -80,16 +80,16 @@ def measure() -> dict[str, object]:
 def cards() -> dict[str, str]:
     """The announced memory of the default LoRA, and the smallest GPU on which a juror offers that much."""
     from cyxnode.executor.steps.order import memory_bytes
-    from cyxnode.executor.worker.capacity import JUDGING_VRAM_SHARE
+    from cyxnode.executor.worker.capacity import JUDGING_VRAM_SHARE, _rounded
 
     from .shapes import MODELS, lora_order, unquantized
 
-    found = {}
+    found, offered = {}, {f"{one} GiB": _rounded(int(JUDGING_VRAM_SHARE * (one << 30))) for one in CARDS_GIB}
     for model in MODELS:
         for tokens in TOKENS:
             quantized = lora_order(MODELS[model], 1, tokens, "bf16", "nf4")
             for name, size in (("bf16", memory_bytes(unquantized(quantized))), ("NF4", memory_bytes(quantized))):
-                card = next((f"{one} GiB" for one in CARDS_GIB if size <= JUDGING_VRAM_SHARE * (one << 30)), "none")
+                card = next((card for card, most in offered.items() if size <= most), "none")
                 found[f"{model}, {tokens:,} tokens, {name}"] = f"{size / 1e9:.1f} GB: {card}"
     return found
 
