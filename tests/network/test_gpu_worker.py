@@ -111,13 +111,12 @@ async def test_a_gpu_that_fails_or_miscomputes_rejects_nobody_and_blames_no_orde
         done = await work.work(ignore)
         assert await judged(gpu, order, work, done) is Kind.RIGHT, "the CPU does not confirm it"
         gpu_processes(failure=mock_cuda.LAUNCH_FAILURE, failure_after=launches_of_a_start(device) + 30)
-        free_mb = gpu.slot.vram_mb
         with pytest.raises(DeviceFailed, match="launch failure"):
             await judged(gpu, order, work, done, memory_mb=10**6)  # too large for its CPU
         async with gpu.work(order) as failing:
             with pytest.raises(DeviceFailed, match="launch failure"):
                 await failing.work(ignore)
-            assert gpu.slot.vram_mb == free_mb, "its successor has the memory"
+            assert gpu.slot.reserved_vram_mb == 0, "its successor has the memory"
 
 
 @pytest.mark.skipif(torch.cuda.is_available(), reason="this machine's GPU is usable")
