@@ -21,7 +21,7 @@ PYTEST = $(BIN)/python -m pytest -n $(JOBS) --dist loadfile --no-loadscope-reord
 # Networks of processes are played here: each would compile everything anew.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup demo test test-long test-gpu mock-cuda test-cluster check static formatted linted typed layered program-rebuilt format bench gpu sim-soak program \
+.PHONY: help setup demo test test-long test-soak test-gpu mock-cuda test-cluster check static formatted linted typed layered program-rebuilt format bench gpu sim-soak program \
 	mutate-program fuzz clean distclean
 
 help:
@@ -29,6 +29,7 @@ help:
 	@echo 'make setup      set up .venv only (TORCH=cpu or TORCH=cuda overrides the build of PyTorch that it chooses)'
 	@echo 'make test       every test but the long ones (ARGS="-m \"not slow and not long\"" skips those that take over half a second)'
 	@echo 'make test-long  the long tests, which take minutes'
+	@echo 'make test-soak  the sweeps that are too costly for CI, such as every kind of simulated cheater'
 	@echo 'make test-gpu   the GPU tests, on the CUDA build of PyTorch and a mock driver (make mock-cuda only builds .venv/cuda: 5 GB)'
 	@echo 'make test-cluster RPC=URL  deploy to a Solana test cluster and run real nodes on it (KEY=FILE pays instead of the faucet)'
 	@echo 'make check      format, lint, types, import contracts, program rebuild, tests; CI also runs the long ones'
@@ -77,7 +78,10 @@ test: $(READY) $(MODELS_READY)
 	$(PYTEST) -m 'not long' $(ARGS)
 
 test-long: $(READY) $(MODELS_READY) $(RAY_READY) $(PROGRAMS)/.ready
-	$(PYTEST) -m long $(ARGS)
+	$(PYTEST) -m 'long and not soak' $(ARGS)
+
+test-soak: $(READY)
+	$(PYTEST) -m soak $(ARGS) $(shell grep -rl --include='test_*.py' 'mark\.soak' tests)
 
 mock-cuda: $(READY)
 	$(BIN)/python -P tests/mock_cuda/build.py

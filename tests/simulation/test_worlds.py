@@ -60,7 +60,14 @@ def test_who_signs_without_a_look_earns_by_it_until_somebody_looks() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("cheat", [name for name in CHEATS if name not in LOSE_EVERY_JOB])
+@pytest.mark.parametrize(
+    "cheat",
+    [
+        name if name == "faker" else pytest.param(name, marks=pytest.mark.soak)
+        for name in CHEATS
+        if name not in LOSE_EVERY_JOB
+    ],
+)
 def test_no_kind_of_cheater_earns_more_than_honest_work(cheat: str) -> None:
     share = 0.5 if CHEATS[cheat].desk is not None else 0.25
     runs = [played(seed, cheaters=share, cheats=(cheat,), decoys=SMALL["jobs"]) for seed in range(SEEDS)]
