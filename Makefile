@@ -14,29 +14,32 @@ PROGRAM_PACKAGES := tests/conda_packages.txt
 ADD_EXTRAS := $(BIN)/python -P -m cyxnode.install --exact --torch none --extras
 ARGS ?=
 # Test files that run side by side. Many wait for processes or timers most of their time.
-JOBS ?= 4
+JOBS ?= 3
 GPU_JOBS ?= 2
-PYTEST = $(BIN)/python -m pytest -n $(JOBS) --dist loadfile --no-loadscope-reorder
+# A simulated run follows from its seed only if string hashing is fixed, too.
+# Workers lower their priority, so the tests beside them take the lowest too, or they would starve them.
+PYTEST = PYTHONHASHSEED=0 nice -n 19 $(BIN)/python -m pytest -n $(JOBS) --dist loadfile --no-loadscope-reorder
+# The files that use a marker. Collecting all files takes each process half a minute.
+marked = $(sort $(shell grep -rl --include='test_*.py' 'mark\.$(1)' tests))
 
 # Networks of processes are played here: each would compile everything anew.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup demo test test-long test-soak test-gpu mock-cuda test-cluster check static formatted linted typed layered program-rebuilt format bench gpu sim-soak program \
+.PHONY: help setup setup-tests demo test test-long test-gpu mock-cuda test-cluster check static formatted linted typed layered program-rebuilt format bench gpu sim-soak program \
 	mutate-program fuzz clean distclean
 
 help:
 	@echo 'make demo       set up .venv, then run a whole network and one paid job on this machine'
 	@echo 'make setup      set up .venv only (TORCH=cpu or TORCH=cuda overrides the build of PyTorch that it chooses)'
 	@echo 'make test       every test but the long ones (ARGS="-m \"not slow and not long\"" skips those that take over half a second)'
-	@echo 'make test-long  the long tests, which take minutes'
-	@echo 'make test-soak  the sweeps that are too costly for CI, such as every kind of simulated cheater'
+	@echo 'make test-long  the long tests: networks of real processes, third-party programs, and larger sweeps'
 	@echo 'make test-gpu   the GPU tests, on the CUDA build of PyTorch and a mock driver (make mock-cuda only builds .venv/cuda: 5 GB)'
 	@echo 'make test-cluster RPC=URL  deploy to a Solana test cluster and run real nodes on it (KEY=FILE pays instead of the faucet)'
 	@echo 'make check      format, lint, types, import contracts, program rebuild, tests; CI also runs the long ones'
 	@echo 'make format     rewrite the code in the checked format'
 	@echo 'make bench      run every script of benchmarks/'
 	@echo 'make gpu        check kernels, sandbox, determinism, verification and throughput on the GPU of this machine; writes build/gpu-report.md'
-	@echo 'make sim-soak   simulate seeds until one fails (SOAK="--peers 50 --faults harsh" sets the options)'
+	@echo 'make sim-soak   the tests that are too costly for CI, then new seeds until one fails (SOAK="--peers 50 --faults harsh" sets the options)'
 	@echo 'make fuzz       fuzz the decoders of untrusted input and the operators of captured graphs (FUZZ_SECONDS=60 for each TARGETS="message dns")'
 	@echo 'make program    rebuild the Solana escrow program'
 	@echo 'make mutate-program  mutation-test the escrow program: removing any of its checks must fail a test'
@@ -50,13 +53,13 @@ endif
 $(READY): pyproject.toml constraints.txt
 	@command -v "$(PYTHON)" >/dev/null || { echo 'error: $(PYTHON) was not found (fix: install Python 3.11 or 3.12)' >&2; exit 2; }
 	"$(PYTHON)" install.py --venv $(VENV) $(if $(filter file,$(origin PYTHON)),,--python "$(PYTHON)") --editable --exact \
-		--torch $(TORCH) --extras dev,data,ollama
+		--torch $(TORCH) --extras dev,data,leveldb,ollama
 	@touch $@
 
 # What only tests want: llama.cpp, transformers, references, a real small model from the hub (tests that need it are
 # skipped where there is none).
 $(MODELS_READY): $(READY)
-	$(ADD_EXTRAS) finetune,llama,references
+	$(ADD_EXTRAS) finetune,llama,references,tensorboard,wandb
 	PYTHONPATH=tests $(BIN)/python tests/small_model.py
 	@touch $@
 
@@ -77,20 +80,18 @@ demo: $(READY)
 test: $(READY) $(MODELS_READY)
 	$(PYTEST) -m 'not long' $(ARGS)
 
-test-long: $(READY) $(MODELS_READY) $(RAY_READY) $(PROGRAMS)/.ready
-	$(PYTEST) -m 'long and not soak' $(ARGS)
+setup-tests: $(MODELS_READY) $(RAY_READY) $(PROGRAMS)/.ready
 
-test-soak: $(READY)
-	$(PYTEST) -m soak $(ARGS) $(shell grep -rl --include='test_*.py' 'mark\.soak' tests)
+test-long: setup-tests
+	$(PYTEST) -m 'long and not soak' $(ARGS) $(call marked,long)
 
 mock-cuda: $(READY)
 	$(BIN)/python -P tests/mock_cuda/build.py
 
-# Only the files with such tests are named, since to collect all takes a minute.
 test-gpu: $(READY) $(MODELS_READY)
 ifeq ($(shell uname -sm),Linux x86_64)
 	$(MAKE) mock-cuda
-	$(VENV)/cuda/bin/python -m pytest -n $(GPU_JOBS) -m 'gpu and not long' $(ARGS) $(shell grep -rl --include='test_*.py' 'mark\.gpu' tests)
+	nice -n 19 $(VENV)/cuda/bin/python -m pytest -n $(GPU_JOBS) -m 'gpu and not long' $(ARGS) $(call marked,gpu)
 else
 	@echo 'skipped: the mock GPU needs Linux on x86_64'
 endif
@@ -121,6 +122,7 @@ format: $(READY)
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
 
+bench: export CYXNODE_UPNP = 0
 bench: $(READY) $(RAY_READY) mock-cuda
 	@missed=; for script in benchmarks/*.py; do \
 		echo "== $$script"; $(BIN)/python "$$script" || missed="$$missed $$script"; done; \
@@ -129,10 +131,11 @@ bench: $(READY) $(RAY_READY) mock-cuda
 gpu: $(READY)
 	@$(BIN)/python scripts/check_gpu.py $(ARGS)
 
-# A new range of seeds every time: what was held yesterday says nothing new.
+# A new range of seeds every time.
 SOAK ?= --faults default --fault-rate 3 --cheaters 25%
-sim-soak: $(READY)
-	@$(BIN)/cyxnode sim sweep --seeds 1000000 --from $$(($$(date +%s) * 1000)) $(SOAK) $(ARGS)
+sim-soak: setup-tests
+	$(PYTEST) -m soak $(ARGS) $(call marked,soak)
+	@$(BIN)/cyxnode sim sweep --seeds 1000000 --from $$(($$(date +%s) * 1000)) $(SOAK)
 
 # TARGETS=operations calls each operation of programs instead, as `tests/fuzz/operations_run.py` says.
 # Each decoder for so long; a crash is written to build/fuzz/ and ends the run.

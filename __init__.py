@@ -11,14 +11,17 @@ __version__ = "0.4.0"
 _HOMES = {
     "AsyncClient": "client.requester.client",
     "Client": "client.requester.client",
-    "Job": "client.jobs.job",
-    "PredictJob": "client.jobs.predictions",
+    "ExportedModel": "frontend.exporting.export",
+    "Job": "frontend.jobs.job",
+    "PredictJob": "frontend.jobs.predictions",
     "Predictions": "client.training.predict",
-    "Recipe": "client.jobs.order",
+    "Recipe": "frontend.jobs.order",
     "Run": "client.training.run",
-    "finetune": "client.finetuning.finetune",
-    "from_hub": "client.jobs.hub_model",
-    "link_to_hub": "client.jobs.hub_model",
+    "estimate": "client.training.estimate",
+    "export": "frontend.exporting.export",
+    "finetune": "client.training.finetune",
+    "from_hub": "frontend.jobs.hub_model",
+    "link_to_hub": "frontend.jobs.hub_model",
     "local_network": "client.local.context",
     "predict": "client.training.predict",
     "train": "client.training.train",
@@ -26,22 +29,26 @@ _HOMES = {
     "ChainRejected": "protocol.errors",
     "ChainUnreachable": "protocol.errors",
     "CyxError": "protocol.errors",
-    "DataWarning": "executor.data.notes",
+    "DataWarning": "frontend.datasets.notes",
     "ExecutionFailed": "protocol.errors",
     "LocalError": "protocol.errors",
     "RemoteError": "protocol.errors",
     "TransientError": "protocol.errors",
 }
-__all__ = sorted(_HOMES)
-# What the above return. Their attributes are public and their constructors are not; import them for annotations.
-_HOMES |= {
-    "Balance": "client.requester.desk",
+# What the above return. Their attributes are public, and their constructors are not.
+_RETURNED = {
+    "Balance": "client.requester.session",
+    "ContractMoney": "scheduler.buyer.log.account",
+    "Estimate": "client.requester.estimate",
     "JobSummary": "client.requester.summary",
-    "Measured": "scheduler.job.wish",
-    "Money": "scheduler.chronicle.account",
+    "LocalNetwork": "client.local.context",
+    "Measured": "scheduler.buyer.request",
+    "Money": "scheduler.buyer.log.account",
     "Result": "client.requester.result",
-    "Stage": "scheduler.job.wish",
+    "Stage": "scheduler.buyer.request",
 }
+_HOMES |= _RETURNED
+__all__ = sorted(_HOMES)
 
 
 def __getattr__(name: str) -> object:

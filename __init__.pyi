@@ -1,20 +1,25 @@
-from .client.finetuning.finetune import finetune as finetune
-from .client.jobs.hub_model import from_hub as from_hub
-from .client.jobs.hub_model import link_to_hub as link_to_hub
-from .client.jobs.job import Job as Job
-from .client.jobs.order import Recipe as Recipe
-from .client.jobs.predictions import PredictJob as PredictJob
+from .client.local.context import LocalNetwork as LocalNetwork
 from .client.local.context import local_network as local_network
 from .client.requester.client import AsyncClient as AsyncClient
 from .client.requester.client import Client as Client
-from .client.requester.desk import Balance as Balance
+from .client.requester.estimate import Estimate as Estimate
 from .client.requester.result import Result as Result
+from .client.requester.session import Balance as Balance
 from .client.requester.summary import JobSummary as JobSummary
+from .client.training.estimate import estimate as estimate
+from .client.training.finetune import finetune as finetune
 from .client.training.predict import Predictions as Predictions
 from .client.training.predict import predict as predict
 from .client.training.run import Run as Run
 from .client.training.train import train as train
-from .executor.data.notes import DataWarning as DataWarning
+from .frontend.datasets.notes import DataWarning as DataWarning
+from .frontend.exporting.export import ExportedModel as ExportedModel
+from .frontend.exporting.export import export as export
+from .frontend.jobs.hub_model import from_hub as from_hub
+from .frontend.jobs.hub_model import link_to_hub as link_to_hub
+from .frontend.jobs.job import Job as Job
+from .frontend.jobs.order import Recipe as Recipe
+from .frontend.jobs.predictions import PredictJob as PredictJob
 from .protocol.errors import ChainRejected as ChainRejected
 from .protocol.errors import ChainUnreachable as ChainUnreachable
 from .protocol.errors import CyxError as CyxError
@@ -22,27 +27,40 @@ from .protocol.errors import ExecutionFailed as ExecutionFailed
 from .protocol.errors import LocalError as LocalError
 from .protocol.errors import RemoteError as RemoteError
 from .protocol.errors import TransientError as TransientError
-from .scheduler.chronicle.account import Money as Money
-from .scheduler.job.wish import Measured as Measured
-from .scheduler.job.wish import Stage as Stage
+from .scheduler.buyer.log.account import ContractMoney as ContractMoney
+from .scheduler.buyer.log.account import Money as Money
+from .scheduler.buyer.request import Measured as Measured
+from .scheduler.buyer.request import Stage as Stage
 
 __version__: str
 __all__ = [
     "AsyncClient",
+    "Balance",
     "ChainRejected",
     "ChainUnreachable",
     "Client",
+    "ContractMoney",
     "CyxError",
     "DataWarning",
+    "Estimate",
     "ExecutionFailed",
+    "ExportedModel",
     "Job",
+    "JobSummary",
     "LocalError",
+    "LocalNetwork",
+    "Measured",
+    "Money",
     "PredictJob",
     "Predictions",
     "Recipe",
     "RemoteError",
+    "Result",
     "Run",
+    "Stage",
     "TransientError",
+    "estimate",
+    "export",
     "finetune",
     "from_hub",
     "link_to_hub",

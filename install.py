@@ -3,7 +3,7 @@
     python3 install.py [SOURCE]    installs a checkout (default: this one), a wheel or a git URL into ./.venv
     python -m cyxnode.install      completes or repairs the environment that cyxnode is already in
 
-pip alone can do neither. py-libp2p requires `fastecdsa`, which has no Linux wheel and serves only secio, a protocol
+pip alone can do neither. py-libp2p requires `fastecdsa`, which has few wheels and serves only secio, a protocol
 that cyxnode does not speak, and pip cannot skip one requirement of a dependency. So py-libp2p is installed without its
 requirements, and then all of them but that one. Nor can a requirement depend on the GPU driver.
 
@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import argparse
 import os
-import platform
 import re
 import shlex
 import shutil
@@ -28,7 +27,7 @@ from typing import NamedTuple
 
 HERE = Path(__file__).resolve().parent
 PYTHON_MIN = (3, 11)
-PYTHONS_WITH_WHEELS = ("3.12", "3.11")  # plyvel has no wheel for a later one
+PYTHONS_WITH_WHEELS = ("3.12", "3.11")  # of plyvel, which the chain needs; they are for Linux on x86-64 only
 SKIPPED_REQUIREMENT = "fastecdsa"
 TORCH_INDEX = "https://download.pytorch.org/whl"
 PYPI_TORCH_BUILD = "cu130"  # what PyPI serves for Linux at the version of constraints.txt
@@ -64,8 +63,13 @@ def requirements(package: str, extra: str = "") -> list[str]:
 
 def pinned_versions(constraints: Path = HERE / "constraints.txt") -> dict[str, str]:
     """The pinned version of each package, by normalized name."""
-    lines = constraints.read_text().splitlines() if constraints.exists() else []
+    lines = constraints.read_text("utf-8").splitlines() if constraints.exists() else []
     return {package_name(line): line.partition("==")[2].strip() for line in lines if "==" in line and line[0] != "#"}
+
+
+def shell_line(*words: str) -> str:
+    """A command as it is typed on this system."""
+    return subprocess.list2cmdline(words) if sys.platform == "win32" else shlex.join(words)
 
 
 def system_install_command(debian: str, fedora: str = "", arch: str = "") -> str:
@@ -132,7 +136,7 @@ def installed_torch_build() -> str | None:
     invalidate_caches()
     try:
         torch = metadata.distribution("torch")
-        source = Path(str(torch.locate_file("torch/version.py"))).read_text()
+        source = Path(str(torch.locate_file("torch/version.py"))).read_text("utf-8")
     except (metadata.PackageNotFoundError, OSError):
         return None
     if cuda := re.search(r"^cuda\b.*= '(\d+)\.(\d+)", source, re.MULTILINE):
@@ -169,7 +173,10 @@ def torch_sources(build: str, version: str, index: str) -> list[list[str]]:
 def install_torch(choice: str, version: str, index: str, *, exact: bool) -> None:
     """Installs PyTorch without its requirements. One that suits stays, at any version unless `exact`."""
     present = installed_torch_build()
-    build, reason = resolve_torch_choice(choice, find_nvidia_gpus(), present)
+    if choice == "auto" and sys.platform != "linux":
+        build, reason = present or "cpu", "a buyer needs no GPU"
+    else:
+        build, reason = resolve_torch_choice(choice, find_nvidia_gpus(), present)
     print(f"PyTorch: the {build} build ({reason}).", flush=True)
     if present == build and (not exact or metadata.version("torch").partition("+")[0] == version):
         return
@@ -213,21 +220,11 @@ def complete_environment(options: argparse.Namespace) -> None:
         skipped = ("libp2p", SKIPPED_REQUIREMENT)
         rest = [text for text in (*wanted, *requirements("libp2p")) if package_name(text) not in skipped]
         if not _pip_install(*common, *rest):
-            fix = _fix_for_missing_wheels(sys.executable) or "see its message above"
+            fix = "see its message above"
+            if "leveldb" in options.extras and sys.platform == "linux":
+                tools = "g++ libleveldb-dev python3-dev", "gcc-c++ leveldb-devel python3-devel", "gcc leveldb"
+                fix += f"; to compile plyvel, run `{system_install_command(*tools)}`"
             raise InstallError(f"pip could not install the dependencies (fix: {fix})")
-
-
-def _fix_for_missing_wheels(python: str) -> str | None:
-    """None if every dependency has a wheel for this interpreter and platform."""
-    x86_linux = (sys.platform, platform.machine()) == ("linux", "x86_64")
-    if x86_linux and _version(python) in PYTHONS_WITH_WHEELS:
-        return None
-    tools = system_install_command(
-        "g++ libleveldb-dev python3-dev", "gcc-c++ leveldb-devel python3-devel", "gcc leveldb"
-    )
-    compile_it = f"plyvel has no wheel for this Python and platform; to compile it, run `{tools}`"
-    other = "or make a new environment with Python 3.12, which `uv python install 3.12` provides"
-    return f"{compile_it}, {other}" if x86_linux else compile_it
 
 
 # a virtual environment
@@ -239,12 +236,13 @@ def _version(python: str) -> str | None:
 
 
 def choose_python(chosen: str | None) -> str:
-    """The interpreter of a new environment: this one, unless only another one here has wheels of all dependencies."""
-    candidates = [chosen] if chosen else [sys.executable, *(f"python{version}" for version in PYTHONS_WITH_WHEELS)]
+    """The interpreter of a new environment: this one, unless only another one here has a wheel of plyvel."""
+    others = [f"python{version}" for version in PYTHONS_WITH_WHEELS] if sys.platform == "linux" else []
+    candidates = [chosen] if chosen else [sys.executable, *others]
     python = next((one for one in candidates if _version(one) in PYTHONS_WITH_WHEELS), candidates[0])
     version = _version(python)
     if version is None:
-        raise InstallError(f"--python: {python} does not run (fix: give the name or path of Python 3.11 or 3.12)")
+        raise InstallError(f"--python: {python} does not run (fix: give the name or path of Python 3.11 to 3.13)")
     if tuple(map(int, version.split("."))) < PYTHON_MIN:
         raise InstallError(f"Python {version} is too old (fix: install Python 3.12, e.g. `uv python install 3.12`)")
     return python
@@ -252,7 +250,7 @@ def choose_python(chosen: str | None) -> str:
 
 def create_environment(folder: Path, chosen: str | None) -> str:
     """The interpreter of the virtual environment in `folder`, which is created if there is none."""
-    inside = str(folder.absolute() / "bin" / "python")
+    inside = str(folder.absolute() / ("Scripts/python.exe" if sys.platform == "win32" else "bin/python"))
     if _output([inside, "-m", "pip", "--version"]) is not None:
         if chosen and _version(choose_python(chosen)) != _version(inside):
             raise InstallError(f"--python: {folder} has Python {_version(inside)} (fix: delete it, or give --venv NEW)")
@@ -260,10 +258,10 @@ def create_environment(folder: Path, chosen: str | None) -> str:
     if folder.exists() and not (folder / "pyvenv.cfg").exists() and (folder.is_file() or any(folder.iterdir())):
         raise InstallError(f"--venv: {folder} is not a virtual environment (fix: give a new or empty folder)")
     python = choose_python(chosen)
-    if not shutil.which("c++") and (fix := _fix_for_missing_wheels(python)):
-        raise InstallError(f"Python {_version(python)} needs a C++ compiler here, and there is none (fix: {fix})")
     if _output([python, "-c", "import ensurepip, venv"]) is None:
-        command = system_install_command(f"python{_version(python)}-venv", "python3-pip", "python-pip")
+        command = "install Python from python.org"
+        if sys.platform == "linux":
+            command = system_install_command(f"python{_version(python)}-venv", "python3-pip", "python-pip")
         raise InstallError(f"{python} cannot create virtual environments (fix: {command})")
     if subprocess.run([python, "-m", "venv", str(folder)], check=False).returncode:
         raise InstallError(f"--venv: {folder} could not be created (fix: give a folder that you can write to)")
@@ -331,7 +329,8 @@ def main() -> None:
         sys.exit(130)
     if sys.platform == "linux" and not shutil.which("bwrap"):
         print(f"To sell compute, install the sandbox for jobs: {system_install_command('bubblewrap')}")
-    print(f"cyxnode is installed. Try: {shlex.quote(str(Path(sys.executable).with_name('cyxnode')))} demo")
+    program = shell_line(str(Path(sys.executable).with_name("cyxnode")))
+    print(f"cyxnode is installed. Try: {program} {'demo' if sys.platform == 'linux' else 'network join INVITE'}")
 
 
 if __name__ == "__main__":

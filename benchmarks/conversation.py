@@ -27,7 +27,7 @@ from cyxnode.executor.text.model import model_id
 from cyxnode.protocol.inference import InferTask, TokensGenerated
 from cyxnode.protocol.messages.presence import ModelOffer
 from cyxnode.protocol.ports.compute import InferenceSession
-from cyxnode.scheduler.conversation.buyer import open_conversation
+from cyxnode.scheduler.buyer.conversation import open_conversation
 from small_model import small_model
 
 FIRST_TOKEN_MAX_MS = 20.0

@@ -28,9 +28,10 @@ from architectures import attention, layers, losses, oddities
 from architectures.catalogue import ARCHITECTURES, CHANGED, Maker
 from torch import Tensor, nn
 
-from cyxnode.executor.capture.capture import Captured, capture
 from cyxnode.executor.program.calls import Calls
 from cyxnode.executor.program.check import read_program
+from cyxnode.frontend.capture.capture import Captured, capture
+from cyxnode.frontend.capture.index_order import InIndexOrder
 from cyxnode.protocol.errors import LocalError
 
 COVERED_MIN = 0.93
@@ -114,7 +115,9 @@ def _descend(leaves: list[Tensor], step: Callable[[], Tensor]) -> None:
     torch.manual_seed(8)
     for _ in range(STEPS):
         optimizer.zero_grad()
-        step().backward()  # type: ignore[no-untyped-call]
+        with InIndexOrder():
+            loss = step()
+        loss.backward()  # type: ignore[no-untyped-call]
         optimizer.step()
 
 

@@ -113,10 +113,10 @@ def anonymous_mib() -> float:
 def measure(kind: str, path: Path, rows: int) -> float:
     from torch import nn
 
-    from cyxnode.client.jobs.data import training_data
-    from cyxnode.client.jobs.definition import Job
-    from cyxnode.client.jobs.recipe import Recipe
     from cyxnode.executor.data.plan import training_blob
+    from cyxnode.frontend.jobs.data import training_data
+    from cyxnode.frontend.jobs.definition import Job
+    from cyxnode.frontend.jobs.recipe import Recipe
 
     job = Job(model=nn.Identity(), recipe=Recipe(epochs=2), **source_of(kind, path, rows))
     samples, done = [anonymous_mib()], threading.Event()

@@ -12,11 +12,11 @@ import torch
 from torch import Tensor, nn
 from torch.nn import functional
 
-from cyxnode.executor.capture.capture import capture
 from cyxnode.executor.device.determinism import pin_torch
 from cyxnode.executor.program.calls import Calls
 from cyxnode.executor.program.check import read_program
 from cyxnode.executor.program.draws import Draws
+from cyxnode.frontend.capture.capture import capture
 
 REPETITIONS = 3
 GRID, LABELS = torch.rand(4, 64, 64, 2) * 2 - 1, torch.randint(0, 21, (4, 128, 128))

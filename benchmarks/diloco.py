@@ -19,8 +19,8 @@ import torch
 from torch import nn
 
 import cyxnode
-from cyxnode.client.jobs.job_file import read_job
 from cyxnode.client.training.train import run_job
+from cyxnode.frontend.jobs.job_file import read_job
 
 EXAMPLES = Path(__file__).resolve().parent.parent / "examples"
 NODES, GAP_MAX = 4, 1.0

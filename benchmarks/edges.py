@@ -20,13 +20,13 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 
-from cyxnode.client.jobs.job import Job, prepare
 from cyxnode.executor.device.determinism import pin_torch
+from cyxnode.executor.judging.perturbation import rounding
 from cyxnode.executor.judging.port import State
 from cyxnode.executor.judging.rule import NOISE_MAX
-from cyxnode.executor.judging.shaking import rounding
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
+from cyxnode.frontend.jobs.job import Job, prepare
 
 BATCH = 32
 

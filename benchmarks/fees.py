@@ -1,10 +1,14 @@
 """The jurors' share of a 30-minute GPU job, and whether judging pays its cost.
 
-    python benchmarks/fees.py [--json] [--minutes 30] [NAME ...]
+    python benchmarks/fees.py [--json] [--minutes 30] [--gpus 8] [NAME ...]
 
-Each job is sold, trained, judged and paid in a simulated network of real nodes: five GPUs at the price of 20 CPU cores
-and four CPU cores. Step times are estimates for an A100 from published figures; no GPU was measured. The share is what
-the jurors get, of all that the buyer pays. The exit code is 1 above 10 %, or when a juror loses money.
+Each job is sold, trained, judged and paid in a simulated network of nine real nodes: GPUs at the price of 20 CPU
+cores, and CPUs. With eight GPUs a jury is full and four jurors are paid; with five, three are.
+Step times are estimates for an A100 from published figures; no GPU was measured.
+
+The jurors' share is what they get, of all that the buyer pays. The cost of verification adds the worker's time for it
+(rechecks, replays and probes) at the worker's rate. The exit code is 1 if that is above 6 %, or when a juror
+loses money.
 """
 
 from __future__ import annotations
@@ -13,6 +17,7 @@ import argparse
 import json
 import logging
 import sys
+from collections.abc import Iterable
 from dataclasses import replace
 
 import structlog
@@ -22,26 +27,27 @@ import trio.testing
 from cyxnode.protocol.contract.pools import PROGRAM_POOLS
 from cyxnode.protocol.limits.shared import MICRO
 from cyxnode.protocol.limits.trade import REFERENCE_MFLOP_PER_S, REFERENCE_MICRO_PER_S
-from cyxnode.simulation.laws import Auditor
+from cyxnode.simulation.invariants import Auditor
 from cyxnode.simulation.plan import A100, Machine, Plan
 from cyxnode.simulation.profits import judging_cost
-from cyxnode.simulation.workloads import GPU_WORKLOADS, workload_wish
+from cyxnode.simulation.workloads import GPU_WORKLOADS, workload_request
 from cyxnode.simulation.world.world import REAL_BALANCE, open_world, stake_of
 
 STEP_MS = {"resnet50": (43, 133), "gpt2": (170, 1_000), "lora-1b": (100, 620), "lora-8b": (440, 3_700)}
 """On an A100: in bf16, and in float32."""
 CORE = Machine(REFERENCE_MICRO_PER_S, REFERENCE_MFLOP_PER_S, 32_000, REFERENCE_MFLOP_PER_S, disk_mb=200_000)
-GPUS, CORES, SHARE_MAX = 5, 4, 0.10
+GPUS, NODES, SHARE_MAX = 8, 9, 0.06
+Figures = dict[str, float | str]
 
 
-async def measure(name: str, minutes: float) -> dict[str, float | str]:
+async def measure(name: str, minutes: float, gpus: int) -> Figures:
     """One job, from its order to its payment. Money is in CYX."""
     workload, (bf16_ms, float32_ms) = GPU_WORKLOADS[name], STEP_MS[name]
     speed = 1_000 * workload.step_mflop
     gpu = replace(A100, mflop_per_s=speed // float32_ms, bf16_mflop_per_s=speed // bf16_ms)
-    wish = workload_wish(workload, round(60_000 * minutes / bf16_ms))
+    wish = workload_request(workload, round(60_000 * minutes / bf16_ms))
     async with open_world(Plan(seed=1, real_jobs=1.0)) as world:
-        for number, machine in enumerate([gpu] * GPUS + [CORE] * CORES):
+        for number, machine in enumerate([gpu] * gpus + [CORE] * (NODES - gpus)):
             world.peers.append(world.new_peer(f"node{number}", machine, micro_cyx=stake_of(machine)))
         buyer = world.new_peer("buyer", micro_cyx=REAL_BALANCE)
         auditor = Auditor(world, await world.ledger(buyer.key).config())
@@ -56,11 +62,15 @@ async def measure(name: str, minutes: float) -> dict[str, float | str]:
         [(job, contract)] = auditor.contracts.items()
         moved, worker = auditor.moved[job], next(peer for peer in world.peers if peer.node_id == contract.worker)
         jurors = [peer for peer in world.peers if peer.compute.judged]
+        fees, paid = sum(moved[peer.node_id] for peer in jurors), -moved[buyer.node_id]
+        extra_s = worker.compute.worked_s - wish.units * worker.compute.hardware.step_s(workload.step_mflop, "bf16")
         return {
             "pool": PROGRAM_POOLS[wish.pool].name,
             "price": contract.terms.price / MICRO,
             "fee": contract.terms.fee / MICRO,
-            "jurors_share": sum(moved[peer.node_id] for peer in jurors) / -moved[buyer.node_id],
+            "jurors_share": fees / paid,
+            "verification_share": (fees + extra_s * gpu.rate) / paid,
+            "claims": contract.claims,
             "juror_cost_max": max(map(judging_cost, jurors)) / MICRO,
             "juror_profit_min": min(moved[peer.node_id] - judging_cost(peer) for peer in jurors) / MICRO,
             "replayed_share": worker.compute.replayed_s / (60 * minutes),
@@ -68,30 +78,40 @@ async def measure(name: str, minutes: float) -> dict[str, float | str]:
         }
 
 
+def measure_all(names: Iterable[str], minutes: float, gpus: int) -> dict[str, Figures]:
+    structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.CRITICAL))
+    return {
+        name: trio.run(measure, name, minutes, gpus, clock=trio.testing.MockClock(autojump_threshold=0))
+        for name in names
+    }
+
+
+def is_met(found: dict[str, Figures]) -> bool:
+    return all(
+        float(one["verification_share"]) <= SHARE_MAX and float(one["juror_profit_min"]) >= 0 for one in found.values()
+    )
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("names", nargs="*", metavar="NAME", help=f"of {', '.join(STEP_MS)}; all by default")
     parser.add_argument("--minutes", type=float, default=30.0)
+    parser.add_argument("--gpus", type=int, default=GPUS)
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
     if unknown := set(options.names) - STEP_MS.keys():
         parser.error(f"unknown jobs: {', '.join(sorted(unknown))}")
-    structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.CRITICAL))
-    found = {
-        name: trio.run(measure, name, options.minutes, clock=trio.testing.MockClock(autojump_threshold=0))
-        for name in options.names or STEP_MS
-    }
+    found = measure_all(options.names or STEP_MS, options.minutes, options.gpus)
     if options.json:
         print(json.dumps(found))
     for name, one in {} if options.json else found.items():
         print(
             f"{name:9} {one['pool']:11} price {one['price']:6.1f}  fee {one['fee']:5.2f}  a juror's cost "
             f"{one['juror_cost_max']:5.2f}  jurors' share {one['jurors_share']:5.1%}  "
+            f"verification {one['verification_share']:5.1%}  "
             f"replays {one['replayed_share']:5.1%}  upload {one['uploaded_mb']:6,.0f} MB"
         )
-    return int(
-        any(float(one["jurors_share"]) > SHARE_MAX or float(one["juror_profit_min"]) < 0 for one in found.values())
-    )
+    return int(not is_met(found))
 
 
 if __name__ == "__main__":

@@ -9,6 +9,7 @@ includes Python's start, joining, the checks, the key, the faucet, measuring, th
 
 from __future__ import annotations
 
+import argparse
 import json
 import os
 import platform
@@ -25,13 +26,13 @@ import trio
 
 from cyxnode.cli.demo.examples import example_order
 from cyxnode.cli.logs import configure_logs
-from cyxnode.client.compose import Place, open_client
+from cyxnode.client.compose import Endpoints, open_client
 from cyxnode.client.local.network import start_nodes
 from cyxnode.client.local.processes import open_child
 from cyxnode.client.network.invite import read_invite
 from cyxnode.client.profile import identity, program_id
-from cyxnode.client.requester.orders import wish_for
 from cyxnode.client.requester.results import saver
+from cyxnode.frontend.request import prepare_request
 from cyxnode.protocol.errors import CyxError
 
 TARGET_S, GIVE_UP_S = 60.0, 300.0
@@ -52,13 +53,13 @@ async def measure(folder: Path) -> dict[str, Any]:
     operator, jurors, buyer, provider = homes = [folder / name for name in ("operator", "jurors", "buyer", "provider")]
     for home in homes:
         home.mkdir()
-    wish = wish_for(example_order())
+    wish = prepare_request(example_order())
     async with AsyncExitStack() as stack:
         network = open_child("network", ["network", "create", *ONE_MACHINE], operator, isolated=True)
         path = (await stack.enter_async_context(network)).facts["invite"]
         invite = read_invite(Path(path))
         await start_nodes(stack, jurors, {f"juror{n}": ["--invite", path, "--judge-only"] for n in range(3)})
-        place = Place(invite.rpc, program_id(invite.program), invite.bootstrap)
+        place = Endpoints(invite.rpc, program_id(invite.program), invite.bootstrap)
         client = open_client(*identity(buyer, "requester", None), place, lambda _: None, faucet=True)
         service = await stack.enter_async_context(client)
 
@@ -89,6 +90,7 @@ async def measure(folder: Path) -> dict[str, Any]:
 
 
 def main() -> int:
+    argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter).parse_args()
     configure_logs("error", "console")
     folder = Path(tempfile.mkdtemp(prefix="cyxnode-bench-"))
     found = trio.run(measure, folder)

@@ -27,14 +27,14 @@ import trio
 
 from cyxnode.cli.demo.examples import example_order
 from cyxnode.cli.logs import configure_logs
-from cyxnode.client.compose import Place, open_client
+from cyxnode.client.compose import Endpoints, open_client
 from cyxnode.client.local.network import Network, open_network
 from cyxnode.client.profile import identity
-from cyxnode.client.requester.orders import wish_for
 from cyxnode.client.requester.results import saver
 from cyxnode.executor.limits import WARM_IDLE_MAX_S
+from cyxnode.frontend.request import prepare_request
 from cyxnode.ledger.contracts.layout import LOCAL_PROGRAM_ID
-from cyxnode.scheduler.job.wish import News, Stage
+from cyxnode.scheduler.buyer.request import News, Stage
 
 NODES = 5
 SETTLE_IN_S, IDLE_S = WARM_IDLE_MAX_S + 5, 10.0
@@ -88,11 +88,11 @@ async def idle_nodes(network: Network) -> dict[str, dict[str, float]]:
 
 async def run_jobs(network: Network, count: int, echo: Any) -> list[dict[str, Any]]:
     """`count` jobs one after another; each with its stages in milliseconds, and how it ended."""
-    wish, rows = wish_for(example_order(), None), []
+    wish, rows = prepare_request(example_order()), []
     pair, folder = identity(network.home, "requester", None)
     news: list[News] = []
     results = network.home / "results"
-    place = Place(network.rpc, LOCAL_PROGRAM_ID, network.bootstrap)
+    place = Endpoints(network.rpc, LOCAL_PROGRAM_ID, network.bootstrap)
     async with open_client(pair, folder, place, news.append, faucet=True) as service:
         for number in range(1, count + 1):
             news.clear()

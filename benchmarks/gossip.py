@@ -130,7 +130,7 @@ def run_here(options: argparse.Namespace) -> int:
     logging.disable(logging.CRITICAL)
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.CRITICAL))
     if options.way == "vanilla":
-        from cyxnode.p2p.cures import cures as hardening
+        from cyxnode.p2p.patches import install as hardening
 
         hardening.apply = lambda **_: None
     found: dict[str, float] = {}

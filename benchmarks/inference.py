@@ -30,7 +30,6 @@ import psutil
 import torch
 import trio
 
-from cyxnode.executor.capture.use import capture_model
 from cyxnode.executor.data.tensors import read_tensors, write_tensors
 from cyxnode.executor.data.tokens import END, decode_tokens
 from cyxnode.executor.device.determinism import ENVIRONMENT, pin_torch
@@ -39,6 +38,7 @@ from cyxnode.executor.text import generation
 from cyxnode.executor.text.decoder import LOGITS
 from cyxnode.executor.text.model import ModelFiles
 from cyxnode.executor.worker.runner import open_runner
+from cyxnode.frontend.capture.use import capture_model
 from cyxnode.protocol.inference import Generated, InferTask, TokensGenerated
 from inference_models import TEXT, Talker, files, random_model, trained_model
 

@@ -21,13 +21,13 @@ from typing import TypeVar
 
 import torch
 
-from cyxnode.client.jobs.job import Job, prepare
-from cyxnode.client.jobs.order import Recipe
 from cyxnode.executor.device.determinism import pin_torch
-from cyxnode.executor.judging.juror import Ask, Claimed, Verdict, Work, judge_claim
+from cyxnode.executor.judging.juror import Ask, ClaimedSteps, Verdict, Work, judge_claim
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import CheckedOrder, check_order
 from cyxnode.executor.steps.trainer import Trainer
+from cyxnode.frontend.jobs.job import Job, prepare
+from cyxnode.frontend.jobs.order import Recipe
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.tree import ShownState
 
@@ -89,15 +89,15 @@ def measure(epochs: int, room: int) -> dict[str, object]:
     begun = time.process_time()
     outcome = finish(trainer.train())
     training = time.process_time() - begun
-    claimed = Claimed(
+    claimed = ClaimedSteps(
         order.order, outcome.root, outcome.units, cid_of(outcome.weights), reference_entries=outcome.reference_entries
     )
-    drawn = random.Random(1).sample(range(1, claimed.units + 1), min(20, claimed.units))
+    drawn = random.Random(1).sample(range(1, claimed.units + 1), min(20, claimed.units))[:JUDGED]
 
     def jurors() -> list[Work]:
         computations = [Computation(order, CPU) for _ in range(JURORS)]
         return [
-            judge_claim(compute, claimed, drawn, count=JUDGED, seed=number)
+            judge_claim(compute, claimed, drawn, seed=number, probe_key=b"key")
             for number, compute in enumerate(computations)
         ]
 

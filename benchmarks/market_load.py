@@ -18,7 +18,7 @@ import platform
 import sys
 import time
 from collections import Counter
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import partial
 from random import Random
 from typing import Any
@@ -34,18 +34,18 @@ from cyxnode.protocol.contract.statements import FLOAT32
 from cyxnode.protocol.envelope.envelope import kind_of, open_any
 from cyxnode.protocol.envelope.gossip import unpack
 from cyxnode.protocol.units import MicroCyx, NodeId
+from cyxnode.scheduler.buyer.request import News, Stage
+from cyxnode.scheduler.contract.funding import fill_purse
+from cyxnode.scheduler.contract.market import MarketTopics
 from cyxnode.scheduler.data.service import DataService
-from cyxnode.scheduler.job.purse import fill_purse
-from cyxnode.scheduler.job.wish import News, Stage
-from cyxnode.scheduler.sale.floor import Floor
-from cyxnode.scheduler.sale.pace import Pace
-from cyxnode.scheduler.sale.quoting import Offer
-from cyxnode.scheduler.sale.selling import Selling
-from cyxnode.scheduler.sale.shop import Shop
 from cyxnode.scheduler.wire.party import Party
 from cyxnode.scheduler.wire.wire import Wire
+from cyxnode.scheduler.worker.awards import AwardHandler
+from cyxnode.scheduler.worker.bidding import Bidder
+from cyxnode.scheduler.worker.quoting import Offer
+from cyxnode.scheduler.worker.throughput import Throughput
 from cyxnode.simulation.plan import Plan, machine
-from cyxnode.simulation.world.desk import simulated_wish
+from cyxnode.simulation.world.buyers import simulated_request
 from cyxnode.simulation.world.world import BALANCE, STAKE, Peer, World, open_world
 
 SIZES = (20, 200, 1_000)
@@ -93,9 +93,10 @@ async def sell(world: World, peer: Peer, task_status: trio.TaskStatus[None]) -> 
         wire = Wire(ports.transport, ports.key, world.cluster.genesis_hash, ports.clock, ports.opener)
         party = Party(wire, ports.ledger, ports.journal, ports.randomness, nursery)
         offer = Offer(frozenset(["train"]), MEMORY_MB, 10_000, "", settings.mflop_per_s, settings.rate_micro_per_s)
-        pace = Pace(ports.journal, ports.clock, settings.mflop_per_s)
-        shop = Shop(party, peer.compute, lambda *_: offer, pace, judges_least=settings.judges_least)
-        nursery.start_soon(Selling(shop, Floor(party), DataService(wire, ports.store), hold).run, FLOAT32)
+        pace = Throughput(ports.journal, ports.clock, settings.mflop_per_s)
+        config = await ports.ledger.config()
+        bidder = Bidder(party, peer.compute, lambda *_: offer, pace, settings.judges_least, config)
+        nursery.start_soon(AwardHandler(bidder, MarketTopics(party), DataService(wire, ports.store), hold).run, FLOAT32)
         for other in near:
             await ports.transport.connect(str(world.network.address_of(other.node_id)))
         task_status.started()
@@ -117,13 +118,13 @@ async def play(plan: Plan) -> dict[str, Any]:
         assert buyer.service is not None
         for peer in world.peers[:LINKS]:
             await buyer.service.party.wire.transport.connect(str(world.network.address_of(peer.node_id)))
-        order = simulated_wish(plan, 1)
+        order = simulated_request(plan, 1)
         found: dict[str, Any] = {"peers": plan.peers}
         for name, budget in (("sold", BALANCE // 4), ("unwanted", 1)):
             heard = Heard(world.cluster.genesis_hash)
             world.network.traffic = heard.note
             with trio.move_on_after(WATCHED_S):
-                await buyer.service.submit(replace(order, budget=MicroCyx(budget)))
+                await buyer.service.submit(order.with_terms(budget=MicroCyx(budget)))
             found[name] = heard.by_node(plan.peers)
         started = [one for one in news if isinstance(one, Stage) and one.name == "started"]
         assert len(started) == 1, "one is sold, the other is not"

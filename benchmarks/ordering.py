@@ -61,15 +61,15 @@ def order(packed: Path) -> dict[str, Any]:
     from transformers import AutoModelForCausalLM
 
     import cyxnode
-    from cyxnode.client.requester.orders import wish_for
     from cyxnode.client.requester.packed import write_packed
+    from cyxnode.frontend.request import prepare_request
 
     adapter = LoraConfig(r=16, target_modules="all-linear", task_type="CAUSAL_LM")
     model = get_peft_model(cyxnode.from_hub(REPOSITORY, AutoModelForCausalLM), adapter)
     tokens = torch.randint(0, LLAMA_8B["vocab_size"], (1_000, TOKENS))
     data = {"input_ids": tokens, "labels": tokens}
     recipe = cyxnode.Recipe(precision="bf16")
-    wish = wish_for(cyxnode.Job(model=model, data=data, batch_size=1, validation=0, recipe=recipe))
+    wish = prepare_request(cyxnode.Job(model=model, data=data, batch_size=1, validation=0, recipe=recipe))
     write_packed(wish, packed)
     return {
         "weights": sum(one.numel() for one in model.parameters()),
@@ -77,7 +77,7 @@ def order(packed: Path) -> dict[str, Any]:
         "buyer_cpu_s": round(time.process_time() - began, 1),
         "uploaded_mb": sum(map(len, wish.blobs.values())) // 10**6,
         "hub_mb": wish.hub_bytes // 10**6,
-        "announced_memory_mb": wish.memory_mb,
+        "announced_memory_mb": wish.size.memory_mb,
     }
 
 

@@ -27,16 +27,16 @@ from calibration.families import FAMILIES
 from calibration.jobs import CPU, Job, Plan, batch_judge, cheated_outputs, load_predictions, outcome_of
 from calibration.workers import JUROR, MACHINES
 
-from cyxnode.client.jobs.order import Recipe
 from cyxnode.executor.device.determinism import pin_torch
 from cyxnode.executor.judging import bf16_tolerance
-from cyxnode.executor.judging.finding import Finding
+from cyxnode.executor.judging.finding import StepFinding
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
+from cyxnode.frontend.jobs.order import Recipe
 
 CALIBRATED_FAMILIES = 7
 CHEATED_EVERY = 3  # of the judged steps
-LIMITS = ("WHOLE_LIMIT", "PART_LIMIT", "ERROR_MIN", "SAMPLES", "COARSE_SAMPLES", "SLASHED_WHOLE", "SLASHED_PART")
+LIMITS = ("WHOLE_LIMIT", "PART_LIMIT", "ERROR_MIN", "SAMPLES", "COARSE_SAMPLES", "INVALID_WHOLE", "INVALID_PART")
 
 
 class Row(NamedTuple):
@@ -44,7 +44,7 @@ class Row(NamedTuple):
     family: str
     worker: str
     honest: bool
-    finding: Finding
+    finding: StepFinding
 
 
 def plans(jobs: str) -> Iterator[Plan]:

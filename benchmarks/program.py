@@ -1,7 +1,8 @@
-"""What each instruction of the program costs: bytes of its transaction, compute units, lamports; and a whole job.
+"""What each instruction of the program costs: bytes of its transaction, compute units, lamports; and a whole job of
+one instalment.
 
 Played on a local chain in this process, from one seed, so the figures are the same everywhere. Transactions offer a
-price for haste, as on a busy cluster: their two compute-budget instructions are part of the size, not of the fee.
+priority fee, as on a busy cluster: their two compute-budget instructions are part of the size, not of the fee.
 
     .venv/bin/python benchmarks/program.py [--json]
 """
@@ -13,34 +14,33 @@ import json
 import random
 import sys
 from collections.abc import Sequence
-from dataclasses import replace
 from typing import Any
 
 import trio
 
 from cyxnode.ledger.client.ledger import LedgerClient
 from cyxnode.ledger.client.policy import SendPolicy
-from cyxnode.ledger.cluster.cluster import LocalCluster
 from cyxnode.ledger.contracts.layout import LOCAL_PROGRAM_ID
 from cyxnode.ledger.deployment.genesis import ensure_genesis
 from cyxnode.ledger.limits import TRANSACTION_MAX_BYTES
+from cyxnode.ledger.local.chain import LocalChain
 from cyxnode.ledger.server.direct import DirectRpc
 from cyxnode.protocol.contract import instructions as ix
-from cyxnode.protocol.contract.accounts import Contract, Terms, Vote
-from cyxnode.protocol.contract.draw import needed
-from cyxnode.protocol.contract.statements import Kind, award_message, job_id, pool_id, verdict_message
+from cyxnode.protocol.contract.accounts import Contract, Terms
+from cyxnode.protocol.contract.draw import SIGNERS_MAX
+from cyxnode.protocol.contract.statements import acceptance_message, approval_message, award_message, job_id, pool_id
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.units import JobId, Lamports, MicroCyx
 
 CYX, SOL = 10**6, 10**9
 POOL = pool_id("float32")
 JOB_FEES_MAX_LAMPORTS = 50_000
-WHOLE_JOB = ("start", "claim", "seat", "judge, accept, finish")
+WHOLE_JOB = ("start", "claim", "seat", "judge, close", "release")
 SIGNATURE_LAMPORTS = 5_000
 
 
 class Busy(DirectRpc):
-    """A cluster on which others pay for haste: one micro-lamport a unit."""
+    """A cluster on which others pay priority fees: one micro-lamport a unit."""
 
     policy = SendPolicy()
 
@@ -51,7 +51,7 @@ class Busy(DirectRpc):
 class Play:
     """A buyer, a worker and fourteen jurors; every transaction is noted under its name."""
 
-    def __init__(self, cluster: LocalCluster) -> None:
+    def __init__(self, cluster: LocalChain) -> None:
         self.cluster, self.rpc = cluster, Busy(cluster)
         self.keys = [KeyPair(bytes([number]) * 32) for number in range(1, 17)]
         self.by_id = {key.node_id: key for key in self.keys}
@@ -72,43 +72,33 @@ class Play:
         assert found is not None
         return found
 
-    def message(self, contract: Contract, kind: Kind) -> bytes:
-        return verdict_message(self.cluster.genesis_hash, LOCAL_PROGRAM_ID, contract, kind)
-
     def acceptance(self, contract: Contract) -> ix.Accept:
-        message = self.message(replace(contract, units=10), Kind.RIGHT)
+        message = acceptance_message(self.cluster.genesis_hash, LOCAL_PROGRAM_ID, contract, 10)
         return ix.Accept(contract.job, 10, self.buyer.sign(message))
 
-    def verdict(self, contract: Contract, kind: Kind) -> ix.Judge:
-        message, count = self.message(contract, kind), needed(7, contract.draw, right=kind is Kind.RIGHT)
-        return ix.Judge(
-            contract.job, kind, tuple((juror, self.by_id[juror].sign(message)) for juror in contract.jury[:count])
-        )
+    def approval(self, contract: Contract) -> ix.Judge:
+        claim, network = contract.claim, (self.cluster.genesis_hash, LOCAL_PROGRAM_ID)
+        assert claim is not None
+        message = approval_message(*network, contract, claim.number, claim.units, claim.digest)
+        return ix.Judge(contract.job, tuple((one, self.by_id[one].sign(message)) for one in claim.jury[:SIGNERS_MAX]))
 
     async def start(self) -> JobId:
         self.jobs += 1
         terms = Terms(
             number=self.jobs, pool=POOL, spec_hash=bytes(32), price=MicroCyx(50 * CYX), fee=MicroCyx(50_000), units=10,
-            memory_mb=8, slots=9_000, last_slot=self.cluster.slot + 150,
+            instalment=5, memory_mb=8, min_jury=3, judging_slots=4_500, last_slot=self.cluster.slot + 150,
+            work_price=MicroCyx(50 * CYX), work_slots=9_000, judged_mflop=1, fetch_mb=1,
         )  # fmt: skip
         buyer, worker = self.buyer, self.worker
         award = award_message(self.cluster.genesis_hash, LOCAL_PROGRAM_ID, buyer.node_id, worker.node_id, terms)
         await self.send("start", worker, ix.Start(buyer.node_id, terms, buyer.sign(award)))
         return job_id(buyer.node_id, self.jobs)
 
-    async def seated(self) -> Contract:
-        job = await self.start()
-        await self.send("claim", self.worker, ix.Claim(job, 10, False, bytes(32)))
-        return await self.seat()
-
-    async def seat(self) -> Contract:
-        self.pass_slots(1)
-        await self.send("seat", self.worker, ix.Seat((await self.contract()).job))
-        return await self.contract()
-
-    def pass_slots(self, count: int) -> None:
-        self.cluster.slot += count - 1
+    async def seated(self, job: JobId, number: int) -> Contract:
+        await self.send("claim", self.worker, ix.Claim(job, number, 5, bytes(32)))
         self.cluster.advance(self.cluster.unix_s)
+        await self.send("seat", self.worker, ix.Seat(job))
+        return await self.contract()
 
 
 async def _purses(play: Play) -> None:
@@ -123,36 +113,19 @@ async def _purses(play: Play) -> None:
 
 
 async def _contracts(play: Play) -> None:
-    seated = await play.seated()
-    right = play.verdict(seated, Kind.RIGHT)
-    await play.send("judge, accept, finish", play.worker, right, play.acceptance(seated), ix.Finish(seated.job))
+    play.cluster.advance(play.cluster.unix_s)  # registrations count from the next slot on
     job = await play.start()
-    await play.send("accept, finish", play.worker, play.acceptance(await play.contract()), ix.Finish(job))
-    seated = await play.seated()
-    play.pass_slots(4_500)
-    await play.send("redraw", play.worker, ix.Redraw(seated.job))
-    seated = await play.seat()
-    await play.send("judge, 5 signatures", play.worker, play.verdict(seated, Kind.RIGHT))
-    seated = await play.seated()
-    await play.send("judge, 3 signatures", play.worker, play.verdict(seated, Kind.RIGHT))
-    await play.send("object", play.buyer, ix.Object(seated.job, 1))
-    seated = await play.seat()
-    await play.send("judge, 5 signatures", play.buyer, play.verdict(seated, Kind.OVERLOOKED))
-    await play.send("finish, 3 fined and 5 paid", play.buyer, ix.Finish(seated.job))
-    seated = await play.seated()
-    doubting, right = (play.verdict(seated, kind).signatures for kind in (Kind.INCONCLUSIVE, Kind.RIGHT))
-    split = ix.JudgeInconclusive(seated.job, doubting[:1], right[1:])
-    await play.send("judge_inconclusive, 3 signatures", play.worker, split)
-    seated = await play.seated()
-    await play.send("vote", play.by_id[seated.jury[0]], ix.CastVote(seated.job, Vote.WAITING))
-    play.pass_slots(4_500)
-    await play.send("evict", play.worker, ix.Evict(seated.job, list(play.by_id).index(seated.jury[-1])))
-    await play.send("withdraw_claim", play.worker, ix.WithdrawClaim(seated.job))
+    await play.send("judge", play.worker, play.approval(await play.seated(job, 1)))
+    await play.send("judge, close", play.worker, play.approval(await play.seated(job, 2)), ix.Close(job))
+    await play.send("release", play.buyer, ix.Release(job))
+    job = await play.start()
+    await play.send("notice", play.buyer, ix.Notice(job))
+    await play.send("accept, close", play.worker, play.acceptance(await play.contract()), ix.Close(job))
 
 
 async def measure() -> dict[str, Any]:
     """Name -> bytes, compute units and lamports, and what a whole job takes in fees."""
-    cluster = LocalCluster(random.Random(1).randbytes, now_unix_s=1_800_000_000)
+    cluster = LocalChain(random.Random(1).randbytes, now_unix_s=1_800_000_000)
     await ensure_genesis(cluster)
     play = Play(cluster)
     await _purses(play)

@@ -86,7 +86,8 @@ async def audit(rpc: FaucetRpc, buyer: KeyPair, jobs: list[Job]) -> tuple[int, i
             contract = open_receipt(load_receipt(await trio.Path(job["receipt"]).read_bytes())).contract
             address = bytes(contract_address(PROGRAM, contract.job))
             earlier, position = started.index(address) - position, started.index(address) + 1
-            once += earlier == 0 and await rpc.get_account(address) is None
+            account = await ledger.contract(contract.job)  # gone once its rent is taken back
+            once += earlier == 0 and (account is None or account.closed)
             unexplained -= sum(job["paid"][party] for party in ("worker", "jurors", "treasury"))
     return 0 if unexplained else once, len(started)
 

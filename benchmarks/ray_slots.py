@@ -26,9 +26,9 @@ from torch import nn
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
 
 from cyxnode.cli.logs import configure_logs
-from cyxnode.cli.node.ray_slots import open_ray_slots
 from cyxnode.executor.local_slots import SlotPlan, open_local_slots
 from cyxnode.executor.slot_set import SlotSet
+from cyxnode.node.ray_slots import open_ray_slots
 from cyxnode.protocol.ports.compute import BatchDone, Order
 from cyxnode.protocol.ports.machine import BlobFile
 from ray_world import ADDRESS, ray_world, why_not

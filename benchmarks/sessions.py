@@ -16,8 +16,8 @@ import psutil
 import trio
 
 from cyxnode.cli.demo.examples import example_order
-from cyxnode.client.requester.orders import wish_for
 from cyxnode.executor.worker.runner import open_runner
+from cyxnode.frontend.request import prepare_request
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import Order
 
@@ -31,7 +31,7 @@ def cpu_s(process: psutil.Process) -> float:
 
 async def measure(sessions: int, sandbox: str) -> dict[str, object]:
     """The first process, then sessions one after another."""
-    wish, family = wish_for(example_order(), None), psutil.Process()
+    wish, family = prepare_request(example_order()), psutil.Process()
     order = Order(encode_order(wish.order), wish.blobs)
     started, spent, held = [], [], []
     began = time.monotonic()

@@ -57,7 +57,7 @@ class Claim:
     def judge(self, seed: int, among: range | None = None) -> tuple[Judgement, float]:
         """The verdict of one draw, and what its juror downloads in states: the result and the first weights too."""
         units, show, layout = self.claimed.units, shown_by(self.trainer), self._own.layout
-        drawn, fetched = random.Random(seed).sample(among or range(1, units + 1), 8), dict[object, int]()
+        drawn, fetched = random.Random(seed).sample(among or range(1, units + 1), 8)[:4], dict[object, int]()
 
         def answer(ask: Ask) -> ShownState | None:
             shown = show(ask)
@@ -65,7 +65,7 @@ class Claim:
             return shown
 
         claimed = replace(self.claimed, draw=seed.to_bytes(32, "little"))
-        found = drive(judge_claim(self._own, claimed, drawn, count=4, seed=seed), answer)
+        found = drive(judge_claim(self._own, claimed, drawn, seed=seed), answer)
         fetched[0, Part.WEIGHTS, b""] = fetched[units, Part.WEIGHTS, b""] = layout.part_bytes(Part.WEIGHTS)
         return found, sum(fetched.values()) / layout.state_bytes
 

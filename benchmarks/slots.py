@@ -28,14 +28,14 @@ import trio
 from workloads import models
 from workloads.loops import DECAY, RATE, loss_of, plain_loop
 
-from cyxnode.cli.node.owner.enforcer import RuleEnforcer
-from cyxnode.cli.node.owner.rules import CHECK_S, PAUSE_FILE, PauseRule, TemperatureRule
-from cyxnode.client.jobs.order import Recipe, order_of
-from cyxnode.executor.capture.capture import capture
 from cyxnode.executor.data.columns import Columns
 from cyxnode.executor.device.determinism import USUAL
 from cyxnode.executor.local_slots import SlotPlan, open_local_slots
 from cyxnode.executor.slot_set import SlotSet
+from cyxnode.frontend.capture.capture import capture
+from cyxnode.frontend.jobs.order import Recipe, order_of
+from cyxnode.node.owner.enforcer import RuleEnforcer
+from cyxnode.node.owner.rules import CHECK_S, PAUSE_FILE, PauseRule, TemperatureRule
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import BatchDone, Order
 from cyxnode.protocol.slots import Placement
@@ -133,7 +133,8 @@ async def stop_times(slots: SlotSet, order: Order, folder: Path) -> dict[str, fl
         found["hand_over_s"] = -await after_a_check()
         (folder / PAUSE_FILE).touch()
 
-    node: Any = SimpleNamespace(compute=slots, juror=SimpleNamespace(retired=False), away="", pause=lambda *_, **__: 0)
+    node: Any = SimpleNamespace(compute=slots, registrar=SimpleNamespace(retired=False), pause=lambda *_, **__: 0)
+    node.offers = SimpleNamespace(away="")
     node.worker = SimpleNamespace(ending_slots=set)
     rules = [WatchedPause(folder), TemperatureRule(80, "the CPU", lambda: celsius[0])]
     enforcer = RuleEnforcer(node, slots, rules, lambda _: None)

@@ -30,14 +30,15 @@ from calibration.families import FAMILIES
 from calibration.jobs import CPU, Job, Plan, outcome_of, result_of
 from calibration.workers import JUROR, MACHINES, Quantized, Winograd
 
-from cyxnode.client.jobs.order import Recipe
 from cyxnode.executor.device.determinism import pin_torch
 from cyxnode.executor.device.gradients import count_active, gradients_of
 from cyxnode.executor.judging import rule, update
-from cyxnode.executor.judging.finding import Finding
+from cyxnode.executor.judging.finding import StepFinding
 from cyxnode.executor.judging.port import State
+from cyxnode.executor.optimizers.rounding import ROUNDINGS_MAX
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
+from cyxnode.frontend.jobs.order import Recipe
 from cyxnode.protocol.dead_steps import JUROR_FLOOR, WORKER_FLOOR
 from cyxnode.protocol.errors import OrderAtFault
 
@@ -93,7 +94,7 @@ def tf32(x: torch.Tensor, sides: tuple[int, ...]) -> torch.Tensor:
     return ((x.contiguous().view(torch.int32) + 2**12) >> 13 << 13).view(torch.float32)
 
 
-def judged(job: Job, step: int, after: State, sides: bytes) -> Finding:
+def judged(job: Job, step: int, after: State, sides: bytes) -> StepFinding:
     compute, before = job.compute, job.states[step]
 
     def elsewhere() -> Generator[None, None, Computation]:
@@ -118,7 +119,7 @@ def lowest_active_share(job: Job, times: int) -> float:
 def measure(chosen: list[Plan]) -> dict[str, Any]:
     jobs = [Job(plan, "float32") for plan in chosen]
     machines, roundings, shares = on_other_machines(jobs), 0.0, {}
-    honest, cheats = defaultdict[str, list[Finding]](list), defaultdict[str, list[Finding]](list)
+    honest, cheats = defaultdict[str, list[StepFinding]](list), defaultdict[str, list[StepFinding]](list)
     for number, job in enumerate(jobs):
         name, compute = f"{job.plan.family}, {job.plan.recipe.optimizer}", job.compute
         print(f"judging {name}", file=sys.stderr)
@@ -131,7 +132,7 @@ def measure(chosen: list[Plan]) -> dict[str, Any]:
             for worker, (after, sides) in workers.items():
                 honest[worker].append(judged(job, step, after, sides))
                 error = update.check_update(compute.optimizer(step), state, after).excess
-                roundings = max(roundings, error * update.ROUNDINGS_MAX)
+                roundings = max(roundings, error * ROUNDINGS_MAX)
         step, state = list(job.states.items())[-1]
         with Quantized(tf32):
             cheated = {"TF32": compute.gradient(state, step)}
@@ -146,7 +147,7 @@ def measure(chosen: list[Plan]) -> dict[str, Any]:
     }
 
 
-def summary(findings: list[Finding], word: str, extreme: Any) -> dict[str, float]:
+def summary(findings: list[StepFinding], word: str, extreme: Any) -> dict[str, float]:
     excess = float(f"{extreme(one.excess for one in findings):.3g}")
     return {**Counter(map(outcome_of, findings)), f"{word} share of the limit": excess}
 
@@ -165,7 +166,7 @@ def main() -> int:
     if any(os.environ.get(name) != value for name, value in JUROR.items()):  # libraries read them when they load
         os.execve(sys.executable, [sys.executable, *sys.argv], {**os.environ, **JUROR})
     found = measure([plan for plan in plans(arguments.jobs) if arguments.only in (None, plan.family)])
-    limits = {"whole": rule.WHOLE_MAX, "tensor": rule.TENSOR_MAX, "roundings": update.ROUNDINGS_MAX}
+    limits = {"whole": rule.WHOLE_MAX, "tensor": rule.TENSOR_MAX, "roundings": ROUNDINGS_MAX}
     limits |= {"worker's floor": WORKER_FLOOR, "juror's floor": JUROR_FLOOR}
     slashed = any("slashed" in row for row in found["honest"].values())
     passed = not slashed and not any("passed" in row for row in found["cheats"].values())

@@ -22,7 +22,7 @@ from ..protocol.errors import CyxError
 from ..protocol.units import NodeId, base58
 from ..scheduler.peers.service import PresenceService
 from ..scheduler.wire.supervision import plain_nursery
-from .discovery_plan import DiscoveryPlan, Facts, Step
+from .discovery_plan import DiscoveryPlan, DiscoveryStep, Facts
 
 if TYPE_CHECKING:
     from ..p2p.discovery.dht import Dht
@@ -33,7 +33,7 @@ log = structlog.get_logger()
 
 
 @dataclass(frozen=True, slots=True)
-class Ways:
+class DiscoveryModes:
     """What a process takes part in. `serves`: answers in the DHT, while others can dial it. `point`: is a rendezvous
     point. `lan`: announces itself by mDNS and listens."""
 
@@ -49,7 +49,7 @@ class Discovery:
     raw: RawStreams
     presence: PresenceService
     execution_class: bytes
-    ways: Ways
+    ways: DiscoveryModes
     dht: Dht
     point: RendezvousPoint | None
     lan: Lan | None
@@ -89,7 +89,7 @@ class Discovery:
             self.dht.serving,
         )
 
-    async def _take(self, step: Step) -> bool:
+    async def _take(self, step: DiscoveryStep) -> bool:
         """Whether a step did what it is for; raises nothing."""
         try:
             return await self._taken(step)
@@ -100,15 +100,15 @@ class Discovery:
             log.exception("discovery raised", step=step.value)
         return False
 
-    async def _taken(self, step: Step) -> bool:
+    async def _taken(self, step: DiscoveryStep) -> bool:
         match step:
-            case Step.REGISTER:
+            case DiscoveryStep.REGISTER:
                 return await self._register()
-            case Step.WALK:
+            case DiscoveryStep.WALK:
                 return await self._walk()
-            case Step.SEARCH:
+            case DiscoveryStep.SEARCH:
                 return await self._search()
-            case Step.PROVIDE:
+            case DiscoveryStep.PROVIDE:
                 return await self._provide()
 
     @property
@@ -175,7 +175,7 @@ class Discovery:
 
 @asynccontextmanager
 async def open_discovery(
-    transport: Libp2pTransport, presence: PresenceService, ways: Ways, execution_class: bytes = b""
+    transport: Libp2pTransport, presence: PresenceService, ways: DiscoveryModes, execution_class: bytes = b""
 ) -> AsyncIterator[Discovery]:
     """Look and be found while the context is open."""
     from ..p2p.discovery.dht import Dht

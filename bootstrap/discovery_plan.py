@@ -22,7 +22,7 @@ from ..p2p.limits.discovery import (
 )
 
 
-class Step(Enum):
+class DiscoveryStep(Enum):
     """What can be due; in this order when several are."""
 
     REGISTER = "register"
@@ -32,10 +32,10 @@ class Step(Enum):
 
 
 INTERVALS_S = {
-    Step.REGISTER: REGISTER_INTERVAL_S,
-    Step.WALK: WALK_INTERVAL_S,
-    Step.SEARCH: SEARCH_LAST_S,
-    Step.PROVIDE: PROVIDE_INTERVAL_S,
+    DiscoveryStep.REGISTER: REGISTER_INTERVAL_S,
+    DiscoveryStep.WALK: WALK_INTERVAL_S,
+    DiscoveryStep.SEARCH: SEARCH_LAST_S,
+    DiscoveryStep.PROVIDE: PROVIDE_INTERVAL_S,
 }
 
 
@@ -56,39 +56,41 @@ class DiscoveryPlan:
     """`jittered` varies an interval, so that nodes do not act in step."""
 
     jittered: Callable[[float], float] = lambda seconds: seconds
-    _due_s: dict[Step, float] = field(default_factory=dict)
-    _wait_s: dict[Step, float] = field(default_factory=dict)
+    _due_s: dict[DiscoveryStep, float] = field(default_factory=dict)
+    _wait_s: dict[DiscoveryStep, float] = field(default_factory=dict)
 
-    def due(self, facts: Facts, now_s: float) -> list[Step]:
+    def due(self, facts: Facts, now_s: float) -> list[DiscoveryStep]:
         """What to do now."""
         if not facts.short:
-            self._forget(Step.SEARCH)
+            self._forget(DiscoveryStep.SEARCH)
         if not facts.neighbours:
-            self._forget(Step.WALK)
-        return [step for step in Step if _possible(step, facts) and now_s >= self._due_s.get(step, float("-inf"))]
+            self._forget(DiscoveryStep.WALK)
+        return [
+            step for step in DiscoveryStep if _possible(step, facts) and now_s >= self._due_s.get(step, float("-inf"))
+        ]
 
-    def done(self, step: Step, ok: bool, now_s: float) -> None:
+    def done(self, step: DiscoveryStep, ok: bool, now_s: float) -> None:
         """A step was taken. A search counts as in vain: what it was for shows in the facts."""
         wait_s = self._wait_s.get(step, SEARCH_FIRST_S)
-        if ok and step is not Step.SEARCH:
+        if ok and step is not DiscoveryStep.SEARCH:
             self._wait_s.pop(step, None)
             wait_s = INTERVALS_S[step]
         else:
             self._wait_s[step] = min(2 * wait_s, INTERVALS_S[step])
         self._due_s[step] = now_s + self.jittered(wait_s)
 
-    def _forget(self, step: Step) -> None:
+    def _forget(self, step: DiscoveryStep) -> None:
         self._due_s.pop(step, None)
         self._wait_s.pop(step, None)
 
 
-def _possible(step: Step, facts: Facts) -> bool:
+def _possible(step: DiscoveryStep, facts: Facts) -> bool:
     match step:
-        case Step.WALK:
+        case DiscoveryStep.WALK:
             return facts.neighbours > 0 and (facts.serves or facts.short)
-        case Step.PROVIDE:
+        case DiscoveryStep.PROVIDE:
             return facts.of_class and facts.neighbours > 0
-        case Step.REGISTER:
+        case DiscoveryStep.REGISTER:
             return facts.of_class and facts.points > 0
-        case Step.SEARCH:
+        case DiscoveryStep.SEARCH:
             return facts.of_class and facts.short and facts.neighbours + facts.points > 0

@@ -21,6 +21,7 @@ from ..p2p.limits.discovery import (
     SEEDS_MAX,
 )
 from ..p2p.peer_id import node_of_text
+from ..protocol.causes import shortened
 from ..protocol.errors import CyxError, LocalError, TransientError
 from ..protocol.units import NodeId
 
@@ -113,5 +114,5 @@ def system_resolver(host: str) -> list[str]:
     except (dns.resolver.NXDOMAIN, dns.resolver.NoAnswer):
         return []
     except (dns.exception.DNSException, OSError) as error:
-        raise TransientError(f"bootstrap: DNS does not answer for {host}: {error}"[:300]) from None
+        raise TransientError(shortened(f"bootstrap: DNS does not answer for {host}: {error}", 300)) from None
     return [b"".join(record.strings).decode("ascii", errors="replace") for record in answer]

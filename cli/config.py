@@ -14,11 +14,12 @@ import click
 from click.core import ParameterSource
 
 from ..client.config import UP
-from ..client.text import aligned, plain
+from ..common.options import DeclaredOption, key_of, unparsed_values
+from ..common.text import aligned, plain
 from ..ledger.client.endpoint import REDACTED, redact_url
 from ..protocol.errors import LocalError
+from .linux_only import LinuxOnlyCommand
 from .options.configured import FileValue, config_for, file_values
-from .options.declare import DeclaredOption, key_of, unparsed_values
 from .options.settings import home_option
 
 _SECRET_KEY = re.compile(r"(^|_)(token|secret|password|api_key)$")
@@ -48,7 +49,7 @@ def config() -> None:
 @config.command(context_settings={"ignore_unknown_options": True})
 @click.argument("words", metavar="[COMMAND]...", nargs=-1, type=click.UNPROCESSED)
 @home_option
-@click.option("--json", "as_json", is_flag=True, help="Print one JSON object, with an entry for each setting.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 @click.pass_context
 def show(ctx: click.Context, words: tuple[str, ...], home: Path, as_json: bool) -> None:
     """Print each setting of COMMAND with its source: flag, environment, file or default. Secrets are masked.
@@ -107,6 +108,9 @@ def _find_command(root: click.Context, words: Sequence[str]) -> tuple[click.Comm
             raise LocalError(text, field="command", fix=f"name one of {choices}")
         command = inner
         path.append(rest.pop(0))
+    if isinstance(command, LinuxOnlyCommand):
+        fix = "name a command that runs here, as in `cyxnode config show submit train`"
+        raise LocalError(command.refusal.message, field="command", fix=fix)
     return command, tuple(path), rest
 
 

@@ -14,7 +14,7 @@ from .options.settings import home_option
 
 @click.command()
 @home_option
-@click.option("--name", default="node", show_default=True, help="Name of the identity, which is a folder in --home.")
+@click.option("--name", default="node", show_default=True, help="Identity, which is a folder in --home.")
 @click.option(
     "--key", type=click.Path(path_type=Path, dir_okay=False), default=None, help="Write the key to this file instead."
 )

@@ -13,7 +13,7 @@ from typing import Any, TextIO
 
 import structlog
 
-from ..client.text import plain, plain_lines
+from ..common.text import plain, plain_lines
 
 LEVELS = {"debug": 10, "info": 20, "warning": 30, "error": 40}
 

@@ -9,11 +9,13 @@ from __future__ import annotations
 
 import importlib
 import sys
+import warnings
 
 import click
 
 from .. import __version__
-from ..client.text import plain, tolerate_encoding
+from ..common.platforms import is_linux
+from ..common.text import plain, tolerate_encoding
 from ..protocol.errors import (
     ChainUnreachable,
     CyxError,
@@ -23,35 +25,50 @@ from ..protocol.errors import (
     TransactionUnknown,
     first_error,
 )
+from .help import use_headings
+from .legacy import extend
+from .linux_only import LINUX_COMMANDS, LinuxOnlyCommand, replace_linux_subcommands
 
-COMMANDS = {
-    "demo": ("demo.demo:demo", "Start a complete network on this machine and run one paid job on it."),
-    "up": ("provider.up:up", "Join a network and sell this machine's compute, in one command."),
-    "down": ("provider.down:down", "Stop the node in good order, and show when its stake comes back."),
-    "pause": ("node.owner.commands:pause", "Stop the node's work; it is paid for what is done."),
-    "resume": ("node.owner.commands:resume", "Let a paused node work again."),
-    "keygen": ("keygen:keygen", "Generate a key."),
-    "chain": ("chain.chain:chain", "Run a local Solana chain, or inspect a cluster and deploy the escrow program."),
-    "network": ("network.network:network", "Create a network, or join one with its invite file."),
-    "bootstrap": ("node.bootstrap:bootstrap", "Run a bootstrap node."),
-    "run": ("node.run:run", "Run a node that sells compute and verifies other nodes' work."),
-    "status": ("dashboard.dashboard:status", "Show slots, jobs and earnings, and why a node has no work."),
-    "dashboard": ("dashboard.dashboard:dashboard", "Show the same in a browser, with loss curves."),
-    "models": ("models.models:models", "Manage the language models that your nodes serve, and their prices."),
-    "market": ("models.market:market", "List the nodes and models on the network, with their prices."),
-    "data": ("data.data:data", "Store, inspect and export named datasets."),
-    "submit": ("submit.train:submit", "Submit a training, prediction or inference job."),
-    "finetune": ("submit.finetune:finetune", "Fine-tune a language model on conversations, with LoRA."),
-    "chat": ("chat.chat:chat", "Chat with a model on the network."),
-    "gateway": ("gateway.gateway:gateway", "Serve OpenAI-, Anthropic- and Ollama-compatible APIs."),
-    "job": ("job.job:job", "List, inspect and cancel your jobs, download their results, or watch any job."),
-    "wallet": ("chain.wallet:wallet", "Show and move funds: balance, deposit, withdraw, stake, send, history."),
-    "config": ("config:config", "Show the settings that are in force, and where they come from."),
-    "doctor": ("doctor.doctor:doctor", "Check whether a node can run on this machine."),
-    "receipt": ("job.receipt:receipt", "Show or verify a receipt."),
-    "treasury": ("treasury.decoy:treasury", "Audit jurors with decoy jobs (for the treasury's operator)."),
-    "sim": ("sim.sim:sim", "Simulate a network of real nodes in virtual time."),
+COMMAND_GROUPS = {
+    "Get started": {
+        "demo": ("demo.demo:demo", "Start a complete network on this machine and run one paid job on it."),
+        "doctor": ("doctor.doctor:doctor", "Check whether a node can run on this machine."),
+        "config": ("config:config", "Show the settings that are in force, and where they come from."),
+    },
+    "Buy compute": {
+        "finetune": ("submit.finetune:finetune", "Fine-tune a language model on conversations, with LoRA."),
+        "submit": ("submit.train:submit", "Submit a training, prediction or inference job."),
+        "job": ("job.job:job", "List, watch and cancel jobs, and download their results."),
+        "export": ("models.export:export", "Merge an adapter into its model, for transformers or GGUF."),
+        "data": ("data.data:data", "Store, inspect and export named datasets."),
+        "chat": ("chat.chat:chat", "Chat with a model on the network."),
+        "gateway": ("gateway.gateway:gateway", "Serve OpenAI-, Anthropic- and Ollama-compatible APIs."),
+        "market": ("models.market:market", "List the nodes and models on the network, with their prices."),
+        "receipt": ("job.receipt:receipt", "Show or verify a receipt."),
+    },
+    "Sell compute": {
+        "up": ("provider.up:up", "Join a network and sell this machine's compute, in one command."),
+        "down": ("provider.down:down", "Stop the node gracefully, and show when its stake comes back."),
+        "pause": ("node.pause:pause", "Stop the node's work; it is paid for what is done."),
+        "resume": ("node.pause:resume", "Let a paused node work again."),
+        "run": ("node.run:run", "Run a node that sells compute and verifies other nodes' work."),
+        "models": ("models.models:models", "Manage the language models that your nodes serve, and their prices."),
+        "status": ("dashboard.dashboard:status", "Show slots, jobs and earnings, and why a node has no work."),
+        "dashboard": ("dashboard.dashboard:dashboard", "Show the same in a browser, with loss curves."),
+    },
+    "Keys and funds": {
+        "keygen": ("keygen:keygen", "Generate a key."),
+        "wallet": ("chain.wallet:wallet", "Show and move funds: balance, deposit, withdraw, stake, send, history."),
+    },
+    "Operate a network": {
+        "network": ("network.network:network", "Create a network, or join one with its invite file."),
+        "bootstrap": ("node.bootstrap:bootstrap", "Run a bootstrap node."),
+        "chain": ("chain.chain:chain", "Run a local Solana chain, inspect one, or deploy the escrow program."),
+        "treasury": ("treasury.decoy:treasury", "Audit jurors with decoy jobs (for the treasury's operator)."),
+        "sim": ("sim.sim:sim", "Simulate a network of real nodes in virtual time."),
+    },
 }
+COMMANDS = {name: entry for group in COMMAND_GROUPS.values() for name, entry in group.items()}
 JOB_WITHOUT_RESULT = 7
 
 
@@ -66,12 +83,15 @@ class LazyGroup(click.Group):
         """Import and return a command."""
         if cmd_name not in COMMANDS:
             return None
+        if not is_linux() and cmd_name in LINUX_COMMANDS:
+            return LinuxOnlyCommand(cmd_name)
         module, _, name = COMMANDS[cmd_name][0].partition(":")
         command = getattr(importlib.import_module(f".{module}", __package__), name)
         assert isinstance(command, click.Command)
-        from ..compat.cli import extend
-
         extend(cmd_name, command)
+        use_headings(command)
+        if not is_linux():
+            replace_linux_subcommands(cmd_name, command)
         return command
 
     def resolve_command(
@@ -85,8 +105,10 @@ class LazyGroup(click.Group):
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """The help texts of the table, so that listing imports nothing."""
-        with formatter.section("Commands"):
-            formatter.write_dl([(name, text) for name, (_, text) in COMMANDS.items()])
+        width = max(map(len, COMMANDS))
+        for role, commands in COMMAND_GROUPS.items():
+            with formatter.section(role):
+                formatter.write_dl([(name.ljust(width), text) for name, (_, text) in commands.items()])
 
 
 @click.group(cls=LazyGroup, context_settings={"help_option_names": ["-h", "--help"]})
@@ -111,7 +133,7 @@ class LazyGroup(click.Group):
 def cli(ctx: click.Context, log_level: str, log_format: str) -> None:
     """A peer-to-peer network that sells verified compute."""
     from ..client.config import load_config
-    from ..client.profile import default_home
+    from ..common.files import default_home
     from .logs import configure_logs
     from .options.configured import check_tables, default_map
 
@@ -153,16 +175,25 @@ def _field_of(parameter: click.Parameter) -> str | None:
 
 
 def _incomplete_installation() -> LocalError | None:
-    from ..hints import installer_command, missing_requirements
+    from ..common.hints import installer_command, missing_requirements
 
     if not (missing := missing_requirements()):
         return None
     return LocalError(f"these are not installed: {', '.join(missing)}", field="packages", fix=installer_command())
 
 
+def _warning_line(
+    message: Warning | str, category: type[Warning], filename: str, lineno: int, line: str | None = None
+) -> str:
+    """Our own warnings name no source line. Those of libraries and job files keep theirs."""
+    place = "" if filename == "cyxnode" else f"{filename}:{lineno}: {category.__name__}: "
+    return f"warning: {place}{message}\n"
+
+
 def main() -> None:
     """Entry point: one line for a failure that we understand, a traceback for one that we do not."""
     tolerate_encoding(sys.stdout)
+    warnings.formatwarning = _warning_line
     try:
         code = cli.main(standalone_mode=False)
     except click.exceptions.Abort:

@@ -12,8 +12,9 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from ..common.files import default_home
 from .config import load_config
-from .profile import DEFAULT_RPC, Profile, default_home
+from .profile import DEFAULT_RPC, Profile
 from .seeds import SeedSources
 
 if TYPE_CHECKING:

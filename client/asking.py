@@ -13,6 +13,7 @@ from statistics import median_low
 
 import trio
 
+from ..common.text import plain
 from ..protocol.errors import LocalError
 from ..protocol.inference import InferTask
 from ..protocol.limits.compute import GENERATED_TOKEN_UNITS, PROMPT_TOKEN_UNITS, TOKENS_PER_S_ASSUMED
@@ -21,13 +22,14 @@ from ..protocol.limits.trade import REFERENCE_MFLOP_PER_S, UNITS_MAX
 from ..protocol.messages.presence import Capability, ModelOffer
 from ..protocol.order import AnswerOrder, ConversationOrder
 from ..protocol.units import MicroCyx, NodeId
-from ..scheduler.job.wish import Wish
-from ..scheduler.requester import BuyerService
-from ..scheduler.sale.sellers import ANYBODY, Sellers
+from ..scheduler.buyer.auction.sellers import ANYBODY, Sellers
+from ..scheduler.buyer.request import JobRequest, OrderSize
+from ..scheduler.buyer.service import BuyerService
+from ..scheduler.buyer.terms import JobTerms
 from .limits import TOKENS_READ_PER_S_ASSUMED
-from .text import plain
 
 FOUND_WITHIN_S = 10.0
+ADDED_FOUND_WITHIN_S = 45.0  # for a model of this home's registry, which a running node may not have announced yet
 LOOK_AGAIN_S = 0.5
 NAMES_SHOWN_MAX = 8
 ID_DIGITS_MIN = 8
@@ -77,13 +79,19 @@ class Served:
 
 
 async def find_model(
-    service: BuyerService, name: str, *, nodes: int = 1, judged: bool = False, only: frozenset[NodeId] = frozenset()
+    service: BuyerService,
+    name: str,
+    *,
+    nodes: int = 1,
+    judged: bool = False,
+    only: frozenset[NodeId] = frozenset(),
+    within_s: float = FOUND_WITHIN_S,
 ) -> Served:
     """The model of this name or id, once so many nodes serve it, of `only` those if there are any. LocalError when none
-    does within FOUND_WITHIN_S, or it does not answer in words, or in such that can be `judged`."""
+    does in time, or it does not answer in words, or in such that can be `judged`."""
     exchange = service.presence.exchange
     offers: Offers = {}
-    with trio.move_on_after(FOUND_WITHIN_S):
+    with trio.move_on_after(within_s):
         while True:
             await exchange.survey()  # who sells nothing hears no gossip of nodes
             offers = among(service.presence.alive(), only)
@@ -157,21 +165,15 @@ def served_instead(offers: Offers, *, vectors: bool = False, judged: bool = Fals
     return f"choose a model that is served: {', '.join(names[:NAMES_SHOWN_MAX])}{more}"
 
 
-def wish_for(served: Served, task: InferTask, budget: MicroCyx) -> Wish:
-    """An order for the answers of one model. A budget of 0 stands for the highest live price."""
-    return Wish(
-        order=AnswerOrder(model=served.model, task=task, secret=os.urandom(32)),
-        blobs={},
-        work_mflop=max(work_mflop(task, offer) for offer in served.nodes.values()),
-        state_bytes=4 * task.num_predict,
-        budget=budget,
-        memory_mb=1,
-        model=served.name,
-        sellers=served.sellers,
-    )
+def inference_request(served: Served, task: InferTask, terms: JobTerms) -> JobRequest:
+    """An order for the answers of one model."""
+    order = AnswerOrder(model=served.model, task=task, secret=os.urandom(32))
+    work = max(work_mflop(task, offer) for offer in served.nodes.values())
+    size = OrderSize(work_mflop=work, state_bytes=4 * task.num_predict, memory_mb=1)
+    return JobRequest(order, size, replace(terms, sellers=served.sellers), model=served.name)
 
 
-def conversation_with(served: Served, budget: MicroCyx, longest: InferTask | None = None) -> Wish:
+def conversation_with(served: Served, budget: MicroCyx, longest: InferTask | None = None) -> JobRequest:
     """An order for a conversation of CONVERSATION_S of answers, and no less than two like `longest`; or of as many as
     `budget` buys if that is less. Both by what the node in the middle says of itself: one that lies moves nothing."""
     pace = median_low(tokens_per_s(offer) for offer in served.nodes.values())
@@ -181,17 +183,9 @@ def conversation_with(served: Served, budget: MicroCyx, longest: InferTask | Non
         seconds = max(seconds, 2 * order.units_most(longest) / pace)
     if budget:
         seconds = min(seconds, budget / served.cost(UNITS_MAX) * UNITS_MAX / pace)
-    return Wish(
-        order=order,
-        blobs={},
-        work_mflop=max(1, int(seconds * REFERENCE_MFLOP_PER_S)),
-        state_bytes=0,
-        budget=budget,
-        memory_mb=1,
-        model=served.name,
-        sellers=served.sellers,
-        weighed_tokens=max(1, min(UNITS_MAX, int(seconds * pace))),
-    )
+    work, tokens = max(1, int(seconds * REFERENCE_MFLOP_PER_S)), max(1, min(UNITS_MAX, int(seconds * pace)))
+    size = OrderSize(work_mflop=work, state_bytes=0, memory_mb=1, weighed_tokens=tokens)
+    return JobRequest(order, size, JobTerms(budget=budget, sellers=served.sellers), model=served.name)
 
 
 def tokens_per_s(offer: ModelOffer) -> float:

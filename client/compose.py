@@ -1,30 +1,29 @@
-"""The composition root: builds nodes from the real ports.
+"""The composition root: builds a buyer from the real ports, and has the parts that `node.ports` shares.
 
-Here and nowhere else it is decided that the network is libp2p, the chain an RPC server, the runner a sandboxed process
-and the journal LevelDB.
+Only these two modules decide that the network is libp2p and the chain an RPC server.
 """
 
 from __future__ import annotations
 
 import shutil
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager, closing
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import trio
 
-from ..bootstrap.discovery import Ways, open_discovery
+from ..bootstrap.discovery import DiscoveryModes, open_discovery
 from ..ledger.client.http import open_http_rpc
 from ..ledger.client.ledger import LedgerClient
 from ..ledger.client.policy import SendPolicy
 from ..ledger.client.same_chain import on_one_chain
-from ..ledger.journal import JournalInUse, LevelJournal
-from ..ledger.shared_journal import SharedJournal
+from ..ledger.identity_journal import open_buyer_journal
 from ..p2p.addresses import parse_address
-from ..p2p.door.bans import Bans
-from ..p2p.door.deny_list import DenyList
+from ..p2p.admission.bans import Bans
+from ..p2p.admission.deny_list import DenyList
 from ..p2p.limits.reach import REACH_PATIENCE_S
 from ..p2p.reach.reachability import ReachVerdict, is_public
 from ..p2p.sharing.transport import SharedTransport, Sharing
@@ -32,32 +31,41 @@ from ..p2p.store.store import file_store
 from ..p2p.transport import Libp2pTransport
 from ..protocol.envelope.gossip import TRADE_KINDS, check_gossip
 from ..protocol.envelope.identity import KeyPair
+from ..protocol.errors import ChainUnreachable, RpcRefused
 from ..protocol.ports.hub import WeightHub
+from ..protocol.ports.ledger import Faucet
 from ..protocol.ports.machine import Journal
 from ..protocol.ports.transport import GossipMessage, GossipVerdict, Transport
-from ..protocol.units import base58
-from ..scheduler.chronicle.costs import note_endpoint
+from ..protocol.units import NodeId, base58
+from ..scheduler.buyer.log.costs import note_endpoint
 from ..scheduler.node import Ports
 from ..scheduler.peers.known import KnownPeers
 from ..scheduler.wire.supervision import plain_nursery, supervised
-from .network.funding import top_up
+from .network.following import AddressFollower
+from .network.funding import faucet_of, top_up
+from .network.membership import least_jury
+from .profile import program_id
 from .programs import ProgramFiles
-from .seeds import nobody_known
+from .seeds import nobody_known, seeds
 from .world import SystemClock, SystemRandomness
 
 if TYPE_CHECKING:
     from trio_typing import TaskStatus
 
-    from ..scheduler.job.wish import News
-    from ..scheduler.requester import BuyerService
+    from ..scheduler.buyer.request import News
+    from ..scheduler.buyer.service import BuyerService
+    from .account import Account
+
+    Opened = Callable[[Callable[[News], None]], AbstractAsyncContextManager[BuyerService]]
 
 STORE_QUOTA_BYTES = 50 * 1024**3  # at least; on a larger disk STORE_DISK_SHARE of it
 STORE_DISK_SHARE = 0.75
 CANCEL_POLL_S = 0.25
+PEERS_ASKED_MAX = 32  # for a network that has moved
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class Endpoints:
     """Where an identity listens, and where it finds its chain and its peers."""
 
     rpc: str = field(repr=False)  # may hold an API key
@@ -74,94 +82,122 @@ class Place:
 
 
 @asynccontextmanager
-async def open_ports(key: KeyPair, folder: Path, place: Place, *, faucet: bool) -> AsyncIterator[Ports]:
-    """All real ports of an identity that no other process uses. `faucet` asks the local chain for SOL and CYX where
-    they are short."""
-    lock = ProgramFiles(folder).host_lock
-    if not lock.acquire():
-        raise JournalInUse(folder / "journal")
-    try:
-        with closing(LevelJournal(folder / "journal")) as journal:
-            _check_peers(folder, place, journal)
-            async with _open_ledger(key, place, faucet=faucet) as ledger:
-                store = file_store(folder / "data", place.store_bytes or _store_quota(folder), clock := SystemClock())
-                async with on_one_chain(ledger), _libp2p(key, place, journal, place.port).run() as transport:
-                    yield Ports(key, transport, ledger, store, journal, clock, SystemRandomness(), hubs=place.hubs)
-    finally:
-        lock.release()
-
-
-@asynccontextmanager
 async def open_client(
-    key: KeyPair, folder: Path, place: Place, observe: Callable[[News], None], *, faucet: bool = False
+    key: KeyPair, folder: Path, place: Endpoints, observe: Callable[[News], None], *, faucet: bool = False
 ) -> AsyncIterator[BuyerService]:
     """A requester on the real network, which looks into the DHT when it is short of peers, and serves nobody there.
     Any number of programs may open the same identity at once (docs/adr/0045)."""
-    from ..scheduler.requester import open_requester
+    from ..scheduler.buyer.service import open_requester
 
-    with closing(SharedJournal(folder / "journal")) as journal, ProgramFiles(folder).joined() as programs:
-        _check_peers(folder, place, journal)
-        async with _open_ledger(key, place, faucet=faucet) as ledger:
+    with closing(open_buyer_journal(folder / "journal")) as journal, ProgramFiles(folder).joined() as programs:
+        check_peers(folder, place, journal)
+        follower = AddressFollower.of(folder.parent, place.rpc, place.program)
+        async with open_ledger(key, place, partial(find_moved_network, follower, journal), faucet=faucet) as (
+            ledger,
+            refill,
+        ):
             note_endpoint(journal, place.rpc)
             programs.collect_stores()
             clock = SystemClock()
-            store = file_store(programs.store_folder(programs.slot), _store_quota(folder), clock, programs.other_stores)
+            store = file_store(programs.store_folder(programs.slot), store_quota(folder), clock, programs.other_stores)
             transport = _shared_transport(key, place, journal, programs, (await ledger.config()).genesis)
             ports = Ports(
-                key, transport, ledger, store, journal, clock, SystemRandomness(), hubs=place.hubs, programs=programs
+                key,
+                transport,
+                ledger,
+                store,
+                journal,
+                clock,
+                SystemRandomness(),
+                hubs=place.hubs,
+                programs=programs,
+                faucet=refill,
             )
             async with (
                 on_one_chain(ledger),
                 transport.run(),
-                open_requester(ports, place.bootstrap, observe) as service,
+                open_requester(ports, place.bootstrap, observe, least_jury(folder.parent, place.program)) as service,
                 plain_nursery() as nursery,
             ):
                 transport.jobs = lambda: _jobs_of(service)
                 nursery.start_soon(_obey_cancel_requests, service)
+                if follower is not None:
+                    nursery.start_soon(follower.run, service.presence)
                 await nursery.start(_discover, transport, service, place.bootstrap)
                 yield service
                 nursery.cancel_scope.cancel()
 
 
-def _check_peers(folder: Path, place: Place, journal: Journal) -> None:
+def connection(account: Account) -> tuple[Opened, Path]:
+    """What joins the network as `account`, given who hears the news; and its folder. LocalError for a wrong key."""
+    profile = account.profile
+    pair, folder = profile.identity()
+    peers = seeds(profile.home, account.bootstrap, folder)
+    place = Endpoints(profile.rpc, program_id(profile.program), peers, policy=account.policy or SendPolicy())
+    return partial(open_client, pair, folder, place, faucet=account.faucet), folder
+
+
+def check_peers(folder: Path, place: Endpoints, journal: Journal) -> None:
     if not place.bootstrap and not place.lan and not KnownPeers(journal, SystemClock()).latest():
         raise nobody_known(folder.parent)
 
 
-def _store_quota(folder: Path) -> int:
+def store_quota(folder: Path) -> int:
     return max(STORE_QUOTA_BYTES, int(STORE_DISK_SHARE * shutil.disk_usage(folder).total))
 
 
 @asynccontextmanager
-async def _open_ledger(key: KeyPair, place: Place, *, faucet: bool) -> AsyncIterator[LedgerClient]:
+async def open_ledger(
+    key: KeyPair, place: Endpoints, find_moved: Callable[[], Awaitable[bool]], *, faucet: bool
+) -> AsyncIterator[tuple[LedgerClient, Faucet | None]]:
+    """With `faucet`, also what refills the key's wallet later.
+
+    `find_moved` is awaited if the chain does not answer, and says whether to try again.
+    """
     async with open_http_rpc(place.rpc, place.policy) as rpc:
         ledger = LedgerClient(rpc, key, place.program)
-        await ledger.config()
+        try:
+            await ledger.config()
+        except ChainUnreachable as error:
+            if isinstance(error, RpcRefused) or not await find_moved():
+                raise
+            await ledger.config()
         if faucet:
             await top_up(rpc, ledger, key.node_id)
-        yield ledger
+        yield ledger, faucet_of(rpc, ledger) if faucet else None
 
 
-def _libp2p(key: KeyPair, place: Place, journal: Journal, port: int) -> Libp2pTransport:
+async def find_moved_network(follower: AddressFollower | None, journal: Journal | None) -> bool:
+    """Ask the peers of earlier runs where the private chain is now, under a throwaway key. Returns whether it moved."""
+    if follower is None or not follower.can_move:
+        return False
+    peers = [] if journal is None else KnownPeers(journal, SystemClock()).latest()[:PEERS_ASKED_MAX]
+    async with Libp2pTransport(KeyPair.generate()).run() as transport:
+        for peer in peers:
+            transport.learn(NodeId(peer.node), peer.addresses)
+        return await follower.recover(transport, [NodeId(peer.node) for peer in peers])
+
+
+def libp2p_transport(key: KeyPair, place: Endpoints, journal: Journal, port: int) -> Libp2pTransport:
     return Libp2pTransport(
         key, host=place.host, port=port, announce=place.announce, deny_list=place.deny_list, bans=Bans(journal)
     )
 
 
 def _shared_transport(
-    key: KeyPair, place: Place, journal: Journal, programs: ProgramFiles, genesis: bytes
+    key: KeyPair, place: Endpoints, journal: Journal, programs: ProgramFiles, genesis: bytes
 ) -> SharedTransport:
     def validate(message: GossipMessage) -> GossipVerdict:
         return check_gossip(message.data, genesis, TRADE_KINDS, SystemClock().unix_ms())[0]
 
     sharing = Sharing(programs.folder, f"program-{programs.slot}", key.node_id + genesis, programs.host_lock)
-    return SharedTransport(sharing, lambda port: _libp2p(key, place, journal, port or place.port), validate)
+    return SharedTransport(sharing, lambda port: libp2p_transport(key, place, journal, port or place.port), validate)
 
 
 def _jobs_of(service: BuyerService) -> set[bytes]:
     """The contracts and sales about which peers may call this program."""
     latest = (run.record.told.job for run in service.runs)
-    return {*(job for job in latest if job is not None), *service.buyer.purchases}
+    return {*(job for job in latest if job is not None), *service.purchases.running}
 
 
 async def _obey_cancel_requests(service: BuyerService) -> None:
@@ -185,7 +221,7 @@ async def _discover(
         task_status.started()
         task_status = trio.TASK_STATUS_IGNORED
     hosted = await transport.wait_hosted()
-    async with open_discovery(hosted, service.presence, Ways(serves=False)):
+    async with open_discovery(hosted, service.presence, DiscoveryModes(serves=False)):
         await _be_reachable(hosted, bootstrap)
         task_status.started()
         await trio.sleep_forever()
@@ -199,8 +235,11 @@ async def _be_reachable(transport: Libp2pTransport, bootstrap: tuple[str, ...]) 
         is_public(parse_address(text).host) for text in transport.addresses()
     ):
         return
+    joins_networks = len({at.node for at in roots}) < len(roots)  # then one network's dial-back proves nothing
     with trio.move_on_after(REACH_PATIENCE_S):
-        while transport.reach_report.leaning is not ReachVerdict.REACHABLE and not transport.reach_report.relays:
+        while not (report := transport.reach_report).relays and (
+            joins_networks or report.leaning is not ReachVerdict.REACHABLE
+        ):
             await transport.reach_changed.wait()
 
 

@@ -36,8 +36,8 @@ class Loop:
     token: trio.lowlevel.TrioToken
     portal: BlockingPortal
     nursery: trio.Nursery
-    kept: list[Kept[Any]] = field(default_factory=list)  # what is open in it, oldest first
-    shared: dict[Hashable, Kept[Any]] = field(default_factory=dict)
+    kept: list[OpenContext[Any]] = field(default_factory=list)  # what is open in it, oldest first
+    shared: dict[Hashable, OpenContext[Any]] = field(default_factory=dict)
     opening: trio.Lock = field(default_factory=trio.Lock)
 
     async def close(self) -> None:
@@ -98,7 +98,7 @@ def _plain(error: Exception) -> BaseException:
 
 
 @dataclass(slots=True)
-class Kept(Generic[T]):
+class OpenContext(Generic[T]):
     """An async context that stays open beyond the call that opened it. Only for functions in the network's loop."""
 
     value: T
@@ -118,14 +118,14 @@ class Kept(Generic[T]):
             raise self.failure
 
 
-async def keep(context: AbstractAsyncContextManager[T]) -> Kept[T]:
+async def keep(context: AbstractAsyncContextManager[T]) -> OpenContext[T]:
     """Enter `context`, which stays open until it is closed or the program ends."""
     assert _loop is not None
-    kept: Kept[T] = await _loop.nursery.start(_hold, _loop, context)
+    kept: OpenContext[T] = await _loop.nursery.start(_hold, _loop, context)
     return kept
 
 
-async def share(key: Hashable, opened: Callable[[], AbstractAsyncContextManager[T]]) -> Kept[T]:
+async def share(key: Hashable, opened: Callable[[], AbstractAsyncContextManager[T]]) -> OpenContext[T]:
     """The same for a context that all who name `key` have in common."""
     assert _loop is not None
     shared = _loop.shared
@@ -151,10 +151,10 @@ async def close_shared(home: Path) -> None:
 
 
 async def _hold(loop: Loop, context: AbstractAsyncContextManager[T], *, task_status: Any) -> None:
-    kept: Kept[T] | None = None
+    kept: OpenContext[T] | None = None
     try:
         async with context as value:
-            kept = Kept(value)
+            kept = OpenContext(value)
             loop.kept.append(kept)
             task_status.started(kept)
             await kept.closing.wait()

@@ -2,28 +2,23 @@
 
 The key file has the format of Solana's tools: a JSON array of 64 integers, the 32-byte seed followed by the public
 key. It must be readable by its owner alone (mode 0600); anything else is refused, because whoever reads it can spend.
+Windows has no modes: there the file has the access list of its folder, by default that of the user's profile.
 """
 
 from __future__ import annotations
 
 import json
-import os
 import stat
+import sys
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from ..common.files import write_atomically
 from ..protocol.envelope.identity import KeyPair
 from ..protocol.errors import LocalError
 from ..protocol.units import parse_id
-from .files import write_atomically
 
 DEFAULT_RPC = "http://127.0.0.1:8899"
-
-
-def default_home() -> Path:
-    """CYXNODE_HOME, else ~/.cyxnode"""
-    given = os.environ.get("CYXNODE_HOME")
-    return Path(given) if given else Path.home() / ".cyxnode"
 
 
 def program_id(text: str | None) -> bytes:
@@ -52,7 +47,7 @@ class Profile:
 
 def identity_folder(home: Path, name: str) -> Path:
     """The folder of an identity, whether or not it exists."""
-    if not name or "/" in name or name.startswith("."):
+    if not name or Path(name).name != name or name.startswith("."):
         raise LocalError(f"{name!r} is not a valid folder name", field="name", fix="use letters, digits and dashes")
     return home / name
 
@@ -105,9 +100,9 @@ def load_key(path: Path) -> KeyPair:
     """Read a key file; LocalError when it is missing, readable by others, or not a key."""
     try:
         mode = stat.S_IMODE(path.stat().st_mode)
-        if not (text := path.read_text()).strip("\0 \t\r\n"):
+        if not (text := path.read_text("utf-8")).strip("\0 \t\r\n"):
             raise _empty_key_file(path)
-        if mode & 0o077:
+        if mode & 0o077 and sys.platform != "win32":
             raise LocalError(f"{path} has mode {mode:04o}, others may read it", field="key", fix=f"chmod 600 {path}")
         values = json.loads(text)
         if not isinstance(values, list):

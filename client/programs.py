@@ -14,9 +14,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from ..common.files import replace_file
 from ..ledger.locks import FileLock
 from ..protocol.errors import LocalError
-from ..protocol.ports.programs import Reservation
+from ..protocol.ports.programs import FundsReservation
 
 RUN_FOLDER = "run"
 PROGRAMS_MAX = 64
@@ -100,20 +101,21 @@ class ProgramFiles:
     def cancel_requested(self, number: int) -> bool:
         return self._cancel_request(number).exists()
 
-    def reserve(self, needed: Reservation) -> Reservation:
+    def reserve(self, needed: FundsReservation) -> FundsReservation:
         """Each program writes before it reads, so of two that reserve at once at least one sees the sum of both."""
         own = self._reservation(self.slot)
         try:
             (draft := own.with_suffix(".new")).write_text(" ".join(map(str, needed)))
-            draft.replace(own)
+            replace_file(draft, own)
         except OSError as error:
             raise LocalError(f"{own}: {error.strerror}", field="data dir", fix="free some disk space") from error
         reservations = [needed]
         for slot in self._other_slots():
             if self._slot_lock(slot).held_by_another():
                 with suppress(FileNotFoundError):
-                    reservations.append(Reservation(*map(int, self._reservation(slot).read_text().split())))
-        return Reservation(*map(sum, zip(*reservations, strict=True)))
+                    micro_cyx, sales, *_ = self._reservation(slot).read_text().split()  # release 0.3.0 wrote three
+                    reservations.append(FundsReservation(int(micro_cyx), int(sales)))
+        return FundsReservation(*map(sum, zip(*reservations, strict=True)))
 
     def _other_slots(self) -> list[int]:
         return [slot for slot in range(1, PROGRAMS_MAX + 1) if slot != self.slot]

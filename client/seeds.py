@@ -79,7 +79,7 @@ def _listed(sources: SeedSources) -> tuple[str, ...]:
 
 def _lines(path: Path) -> list[str]:
     try:
-        return path.read_text().split() if path.exists() else []
+        return path.read_text("utf-8-sig").split() if path.exists() else []
     except (OSError, ValueError) as error:
         raise LocalError(f"{path}: {error}", field="bootstrap", fix="give --bootstrap ADDRESS") from None
 

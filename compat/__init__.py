@@ -1,8 +1,6 @@
-"""Support for release 0.1.0: its stored data, commands and output.
+"""What the command line and a node do with the jobs, receipts, stakes and models of release 0.1.0.
 
-The rest of cyxnode imports a module of this package once it has met something old; `cli` and `metrics` are hooked in
-always. Those are the only imports that may point up. The verifier for receipts of version 1 is in
-`protocol/evidence/frozen`.
+Only `cli` and `node` import this package. Readers and migrations that every user of a store needs lie beside that
+store, in modules with `first_` in their names. The old commands are in `cli/legacy`, and the verifier for receipts of
+version 1 is in `protocol/evidence/frozen`.
 """
-
-RELEASE = "0.1.0"

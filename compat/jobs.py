@@ -1,4 +1,4 @@
-"""`job list`, `status`, `explain`, `trace` and `audit` for a job of release 0.1.0, in that release's terms."""
+"""`job explain`, `trace` and `audit` for a job of release 0.1.0, in that release's terms."""
 
 from __future__ import annotations
 
@@ -6,13 +6,13 @@ from dataclasses import replace
 from typing import Any
 
 from ..client.requester.explanation import Explanation
-from ..client.requester.summary import JobSummary, Part, Stay
+from ..client.requester.summary import Part, Stay
 from ..protocol.errors import LocalError
 from ..protocol.evidence.frozen.committee1 import CertifiedAward, JobAnnounce
+from ..protocol.stored import FIRST_RELEASE
 from ..protocol.units import base58, format_cyx
-from ..scheduler.chronicle.chronicle import Chronicle
-from . import RELEASE
-from .job_records import JobEvidence, OldJob
+from ..scheduler.buyer.log.first_release import JobEvidence, OldJob
+from ..scheduler.buyer.log.job_log import JobLog
 
 _PARTS = {
     "queue": "submitted", "funding": "named", "auction": "funded", "work": "awarded", "verification": "claimed",
@@ -21,58 +21,24 @@ _PARTS = {
 """Each part of a job, and the stage at which it begins."""
 
 
-def old_job(told: Chronicle) -> OldJob:
+def old_job(told: JobLog) -> OldJob:
     assert told.archived is not None
     return OldJob.read(told.archived.records)
 
 
-def complete_summary(summary: JobSummary, told: Chronicle) -> JobSummary:
-    """Add what only the job's old records say."""
-    job = old_job(told)
-    evidence = JobEvidence(job)
-    damaged = (f"{job.damaged} records of this job cannot be read",) if job.damaged else ()
-    return replace(
-        summary,
-        status=job.state,
-        left=not job.ended,
-        completed_at_ms=job.since_ms if job.ended else None,
-        completed_in_ms=job.since_ms - job.placed_at_ms if job.ended else None,
-        price_micro_cyx=evidence.price,
-        worker=base58(evidence.worker) if evidence.worker else "",
-        verified_by=tuple(map(base58, evidence.verified_by)),
-        result=evidence.result_uri,
-        transactions=job.transactions,
-        progress={} if job.ended else _progress(job),
-        notes=(*summary.notes, *damaged, *evidence.notes),
-    )
-
-
-def _progress(job: OldJob) -> dict[str, int]:
-    if job.worked is None:
-        return {}
-    at_ms, news = job.worked
-    return {
-        "at_ms": at_ms,
-        "progress_ppm": news.progress_ppm,
-        "current_epoch": news.epoch,
-        "batch_loss_micro": news.loss_micro,
-        "batch_accuracy_micro": news.accuracy_micro,
-    } | ({"characters": news.characters} if news.characters else {})
-
-
-def explain(told: Chronicle) -> Explanation:
+def explain(told: JobLog) -> Explanation:
     job = old_job(told)
     advice = f"cyxnode job result {told.name}" if job.state == "settled" else "submit its order again"
     if not job.ended and job.job is not None:
         advice = f"start its chain, then run: cyxnode job result {told.name} --rpc URL"
     why = told.cause or "a quorum of its committee accepted the result, and the worker was paid"
-    notes = (f"release {RELEASE} placed this job", *JobEvidence(job).notes)
+    notes = (f"release {FIRST_RELEASE} placed this job", *JobEvidence(job).notes)
     money = told.account.money
     return Explanation(why, advice=(advice,), state=job.state, since_ms=job.since_ms, notes=notes, money=money)
 
 
-def trace(told: Chronicle) -> tuple[Chronicle, list[Stay], list[Part]]:
-    """The chronicle with the old stages and transactions, the job's states, and its parts."""
+def trace(told: JobLog) -> tuple[JobLog, list[Stay], list[Part]]:
+    """The job log with the old stages and transactions, the job's states, and its parts."""
     job = old_job(told)
     steps = [(1, job.placed_at_ms, "draft", "the order was placed")]
     steps += [(place, at_ms, move.phase, move.cause) for place, at_ms, move in job.moves]
@@ -89,7 +55,7 @@ def trace(told: Chronicle) -> tuple[Chronicle, list[Stay], list[Part]]:
     return shown, stays, parts
 
 
-def audit(told: Chronicle) -> dict[str, Any]:
+def audit(told: JobLog) -> dict[str, Any]:
     job = old_job(told)
     evidence = JobEvidence(job)
     if evidence.committee is None or evidence.award is None:

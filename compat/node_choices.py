@@ -6,7 +6,7 @@ from pathlib import Path
 
 import msgspec
 
-from ..client.files import write_atomically
+from ..common.files import write_atomically
 from ..protocol.errors import LocalError
 from ..protocol.units import base58
 

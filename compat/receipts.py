@@ -1,19 +1,20 @@
-"""Receipts of version 1, beyond their offline verification: the audit, the check against a chain, and the metrics."""
+"""Receipts of version 1, beyond their offline verification: the audit, and the check against a chain."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Any
 
+from ..ledger.client import first_program
 from ..ledger.client.rpc import HistoryRpc
 from ..ledger.contracts.layout import LOCAL_PROGRAM_ID
 from ..protocol.errors import LocalError
 from ..protocol.evidence.frozen.receipt1 import prove
-from ..protocol.limits.shared import MICRO
-from . import RELEASE, escrow
+from ..protocol.stored import FIRST_RELEASE
 from .jobs import audit_json
 
-GUARANTEE = f"A committee of release {RELEASE} signed the settlement. Its members checked samples of a paid result."
+GUARANTEE = (
+    f"A committee of release {FIRST_RELEASE} signed the settlement. Its members checked samples of a paid result."
+)
 _MEMBERS_FROM = 4  # place of the first member among the accounts of `seat`
 
 
@@ -25,32 +26,22 @@ def audit(receipt: dict[str, Any]) -> dict[str, Any]:
     return audit_json(proven.committee.announce, proven.award)
 
 
-def worker_figures(metrics: Mapping[str, Any]) -> dict[str, Any]:
-    """Under today's names."""
-    if "total_compute_time_ms" in metrics:
-        final = {name: metrics[f"final_{name}_micro"] / MICRO for name in ("loss", "accuracy")}
-        return {"compute_time_ms": metrics["total_compute_time_ms"], "final_metrics": final}
-    busy = metrics.get("gpu_utilization_ppm")
-    found = {name: metrics[name] for name in ("compute_time_ms", "tokens_generated") if name in metrics}
-    return found if busy is None else found | {"gpu_utilization": busy / MICRO}
-
-
 async def check_on_chain(receipt: dict[str, Any], rpc: HistoryRpc, program: bytes) -> list[str]:
     """Compare a verified receipt with the old program's transactions. LocalError names a field that differs."""
     proven = prove(receipt)
     committee, job = proven.committee, proven.committee.announce
-    if job.program != (escrow.LOCAL_PROGRAM if program == LOCAL_PROGRAM_ID else program):
+    if job.program != (first_program.LOCAL_PROGRAM if program == LOCAL_PROGRAM_ID else program):
         raise LocalError("is another program than --program", field="receipt.network.program", fix="give --program")
     if await rpc.genesis_hash() != committee.genesis:
         raise LocalError("is another network than that of --rpc", field="receipt.network.genesis", fix="give its --rpc")
-    history = await escrow.read_history(rpc, job.program, job.job)
+    history = await first_program.read_history(rpc, job.program, job.job)
     if history.opened is None or history.seated is None or history.outcome is None:
         fix = "ask a server that keeps older transactions"
         raise LocalError("the server does not know all transactions of this job", field="receipt.transactions", fix=fix)
     (slot, opened), landed, signed = history.opened, history.outcome, proven.outcome
     terms = (job.k, job.units, job.budget, job.work_deadline_s, job.nonce, job.spec_hash, job.execution_class)
-    members = tuple(bytes(escrow.address(job.program, b"node", member)) for member in committee.members)
-    layout = escrow.OPEN_JOB_DATA
+    members = tuple(bytes(first_program.address(job.program, b"node", member)) for member in committee.members)
+    layout = first_program.OPEN_JOB_DATA
     agrees = {
         "evidence.announce": len(opened.data) == layout.size and layout.unpack(opened.data) == terms,
         "open_slot": slot == committee.open_slot,

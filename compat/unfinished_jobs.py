@@ -14,25 +14,25 @@ from typing import Any
 import msgspec
 import trio
 
-from ..client.files import write_atomically
 from ..client.limits import ACCOUNTS_READ_S
+from ..common.files import write_atomically
+from ..ledger.client import first_program
 from ..ledger.client.http import open_http_rpc
 from ..ledger.client.rpc import HistoryRpc
-from ..ledger.journal_copy import open_copy
-from ..ledger.shared_journal import SharedJournal
+from ..ledger.identity_journal import open_buyer_journal, read_journal
+from ..ledger.journal_migration import archived_record
 from ..protocol import stored
 from ..protocol.envelope.identity import KeyPair
 from ..protocol.errors import CyxError, LocalError
 from ..protocol.evidence.frozen import receipt1
 from ..protocol.evidence.frozen.committee1 import OK, seal_outcome, token_units
+from ..protocol.stored import FIRST_RELEASE
 from ..protocol.units import base58, format_cyx
-from ..scheduler.chronicle.chronicle import Chronicle, archive_key
-from . import RELEASE, escrow
-from .job_records import STATE_AFTER_VERDICT, Concluded, JobEvidence, Kept, Moved, OldJob
+from ..scheduler.buyer.log.first_release import STATE_AFTER_VERDICT, Concluded, JobEvidence, Kept, Moved, OldJob
+from ..scheduler.buyer.log.job_log import JobLog, archive_key
 from .jobs import old_job
-from .journal import archived_record
 
-_UPGRADE = f"it was open during the upgrade from release {RELEASE}"
+_UPGRADE = f"it was open during the upgrade from release {FIRST_RELEASE}"
 
 
 class _KeptClaim(msgspec.Struct, frozen=True):
@@ -54,7 +54,7 @@ class _Answers(msgspec.Struct, frozen=True):
     answers: tuple[_Answer, ...]
 
 
-async def conclude_jobs(folder: Path, rpc: str, jobs: Sequence[Chronicle]) -> str:
+async def conclude_jobs(folder: Path, rpc: str, jobs: Sequence[JobLog]) -> str:
     """Ask the chain about those of `jobs` that are unfinished, and record its answers. Returns why that failed."""
     unfinished = [(told.number, job) for told in jobs if not (job := old_job(told)).ended and job.job is not None]
     fault = ""
@@ -65,7 +65,7 @@ async def conclude_jobs(folder: Path, rpc: str, jobs: Sequence[Chronicle]) -> st
                     why_not = await _conclude(client, job, folder.parent)
                 fault = fault or why_not
                 if not why_not:
-                    with closing(SharedJournal(folder / "journal")) as journal:
+                    with closing(open_buyer_journal(folder / "journal")) as journal:
                         journal.put(archive_key(number), archived_record(job))
     except trio.TooSlowError:
         return f"the chain did not answer within {ACCOUNTS_READ_S:.0f} s"
@@ -77,13 +77,13 @@ async def conclude_jobs(folder: Path, rpc: str, jobs: Sequence[Chronicle]) -> st
 async def _conclude(rpc: HistoryRpc, job: OldJob, home: Path) -> str:
     """Append the job's end to its records; or return why the chain does not tell it."""
     assert job.job is not None
-    program = job.funded.program if job.funded is not None else escrow.LOCAL_PROGRAM
+    program = job.funded.program if job.funded is not None else first_program.LOCAL_PROGRAM
     if await rpc.get_account(program) is None or (job.funded and await rpc.genesis_hash() != job.funded.genesis):
-        return f"the endpoint is not of the network on which release {RELEASE} placed the job"
-    history = await escrow.read_history(rpc, program, job.job)
+        return f"the endpoint is not of the network on which release {FIRST_RELEASE} placed the job"
+    history = await first_program.read_history(rpc, program, job.job)
     outcome, budget = history.outcome, f"{format_cyx(job.budget)} CYX"
-    if await rpc.get_account(bytes(escrow.address(program, b"job", job.job))) is not None:
-        return f"an escrow is still open in the program of release {RELEASE}: run its `cyxnode job reclaim`"
+    if await rpc.get_account(bytes(first_program.address(program, b"job", job.job))) is not None:
+        return f"an escrow is still open in the program of release {FIRST_RELEASE}: run its `cyxnode job reclaim`"
     known = outcome is not None or history.opened is not None or job.funded is None
     if outcome is not None and outcome.verdict == OK:
         state, cause = "settled", f"{_UPGRADE}; the worker was paid, and the rest of its {budget} was refunded"
@@ -107,12 +107,12 @@ async def _conclude(rpc: HistoryRpc, job: OldJob, home: Path) -> str:
 def _kept_claims(home: Path, job: bytes) -> Iterator[_KeptClaim]:
     """From the nodes of this home."""
     for path in sorted(home.glob("*/journal")):
-        with suppress(LocalError), open_copy(path) as journal:
+        with suppress(LocalError), read_journal(path) as journal:
             if value := journal.get(b"kept/" + job):
                 yield stored.decode(value, _KeptClaim, "a claim")
 
 
-def recover_files(told: Chronicle, key: KeyPair, home: Path, results: Path) -> str:
+def recover_files(told: JobLog, key: KeyPair, home: Path, results: Path) -> str:
     """Write the missing receipt and result of a paid job. The result has to be in a blob store of this home, since no
     node speaks the old protocol. Returns why a file is still missing, or nothing."""
     receipt = _receipt(old_job(told), key)

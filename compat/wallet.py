@@ -1,4 +1,4 @@
-"""Stakes of release 0.1.0: at a node's start, in `wallet balance --json` and in `wallet history`."""
+"""Stakes of release 0.1.0: at a node's start and in `wallet balance --json`."""
 
 from __future__ import annotations
 
@@ -7,26 +7,16 @@ from typing import Any
 
 import structlog
 
+from ..ledger.client import first_program
 from ..ledger.client.rpc import Rpc
 from ..protocol.contract.accounts import Config, Purse
 from ..protocol.limits.shared import MICRO
 from ..protocol.ports.ledger import Ledger
 from ..protocol.units import base58, format_cyx
-from . import RELEASE, escrow
 from .node_choices import NodeChoices, read_choices
 
-_INSTRUCTIONS = (
-    "initialised the program", "registered a node or added stake", "funded the escrow of a job",
-    "seated the committee of a job", "settled a job", "closed the escrow of a job", "refunded an expired job",
-    "asked to unstake", "withdrew a stake", "withdrew verifier earnings", "slashed a node for equivocation",
-)  # fmt: skip
 _REPUTATION_HALF = 10 * MICRO
 _log = structlog.get_logger()
-
-
-def instruction_text(data: bytes) -> str:
-    known = data and data[0] < len(_INSTRUCTIONS)
-    return f"{_INSTRUCTIONS[data[0]] if known else 'called the program'} (release {RELEASE})"
 
 
 async def affordable_stake(ledger: Ledger, wanted: int) -> int:
@@ -49,12 +39,16 @@ async def node_json(rpc: Rpc, config: Config, purse: Purse, home: Path) -> dict[
 
     Stake and earnings are those of the purse. The counters are the record that a migrated chain keeps of the node.
     """
-    account = await rpc.get_account(bytes(escrow.address(escrow.LOCAL_PROGRAM, b"node", purse.owner)))
-    old = escrow.decode_node(account.data) if account is not None and account.owner == escrow.LOCAL_PROGRAM else None
+    account = await rpc.get_account(bytes(first_program.address(first_program.LOCAL_PROGRAM, b"node", purse.owner)))
+    old = (
+        first_program.decode_node(account.data)
+        if account is not None and account.owner == first_program.LOCAL_PROGRAM
+        else None
+    )
     choices = read_choices(home, purse.owner)
     if old is None and not purse.stake and choices == NodeChoices():
         return None
-    old = old or escrow.NodeAccount(0, purse.owner, b"", purse.owner, 0, 0, 0, 0, 0, 0, 0, 0)
+    old = old or first_program.NodeAccount(0, purse.owner, b"", purse.owner, 0, 0, 0, 0, 0, 0, 0, 0)
     is_locked = purse.free_stake < purse.stake
     unbonding_at_s = old.unbonding_at_s if purse.stake and not is_locked else 0
     if choices.unbonding_at_s is not None and purse.stake:

@@ -7,24 +7,25 @@ from dataclasses import dataclass, field
 from datetime import date
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from ..client.programs import ProgramFiles
+from ..client.requester.explanation import explain
 from ..client.requester.summary import JobSummary, summarise
-from ..ledger.journal_copy import open_copy
+from ..ledger.identity_journal import read_journal
 from ..protocol.limits.shared import MICRO
-from ..protocol.loss_curve import LossCurve
 from ..protocol.ports.machine import Journal
-from ..scheduler.chronicle.chronicle import Chronicle, numbers_kept, read_chronicle
-from ..scheduler.chronicle.costs import last_endpoint
-from ..scheduler.sale.pace import PACE
+from ..scheduler.buyer.log.costs import last_endpoint
+from ..scheduler.buyer.log.job_log import JobLog, numbers_kept, read_job_log
+from ..scheduler.buyer.log.phases import JobPhase
+from ..scheduler.worker.throughput import PACE
 from .status import JobRow, Spending
 
 STATUSES = {"draft": "queued", "claimed": "verifying", "carried": "verified", "settled": "completed"}
 REST_FACTOR = 5  # a large journal is read again after so many times the duration of its last reading
 
 
-def bought_row(
-    one: JobSummary, identity: str, curve: LossCurve = (), events: tuple[tuple[int, str], ...] = ()
-) -> JobRow:
+def bought_row(one: JobSummary, identity: str) -> JobRow:
     share = one.progress.get("progress_ppm")
     return JobRow(
         job_id=one.job_id,
@@ -44,8 +45,6 @@ def bought_row(
         cost_micro_cyx=one.cost_micro_cyx,
         locked_micro_cyx=one.locked_micro_cyx,
         metrics=one.training_metrics,
-        curve=curve,
-        events=events,
     )
 
 
@@ -59,7 +58,7 @@ class _Cost:
 
 @dataclass(slots=True)
 class BoughtJobs:
-    """Reads a copy of an identity's journal, and only when that has changed. Of a job that is over and not shown, only
+    """Reads an identity's journal, and only when that has changed. Of a job that is over and not shown, only
     the cost is remembered."""
 
     folder: Path
@@ -82,7 +81,7 @@ class BoughtJobs:
         unchanged = (seen, followed) == (self._seen, self._followed)
         if limit <= self._limit and (unchanged or began_s < self._rest_until_s):
             return
-        with open_copy(path) as journal:
+        with read_journal(path) as journal:
             self._read(journal, programs, limit)
         took_s = time.monotonic() - began_s if self._seen is not None else 0.0
         self._seen, self._limit, self._rest_until_s = seen, limit, time.monotonic() + REST_FACTOR * took_s
@@ -103,24 +102,41 @@ class BoughtJobs:
         for number in numbers_kept(journal):
             if len(rows) >= limit and (known := self._costs.get(number)) is not None and known.final:
                 costs[number] = known
-            elif (told := read_chronicle(journal, number)) is not None:
+            elif (told := read_job_log(journal, number)) is not None:
                 if running := not told.ended and programs.follows_elsewhere(number):
                     followed.add(number)
                 one = summarise(told, running=running)
                 day = date.fromtimestamp(told.ended_at_ms / 1_000) if told.ended else None
                 costs[number] = _Cost(day, one.cost_micro_cyx, one.locked_micro_cyx, _is_final(told))
-                if len(rows) < limit or running:
-                    curve = told.worked[1].metrics.curve if told.worked is not None else ()
-                    rows.append(bought_row(one, self.folder.name, curve, _events(told)))
+                if len(rows) < limit or running or (told.bound is not None and not told.ended):
+                    rows.append(_with_history(bought_row(one, self.folder.name), told, running=running))
         self.rows, self._costs, self._followed = rows, costs, followed
         self.endpoint, self.has_sold = last_endpoint(journal), next(journal.items(PACE), None) is not None
 
 
-def _is_final(told: Chronicle) -> bool:
+def _with_history(row: JobRow, told: JobLog, *, running: bool) -> JobRow:
+    row = replace(row, events=_events(told), waits_for=waits_for(told, running=running))
+    if told.worked is None:
+        return row
+    return replace(row, curve=told.worked[1].metrics.curve, charts=told.worked[1].metrics.charts())
+
+
+def waits_for(told: JobLog, *, running: bool) -> str:
+    """Empty unless the job is open. `running` says whether its `submit` is."""
+    if told.ended or not (running or told.bound):
+        return ""
+    if not running:
+        return "you to resume it"
+    found = explain(told, told.last_ms, running=True)
+    declines = "; ".join(map(str, found.causes)) if told.phase is JobPhase.QUEUED else ""
+    return f"{found.waits_for} ({declines})" if declines else found.waits_for
+
+
+def _is_final(told: JobLog) -> bool:
     return told.ended and told.account.is_final
 
 
-def _events(told: Chronicle) -> tuple[tuple[int, str], ...]:
+def _events(told: JobLog) -> tuple[tuple[int, str], ...]:
     moves = ((at_ms, STATUSES.get(phase.value, phase.value), cause) for _, at_ms, phase, cause in told.moves[-12:])
     return tuple((at_ms, f"{status}: {cause}" if cause else status) for at_ms, status, cause in moves)
 
@@ -128,6 +144,7 @@ def _events(told: Chronicle) -> tuple[tuple[int, str], ...]:
 def _stamp(path: Path) -> object:
     """Changes whenever the journal does."""
     try:
-        return sorted((one.name, one.stat().st_size) for one in path.iterdir())
+        files = ((one.name, one.stat()) for one in path.iterdir() if not one.name.endswith("-shm"))  # readers change it
+        return sorted((name, status.st_size, status.st_mtime_ns) for name, status in files)
     except OSError:
         return object()  # a file was just removed

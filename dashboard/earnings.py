@@ -23,10 +23,8 @@ from ..ledger.client.rpc import HistoryRpc
 from ..ledger.contracts.layout import purse_address
 from ..ledger.limits import SIGNATURES_PAGE_MAX
 from ..ledger.wallet.movements import ContractHistory, Movement, movements
-from ..protocol.contract.accounts import Contract, Purse, State
-from ..protocol.contract.money import FINE_FEES, PAYING, earned
+from ..protocol.contract.accounts import NO_DIGEST, Contract, Purse
 from ..protocol.contract.pools import PROGRAM_POOLS
-from ..protocol.contract.statements import NO_DIGEST
 from ..protocol.errors import RemoteError
 from ..protocol.ports.ledger import Ledger
 from ..protocol.units import NodeId, base58
@@ -59,6 +57,10 @@ class EarningsSync:
     _account: int | None = None
     _settled: tuple[float, Purse | None] | None = None  # when a pass last found nothing new, and the account then
     _lock: trio.Lock = field(default_factory=trio.Lock)
+    _history: ContractHistory = field(init=False)
+
+    def __post_init__(self) -> None:
+        self._history = ContractHistory(self.rpc, self.ledger.program)
 
     async def account(self) -> int:
         """Its id in the record."""
@@ -122,11 +124,11 @@ class EarningsSync:
         """How many were booked, and how many the endpoint cannot describe yet."""
         booked = waiting = 0
         while batch := await blocking(self.record.queued, account, SYNC_BATCH, waiting):
-            history, bookings = ContractHistory(self.rpc, self.ledger.program), list[Booking]()
+            bookings = list[Booking]()
             try:
                 for signature, _, unix_s in batch:
                     booking = Booking(signature, unix_s)
-                    if await self._read(history, booking) or time.time() > unix_s + HISTORY_LAG_S:
+                    if await self._read(booking) or time.time() > unix_s + HISTORY_LAG_S:
                         bookings.append(booking)
                     else:
                         waiting += 1
@@ -136,22 +138,22 @@ class EarningsSync:
             booked += len(bookings)
         return booked, waiting
 
-    async def _read(self, history: ContractHistory, booking: Booking) -> bool:
+    async def _read(self, booking: Booking) -> bool:
         """Fill in the booking; False if the endpoint lacks a transaction that it needs."""
-        treasury = (await self.ledger.config()).treasury
-        past = await read_transaction(history.cached, booking.signature)
+        past = await read_transaction(self._history.cached, booking.signature)
         if past is None:
             return False
+        config = await self.ledger.config()
         booking.unix_s = booking.unix_s if past.unix_s is None else _unix_s(past.unix_s)
         booking.add("fee_lamports", past.fee if past.payer == self.owner else 0)
         try:
-            moved = await movements(history, past, self.owner, treasury)
+            moved = await movements(self._history, past, self.owner, config)
         except (struct.error, ValueError, IndexError, RemoteError) as error:  # an instruction of an older program
             log.info("transaction not understood", tx=booking.signature, cause=str(error))
             return False
         for one in moved:
             self._add(booking, past, one)
-        return all(one.known or one.contract is not None for one in moved)
+        return all(one.known or one.fine_max for one in moved)
 
     def _add(self, booking: Booking, past: PastTransaction, moved: Movement) -> None:
         booking.add("moved", moved.purse + moved.stake)
@@ -161,13 +163,16 @@ class EarningsSync:
             return
         if contract.worker != self.owner:
             booking.add("judging", gained)
-            booking.add("fine_max", 0 if moved.known else FINE_FEES * contract.terms.fee)
-        elif contract.state in PAYING:
+            booking.add("fine_max", moved.fine_max)
+        else:
             before, after = past.lamports.get(self._purse_address, (0, 0))
-            booking.add("inference" if _is_inference(contract) else "work", gained)
-            booking.add("shares", earned(contract.terms, contract.units) - gained)
             booking.amounts["refund_lamports"] = max(0, after - before)
-        booking.jobs.append(_ended_job(contract, self.owner, moved, 1_000 * booking.unix_s))
+            if moved.price:
+                booking.add("inference" if _is_inference(contract) else "work", gained)
+                booking.add("shares", moved.price - gained)
+            else:
+                booking.add("slashed", -gained)  # an upgrade has returned a penalty
+        booking.jobs.append(_job_change(contract, self.owner, moved, 1_000 * booking.unix_s))
 
 
 def _unix_s(block_time: object) -> int:
@@ -176,22 +181,29 @@ def _unix_s(block_time: object) -> int:
 
 
 def _is_inference(contract: Contract) -> bool:
-    """A conversation's contract names the float32 pool, but it alone is paid without a claim."""
-    return contract.terms.pool not in PROGRAM_POOLS or (contract.state is State.PAID and contract.digest == NO_DIGEST)
+    """A conversation's contract names the float32 pool, but it has no instalments, and is paid without a claim."""
+    is_conversation = not contract.terms.instalment or (contract.paid_units > 0 and contract.result == NO_DIGEST)
+    return is_conversation or contract.terms.pool not in PROGRAM_POOLS
 
 
-def _ended_job(contract: Contract, owner: NodeId, moved: Movement, at_ms: int) -> JobRow:
-    slashed = moved.earned < 0 or not moved.known
-    what = f"job of {contract.terms.units} steps" if contract.digest != NO_DIGEST else "job"
-    unpaid = {State.INCONCLUSIVE: "inconclusive", State.WITHDRAWN: "withdrawn"}.get(contract.state, "not paid")
+def _job_change(contract: Contract, owner: NodeId, moved: Movement, at_ms: int) -> JobRow:
+    """What one instruction adds to a job's row. A conversation, or a juror's part, may be over with any payment."""
+    is_worker, is_open = contract.worker == owner, not contract.closed and contract.terms.instalment > 0
+    if is_worker:
+        status = "running" if is_open else "paid" if contract.paid_units else "not paid"
+    else:
+        status = "paid" if moved.earned > 0 else "slashed" if moved.lost or moved.fine_max else "not paid"
     return JobRow(
         job_id=base58(contract.job),
-        role="worked" if contract.worker == owner else "judged",
-        what="inference" if _is_inference(contract) else what,
-        status="slashed" if slashed else "paid" if moved.earned else unpaid,
+        role="worked" if is_worker else "judged",
+        what="inference" if _is_inference(contract) else f"job of {contract.terms.units} steps",
+        status=status,
         peer=base58(contract.requester),
         started_at_ms=at_ms,
-        ended_at_ms=at_ms,
+        ended_at_ms=None if status == "running" else at_ms,
         price_micro_cyx=contract.terms.price,
         earned_micro_cyx=moved.earned if moved.known else None,
+        lost_micro_cyx=moved.lost,
+        units=contract.terms.units if is_worker else None,
+        paid_units=contract.paid_units if is_worker else None,
     )

@@ -13,6 +13,7 @@ import trio
 from msgspec.structs import replace
 
 from ..client.config import load_config
+from ..client.network.membership import current_rpc
 from ..client.profile import DEFAULT_RPC, load_key, program_id
 from ..ledger.client.http import open_http_rpc
 from ..ledger.client.ledger import LedgerClient
@@ -21,11 +22,13 @@ from ..protocol.errors import CyxError
 from ..protocol.units import NodeId, base58
 from ..scheduler.wire.supervision import plain_nursery
 from .bought import BoughtJobs
+from .diagnosis import outages
 from .earnings import EarningsSync, blocking, now_ms
 from .limits import CHAIN_TIMEOUT_S, IDENTITIES_MAX, JOBS_SHOWN, SYNC_INTERVAL_S
-from .record import RECORD_FILE, Account, EarningsRecord
+from .network import NetworkWatcher
+from .record import RECORD_FILE, EarningsAccount, EarningsRecord
 from .running import ask_node, node_url
-from .status import Finding, IdentityStatus, JobRow, NodeReport, Spending, Status, total
+from .status import OPEN_STATUSES, Diagnosis, IdentityStatus, JobRow, NodeReport, Spending, Status, total
 
 log = structlog.get_logger()
 
@@ -35,12 +38,13 @@ class _Identity:
     folder: Path
     bought: BoughtJobs
     chain_error: str = ""
+    last_rpc: str = field(default="", repr=False)
 
     @property
     def record(self) -> EarningsRecord:
         return EarningsRecord(self.folder)
 
-    def owner(self, account: Account | None) -> NodeId:
+    def owner(self, account: EarningsAccount | None) -> NodeId:
         """A node that ran with --key has no key in its folder."""
         return NodeId(account.owner if account is not None else load_key(self.folder / "key.json").node_id)
 
@@ -58,6 +62,7 @@ class HomeReader:
     rpc: str | None = field(default=None, repr=False)
     program: str | None = None
     own: dict[str, Callable[[], Awaitable[NodeReport]]] = field(default_factory=dict)
+    network: NetworkWatcher | None = None
     _known: dict[str, _Identity] = field(default_factory=dict)
     _lock: trio.Lock = field(default_factory=trio.Lock)
     _chain_due_s: float = -math.inf
@@ -67,11 +72,24 @@ class HomeReader:
         async with self._lock:
             identities, notes = await blocking(self._identities)
             reports = await self._reports(identities)
-            found = await blocking(self._gather, identities, reports, limit, notes)
+            found, open_jobs = await blocking(self._gather, identities, reports, limit, notes)
         if self.nursery is not None and trio.current_time() >= self._chain_due_s:
             self._chain_due_s = math.inf
             self.nursery.start_soon(self._read_in_background)
-        return found
+        return self.with_network(found, open_jobs)
+
+    def with_network(self, found: Status, open_jobs: list[JobRow]) -> Status:
+        """Adds the network, and what is down."""
+        if (watcher := self.network) is None:
+            return replace(found, outages=outages(found.identities, ()))
+        watcher.last_rpc = next((one.last_rpc for one in self._known.values() if one.last_rpc), "")
+        running = (one.running for one in found.identities if one.running is not None)
+        watcher.own_addresses = tuple(address for node in running for address in node.addresses[:1])
+        if self.nursery is not None:
+            watcher.keep_watching(self.nursery)
+        network = watcher.status(open_jobs)
+        down = outages(found.identities, network.problems)
+        return replace(found, network=network, outages=down, live=watcher.is_fresh and not down)
 
     async def _read_in_background(self) -> None:
         try:
@@ -103,6 +121,7 @@ class HomeReader:
         known = await blocking(one.record.latest)
         settings = await blocking(load_config, self.home)
         used = one.bought.endpoint or (known.state.rpc if known is not None else "")
+        used = used and await blocking(current_rpc, self.home, used)
         configured = settings.get(["run" if one.bought.has_sold else "submit"], "rpc")
         program = program_id(self.program or settings.get([], "program"))
         if used and not self.rpc:
@@ -114,7 +133,7 @@ class HomeReader:
                     raise
         return await self._update_from(one, known, self.rpc or configured or DEFAULT_RPC, program)
 
-    async def _update_from(self, one: _Identity, known: Account | None, url: str, program: bytes) -> str:
+    async def _update_from(self, one: _Identity, known: EarningsAccount | None, url: str, program: bytes) -> str:
         async with open_http_rpc(url) as rpc:
             ledger, owner = LedgerClient(rpc, KeyPair.generate(), program), one.owner(known)
             purse, network = await ledger.purse(owner), ((await ledger.config()).genesis, program)
@@ -140,16 +159,16 @@ class HomeReader:
         more = [f"Only the first {IDENTITIES_MAX} of {len(folders)} identities are shown."] if shown != folders else []
         return list(self._known.values()), more
 
-    async def _reports(self, identities: list[_Identity]) -> dict[str, NodeReport | Finding]:
+    async def _reports(self, identities: list[_Identity]) -> dict[str, NodeReport | Diagnosis]:
         """Of the nodes that run, by name."""
-        reports: dict[str, NodeReport | Finding] = {}
+        reports: dict[str, NodeReport | Diagnosis] = {}
 
         async def ask(name: str, url: str) -> None:
             try:
                 reports[name] = await (self.own[name]() if name in self.own else ask_node(url))
             except CyxError as error:
                 text = f"The node is running but does not answer: {error}."
-                reports[name] = Finding("no_answer", text, "If this lasts, check its log and restart it.")
+                reports[name] = Diagnosis("no_answer", text, "If this lasts, check its log and restart it.")
 
         async with plain_nursery() as nursery:
             for one in identities:
@@ -158,8 +177,9 @@ class HomeReader:
         return reports
 
     def _gather(
-        self, identities: list[_Identity], reports: dict[str, NodeReport | Finding], limit: int, notes: list[str]
-    ) -> Status:
+        self, identities: list[_Identity], reports: dict[str, NodeReport | Diagnosis], limit: int, notes: list[str]
+    ) -> tuple[Status, list[JobRow]]:
+        """With all open jobs, of which the status may hide some."""
         shown, jobs, offline = list[IdentityStatus](), list[JobRow](), dict[str, list[str]]()
         for one in identities:
             name, report = one.folder.name, reports.get(one.folder.name)
@@ -187,7 +207,7 @@ class HomeReader:
             [job for job in jobs if job.role == role and not job.active] for role in ("bought", "worked", "judged")
         ]
         hidden = {id(job) for past in by_role for job in past[limit:]}
-        return Status(
+        status = Status(
             at_ms=now_ms(),
             home=str(self.home),
             identities=tuple(shown),
@@ -197,12 +217,14 @@ class HomeReader:
             more_jobs=bool(hidden),
             notes=tuple(notes),
         )
+        return status, [job for job in jobs if job.active or job.waits_for]
 
     def _identity(
-        self, one: _Identity, report: NodeReport | Finding | None, limit: int, jobs: list[JobRow]
+        self, one: _Identity, report: NodeReport | Diagnosis | None, limit: int, jobs: list[JobRow]
     ) -> IdentityStatus | None:
         """Adds its worked and judged jobs to `jobs`. None for a key that has nothing, such as a bootstrap node's."""
         name, account = one.folder.name, one.record.latest()
+        one.last_rpc = one.bought.endpoint or (account.state.rpc if account is not None else "")
         running = report if isinstance(report, NodeReport) else None
         is_node = report is not None or one.bought.has_sold or (account is not None and account.state.is_node)
         if not is_node and account is None and not one.bought.rows:
@@ -223,13 +245,20 @@ class HomeReader:
         )
 
 
-def _not_running(name: str) -> Finding:
+def _not_running(name: str) -> Diagnosis:
     option = "" if name == "node" else f" --name {shlex.quote(name)}"
-    return Finding("not_running", "The node is not running.", f"Start it with `cyxnode up{option}`.")
+    return Diagnosis("not_running", "The node is not running.", f"Start it with `cyxnode up{option}`.")
 
 
 def _as_of_now(row: JobRow, identity: str, running: NodeReport | None) -> JobRow:
     """A node that was killed could not record that its job stopped."""
-    active = row.earned_micro_cyx is None and running is not None and row.job_id in running.open_jobs
-    status = "interrupted" if row.status == "running" and not active else row.status
-    return replace(row, identity=identity, active=active, status=status)
+    row = replace(row, identity=identity)
+    if row.status not in OPEN_STATUSES:
+        return row
+    if running is None or row.job_id not in running.open_jobs:
+        return replace(row, status="interrupted" if row.status == "running" else row.status)
+    if (now := running.contracts.get(row.job_id)) is None:  # the node is of an earlier release
+        return replace(row, active=True)
+    reason = now.reason or row.reason
+    row = replace(row, waits_for=now.waits_for, paid_units=now.paid_units, claim=now.claim)
+    return replace(row, active=True, status=now.status, reason=reason)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
@@ -13,16 +14,18 @@ import trio
 
 from .. import __version__
 from ..ledger.client.endpoint import is_own_validator
+from ..protocol.contract.draw import capable_jurors
 from ..protocol.errors import CyxError, LocalError
 from ..protocol.messages.deal import Progress
-from ..protocol.units import JobId, base58
-from ..scheduler.chronicle.facts import AnyFact, Paid
-from ..scheduler.deal.office import NO_JOB
+from ..protocol.units import JobId, NodeId, base58
+from ..scheduler.contract.events import JobEvent, Paid, Reached
+from ..scheduler.contract.watcher import NO_JOB
 from ..scheduler.node import Node
 from ..scheduler.wire.supervision import contained, plain_nursery, supervised
-from .diagnosis import NodeFacts, diagnose
+from .diagnosis import NodeFacts, OtherJurors, diagnose
 from .earnings import EarningsSync, blocking, now_ms
 from .limits import (
+    CHAIN_SILENT_S,
     LOCAL_SYNC_INTERVAL_S,
     SAMPLE_S,
     SAMPLES_KEPT,
@@ -32,13 +35,21 @@ from .limits import (
     WATCHED_SYNC_WAIT_S,
 )
 from .slots import slot_rows
-from .status import Balances, Earnings, Finding, NodeReport, SlotRow
+from .status import Balances, Diagnosis, Earnings, NodeReport, SlotRow
 from .worked import WorkedJobs
 
 if TYPE_CHECKING:
     from trio_typing import TaskStatus
 
 log = structlog.get_logger()
+
+
+async def registered_jurors(node: Node) -> set[NodeId] | None:
+    """The others in the node's first pool; None if the chain does not say so at once."""
+    with trio.move_on_after(WATCHED_SYNC_WAIT_S), suppress(CyxError):
+        slot, roll = await node.party.ledger.slot(), await node.party.ledger.roll(node.compute.pools[0])
+        return capable_jurors(roll, slot + 1, 1, node.party.me)
+    return None
 
 
 @dataclass(slots=True)
@@ -55,6 +66,9 @@ class NodeObserver:
     _error: CyxError | None = None
     _started_at_ms: int = field(default_factory=now_ms)
     _synced_s: float = -math.inf
+    _syncing_since_s: float = math.inf
+    _jurors: set[NodeId] | None = None
+    _jurors_read_s: float = -math.inf
     _wake: trio.Event = field(default_factory=trio.Event)
     _history: dict[str, deque[float]] = field(default_factory=dict)
     _jobs: WorkedJobs = field(init=False)
@@ -64,17 +78,17 @@ class NodeObserver:
 
     async def run(self, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Until cancelled; started once `earnings` is what the record held before this run."""
-        office = self.node.worker.office
-        log_it, changed = office.tell, trio.Event()
+        chain = self.node.chain
+        log_it, changed = chain.tell, trio.Event()
 
-        def tell(job: JobId, news: AnyFact | Progress) -> None:
+        def tell(job: JobId, news: JobEvent | Progress) -> None:
             log_it(job, news)
             contained(self._jobs.hear, job, news)
             changed.set()
-            if isinstance(news, Paid):
+            if isinstance(news, Paid) or (isinstance(news, Reached) and news.stage == "claim paid"):
                 self._wake.set()
 
-        office.tell = tell
+        chain.tell = tell
         try:
             await self._load()
             task_status.started()
@@ -87,7 +101,7 @@ class NodeObserver:
                     await supervised(NO_JOB, self._save)
                     await trio.sleep(SAVE_INTERVAL_S)
         finally:
-            office.tell = log_it
+            chain.tell = log_it
             with trio.CancelScope(deadline=trio.current_time() + SAVE_INTERVAL_S, shield=True):
                 await self._save()
 
@@ -100,35 +114,50 @@ class NodeObserver:
             self._wake.set()
         with trio.move_on_after(WATCHED_SYNC_WAIT_S):
             await supervised(NO_JOB, self._save)
+            await self.read_jurors()
             if is_due:
                 await synced.wait()
 
+    async def read_jurors(self) -> None:
+        """For `findings`, unless that has just been done."""
+        if trio.current_time() >= self._jurors_read_s + WATCHED_SYNC_INTERVAL_S:
+            self._jurors_read_s = trio.current_time()
+            if (jurors := await registered_jurors(self.node)) is not None:
+                self._jurors = jurors
+
     async def slots(self) -> list[SlotRow]:
-        return await blocking(slot_rows, self.node.slot_status())
+        return await blocking(slot_rows, self.node.offers.slot_status())
 
     async def report(self) -> NodeReport:
         await self.refresh()
         node, slots = self.node, await self.slots()
-        judging = sum(not one.done.is_set() for one in node.juror.judgements.values())
+        judging = node.duties().juries
         paused = bool(slots) and all(slot.paused for slot in slots)
         return NodeReport(
             node=base58(node.party.me),
-            state="working" if node.shop.busy else "paused" if paused else "judging" if judging else "idle",
+            state="working" if node.bidder.busy else "paused" if paused else "judging" if judging else "idle",
             version=__version__,
             started_at_ms=self._started_at_ms,
             peers=len(node.party.wire.transport.connected()),
+            addresses=node.party.wire.transport.addresses(),
             rate_micro_cyx_per_s=node.settings.rate_micro_per_s,
             slots=tuple(slots),
             utilization_history={name: tuple(shares) for name, shares in self._history.items()},
             history_step_s=SAMPLE_S,
-            open_jobs=tuple(base58(job) for job in node.worker.works),
+            open_jobs=tuple(base58(job) for job in node.worker.runs),
+            contracts=self._jobs.open_contracts(),
             judging=judging,
-            bids=dict(node.shop.bid_log.counts),
+            bids=dict(node.bidder.bid_log.counts),
             findings=self.findings(slots),
         )
 
-    def findings(self, slots: Sequence[SlotRow]) -> tuple[Finding, ...]:
-        node, error = self.node, self._error
+    def findings(self, slots: Sequence[SlotRow]) -> tuple[Diagnosis, ...]:
+        node, error, jurors = self.node, self._error, None
+        if self._jurors is not None:
+            jurors = OtherJurors(len(self._jurors), sum(node.bidder.is_live(one, 0) for one in self._jurors))
+        chain_error = "" if error is None or isinstance(error, LocalError) else str(error)
+        if (silent_s := trio.current_time() - self._syncing_since_s) > CHAIN_SILENT_S:  # the client is still retrying
+            chain_error = chain_error or f"no answer for {silent_s:.0f} s"
         facts = NodeFacts(
             name=self.name,
             now_ms=node.party.wire.clock.unix_ms(),
@@ -136,17 +165,20 @@ class NodeObserver:
             sells=node.settings.provider,
             serves_models=bool(node.compute.offers()),
             has_free_slot=any(not slot.jobs for slot in slots),
-            working=node.shop.busy,
+            working=node.bidder.busy,
             paused=[(slot.id, slot.paused) for slot in slots if slot.paused],
             all_paused=all(slot.paused for slot in slots),
             peers=len(node.party.wire.transport.connected()),
             partition=node.presence.split.alarm,
-            chain_error="" if error is None or isinstance(error, LocalError) else str(error),
+            chain_error=chain_error,
             balances=self._balances,
             rate_micro_cyx_per_s=node.settings.rate_micro_per_s,
-            outcomes=list(node.shop.bid_log.latest.values()),
+            outcomes=list(node.bidder.bid_log.latest.values()),
+            min_jurors=node.settings.judges_least,
+            jurors=jurors,
+            unaffordable_pools=list(node.registrar.unaffordable.values()),
         )
-        unrecorded = [Finding("record", f"Earnings are not being recorded: {error}")] * isinstance(error, LocalError)
+        unrecorded = [Diagnosis("record", f"Earnings are not being recorded: {error}")] * isinstance(error, LocalError)
         return *diagnose(facts), *unrecorded
 
     async def _load(self) -> None:
@@ -159,6 +191,8 @@ class NodeObserver:
     async def _follow_chain(self) -> None:
         while True:
             self._wake = trio.Event()
+            if self._synced_s > -math.inf:  # the first reading may have a long history to go through
+                self._syncing_since_s = trio.current_time()
             try:
                 if self.earnings is None or not self.sync.record.path.exists():
                     await self._load()
@@ -170,7 +204,7 @@ class NodeObserver:
             except Exception as error:  # a defect, perhaps provoked by the endpoint
                 log.exception("earnings not updated")
                 self._error = LocalError(repr(error), field="earnings", fix="see the node's log")
-            self._synced_s = trio.current_time()
+            self._synced_s, self._syncing_since_s = trio.current_time(), math.inf
             self.synced.set()
             self.synced = trio.Event()
             with trio.move_on_after(SYNC_INTERVAL_S):
@@ -185,7 +219,7 @@ class NodeObserver:
     async def _sample_slots(self) -> None:
         while True:
             earlier, self._history = self._history, {}
-            for slot in self.node.slot_status():
+            for slot in self.node.offers.slot_status():
                 shares = self._history[slot.name] = earlier.get(slot.name) or deque(maxlen=SAMPLES_KEPT)
                 shares.append(round(bool(slot.jobs) if slot.utilization is None else slot.utilization, 2))
             await trio.sleep(SAMPLE_S)

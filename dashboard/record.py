@@ -27,7 +27,7 @@ from ..protocol import stored
 from ..protocol.errors import LocalError
 from ..protocol.loss_curve import extended
 from .limits import DAYS_SHOWN, JOBS_KEPT, LOCK_TIMEOUT_S
-from .status import Amounts, Balances, Earnings, EarningsDay, JobRow
+from .status import OPEN_STATUSES, Amounts, Balances, Earnings, EarningsDay, JobRow
 
 RECORD_FILE = "earnings.sqlite3"
 FORMAT_VERSION = 1
@@ -44,7 +44,8 @@ _INDEXES = ("queued ON transactions (account, done, slot)", "newest ON jobs (acc
 Kind = Literal[
     "work", "inference", "judging", "slashed", "shares", "fee_lamports", "refund_lamports", "moved", "fine_max"
 ]
-"""`moved` is every change of escrow balance and stake together. `fine_max` bounds a fine whose amount is not known."""
+"""`slashed` is the stored name of all losses. `moved` is every change of escrow balance and stake together. `fine_max`
+bounds a juror's fine, from before release 0.4.0, whose amount is not known."""
 Listed = tuple[str, int, int]  # a transaction's signature, slot and Unix time
 
 
@@ -59,7 +60,7 @@ class AccountState(msgspec.Struct, frozen=True, kw_only=True):
 
 
 @dataclass(frozen=True, slots=True)
-class Account:
+class EarningsAccount:
     """One key on one network. A chain that was reset is another network."""
 
     id: int
@@ -70,7 +71,7 @@ class Account:
 
 @dataclass(slots=True)
 class Booking:
-    """What one transaction meant for a key, and the jobs that ended in it."""
+    """What one transaction meant for a key, and what it adds to the rows of its jobs."""
 
     signature: str
     unix_s: int
@@ -87,13 +88,13 @@ class EarningsRecord:
     def __init__(self, folder: Path) -> None:
         self.path = folder / RECORD_FILE
 
-    def latest(self, network: tuple[bytes, bytes] | None = None) -> Account | None:
+    def latest(self, network: tuple[bytes, bytes] | None = None) -> EarningsAccount | None:
         """The account that was last read from a chain, or from this one. Creates nothing."""
         if not self.path.is_file():
             return None
         with self._open() as db:
             rows = db.execute("SELECT id, genesis, program, owner, state FROM accounts ORDER BY read_at_ms DESC")
-            found = (Account(one[0], (one[1], one[2]), one[3], _state(one[4])) for one in rows.fetchall())
+            found = (EarningsAccount(one[0], (one[1], one[2]), one[3], _state(one[4])) for one in rows.fetchall())
             return next((one for one in found if network in (None, one.network)), None)
 
     def account(self, network: tuple[bytes, bytes], owner: bytes) -> int:
@@ -139,12 +140,13 @@ class EarningsRecord:
                 if db.execute(mark, (account, one.signature)).rowcount:
                     _add(db, account, date.fromtimestamp(one.unix_s).isoformat(), one.amounts)
                     for job in one.jobs:
-                        _settle_job(db, account, job)
+                        _book_job(db, account, job)
 
     def reconcile(self, account: int, held: int, now_ms: int) -> None:
         """Compare the record with `held`, the escrow balance and stake at a moment when all transactions were booked.
 
-        A juror's fine depends on its free stake at the time, which no transaction tells. It is what is missing now."""
+        An earlier release's fine depended on the juror's free stake, which no transaction tells. It is what is missing.
+        """
         with self._open(write=True) as db:
             sums, before = _sums(db, account), _read_state(db, account).unexplained
             missing = sums.get("moved", 0) + before - held
@@ -185,7 +187,7 @@ class EarningsRecord:
     # jobs
 
     def put_jobs(self, account: int, rows: Sequence[JobRow]) -> None:
-        """Progress of jobs that a node works on. What the chain has said of a job's end stays."""
+        """Progress of jobs that a node works on. What the chain has said of a job stays."""
         with self._open(write=True) as db:
             for row in rows:
                 known = _job(db, account, row.job_id)
@@ -235,6 +237,7 @@ def _amounts(sums: Mapping[str, int], undated: int = 0) -> Amounts:
         inference_micro_cyx=inference,
         judging_micro_cyx=judging,
         undated_micro_cyx=undated,
+        lost_micro_cyx=sums.get("slashed", 0),
         slashed_micro_cyx=sums.get("slashed", 0),
         shares_micro_cyx=sums.get("shares", 0),
         fee_lamports=sums.get("fee_lamports", 0),
@@ -284,24 +287,31 @@ def _put_job(db: sqlite3.Connection, account: int, row: JobRow) -> None:
     db.execute("INSERT OR REPLACE INTO jobs VALUES (?, ?, ?, ?, ?)", values)
 
 
-def _settle_job(db: sqlite3.Connection, account: int, ended: JobRow) -> None:
-    known = _job(db, account, ended.job_id)
-    _put_job(db, account, _settled(known, ended) if known else ended)
+def _book_job(db: sqlite3.Connection, account: int, change: JobRow) -> None:
+    known = _job(db, account, change.job_id)
+    _put_job(db, account, _with_booked(known, change) if known else change)
 
 
 def _continued(known: JobRow, row: JobRow) -> JobRow:
-    """A node that was restarted knows only what happened since."""
+    """A node that was restarted knows only what happened since, and nothing of the amounts."""
     first = row.curve[0][0] if row.curve else math.inf
     earlier = [point for point in known.curve if point[0] < first]
     curve = reduce(extended, row.curve, tuple(earlier)) if earlier else row.curve
-    started_at_ms = min(known.started_at_ms, row.started_at_ms)
-    status = known.status if row.status == "running" and known.status == "verifying" else row.status
-    ended_at_ms = row.ended_at_ms or known.ended_at_ms
-    row = replace(row, started_at_ms=started_at_ms, ended_at_ms=ended_at_ms, status=status, curve=curve)
-    row = replace(row, metrics=row.metrics or known.metrics)
-    return row if known.earned_micro_cyx is None else _settled(row, known)
+    progress = row.progress or known.progress
+    return _with_booked(replace(row, curve=curve, progress=progress, metrics=row.metrics or known.metrics), known)
 
 
-def _settled(row: JobRow, ended: JobRow) -> JobRow:
-    ended_at_ms = row.ended_at_ms or ended.ended_at_ms
-    return replace(row, status=ended.status, ended_at_ms=ended_at_ms, earned_micro_cyx=ended.earned_micro_cyx)
+def _with_booked(row: JobRow, booked: JobRow) -> JobRow:
+    """Adds the amounts. A job's transactions are booked in any order, so a contract that has ended stays so."""
+    earned = [one.earned_micro_cyx for one in (row, booked) if one.earned_micro_cyx is not None]
+    paid_units = [one.paid_units for one in (row, booked) if one.paid_units is not None]
+    return replace(
+        row,
+        status=row.status if booked.status in OPEN_STATUSES else booked.status,
+        started_at_ms=min(row.started_at_ms, booked.started_at_ms),
+        ended_at_ms=max(row.ended_at_ms or 0, booked.ended_at_ms or 0) or None,
+        earned_micro_cyx=sum(earned) if earned else None,
+        lost_micro_cyx=row.lost_micro_cyx + booked.lost_micro_cyx,
+        units=row.units or booked.units,
+        paid_units=max(paid_units, default=None),
+    )

@@ -14,6 +14,10 @@ from msgspec.structs import astuple
 
 from ..protocol.loss_curve import LossCurve
 
+OPEN_STATUSES = ("running", "verifying", "waiting")  # of a worked job whose contract is not known to be closed
+MemberState = Literal["online", "busy", "paused", "missing", "unknown"]  # unknown: this machine reaches no peer
+ChartPoint = tuple[int, float | None, float | None]  # a step, and a metric on its batch and on the validation set
+
 
 class Amounts(Struct, frozen=True):
     """`earned` is the sum of the four that follow it. Nothing after those is subtracted from it."""
@@ -23,7 +27,8 @@ class Amounts(Struct, frozen=True):
     inference_micro_cyx: int = 0  # served tokens
     judging_micro_cyx: int = 0
     undated_micro_cyx: int = 0  # work and inference that only the program's lifetime counter knows of
-    slashed_micro_cyx: int = 0  # slashed stake, fines and penalties
+    lost_micro_cyx: int = 0  # deposits, jurors' fees above a claim's price, and the slashing of earlier releases
+    slashed_micro_cyx: int = 0  # the former name of `lost_micro_cyx`
     shares_micro_cyx: int = 0  # the part of the prices that went to jurors and the treasury
     fee_lamports: int = 0  # transaction fees
     refund_lamports: int = 0  # that buyers paid towards those fees
@@ -55,7 +60,7 @@ class Earnings(Struct, frozen=True, kw_only=True):
             return ""
         return (
             "The RPC endpoint no longer has all transactions of this key. Work from that time is counted without a "
-            "date; judging, slashing and fees from that time cannot be recovered."
+            "date; judging, losses and fees from that time cannot be recovered."
         )
 
 
@@ -83,6 +88,15 @@ class Balances(Struct, frozen=True, kw_only=True):
     at_risk_micro_cyx: int = 0
 
 
+class ClaimRow(Struct, frozen=True, kw_only=True):
+    """A claim that is not approved yet."""
+
+    number: int
+    units: int
+    jurors: int  # 0 until they are selected
+    deposit_micro_cyx: int
+
+
 class JobRow(Struct, frozen=True, kw_only=True):
     """A job that an identity bought, worked on or judged. `name` is the buyer's own, and never reaches a worker."""
 
@@ -95,6 +109,7 @@ class JobRow(Struct, frozen=True, kw_only=True):
     status: str = ""
     active: bool = False
     reason: str = ""
+    waits_for: str = ""  # while it is open
     peer: str = ""  # the worker of a bought job, else its buyer
     started_at_ms: int = 0
     ended_at_ms: int | None = None
@@ -102,10 +117,25 @@ class JobRow(Struct, frozen=True, kw_only=True):
     price_micro_cyx: int | None = None
     cost_micro_cyx: int | None = None
     locked_micro_cyx: int = 0
-    earned_micro_cyx: int | None = None  # negative if it was slashed
+    earned_micro_cyx: int | None = None  # so far, less `lost_micro_cyx`; it can be negative
+    lost_micro_cyx: int = 0
+    units: int | None = None  # of the contract
+    paid_units: int | None = None
+    claim: ClaimRow | None = None  # known while the node runs
     metrics: dict[str, float] = {}
     curve: LossCurve = ()
+    charts: dict[str, tuple[ChartPoint, ...]] = {}  # of a bought job: its other metrics, by name
     events: tuple[tuple[int, str], ...] = ()
+
+
+class OpenContract(Struct, frozen=True, kw_only=True):
+    """What a running node adds to the JobRow of a contract that it works under."""
+
+    status: Literal["running", "verifying", "waiting"]
+    reason: str = ""  # why it does not compute
+    waits_for: str = ""
+    paid_units: int = 0
+    claim: ClaimRow | None = None
 
 
 class SlotRow(Struct, frozen=True, kw_only=True):
@@ -124,7 +154,7 @@ class SlotRow(Struct, frozen=True, kw_only=True):
     gflops: float | None = None  # in float32, as bids assume it
 
 
-class Finding(Struct, frozen=True):
+class Diagnosis(Struct, frozen=True):
     """A reason why a node gets no work, or something else that its owner should know."""
 
     code: str
@@ -140,14 +170,16 @@ class NodeReport(Struct, frozen=True, kw_only=True):
     version: str = ""
     started_at_ms: int = 0
     peers: int = 0
+    addresses: tuple[str, ...] = ()
     rate_micro_cyx_per_s: int = 0
     slots: tuple[SlotRow, ...] = ()
     utilization_history: dict[str, tuple[float, ...]] = {}  # by slot, in steps of `history_step_s`, the oldest first
     history_step_s: float = 0.0
     open_jobs: tuple[str, ...] = ()
+    contracts: dict[str, OpenContract] = {}  # of those jobs, by id
     judging: int = 0
     bids: dict[str, int] = {}  # announcements since the start, by what became of them
-    findings: tuple[Finding, ...] = ()
+    findings: tuple[Diagnosis, ...] = ()
 
 
 class IdentityStatus(Struct, frozen=True, kw_only=True):
@@ -159,7 +191,7 @@ class IdentityStatus(Struct, frozen=True, kw_only=True):
     running: NodeReport | None = None
     balances: Balances | None = None
     earnings: Earnings | None = None
-    findings: tuple[Finding, ...] = ()
+    findings: tuple[Diagnosis, ...] = ()
 
 
 class Spending(Struct, frozen=True):
@@ -175,6 +207,54 @@ class Spending(Struct, frozen=True):
         return Spending(*(a + b for a, b in zip(astuple(self), astuple(other), strict=True)))
 
 
+class DeviceRow(Struct, frozen=True, kw_only=True):
+    """A member's slots with the same kind of device. `memory_mb` is what one of them has for jobs."""
+
+    kind: str
+    name: str
+    slots: int
+    memory_mb: int
+    busy: int = 0
+    paused: int = 0
+
+
+class MemberRow(Struct, frozen=True, kw_only=True):
+    """A provider of the network. It chose its `name` itself, so only `node` and `short_id` tell two of them apart.
+    `devices` is empty for a registered juror that this home has never heard."""
+
+    node: str
+    short_id: str
+    name: str
+    state: MemberState
+    last_seen_ms: int
+    juror: bool  # it is registered as one
+    judge_only: bool
+    devices: tuple[DeviceRow, ...]
+
+
+class WaitingJob(Struct, frozen=True, kw_only=True):
+    """An open job of this home. `nodes` are the members on which it depends right now."""
+
+    job_id: str
+    role: str
+    name: str
+    status: str
+    waits_for: str
+    nodes: tuple[str, ...] = ()
+    fix: str = ""
+
+
+class NetworkStatus(Struct, frozen=True, kw_only=True):
+    """What `cyxnode network status --json` prints. The codes of `problems` are chain, bootstrap, no_network and
+    settings."""
+
+    name: str = ""
+    checked_at_ms: int | None = None  # None until the first survey has ended
+    problems: tuple[Diagnosis, ...] = ()
+    members: tuple[MemberRow, ...] = ()
+    jobs: tuple[WaitingJob, ...] = ()
+
+
 class Status(Struct, frozen=True, kw_only=True):
     """`jobs` are the active ones and then the newest of each role; `more_jobs` says that there are older ones."""
 
@@ -187,3 +267,6 @@ class Status(Struct, frozen=True, kw_only=True):
     more_jobs: bool = False
     notes: tuple[str, ...] = ()
     gateway: str = ""  # the identity of the gateway that serves this page, if one does
+    network: NetworkStatus | None = None  # in the dashboard only
+    outages: tuple[str, ...] = ()  # what is down, each in a few words
+    live: bool = False  # nothing is down, and the network was checked a moment ago

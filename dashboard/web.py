@@ -19,7 +19,7 @@ from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from ..http_server import HttpLimits
+from ..common.http_server import HttpLimits
 from ..protocol.callers import why_not
 from ..protocol.errors import CyxError, LocalError
 from .home import HomeReader

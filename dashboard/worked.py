@@ -3,26 +3,28 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from typing import Literal
 
 import trio
 from msgspec.structs import replace
 
 from ..protocol.contract.accounts import Contract
+from ..protocol.contract.money import claim_price, deposit
 from ..protocol.latest import Latest
 from ..protocol.limits.shared import MICRO
 from ..protocol.messages.deal import Progress
 from ..protocol.order import AnswerOrder, PredictOrder, TrainOrder, decode_order
 from ..protocol.training_metrics import TrainingMetrics
 from ..protocol.units import JobId, base58
-from ..scheduler.chronicle.facts import AnyFact, Paid, Reached, Troubled
+from ..scheduler.contract.events import PAID, JobEvent, Paid, Reached, Troubled
 from ..scheduler.node import Node
+from ..scheduler.worker.contract_run import ContractRun
 from .earnings import blocking, now_ms
 from .record import EarningsRecord
-from .status import JobRow
+from .status import ClaimRow, JobRow, OpenContract
 
 JOBS_FOLLOWED_MAX = 256
 EVENTS_MAX = 12
-ENDINGS = {"refunded": "not paid", "condemned": "slashed"}
 
 
 @dataclass(slots=True)
@@ -31,14 +33,16 @@ class WorkedJobs:
 
     node: Node
     _rows: Latest[JobId, tuple[JobRow, TrainingMetrics]] = field(default_factory=lambda: Latest(JOBS_FOLLOWED_MAX))
+    _obstacles: Latest[JobId, tuple[int, str]] = field(default_factory=lambda: Latest(JOBS_FOLLOWED_MAX))
+    """How many claims a contract had when its next one was held up, and by what."""
     _changed: set[JobId] = field(default_factory=set)
     _saving: trio.Lock = field(default_factory=trio.Lock)
 
-    def hear(self, job: JobId, news: AnyFact | Progress) -> None:
-        """See `Office.tell`."""
-        if (work := self.node.worker.works.get(job)) is None:
+    def hear(self, job: JobId, news: JobEvent | Progress) -> None:
+        """See `ContractWatcher.tell`."""
+        if (run := self.node.worker.runs.get(job)) is None:
             return
-        row, metrics = self._rows.get(job) or (self._new_row(work.contract), TrainingMetrics())
+        row, metrics = self._rows.get(job) or (self._new_row(run.contract), TrainingMetrics())
         match news:
             case Progress():
                 for moment in news.moments:
@@ -46,15 +50,20 @@ class WorkedJobs:
                 share = news.moments[-1].progress_ppm / MICRO
                 row = replace(row, progress=share, curve=metrics.curve, metrics=metrics.named(ended=False))
             case Reached(stage="worked"):
-                row = _with_event(replace(row, status="verifying", ended_at_ms=now_ms()), f"computed {news.detail}")
+                row = _with_event(row, f"computed {news.detail}")
+            case Reached(stage="gave up"):
+                row = _with_event(replace(row, reason=news.detail), f"gave up: {news.detail}")
+            case Reached(stage="waiting to claim"):
+                self._obstacles[job] = run.contract.claims, news.detail
+                row = _with_event(row, f"{news.stage}: {news.detail}")
             case Reached():
                 row = _with_event(row, f"{news.stage}: {news.detail}")
             case Troubled():
                 row = _with_event(row, news.detail)
             case Paid():
-                status = ENDINGS.get(news.ending, news.ending)
-                row = _with_event(replace(row, status=status, ended_at_ms=row.ended_at_ms or now_ms()), status)
-        self._rows[job] = row, metrics
+                status = "paid" if news.ending == PAID else "not paid"
+                row = _with_event(replace(row, status=status, ended_at_ms=now_ms()), status)
+        self._rows[job] = replace(row, paid_units=run.contract.paid_units), metrics
         self._changed.add(job)
 
     async def save(self, record: EarningsRecord, account: int) -> None:
@@ -69,11 +78,36 @@ class WorkedJobs:
                 self._changed |= changed
                 raise
 
+    def open_contracts(self) -> dict[str, OpenContract]:
+        return {base58(job): self._open_contract(run) for job, run in self.node.worker.runs.items()}
+
+    def _open_contract(self, run: ContractRun) -> OpenContract:
+        """The next instalment is computed while a claim is verified."""
+        contract, claim, shown = run.contract, run.contract.claim, None
+        claims, obstacle = self._obstacles.get(run.job, (0, ""))
+        reason = f"waiting to claim: {obstacle}" if obstacle and claims == contract.claims else ""
+        status: Literal["running", "verifying", "waiting"] = "waiting" if reason else "running"
+        if claim is not None:
+            price = claim_price(contract.terms, contract.paid_units, claim.units)
+            locked = deposit(contract.terms, price, self.node.chain.config)
+            shown = ClaimRow(number=claim.number, units=claim.units, jurors=len(claim.jury), deposit_micro_cyx=locked)
+            if not reason and not run.is_computing:
+                status = "verifying"
+                reason = "waiting for the jurors' approvals" if claim.jury else "waiting for jurors to be selected"
+        waits_for = (
+            f"its next claim to be possible: {obstacle}" if status == "waiting" else reason.removeprefix("waiting for ")
+        )
+        if run.runner.is_moving:
+            status, reason, waits_for = "waiting", "moving to another slot", "another slot"
+        return OpenContract(
+            status=status, reason=reason, waits_for=waits_for, paid_units=contract.paid_units, claim=shown
+        )
+
     def _new_row(self, contract: Contract) -> JobRow:
         kind, what = "", f"job of {contract.terms.units} steps"
-        case = self.node.worker.cases.get(contract.job)
-        if case is not None and case.order:  # after a crash the order may still have to be fetched
-            order = decode_order(case.order)
+        record = self.node.records.get(contract.job)
+        if record is not None and record.order:  # after a crash the order may still have to be fetched
+            order = decode_order(record.order)
             kind = order.kind
             if isinstance(order, TrainOrder):
                 what = f"training of {order.units} steps"
@@ -90,6 +124,7 @@ class WorkedJobs:
             peer=base58(contract.requester),
             started_at_ms=now_ms(),
             price_micro_cyx=contract.terms.price,
+            units=contract.terms.units,
         )
 
 

@@ -4,7 +4,7 @@ cyxnode submit train examples/diabetes.py
 """
 
 import torch
-from sklearn.datasets import load_diabetes
+from sklearn.datasets import load_diabetes  # in the `data` extra
 from torch import Tensor, nn
 
 

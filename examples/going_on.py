@@ -8,7 +8,7 @@ cyxnode submit train examples/going_on.py
 import torch
 from digits import model
 from safetensors.torch import load_file
-from sklearn.datasets import load_digits
+from sklearn.datasets import load_digits  # in the `data` extra
 
 model.load_state_dict(load_file("digits.safetensors"), strict=False)
 

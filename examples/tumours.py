@@ -4,7 +4,7 @@ cyxnode submit train examples/tumours.py
 """
 
 import torch
-from sklearn.datasets import load_breast_cancer
+from sklearn.datasets import load_breast_cancer  # in the `data` extra
 from torch import nn
 
 torch.manual_seed(1)

@@ -1,16 +1,14 @@
-"""The port Compute as a node has it: programs in worker processes, and the language models on its shelf."""
+"""The port Compute as a node has it: programs in worker processes, and the language models in its registry."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 
-from ..protocol.contract.accounts import Contract
 from ..protocol.contract.statements import FLOAT32
-from ..protocol.messages.deal import ClaimFile
 from ..protocol.messages.presence import ModelOffer
 from ..protocol.order import ProgramOrder, decode_order
-from ..protocol.ports.compute import Finding, Models, Order, Show, WorkSession
+from ..protocol.ports.compute import Finding, JudgingTask, Models, Order, Show, WorkSession
 from ..protocol.slots import DeviceSlot, main_slot
 from ..protocol.units import Buffer
 from .answers.compute import AnswerCompute
@@ -45,6 +43,8 @@ class NodeCompute:
 
     def discard_checkpoints(self, is_obsolete: Callable[[bytes], bool]) -> None:
         self._slots.discard_checkpoints(is_obsolete)
+        if self._answers is not None:
+            self._answers.discard_checkpoints(is_obsolete)
 
     def suspend(self, slot: str, suspended: bool) -> None:
         """Freeze the jobs on a slot, or let them continue. A model server cannot be frozen, so its jobs end."""
@@ -64,9 +64,9 @@ class NodeCompute:
     def work(self, order: Order) -> AbstractAsyncContextManager[WorkSession]:
         return self._slots.work(order) if self._is_program(order) else self._answering().work(order)
 
-    async def judge(self, order: Order, claim: ClaimFile, result: Buffer, contract: Contract, show: Show) -> Finding:
+    async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: Show) -> Finding:
         judging = self._slots if self._is_program(order) else self._answering()
-        return await judging.judge(order, claim, result, contract, show)
+        return await judging.judge(order, task, result, show)
 
     def _is_program(self, order: Order) -> bool:
         return self._answers is None or isinstance(decode_order(order.encoded), ProgramOrder)

@@ -6,11 +6,9 @@ from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from typing import Protocol, Self
 
-from ..protocol.contract.accounts import Contract
 from ..protocol.contract.pools import precision_of
 from ..protocol.errors import DeviceFailed
-from ..protocol.messages.deal import ClaimFile
-from ..protocol.ports.compute import Finding, Order, Show, WorkSession
+from ..protocol.ports.compute import Finding, JudgingTask, Order, Show, WorkSession
 from ..protocol.slots import DeviceSlot
 from ..protocol.units import Buffer
 
@@ -41,7 +39,7 @@ class SlotRunner(Protocol):
     def work(self, order: Order, others: Sequence[Self] = ()) -> AbstractAsyncContextManager[WorkSession]:
         """A session on this slot, together with `others` of the same fingerprint and host."""
 
-    async def judge(self, order: Order, claim: ClaimFile, result: Buffer, contract: Contract, show: Show) -> Finding:
+    async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: Show) -> Finding:
         """See the port Compute. Judging takes no lease."""
 
 
@@ -109,9 +107,9 @@ class SlotSet:
                     first, others = spare, []
             yield await stack.enter_async_context(first.work(order, others))
 
-    async def judge(self, order: Order, claim: ClaimFile, result: Buffer, contract: Contract, show: Show) -> Finding:
+    async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: Show) -> Finding:
         """On the working GPU with the most free memory, else on a CPU. Raises DeviceFailed without any slot."""
-        precision = precision_of(contract.terms.pool)
+        precision = precision_of(task.pool)
 
         def suitability(runner: SlotRunner) -> tuple[bool, bool, bool, int]:
             slot = runner.slot
@@ -119,4 +117,4 @@ class SlotSet:
 
         if not self.runners:
             raise DeviceFailed("this node has no slot at the moment")
-        return await max(self.runners.values(), key=suitability).judge(order, claim, result, contract, show)
+        return await max(self.runners.values(), key=suitability).judge(order, task, result, show)

@@ -18,34 +18,35 @@ from starlette.routing import Match, Route
 from starlette.types import ASGIApp
 
 from ..client.cache import Cache
-from ..client.requester.desk import Desk
+from ..client.requester.session import JobSession
 from ..dashboard.home import HomeReader
+from ..dashboard.network import NetworkWatcher
 from ..dashboard.web import FILES, STATUS_PATH, static_file
 from ..protocol.errors import CyxError
+from .auth.budgets import Budgets
+from .auth.gate import AuthMiddleware
+from .auth.keys import Key, Keys
+from .auth.orders import Orders
 from .batches import serving as batches
-from .batches.clerk import Clerk
+from .batches.runner import BatchRunner
 from .description import Endpoint, described
 from .dialects import anthropic, ollama, openai
 from .dialects.reply import Answer, written
-from .door.budgets import Budgets
-from .door.door import Door
-from .door.keys import Key, Keys
-from .door.orders import Orders
 from .files import serving as files
 from .files.files import Files
 from .jobs import looking
 from .jobs.graphs import GraphPacker
 from .jobs.receipts import keep_receipt, show_answer_receipt
 from .jobs.submitting import submit
-from .lines.market import Market
-from .lines.spoken import Asked, Said, Spoken
-from .lines.switchboard import Switchboard
 from .page.answers import Answers
 from .page.metrics import metrics
 from .page.network import network
 from .page.own_nodes import OwnNodes
 from .page.page import greet, status
 from .refusals import Refused, status_of
+from .routing.market import Market
+from .routing.response_stream import CompletedResponse, InferenceRequest, ResponseStream
+from .routing.router import Router
 from .tuning import serving as tunings
 from .tuning.tuner import Tuner
 
@@ -95,7 +96,7 @@ FILING: dict[tuple[str, str], Filing] = {
     ("GET", "/v1/files/{name}/content"): files.read_file,
     ("DELETE", "/v1/files/{name}"): files.remove_file,
 }
-Batching = Callable[[Clerk, Request], Awaitable[Response]]  # an endpoint for batches of requests
+Batching = Callable[[BatchRunner, Request], Awaitable[Response]]  # an endpoint for batches of requests
 BATCHING: dict[tuple[str, str], Batching] = {
     ("POST", "/v1/batches"): batches.create_batch,
     ("GET", "/v1/batches"): batches.list_batches,
@@ -119,17 +120,17 @@ class Office:
     """What all dialects stand on."""
 
     market: Market
-    board: Switchboard
+    board: Router
     budgets: Budgets
-    desk: Desk
+    session: JobSession
     answers: Answers = field(default_factory=Answers)
 
     @property
     def keys(self) -> Keys:
         return self.budgets.keys
 
-    async def answer(self, key: Key, asked: Asked, spoken: Spoken) -> Said:
-        """As `Switchboard.answer`, and charged to a key. What others ask with theirs is read apart from it."""
+    async def answer(self, key: Key, asked: InferenceRequest, spoken: ResponseStream) -> CompletedResponse:
+        """As `Router.answer`, and charged to a key. What others ask with theirs is read apart from it."""
         begun, heard, hear = trio.current_time(), list[float](), spoken.hear
 
         def listen(text: str) -> None:
@@ -141,13 +142,13 @@ class Office:
         spoken.charge = partial(self.budgets.spend, key)
         said = await self.board.answer(replace(asked, task=altered(asked.task, salt=key.digest)), spoken)
         ended = trio.current_time()
-        keep_receipt(self.desk.service.party, key, said)
+        keep_receipt(self.session.service.party, key, said)
         self.answers.add(key, asked.model, said, first_s=(heard or [ended])[0] - begun, took_s=ended - begun)
         return said
 
     async def work(self, endpoint: Working, request: Request) -> ASGIApp:
         """What a key wants to know of its jobs."""
-        return await endpoint(looking.Counter(self.desk, self.keys, request.scope["key"]), request)
+        return await endpoint(looking.Counter(self.session, self.keys, request.scope["key"]), request)
 
     async def file(self, endpoint: Filing, request: Request) -> Response:
         """What a key does with its files."""
@@ -155,7 +156,7 @@ class Office:
 
 
 def gateway(office: Office, *, local: bool = True, open_door: bool = False) -> ASGIApp:
-    """All of it. `local` and `open_door` are those of `Door`. Batches go on that the last gateway has left."""
+    """The whole application. `local` and `open_door` are those of `AuthMiddleware`. Unfinished batches resume."""
 
     def answering(endpoint: Answering) -> Callable[[Request], Awaitable[ASGIApp]]:
         async def respond(request: Request) -> ASGIApp:
@@ -163,7 +164,7 @@ def gateway(office: Office, *, local: bool = True, open_door: bool = False) -> A
 
         return respond
 
-    orders, own = Orders(office.desk, office.budgets), OwnNodes(office.desk)
+    orders, own = Orders(office.session, office.budgets), OwnNodes(office.session)
     tuner = Tuner(office.market, orders)
     routes = [Route(path, answering(endpoint), methods=["POST"]) for path, endpoint in ANSWERING.items()]
     routes += [
@@ -179,20 +180,27 @@ def gateway(office: Office, *, local: bool = True, open_door: bool = False) -> A
     routes.append(Route("/openapi.json", _describe))
     routes.append(Route("/", greet))
     routes += [Route(path, static_file) for path in FILES]
-    home = HomeReader(office.desk.folder.parent, office.desk.nursery)
+    service, folder = office.session.service, office.session.folder
+    watcher = NetworkWatcher(folder.parent, presence=service.presence, ledger=service.party.ledger)
+    home = HomeReader(folder.parent, office.session.nursery, network=watcher)
     routes.append(Route(STATUS_PATH, partial(office.work, partial(status, home))))
     handlers = {CyxError: _refused, 404: _unknown, 405: _unknown}
     app = Starlette(routes=routes, exception_handlers=handlers)
-    clerk = Clerk(app, office.keys, office.desk.nursery)
+    clerk = BatchRunner(app, office.keys, office.session.nursery)
     app.routes.extend(Route(path, partial(serve, clerk), methods=[how]) for (how, path), serve in BATCHING.items())
     clerk.resume()
     tuner.resume()
     orders.resume()
-    door = Door(app, office.keys, refusal, FREE, local=local, open=open_door)
+    door = AuthMiddleware(app, office.keys, refusal, FREE, local=local, open=open_door)
     caches: dict[str, Cache[Any, Any]]
-    caches = {"job": office.desk.statuses, "node": own.kept, "session": door.sessions, "metrics": office.desk.metrics}
+    caches = {
+        "job": office.session.statuses,
+        "node": own.kept,
+        "session": door.sessions,
+        "metrics": office.session.metrics,
+    }
     app.routes.append(Route("/metrics", partial(metrics, office.answers, caches)))
-    # pages that this machine serves may read what they get; `Door` refuses all others
+    # pages that this machine serves may read what they get; `AuthMiddleware` refuses all others
     return CORSMiddleware(door, allow_origin_regex=OWN_PAGES, allow_methods=["*"], allow_headers=["*"])
 
 

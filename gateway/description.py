@@ -72,6 +72,11 @@ def described(endpoints: Iterable[tuple[str, str, Endpoint]], free: Collection[s
     """Of methods, paths, and what they lead to. `free` are paths that need no key."""
     told = [*_BODIES.values(), OPTIONS, TRAINING, GRAPH]
     references, schemas = msgspec.json.schema_components([one.kind for one in told], ref_template=_SCHEMAS)
+    for schema in schemas.values():  # whatever may be left out may be null
+        fields = schema["properties"]
+        fields |= {
+            name: {"anyOf": [fields[name], {"type": "null"}]} for name in fields.keys() - set(schema["required"])
+        }
     for body, reference in zip(told, references, strict=True):
         _tell_all(schemas[reference["$ref"].rpartition("/")[2]], body)
     bodies = dict(zip(_BODIES, references, strict=False))
@@ -103,10 +108,8 @@ def described(endpoints: Iterable[tuple[str, str, Endpoint]], free: Collection[s
 
 
 def _tell_all(schema: dict[str, Any], body: Body[Any]) -> None:
-    """Of a body as it is read: whatever may be left out may be null, and what nobody knows is refused."""
+    """Of a body as it is read: what nobody knows is refused."""
     told = schema["properties"]
-    for name in told.keys() - set(schema["required"]):
-        told[name] = {"anyOf": [told[name], {"type": "null"}]}
     told |= {name: {"enum": [*values, None]} for name, values in body.neutral.items()}
     told |= {name: {} for name in body.harmless}
     schema["additionalProperties"] = False

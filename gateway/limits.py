@@ -3,16 +3,16 @@
 from ..protocol.limits.compute import DIALOGUE_MAX_BYTES
 from ..protocol.limits.conversation import ANSWER_SILENT_S, CONVERSATION_IDLE_S, MODEL_LOAD_WAIT_S
 
-LINES_MAX = 64  # contracts for one model that are open at once: as many prompts are answered side by side
-LINES_BOUGHT_AT_ONCE = 4
-LINE_IDLE_S = 300.0  # without a prompt for so long, a contract is ended
-assert LINE_IDLE_S < CONVERSATION_IDLE_S, "workers would end contracts that are still counted on"
-LINE_WAIT_S = 120.0  # for which a prompt waits for a worker
+CONNECTIONS_MAX = 64  # contracts for one model that are open at once: as many prompts are answered side by side
+CONNECTIONS_BOUGHT_AT_ONCE = 4
+CONNECTION_IDLE_S = 300.0  # without a prompt for so long, a contract is ended
+assert CONNECTION_IDLE_S < CONVERSATION_IDLE_S, "workers would end contracts that are still counted on"
+CONNECTION_WAIT_S = 120.0  # for which a prompt waits for a worker
 SETTLED_WITHIN_S = 30.0
 """After the end of a contract its worker may still be busy with it: so long no failure to buy another one counts."""
 BUY_AGAIN_S = 1.0
 SOLD_OUT_S = 60.0  # for which no more contracts are asked for than there were when nobody sold another one
-assert BUY_AGAIN_S < SETTLED_WITHIN_S < LINE_WAIT_S, "prompts would give up before anybody is free"
+assert BUY_AGAIN_S < SETTLED_WITHIN_S < CONNECTION_WAIT_S, "prompts would give up before anybody is free"
 WORKERS_TRIED_MAX = 4  # for one answer, one after the other
 FAILED_S = 10.0  # for which nothing is bought from a worker that has failed; one that lies or stands still: IGNORED_S
 NEXT_WORD_S = 30.0  # a worker that stops in mid-answer for so long is replaced
@@ -49,7 +49,7 @@ PAGE_MAX = 10_000  # records that one request may list
 EVENTS_MAX = 1_000  # of one fine-tuning, about as many measurements are kept
 BATCH_LINES_MAX = 50_000  # requests of one batch
 BATCH_SIDE_BY_SIDE = 16  # of them that are answered at once
-assert BATCH_SIDE_BY_SIDE < LINES_MAX, "nobody else would be answered meanwhile"
+assert BATCH_SIDE_BY_SIDE < CONNECTIONS_MAX, "nobody else would be answered meanwhile"
 BATCH_AGAIN_S = (1.0, 10.0, 60.0)  # after which a request of a batch is sent again that the network could not answer
 BATCH_WINDOW_S = 86_400  # a batch that takes longer ends with what is there
 KEYS_MAX = 256

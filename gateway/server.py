@@ -7,7 +7,7 @@ from typing import Any
 import trio
 from starlette.types import ASGIApp
 
-from ..http_server import HttpLimits, open_listeners, serve_asgi, url_of
+from ..common.http_server import HttpLimits, open_listeners, serve_asgi, url_of
 from .limits import ANSWER_TAKEN_S
 
 KEPT_ALIVE_S = 60

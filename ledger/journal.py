@@ -1,50 +1,43 @@
 """The journal: ordered records that are on disk before `put` returns.
 
-LevelDB with paranoid checks: a damaged record is an error, never a silent gap. One process owns a data directory at
-a time. `MemoryJournal` behaves alike and forgets everything; the simulator and the tests use it.
+A node's is a LevelDB with paranoid checks: a damaged record is an error, never a silent gap. One process owns it at a
+time. A buyer's is in `sqlite_journal`. `MemoryJournal` behaves alike and forgets everything; the simulator uses it.
 """
 
 from __future__ import annotations
 
 import re
+import sys
 from bisect import bisect_left, insort
 from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 
-import plyvel
-
+from ..common.hints import installer_command
+from ..common.platforms import is_linux
+from ..install import shell_line
 from ..protocol.errors import LocalError
 from .store_format import FORMAT_KEY, StoreFormat, records_unchanged
 
+try:
+    import plyvel as plyvel
+except ImportError:  # it has wheels for few platforms, and a buyer does without it
+    plyvel = None
+
 PROBE_BYTES = 256 * 1024  # more than LevelDB needs to open
 _FIELD = "data dir"
-FIRST_RELEASE_KEY = b"first-release"  # set in a journal that release 0.1.0 has written
-_FIRST_RELEASE_KEYS = re.compile(rb"peers/\d{5}\Z|kept/|nonce/|open/|run/|signed/")
-_FIRST_RELEASE_JOB = re.compile(
-    rb"\x82\xa5at_ms.{1,9}\xa4fact.(?:\xa4fact\xa5moved|\xa4fact\xa6placed.*\xa1k[\x00-\x07]\xa7wait_ms)", re.S
-)
-
-
-def is_of_first_release(key: bytes, value: bytes) -> bool:
-    """Whether only release 0.1.0 writes such a record: an empty one, a key of its own, or a job's order or state."""
-    if key.startswith(b"job/") and _FIRST_RELEASE_JOB.match(value):
-        return True
-    return not value or _FIRST_RELEASE_KEYS.match(key) is not None
+_SIGNS_OF_DAMAGE = ("No such file", "Corruption", "missing", "Invalid argument")  # the last: a table is cut short
 
 
 def _migrate_first_release(database: plyvel.DB) -> Mapping[bytes, bytes | None]:
-    """Releases 0.1.0 and 0.2.0 both wrote no version, and may have shared a journal. So the records decide."""
-    if not any(is_of_first_release(key, value) for key, value in database):
-        return {}
-    from ..compat.journal import migrate
+    from .journal_migration import migrate_first_release  # it loads Solana's libraries and the scheduler
 
-    return migrate(database)
+    return migrate_first_release(database)
 
 
-JOURNAL_FORMAT = StoreFormat("journal", (records_unchanged, _migrate_first_release))
+JOURNAL_FORMAT = StoreFormat("journal", (records_unchanged, _migrate_first_release, records_unchanged))
 """Version 2 holds envelopes of protocol version 2, and records with more fields. In version 3 the jobs of release 0.1.0
-are archived, and paths inside the home are relative."""
+are archived, and paths inside the home are relative. From version 4 on, the folder may hold an SQLite database."""
 
 
 class JournalInUse(LocalError):
@@ -54,45 +47,86 @@ class JournalInUse(LocalError):
         super().__init__(f"{path} is in use by another process", field=_FIELD, fix=fix)
 
 
-def open_database(path: Path, store_format: StoreFormat) -> plyvel.DB:
-    """Open or create a LevelDB at `path`, and migrate it; LocalError when it is newer, in use, damaged, or cannot be
-    written."""
+def open_database(path: Path, store_format: StoreFormat, copy: Path | None = None) -> plyvel.DB:
+    """Open or create a LevelDB at `path`, or open its `copy`, and migrate it; LocalError when it is newer, in use,
+    damaged, or cannot be written."""
+    files = copy or path
     store_format.check(path)
+    if plyvel is None:
+        raise _needs_plyvel(path)
+    if has_leveldb(files) and not (files / "CURRENT").exists():  # LevelDB would start anew, and delete the records
+        raise damaged_store(path, "its file CURRENT is missing")
     try:
-        path.mkdir(parents=True, exist_ok=True)
-        database = plyvel.DB(str(path), create_if_missing=True, paranoid_checks=True)
+        files.mkdir(parents=True, exist_ok=True)
+        database = plyvel.DB(str(files), create_if_missing=True, paranoid_checks=True)
         try:
-            store_format.migrate(path, database)
+            store_format.migrate(files, database)
         except BaseException:
             database.close()
             raise
         return database
     except plyvel.CorruptionError as error:
-        raise _damaged(path, error) from error
+        raise damaged_store(path, _text_of(error, files)) from error
     except (plyvel.IOError, OSError) as error:
-        text = str(error)
-        if "lock" in text:
+        text = _text_of(error, files)
+        if re.search(r"\block ", text):
             raise JournalInUse(path) from error
-        if "No such file" in text or "Corruption" in text or "missing" in text:
-            raise _damaged(path, error) from error
-        raise LocalError(
-            f"{path} cannot be opened: {text}",
-            field=_FIELD,
-            fix="check its owner, its permissions and the free disk space",
-        ) from error
+        if any(sign in text for sign in _SIGNS_OF_DAMAGE):
+            raise damaged_store(path, text) from error
+        raise unusable_store(path, text) from error
 
 
-def _damaged(path: Path, error: Exception) -> LocalError:
-    fix = f"restore it from a backup, or move it away: mv {path} {path}.damaged"
-    return LocalError(f"{path} is damaged: {error}", field=_FIELD, fix=fix)
+def has_plyvel() -> bool:
+    return plyvel is not None
+
+
+def has_leveldb(path: Path) -> bool:
+    """Whether a folder holds a LevelDB, or the records of one."""
+    return any(next(path.glob(pattern), None) for pattern in ("CURRENT", "[0-9]*.ldb", "[0-9]*.sst", "[0-9]*.log"))
+
+
+def damaged_store(path: Path, cause: str) -> LocalError:
+    fix = f"restore it from a backup, or start with an empty one: {_move_away(path, 'damaged')}"
+    if path.name == "journal":
+        fix += "; keys, funds and result files stay, but the history of jobs is lost"
+    return LocalError(f"{path} is damaged: {cause}", field=_FIELD, fix=fix)
+
+
+def unusable_store(path: Path, cause: str) -> LocalError:
+    fix = "check its owner, its permissions and the free disk space"
+    return LocalError(f"{path} cannot be opened: {cause}", field=_FIELD, fix=fix)
+
+
+def _needs_plyvel(path: Path) -> LocalError:
+    if path.name != "journal":
+        fix = f"install g++ and libleveldb-dev, then run: {installer_command('--extras', 'leveldb')}"
+        return LocalError(f"{path} needs plyvel, which is not installed", field="packages", fix=fix)
+    fix = (
+        f"run `cyxnode job list --name {path.parent.name}` with this release on the Linux machine that wrote it, which "
+        f"converts a buyer's journal, and copy the home again; or do without its history: {_move_away(path, 'leveldb')}"
+    )
+    if is_linux():
+        fix = f"install g++ and libleveldb-dev, then run `{installer_command('--extras', 'leveldb')}`; or {fix}"
+    return LocalError(f"{path} is a LevelDB, and plyvel, which reads it, is not installed", field=_FIELD, fix=fix)
+
+
+def _move_away(path: Path, suffix: str) -> str:
+    return shell_line("move" if sys.platform == "win32" else "mv", str(path), f"{path}.{suffix}")
+
+
+def _text_of(error: Exception, folder: Path) -> str:
+    """plyvel's message, which is bytes, without the folder of the files that it names."""
+    first = error.args[0] if error.args else None
+    text = first.decode(errors="replace") if isinstance(first, bytes) else str(error)
+    return text.replace(f"{folder}/", "")
 
 
 class LevelJournal:
-    """A journal in a LevelDB directory."""
+    """A journal in a LevelDB directory. If a `copy` of it is given, that is opened, and errors still name `path`."""
 
-    def __init__(self, path: Path) -> None:
-        self._path = path
-        self._database = open_database(path, JOURNAL_FORMAT)
+    def __init__(self, path: Path, copy: Path | None = None) -> None:
+        self._path, self._files = path, copy or path
+        self._database = open_database(path, JOURNAL_FORMAT, copy)
         self._torn = False
         """A record was written in part."""
 
@@ -114,7 +148,9 @@ class LevelJournal:
                 self._database.delete(key, sync=sync)
         except (plyvel.IOError, OSError) as error:
             self._torn = True
-            raise LocalError(f"{self._path}: {error}", field=_FIELD, fix="free some disk space") from error
+            raise LocalError(
+                f"{self._path}: {_text_of(error, self._files)}", field=_FIELD, fix="free some disk space"
+            ) from error
 
     def _mend(self) -> None:
         """Begin a new log once there is room. LevelDB would write on behind the torn record, and lose all of that when
@@ -125,7 +161,7 @@ class LevelJournal:
         finally:
             probe.unlink(missing_ok=True)
         self._database.close()
-        self._database = open_database(self._path, JOURNAL_FORMAT)
+        self._database = open_database(self._path, JOURNAL_FORMAT, self._files)
         self._torn = False
 
     def get(self, key: bytes) -> bytes | None:
@@ -133,7 +169,7 @@ class LevelJournal:
         try:
             value: bytes | None = self._database.get(key)
         except (plyvel.CorruptionError, plyvel.IOError) as error:
-            raise _damaged(self._path, error) from error
+            raise damaged_store(self._path, _text_of(error, self._files)) from error
         return value
 
     def items(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
@@ -142,7 +178,7 @@ class LevelJournal:
             with self._database.iterator(prefix=prefix, verify_checksums=True) as records:
                 yield from (record for record in records if record[0] != FORMAT_KEY)
         except (plyvel.CorruptionError, plyvel.IOError) as error:
-            raise _damaged(self._path, error) from error
+            raise damaged_store(self._path, _text_of(error, self._files)) from error
 
     def exclusive(self) -> AbstractContextManager[object]:
         """No other process has the directory open."""

@@ -1,4 +1,4 @@
-"""A look into a journal that another process owns: LevelDB lets one process in, so a copy of its files is opened.
+"""A look into the journal of a running node: LevelDB lets one process in, so a copy of its files is opened.
 
 A LevelDB is a set of files that are only appended to or replaced as a whole. A copy is as good as what a kill at that
 moment leaves behind, if no file came, went or was replaced while it was made: then it is made again. What the owner is
@@ -11,7 +11,7 @@ import shutil
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 from ..protocol.errors import LocalError
@@ -33,15 +33,8 @@ def open_copy(path: Path) -> Iterator[LevelJournal]:
         except OSError as error:
             fix = "check its owner, its permissions and the free disk space"
             raise LocalError(f"{path} cannot be read: {error.strerror}", field=_FIELD, fix=fix) from error
-        try:
-            journal = LevelJournal(copy)
-        except LocalError as error:
-            message = error.message.replace(str(copy), str(path))
-            raise LocalError(message, field=error.field, fix=error.fix.replace(str(copy), str(path))) from None
-        try:
+        with closing(LevelJournal(path, copy)) as journal:
             yield journal
-        finally:
-            journal.close()
 
 
 def _copy(path: Path, copy: Path) -> None:

@@ -48,7 +48,9 @@ SLOT_SAMPLES, SLOT_SAMPLES_KEPT_S = 5, 600.0
 SLOT_TIMING_S = 8.0  # over which slots are timed where an endpoint has no performance samples
 SLOT_MS_STEP = 25  # to which a measured slot time is rounded
 FINALIZE_POLL_S, FINALIZE_TIMEOUT_S = 1.0, 90.0
-ENDING_PAUSES_S = (0.5, 1.0)  # a server's history may trail its accounts
+HISTORY_PAUSES_S = (0.5, 1.0)  # a server's history may trail its accounts
+CONTRACT_PAGES_MAX = 16  # of one contract's signatures: 5,000 instalments, or over 100 days of work
+CONTRACTS_CACHED_MAX, TRANSACTIONS_CACHED_MAX = 256, 1_024  # by a reader of the history
 # rate limits
 RATE_WINDOW_S = 10.0
 PUBLIC_CALLS_MAX, PUBLIC_METHOD_CALLS_MAX = 100, 40  # of Solana's public endpoints, for one IP address
@@ -84,6 +86,8 @@ DEPLOY_PARALLEL_MAX = 8  # chunks of a program that are under way at once
 # chronicle
 JOURNAL_COPY_TRIES_MAX = 20  # how often a journal is copied whose owner changes its files meanwhile
 JOURNAL_COPY_RETRY_S = 0.05
+JOURNAL_LOCK_TIMEOUT_S = 20.0  # for another process to finish its write, or the move to SQLite
+JOURNAL_LOCK_RETRY_S = 0.01
 # sizes (bytes)
 TRANSACTION_MAX_BYTES = 1232
 # client retries (seconds)

@@ -15,14 +15,15 @@ from solders.pubkey import Pubkey
 from ..protocol.contract.accounts import Waits
 from ..protocol.errors import LocalError, first_error
 from ..protocol.units import base58
-from .cluster.cluster import LocalCluster
-from .cluster.group_commit import GroupCommit
 from .contracts.layout import FIRST_LOCAL_PROGRAM_ID, LOCAL_PROGRAM_ID, config_address
+from .deployment.first_release import migrate_chain
 from .deployment.genesis import ensure_genesis
 from .deployment.waits import rescale_waits
 from .endpoint.behavior import EndpointBehavior
 from .endpoint.endpoint import PublicEndpoint
 from .endpoint.subscriptions import LeveledSubscriptions
+from .local.chain import LocalChain
+from .local.group_commit import GroupCommit
 from .runtime.addresses import LOCAL_MINT
 from .server.http import open_port_pair, serve_http, serve_rpc
 from .server.methods import RpcMethods
@@ -61,8 +62,6 @@ async def serve_chain(
         await ensure_genesis(cluster, bare=bare, waits=waits and rescale_waits(waits, cluster.slot_ms))
         first_config = bytes(config_address(Pubkey.from_bytes(FIRST_LOCAL_PROGRAM_ID)))
         if cluster.store is not None and not bare and (found := cluster.account(first_config)) and found.data:
-            from ..compat.chain import migrate_chain
-
             migrate_chain(cluster, cluster.store)
             cluster.close()
             cluster = _load(path, behavior)
@@ -104,14 +103,14 @@ async def serve_chain(
         cluster.close()
 
 
-def _load(path: Path | None, behavior: EndpointBehavior | None) -> LocalCluster:
-    cluster = LocalCluster(os.urandom, now_unix_s=_wall_unix_s(), path=path)
+def _load(path: Path | None, behavior: EndpointBehavior | None) -> LocalChain:
+    cluster = LocalChain(os.urandom, now_unix_s=_wall_unix_s(), path=path)
     if behavior is not None and behavior.slot_ms is not None:
         cluster.slot_ms = behavior.slot_ms
     return cluster
 
 
-async def tick(cluster: LocalCluster, unix_s: Callable[[], int]) -> None:
+async def tick(cluster: LocalChain, unix_s: Callable[[], int]) -> None:
     """Advance one slot every `cluster.slot_ms` of trio's clock. Time lost in a pause is not caught up."""
     due = trio.current_time()
     while True:

@@ -1,15 +1,33 @@
-"""Lock files between processes. The system releases a lock when its process ends, so none is ever stale."""
+"""Lock files between processes. The system releases a lock when its process ends, so none is ever stale.
+
+They are `flock`s, which earlier releases take too. Windows has none, so SQLite's file locks are used there: unlike
+`msvcrt.locking` and the `filelock` package, they have the shared mode that a probe needs.
+"""
 
 from __future__ import annotations
 
-import fcntl
 import os
+import sqlite3
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from ..protocol.errors import LocalError
 
+try:
+    import fcntl
+except ImportError:
+    _HAS_FLOCK = False
+else:
+    _HAS_FLOCK = True
 
-class FileLock:
+
+def _unusable(path: Path, cause: object) -> LocalError:
+    fix = "check its owner, its permissions and the free disk space"
+    return LocalError(f"{path}: {cause}", field="data dir", fix=fix)
+
+
+class PosixFileLock:
     """An exclusive `flock` on a file."""
 
     def __init__(self, path: Path) -> None:
@@ -27,13 +45,14 @@ class FileLock:
             try:
                 descriptor = os.open(self.path, os.O_RDWR | os.O_CREAT, 0o600)
             except OSError as error:
-                fix = "check its owner, its permissions and the free disk space"
-                raise LocalError(f"{self.path}: {error.strerror}", field="data dir", fix=fix) from error
+                raise _unusable(self.path, error.strerror) from error
             try:
                 fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except BlockingIOError:
+            except OSError as error:
                 os.close(descriptor)
-                return False
+                if isinstance(error, BlockingIOError):
+                    return False
+                raise _unusable(self.path, error.strerror) from error
             if os.fstat(descriptor).st_nlink:
                 self._descriptor = descriptor
             else:  # the previous holder has just removed the file
@@ -62,3 +81,53 @@ class FileLock:
         except FileNotFoundError:
             pass
         return False
+
+
+class SqliteFileLock:
+    """The same, as an exclusive transaction on an empty database beside the file."""
+
+    def __init__(self, path: Path) -> None:
+        self.path, self._file = path, path.with_name(f"{path.name}.db")
+        self._database: sqlite3.Connection | None = None
+
+    @property
+    def held(self) -> bool:
+        return self._database is not None
+
+    def acquire(self) -> bool:
+        self._database = self._database or self._attempt("PRAGMA journal_mode = MEMORY; BEGIN EXCLUSIVE")
+        return self.held
+
+    def release(self, *, remove: bool = False) -> None:
+        database, self._database = self._database, None
+        if database is not None:
+            database.close()
+            for path in (self.path, self._file) if remove else ():
+                with suppress(OSError):  # Windows refuses if the next holder has opened it
+                    path.unlink()
+
+    def held_by_another(self) -> bool:
+        if self.held or not self._file.exists():
+            return False
+        if (database := self._attempt("PRAGMA schema_version")) is not None:
+            database.close()
+        return database is None
+
+    def _attempt(self, statements: str) -> sqlite3.Connection | None:
+        """A connection that has run them; None if another holds the lock."""
+        try:
+            with ExitStack() as stack:
+                database = sqlite3.connect(self._file, timeout=0, isolation_level=None, check_same_thread=False)
+                stack.enter_context(closing(database)).executescript(statements)
+                stack.pop_all()
+                return database
+        except sqlite3.Error as error:
+            if error.sqlite_errorcode & 0xFF == sqlite3.SQLITE_BUSY:
+                return None
+            raise _unusable(self._file, error) from error
+
+
+if TYPE_CHECKING or _HAS_FLOCK:  # noqa: SIM108 - a type checker needs the statement
+    FileLock = PosixFileLock
+else:
+    FileLock = SqliteFileLock

@@ -6,12 +6,12 @@ rewrites its files on opening and a newer store must stay untouched. A directory
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from ..common.files import write_atomically
 from ..protocol.errors import DamagedRecord, LocalError
 from ..protocol.stored import refuse_newer
 
@@ -56,18 +56,8 @@ class StoreFormat:
         """Write today's version into a directory, atomically and durably, unless it is there already."""
         if self.check(folder) == self.version:
             return
-        partial = folder / f"{FORMAT_FILE}.{os.getpid()}.partial"
         try:
-            with partial.open("wb") as file:
-                file.write(b"%d\n" % self.version)
-                file.flush()
-                os.fsync(file.fileno())
-            partial.replace(folder / FORMAT_FILE)
-            directory = os.open(folder, os.O_RDONLY)
-            try:
-                os.fsync(directory)
-            finally:
-                os.close(directory)
+            write_atomically(folder / FORMAT_FILE, b"%d\n" % self.version)
         except OSError as error:
             fix = "check its owner, its permissions and the free disk space"
             raise LocalError(f"{folder} cannot be written: {error.strerror}", field="data dir", fix=fix) from None

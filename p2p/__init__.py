@@ -1,5 +1,5 @@
 """The libp2p implementation of the Transport and Blobs ports, peer ids and addresses."""
 
-from .cures.secio import skip_secio_without_fastecdsa
+from .patches.secio import skip_secio_without_fastecdsa
 
 skip_secio_without_fastecdsa()

@@ -7,7 +7,7 @@ leaving `run` disconnects every peer, so that none takes us for alive.
 
 from __future__ import annotations
 
-from .cures import quiet as libp2p_quiet  # noqa: F401 -- before anything of libp2p
+from .patches import quiet as libp2p_quiet  # noqa: F401 -- before anything of libp2p
 
 # isort: split
 
@@ -27,16 +27,16 @@ from ..protocol.errors import CyxError, LocalError, PeerUnreachable, TransientEr
 from ..protocol.limits.shared import ADDRESSES_MAX, SHUTDOWN_TIMEOUT_S
 from ..protocol.ports.transport import GossipValidator, RequestHandler, Stream, StreamHandler
 from ..protocol.units import NodeId, base58
-from .addresses import parse_address
-from .cures import cures as hardening
-from .door.admission import Admission
-from .door.bans import Bans
-from .door.deny_list import DenyList
-from .door.shunned import Shunned
+from .addresses import PeerAddress, parse_address
+from .admission.bans import Bans
+from .admission.blocked import BlockedPeers
+from .admission.deny_list import DenyList
+from .admission.gate import Admission
 from .figures import TransportFigures, counted
 from .gossip import switch as internals
 from .gossip.gossip import Gossip
 from .host.host import (
+    ALL_INTERFACES,
     build_host,
     forget_strangers,
     libp2p_id,
@@ -46,12 +46,14 @@ from .host.host import (
     refuse_peers,
 )
 from .limits.transport import DRAIN_TIMEOUT_S, KEEPALIVE_INTERVAL_S
+from .patches import install as hardening
 from .reach.dialling import bounded
 from .reach.figures import ReachReport
 from .reach.reaching import Reaching
 from .streams import requests
 from .streams.inbound import Inbound
 from .streams.open_streams import OpenStreams
+from .upnp import Forwarding
 
 _log = structlog.get_logger()
 
@@ -77,9 +79,11 @@ class Libp2pTransport:
     ) -> None:
         hardening.apply()
         fast = internals.chosen(fast_gossip)
-        self._node_id, self._listen, self._port = key.node_id, listen_address(host, port), port
+        self._node_id, self._port, self._is_dual_stack = key.node_id, port, host in ALL_INTERFACES
+        self._listen = listen_address("0.0.0.0" if self._is_dual_stack else host, port)
+        self._forwarded: tuple[str, ...] = ()
         self._host, self._network = build_host(key, announce, fast=fast)
-        self._shunned = Shunned(bans if bans is not None else Bans(), deny_list)
+        self._shunned = BlockedPeers(bans if bans is not None else Bans(), deny_list)
         refuse_peers(self._network, self._shunned.__contains__)
         self._gossip = Gossip(self._host, self.ban, fast=fast)
         self._inbound, self._admission, self._streams = Inbound(), Admission(self._network), OpenStreams()
@@ -122,6 +126,8 @@ class Libp2pTransport:
                     raise LocalError(
                         f"{self._port} is in use", field="port", fix="stop the other program or choose another port"
                     )
+                if self._is_dual_stack and not await self._network.listen(listen_address("::", self.port)):
+                    _log.info("ipv6_not_available", port=self.port)
                 async with self._gossip.run(), trio.open_nursery() as nursery:
                     self._nursery = nursery
                     nursery.start_soon(self._streams.keep_alive)
@@ -138,6 +144,16 @@ class Libp2pTransport:
         finally:
             self._nursery = None
 
+    @property
+    def port(self) -> int:
+        """The one that we listen on, while running."""
+        return int(str(next(iter(self._network.listeners.values())).get_addrs()[0]).split("/")[4])
+
+    def announce_forwarding(self, forwarding: Forwarding) -> None:
+        """Tell peers the router's address before our own, while it forwards our port."""
+        port = forwarding.ports.get(self.port)
+        self._forwarded = () if port is None else (str(PeerAddress("ip4", forwarding.host, port, self._node_id)),)
+
     def addresses(self) -> tuple[str, ...]:
         """Where peers can dial us: through relays first, while we cannot be dialled otherwise."""
         return (*self._reaching.reach.circuit_addresses(), *self._direct())[:ADDRESSES_MAX]
@@ -153,7 +169,7 @@ class Libp2pTransport:
         return self._reaching.reach.changed
 
     def _direct(self) -> tuple[str, ...]:
-        return tuple(one for address in self._host.get_addrs() for one in reachable_addresses(str(address)))
+        return tuple(dict.fromkeys((*self._forwarded, *reachable_addresses(map(str, self._host.get_addrs())))))
 
     def connected(self) -> frozenset[NodeId]:
         """Peers with a live connection."""

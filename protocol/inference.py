@@ -20,6 +20,7 @@ from .limits.shared import MICRO
 ModelName = Annotated[str, Meta(max_length=limits.MODEL_NAME_MAX_CHARS, pattern=r"^[A-Za-z0-9][A-Za-z0-9._:/-]*\Z")]
 """As a person or a model server calls it, for example 'smollm2:135m'."""
 ModelKind = Literal["torch", "gguf", "ollama", "server"]  # our own program, llama.cpp, Ollama, or another server
+LOCAL_KINDS = ("torch", "gguf")  # a node computes these from files, so jurors can; a model server has the others
 StopReason = Literal["end", "length", "context"]  # its end token; `num_predict` tokens; no room in the context
 Penalty = Annotated[int, Meta(ge=-limits.PENALTY_MICRO_MAX, le=limits.PENALTY_MICRO_MAX)]
 Repetition = Annotated[int, Meta(ge=MICRO**2 // limits.REPETITION_MICRO_MAX, le=limits.REPETITION_MICRO_MAX)]

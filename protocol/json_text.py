@@ -1,13 +1,20 @@
-"""Repairs JSON that JavaScript writes and strict decoders refuse."""
+"""Repairs JSON that JavaScript or Windows writes and strict decoders refuse."""
 
 from __future__ import annotations
 
+import json
 import re
 
 # Escaped backslashes and whole surrogate pairs are matched first, so that only a lone half reaches the group.
 _ESCAPES = re.compile(
     rb"\\\\|\\u[dD][89abAB][0-9a-fA-F]{2}\\u[dD][c-fC-F][0-9a-fA-F]{2}|(\\u[dD][89a-fA-F][0-9a-fA-F]{2})"
 )
+
+
+def as_utf8(document: bytes) -> bytes:
+    """Without a byte order mark, and converted if it is UTF-16, as PowerShell saves it. Raises UnicodeError."""
+    encoding = json.detect_encoding(document)
+    return document if encoding == "utf-8" else document.decode(encoding).encode()
 
 
 def replace_lone_surrogates(document: bytes) -> bytes:

@@ -20,16 +20,19 @@ from .hub import HubFile, HubFiles
 from .inference import InferTask, prompt_tokens_most
 from .limits.compute import (
     ACCUMULATION_MAX,
+    EVALUATIONS_MAX,
     GENERATED_TOKEN_UNITS,
     GPUS_MAX,
     LEARNING_RATE_NANO_MAX,
     PROMPT_TOKEN_UNITS,
+    SAVED_MAX,
     STEPS_MAX,
 )
 from .limits.conversation import TOKEN_UNITS_MAX
 from .limits.shared import SPEC_MAX_BYTES
 from .units import Bytes32, CidText, JobKind, Precision
 
+OptimizerName = Literal["adamw", "adam", "sgd"]  # see `executor/optimizers/`
 TokenUnits = Annotated[int, Meta(ge=1, le=TOKEN_UNITS_MAX)]
 
 
@@ -88,7 +91,7 @@ class TrainOrder(_Order, frozen=True, kw_only=True, tag="train"):
     fixed: CidText | None = None  # safetensors blob with the tensors that no step changes
     train: CidText  # safetensors blob with a column for each input of the program, one row an example
     validation: CidText | None = None  # the same, held out
-    optimizer: Literal["adamw", "adam", "sgd"]
+    optimizer: OptimizerName
     learning_rate_nano: Annotated[int, Meta(ge=1, le=LEARNING_RATE_NANO_MAX)]  # the highest one, scale 10^9
     schedule: Literal["constant", "linear", "cosine"] = "constant"  # how it falls to nothing after the warm-up
     warmup: Annotated[int, Meta(ge=0, lt=STEPS_MAX)] = 0  # steps in which it rises
@@ -116,8 +119,16 @@ class TrainOrder(_Order, frozen=True, kw_only=True, tag="train"):
     also_deliver: Literal["optimizer_state"] | UnsetType = UNSET  # beside the weights, for a job that follows
     reference_entries: Annotated[int, Meta(ge=0, le=2**53)] | UnsetType = UNSET
     """The reference for dead steps (`dead_steps.py`); 0 allows them. Absent: this order's first step sets it."""
+    eval_steps: Annotated[int, Meta(ge=1, le=STEPS_MAX)] | UnsetType = UNSET
+    """Evaluate after each multiple of it and after the last step. Absent: after each epoch."""
+    save_steps: Annotated[int, Meta(ge=1, le=STEPS_MAX)] | UnsetType = UNSET
+    """Also deliver the weights after each multiple of it (`saved_weights.py`)."""
+    result: Literal["best"] | UnsetType = UNSET  # the buyer takes the saved weights with the lowest validation loss
 
     def __post_init__(self) -> None:
+        for name, most in ("eval_steps", EVALUATIONS_MAX), ("save_steps", SAVED_MAX):
+            if (interval := getattr(self, name)) and self.steps > most * interval:
+                raise ValueError(f"{name} is {interval}, which is more than {most} times in {self.steps} steps")
         if self.accumulation % self.ranks:
             raise ValueError(f"a step has {self.accumulation} batches, which {self.ranks} GPUs cannot share equally")
         if self.first_step >= self.steps:
@@ -127,6 +138,24 @@ class TrainOrder(_Order, frozen=True, kw_only=True, tag="train"):
     def units(self) -> int:
         """What is paid for and drawn: steps, numbered from 1."""
         return self.steps - self.first_step
+
+    @property
+    def evaluations(self) -> int:
+        """How many are left to do, if there is a validation set."""
+        if self.eval_steps:
+            return -(-self.steps // self.eval_steps) - self.first_step // self.eval_steps
+        return -(-self.units * self.epochs // self.steps)
+
+    @property
+    def has_intervals(self) -> bool:
+        """Whether it evaluates or saves by steps."""
+        return bool(self.eval_steps or self.save_steps)
+
+    def saved_steps(self, after: int = 0, units: int = STEPS_MAX) -> range:
+        """The steps whose weights are saved, among the `units` that follow step `after`, or `first_step` if that is
+        later. The last step is never one of them: its weights are the result."""
+        after, every = max(after, self.first_step), self.save_steps
+        return range(after - after % every + every, min(after + units + 1, self.steps), every) if every else range(0)
 
 
 class PredictOrder(_Order, frozen=True, kw_only=True, tag="predict"):
@@ -198,6 +227,15 @@ _DECODER = msgspec.msgpack.Decoder(AnyOrder)
 def mixed_precision_of(precision: Precision) -> Literal["bf16"] | UnsetType:
     """The value of an order's `mixed_precision`. A float32 order leaves it out, so each order has one encoding."""
     return UNSET if precision == "float32" else precision
+
+
+def continued(order: ProgramOrder, units: int, state: str, reference: int | UnsetType = UNSET) -> ProgramOrder:
+    """What is left of an order after `units`, which have led to `state`: a training state, or the outputs so far. A
+    training keeps the `reference` for dead steps that its first claim has stated."""
+    if isinstance(order, PredictOrder):
+        return replace(order, first_batch=order.first_batch + units, first_outputs=state)
+    reference = reference if order.reference_entries is UNSET else order.reference_entries
+    return replace(order, first_step=order.first_step + units, first_state=state, reference_entries=reference)
 
 
 def as_judged(order: AnyOrder) -> AnyOrder:

@@ -15,7 +15,8 @@ class DeviceSlot:
     """One GPU, or a group of CPU cores, at the moment of reading. Memory is in MB of 10^6 bytes.
 
     `ram_mb` and `vram_mb` are what a new job could have now, so they change from one reading to the next. `judging_mb`
-    follows from the size of the machine alone, because a juror pays for a transaction whenever it changes.
+    follows from the size of the machine alone, because a juror pays for a transaction whenever it changes. It is
+    0 while other programs leave the machine practically no RAM.
     """
 
     kind: SlotKind
@@ -92,9 +93,10 @@ def main_slot(slots: Sequence[DeviceSlot]) -> DeviceSlot:
 
 
 def judging_mb(slots: Sequence[DeviceSlot], precision: str | None = None) -> int:
-    """The memory of the largest job that a node judges in a precision. Where it has GPUs for that, they count."""
-    able = [slot for slot in slots if precision is None or precision in slot.precisions]
-    gpus = [slot for slot in able if slot.kind == "cuda" and not slot.failure]
+    """The memory of the largest job that a node judges in a precision. Where it has GPUs for that, they count.
+    0 if it cannot judge: it then leaves the pool."""
+    able = [slot for slot in slots if not slot.failure and (precision is None or precision in slot.precisions)]
+    gpus = [slot for slot in able if slot.kind == "cuda"]
     return max((slot.judging_mb for slot in gpus or able), default=0)
 
 

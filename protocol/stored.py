@@ -14,6 +14,7 @@ import msgspec
 from .errors import DamagedRecord, LocalError
 
 T = TypeVar("T")
+FIRST_RELEASE = "0.1.0"  # its formats have no version, and readers of their own
 
 
 def encode(record: msgspec.Struct) -> bytes:

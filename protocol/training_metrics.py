@@ -5,16 +5,18 @@ They are the worker's word: no juror checks them.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 import msgspec
 from msgspec.structs import replace
 
 from .limits.shared import MICRO
-from .loss_curve import LossCurve, extended
+from .loss_curve import LossCurve, MetricPoint, extended
 from .messages.deal import Moment, Progress
 
 STANDARD = "loss", "accuracy"  # the metrics that have a batch_, an epoch_ and a final_ name
+LEARNING_RATE, STEP_TIME = "learning rate", "step time, ms"
+SCALES = {LEARNING_RATE: 10**9, STEP_TIME: 1_000}  # of these two curves; all others have 10^6
 
 
 class TrainingMetrics(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -31,6 +33,10 @@ class TrainingMetrics(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     earlier_ms: int = 0  # training time under the contracts before it
     elapsed_ms: int = 0  # and under this one
     curve: LossCurve = ()
+    result_step: int = 0  # of the result's weights, where paid claims have their evaluation
+    result_micro: dict[str, int] = {}  # that evaluation
+    is_best: bool = False  # they were chosen for it
+    other_curves: dict[str, tuple[MetricPoint, ...]] = {}  # of every metric but the loss, by name
 
     def after(self, news: Progress, moment: Moment, names: Sequence[str]) -> TrainingMetrics:
         """With one moment of `news`. `names` are those of the program's metrics."""
@@ -42,6 +48,7 @@ class TrainingMetrics(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
         now = replace(
             self,
             curve=extended(self.curve, point),
+            other_curves=self._other_curves_after(news, moment, names),
             batch_micro=dict(zip(names, moment.batch_micro, strict=False)),
             step_time_us=news.step_time_us,
             learning_rate_nano=moment.learning_rate_nano,
@@ -59,11 +66,47 @@ class TrainingMetrics(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
             validation_micro=dict(zip(names, moment.validation_micro, strict=False)),
         )
 
+    def _other_curves_after(
+        self, news: Progress, moment: Moment, names: Sequence[str]
+    ) -> dict[str, tuple[MetricPoint, ...]]:
+        batch = dict(zip(names[1:], moment.batch_micro[1:], strict=False))
+        validation = dict(zip(names[1:], moment.validation_micro[1:], strict=False))
+        points: dict[str, MetricPoint] = {
+            name: (moment.step, batch.get(name), validation.get(name)) for name in batch | validation
+        }
+        points[LEARNING_RATE] = moment.step, moment.learning_rate_nano, None
+        points[STEP_TIME] = moment.step, news.step_time_us, None
+        return self.other_curves | {name: extended(self.other_curves.get(name, ()), points[name]) for name in points}
+
+    def with_evaluations(self, evaluations: Mapping[int, Sequence[int]], names: Sequence[str]) -> TrainingMetrics:
+        """With the validation metrics of paid claims, by step, in the curves of all metrics but the loss."""
+        curves = dict(self.other_curves)
+        for step, values in evaluations.items():
+            for name, value in zip(names[1:], values[1:], strict=False):
+                points = {point[0]: point for point in curves.get(name, ())}
+                points[step] = step, points[step][1] if step in points else None, value
+                *earlier, last = (points[at] for at in sorted(points))
+                curves[name] = extended(tuple(earlier), last)
+        return replace(self, other_curves=curves)
+
+    def charts(self) -> dict[str, tuple[tuple[int, float | None, float | None], ...]]:
+        """The curves of all metrics but the loss, in the units that users see."""
+
+        def scaled(name: str, value: int | None) -> float | None:
+            return None if value is None else value / SCALES.get(name, MICRO)
+
+        return {
+            name: tuple((step, scaled(name, batch), scaled(name, validation)) for step, batch, validation in curve)
+            for name, curve in self.other_curves.items()
+        }
+
     def named(self, *, ended: bool) -> dict[str, float]:
         """Those that exist, as users see them. A job that has `ended` also has final_loss, final_accuracy and
-        best_epoch: on the validation data, or without any as means over an epoch."""
+        best_epoch: on the validation data, or without any as means over an epoch. With `best` it has best_step."""
+        of_result = _prefixed("final", self.result_micro, STANDARD) if ended else {}
+        of_result |= {"best_step": self.result_step} if ended and self.is_best else {}
         if not self.batch_micro:
-            return {}
+            return of_result
         found = _prefixed("batch", self.batch_micro, STANDARD)
         found |= {"batch_time_ms": self.step_time_us / 1_000, "learning_rate": self.learning_rate_nano / 1e9}
         found |= _prefixed("epoch", self.epoch_micro, STANDARD)
@@ -72,7 +115,7 @@ class TrainingMetrics(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
         if ended and self.best_epoch is not None:
             found |= _prefixed("final", self.validation_micro or self.epoch_micro, STANDARD)
             found["best_epoch"] = self.best_epoch
-        return found
+        return found | of_result
 
 
 def _prefixed(prefix: str, micro: dict[str, int], names: Sequence[str]) -> dict[str, float]:

@@ -2,8 +2,9 @@
 
     make test-cluster RPC=http://127.0.0.1:8899 [KEY=funded.json] [ARGS="--keep"]
 
-It creates a mint, buys a training, holds a conversation and has a cheater slashed, through standard Solana RPC alone.
-Afterwards it closes the program and returns the SOL to the payer. Exit code 0: all passed; 1: a step failed; 2: usage.
+It creates a mint, buys a training, holds a conversation and has a cheater lose its deposit, through standard Solana
+RPC alone. Afterwards it closes the program and returns the SOL to the payer. Exit code 0: all passed; 1: a step failed;
+2: usage.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import trio
-from cluster_funds import lamports_of, signer, sweep
+from cluster_funds import end_contracts, lamports_of, signer, sweep
 from cluster_steps import BUYER, NODES, ClusterRun
 
 from cyxnode.cli.logs import configure_logs
@@ -34,7 +35,7 @@ from cyxnode.protocol.errors import CyxError, LocalError, first_error
 from cyxnode.protocol.units import base58, format_sol
 
 MAINNET_GENESIS = "5eykt4UsFv8P8NJdTREpY1vzqKqZKvdpKuc147dw2N9d"
-INHERITED_SETTINGS = ("CYXNODE_COMMITMENT", "CYXNODE_PRIORITY_FEE_MAX", "CYXNODE_RPC_RATE_LIMIT")
+INHERITED_SETTINGS = ("CYXNODE_COMMITMENT", "CYXNODE_PRIORITY_FEE_MAX", "CYXNODE_RPC_RATE_LIMIT", "CYXNODE_UPNP")
 USAGE = """test-cluster needs the URL of a Solana cluster whose faucet works:
 
     make test-cluster RPC=http://127.0.0.1:8899                 solana-test-validator, or cyxnode chain run
@@ -76,8 +77,10 @@ async def return_funds(run: ClusterRun) -> str:
     payer, program = load_key(run.payer_file), signer(run.key("program")).pubkey()
     before, config = await lamports_of(run.rpc, payer.node_id), await read_config(run.rpc, program)
     if config is not None and await run.rpc.get_account(bytes(program_data_address(program))) is not None:
+        keys = (payer, *(run.key(name) for name in (*NODES, BUYER)))
+        await end_contracts(run.rpc, bytes(program), keys[:-1], keys[-1])
         async with trio.open_nursery() as nursery:
-            for key in (payer, *(run.key(name) for name in (*NODES, BUYER))):
+            for key in keys:
                 nursery.start_soon(sweep, run.rpc, payer, bytes(program), config.mint, key)
     await close_program(run.rpc, signer(payer), program, program_elf())
     after = await lamports_of(run.rpc, payer.node_id)
@@ -88,7 +91,7 @@ async def run_steps(run: ClusterRun, results: list[StepResult]) -> None:
     """The steps in order, up to the first that fails. SIGINT and SIGTERM count as a failure of the running step."""
     steps = {
         "Payer": run.fund_payer, "Deployment": run.deploy, "Nodes": run.start_nodes, "Paid training": run.train,
-        "Conversation": run.converse, "Rejected cheat": run.cheat,
+        "Conversation": run.converse, "Rejected cheat": run.cheat, "Notice": run.give_notice,
     }  # fmt: skip
 
     async def stop_at_signal(scope: trio.CancelScope) -> None:

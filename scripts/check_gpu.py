@@ -60,7 +60,7 @@ async def guarded(name: str, check: Callable[[], Awaitable[tuple[bool, str]]]) -
 
 async def repeatable(runner: ProcessRunner, model: str, precision: Precision) -> tuple[bool, str]:
     """The trial and the whole order in one sandboxed worker, then the order alone in another, as after a crash."""
-    from cyxnode.client.hardware.models import fixed_order
+    from cyxnode.node.hardware.models import fixed_order
 
     asked, blobs = fixed_order(model, precision)
     order = Order(encode_order(asked), blobs)
@@ -76,7 +76,7 @@ async def repeatable(runner: ProcessRunner, model: str, precision: Precision) ->
 
 async def two_ranks(runners: list[ProcessRunner]) -> tuple[bool, str]:
     """Two sandboxed ranks must compute the bits of one device."""
-    from cyxnode.client.hardware.models import fixed_order
+    from cyxnode.node.hardware.models import fixed_order
 
     asked, blobs = fixed_order("cnn", "float32")
     asked = msgspec.structs.replace(asked, gpus=2, accumulation=2, steps=asked.steps // 2)
@@ -105,7 +105,7 @@ async def several_gpus(wanted: DeviceChoice, *, with_benchmark: bool) -> list[Re
 
 async def judged(device: torch.device, model: str, precision: Precision) -> tuple[bool, str]:
     """Device and CPU judge one another."""
-    from cyxnode.client.hardware.comparison import compare_with_cpu
+    from cyxnode.node.hardware.comparison import compare_with_cpu
 
     found = list(compare_with_cpu(device, precision, [model]))
     details = (f"trained on {one.worker}: {one.excess:.2g} {one.problem}".strip() for one in found)
@@ -114,14 +114,14 @@ async def judged(device: torch.device, model: str, precision: Precision) -> tupl
 
 async def graphs(device: torch.device, precision: Precision) -> tuple[bool, str]:
     """CUDA graphs against eager launches."""
-    from cyxnode.client.hardware.graphs import compare_graphs
+    from cyxnode.node.hardware.graphs import compare_graphs
 
     return compare_graphs(device, precision)
 
 
 async def throughput(device: torch.device, precision: Precision) -> tuple[bool, str]:
     """What a node would bid by."""
-    from cyxnode.client.hardware.throughput import measure
+    from cyxnode.node.hardware.throughput import measure
 
     return True, f"{measure(device, precision)} MFLOP/s, as orders count work"
 
@@ -152,7 +152,7 @@ async def why_no_worker(wanted: DeviceChoice, error: LocalError) -> str:
 
 async def results(wanted: DeviceChoice, runner: ProcessRunner, *, with_benchmark: bool) -> AsyncIterator[Result]:
     """All checks, one after another."""
-    from cyxnode.client.hardware.models import MODELS
+    from cyxnode.node.hardware.models import MODELS
 
     about, device = runner.description, choose_device(wanted)
     walls = f"{about['sandbox']}, seccomp {about['seccomp']}, Landlock version {landlock.version()}"

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import re
+from collections import Counter
 from collections.abc import Iterator
 
 import click
 
 from cyxnode.cli.doctor.doctor import DOCTOR_FOUND_FAILURES
+from cyxnode.cli.help import option_groups
 from cyxnode.cli.main import JOB_WITHOUT_RESULT, cli
-from cyxnode.cli.node.metric_table import CURRENT_METRICS, RENAMED
+from cyxnode.common.options import Heading
+from cyxnode.node.metric_table import CURRENT_METRICS, RENAMED
 from cyxnode.protocol import errors
 
 EXIT_CODES = (
@@ -24,6 +28,14 @@ EXIT_CODES = (
     (DOCTOR_FOUND_FAILURES, "`doctor` found a failure"),
     (130, "Interrupted"),
 )
+NAMED_SETS = (Heading.IDENTITY, Heading.CHAIN, Heading.NETWORK)  # their common options are referred to together
+COMMON_MIN = 8  # commands that have an option of such a set
+BASE_MIN, WITHOUT_MAX = 8, 3  # options that a command must have in common with another to refer to it, and may lack
+USUAL_JSON = re.compile(r"Print (one )?JSON( object| line)?( on standard output)?( when ready| at the end| per \w+)?\.")
+JSON_HELP = "Print JSON, one object per line: when a server is ready, when a job ends, or for each item of a list."
+WRITTEN_DEFAULT = re.compile(r"(.*?)\.? +[(\[]default: ([^()]*)[)\]]\.?")  # at the end of a help text
+EVERYWHERE = ("--home", "--json")  # the commands that lack these are listed instead
+Lines = dict[str, str]  # the list item of each option, by its flag
 
 
 def commands(command: click.Command = cli, path: str = "cyxnode") -> Iterator[tuple[str, click.Command]]:
@@ -39,18 +51,26 @@ def commands(command: click.Command = cli, path: str = "cyxnode") -> Iterator[tu
             yield from commands(found, f"{path} {name}")
 
 
-def option_lines(command: click.Command, path: str) -> dict[str, str]:
+def _listed(command: click.Command) -> dict[str, tuple[Heading, click.Option]]:
+    """The options that `--help` shows, with their headings, by flag."""
+    return {
+        max(option.opts, key=len): (heading, option)
+        for heading, options in option_groups(command, click.Context(command)).items()
+        for option in options
+        if not {"--help", "--version"} & set(option.opts)
+    }
+
+
+def option_lines(command: click.Command) -> Lines:
     """The list item of each visible option, by its flag."""
     lines = {}
-    for option in command.get_params(click.Context(command, info_name=path, **command.context_settings)):
-        if not isinstance(option, click.Option) or option.hidden or {"--help", "--version"} & set(option.opts):
-            continue
-        flag = max(option.opts, key=len)
+    for flag, (_, option) in _listed(command).items():
         usage = "/".join([flag, *option.secondary_opts]) if option.is_flag else f"{flag} {_value(option)}"
-        default = (
-            f" Default: `{shown}`." if (shown := _default(option)) and "(default" not in (option.help or "") else ""
-        )
-        lines[flag] = f"- `{usage}`: {option.help}{default}"
+        text = JSON_HELP if USUAL_JSON.fullmatch(option.help or "") else option.help or ""
+        default = "" if "(default" in text else _default(option)
+        if written := WRITTEN_DEFAULT.fullmatch(text):
+            text, default = f"{written[1]}.", written[2]
+        lines[flag] = f"- `{usage}`{f' [{default}]' if default else ''}: {text}"
     return lines
 
 
@@ -68,61 +88,70 @@ def _default(option: click.Option) -> str:
 
 def command_reference() -> str:
     """All commands. An option that several of them have is described once."""
-    found = {path: (command, option_lines(command, path)) for path, command in commands()}
-    bases = {path: _base(path, found) for path in found}
+    found = dict(commands())
+    lines = {path: option_lines(command) for path, command in found.items()}
+    bases = {path: _base(path, lines) for path in found}
     own = {
-        path: {flag: line for flag, line in lines.items() if not bases[path] or flag not in found[bases[path]][1]}
-        for path, (_, lines) in found.items()
+        path: dict(one for one in lines[path].items() if one not in lines.get(bases[path], {}).items())
+        for path in found
     }
-    users: dict[tuple[str, str], list[str]] = {}
-    for path, lines in own.items():
-        for item in lines.items():
-            users.setdefault(item, []).append(path.split()[1])
-    shared: dict[str, str] = {}
-    by_group: dict[str, dict[str, str]] = {}
-    for (flag, line), groups in sorted(users.items(), key=lambda entry: -len(entry[1])):
-        if len(groups) > 1:
-            (shared if len(set(groups)) > 1 else by_group.setdefault(groups[0], {})).setdefault(flag, line)
-    parts = [
-        "## Shared options",
-        "\n".join(shared[flag] for flag in sorted(shared)),
-        "These go before the command, as in `cyxnode --log-level debug run`:",
-        "\n".join(option_lines(cli, "cyxnode").values()),
-        "## Commands",
-    ]
-    for path, (command, _) in found.items():
-        group = path.split()[1]
-        in_group = list(by_group.get(group, {}).values())
-        if in_group and (heading := f"### Shared by cyxnode {group}") not in parts:
-            parts += [heading, "\n".join(in_group)]
-        parts += _section(path, command, bases[path], own[path], {*shared.values(), *in_group})
+    uses = Counter(item for mine in own.values() for item in mine.items())
+    shared = {flag: line for (flag, line), count in reversed(uses.most_common()) if count > 1}
+    headings = {lines[path][flag]: heading for path in found for flag, (heading, _) in _listed(found[path]).items()}
+    common = [(flag, line) for flag, line in sorted(shared.items()) if uses[flag, line] >= COMMON_MIN]
+    sets = {one.value: {flag: line for flag, line in common if headings[line] is one} for one in NAMED_SETS}
+    parts = ["## Shared options", "Defaults are in brackets."]
+    for flag in EVERYWHERE:
+        lacking = ", ".join(_short(path) for path in found if flag not in lines[path])
+        parts[-1] += f" All commands take `{flag}`, except {lacking}."
+    for name, members in sets.items():
+        parts += [f"### {name}", "\n".join(members.values())]
+    others = [line for flag, line in sorted(shared.items()) if not any(flag in members for members in sets.values())]
+    parts += ["### Others", "\n".join(others), "These go before the command:", "\n".join(option_lines(cli).values())]
+    parts.append("## Commands")
+    first_use: dict[str, str] = {}
+    for path, command in found.items():
+        base, context = bases[path], click.Context(command)
+        arguments = " ".join(one.make_metavar(context) for one in command.params if isinstance(one, click.Argument))
+        without = " ".join(flag for flag in lines.get(base, {}) if flag not in lines[path])
+        text = [
+            f"`{arguments}`:" if arguments else "",
+            " ".join((command.help or "").partition("\n\n")[0].split()),
+            f"Takes the options of {_short(base)}{f', except `{without}`' if without else ''}." if base else "",
+            _shared_names(own[path], shared, sets),
+        ]
+        described = [
+            line if first_use.setdefault(line, path) == path else f"- `{flag}`: As in {_short(first_use[line])}."
+            for flag, line in own[path].items()
+            if shared.get(flag) != line
+        ]
+        parts += [f"### {path}", " ".join(filter(None, text)), "\n".join(described)]
     return "\n\n".join(filter(None, parts))
 
 
-def _section(path: str, command: click.Command, base: str, lines: dict[str, str], shared: set[str]) -> list[str]:
-    context = click.Context(command)
-    arguments = " ".join(one.make_metavar(context) for one in command.params if isinstance(one, click.Argument))
-    named = " ".join(flag for flag, line in lines.items() if line in shared)
-    text = [
-        f"`{arguments}`:" if arguments else "",
-        " ".join((command.help or "").partition("\n\n")[0].split()),
-        f"Takes the options of `{base}`." if base else "",
-        f"Shared: `{named}`" if named else "",
-    ]
-    described = "\n".join(line for line in lines.values() if line not in shared)
-    return [f"### {path}", " ".join(filter(None, text)), described]
+def _short(path: str) -> str:
+    return f"`{path.removeprefix('cyxnode ')}`"
 
 
-def _base(path: str, found: dict[str, tuple[click.Command, dict[str, str]]]) -> str:
-    """The command with the most options, at least eight, all of which `path` also has; or ""."""
-    order, mine = list(found), found[path][1].items()
-    candidates = [
-        other
-        for other, (_, lines) in found.items()
-        if len(lines) >= 8 and other.split()[1] in (path.split()[1], "run")
-        if lines.items() < mine or (lines.items() == mine and order.index(other) < order.index(path))
-    ]
-    return max(candidates, key=lambda other: len(found[other][1]), default="")
+def _shared_names(own: Lines, shared: Lines, sets: dict[str, Lines]) -> str:
+    """A command's shared options: a whole set by its name, and the rest by their flags."""
+    whole = [name for name, members in sets.items() if members.items() <= own.items()]
+    flags = [flag for flag, line in own.items() if shared.get(flag) == line and flag not in EVERYWHERE]
+    rest = " ".join(flag for flag in flags if not any(flag in sets[name] for name in whole))
+    return f"Shared: {', '.join([*whole, *([f'`{rest}`'] if rest else [])])}" if flags else ""
+
+
+def _base(path: str, lines: dict[str, Lines]) -> str:
+    """The related command that has the most options in common with `path`, and next to no others; or ""."""
+    order, mine, group = list(lines), lines[path], path.split()[1]
+    related = {"up": "run", "finetune": "submit"}.get(group, group)
+    common = {
+        other: len(theirs.items() & mine.items()) - 2 * len(theirs.keys() - mine.keys())
+        for other, theirs in lines.items()
+        if other.split()[1] == related and len(theirs.keys() - mine.keys()) <= WITHOUT_MAX
+        if (len(theirs), order.index(other)) < (len(mine), order.index(path))  # so that none refers back
+    }
+    return max((other for other in common if common[other] >= BASE_MIN), key=common.__getitem__, default="")
 
 
 def exit_codes() -> str:

@@ -18,7 +18,7 @@ from cyxnode.ledger.client.token import read_token_account, transfer_tokens
 from cyxnode.ledger.runtime.addresses import TOKEN_PROGRAM, associated_token_address
 from cyxnode.ledger.runtime.parts import create_associated, meta
 from cyxnode.ledger.wallet.faucet import request_airdrop
-from cyxnode.protocol.contract.instructions import Withdraw
+from cyxnode.protocol.contract.instructions import Close, Release, Withdraw
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import ChainRejected, ChainUnreachable, LocalError
 from cyxnode.protocol.units import Lamports, MicroCyx, base58, format_sol
@@ -74,6 +74,17 @@ async def fund(rpc: Rpc, payer: KeyPair, mint: bytes, keys: Iterable[KeyPair], l
                 transfer_tokens(tokens_from, token, tokens_to, source, micro_cyx),
             ]
         await send_and_confirm(rpc, instructions, [signer(payer)])
+
+
+async def end_contracts(rpc: FaucetRpc, program: bytes, workers: Iterable[KeyPair], buyer: KeyPair) -> None:
+    """Close the buyer's contracts with their workers' keys, and return their rent to its purse."""
+    ledger, keys = LedgerClient(rpc, buyer, program), {key.node_id: key for key in workers}
+    if not await lamports_of(rpc, buyer.node_id):  # never funded, or already swept
+        return
+    for contract in await ledger.contracts(buyer.node_id):
+        if not contract.closed:
+            await LedgerClient(rpc, keys[contract.worker], program).submit(Close(contract.job))
+        await ledger.submit(Release(contract.job))
 
 
 async def sweep(rpc: FaucetRpc, payer: KeyPair, program: bytes, mint: bytes, key: KeyPair) -> None:

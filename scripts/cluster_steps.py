@@ -17,11 +17,16 @@ from cyxnode.client.local.processes import last_error, open_child
 from cyxnode.client.profile import identity, load_key
 from cyxnode.ledger.client.ledger import LedgerClient
 from cyxnode.ledger.client.rpc import FaucetRpc
+from cyxnode.ledger.contracts.layout import CONTRACT_BYTES
 from cyxnode.ledger.deployment.founding import program_elf
+from cyxnode.protocol.contract import instructions as ix
+from cyxnode.protocol.contract.accounts import Terms
+from cyxnode.protocol.contract.money import earned
+from cyxnode.protocol.contract.statements import FLOAT32, award_message, job_id
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import CyxError
 from cyxnode.protocol.limits.shared import MICRO
-from cyxnode.protocol.units import base58, format_cyx, format_sol
+from cyxnode.protocol.units import Lamports, MicroCyx, base58, format_cyx, format_sol
 
 EXAMPLES = Path(__file__).resolve().parent.parent / "examples"
 NODES, BUYER, TREASURY = ("node1", "node2", "node3", "node4"), "buyer", "treasury"
@@ -29,6 +34,7 @@ CHEATER = NODES[-1]
 MODEL, PROMPT = "tiny-lm", "A harbour at "
 PARTICIPANT_LAMPORTS, PARTICIPANT_MICRO_CYX = 50_000_000, 1_000 * MICRO
 OTHER_COSTS_LAMPORTS = 50_000_000  # Config, the vault, the mint, token accounts and fees
+NOTICE_PRICE = MicroCyx(3 * MICRO)
 COMMAND_TIMEOUT_S = 900.0
 SETTLED_WITHIN_S = 120.0
 
@@ -139,19 +145,50 @@ class ClusterRun:
         answer = (await self._command("chat", *arguments, stdin=PROMPT + "\n")).strip()
         gains, stakes = await self._changes(before)
         _require(bool(answer), "the answer is empty")
-        earned = max(gains[name] for name in NODES)
-        _require(gains[BUYER] < 0 < earned and not any(stakes.values()), f"gains {gains}, stakes {stakes}")
+        pay = max(gains[name] for name in NODES)
+        _require(gains[BUYER] < 0 < pay and not any(stakes.values()), f"gains {gains}, stakes {stakes}")
         return f"{PROMPT!r} was continued with {answer!r} for {format_cyx(-gains[BUYER])} CYX"
 
     async def cheat(self) -> str:
-        """Have one node train with the wrong learning rate, and see the jurors slash it."""
+        """Have one node train with the wrong learning rate, and see its claim fail."""
         before, job = await self._holdings(), str(EXAMPLES / "digits.py")
         said = await self._command("cheat", "treasury", "decoy", job, "--worker", CHEATER, "--name", BUYER)
         gains, stakes = await self._changes(before)
-        slashed = -stakes.pop(CHEATER)
-        _require(slashed > 0 and gains[CHEATER] <= 0, f"the cheater was not slashed: {said.strip()}")
-        _require(not any(stakes.values()) and gains[BUYER] >= 0, f"gains {gains}, stakes {stakes}")
-        return f"the cheater lost {format_cyx(slashed)} CYX of its stake; the buyer and the jurors lost nothing"
+        lost = -stakes.pop(CHEATER)
+        _require(lost > 0 and gains[CHEATER] == 0, f"the cheater lost no deposit: {said.strip()}")
+        _require(gains.pop(TREASURY) == lost, f"the treasury did not get the deposit of {lost} micro-CYX")
+        _require(not any(stakes.values()) and not any(gains.values()), f"gains {gains}, stakes {stakes}")
+        return f"the cheater's deposit of {format_cyx(lost)} CYX went to the treasury; nobody else gained or lost"
+
+    async def give_notice(self) -> str:
+        """Send what the short jobs above do not: a second instalment, and a notice. The payer is the worker, and the
+        contract asks for no jury."""
+        own, key = load_key(self.payer_file), self.key(BUYER)
+        worker, buyer = self.ledger, LedgerClient(self.rpc, key, self.ledger.program)
+        await worker.submit(ix.Deposit(MicroCyx(0), Lamports(0)))
+        await buyer.submit(ix.Deposit(NOTICE_PRICE, Lamports(await self.rpc.rent(2 * CONTRACT_BYTES))))
+        config, before = await buyer.config(), await buyer.purse(key.node_id)
+        assert before is not None
+        terms = Terms(
+            number=before.newest_number + 1, pool=FLOAT32, spec_hash=bytes(32), price=NOTICE_PRICE, fee=MicroCyx(0),
+            units=3, instalment=1, memory_mb=1, min_jury=0, judging_slots=config.waits.judging,
+            last_slot=await buyer.slot() + 1_000, work_price=NOTICE_PRICE, work_slots=1_000, judged_mflop=0, fetch_mb=0,
+        )  # fmt: skip
+        award = key.sign(award_message(config.genesis, buyer.program, key.node_id, own.node_id, terms))
+        job = job_id(key.node_id, terms.number)
+        await worker.submit(ix.Start(key.node_id, terms, award))
+        await worker.submit(ix.Claim(job, 1, 1, b"1" * 32))
+        await buyer.submit(ix.Notice(job))
+        await worker.submit(ix.Claim(job, 2, 1, b"2" * 32))
+        await worker.submit(ix.Close(job))
+        closed = await buyer.contract(job)
+        _require(closed is not None and closed.closed and closed.paid_units == 2, f"the contract is {closed}")
+        await buyer.submit(ix.Release(job))
+        after = await buyer.purse(key.node_id)
+        cost = before.balance - (after.balance if after else 0)
+        _require(cost == earned(terms, 2), f"two of three instalments cost {cost} of {NOTICE_PRICE} micro-CYX")
+        _require(await buyer.contract(job) is None, "the contract's account was not released")
+        return f"two of three instalments were paid with {format_cyx(cost)} CYX, and the rest was refunded"
 
     async def _holdings(self) -> dict[str, Holdings]:
         ledger, found = self.ledger, {}
@@ -168,9 +205,9 @@ class ClusterRun:
         return found
 
     async def _changes(self, before: dict[str, Holdings]) -> tuple[dict[str, int], dict[str, int]]:
-        """What each participant gained, and how its stake changed, once the step's contracts are finished.
+        """What each participant gained, and how its stake changed, once the step's contracts are closed.
 
-        An open contract holds money, so they are finished when the participants again hold the total of `before`.
+        An open contract holds money, so they are closed when the participants again hold the total of `before`.
         """
         with trio.move_on_after(SETTLED_WITHIN_S):
             while True:
@@ -180,7 +217,7 @@ class ClusterRun:
                 if after != before and sum(gains.values()) + sum(stakes.values()) == 0:
                     return gains, stakes
                 await trio.sleep(2)
-        raise StepFailed(f"the chain shows no finished contract after {SETTLED_WITHIN_S:.0f} s")
+        raise StepFailed(f"the chain shows no closed contract after {SETTLED_WITHIN_S:.0f} s")
 
     async def _command(self, name: str, *arguments: str, stdin: str = "") -> str:
         """The standard output of a cyxnode command. Its standard error goes to NAME.log."""

@@ -12,9 +12,8 @@ from cyxnode.protocol.envelope.envelope import KINDS, Envelope
 from cyxnode.protocol.evidence import replies
 from cyxnode.protocol.evidence.frozen import receipt3
 from cyxnode.protocol.messages import deal, presence
-from cyxnode.scheduler.conversation.worker import CONVERSATION
 from cyxnode.scheduler.wire import protocols, wire
-from cyxnode.scheduler.wire.protocols import ORDER, STARTED
+from cyxnode.scheduler.wire.protocols import CONVERSATION, ORDER, STARTED
 
 PRESENCE, POOL, JOBS = "gossip, presence topic", "gossip, topic of a pool", "gossip, job topic"
 TALK = f"`{CONVERSATION}`"
@@ -33,16 +32,15 @@ TRAVELS: dict[str, str] = {
     "Started": f"`{STARTED}`, worker to buyer",
     "Progress": f"`{protocols.PROGRESS}`, worker to buyer; {JOBS}",
     "Cancel": f"`{protocols.CANCEL}`, buyer to worker",
-    "Claimed": f"`{protocols.CLAIMED}`, worker to buyer; answer to `{protocols.CLAIM_FILE}`",
+    "Update": f"`{protocols.UPDATE}`, worker to buyer",
     "ClaimRequest": f"`{protocols.CLAIM_FILE}`, buyer to worker or juror",
-    "Summons": f"{SUMMONS}, worker or buyer to juror, first frame",
-    "Looking": f"{SUMMONS}, juror to worker or buyer",
-    "Opinion": f"{SUMMONS}, last frame; inside Accusation and AcceptRequest",
-    "Accusation": f"`{protocols.ACCUSATION}`, juror to buyer; `{protocols.WARNING}`, juror to jurors",
-    "ShowRequest": f"`{protocols.SHOW}`, juror to worker, or `{protocols.SHOW_AGAIN}`, to accuser; first frame",
-    "Shown": f"`{protocols.SHOW}` or `{protocols.SHOW_AGAIN}`, first frame of the answer",
-    "AcceptRequest": f"`{protocols.ACCEPT}`, worker to buyer",
-    "AcceptAnswer": f"answer to `{protocols.ACCEPT}`; {TALK}",
+    "Claimed": "answer to ClaimRequest",
+    "Summons": f"{SUMMONS}, worker to juror, first frame",
+    "Looking": f"{SUMMONS}, juror to worker",
+    "Opinion": f"{SUMMONS}, last frame; inside Update",
+    "ShowRequest": f"`{protocols.SHOW}`, juror to worker, or `{protocols.SHOW_AGAIN}`, to a juror; first frame",
+    "Shown": "answer to ShowRequest",
+    "AcceptAnswer": f"{TALK}, buyer to worker",
     "Prompt": f"{TALK}, buyer to worker",
     "Stop": f"{TALK}, buyer to worker",
     "Piece": f"{TALK}, worker to buyer",
@@ -57,7 +55,9 @@ INNER: dict[str, tuple[type[msgspec.Struct], str]] = {
     "InferTask": (inference.InferTask, "inside AnswerOrder and Prompt"),
     "Turn": (inference.Turn, "inside InferTask"),
     "Penalties": (inference.Penalties, "inside InferTask"),
-    "ClaimFile": (deal.ClaimFile, "encoded, inside Claimed, Summons and Accusation; its sha256 is on the chain"),
+    "ClaimFile": (deal.ClaimFile, "encoded, inside ApprovedClaim and Summons; its sha256 is on the chain"),
+    "ApprovedClaim": (deal.ApprovedClaim, "inside Claimed; a list of them is the blob that `history` names"),
+    "Approval": (deal.Approval, "inside ApprovedClaim"),
     "WorkReport": (receipt3.WorkReport, "encoded, inside ClaimFile"),
     "Replies": (replies.Replies, "encoded: the blob that the ClaimFile of a job of prompts names"),
     "Reply": (replies.Reply, "inside Replies; encoded, inside Prompt, and the part 'w' of an answer's leaf"),
@@ -65,6 +65,7 @@ INNER: dict[str, tuple[type[msgspec.Struct], str]] = {
     "DataAnswer": (deal.DataAnswer, f"`{wire.DATA}`, first frame of the answer, without an envelope"),
     "DataRange": (deal.DataRange, f"`{wire.DATA}`, further frames of the asker, without an envelope"),
     "ModelOffer": (presence.ModelOffer, "inside Capability"),
+    "SlotGroup": (presence.SlotGroup, "inside Capability"),
     "Moment": (deal.Moment, "inside Progress"),
 }
 

@@ -1,7 +1,7 @@
-"""Try the tests of the program: `python scripts/mutate_program.py [--only TEXT] [--out FILE]`.
+"""Try the tests of the program: `python scripts/mutate_program.py [--only TEXT ...] [--out FILE]`.
 
 Builds every mutant of `program_mutants` and runs the fast tests of tests/chain against it. A mutant that survives is a
-check that nobody would miss: exit 1, unless `EQUIVALENT` says why it is no difference. Takes ten minutes of two idle
+check that nobody would miss: exit 1, unless `EQUIVALENT` says why it is no difference. Takes 15 minutes of two idle
 cores; not part of `make check`.
 """
 
@@ -31,7 +31,7 @@ from cyxnode.ledger.program import build as program_build
 
 ROOT = FOLDER.parent.parent
 TESTS = ROOT / "tests" / "chain"
-FIRST = ("test_contracts_refusals.py", "test_contracts_accounts.py")
+FIRST = ("test_contracts_money.py", "test_contracts_refusals.py", "test_contracts_accounts.py")
 LEFT_OUT = tuple(f"test_contracts_{name}.py" for name in ("sources", "mutants", "sizes", "idl", "model"))
 """They look at sources, run mutants themselves, measure, or are played before."""
 SHORT_GAME, SHORT_SEED, SHORT_TURNS = "a short game", 3, 120
@@ -115,7 +115,8 @@ def judge(mutant: Mutant, tests: Sequence[str] = ()) -> Fate:
         program.write_bytes(built)
         if not tests and _loses(program):
             return Fate(mutant, SHORT_GAME)
-        files = [str(TESTS / name) for name in tests] or test_files()
+        own = TESTS / f"test_contracts_{Path(mutant.file).stem}.py"  # if the source has one, it is tried first
+        files = [str(TESTS / name) for name in tests] or sorted(test_files(), key=lambda name: name != str(own))
         killer = _run(program, [*files, "-m", "not slow"])
     return Fate(mutant, killer)
 
@@ -142,12 +143,12 @@ def row(fate: Fate) -> str:
 def main() -> int:
     """1 when a mutant survived that is not excused."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
-    parser.add_argument("--only", default="", help="mutants whose name contains this")
+    parser.add_argument("--only", nargs="+", default=[""], help="mutants whose name contains one of these")
     parser.add_argument("--tests", nargs="*", default=[], help="files of tests/chain to try, instead of all")
     parser.add_argument("--out", type=Path, help="write the table to this file, too")
     parser.add_argument("--workers", type=int, default=os.cpu_count() or 1)
     options = parser.parse_args()
-    chosen = [mutant for mutant in mutants() if options.only in mutant.name]
+    chosen = [mutant for mutant in mutants() if any(part in mutant.name for part in options.only)]
     fates: list[Fate] = []
     for fate in judged(chosen, options.workers, options.tests):
         fates.append(fate)

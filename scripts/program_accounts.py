@@ -4,6 +4,8 @@ A name, then `s` if it signs, `w` if it is written. What `MORE` names follows: a
 test compares the table with what the production encoders send.
 """
 
+_DEAL = ["contract w", "config", "worker_purse w", "treasury_purse w"]
+
 ACCOUNTS: dict[str, list[str]] = {
     "initialise": [
         "authority sw", "config w", "vault w", "treasury_purse w", "mint", "token_program", "system_program",
@@ -17,22 +19,19 @@ ACCOUNTS: dict[str, list[str]] = {
         "worker sw", "contract w", "requester_purse w", "worker_purse w", "config", "instructions_sysvar",
         "system_program",
     ],
-    "claim": ["worker sw", "contract w", "roll"],
+    "claim": ["worker sw", *_DEAL, "roll"],
     "seat": ["contract w", "roll", "slot_hashes"],
-    "redraw": ["party sw", "contract w", "roll", "config"],
-    "judge": ["contract w", "config", "instructions_sysvar"],
-    "accept": ["worker sw", "contract w", "config", "instructions_sysvar"],
-    "object": ["requester sw", "contract w", "purse w", "roll"],
-    "finish": ["contract w", "config", "requester_purse w", "worker_purse w", "treasury_purse w"],
-    "judge_inconclusive": ["worker sw", "contract w", "config", "instructions_sysvar"],
-    "vote": ["juror sw", "contract w", "config"],
-    "withdraw_claim": ["worker sw", "contract w", "purse w"],
-    "evict": ["contract w", "roll w", "config"],
+    "judge": ["worker sw", *_DEAL, "instructions_sysvar"],
+    "accept": ["worker sw", *_DEAL, "instructions_sysvar"],
+    "notice": ["requester sw", "contract w"],
+    "close": ["party sw", *_DEAL, "requester_purse w"],
+    "release": ["requester sw", "contract w", "requester_purse w"],
     "cancel_awards": ["owner sw", "purse w"],
+    "convert": ["contract w", "config", "requester_purse w", "worker_purse w", "treasury_purse w"],
 }  # fmt: skip
 
 MORE: dict[str, tuple[str, bool]] = {
-    "object": ("before a verdict: config and instructions_sysvar", False),
-    "finish": ("the purse of each juror who carried the claim, then of each who signed the last verdict", True),
+    "judge": ("the purse of each juror who signed, in the order of the signatures", True),
+    "convert": ("if the contract is approved, the purse of each juror who approved it", True),
 }
 """Further accounts and whether they are written."""

@@ -5,7 +5,7 @@ _CLOCK = "the runtime always has a clock: the system call cannot fail"
 _OTHER_RENT = "both ask for the same rule of rent: one of them refuses what the other would"
 _EQUAL = "where both sides are equal, both ways give the same"
 _ZERO = "what lies behind is zero, as are the heap and the stack when the runtime hands them out"
-_NO_BIT = "no bit is set beyond the jurors"
+_LATER = "a place beyond those of the claim is empty, or was not registered before it"
 _SEAT = "whatever is found there is no juror, as the next line says"
 _LENGTH = "nobody reads the length: the precompile has checked every offset against it"
 _LOT = "no two places draw the same lot"
@@ -15,6 +15,15 @@ _SHIFT = "a shift by 64 looks at the newest number, which is always used"
 _SAME_META = "the entry is the same one since the call before"
 
 EQUIVALENT: dict[str, str] = {
+    "contracts/money.h: >= for > in return fees > covered ? fees - covered : 0;": _EQUAL,
+    "contracts/money.h: >= for > in if (earned > owed) deal->worker->balance += earned - owed;": _EQUAL,
+    "contracts/seat.h: <= for < in for (u64 i = 0; i < k->roll_length; i++, place++) {": _LATER,
+    "contracts/approve.h: <= for < in while (juror < k->jurors && !same(&k->jury[juror], signer)) juror++;": _SEAT,
+    "contracts/close.h: >= for > in return (k->notice_slot > k->paid_slot ? k->notice_slot : k->paid_slot) + "
+    "c->notice;": _EQUAL,
+    "contracts/close.h: no clear_words(k, sizeof(Contract));": "the account is cut to no bytes in the next line",
+    "contracts/convert.h: ignore read_clock()": _CLOCK,
+    "contracts/roll.h: >= for > in if (place->until > now()) p->ends[place->end] = place->until = now();": _EQUAL,
     "contracts/purse.h: ignore create(payer, a, sizeof(Purse), in->program, lamports)": _ABORTS,
     "contracts/purse.h: ignore create_token_account(authority, vault, mint, config->key)": _ABORTS,
     "contracts/purse.h: ignore create(authority, config, sizeof(Config), in->program, 0)": _ABORTS,
@@ -37,35 +46,13 @@ EQUIVALENT: dict[str, str] = {
     "contracts/start.h: <= for < in REQUIRE(age < 64 && !(p->used >> age & 1), E_NUMBER_USED);": _SHIFT,
     "contracts/signatures.h: - for + in WORK->precompile = (Slice){before + 34, read_u16(before + 32)}; "
     "(again)": _LENGTH,
-    "contracts/claim.h: ignore read_clock()": _CLOCK,
-    "contracts/claim.h: ignore read_clock() (again)": _CLOCK,
-    "contracts/claim.h: no low < read_u64(a->data) in REQUIRE(low < read_u64(a->data) && read_u64(found) "
+    "contracts/seat.h: no low < read_u64(a->data) in REQUIRE(low < read_u64(a->data) && read_u64(found) "
     "== slot, E_SLOT_HASH_MISSING)": _ZERO,
-    "contracts/claim.h: <= for < in REQUIRE(low < read_u64(a->data) && read_u64(found) == slot, "
+    "contracts/seat.h: <= for < in REQUIRE(low < read_u64(a->data) && read_u64(found) == slot, "
     "E_SLOT_HASH_MISSING);": _ZERO,
-    "contracts/claim.h: <= for < in for (int i = 0; i < k->carried; i++)": _ZERO,
-    "contracts/claim.h: > for >= in if (at < k->jurors && lot >= lots[at]) return;": _LOT,
-    "contracts/claim.h: >= for > in for (; at && lots[at - 1] > lot; at--) {": _LOT,
-    "contracts/claim.h: >= for > in if (k->jurors == JURORS_MAX && lot > lots[JURORS_MAX - 1]) continue;": _LOT,
-    "contracts/verdict.h: ignore read_clock()": _CLOCK,
-    "contracts/verdict.h: ignore read_clock() (again)": _CLOCK,
-    "contracts/verdict.h: <= for < in while (juror < k->jurors && !same(&k->jury[juror], signer)) juror++;": _SEAT,
-    "contracts/verdict.h: <= for < in for (int i = 0; i < k->jurors; i++)": _NO_BIT,
-    "contracts/votes.h: ignore read_clock()": _CLOCK,
-    "contracts/votes.h: ignore read_clock() (again)": _CLOCK,
-    "contracts/votes.h: <= for < in for (u64 i = 0; i < k->jurors; i++) count += vote_of(k, i) >= least && "
-    "vote_of(k, i) <= most;": "behind the last vote lies NONE, or the extension as PRESENT: neither counts",
-    "contracts/votes.h: >= for > in INLINE u64 quorum(const Contract *k) { return k->jurors > JURORS_MIN + 2 ? "
-    "k->jurors - 2 : JURORS_MIN; }": _EQUAL,
-    "contracts/votes.h: <= for < in while (juror < k->jurors && !same(&k->jury[juror], in->accounts[0].key)) "
-    "juror++;": _SEAT,
-    "contracts/finish.h: ignore read_clock()": _CLOCK,
-    "contracts/finish.h: <= for < in pay(e, e->treasury, tenth - (fees < most ? fees : most));": _EQUAL,
-    "contracts/finish.h: <= for < in take(e, e->right[i], fine < most ? fine : most);": _EQUAL,
-    "contracts/finish.h: no e->deciders = 0;": _ZERO,
-    "contracts/finish.h: <= for < in for (int i = 0; i < JURORS_MAX; i++) e->deciders += k->decided >> i & 1;": _ZERO,
-    "contracts/finish.h: <= for < in for (int i = 0, n = 0; i < JURORS_MAX; i++)": _ZERO,
-    "contracts/finish.h: <= for < in for (u64 i = 0; i < sizeof(Contract); i += 8) write_u64(a->data + i, 0);": _ZERO,
+    "contracts/seat.h: > for >= in if (at < k->jurors && lot >= lots[at]) return;": _LOT,
+    "contracts/seat.h: >= for > in for (; at && lots[at - 1] > lot; at--) {": _LOT,
+    "contracts/seat.h: >= for > in if (k->jurors == JURORS_MAX && lot > lots[JURORS_MAX - 1]) continue;": _LOT,
     "contracts/checks.h: <= for < in for (int i = 0; i < PLACES_MAX; i++) bound += is_kept(p->ends[i], "
     "c) ? c->place_stake : 0;": _ZERO,
     "invoke.h: ignore transfer_lamports(payer, a, lamports - *a->lamports)": _ABORTS,

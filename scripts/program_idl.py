@@ -22,7 +22,7 @@ IDL = FOLDER / "contracts.codama.json"
 HEADERS = FOLDER / "contracts"
 PLACEHOLDER = "CyxContracts1111111111111111111111111111111"
 """Every network deploys the program at an address of its own: clients pass theirs."""
-PUBLIC_KEYS = {"mint", "vault", "treasury", "owner", "key", "requester", "worker", "jury", "right"}
+PUBLIC_KEYS = {"mint", "vault", "treasury", "owner", "key", "requester", "worker", "jury", "signers"}
 WELL_KNOWN = {
     "token_program": "TokenkegQfeZyiNwAJbNbGKPFXCWuBvf9Ss623VQ5DA",
     "system_program": "11111111111111111111111111111111",
@@ -155,12 +155,12 @@ def idl() -> Json:
     header, errors = (HEADERS / "layout.h").read_text(), (HEADERS / "errors.h").read_text()
     numbers = {name: int(value, 0) for name, value in re.findall(r"\b([A-Z_]+) = (0x[0-9A-F]+|\d+)\b", header)}
     sizes = {name: int(size) for name, size in re.findall(r"\}[^;\n]* (\w+); /\* (\d+)", header)}
-    version = numbers["LAYOUT_VERSION"]
+    version, layout = numbers["CONTRACT_VERSION"], numbers["LAYOUT_VERSION"]
     program = {
         "kind": "programNode", "name": "cyxContracts", "docs": [],
         "publicKey": PLACEHOLDER, "version": f"{version}.0.0",
         "accounts": [
-            _account(name, numbers[f"{name.upper()}_TAG"], version, sizes[name])
+            _account(name, numbers[f"{name.upper()}_TAG"], version if name == "Contract" else layout, sizes[name])
             for name in ("Config", "Purse", "Roll", "Contract")
         ],
         "instructions": [_instruction(name, numbers[name.upper()], sizes) for name in ACCOUNTS],

@@ -12,8 +12,8 @@ from pathlib import Path
 
 FOLDER = Path(__file__).resolve().parent.parent / "ledger" / "program"
 SOURCES = (
-    *(f"contracts/{name}.h" for name in ("purse", "roll", "start", "signatures", "claim", "verdict", "finish")),
-    "contracts/votes.h", "contracts/inconclusive.h", "contracts/checks.h", "contracts/layout.h", "invoke.h",
+    *(f"contracts/{name}.h" for name in ("money", "claim", "seat", "approve", "close", "convert", "start", "roll")),
+    "contracts/signatures.h", "contracts/checks.h", "contracts/purse.h", "contracts/layout.h", "invoke.h",
 )  # fmt: skip
 _CALL = re.compile(r"\b(REQUIRE|TRY)\(")
 _COMPARISON = re.compile(r" (<=|>=|<|>) ")
@@ -24,7 +24,8 @@ _STATEMENT = re.compile(
     r"^\s+(?!\s|REQUIRE|TRY|return|if|else|for|while|switch|case|default|#|const |static |break|u64 error_)[^/{}]+;\s*$"
 )
 _DECLARATION = re.compile(
-    r"^\s+(const )?(u8|u16|u32|u64|i64|int|Key|Place|Roll|Purse|Contract|Config|Ending|Account|Slice)\b[^;]*;\s*$"
+    r"^\s+(const )?(u8|u16|u32|u64|i64|int|Key|Place|Roll|Purse|Contract|Config|Deal|FormerContract|Account|Slice)"
+    r"\b[^;]*;\s*$"
 )
 _DEFINE = re.compile(r"^#define ([A-Z_0-9]+) (\(?[0-9][^/]*?)\s*(/\*.*)?$")
 _COMMENT = re.compile(r"/\*.*?(\*/|$)")

@@ -12,12 +12,13 @@ from ..ledger.client.past_transaction import read_transaction
 from ..ledger.contracts.layout import LOCAL_PROGRAM_ID
 from ..ledger.server.direct import DirectRpc
 from ..ledger.wallet.movements import ContractHistory, movements
+from ..protocol.contract.accounts import Contract
 from ..protocol.units import JobId, base58
-from ..scheduler.chronicle.account import Money
-from ..scheduler.chronicle.chronicle import Chronicle, numbers_kept, read_chronicle
-from ..scheduler.job.bookkeeper import Bookkeeper
-from .laws import LIMITS_HOLD, REPORTS_ARE_TRUE, Auditor
-from .world.desk import MarketJob
+from ..scheduler.buyer.bookkeeper import Bookkeeper
+from ..scheduler.buyer.log.account import Money
+from ..scheduler.buyer.log.job_log import JobLog, numbers_kept, read_job_log
+from .invariants import LIMITS_HOLD, REPORTS_ARE_TRUE, Auditor
+from .world.buyers import MarketJob
 from .world.world import Peer
 
 
@@ -37,7 +38,7 @@ async def _check_buyer(auditor: Auditor, peer: Peer, jobs: list[MarketJob]) -> N
     books, listed = Bookkeeper(ledger, peer.journal, peer.clock), set[JobId]()
     for number in numbers_kept(peer.journal):
         await books.update(number)
-        if (told := read_chronicle(peer.journal, number)) is None:
+        if (told := read_job_log(peer.journal, number)) is None:
             continue
         contracts = {JobId(named.job) for named in told.jobs} & auditor.contracts.keys()
         listed |= contracts
@@ -49,10 +50,15 @@ async def _check_buyer(auditor: Auditor, peer: Peer, jobs: list[MarketJob]) -> N
         if job is not None and job.result is not None and not _allows(job.result.money, cost):
             said = job.result.money
             auditor.broken(REPORTS_ARE_TRUE, f"job {job.number} cost {cost} micro-CYX, but its result reported {said}")
-        _check_limits(auditor, told, job, sum(auditor.prices[one] for one in contracts), cost)
+        _check_limits(auditor, told, job, sum(_work_paid(auditor.contracts[one]) for one in contracts), cost)
     for job_id, contract in auditor.contracts.items():
         if contract.requester == peer.node_id and job_id not in listed:
             auditor.broken(REPORTS_ARE_TRUE, f"contract {base58(job_id)[:8]} of {peer.name} is in no job's account")
+
+
+def _work_paid(contract: Contract) -> int:
+    """What it cost without the jurors' fees."""
+    return contract.terms.work_price * contract.paid_units // contract.terms.units
 
 
 def _allows(money: Money, cost: int) -> bool:
@@ -63,7 +69,7 @@ def _allows(money: Money, cost: int) -> bool:
     return money.at_most_micro_cyx is not None and money.at_least_micro_cyx <= cost <= money.at_most_micro_cyx
 
 
-def _check_limits(auditor: Auditor, told: Chronicle, job: MarketJob | None, prices: int, cost: int) -> None:
+def _check_limits(auditor: Auditor, told: JobLog, job: MarketJob | None, prices: int, cost: int) -> None:
     """By what the user asked for; where that was no budget, by the default that the job was listed with."""
     budget, max_cost = (job.limits.budget, job.limits.max_cost) if job is not None else (0, 0)
     if prices > (budget := budget or told.limits.budget):
@@ -74,7 +80,7 @@ def _check_limits(auditor: Auditor, told: Chronicle, job: MarketJob | None, pric
 
 async def _check_histories(auditor: Auditor) -> None:
     """What `wallet history` shows each honest buyer, worker and juror, as far as the chain still has transactions."""
-    world, treasury = auditor.world, auditor.config.treasury
+    world, config = auditor.world, auditor.config
     honest = {peer.node_id: peer.name for peer in (*world.peers, *world.requesters) if not peer.cheat}
     for job, moved in auditor.moved.items():
         history = ContractHistory(DirectRpc(world.cluster), LOCAL_PROGRAM_ID)
@@ -82,7 +88,7 @@ async def _check_histories(auditor: Auditor) -> None:
         if None in found:
             continue
         for owner in sorted(moved.keys() & honest.keys()):
-            shown = [one for past in filter(None, found) for one in await movements(history, past, owner, treasury)]
+            shown = [one for past in filter(None, found) for one in await movements(history, past, owner, config)]
             said = sum(one.earned - one.cost for one in shown) if all(one.known for one in shown) else None
             if said != moved[owner] or sum(one.purse + one.stake for one in shown) != moved[owner]:
                 text = f"contract {base58(job)[:8]} brought {honest[owner]} {moved[owner]} micro-CYX"

@@ -71,7 +71,8 @@ class Plan:
     `real_jobs` is the share of jobs with the sizes of real models, and `gpus` the share of nodes with a GPU.
     `endpoint` replaces that of the fault profile. `prompt_jobs` is the share of jobs that are answers to prompts, and
     `absent` the share of nodes that vanish once, while they are registered as jurors. `interruptions` is the
-    share of jobs whose buyer or worker sleeps, detaches or restarts, and `long_jobs` the share that has stages."""
+    share of jobs whose buyer or worker sleeps, detaches or restarts, `long_jobs` the share that has several
+    instalments, and `nights` the share of nodes that are switched off for a night."""
 
     seed: int
     peers: int = 12
@@ -91,6 +92,7 @@ class Plan:
     absent: float = 0.0
     interruptions: float = 0.0
     long_jobs: float = 0.0
+    nights: float = 0.0
 
     @property
     def prompt_share(self) -> float:
@@ -124,6 +126,8 @@ class Plan:
             parts.append(f"--interruptions {self.interruptions * 100:g}%")
         if self.long_jobs:
             parts.append(f"--long-jobs {self.long_jobs * 100:g}%")
+        if self.nights:
+            parts.append(f"--nights {self.nights * 100:g}%")
         if self.endpoint is not None:
             parts.append(f"--endpoint {self.endpoint}")
         parts += [f"--cheat {name}" for name in self.cheats]
@@ -170,6 +174,14 @@ class JurorVanishes:
 
 
 @dataclass(frozen=True, slots=True)
+class NightFalls:
+    """A node is shut down or loses power, and stays off for longer than any timeout."""
+
+    node: int
+    is_clean: bool
+
+
+@dataclass(frozen=True, slots=True)
 class NetworkSplits:
     """The nodes of `regions` lose the rest of the world for `heal_s`."""
 
@@ -177,7 +189,7 @@ class NetworkSplits:
     heal_s: float
 
 
-What = JobArrives | NodeCrashes | NodePauses | NodeLeaves | JurorVanishes | NetworkSplits
+What = JobArrives | NodeCrashes | NodePauses | NodeLeaves | JurorVanishes | NightFalls | NetworkSplits
 
 
 @dataclass(frozen=True, slots=True)
@@ -214,6 +226,9 @@ def schedule(plan: Plan) -> list[Happening]:
         rng = Random(f"{plan.seed}/absent/{node}")
         if rng.random() < plan.absent:
             drawn.append((WARM_UP_S + rng.random() * end_s / 2, JurorVanishes(node)))
+        rng = Random(f"{plan.seed}/night/{node}")
+        if rng.random() < plan.nights:
+            drawn.append((WARM_UP_S + rng.random() * end_s, NightFalls(node, rng.random() < 0.5)))
     rng = Random(f"{plan.seed}/splits")
     for at_s in _times(rng, profile.splits_per_hour * plan.haste, end_s):
         away = tuple(sorted(rng.sample(REGIONS, rng.randint(1, 3))))
@@ -278,7 +293,7 @@ def job_steps(plan: Plan, number: int) -> int:
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class Location:
     """Where a participant is, how slow its links are (a factor), and how wrong its clock."""
 
     region: str
@@ -286,12 +301,12 @@ class Place:
     skew_ms: int
 
 
-def place(plan: Plan, name: str) -> Place:
+def place(plan: Plan, name: str) -> Location:
     """The place of a participant follows from the seed and its name alone."""
     profile, rng = PROFILES[plan.faults], Random(f"{plan.seed}/{name}")
     region = rng.choice(REGIONS)
     slow = profile.slow_factor if rng.random() < profile.slow_share else 1.0
-    return Place(region, slow, rng.randint(-profile.skew_ms, profile.skew_ms))
+    return Location(region, slow, rng.randint(-profile.skew_ms, profile.skew_ms))
 
 
 def smaller(plan: Plan, **changes: object) -> Plan:

@@ -2,7 +2,7 @@
 
 `honest` are nodes that do what they sell; `juror` is the part of it that they earn by judging, and `buyer` are honest
 requesters, for whom a result is worth the price that was agreed. A cheater's kind counts all that its keys gained; so
-does `treasury`, which looks who looks.
+does `treasury`, which audits jurors.
 """
 
 from __future__ import annotations
@@ -10,11 +10,10 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable, Mapping, Sequence
 
-from ..protocol.contract.money import earned
 from ..protocol.limits.trade import REFERENCE_MICRO_PER_S
 from .cheaters.decoys import TREASURY
-from .laws import Auditor
-from .world.desk import MarketJob
+from .invariants import Auditor
+from .world.buyers import MarketJob
 from .world.world import Peer, World
 
 HONEST, JUROR, BUYER = "honest", "juror", "buyer"
@@ -34,18 +33,19 @@ def count(world: World, auditor: Auditor, jobs: Iterable[MarketJob]) -> Profits:
         found[kind] = _plus(found.get(kind, NOBODY), (round(amount), round(amount) ** 2, 1))
 
     for peer in world.peers:
-        judged = sum(
-            moved[peer.node_id]
-            for job, moved in auditor.moved.items()
-            if peer.node_id not in (auditor.contracts[job].worker, auditor.contracts[job].requester)
-        )
-        gained = sum(moved[key] for moved in auditor.moved.values() for key in (peer.node_id, *peer.friends))
-        add(peer.cheat or HONEST, gained - _cost(peer, peer.compute.worked_s) - judging_cost(peer))
+        add(peer.cheat or HONEST, node_profit(peer, auditor))
         if not peer.cheat:
-            add(JUROR, judged - judging_cost(peer))
+            judged = [job for job, contract in auditor.contracts.items() if contract.worker != peer.node_id]
+            add(JUROR, sum(auditor.moved[job][peer.node_id] for job in judged) - judging_cost(peer))
     for peer in world.requesters:
         add(peer.cheat or BUYER, _bought(peer, auditor, jobs))
     return found
+
+
+def node_profit(peer: Peer, auditor: Auditor) -> int:
+    """What all keys of a node's owner gained, less the cost of its machine."""
+    gained = sum(moved[key] for moved in auditor.moved.values() for key in (peer.node_id, *peer.friends))
+    return round(gained - _cost(peer, peer.compute.worked_s) - judging_cost(peer))
 
 
 def judging_cost(peer: Peer) -> float:
@@ -64,7 +64,7 @@ def _bought(peer: Peer, auditor: Auditor, jobs: Iterable[MarketJob]) -> int:
     for record in jobs:
         if record.requester == peer.name and record.result is not None and record.result.result is not None:
             bought = [auditor.contracts[job] for job in record.contracts if job in auditor.contracts]
-            total += sum(earned(contract.terms, contract.units) for contract in bought)
+            total += sum(contract.spent for contract in bought)
     return total
 
 

@@ -18,7 +18,7 @@ from ..protocol.envelope.cid import cid_of
 from ..protocol.hub import HubFile, HubTensor
 from ..protocol.limits.shared import MICRO
 from ..protocol.order import mixed_precision_of
-from ..scheduler.job.wish import Wish
+from ..scheduler.buyer.request import JobRequest, OrderSize
 
 CPU_WORKLOADS: Mapping[str, Workload] = {
     # 8 images a step
@@ -40,7 +40,7 @@ GPU_WORKLOADS: Mapping[str, Workload] = {
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class WorkloadWish(Wish):
+class WorkloadRequest(JobRequest):
     """Announces a dataset that is not there. Nodes count it as disk and as time, and its transfer is instant."""
 
     dataset_bytes: int
@@ -50,9 +50,9 @@ class WorkloadWish(Wish):
         return sum(map(len, self.blobs.values())) + self.hub_bytes + self.dataset_bytes
 
 
-def workload_wish(
+def workload_request(
     workload: Workload, steps: int, *, data: bytes = b"data", batches: int = 1, secret: bytes = bytes(32)
-) -> Wish:
+) -> JobRequest:
     """So many steps of a workload, as a buyer orders them."""
     order, blobs = simulated_order(steps, data=data, batches=batches, secret=secret)
     program = workload.blob()
@@ -63,8 +63,8 @@ def workload_wish(
             sha256=sha256(b"weights of " + program).digest(), tensors=(HubTensor(0, "bfloat16", 0),),
         )  # fmt: skip
         order = replace(order, hub=(weights,))
-    return WorkloadWish(
-        order=order, blobs={**blobs, order.program: program}, work_mflop=steps * workload.step_mflop,
-        state_bytes=workload.state_mb * MICRO, judged_bytes=(workload.examples_mb + workload.hub_mb) * MICRO,
-        memory_mb=workload.memory_mb, dataset_bytes=workload.data_mb * MICRO,
+    size = OrderSize(
+        work_mflop=steps * workload.step_mflop, state_bytes=workload.state_mb * MICRO,
+        judged_bytes=(workload.examples_mb + workload.hub_mb) * MICRO, memory_mb=workload.memory_mb,
     )  # fmt: skip
+    return WorkloadRequest(order, size, blobs={**blobs, order.program: program}, dataset_bytes=workload.data_mb * MICRO)

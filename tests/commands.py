@@ -29,6 +29,7 @@ def environment(home: Path) -> dict[str, str]:
     """Nothing of the developer's own settings; temporary files inside `home`, so that they are found there."""
     kept = {name: value for name, value in os.environ.items() if not name.startswith("CYXNODE_")}
     kept["CYXNODE_ALLOW_BATTERY"] = "1"  # the tests may run on a laptop
+    kept["CYXNODE_UPNP"] = "0"  # and must leave its router alone
     return {**kept, "CYXNODE_HOME": str(home), "TMPDIR": str(home), "COLUMNS": "200"}
 
 

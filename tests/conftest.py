@@ -6,6 +6,7 @@ import gc
 import logging
 import os
 import signal
+import sys
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
@@ -17,7 +18,9 @@ from hypothesis import settings
 import cyxnode.p2p  # noqa: F401 -- lets tests import libp2p where fastecdsa is not installed
 from cyxnode.ledger.contracts import layout
 
-pytest_plugins = ["mock_cuda.fixtures"]
+pytest_plugins = ["mock_cuda.fixtures", "skips"]
+os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")  # as in a worker: the threads of a recheck must not spin
+os.environ["CYXNODE_UPNP"] = "0"  # no test may search the real LAN for a router, or open its ports
 
 settings.register_profile("local", deadline=None)
 settings.register_profile("ci", deadline=None, derandomize=True, print_blob=True)
@@ -36,20 +39,29 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """One file of each folder after the other: of those that run side by side some compute while others wait."""
+    """One file of each folder after the other: of those that run side by side some compute while others wait. The
+    longest file goes first, so that it does not end alone."""
     places: dict[Path, int] = {}
     seen = Counter[str]()
     for path in dict.fromkeys(item.path for item in items):
         folder = path.relative_to(Path(__file__).parent).parts[0]
         places[path] = seen[folder]
         seen[folder] += 1
-    items.sort(key=lambda item: places[item.path])
+    items.sort(key=lambda item: (item.path.name != "test_finetune_guide.py", places[item.path]))
 
 
 def pytest_collection_finish() -> None:
     """All that was imported stays: no search for garbage has to pass through it, which takes a tenth of the time."""
     gc.collect()
     gc.freeze()
+
+
+@pytest.fixture(autouse=True)
+def clean_floating_point() -> None:
+    """LiteSVM leaves the x87 registers full, so the next scalar remainder in this process is NaN, and frees those that
+    it used. This one is sacrificed. Only tests run a chain and PyTorch in one process."""
+    if torch := sys.modules.get("torch"):
+        torch.ones(1, device="cpu").remainder(2)
 
 
 @pytest.fixture(autouse=True)

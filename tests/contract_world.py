@@ -1,6 +1,6 @@
 """A small world around the real program in LiteSVM: a treasury, a buyer, a worker, jurors, and the steps of a job.
 
-Every step goes through `Encoder` of `ledger/contracts/instructions.py`, as in production.
+Every step goes through `InstructionEncoder` of `ledger/contracts/instructions.py`, as in production.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ from solders.pubkey import Pubkey
 from solders.transaction_metadata import TransactionMetadata
 
 from cyxnode.ledger.contracts import layout
-from cyxnode.ledger.contracts.instructions import Encoder, choose_place, deposit, initialise
+from cyxnode.ledger.contracts.instructions import InstructionEncoder, choose_place, deposit, initialise
 from cyxnode.ledger.runtime.addresses import LOADER_PROGRAM, program_data_address
 from cyxnode.protocol.contract import instructions as ix
 from cyxnode.protocol.contract.accounts import Config, Contract, Purse, Roll, Terms, Waits
-from cyxnode.protocol.contract.draw import needed
-from cyxnode.protocol.contract.statements import Kind, award_message, job_id, pool_id, verdict_message
+from cyxnode.protocol.contract.draw import majority
+from cyxnode.protocol.contract.statements import acceptance_message, approval_message, award_message, job_id, pool_id
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.units import JobId, Lamports, MicroCyx, NodeId
 from svm_world import Cluster, Rejected, refused
@@ -33,6 +33,7 @@ CYX, SOL, HOUR = 10**6, 10**9, 9_000
 PROGRAM = Pubkey.from_string("CyxContracts1111111111111111111111111111111")
 POOL = pool_id("float32")
 MEMORY_MB = 8_000
+CLAIM_DEPOSIT = 6_866_666  # of an instalment under `World.terms`: four fees and a third of 20 CYX
 
 
 def keys(name: str) -> KeyPair:
@@ -48,10 +49,10 @@ def signs(key: KeyPair) -> Keypair:
 class World(Cluster):
     """The program, initialised; `buyer` and `worker` with full purses; `jurors` on the Roll of POOL."""
 
-    def __init__(self, jurors: int = 0, *, founded: bool = True) -> None:
+    def __init__(self, jurors: int = 0, *, founded: bool = True, program: bytes | None = None) -> None:
         super().__init__()
         self.program = PROGRAM
-        self.svm.add_program(PROGRAM, layout.PROGRAM_PATH.read_bytes())
+        self.svm.add_program(PROGRAM, program or layout.PROGRAM_PATH.read_bytes())
         self.set_authority(self.admin.pubkey())
         self.treasury, self.by_id = keys("treasury"), dict[NodeId, KeyPair]()
         self.config = Config(
@@ -60,13 +61,16 @@ class World(Cluster):
         )  # fmt: skip
         if not founded:
             return
-        self.send([initialise(PROGRAM, self.admin.pubkey(), self.config)], [self.admin])
+        self.send([self.initialisation()], [self.admin])
         self.pay(self.admin.pubkey(), 10**9 * CYX)
         self.svm.airdrop(signs(self.treasury).pubkey(), SOL)
         self.buyer = self.add("buyer")
         self.worker = self.add("worker", stake=2_000 * CYX)
         self.jurors = [self.add(f"juror {at}", stake=300 * CYX, pools=(POOL,)) for at in range(jurors)]
         self.advance()
+
+    def initialisation(self) -> Instruction:
+        return initialise(PROGRAM, self.admin.pubkey(), self.config)
 
     def set_authority(self, authority: Pubkey | None) -> None:
         """Write who may upgrade the program, as the loader does when it deploys one."""
@@ -113,13 +117,19 @@ class World(Cluster):
         assert found is not None
         return found
 
+    def again(self, contract: Contract) -> Contract:
+        """The contract as it stands now."""
+        found = self.find(contract.job)
+        assert found is not None
+        return found
+
     # sending
 
     def encode(self, signer: KeyPair, *wished: ix.Instruction) -> list[Instruction]:
         """One transaction of `signer`, as the client would make it."""
         found = (self.find(wish.job) for wish in wished if hasattr(wish, "job"))
         pools = {wish.pool for wish in wished if isinstance(wish, ix.CheckIn)}
-        return Encoder(
+        return InstructionEncoder(
             PROGRAM, signer.node_id, self.config, {one.job: one for one in found if one is not None},
             {pool: choose_place(self.roll(pool), signer.node_id, self.config, self.slot) for pool in pools},
         ).encode(wished)  # fmt: skip
@@ -132,7 +142,8 @@ class World(Cluster):
     def terms(self, **changes: object) -> Terms:
         plain = Terms(
             number=1, pool=POOL, spec_hash=sha256(b"spec").digest(), price=MicroCyx(50 * CYX), fee=MicroCyx(50_000),
-            units=10, memory_mb=MEMORY_MB, slots=HOUR, last_slot=self.slot + 150,
+            units=10, instalment=4, memory_mb=MEMORY_MB, min_jury=3, judging_slots=HOUR // 2, last_slot=self.slot + 150,
+            work_price=MicroCyx(49 * CYX), work_slots=HOUR, judged_mflop=2**40 + 1, fetch_mb=7,
         )  # fmt: skip
         return replace(plain, **changes)  # type: ignore[arg-type]
 
@@ -147,48 +158,50 @@ class World(Cluster):
         self.submit(self.worker, self.award(terms))
         return self.contract(terms.number)
 
-    def claimed(self, units: int = 10, *, fault: bool = False, **changes: object) -> Contract:
-        contract = self.started(**changes)
-        self.submit(self.worker, ix.Claim(contract.job, units, fault, sha256(b"claim").digest()))
-        return self.contract(contract.terms.number)
+    def claim(self, contract: Contract, units: int = 4) -> ix.Claim:
+        """The next claim of a contract as it stands now."""
+        number = self.again(contract).claims + 1
+        return ix.Claim(contract.job, number, units, sha256(f"claim {number}".encode()).digest())
 
-    def seated(self, units: int = 10, **changes: object) -> Contract:
-        contract = self.claimed(units, **changes)  # type: ignore[arg-type]
+    def claimed(self, contract: Contract | None = None, units: int = 4) -> Contract:
+        contract = contract or self.started()
+        self.submit(self.worker, self.claim(contract, units))
+        return self.again(contract)
+
+    def seated(self, contract: Contract | None = None, units: int = 4) -> Contract:
+        """With a new claim and its jury."""
+        contract = self.claimed(contract, units)
         self.advance()
         self.submit(self.buyer, ix.Seat(contract.job))
-        return self.contract(contract.terms.number)
+        return self.again(contract)
 
-    def carried(self, **changes: object) -> Contract:
-        contract = self.seated(**changes)  # type: ignore[arg-type]
-        self.submit(self.worker, self.verdict(contract, Kind.RIGHT))
-        return self.contract(contract.terms.number)
+    def paid(self, contract: Contract | None = None, units: int = 4) -> Contract:
+        """With one more claim that is approved."""
+        contract = self.seated(contract, units)
+        self.submit(self.worker, self.approval(contract))
+        return self.again(contract)
 
-    def objected(self, **changes: object) -> Contract:
-        """With new jurors drawn."""
-        contract = self.carried(**changes)
-        self.submit(self.buyer, ix.Object(contract.job, 3))
-        self.advance()
-        self.submit(self.buyer, ix.Seat(contract.job))
-        return self.contract(contract.terms.number)
+    def closed(self, contract: Contract | None = None) -> Contract:
+        contract = contract or self.started()
+        self.submit(self.worker, ix.Close(contract.job))
+        return self.again(contract)
 
-    def message(self, contract: Contract, kind: Kind, units: int | None = None) -> bytes:
-        return verdict_message(self.config.genesis, bytes(PROGRAM), contract, kind, units=units)
+    def message(self, contract: Contract) -> bytes:
+        """What approves the open claim."""
+        claim = contract.claim
+        assert claim is not None
+        return approval_message(self.config.genesis, bytes(PROGRAM), contract, claim.number, claim.units, claim.digest)
 
-    def verdict(self, contract: Contract, kind: Kind, signers: Sequence[KeyPair] | None = None) -> ix.Judge:
-        """By as many jurors as it takes, unless others are named."""
-        enough = needed(len(contract.jury), contract.draw, right=kind is Kind.RIGHT)
-        signers = [self.by_id[juror] for juror in contract.jury[:enough]] if signers is None else signers
-        message = self.message(contract, kind)
-        return ix.Judge(contract.job, kind, tuple((signer.node_id, signer.sign(message)) for signer in signers))
+    def jury(self, contract: Contract) -> list[KeyPair]:
+        assert contract.claim is not None
+        return [self.by_id[juror] for juror in contract.claim.jury]
 
-    def inconclusive(self, contract: Contract, doubting: int, right: int = 0) -> ix.JudgeInconclusive:
-        """The last `doubting` jurors sign INCONCLUSIVE, and the first `right` ones RIGHT."""
-        jurors = [self.by_id[juror] for juror in contract.jury]
-        inconclusive = self.verdict(contract, Kind.INCONCLUSIVE, jurors[::-1][:doubting]).signatures
-        return ix.JudgeInconclusive(
-            contract.job, inconclusive, self.verdict(contract, Kind.RIGHT, jurors[:right]).signatures
-        )
+    def approval(self, contract: Contract, signers: Sequence[KeyPair] | None = None) -> ix.Judge:
+        """By the first jurors who make a majority, unless others are named."""
+        jury, message = self.jury(contract), self.message(contract)
+        signers = jury[: majority(len(jury))] if signers is None else signers
+        return ix.Judge(contract.job, tuple((signer.node_id, signer.sign(message)) for signer in signers))
 
     def acceptance(self, contract: Contract, units: int = 10, buyer: KeyPair | None = None) -> ix.Accept:
-        message = self.message(contract, Kind.RIGHT, units)
+        message = acceptance_message(self.config.genesis, bytes(PROGRAM), contract, units)
         return ix.Accept(contract.job, units, (buyer or self.buyer).sign(message))

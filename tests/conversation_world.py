@@ -26,10 +26,10 @@ from cyxnode.protocol.order import ConversationOrder, encode_order, order_hash
 from cyxnode.protocol.ports.compute import Models
 from cyxnode.protocol.ports.machine import Journal
 from cyxnode.protocol.units import JobId, MicroCyx, NodeId
-from cyxnode.scheduler.conversation.worker import ConversationWorker, open_worker
-from cyxnode.scheduler.deal.office import Office, open_office
+from cyxnode.scheduler.contract.watcher import ContractWatcher, open_watcher
 from cyxnode.scheduler.wire.party import Party
 from cyxnode.scheduler.wire.wire import Wire
+from cyxnode.scheduler.worker.conversation import ConversationWorker, open_worker
 from cyxnode.simulation.world.clock import SeededRandomness, VirtualClock
 from simulated_models import VECTORS, SimulatedModels
 
@@ -39,7 +39,7 @@ MODEL = ModelManifest(
 EMBEDDER = msgspec.structs.replace(MODEL, name=VECTORS, digest=b"v" * 32, context_length=64)
 CHEAPER = msgspec.structs.replace(MODEL, digest=b"c" * 32)
 ORDER = ConversationOrder(model=model_id(MODEL), secret=bytes(32))
-PRICE, FEE, UNITS = MicroCyx(10 * CYX), MicroCyx(CYX // 100), 100_000
+PRICE, UNITS = MicroCyx(10 * CYX), 100_000
 
 
 def serving(*manifests: ModelManifest, seconds_per_token: float = 0.05) -> SimulatedModels:
@@ -69,7 +69,7 @@ class ConversationWorld:
     journals: dict[str, Journal] = field(default_factory=dict)
     scopes: dict[str, trio.CancelScope] = field(default_factory=dict)
     workers: dict[str, ConversationWorker] = field(default_factory=dict)
-    offices: dict[str, Office] = field(default_factory=dict)
+    offices: dict[str, ContractWatcher] = field(default_factory=dict)
     number: int = 0
 
     def key(self, name: str) -> KeyPair:
@@ -78,11 +78,11 @@ class ConversationWorld:
     def id(self, name: str) -> NodeId:
         return self.key(name).node_id
 
-    async def add(self, name: str, models: Models | None = None) -> Office:
+    async def add(self, name: str, models: Models | None = None) -> ContractWatcher:
         """Start a process for a key, with whatever its last one left on its disk; a worker if it has `models`."""
         if self.id(name) not in self.chain.program.purses:
             self.chain.fund(self.id(name), stake=500 * CYX)
-        office: Office = await self.nursery.start(self._live, name, models)
+        office: ContractWatcher = await self.nursery.start(self._live, name, models)
         return office
 
     async def _live(self, name: str, models: Models | None, task_status: Any) -> None:
@@ -97,7 +97,7 @@ class ConversationWorld:
                 wire = Wire(transport, key, self.chain.program.config.genesis, VirtualClock())
                 ledger = ModelLedger(self.chain, key.node_id)
                 party = Party(wire, ledger, journal, SeededRandomness(random.Random(name)), nursery)
-                office = self.offices[name] = await open_office(party, None)  # type: ignore[arg-type]
+                office = self.offices[name] = await open_watcher(party)
                 if models is not None:
                     self.workers[name] = await open_worker(office, models)
                 task_status.started(office)
@@ -120,11 +120,12 @@ class ConversationWorld:
     ) -> Contract:
         """Put a contract on the chain, and let the worker serve it."""
         self.number += 1
+        program, config = self.chain.program, self.chain.program.config
         terms = Terms(
             number=self.number, pool=model_pool(order.model), spec_hash=order_hash(encode_order(order)), price=PRICE,
-            fee=FEE, units=units, memory_mb=100, slots=9_000, last_slot=self.chain.now() + 150,
+            fee=MicroCyx(0), units=units, instalment=0, memory_mb=100, min_jury=0, judging_slots=config.waits.judging,
+            last_slot=self.chain.now() + 150, work_price=PRICE, work_slots=9_000, judged_mflop=0, fetch_mb=0,
         )  # fmt: skip
-        program, config = self.chain.program, self.chain.program.config
         message = award_message(config.genesis, program.program, self.id(buyer), self.id(worker), terms)
         program.execute(self.id(worker), [Start(self.id(buyer), terms, self.key(buyer).sign(message))])
         contract = program.contracts[job_id(self.id(buyer), self.number)]
@@ -133,9 +134,9 @@ class ConversationWorld:
         return contract
 
     async def ended(self, job: JobId, *, within_s: float = 86_400) -> None:
-        """Wait until the contract is no longer on the chain."""
+        """Wait until the contract is closed."""
         with trio.fail_after(within_s):
-            while job in self.chain.program.contracts:
+            while not self.chain.program.contracts[job].closed:
                 await self.chain.changed.wait()
 
     def earned(self, name: str) -> int:

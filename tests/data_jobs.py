@@ -9,10 +9,10 @@ import torch
 from safetensors.torch import load as weights_of
 from torch.nn import functional
 
-from cyxnode.client.jobs.job import Job, prepare
-from cyxnode.client.jobs.order import Recipe
 from cyxnode.executor.steps.batches import TrainingBatches
 from cyxnode.executor.steps.order import check_order
+from cyxnode.frontend.jobs.job import Job, prepare
+from cyxnode.frontend.jobs.order import Recipe
 from training_orders import finished
 
 RATE = 0.1

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 from cyxnode.p2p.memory.network import MemoryNetwork
 from cyxnode.p2p.memory.transport import MemoryTransport
-from cyxnode.p2p.store.shelves import Memory, Shelf
+from cyxnode.p2p.store.backends import BlobStorage, MemoryStorage
 from cyxnode.p2p.store.store import BlobStore
 from cyxnode.protocol.units import JobId, NodeId
 from cyxnode.scheduler.data.service import DataService
@@ -30,7 +30,7 @@ class DataWorld:
     stack: AsyncExitStack
     clock: VirtualClock = field(default_factory=VirtualClock)
     transports: list[MemoryTransport] = field(default_factory=list)
-    shelves: dict[NodeId, Shelf] = field(default_factory=dict)  # where each node's blobs lie
+    shelves: dict[NodeId, BlobStorage] = field(default_factory=dict)  # where each node's blobs lie
 
     async def transport(self, number: int) -> MemoryTransport:
         """A node without blobs."""
@@ -41,11 +41,11 @@ class DataWorld:
         self.transports.append(one)
         return one
 
-    async def node(self, number: int, quota_bytes: int = 64 * MIB, shelf: Shelf | None = None) -> DataService:
+    async def node(self, number: int, quota_bytes: int = 64 * MIB, shelf: BlobStorage | None = None) -> DataService:
         """A node that serves its blobs."""
         transport = await self.transport(number)
         wire = Wire(transport, key(number), bytes(32), self.clock)
-        shelf = self.shelves[wire.me] = shelf or Memory()
+        shelf = self.shelves[wire.me] = shelf or MemoryStorage()
         service = DataService(wire, BlobStore(shelf, quota_bytes, self.clock))
         service.start()
         return service

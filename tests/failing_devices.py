@@ -22,7 +22,7 @@ class FailingWork(SimulatedWork):
             self.compute.failures += 1
             raise DeviceFailed("CUDA error: unspecified launch failure")
 
-    async def work(self, emit):
+    async def work(self, emit, units=0):
         async def report(batch):
             await emit(batch)
             if 0 < self.compute.fails_after <= batch.step:
@@ -31,7 +31,7 @@ class FailingWork(SimulatedWork):
             self.check()
 
         self.check()
-        return await super().work(report)
+        return await super().work(report, units)
 
     async def repeat(self, units):
         await trio.lowlevel.checkpoint()

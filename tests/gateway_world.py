@@ -10,13 +10,13 @@ from pathlib import Path
 
 import httpx
 
-from cyxnode.client.requester.desk import Desk
+from cyxnode.client.requester.session import JobSession
 from cyxnode.executor.text.model import ModelManifest
 from cyxnode.gateway.app import Office, gateway
-from cyxnode.gateway.door.budgets import Budgets
-from cyxnode.gateway.door.keys import Keys
-from cyxnode.gateway.lines.market import Market
-from cyxnode.gateway.lines.switchboard import Switchboard
+from cyxnode.gateway.auth.budgets import Budgets
+from cyxnode.gateway.auth.keys import Keys
+from cyxnode.gateway.routing.market import Market
+from cyxnode.gateway.routing.router import Router
 from cyxnode.gateway.server import serve_app
 from cyxnode.scheduler.wire.supervision import plain_nursery
 from talkers_world import Talkers, talkers
@@ -40,7 +40,10 @@ async def opened(folder: Path, *models: ModelManifest, usd_per_cyx: float = 0.0)
     async with talkers(*models) as world, plain_nursery() as nursery:
         market, keys = Market(world.service, usd_per_cyx=usd_per_cyx), Keys(folder / "keys")
         office = Office(
-            market, Switchboard(world.service, market, nursery), Budgets(keys), Desk(world.service, nursery, folder)
+            market,
+            Router(world.service, market, nursery),
+            Budgets(keys),
+            JobSession(world.service, nursery, folder),
         )
         url = await nursery.start(partial(serve_app, gateway(office), "127.0.0.1", 0))
         yield Gateway(url, keys.add("test"), office, world)

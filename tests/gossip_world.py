@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cyxnode.p2p.cures import quiet as libp2p_quiet  # noqa: F401 -- before anything of libp2p
+from cyxnode.p2p.patches import quiet as libp2p_quiet  # noqa: F401 -- before anything of libp2p
 
 # isort: split
 

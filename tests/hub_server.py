@@ -25,7 +25,9 @@ class HubServer(ThreadingHTTPServer):
         self.status = 0  # of every answer
         self.redirect = ""  # the URL of another hub
         self.break_after = 0  # bytes, in the next download
+        self.faults: list[str] = []  # of the next requests: a status, "drop", "cut", "whole", "unsized" or "moved"
         self.gated: dict[str, str] = {}  # by repository, the token that has access
+        self.faulty_methods = ("GET",)
         self.private: dict[str, str] = {}  # the same
 
 
@@ -38,6 +40,14 @@ class _Handler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         hub = self.server
         hub.requests.append({name.lower(): value for name, value in self.headers.items()})
+        self.fault = hub.faults.pop(0) if hub.faults and self.command in hub.faulty_methods else ""
+        if self.fault == "drop":
+            return None
+        if self.fault == "moved":
+            return self._headers(307, 0, {"Location": self.path})
+        if self.fault.isdecimal():
+            asked = {"429": {"RateLimit": '"resolvers";r=0;t=40'}, "503": {"Retry-After": "20"}}
+            return self._headers(int(self.fault), 0, asked.get(self.fault, {}))
         if hub.status:
             return self._headers(hub.status, 0, {"X-Error-Code": "GatedRepo"} if hub.status == 401 else {})
         repository, token = "/".join(self.path.split("/")[1:3]), self.headers.get("Authorization")
@@ -59,12 +69,14 @@ class _Handler(BaseHTTPRequestHandler):
     def _send(self, path: Path) -> None:
         hub, size = self.server, path.stat().st_size
         part = re.fullmatch(r"bytes=(\d+)-(\d*)", self.headers.get("Range", ""))
+        part = None if self.fault == "whole" else part
         start, end = (int(part[1]), int(part[2] or size - 1) + 1) if part else (0, size)
         with path.open("rb") as file, suppress(ConnectionError):
             digest = hub.digests.get(path.name) or hashlib.file_digest(file, "sha256").hexdigest()
             self._headers(206 if part else 200, end - start, {"ETag": f'"{digest}"', "X-Repo-Commit": COMMIT})
             if self.command == "GET":
-                count, hub.break_after = hub.break_after or end - start, 0
+                count, hub.break_after = hub.break_after or (end - start + 1) // (1 + (self.fault == "cut")), 0
+                count = min(count, end - start)
                 hub.sent_bytes += count * (path.suffix == ".safetensors")
                 file.seek(start)
                 self.connection.sendfile(file, start, count)
@@ -72,7 +84,8 @@ class _Handler(BaseHTTPRequestHandler):
     def _headers(self, status: int, length: int, headers: dict[str, str]) -> None:
         self.send_response(status)
         for name, value in {"Content-Length": str(length), **headers}.items():
-            self.send_header(name, value)
+            if name != "Content-Length" or getattr(self, "fault", "") != "unsized":
+                self.send_header(name, value)
         self.end_headers()
 
     def log_message(self, format: str, *arguments: object) -> None:

@@ -11,15 +11,15 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
-from cyxnode.client.jobs.text_model import captured_text_model
-from cyxnode.client.requester.orders import wish_for
-from cyxnode.executor.capture.use import capture_model
 from cyxnode.executor.data.tensors import write_tensors
 from cyxnode.executor.data.tokens import VOCABULARY
 from cyxnode.executor.steps.layout import array_of
 from cyxnode.executor.text.decoder import LOGITS, check_text_program
 from cyxnode.executor.text.model import Inference, ModelFiles, ModelManifest
 from cyxnode.executor.training.work import TrainingWork
+from cyxnode.frontend.capture.use import capture_model
+from cyxnode.frontend.jobs.text_model import captured_text_model
+from cyxnode.frontend.request import prepare_request
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.inference import Generated, InferenceCheck, InferTask, TokensGenerated
 from cyxnode.protocol.order import encode_order
@@ -76,7 +76,7 @@ def random_model(*, seed: int = 1, context: int = 32, width: int = 32, blocks: i
 def trained_model() -> ModelFiles:
     """A model that knows examples/tiny_lm.txt by heart, trained by the executor itself."""
     job, threads = EXAMPLES / "tiny_lm.py", torch.get_num_threads()
-    wish = wish_for(job, None)
+    wish = prepare_request(job)
     # as in a worker; several threads are many times slower on a model so small
     torch.set_num_threads(1)
     try:

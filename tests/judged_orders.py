@@ -18,13 +18,13 @@ from torch import Tensor, nn
 from torch.utils._python_dispatch import TorchDispatchMode
 
 from cyxnode.executor.data.columns import Columns
-from cyxnode.executor.judging.juror import Ask, Claimed, Judgement, Work
+from cyxnode.executor.judging.juror import Ask, ClaimedSteps, Judgement, Work
+from cyxnode.executor.judging.perturbation import Noise, Shaken
 from cyxnode.executor.judging.port import State
-from cyxnode.executor.judging.shaking import Noise, Shaken
 from cyxnode.executor.program.edges import Edges, Watched
 from cyxnode.executor.steps import recorder
-from cyxnode.executor.steps.computation import Attempt, Computation
-from cyxnode.executor.steps.events import Outcome
+from cyxnode.executor.steps.computation import Computation, StepGradient
+from cyxnode.executor.steps.events import TrainingOutcome
 from cyxnode.executor.steps.order import CheckedOrder, check_order
 from cyxnode.executor.steps.trainer import Trainer
 from cyxnode.protocol.envelope.cid import cid_of
@@ -196,11 +196,11 @@ class Arithmetic(TorchDispatchMode):  # type: ignore[no-untyped-call]
 class Coarse(Computation):
     """Another make of machine, whose sums round otherwise: by `shaking.MOVED`."""
 
-    def attempt(self, state: Any, step: int, edges: Edges | None = None) -> Attempt:
+    def attempt(self, state: Any, step: int, edges: Edges | None = None) -> StepGradient:
         written = {name: value for name, value in super().attempt(state, step).tensors.items() if name[0] == "b"}
         with Shaken(Noise(step)):
             found = super().attempt(state, step, edges or Watched())  # what is noted must not change the noise
-        return Attempt(found.metrics, {**found.tensors, **written})
+        return StepGradient(found.metrics, {**found.tensors, **written})
 
 
 class Cheating(Computation):
@@ -219,17 +219,17 @@ def stepped(compute: Computation, before: State, gradient: State, step: int) -> 
     return {**gradient, **compute.update(before, gradient, step)}
 
 
-def train(compute: Computation, *, stops: bool = True) -> tuple[Trainer, Outcome]:
+def train(compute: Computation, *, stops: bool = True) -> tuple[Trainer, TrainingOutcome]:
     """A worker that has done its work and remembers all of it. One that never `stops` claims dead steps too."""
     trainer = Trainer(compute, bytes_max=1 << 32)
     with nullcontext() if stops else patch.object(recorder, "dead_step", lambda *_: None):
-        outcome: Outcome = result_of(trainer.train())
+        outcome: TrainingOutcome = result_of(trainer.train())
     return trainer, outcome
 
 
-def claim_of(compute: Computation, outcome: Outcome) -> Claimed:
+def claim_of(compute: Computation, outcome: TrainingOutcome) -> ClaimedSteps:
     """What its worker binds itself to."""
-    return Claimed(
+    return ClaimedSteps(
         compute.order,
         outcome.root,
         outcome.units,

@@ -4,23 +4,21 @@ from __future__ import annotations
 
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
-from unittest.mock import patch
 
 import trio
 
-from cyxnode.protocol.contract.accounts import Waits
 from cyxnode.protocol.errors import CyxError
-from cyxnode.scheduler.chronicle.chronicle import read_chronicles
-from cyxnode.scheduler.job.wish import Stage
-from cyxnode.scheduler.requester import open_requester
+from cyxnode.scheduler.buyer.log.job_log import read_job_logs
+from cyxnode.scheduler.buyer.quote import Quote
+from cyxnode.scheduler.buyer.request import Stage
+from cyxnode.scheduler.buyer.service import open_requester
 from cyxnode.simulation.world.suspension import suspended
 from cyxnode.simulation.world.world import BALANCE, Peer, World, open_world
 from node_world import MACHINE as CHEAP
 from node_world import PLAN, add_nodes
 
-STAGE_S = 20.0
-WAITS = Waits(work_grace=50, verdict=300, objection=600, redraw=150)  # two minutes for twelve hours
-MACHINE = replace(CHEAP, rate=100_000)  # so that a short stage pays its jurors
+INSTALMENT_S = 30
+MACHINE = replace(CHEAP, rate=100_000)  # so that a short instalment pays its jurors
 PRICE_PER_STEP = 5_000  # micro-CYX, at 20 steps a second
 
 
@@ -33,6 +31,7 @@ class Laptop:
     changed: trio.Event = field(default_factory=trio.Event)
     done: trio.Event = field(default_factory=trio.Event)
     outcome: object = None
+    service: object = None
     run: object = None
     task: object = None
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
@@ -40,7 +39,7 @@ class Laptop:
 
     def submit(self, wish, **how):
         async def work(service, run):
-            return await run.run(await service.priced(wish), **how)
+            return await run.run(await service.priced(Quote.of(wish).with_terms(instalment_s=INSTALMENT_S)), **how)
 
         self._start(work)
 
@@ -65,8 +64,9 @@ class Laptop:
         if self.ledger is not None:
             self.ledger(ports.ledger)
         with scope:
-            async with ports.transport.run(), open_requester(ports, self.world.bootstrap, self._hear) as service:
-                service.buyer.least_stage_s = STAGE_S
+            opened = open_requester(ports, self.world.bootstrap, self._hear, self.world.min_jurors)
+            async with ports.transport.run(), opened as service:
+                self.service = service
                 await trio.sleep(3)
                 with service.running(save) as self.run:
                     try:
@@ -84,14 +84,22 @@ class Laptop:
     def heard(self, name):
         return [stage.detail for stage in self.stages if stage.name == name]
 
+    @property
+    def story(self):
+        return "\n".join(
+            f"{(one.at_ms - self.stages[0].at_ms) / 1_000} {one.name}: {one.detail}" for one in self.stages
+        )
+
     async def reaches(self, name, count=1):
-        with trio.fail_after(900):
+        with trio.move_on_after(900):
             while len(self.heard(name)) < count:
                 await self.changed.wait()
+        assert len(self.heard(name)) >= count
 
     async def result(self):
-        with trio.fail_after(1_500):
+        with trio.move_on_after(1_500):
             await self.done.wait()
+        assert self.done.is_set()
         return self.outcome
 
     async def kill(self):
@@ -113,10 +121,15 @@ class Laptop:
 
     @property
     def told(self):
-        return next(read_chronicles(self.peer.journal, 1))
+        return next(read_job_logs(self.peer.journal, 1))
+
+    async def accounts(self):
+        """Its contracts on the chain, also the closed ones whose rent it has not taken back."""
+        return await self.world.ledger(self.peer.key).contracts(self.peer.node_id)
 
     async def contracts(self):
-        return await self.world.ledger(self.peer.key).contracts(self.peer.node_id)
+        """The open ones."""
+        return tuple(one for one in await self.accounts() if not one.closed)
 
     async def settled(self):
         """Wait until none of its contracts is open."""
@@ -132,14 +145,16 @@ class Laptop:
 
 
 @asynccontextmanager
-async def open_laptop(nodes=4, machine=MACHINE):
+async def open_laptop(nodes=4, machine=MACHINE, endpoint=None, min_jurors=3):
     failure = None
-    with patch("cyxnode.simulation.world.world.WAITS", WAITS):
-        async with open_world(PLAN) as world:
-            await add_nodes(world, nodes, machine)
-            try:
-                yield Laptop(world, world.new_peer("buyer", micro_cyx=BALANCE))
-            except Exception as error:
-                failure = error  # raised below: the nursery would wrap it
+    async with open_world(replace(PLAN, endpoint=endpoint)) as world:
+        world.min_jurors = min_jurors
+        await add_nodes(world, nodes, machine)
+        laptop = Laptop(world, world.new_peer("buyer", micro_cyx=BALANCE))
+        try:
+            yield laptop
+        except Exception as error:
+            error.add_note(laptop.story)
+            failure = error  # raised below: the nursery would wrap it
     if failure is not None:
         raise failure

@@ -14,9 +14,9 @@ from solders.system_program import TransferParams, transfer
 from cyxnode.ledger.client.ledger import LedgerClient
 from cyxnode.ledger.client.rpc import FaucetRpc
 from cyxnode.ledger.client.sender import sign
-from cyxnode.ledger.cluster.cluster import LocalCluster
 from cyxnode.ledger.contracts.layout import LOCAL_PROGRAM_ID
 from cyxnode.ledger.deployment.genesis import ensure_genesis
+from cyxnode.ledger.local.chain import LocalChain
 from cyxnode.ledger.wallet.faucet import fund_purse, request_airdrop
 from cyxnode.protocol.contract.accounts import Waits
 from cyxnode.protocol.contract.instructions import CheckIn, Stake
@@ -32,12 +32,12 @@ def entropy(seed: int = 1) -> Callable[[int], bytes]:
     return random.Random(seed).randbytes
 
 
-def make_cluster(path: Path | None = None, *, seed: int = 1) -> LocalCluster:
+def make_cluster(path: Path | None = None, *, seed: int = 1) -> LocalChain:
     """A chain at START_S."""
-    return LocalCluster(entropy(seed), now_unix_s=START_S, path=path)
+    return LocalChain(entropy(seed), now_unix_s=START_S, path=path)
 
 
-async def founded(path: Path | None = None, *, seed: int = 1, waits: Waits | None = None) -> LocalCluster:
+async def founded(path: Path | None = None, *, seed: int = 1, waits: Waits | None = None) -> LocalChain:
     """A chain with the program on it. Slots pass with `cluster.advance(cluster.unix_s)`."""
     cluster = make_cluster(path, seed=seed)
     await ensure_genesis(cluster, waits=waits)
@@ -61,14 +61,14 @@ def wallet(name: str) -> Keypair:
     return Keypair.from_seed(sha256(name.encode()).digest())
 
 
-def payment(cluster: LocalCluster, to: Pubkey, lamports: int, *, blockhash: bytes | None = None) -> bytes:
+def payment(cluster: LocalChain, to: Pubkey, lamports: int, *, blockhash: bytes | None = None) -> bytes:
     """A signed transfer from the faucet, on the latest blockhash unless told otherwise."""
     faucet = cluster.faucet
     gift = TransferParams(from_pubkey=faucet.pubkey(), to_pubkey=to, lamports=lamports)
     return sign([transfer(gift)], [faucet], blockhash or cluster.latest_blockhash()[0])
 
 
-def lamports_of(cluster: LocalCluster, address: Pubkey) -> int:
+def lamports_of(cluster: LocalChain, address: Pubkey) -> int:
     """0 where there is no account."""
     account = cluster.account(bytes(address))
     return account.lamports if account else 0

@@ -101,6 +101,13 @@ class NatWorld:
         self._in(router, f"nft add rule ip nat pre iifname wan tcp dport {port} dnat to {network}.2")
         self._in(router, f"nft insert rule ip filter forward iifname wan tcp dport {port} accept")
 
+    def ipv6(self, name: str, address: str | None) -> None:
+        """Give a public host an IPv6 address in a /64; None takes IPv6 away from it altogether."""
+        if address is None:
+            self._in(name, "sysctl -qw net.ipv6.conf.all.disable_ipv6=1")
+        else:
+            self._in(name, f"ip addr add {address}/64 dev eth0 nodad")
+
     def close(self) -> None:
         """Take all namespaces away."""
         for name in self._names:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from cyxnode.executor.inprocess.simulated import POOL, simulated_order
-from cyxnode.scheduler.job.wish import Wish
+from cyxnode.scheduler.buyer.request import JobRequest
 from cyxnode.scheduler.node import Node
 from cyxnode.simulation.plan import Machine, Plan
 from cyxnode.simulation.world.world import STAKE, World
@@ -25,10 +25,10 @@ async def add_nodes(world: World, count: int, machine: Machine = MACHINE) -> lis
     return nodes
 
 
-def wish(steps: int = 100) -> Wish:
+def wish(steps: int = 100) -> JobRequest:
     """A training that any of them can do and judge."""
     order, blobs = simulated_order(steps, data=TRAIN)
-    return Wish(order=order, blobs=blobs, work_mflop=250 * steps, state_bytes=300)
+    return JobRequest.of_flat(order, blobs, work_mflop=250 * steps, state_bytes=300)
 
 
 __all__ = ["MACHINE", "PLAN", "POOL", "add_nodes", "wish"]

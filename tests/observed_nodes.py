@@ -14,7 +14,7 @@ from cyxnode.ledger.server.direct import DirectRpc
 from cyxnode.scheduler.wire.supervision import plain_nursery
 
 
-async def _inline(call, *arguments, **_):
+async def inline(call, *arguments, **_):
     """Virtual time would run on while a thread works."""
     await trio.lowlevel.checkpoint()
     return call(*arguments)
@@ -23,7 +23,7 @@ async def _inline(call, *arguments, **_):
 @asynccontextmanager
 async def observed(world, nodes, home):
     observers = []
-    with patch.object(trio.to_thread, "run_sync", _inline):
+    with patch.object(trio.to_thread, "run_sync", inline):
         async with plain_nursery() as nursery:
             for number, node in enumerate(nodes):
                 (folder := home / f"node{number}").mkdir(exist_ok=True)

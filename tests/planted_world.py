@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from cyxnode.simulation.laws import Auditor
+from cyxnode.simulation.invariants import Auditor
 from cyxnode.simulation.sweep import process
-from cyxnode.simulation.world.desk import MarketJob
+from cyxnode.simulation.world.buyers import MarketJob
 
 PLANTED = 5
 _honest = Auditor.final

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import Any
@@ -11,30 +11,28 @@ import torch
 import trio
 from torch import Tensor, nn
 
-from cyxnode.client.jobs.job import load_named
-from cyxnode.client.jobs.job_file import Terms
-from cyxnode.client.jobs.predictions import fed, wish_of_predictions
 from cyxnode.executor.data.tensors import read_tensors
 from cyxnode.executor.predicting.judge import judge
 from cyxnode.executor.predicting.work import PredictionWork
-from cyxnode.executor.steps.predictions import OUTPUTS, Predictions
-from cyxnode.executor.worker.sessions import case_of
-from cyxnode.protocol.contract.accounts import Contract
+from cyxnode.executor.steps.predictions import OUTPUTS, BatchPredictor
+from cyxnode.executor.training.case import case_of
+from cyxnode.frontend.jobs.job import load_named
+from cyxnode.frontend.jobs.predictions import fed, prediction_request
 from cyxnode.protocol.contract.statements import FLOAT32
-from cyxnode.protocol.messages.deal import ClaimFile
 from cyxnode.protocol.messages.presence import ModelOffer
 from cyxnode.protocol.order import encode_order
-from cyxnode.protocol.ports.compute import Attempt, BatchDone, Finding, Order, Show, WorkDone
+from cyxnode.protocol.ports.compute import BatchDone, Finding, JudgingTask, Order, Show, TrialResult, WorkDone
 from cyxnode.protocol.slots import cpu_slot
 from cyxnode.protocol.tree import Part, ShownState
-from cyxnode.scheduler.job.wish import Wish
+from cyxnode.scheduler.buyer.request import JobRequest
+from cyxnode.scheduler.buyer.terms import JobTerms
 from training_orders import CPU, result_of, small_module
 
 ROWS, BATCH = 45, 4  # twelve batches, the last of a single example
 Spoil = Callable[[int, Tensor], Tensor]  # what a worker says that a batch gives
 
 
-def asked(module: nn.Module | None = None, data: Any = None, batch: int = BATCH) -> tuple[Wish, Tensor]:
+def asked(module: nn.Module | None = None, data: Any = None, batch: int = BATCH) -> tuple[JobRequest, Tensor]:
     """A wish, and what should come of it."""
     torch.manual_seed(5)
     module = module or small_module()
@@ -42,7 +40,7 @@ def asked(module: nn.Module | None = None, data: Any = None, batch: int = BATCH)
     examples = fed(module, columns)
     with torch.no_grad():
         found = examples.use(module.eval(), {name: torch.from_numpy(one) for name, one in examples.columns.items()})
-    return wish_of_predictions(module, examples, batch, Terms()), found
+    return prediction_request(module, examples, batch, JobTerms()), found
 
 
 def assert_outputs(result: bytes, wanted: Tensor) -> None:
@@ -51,18 +49,18 @@ def assert_outputs(result: bytes, wanted: Tensor) -> None:
     torch.testing.assert_close(torch.tensor(read_tensors(result)[OUTPUTS]), wanted, rtol=1e-5, atol=1e-5)
 
 
-def posted(wish: Wish) -> Order:
+def posted(wish: JobRequest) -> Order:
     """As it travels."""
     return Order(encode_order(wish.order), wish.blobs)
 
 
-class Spoiled(Predictions):
+class Spoiled(BatchPredictor):
     """Those of a cheat."""
 
     spoil: Spoil
 
-    def outputs(self, batch: int) -> Tensor:
-        return self.spoil(batch, super().outputs(batch))
+    def outputs(self, batch: int, tap: Any = None) -> Tensor:
+        return self.spoil(batch, super().outputs(batch, tap))
 
 
 @dataclass
@@ -72,13 +70,13 @@ class Work:
     inner: PredictionWork
     quits: int
 
-    async def attempt(self) -> Attempt:
+    async def attempt(self) -> TrialResult:
         await trio.lowlevel.checkpoint()
-        found: Attempt = result_of(self.inner.attempt())
+        found: TrialResult = result_of(self.inner.attempt())
         return found
 
-    async def work(self, emit: Callable[[BatchDone], Awaitable[None]]) -> WorkDone:
-        working, done = self.inner.work(), 0
+    async def work(self, emit: Callable[[BatchDone], Awaitable[None]], units: int = 0) -> WorkDone:
+        working, done = self.inner.work(units), 0
         while True:
             try:
                 event = next(working)
@@ -95,6 +93,19 @@ class Work:
         await trio.lowlevel.checkpoint()
         found: WorkDone = result_of(self.inner.repeat(units))
         return found
+
+    async def recheck(self, units: Sequence[int]) -> str:
+        """A cheat would find nothing either."""
+        await trio.lowlevel.checkpoint()
+        return ""
+
+    async def probes(self, unit: int, keys: Sequence[bytes]) -> tuple[bytes, ...]:
+        await trio.lowlevel.checkpoint()
+        found: tuple[bytes, ...] = result_of(self.inner.probes(unit, keys))
+        return found
+
+    async def copy(self, leaf: int, part: Part) -> ShownState:
+        return await self.show(leaf, part)
 
     def stop(self) -> None:
         self.inner.stop()
@@ -137,8 +148,8 @@ class PredictCompute:
             working.predictions.spoil = self.spoil
         yield Work(working, self.quits)
 
-    async def judge(self, order: Order, claim: ClaimFile, result: bytes, contract: Contract, show: Show) -> Finding:
+    async def judge(self, order: Order, task: JudgingTask, result: bytes, show: Show) -> Finding:
         await trio.lowlevel.checkpoint()
         self.judged += 1
-        found: Finding = result_of(judge(order, case_of(claim, contract, result)))
+        found: Finding = result_of(judge(order, case_of(task, result)))
         return found

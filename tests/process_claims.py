@@ -1,33 +1,41 @@
-"""Claims of real worker processes, as a juror is told of them."""
+"""Claims of finished work, as a juror is told of them."""
 
 from __future__ import annotations
 
 from collections.abc import Collection
 from dataclasses import replace
+from hashlib import sha256
+from typing import Any
 
-from cyxnode.protocol.contract.accounts import Contract, State, Terms
+from msgspec import UNSET
+
+from cyxnode.executor.training.case import case_of
+from cyxnode.executor.training.judge import judge
+from cyxnode.executor.training.work import TrainingWork
+from cyxnode.protocol.contract.draw import drawn_units
+from cyxnode.protocol.contract.statements import FLOAT32
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.messages.deal import ClaimFile
 from cyxnode.protocol.order import order_hash
-from cyxnode.protocol.ports.compute import Order, Show, WorkDone, WorkSession
+from cyxnode.protocol.ports.compute import Finding, JudgingTask, Order, Show, WorkDone, WorkSession
 from cyxnode.protocol.tree import Part, ShownState
-from cyxnode.protocol.units import JobId, MicroCyx, NodeId
+from cyxnode.protocol.units import JobId
+from training_orders import result_of
+
+KEY = b"k" * 32
 
 
-def claimed(order: Order, done: WorkDone) -> tuple[ClaimFile, Contract]:
-    """What a worker says on the chain, and the contract with jurors drawn."""
+def task_of(order: Order, done: WorkDone, **changes: Any) -> JudgingTask:
+    """The claim for this work, with drawn units. The probe's key is KEY."""
     claim = ClaimFile(
         spec_hash=order_hash(order.encoded), units=done.units, charged=done.units, root=done.root, losses=done.losses,
         result=cid_of(done.result), result_bytes=len(done.result), ended=done.ended,
-        reference_entries=done.reference_entries,
+        reference_entries=done.reference_entries, fault="order" if done.fault else UNSET,
     )  # fmt: skip
-    terms = Terms(1, bytes(32), claim.spec_hash, MicroCyx(1), MicroCyx(1), 24, 1, 1, 1)
-    contract = Contract(
-        job=JobId(b"j" * 32), requester=NodeId(b"r" * 32), worker=NodeId(b"w" * 32), terms=terms, state=State.CLAIMED,
-        since=0, units=done.units, fault=done.fault, digest=bytes(32), draw=1, noted_slot=1, roll_length=7,
-        seed=b"s" * 32, step=0, bond=MicroCyx(0), jury=(), right=(), decided=(),
-    )  # fmt: skip
-    return claim, contract
+    seed = sha256(order.encoded).digest()
+    return replace(
+        JudgingTask(claim, drawn_units(seed, JobId(bytes(32)), done.units), seed, KEY, FLOAT32, 1), **changes
+    )
 
 
 def shown_by(work: WorkSession) -> Show:
@@ -39,3 +47,16 @@ def shown_by(work: WorkSession) -> Show:
         return replace(one, parts={part: each.parts[part] for part, each in proven.items()})
 
     return show
+
+
+def judged_here(order: Order, task: JudgingTask, done: WorkDone, work: TrainingWork) -> Finding:
+    """A training's finding, with worker and juror in this process."""
+    looking, shown = judge(order, case_of(task, done.result)), None
+    while True:
+        try:
+            wanted = looking.send(shown)
+        except StopIteration as ended:
+            finding: Finding = ended.value
+            return finding
+        proven = [result_of(work.show(wanted.leaf, part, wanted.slices)) for part in wanted.parts] if wanted else []
+        shown = wanted and replace(proven[0], parts={part: one.parts[part] for one in proven for part in one.parts})

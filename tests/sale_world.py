@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
@@ -15,28 +16,32 @@ from cyxnode.executor.inprocess.simulated import simulated_order
 from cyxnode.ledger.journal import MemoryJournal
 from cyxnode.p2p.memory.network import MemoryNetwork, constant_latency
 from cyxnode.p2p.memory.transport import MemoryTransport
-from cyxnode.protocol.contract.accounts import Contract
-from cyxnode.protocol.contract.money import fee_least
+from cyxnode.protocol.contract.accounts import Contract, Purse
 from cyxnode.protocol.contract.statements import pool_id
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.envelope.envelope import Signed
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import CyxError, Refusal, TransientError
-from cyxnode.protocol.messages.trade import Announce
+from cyxnode.protocol.evidence.ranking import terms_of
+from cyxnode.protocol.limits.trade import INSTALMENT_S
+from cyxnode.protocol.messages.trade import Announce, Bid
 from cyxnode.protocol.order import encode_order, order_hash
-from cyxnode.protocol.ports.compute import Attempt, Order, WorkSession
+from cyxnode.protocol.ports.compute import Order, TrialResult, WorkSession
 from cyxnode.protocol.ports.ledger import Ledger
 from cyxnode.protocol.slots import DeviceSlot, cpu_slot
 from cyxnode.protocol.units import JobId, NodeId
-from cyxnode.scheduler.chronicle.facts import AnyFact
-from cyxnode.scheduler.sale.buying import Buying, Sale
-from cyxnode.scheduler.sale.floor import Floor
-from cyxnode.scheduler.sale.pace import Pace
-from cyxnode.scheduler.sale.quoting import Offer
-from cyxnode.scheduler.sale.selling import Selling
-from cyxnode.scheduler.sale.shop import Shop
+from cyxnode.scheduler.buyer.auction.sale import Sale, Sales
+from cyxnode.scheduler.buyer.quote import Quote
+from cyxnode.scheduler.buyer.request import JobRequest
+from cyxnode.scheduler.contract.events import JobEvent
+from cyxnode.scheduler.contract.market import MarketTopics
 from cyxnode.scheduler.wire.party import Party
 from cyxnode.scheduler.wire.wire import Wire
+from cyxnode.scheduler.worker.awards import AwardHandler
+from cyxnode.scheduler.worker.bidding import Bidder
+from cyxnode.scheduler.worker.jurors import JurorCount
+from cyxnode.scheduler.worker.quoting import Offer, Situation, objection, overstated
+from cyxnode.scheduler.worker.throughput import Throughput
 from cyxnode.simulation.world.clock import SeededRandomness, VirtualClock
 
 POOL = pool_id("float32")
@@ -45,7 +50,6 @@ TRAIN = b"train" * 1_000
 ORDER = encode_order(simulated_order(UNITS, data=TRAIN)[0])
 
 WORK_MFLOP = 100_000
-FEE = fee_least(1, 1, WORK_MFLOP, UNITS)
 
 
 def announce(number: int = 1, **changes: object) -> Announce:
@@ -54,19 +58,25 @@ def announce(number: int = 1, **changes: object) -> Announce:
         "number": number, "repetition": 0, "sent_at_ms": 0, "kind": "train", "pool": POOL,
         "spec_hash": order_hash(ORDER), "units": UNITS, "work_mflop": WORK_MFLOP, "data_mb": 1,
         "state_mb": 1, "judged_mb": 1, "memory_mb": 100, "region": "", "device": "", "price_limit": 10 * CYX,
-        "fee": FEE, "worth_micro_per_s": 0, "addresses": (),
+        "cost_limit": 20 * CYX, "juror_memory_mb": 100, "min_jury": 3, "instalment_s": INSTALMENT_S,
+        "judging_slots": CONFIG.waits.judging, "worth_micro_per_s": 0, "addresses": (),
     }  # fmt: skip
     return Announce(**(fields | changes))  # type: ignore[arg-type]
+
+
+def situation(buyer: Purse, own: Purse | None, jurors: int = 20) -> Situation:
+    """Of a free node that asks for 20 jurors, among so many that are all online."""
+    return Situation(buyer, own, CONFIG, lambda terms: JurorCount(jurors, jurors, jurors), 20, busy=False, ignored_s=0)
 
 
 @dataclass
 class ModelSession:
     """An order whose first unit takes `unit_ms`, in virtual time, or `fails` then."""
 
-    attempt_: Attempt
+    attempt_: TrialResult
     fails: CyxError | None = None
 
-    async def attempt(self) -> Attempt:
+    async def attempt(self) -> TrialResult:
         await trio.sleep(self.attempt_.unit_ms / 1_000)
         if self.fails:
             raise self.fails
@@ -77,17 +87,19 @@ class ModelSession:
 class ModelCompute:
     """The port Compute, as far as a sale needs it."""
 
-    attempt: Attempt = field(default_factory=lambda: Attempt(900, 900_000, 100_000, ""))
+    attempt: TrialResult = field(default_factory=lambda: TrialResult(900, 900_000, 100_000, ""))
     pools: tuple[bytes, ...] = (POOL,)
     slots: tuple[DeviceSlot, ...] = (cpu_slot(8_000),)
     opened: int = 0
     fails: CyxError | None = None
+    starts_s: float = 0.0
 
     def prepare(self) -> None: ...
 
     @asynccontextmanager
     async def work(self, order: Order) -> AsyncIterator[ModelSession]:
         self.opened += 1
+        await trio.sleep(self.starts_s)
         async with trio.open_nursery():  # as one with a process beside it has
             yield ModelSession(self.attempt, self.fails)
 
@@ -116,9 +128,9 @@ class Seller:
     """A node that sells, and what came of it."""
 
     party: Party
-    floor: Floor
-    shop: Shop
-    selling: Selling
+    market: MarketTopics
+    bidder: Bidder
+    awards: AwardHandler
     compute: ModelCompute
     data: ModelData
     engaged: list[tuple[Contract, Order]] = field(default_factory=list)
@@ -165,8 +177,8 @@ class World:
         party, compute, data = await self.party(), ModelCompute(pools=(pool,)), ModelData()
         self.chain.fund(party.me, stake=stake, pools=(POOL,))
         offer = Offer(frozenset(["train"]), 8_000, 50_000, "", 1_000, rate, has_hub_token=has_hub_token)
-        pace = Pace(party.journal, party.wire.clock, 1_000)
-        shop = Shop(party, compute, lambda *_: offer, pace, judges_least=3)  # type: ignore[arg-type]
+        pace = Throughput(party.journal, party.wire.clock, 1_000)
+        bidder = Bidder(party, compute, lambda *_: offer, pace, 3, CONFIG)  # type: ignore[arg-type]
         engaged: list[tuple[Contract, Order]] = []
 
         async def work(contract: Contract, order: Order, _session: WorkSession) -> None:
@@ -174,28 +186,28 @@ class World:
             if engage is not None:
                 await engage(contract)
 
-        floor = Floor(party)
-        selling = Selling(shop, floor, data, work)
+        market = MarketTopics(party)
+        awards = AwardHandler(bidder, market, data, work)
         if silent:
-            self.nursery.start_soon(self._only_bid, floor, shop)
+            self.nursery.start_soon(self._only_bid, market, bidder)
         else:
-            self.nursery.start_soon(selling.run, pool)
-        return Seller(party, floor, shop, selling, compute, data, engaged)
+            self.nursery.start_soon(awards.run, pool)
+        return Seller(party, market, bidder, awards, compute, data, engaged)
 
-    async def _only_bid(self, floor: Floor, shop: Shop) -> None:
+    async def _only_bid(self, market: MarketTopics, bidder: Bidder) -> None:
         def hear(signed: Signed[msgspec.Struct]) -> None:
             if isinstance(signed.message, Announce):
-                shop.hear(Signed(signed.sender, signed.message, signed.raw))
+                bidder.hear(Signed(signed.sender, signed.message, signed.raw))
 
-        async with floor.attend(POOL, hear):
+        async with market.attend(POOL, hear):
             await trio.sleep_forever()
 
-    async def buyer(self, *, balance: int = 1_000 * CYX) -> Buying:
+    async def buyer(self, *, balance: int = 1_000 * CYX) -> Sales:
         """One with money."""
         party = await self.party()
         if balance:
             self.chain.fund(party.me, balance=balance)
-        buying = Buying(party, Floor(party))
+        buying = Sales(party, MarketTopics(party))
         buying.start()
         return buying
 
@@ -218,7 +230,16 @@ async def world(*, see: Callable[[ModelLedger], Ledger] = lambda ledger: ledger)
         nursery.cancel_scope.cancel()
 
 
-def sale(buying: Buying, announce: Announce, order: bytes = ORDER) -> tuple[Sale, list[tuple[float, AnyFact]]]:
+def sale(buying: Sales, announce: Announce, order: bytes = ORDER) -> tuple[Sale, list[tuple[float, JobEvent]]]:
     """A sale, and its news with their times."""
-    news = list[tuple[float, AnyFact]]()
+    news = list[tuple[float, JobEvent]]()
     return Sale(buying, announce, order, lambda one: news.append((trio.current_time(), one))), news
+
+
+def assert_fits(wish: JobRequest, attempt: TrialResult) -> None:
+    """A worker that has tried this request finds nothing against its announcement, at any price."""
+    asked = Quote.of(wish).announce(1, JobId(bytes(32)), CONFIG.waits.judging)
+    assert objection(asked, attempt) == ""
+    for price, work_ms in itertools.product((1, 10**6, 10**10), (1_000, 10**7)):
+        bid = Bid(job=bytes(32), price=price, starts_in_ms=0, work_ms=work_ms, done=0, failed=0)
+        assert overstated(asked, terms_of(asked, bid, 0), attempt) == ""

@@ -7,7 +7,7 @@ from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.messages import conversation, deal, trade
 from cyxnode.protocol.messages.fields import Message
-from cyxnode.protocol.messages.presence import Capability, Heartbeat, ModelOffer, PeersAnswer, PeersRequest
+from cyxnode.protocol.messages.presence import Capability, Heartbeat, ModelOffer, PeersAnswer, PeersRequest, SlotGroup
 
 KEY = KeyPair(bytes(range(32)))
 GENESIS = bytes(range(160, 192))
@@ -37,6 +37,9 @@ CLAIM_FILE = deal.ClaimFile(
     result_bytes=40_000,
     ended="",
 )
+APPROVED = deal.ApprovedClaim(
+    file=codec.encode(CLAIM_FILE), number=2, approvals=(deal.Approval(juror=NODE, signature=run(28, 64)),)
+)
 MESSAGES: tuple[Message, ...] = (
     Heartbeat(
         sequence=70_000, sent_at_ms=NOW_MS, since_ms=NOW_MS - 60_000, shards=2, membership_digest=run(6),
@@ -44,7 +47,8 @@ MESSAGES: tuple[Message, ...] = (
     Capability(
         sequence=3, sent_at_ms=NOW_MS, execution_class=run(5), device="cuda", memory_mb=32_768, sandbox="bubblewrap",
         rate_micro_per_s=100, mflop_per_s=5_000, region="eu", version="0.1.0", addresses=(ADDRESS,),
-        bf16_mflop_per_s=9_000, disk_mb=80_000, uplink_kb_per_s=12_500,
+        bf16_mflop_per_s=9_000, disk_mb=80_000, uplink_kb_per_s=12_500, display_name="Ada",
+        hardware=(SlotGroup(kind="cuda", model="RTX 4090", slots=2, memory_mb=24_000, busy=1, paused=0),),
     ),
     PeersRequest(capability=b""),
     PeersAnswer(records=(b"one", b"two"), silent_ms=(0, 12_000)),
@@ -60,10 +64,11 @@ MESSAGES: tuple[Message, ...] = (
     trade.Announce(
         number=7, repetition=0, sent_at_ms=NOW_MS, kind="train", pool=run(3), spec_hash=run(2), units=1_000,
         work_mflop=9_000_000, data_mb=12, state_mb=2, judged_mb=3, memory_mb=900, region="", device="",
-        price_limit=5_000_000, fee=76_000, worth_micro_per_s=0, addresses=(ADDRESS,), hub_mb=1,
+        price_limit=5_000_000, cost_limit=8_000_000, juror_memory_mb=700, min_jury=3, instalment_s=1_800,
+        judging_slots=4_500, worth_micro_per_s=0, addresses=(ADDRESS,), hub_mb=1,
     ),
     trade.NoBid(job=JOB, reason=trade.Reason.BUSY, hint="one job is running"),
-    trade.Bid(job=JOB, price=1_200_000, starts_in_ms=0, work_ms=90_000, done=40_000_000, failed=0),
+    trade.Bid(job=JOB, price=1_200_000, starts_in_ms=0, work_ms=90_000, done=40_000_000, failed=0, upload_ms=800),
     trade.Award(
         job=JOB, announce=b"announce", worker=NODE, turn=1, last_slot=4_321,
         signature=run(30, 64), bids=(b"bid",),
@@ -71,17 +76,16 @@ MESSAGES: tuple[Message, ...] = (
     deal.OrderRequest(job=JOB, award=b"award"),
     deal.OrderAnswer(order=b"order"),
     deal.Started(job=JOB, transaction="5" * 88),
-    deal.Claimed(job=JOB, file=codec.encode(CLAIM_FILE)),
-    deal.Summons(job=JOB, file=codec.encode(CLAIM_FILE)),
+    deal.Update(job=JOB, reason="two claims failed", opinions=(b"opinion",)),
+    deal.Claimed(job=JOB, claim=APPROVED, history=CID),
+    deal.Summons(job=JOB, number=2, file=codec.encode(CLAIM_FILE), history=CID),
     deal.Looking(job=JOB),
-    deal.Opinion(job=JOB, draw=1, kind=2, unit=0, signature=run(28, 64), reason=""),
-    deal.Accusation(job=JOB, opinion=b"opinion"),
+    deal.Opinion(job=JOB, number=2, status="valid", signature=run(28, 64), probe=run(31, 256)),
     deal.ShowRequest(job=JOB, leaf=416, parts=("m", "v", "g")),
     deal.Shown(40_000, (run(4), run(5), run(6), run(7)), (run(8), run(9)), gradient=run(10), loss=run(11, 4)),
-    deal.AcceptRequest(job=JOB, opinions=(b"opinion",)),
     deal.AcceptAnswer(job=JOB, units=1_000, signature=run(27, 64)),
     deal.Cancel(job=JOB),
-    deal.ClaimRequest(job=JOB),
+    deal.ClaimRequest(job=JOB, digest=run(19)),
     conversation.Prompt(job=JOB, number=3, task=InferTask(prompts=("Why?",)), reply=b""),
     conversation.Stop(job=JOB, number=3),
     conversation.Piece(job=JOB, number=3, sequence=0, text="Be", tokens=bytes(4)),
@@ -95,6 +99,7 @@ MESSAGES: tuple[Message, ...] = (
 INNER: tuple[Message, ...] = (
     OFFERED,
     CLAIM_FILE,
+    APPROVED,
     deal.DataRequest(cid=CID, job=JOB, leaves=True),
     deal.DataAnswer(given=deal.Given.YES, size=9_000_000),
     deal.DataRange(first=16, count=16),

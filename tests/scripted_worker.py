@@ -10,8 +10,8 @@ import msgspec
 from starlette.requests import Request
 
 from cyxnode.gateway.dialects import ollama
-from cyxnode.gateway.dialects.reply import Reply
-from cyxnode.gateway.lines.spoken import Asked, Said, Spoken
+from cyxnode.gateway.dialects.reply import ReplyApp
+from cyxnode.gateway.routing.response_stream import CompletedResponse, InferenceRequest, ResponseStream
 from cyxnode.protocol.units import JobId, MicroCyx, NodeId
 
 SCHEMA = {"type": "object", "properties": {"city": {"type": "string"}}, "required": ["city"]}
@@ -35,17 +35,19 @@ class Worker:
     """Says `text` in small pieces, whatever it is asked."""
 
     text: str
-    asked: Asked | None = None
+    asked: InferenceRequest | None = None
     seeds: list[int] = field(default_factory=list)
 
-    async def answer(self, asked: Asked, spoken: Spoken) -> Said:
+    async def answer(self, asked: InferenceRequest, spoken: ResponseStream) -> CompletedResponse:
         self.asked = asked
         self.seeds.append(asked.task.seed)
         for start in range(0, len(self.text), 3):
             spoken.take(self.text[start : start + 3])
         spoken.finish()
         ended = "stop" if spoken.word else "end"
-        return Said(spoken.told, 1, 2, ended, spoken.word, MicroCyx(3), JobId(bytes(32)), NodeId(bytes(32)))  # type: ignore[arg-type]
+        return CompletedResponse(
+            spoken.told, 1, 2, ended, spoken.word, MicroCyx(3), JobId(bytes(32)), NodeId(bytes(32))
+        )  # type: ignore[arg-type]
 
 
 async def ask(endpoint: Callable[..., Any], worker: Worker, body: dict[str, Any]) -> bytes:
@@ -66,6 +68,6 @@ async def ask(endpoint: Callable[..., Any], worker: Worker, body: dict[str, Any]
     scope = {"type": "http", "method": "POST", "headers": [], "path": "/"}
     market = [None] if endpoint in (ollama.chat, ollama.generate) else []
     reply = await endpoint(*market, worker.answer, Request(scope, receive))
-    assert isinstance(reply, Reply)
+    assert isinstance(reply, ReplyApp)
     await reply(scope, stay, send)
     return b"".join(sent)

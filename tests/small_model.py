@@ -6,13 +6,17 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import cache
 from hashlib import file_digest
 from importlib.util import find_spec
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from cyxnode.executor.backends.llama_library import LoadedFile, open_library
 from cyxnode.executor.models.hub.place import gguf_file
 from cyxnode.executor.text.model import ModelFiles, ModelManifest
 from cyxnode.protocol.errors import CyxError
@@ -47,6 +51,25 @@ def small_model(context: int, quantisation: str = "Q8_0") -> ModelFiles:
         context_length=context,
     )
     return ModelFiles(manifest, path=str(path))
+
+
+@contextmanager
+def loaded_gguf(path: Path, context: int = 256) -> Iterator[LoadedFile]:
+    """A file in llama.cpp, in this process."""
+    library = open_library(pytest.importorskip("xllamacpp").xllamacpp.__file__)
+    file = LoadedFile(library, str(path), context, 1, lambda: None)
+    try:
+        yield file
+    finally:
+        file.free()
+
+
+def logits_of(file: LoadedFile, tokens: list[int]) -> Any:
+    """After each token, as a tensor."""
+    import torch
+
+    file.begin()
+    return torch.cat([torch.from_numpy(part) for part in file.read(tokens, size=len(tokens), first=0)])
 
 
 if __name__ == "__main__":

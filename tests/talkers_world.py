@@ -17,13 +17,13 @@ from cyxnode.protocol.messages.presence import ModelOffer
 from cyxnode.protocol.ports.compute import Models
 from cyxnode.protocol.slots import cpu_slot
 from cyxnode.protocol.units import NodeId
-from cyxnode.scheduler.job.wish import Wish
+from cyxnode.scheduler.buyer.request import JobRequest
+from cyxnode.scheduler.buyer.service import BuyerService
 from cyxnode.scheduler.node import Node, open_node
-from cyxnode.scheduler.requester import BuyerService
 from cyxnode.simulation.world.world import BALANCE, STAKE, Peer, World, open_world
 from node_world import MACHINE, PLAN
 
-WISH = Wish(order=ORDER, blobs={}, work_mflop=300_000, state_bytes=0, memory_mb=1, model="sim", weighed_tokens=4_000)
+WISH = JobRequest.of_flat(ORDER, {}, work_mflop=300_000, state_bytes=0, memory_mb=1, model="sim", weighed_tokens=4_000)
 
 
 class ModelCompute(AnswerCompute):
@@ -90,12 +90,17 @@ class Talkers:
 
 @asynccontextmanager
 async def talkers(
-    *models: ModelManifest, talks: bool = True, serve: Callable[[str], Models] | None = None
+    *models: ModelManifest,
+    talks: bool = True,
+    serve: Callable[[str], Models] | None = None,
+    nodes: int = 5,
+    min_jurors: int = 3,
 ) -> AsyncIterator[Talkers]:
     async with open_world(PLAN) as world:
+        world.min_jurors = min_jurors
         buyer = world.new_peer("buyer", micro_cyx=BALANCE)
         here = Talkers(world, buyer, models, serve=serve)
-        for number in range(5):
+        for number in range(nodes):
             await world.nursery.start(partial(here.add, talks=talks), f"node{number}")
         await world.open_requester(buyer, lambda news: None)
         await trio.sleep(5)

@@ -51,6 +51,11 @@ TEXT = {
     "smollm3": _MIXED | {"use_sliding_window": True, "no_rope_layers": [1, 0]},
     "starcoder2": {"sliding_window": 5},
     "lfm2": {"layer_types": ["conv", "full_attention"]},
+    "granitemoe": _EXPERTS | {"num_local_experts": 4, "logits_scaling": 3.0},
+    "nanochat": {"final_logit_softcapping": 3.0},
+    "opt": {"dropout": 0.0, "ffn_dim": 48, "word_embed_proj_dim": 16},
+    "gptj": {"rotary_dim": 4},
+    "bamba": {"attn_layer_indices": [0, 1], "z_loss_coefficient": 0.1, "mamba_n_heads": 4},
 }  # fmt: skip
 _VISION = {"hidden_size": 16, "intermediate_size": 16, "num_hidden_layers": 1, "num_attention_heads": 2}
 MULTIMODAL = {

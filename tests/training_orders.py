@@ -12,17 +12,18 @@ import torch
 from msgspec.structs import replace
 from torch import nn
 
-from cyxnode.client.jobs.metrics import accuracy
-from cyxnode.client.jobs.order import Recipe, order_of
-from cyxnode.executor.capture.capture import Captured, capture
 from cyxnode.executor.data.columns import Columns
 from cyxnode.executor.device.determinism import pin_torch
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import CheckedOrder, check_order
 from cyxnode.executor.steps.trainer import Trainer
+from cyxnode.frontend.capture.capture import Captured, capture
+from cyxnode.frontend.jobs.metrics import accuracy
+from cyxnode.frontend.jobs.order import Recipe, order_of
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.order import TrainOrder, encode_order
 from cyxnode.protocol.ports.compute import Order
+from cyxnode.protocol.saved_weights import SAVED_PARTS, pack_saved
 from small_programs import node, packed, value
 
 CPU = torch.device("cpu")
@@ -130,3 +131,20 @@ def result_of(work: Any) -> Any:
             next(work)
         except StopIteration as end:
             return end.value
+
+
+def evaluated(working: Any) -> tuple[dict[int, tuple[int, ...]], Any]:
+    """The validation metrics that a session's work reports, by step, and what it can claim."""
+    validations = {}
+    while True:
+        try:
+            event = next(working)
+        except StopIteration as ended:
+            return validations, ended.value
+        if event is not None and event.validation_micro is not None:
+            validations[event.step] = event.validation_micro
+
+
+def saved_blob(work: Any, leaf: int) -> bytes:
+    """The checkpoint that a worker delivers for a leaf."""
+    return b"".join(pack_saved(*(result_of(work.show(leaf, part)) for part in SAVED_PARTS)))

@@ -13,8 +13,8 @@ import torch
 
 import mock_cuda
 from cyxnode.executor.judging import bf16_tolerance, rule
-from cyxnode.executor.judging.finding import Finding
-from cyxnode.executor.judging.juror import Claimed, judge_unit
+from cyxnode.executor.judging.finding import StepFinding
+from cyxnode.executor.judging.juror import ClaimedSteps, judge_units
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.trainer import Trainer
 from cyxnode.executor.training.trial import try_training
@@ -41,12 +41,12 @@ def juror(compute):
         for replaced in (
             patch.object(ShownState, "check"),  # without numbers there are no hashes
             patch.object(Computation, "attempt", lambda *args: runs.append(None) or attempt(*args)),
-            patch.object(rule, "_compare", lambda *args: compare(*args) and Finding(2.0)),
+            patch.object(rule, "_compare", lambda *args: compare(*args) and StepFinding(2.0)),
             patch.object(bf16_tolerance._RoundingError, "excess", lambda _, found: np.full_like(found, 2.0)),
             patch.multiple(bf16_tolerance, SAMPLES=1, COARSE_SAMPLES=2),
         ):
             stack.enter_context(replaced)
-        judging = judge_unit(compute, Claimed(compute.order, bytes(32), STEPS, ""), 2, seed=0)
+        judging = judge_units(compute, ClaimedSteps(compute.order, bytes(32), STEPS, ""), [2], seed=0)
         try:
             while True:
                 ask = judging.send(shown)

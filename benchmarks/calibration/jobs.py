@@ -10,19 +10,19 @@ from typing import Any
 import torch
 from torch import Tensor
 
-from cyxnode.client.jobs.job_file import Terms
-from cyxnode.client.jobs.order import Recipe, order_of
-from cyxnode.client.jobs.predictions import fed, wish_of_predictions
-from cyxnode.executor.capture.capture import capture
 from cyxnode.executor.data.columns import Columns
-from cyxnode.executor.judging.finding import Finding
+from cyxnode.executor.judging.finding import StepFinding
 from cyxnode.executor.judging.outputs import judge_batch
 from cyxnode.executor.judging.port import State
 from cyxnode.executor.judging.rule import judge_step
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
-from cyxnode.executor.steps.predictions import Predictions, check_predictions
+from cyxnode.executor.steps.predictions import BatchPredictor, check_predictions
+from cyxnode.frontend.capture.capture import capture
+from cyxnode.frontend.jobs.order import Recipe, order_of
+from cyxnode.frontend.jobs.predictions import fed, prediction_request
 from cyxnode.protocol.units import Precision
+from cyxnode.scheduler.buyer.terms import JobTerms
 
 from .families import EXAMPLES, FAMILIES, add_loss_weights, weighted_loss
 from .workers import QUANTIZED, SWITCHED
@@ -90,12 +90,12 @@ class Job:
         early = {name: torch.zeros_like(honest[name]) for name in names[: len(names) // 2]}
         yield "no backward pass through the first half", {**honest, **early}
 
-    def step_judge(self, step: int) -> Callable[[State], Finding]:
+    def step_judge(self, step: int) -> Callable[[State], StepFinding]:
         """Judges workers' gradients of one step, as one juror."""
         before, juror = self.states[step], Remembering(self.compute, "gradient")
         own = self.compute.gradient(before, step)
 
-        def judge(gradient: State) -> Finding:
+        def judge(gradient: State) -> StepFinding:
             after = {**gradient, **self.compute.update(before, gradient, step)}
             return result_of(judge_step(juror.anew(), step, before, after, own, 1_000 * step, None))
 
@@ -105,15 +105,15 @@ class Job:
         """An order for the trained model's scores, and its blobs."""
         examples = Columns({"x": self._data["x"][: self.plan.batches * self._rows]}, as_tuple=True)
         self._module.gate.fill_(not skipping)
-        wish = wish_of_predictions(self._module, fed(self._module, examples), self._rows, Terms(), "bf16")
+        wish = prediction_request(self._module, fed(self._module, examples), self._rows, JobTerms(), "bf16")
         return wish.order, {cid: bytes(blob) for cid, blob in wish.blobs.items()}
 
 
-def load_predictions(order: Any, blobs: Any) -> Predictions:
-    return Predictions(check_predictions(order, blobs), CPU)
+def load_predictions(order: Any, blobs: Any) -> BatchPredictor:
+    return BatchPredictor(check_predictions(order, blobs), CPU)
 
 
-def cheated_outputs(honest: Predictions, skipping: Predictions, batch: int) -> Iterator[tuple[str, Tensor]]:
+def cheated_outputs(honest: BatchPredictor, skipping: BatchPredictor, batch: int) -> Iterator[tuple[str, Tensor]]:
     outputs = honest.outputs(batch)
     kept = 3 * len(outputs) // 4
     yield "a quarter of the batch left out", torch.cat([outputs[:kept], outputs[: len(outputs) - kept]])
@@ -124,7 +124,7 @@ def cheated_outputs(honest: Predictions, skipping: Predictions, batch: int) -> I
         yield name, found
 
 
-def batch_judge(compute: Predictions, batch: int) -> Callable[[Tensor], Finding]:
+def batch_judge(compute: BatchPredictor, batch: int) -> Callable[[Tensor], StepFinding]:
     """Judges workers' outputs of one batch, as one juror."""
     juror, own = Remembering(compute, "outputs"), compute.outputs(batch)
     return lambda shown: result_of(judge_batch(juror.anew(), batch, shown, own, 1_000 * batch))
@@ -166,7 +166,7 @@ def result_of(work: Generator[Any, Any, Any]) -> Any:
         return ended.value
 
 
-def outcome_of(finding: Finding) -> str:
+def outcome_of(finding: StepFinding) -> str:
     if finding.unclear:
         return "not judged"
     return "slashed" if finding.false else "grey" if finding.inconclusive else "passed"

@@ -5,8 +5,7 @@ from __future__ import annotations
 import numpy as np
 from numpy.typing import NDArray
 
-from cyxnode.executor.data.columns import Columns
-from cyxnode.executor.data.targets import IGNORED
+from cyxnode.executor.data.columns import IGNORED, Columns
 
 SIGMA = 0.9  # of the logarithm of the lengths
 PROMPT_SHARE = 1 / 4  # of each conversation, which has no labels

@@ -36,10 +36,10 @@ def lora_order() -> CheckedOrder:
     """What `cyxnode finetune` orders for equally long conversations."""
     from huggingface_hub import hf_hub_download
 
-    from cyxnode.client.finetuning.lora import lora_job
-    from cyxnode.client.finetuning.settings import FinetuneSettings
-    from cyxnode.client.jobs.job import prepare
     from cyxnode.executor.steps.order import check_order
+    from cyxnode.frontend.finetuning.lora import lora_job
+    from cyxnode.frontend.finetuning.settings import FinetuneSettings
+    from cyxnode.frontend.jobs.job import prepare
 
     turns = [{"role": "user", "content": "Go on."}, {"role": "assistant", "content": " go" * WORDS}]
     settings = {"precision": "bf16", "validation": 0, "epochs": 1, "batch_size": ROWS}

@@ -18,10 +18,10 @@ import pytest
 import torch
 from transformers import AutoModelForCausalLM, LlamaConfig, Qwen3Config
 
-from cyxnode.client.finetuning.lora import lora_job
-from cyxnode.client.finetuning.settings import FinetuneSettings
-from cyxnode.client.jobs.job import prepare
 from cyxnode.executor.steps.order import CheckedOrder, check_order
+from cyxnode.frontend.finetuning.lora import lora_job
+from cyxnode.frontend.finetuning.settings import FinetuneSettings
+from cyxnode.frontend.jobs.job import prepare
 from hub_server import serving, use_hub
 from tiny_model import save_tiny_model
 

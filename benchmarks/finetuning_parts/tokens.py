@@ -11,8 +11,8 @@ import json
 import math
 from typing import Any
 
-from cyxnode.client.jobs.job import Job
-from cyxnode.client.jobs.recipe import Recipe
+from cyxnode.frontend.jobs.job import Job
+from cyxnode.frontend.jobs.recipe import Recipe
 
 from .chats import conversations, long_tailed
 
@@ -29,7 +29,7 @@ def by_data(batch_size: int | None = None) -> dict[str, float]:
     """For each of DATA."""
     from transformers import LlamaConfig
 
-    from cyxnode.client.finetuning.batches import batched
+    from cyxnode.frontend.finetuning.batches import batched
 
     config, found = LlamaConfig(vocab_size=128_256, intermediate_size=14_336), {}
     given: dict[str, Any] = {"model": None} | ({} if batch_size is None else {"batch_size": batch_size})

@@ -23,12 +23,12 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 
-from cyxnode.client.finetuning.settings import CLIP, LEARNING_RATE, RANK, FinetuneSettings
-from cyxnode.client.jobs.job import prepare
 from cyxnode.executor.data.columns import Columns
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import CheckedOrder, check_order
 from cyxnode.executor.steps.trainer import Trainer
+from cyxnode.frontend.finetuning.settings import CLIP, LEARNING_RATE, RANK, FinetuneSettings
+from cyxnode.frontend.jobs.job import prepare
 
 from .chats import conversations, long_tailed
 
@@ -53,7 +53,7 @@ def time_of_trl(rounds: int = ROUNDS) -> float:
 
 def ms_per_useful_token(rounds: int = ROUNDS) -> dict[str, float]:
     """Of "cyxnode", and of each of TRL_SETTINGS."""
-    from cyxnode.client.finetuning.lora import lora_job
+    from cyxnode.frontend.finetuning.lora import lora_job
 
     lengths, threads = long_tailed(CONVERSATIONS, MEDIAN, LONGEST), torch.get_num_threads()
     data = conversations(lengths, VOCABULARY)

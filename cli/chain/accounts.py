@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING
 import click
 
 from ...client.profile import Profile, identity_folder
-from ...client.text import plain
+from ...common.text import plain
 from ...protocol.errors import CyxError
 
 if TYPE_CHECKING:
     from ...protocol.contract.accounts import Contract
     from ...protocol.ports.ledger import Ledger
-    from ...scheduler.chronicle.account import Money
+    from ...scheduler.buyer.log.account import Money
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,10 +27,10 @@ class JobAccounts:
 
 
 async def own_accounts(profile: Profile, ledger: Ledger) -> JobAccounts | None:
-    """Finishes the identity's overdue contracts, and reads its jobs on this network. None if it has never bought
+    """Settles the identity's abandoned contracts, and reads its jobs on this network. None if it has never bought
     anything, or if that fails, which standard error then says: the wallet can be shown without its journal."""
     from ...client.requester.accounts import update_accounts
-    from ...scheduler.chronicle.account import Money
+    from ...scheduler.buyer.log.account import Money
 
     purse = await ledger.purse(ledger.signer)
     if purse is None or not purse.newest_number:

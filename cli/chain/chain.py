@@ -11,17 +11,18 @@ import trio
 
 from ...client.json_keys import with_standard_keys
 from ...client.profile import identity, program_id
+from ...common.options import unlisted
 from ...protocol.contract.accounts import Waits
 from ...protocol.units import MicroCyx, base58, format_cyx, parse_id
 from ..options.endpoint import endpoint_option
-from ..options.paying import paying_options, send_policy
+from ..options.paying import paying_options, send_policy, sends_no_transaction
 from ..options.serving import ready_options, run_until_stopped, say_ready
 from ..options.settings import CHAIN_PORT, chain_options, cyx_option, home_option, key_options, rpc_option
 from .deploy import deploy
 from .session import wait_for_finality
 
-QUICK = Waits(work_grace=25, verdict=150, objection=300, redraw=25, check_in=4_500, place_kept=150)
-"""Twelve hours are one minute."""
+QUICK = Waits(notice=25, judging=150, check_in=4_500, place_kept=150)
+"""A notice takes ten seconds, and judging a minute."""
 
 
 @click.group()
@@ -42,11 +43,11 @@ chain.add_command(deploy)
     type=click.IntRange(0, 65535),
     help="RPC port; 0 picks a free one. WebSockets use the next port.",
 )
-@click.option("--in-memory", is_flag=True, help="Keep the chain in memory and store nothing on disk.")
+@click.option("--in-memory", is_flag=True, help="Keep the chain in memory only.")
 @click.option(
     "--quick",
     is_flag=True,
-    help="Create a chain with short deadlines (minutes instead of days), to test timeouts and refunds.",
+    help="Create a chain with short deadlines (a notice takes 10 s), to test timeouts and refunds.",
 )
 @click.option("--bare", is_flag=True, help="Start without the escrow program, to test `cyxnode chain deploy`.")
 @endpoint_option
@@ -104,6 +105,7 @@ def run_chain(
 
 
 @chain.command("info")
+@sends_no_transaction
 @home_option
 @chain_options
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
@@ -120,6 +122,8 @@ def chain_info(home: Path, rpc: str, program: str | None, as_json: bool) -> None
         async with open_http_rpc(rpc, send_policy()) as client:
             reader = LedgerClient(client, KeyPair.generate(), program_id(program))
             config, slot, roll = await reader.config(), await reader.slot(), await reader.roll(pool_id("float32"))
+            if not client.slot_ms_measured:
+                click.echo("the cluster reports no slot time yet, so slot_ms and waits are assumed", err=True)
             fields = {
                 "rpc": redact_url(rpc),
                 "slot": slot,
@@ -129,24 +133,27 @@ def chain_info(home: Path, rpc: str, program: str | None, as_json: bool) -> None
                 "mint": base58(config.mint),
                 "treasury": base58(config.treasury),
                 "place_stake_cyx": format_cyx(config.place_stake),
-                "verdict_slots": config.waits.verdict,
+                "deposit_divisor": config.deposit_divisor,
+                "verdict_slots": config.former_verdict_slots,
                 "waits": describe_waits(config.waits, reader.slot_ms),
                 "jurors": sum(place.until >= slot and place.memory_mb > 0 for place in roll.places),
             }
             return with_standard_keys(fields)
 
     facts = trio.run(read)
-    click.echo(json.dumps(facts) if as_json else "\n".join(f"{name:20} {value}" for name, value in facts.items()))
+    lines = [f"{name:20} {value}" for name, value in facts.items() if name != "verdict_slots"]  # kept for scripts
+    click.echo(json.dumps(facts) if as_json else "\n".join(lines))
 
 
 @chain.command("airdrop")
+@unlisted("--priority-fee-max")
 @home_option
 @key_options("requester")
 @rpc_option
 @paying_options
 @click.option("--to", default=None, help="Recipient's address in base58 (default: this identity).")
-@cyx_option("--cyx", "200", "Amount of CYX to request.")
-@click.option("--sol", default=1, show_default=True, type=click.IntRange(0, 1000), help="Amount of SOL to request.")
+@cyx_option("--cyx", "200", "CYX to request.")
+@click.option("--sol", default=1, show_default=True, type=click.IntRange(0, 1000), help="SOL to request.")
 def airdrop(home: Path, name: str, key: Path | None, rpc: str, to: str | None, cyx: MicroCyx, sol: int) -> None:
     """Request test CYX and SOL from the local chain's faucet."""
     from ...ledger.client.http import open_http_rpc

@@ -12,12 +12,13 @@ import click
 import trio
 
 from ...client.profile import load_key, make_key
+from ...common.options import Heading, option
 from ...protocol.errors import LocalError
 from ...protocol.limits.shared import SLOT_MS, SLOT_MS_MIN
 from ...protocol.units import NodeId, base58, parse_cyx, parse_id
-from ..options.declare import option
 from ..options.paying import paying_options, send_policy
 from ..options.settings import bundled, home_option, rpc_option
+from .progress import UploadProgress
 from .session import wait_for_finality
 
 if TYPE_CHECKING:
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
 
 PROGRAM_KEY = "program.json"
 DEFAULT_SUPPLY = "1000000"
+DEPOSIT_DIVISOR_MAX = 255  # one byte of Config
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +44,7 @@ class DeployOptions:
     supply: str | None
     treasury: str | None
     place_stake: str
+    deposit_divisor: int | None
     wait: tuple[str, ...]
     slot_ms: int | None
     final: bool
@@ -65,19 +68,31 @@ class DeployOptions:
     default=None,
     help=f"Key file for the program's address, created if missing (default: {PROGRAM_KEY} in --home).",
 )
-@click.option("--upgrade", is_flag=True, help="Upgrade a program that is already deployed.")
-@click.option("--initialise", is_flag=True, help="Create the network's Config account from the options below.")
-@click.option("--mint", default=None, help="Address of an existing CYX mint, in base58.")
-@click.option(
+@click.option("--upgrade", is_flag=True, help="Upgrade a deployed program, and settle an earlier release's contracts.")
+@option(
+    "--initialise",
+    is_flag=True,
+    help="Create the network's Config account from the options below.",
+    group=Heading.SETUP,
+)
+@option("--mint", default=None, help="Address of an existing CYX mint, in base58.", group=Heading.SETUP)
+@option(
     "--create-mint",
     is_flag=True,
     help="Create the CYX mint, with the payer as its mint authority. Implies --initialise.",
+    group=Heading.SETUP,
 )
-@click.option("--supply", default=None, help=f"CYX that --create-mint mints to the payer (default: {DEFAULT_SUPPLY}).")
-@click.option(
+@option(
+    "--supply",
+    default=None,
+    help=f"CYX that --create-mint mints to the payer (default: {DEFAULT_SUPPLY}).",
+    group=Heading.SETUP,
+)
+@option(
     "--treasury",
     default=None,
     help="Treasury address in base58. It receives the protocol fee and cannot act as buyer, worker or juror.",
+    group=Heading.SETUP,
 )
 @option(
     "--registration-stake",
@@ -86,32 +101,42 @@ class DeployOptions:
     default="100",
     show_default=True,
     help="Stake locked per juror registration, in CYX.",
+    group=Heading.SETUP,
 )
-@click.option(
+@option(
+    "--deposit-divisor",
+    type=click.IntRange(1, DEPOSIT_DIVISOR_MAX),
+    help="A claim's deposit is its price divided by this number, plus four jurors' fees (default: 3).",
+    group=Heading.SETUP,
+)
+@option(
     "--wait",
     multiple=True,
     metavar="NAME=TIME",
     help=(
-        "Set a deadline of the new network, in s, m, h or d; repeatable. Defaults: work-grace=10m verdict=12h "
-        "objection=1d redraw=30m check-in=1d place-kept=3d."
+        "Set a deadline of the new network, in s, m, h or d; repeatable. Defaults: notice=10m judging=30m "
+        "check-in=1h place-kept=3d."
     ),
+    group=Heading.SETUP,
 )
-@click.option(
+@option(
     "--slot-ms",
     type=click.IntRange(SLOT_MS_MIN, SLOT_MS),
     help=(
         "Slot time in milliseconds used to convert deadlines to slots. Lower it for a cluster that will get "
         "faster (default: measured)."
     ),
+    group=Heading.SETUP,
 )
 @click.option("--final", is_flag=True, help="Permanently give up the upgrade authority after deploying.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation of --final.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object on standard output.")
 @bundled("options", DeployOptions)
 def deploy(options: DeployOptions) -> None:
-    """Deploy the escrow program to a Solana cluster. If it is interrupted, run the same command again to resume."""
+    """Deploy the escrow program to a Solana cluster. Run it again to resume after an interruption."""
     from ...ledger.client.http import open_http_rpc
     from ...ledger.deployment.network import deploy_network
+    from ...ledger.deployment.waits import measure_slot_ms
 
     plan = _plan(options)
     if plan.final and not options.yes:
@@ -120,9 +145,9 @@ def deploy(options: DeployOptions) -> None:
 
     async def run() -> tuple[DeploymentResult, int]:
         async with open_http_rpc(options.rpc, send_policy()) as client:
-            result = await deploy_network(client, plan, progress=_progress, warn=_warn)
+            result = await deploy_network(client, plan, progress=UploadProgress(), warn=_warn)
             await wait_for_finality(client)
-            return result, await client.slot_ms()
+            return result, await measure_slot_ms(client, _warn)
 
     facts = _facts(plan, *trio.run(run))
     lines = [f"{name:21} {value}" for name, value in facts.items()]
@@ -153,8 +178,8 @@ def _terms(options: DeployOptions) -> NetworkTerms | None:
     if options.supply is not None and not options.create_mint:
         raise LocalError("applies only to a new mint", field="supply", fix="add --create-mint, or leave it out")
     if not options.initialise and not options.create_mint:
-        if options.wait or options.slot_ms:
-            field = "wait" if options.wait else "slot-ms"
+        if options.wait or options.slot_ms or options.deposit_divisor:
+            field = "wait" if options.wait else "slot-ms" if options.slot_ms else "deposit-divisor"
             raise LocalError("applies only to a new network", field=field, fix="add --initialise, or leave it out")
         return None
     if options.mint is None and not options.create_mint:
@@ -168,8 +193,9 @@ def _terms(options: DeployOptions) -> NetworkTerms | None:
         treasury=NodeId(parse_id(options.treasury, field="treasury")),
         place_stake=parse_cyx(options.place_stake, field="place-stake"),
         supply=parse_cyx(DEFAULT_SUPPLY if options.supply is None else options.supply, field="supply"),
-        waits_s=parse_waits(options.wait),
+        waits_s=parse_waits(options.wait, _warn),
         slot_ms=options.slot_ms,
+        deposit_divisor=options.deposit_divisor,
     )
 
 
@@ -192,7 +218,3 @@ def _facts(plan: DeploymentPlan, result: DeploymentResult, slot_ms: int) -> dict
 
 def _warn(text: str) -> None:
     click.echo(f"warning: {text}", err=True)
-
-
-def _progress(done: int, of: int) -> None:
-    click.echo(f"\r{done} of {of} chunks", err=True, nl=done == of)

@@ -8,17 +8,17 @@ from typing import TYPE_CHECKING
 import click
 import trio
 
-from ...client.text import plain
+from ...common.text import plain
 from ...protocol.contract.accounts import Purse
 from ...protocol.errors import CyxError
 from ...protocol.units import NodeId, format_cyx, format_sol
 
 if TYPE_CHECKING:
     from ...dashboard.status import Earnings
-    from .session import Wallet
+    from .session import WalletSession
 
 
-async def own_earnings(folder: Path, wallet: Wallet, purse: Purse | None) -> Earnings | None:
+async def own_earnings(folder: Path, wallet: WalletSession, purse: Purse | None) -> Earnings | None:
     """Updates the record and reads it. None for a key that never was a node, or if that fails, which standard error
     then says."""
     from ...dashboard.earnings import EarningsSync, blocking, now_ms
@@ -50,7 +50,7 @@ def earnings_lines(earnings: Earnings) -> list[str]:
     sources = ", ".join(f"{name} {format_cyx(amount)}" for name, amount in parts.items())
     rows = [
         ("earned", f"{format_cyx(sums.earned_micro_cyx)} CYX ({sources}), {today} CYX today"),
-        ("slashed", f"{format_cyx(sums.slashed_micro_cyx)} CYX" if sums.slashed_micro_cyx else ""),
+        ("lost", f"{format_cyx(sums.slashed_micro_cyx)} CYX of the stake" if sums.slashed_micro_cyx else ""),
         ("fees paid", f"{format_sol(sums.fee_lamports)} SOL; buyers refunded {format_sol(sums.refund_lamports)} SOL"),
         ("note", earnings.caveat),
     ]

@@ -10,10 +10,10 @@ import trio
 
 from ...client.json_keys import with_standard_keys
 from ...client.profile import Profile
+from ...common.options import option
 from ...protocol.contract.instructions import Deposit, Instruction, Stake, Withdraw
 from ...protocol.errors import CyxError, LocalError
 from ...protocol.units import Lamports, MicroCyx, format_cyx, parse_cyx, parse_sol
-from ..options.declare import option
 from ..options.settings import profile_options
 from .session import ask, open_wallet, say_done, yes_option
 from .text import purse_json
@@ -57,7 +57,7 @@ def withdraw(amount: str, sol: str, profile: Profile, yes: bool, as_json: bool) 
     "out",
     former=("--out",),
     is_flag=True,
-    help="Unstake AMOUNT instead. Stake that is locked as collateral cannot be unstaked.",
+    help="Unstake AMOUNT instead. Stake that deposits or juror registrations lock cannot be unstaked.",
 )
 @profile_options("node")
 @yes_option
@@ -106,7 +106,7 @@ def _check(purse: Purse | None, wished: list[Instruction], held: int, missing: i
         if isinstance(wish, Stake) and -wish.amount > (purse.free_stake if purse else 0):
             text = f"{format_cyx(max(0, purse.free_stake if purse else 0))} CYX of the stake are free"
             fix = (
-                "wait for open contracts to end; stake for juror registrations unlocks three days after the last "
+                "wait for open claims to be judged; stake for juror registrations unlocks three days after the last "
                 "check-in"
             )
             raise LocalError(text, field="amount", fix=fix)

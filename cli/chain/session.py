@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True, slots=True)
-class Wallet:
+class WalletSession:
     """A key, and the chain through which it acts."""
 
     key: KeyPair
@@ -73,7 +73,7 @@ async def wait_for_finality(rpc: Rpc, signature: str = "") -> None:
 
 
 @asynccontextmanager
-async def open_wallet(rpc: str, program: str | None, key: KeyPair) -> AsyncIterator[Wallet]:
+async def open_wallet(rpc: str, program: str | None, key: KeyPair) -> AsyncIterator[WalletSession]:
     """Connections close with the context; `program` in base58, that of the local chain when None."""
     from ...ledger.client.http import open_http_rpc
     from ...ledger.client.ledger import LedgerClient
@@ -81,7 +81,7 @@ async def open_wallet(rpc: str, program: str | None, key: KeyPair) -> AsyncItera
 
     async with open_http_rpc(rpc, send_policy()) as client:
         try:
-            yield Wallet(key, client, LedgerClient(client, key, program_id(program)))
+            yield WalletSession(key, client, LedgerClient(client, key, program_id(program)))
         except (KeyboardInterrupt, trio.Cancelled):
             if client.last_sent:
                 click.echo(f"\n{TransactionUnknown(signature_of(client.last_sent), 'interrupted')}", err=True)

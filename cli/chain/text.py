@@ -7,14 +7,13 @@ from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
 from ...client.json_keys import with_standard_keys
-from ...client.text import plain, utc_text
+from ...common.text import plain, utc_text
 from ...protocol.contract.accounts import Contract, Purse, Wallet
-from ...protocol.contract.money import buyers_bond, laid
 from ...protocol.units import base58, format_cyx, format_sol
 
 if TYPE_CHECKING:
     from ...ledger.wallet.history import Entry
-    from ...scheduler.chronicle.account import Money
+    from ...scheduler.buyer.log.account import Money
 
 
 def purse_json(purse: Purse | None) -> dict[str, Any] | None:
@@ -34,7 +33,7 @@ def purse_json(purse: Purse | None) -> dict[str, Any] | None:
 
 def locked_in(bought: Sequence[Contract]) -> int:
     """Of a buyer's money."""
-    return sum(laid(one.terms) + buyers_bond(one) for one in bought)
+    return sum(one.terms.price - one.spent for one in bought if not one.closed)
 
 
 def balance_json(
@@ -48,7 +47,11 @@ def balance_json(
         "purse": purse_json(purse),
         "locked_micro_cyx": locked_in(bought),
         "open_contracts": [
-            {"job_id": base58(one.job), "state": one.state.name.lower(), "locked_micro_cyx": locked_in([one])}
+            {
+                "job_id": base58(one.job),
+                "state": "working" if one.claim is None else "claimed",
+                "locked_micro_cyx": locked_in([one]),
+            }
             for one in bought
         ],
         "jobs": None if jobs is None else {name: value for name, value in asdict(jobs).items() if name != "contracts"},
@@ -71,13 +74,13 @@ def balance_lines(
             ("escrow", f"{format_cyx(purse.balance)} CYX, {format_sol(purse.lamports)} SOL"),
             ("locked", f"{format_cyx(locked_in(bought))} CYX, in {len(bought)} open contracts as a buyer"),
             ("stake", f"{format_cyx(purse.stake)} CYX, {format_cyx(max(0, purse.free_stake))} of it free"),
-            ("at risk", f"{format_cyx(purse.at_risk)} CYX of the stake, in open contracts as a worker"),
+            ("at risk", f"{format_cyx(purse.at_risk)} CYX of the stake, as deposits of open claims"),
         ]
         if registered := purse.stake - purse.at_risk - purse.free_stake:
             rows.append(("registered", f"{format_cyx(registered)} CYX of the stake, for juror registrations"))
         done, failed = format_cyx(purse.done), format_cyx(purse.failed)
         rows.append(
-            ("record", f"work for {done} CYX was paid (the worker gets 90 %), work for {failed} CYX was not delivered")
+            ("record", f"claims for {done} CYX were paid (the worker gets 90 %), claims for {failed} CYX failed")
         )
     if jobs is not None and jobs.contracts:
         rows.append(("jobs cost", jobs.cost_text + (f", and {jobs.sol_text}" if jobs.lamports else "")))

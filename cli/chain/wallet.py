@@ -12,6 +12,7 @@ import msgspec
 import trio
 
 from ...client.profile import Profile
+from ...common.options import unlisted
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import LocalError
 from ...protocol.units import base58, format_sol, parse_cyx, parse_id, parse_sol
@@ -25,7 +26,7 @@ from .text import balance_json, balance_lines, entry_json, entry_lines
 
 if TYPE_CHECKING:
     from ...ledger.wallet.history import Entry
-    from ...scheduler.chronicle.account import Money
+    from ...scheduler.buyer.log.account import Money
 
 HISTORY_PAGE = 10
 
@@ -37,12 +38,13 @@ def wallet() -> None:
 
 @wallet.command()
 @click.argument("address", required=False)
+@unlisted("--commitment")
 @profile_options("requester")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def balance(address: str | None, profile: Profile, as_json: bool) -> None:
     """Show the wallet and escrow balances, locked funds, stake, earnings and total job costs of ADDRESS.
 
-    Without ADDRESS, it shows this identity and first settles its overdue contracts.
+    Without ADDRESS, it shows this identity and first settles its abandoned contracts.
     """
     given = parse_id(address, field="address") if address is not None else None
     pair = profile.identity()[0] if given is None else KeyPair.generate()
@@ -56,7 +58,8 @@ def balance(address: str | None, profile: Profile, as_json: bool) -> None:
             held, purse = await opened.balances(whose)
             bought, jobs = (accounts.still_open, accounts.total) if accounts is not None else ([], None)
             if accounts is None and purse is not None and purse.newest_number:
-                bought = [one for one in await opened.ledger.contracts(NodeId(whose)) if one.requester == whose]
+                contracts = await opened.ledger.contracts(NodeId(whose))
+                bought = [one for one in contracts if one.requester == whose and not one.closed]
             node = None
             if as_json and purse is not None:
                 from ...compat.wallet import node_json
@@ -108,15 +111,16 @@ def send(address: str, amount: str, sol: bool, profile: Profile, yes: bool, as_j
 
 @wallet.command()
 @click.argument("address", required=False)
+@unlisted("--commitment")
 @profile_options("requester")
 @click.option(
     "--limit",
     default=HISTORY_PAGE,
     show_default=True,
     type=click.IntRange(1, HISTORY_PAGE_MAX),
-    help="Number of transactions to show.",
+    help="Transactions to show.",
 )
-@click.option("--before", default=None, help="Show only transactions older than the one with this signature.")
+@click.option("--before", default=None, help="Show only transactions before this signature.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object per transaction.")
 def history(address: str | None, profile: Profile, limit: int, before: str | None, as_json: bool) -> None:
     """List the latest transactions of ADDRESS (default: this identity), newest first."""

@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Any
 import click
 import trio
 
-from ...client.text import plain_lines
+from ...common.options import Heading, option
+from ...common.text import plain_lines
 from ...protocol.errors import CyxError, LocalError, TransientError
 from ...protocol.units import MicroCyx, NodeId, format_cyx
 from ..options.seeding import IN_HOME, seed_options
@@ -19,14 +20,14 @@ from ..submit.generation import generation_options, model_option
 from ..submit.options import BuyerOptions, node_option
 from ..submit.prices import parse_budget
 from ..submit.prompts import make_task, parse_model
-from .history import History
-from .terminal import Lines
+from .history import ChatHistory
+from .terminal import END_OF_INPUT, InputLines
 
 if TYPE_CHECKING:
     from ...client.asking import Served
     from ...protocol.inference import InferTask, Turn
-    from ...scheduler.conversation.buyer import Conversation
-    from ...scheduler.requester import BuyerService
+    from ...scheduler.buyer.conversation import Conversation
+    from ...scheduler.buyer.service import BuyerService
 
 WORKERS_IN_VAIN_MAX = 3  # that answer nothing, until a chat ends
 
@@ -54,10 +55,11 @@ class ChatOptions(BuyerOptions):
 @generation_options(num_predict=256)
 @profile_options("requester")
 @seed_options(IN_HOME)
-@click.option(
+@option(
     "--budget",
     default=None,
     help="Maximum cost of the whole conversation, in CYX (default: ten minutes of generation).",
+    group=Heading.PRICE,
 )
 @node_option
 @click.option("--faucet", is_flag=True, help="Request test CYX and SOL from the local chain's faucet.")
@@ -75,7 +77,7 @@ def chat(options: ChatOptions) -> None:
 class _Chat:
     options: ChatOptions
     budget: MicroCyx
-    lines: Lines = field(default_factory=Lines)
+    lines: InputLines = field(default_factory=InputLines)
     talks: list[Conversation] = field(default_factory=list)  # one for each contract; the last one goes on
     unanswered: str | None = None  # a prompt whose worker left
     answering: bool = False
@@ -84,14 +86,18 @@ class _Chat:
         """From joining the network to what it has cost."""
         from rich.console import Console
 
-        from ...client.asking import find_model
+        from ...client.asking import ADDED_FOUND_WITHIN_S, FOUND_WITHIN_S, find_model
+        from ...client.local.models import is_on_shelf
         from ..submit.render import JobView
 
         opened, _ = self.options.join()
+        within_s = (
+            ADDED_FOUND_WITHIN_S if is_on_shelf(self.options.profile.home, self.options.model) else FOUND_WITHIN_S
+        )
         async with opened(JobView(Console(stderr=True)).observe) as service, trio.open_nursery() as nursery:
-            served = await find_model(service, self.options.model, only=self.options.node)
+            served = await find_model(service, self.options.model, only=self.options.node, within_s=within_s)
             await nursery.start(self._hear_interrupts, service)
-            history = History(self.options.system, served.context, self.options.num_predict)
+            history = ChatHistory(self.options.system, served.context, self.options.num_predict)
             try:
                 while not await self._under_one_contract(service, served, history):
                     click.echo("looking for another worker", err=True)
@@ -100,7 +106,7 @@ class _Chat:
                     self._say_cost()
             nursery.cancel_scope.cancel()
 
-    async def _under_one_contract(self, service: BuyerService, served: Served, history: History) -> bool:
+    async def _under_one_contract(self, service: BuyerService, served: Served, history: ChatHistory) -> bool:
         """Whether the person has nothing more to ask. A worker that is asked nothing for a while gives its place away,
         and may fail: then another one is asked the same."""
         from ...client.asking import conversation_with
@@ -111,13 +117,13 @@ class _Chat:
             try:
                 await self._converse(talk, history)
             except TransientError as error:
-                if sum(not one.tab.number for one in self.talks) == WORKERS_IN_VAIN_MAX:
+                if sum(not one.usage.number for one in self.talks) == WORKERS_IN_VAIN_MAX:
                     raise
                 click.echo(plain_lines(str(error)), err=True)
                 return False
         return True
 
-    async def _converse(self, talk: Conversation, history: History) -> None:
+    async def _converse(self, talk: Conversation, history: ChatHistory) -> None:
         while True:
             try:
                 self.unanswered = prompt = self.unanswered or await self.lines.next()
@@ -147,14 +153,14 @@ class _Chat:
                     with suppress(CyxError):  # who cannot be told is gone, which is heard elsewhere
                         await (self.talks[-1].stop() if self.talks else service.cancel())
                 else:
-                    click.echo("\nCtrl-D ends the conversation", err=True)
+                    click.echo(f"\n{END_OF_INPUT} ends the conversation", err=True)
                     self.lines.invite()
 
     def _cost(self) -> int:
         from ...protocol.contract.money import earned
 
-        return sum(earned(talk.contract.terms, talk.tab.units) for talk in self.talks)
+        return sum(earned(talk.contract.terms, talk.usage.units) for talk in self.talks)
 
     def _say_cost(self) -> None:
-        answers = sum(talk.tab.number for talk in self.talks)
+        answers = sum(talk.usage.number for talk in self.talks)
         click.echo(f"\n{answers} response{'s' * (answers != 1)} for {format_cyx(self._cost())} CYX", err=True)

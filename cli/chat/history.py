@@ -9,7 +9,7 @@ from ...protocol.limits.compute import DIALOGUE_MAX_BYTES, FRAMING_TOKENS_MAX, T
 
 
 @dataclass(slots=True)
-class History:
+class ChatHistory:
     """`context` and `answer` are tokens: of the model, and of the longest answer."""
 
     system: str

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import os
+import sys
 from dataclasses import dataclass
-from functools import partial
 
 import click
 import trio
@@ -13,10 +13,11 @@ from ...protocol.errors import LocalError
 from ...protocol.limits.compute import PROMPT_MAX_BYTES
 
 _CHUNK_BYTES = 65_536
+END_OF_INPUT = "Ctrl-Z and Enter" if sys.platform == "win32" else "Ctrl-D"
 
 
 @dataclass(slots=True)
-class Lines:
+class InputLines:
     """The lines of a file descriptor. A person is asked for each."""
 
     descriptor: int = 0
@@ -50,9 +51,14 @@ class Lines:
                 self.invite()
             else:
                 # not through sys.stdin: who is left waiting there keeps the process from ending
-                read = partial(os.read, self.descriptor, _CHUNK_BYTES)
-                more: bytes = await trio.to_thread.run_sync(read, abandon_on_cancel=True)  # type: ignore[call-arg]
+                more: bytes = await trio.to_thread.run_sync(self._read_some, abandon_on_cancel=True)  # type: ignore[call-arg]
                 self._read, self._ended = self._read + more, not more
+
+    def _read_some(self) -> bytes:
+        if sys.platform == "win32" and self.is_person:  # `os.read` would give the console's code page, and not UTF-8
+            with open(self.descriptor, "rb", buffering=0, closefd=False) as console:
+                return console.read(_CHUNK_BYTES)
+        return os.read(self.descriptor, _CHUNK_BYTES)
 
 
 def _decoded(line: bytes) -> str:

@@ -16,9 +16,11 @@ import click
 import msgspec
 import trio
 
+from ...client.seeds import SeedSources
+from ...common.options import option
 from ...dashboard.limits import JOBS_SHOWN_MAX
 from ...protocol.errors import LocalError
-from ..options.declare import option
+from ..options.seeding import IN_HOME, seed_options
 from ..options.serving import ready_options, run_until_told, say_ready
 from ..options.settings import Command, home_option, program_option
 
@@ -34,6 +36,7 @@ def _endpoint_options(command: Command) -> Command:
 @click.command()
 @home_option
 @_endpoint_options
+@seed_options(IN_HOME)
 @click.option(
     "--port",
     type=click.IntRange(0, 65_535),
@@ -50,6 +53,7 @@ def dashboard(
     home: Path,
     rpc: str | None,
     program: str | None,
+    bootstrap: SeedSources,
     port: int | None,
     browser: bool,
     no_open: bool,
@@ -57,22 +61,31 @@ def dashboard(
     as_json: bool,
     until_stdin_closes: bool,
 ) -> None:
-    """Serve a web page with the slots, jobs, loss curves, earnings and balances of all identities in the home. It
-    works with or without a running node or chain, and only this machine can open it."""
+    """Serve a web page with the slots, jobs, loss curves, earnings and balances of all identities in the home, and
+    the members of its network. It works with or without a running node or chain, and only this machine can open it."""
     if grafana:
-        click.echo(files("cyxnode.dashboard").joinpath("grafana.json").read_text(), nl=False)
+        click.echo(files("cyxnode.dashboard").joinpath("grafana.json").read_text("utf-8"), nl=False)
         return
     _check(rpc, program)
     opens = browser and not no_open and not as_json
-    run_until_told(partial(_serve, home, rpc, program, port, opens, as_json), until_stdin_closes=until_stdin_closes)
+    serve = partial(_serve, home, rpc, program, bootstrap, port, opens, as_json)
+    run_until_told(serve, until_stdin_closes=until_stdin_closes)
 
 
 async def _serve(
-    home: Path, rpc: str | None, program: str | None, port: int | None, opens: bool, as_json: bool, stop: trio.Event
+    home: Path,
+    rpc: str | None,
+    program: str | None,
+    bootstrap: SeedSources,
+    port: int | None,
+    opens: bool,
+    as_json: bool,
+    stop: trio.Event,
 ) -> None:
+    from ...common.http_server import open_listeners, serve_asgi, url_of
     from ...dashboard.home import HomeReader
+    from ...dashboard.network import NetworkWatcher
     from ...dashboard.web import LIMITS, dashboard_routes, loopback_app
-    from ...http_server import open_listeners, serve_asgi, url_of
 
     try:
         listeners = await open_listeners("127.0.0.1", PORT if port is None else port, field="port")
@@ -82,7 +95,8 @@ async def _serve(
         listeners = await open_listeners("127.0.0.1", 0, field="port")
     url = url_of(listeners)
     async with trio.open_nursery() as nursery:
-        app = loopback_app(dashboard_routes(HomeReader(home, nursery, rpc, program)))
+        watcher = NetworkWatcher(home, rpc, program, bootstrap)
+        app = loopback_app(dashboard_routes(HomeReader(home, nursery, rpc, program, network=watcher)))
         nursery.start_soon(serve_asgi, app, listeners, LIMITS)
         say_ready(as_json, f"dashboard {url} (Ctrl-C stops it)", url=url)
         if opens and _has_browser():

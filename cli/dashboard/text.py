@@ -7,7 +7,7 @@ from datetime import datetime
 from functools import reduce
 from operator import add
 
-from ...client.text import aligned, plain
+from ...common.text import aligned, plain
 from ...dashboard.status import Amounts, Earnings, IdentityStatus, JobRow, SlotRow, Status
 from ...protocol.units import format_cyx, format_sol
 
@@ -58,11 +58,11 @@ def _slot(slot: SlotRow) -> tuple[str, ...]:
 def _earnings(earnings: Earnings) -> list[str]:
     def row(name: str, sums: Amounts) -> tuple[str, ...]:
         parts = sums.work_micro_cyx + sums.undated_micro_cyx, sums.inference_micro_cyx, sums.judging_micro_cyx
-        amounts = map(format_cyx, (sums.earned_micro_cyx, *parts, sums.slashed_micro_cyx))
+        amounts = map(format_cyx, (sums.earned_micro_cyx, *parts, sums.lost_micro_cyx))
         return name, *amounts, format_sol(sums.fee_lamports)
 
     week = earnings.days[-7:]
-    rows = [("", "earned", "work", "inference", "judging", "slashed", "fees, SOL"), row("today", earnings.today)]
+    rows = [("", "earned", "work", "inference", "judging", "lost", "fees, SOL"), row("today", earnings.today)]
     rows += [row(day.day, day.amounts) for day in reversed(week[:-1]) if day.amounts != Amounts()]
     rows += [row("30 days", reduce(add, (day.amounts for day in earnings.days))), row("total", earnings.lifetime)]
     return ["Earnings in CYX", *_table(rows)]
@@ -77,7 +77,16 @@ def _jobs(status: Status) -> list[str]:
         head += f": spent {today} CYX today, {whole} in total"
         head += f", without {spent.unknown_jobs} of unknown cost" if spent.unknown_jobs else ""
     rows = [("id", "by", "role", "job", "status", "loss", "started", "CYX"), *map(_job, status.jobs)]
-    return [head, *_table(rows), *["  (--limit shows older ones)"] * status.more_jobs]
+    contracts = [_contract(job) for job in status.jobs if job.active and job.paid_units is not None]
+    return [head, *_table(rows), *["  (--limit shows older ones)"] * status.more_jobs, *contracts]
+
+
+def _contract(job: JobRow) -> str:
+    parts = [f"{job.paid_units} of {job.units} units paid"]
+    if (claim := job.claim) is not None:
+        locked = format_cyx(claim.deposit_micro_cyx)
+        parts.append(f"claim {claim.number} is open for {claim.units} units, with a deposit of {locked} CYX")
+    return f"  {job.job_id[:ID_WIDTH]}: {'; '.join([*parts, job.reason] if job.reason else parts)}"
 
 
 def _job(job: JobRow) -> tuple[str, ...]:

@@ -1,4 +1,4 @@
-"""`cyxnode data`: put datasets on a shelf of one's own, look at them, and take them along."""
+"""`cyxnode data`: store, inspect and export named datasets."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from pathlib import Path
 
 import click
 
-from ...client.text import aligned, plain
-from ...executor.data import shelf
-from ...executor.data.sources.load import Reading, pieces
-from ...executor.data.sources.text import WINDOW
+from ...common.text import aligned, plain
+from ...frontend.datasets import store
+from ...frontend.readers.load import Reading, pieces
+from ...frontend.readers.text import WINDOW
 from ..options.settings import home_option
 from .look import facts, first_rows, listing, summary
 
@@ -58,8 +58,8 @@ def add(
     folder of images with one subfolder per class, or `digits`."""
     keep, texts = (None if one is None else [name.strip() for name in one.split(",")] for one in (columns, categorical))
     reading = Reading(keep, categorical=texts or (), window=window, size=size, tokenizer=tokenizer, length=length)
-    called = name or shelf.name_for(source)
-    dataset = shelf.keep(home, called, pieces(source, reading))
+    called = name or store.name_for(source)
+    dataset = store.keep(home, called, pieces(source, reading))
     click.echo(json.dumps(facts(called, dataset)) if as_json else f"added {called}\n{summary(dataset)}")
 
 
@@ -83,12 +83,12 @@ def list_datasets(home: Path, as_json: bool) -> None:
 @data.command()
 @click.argument("name")
 @home_option
-@click.option("--rows", type=click.IntRange(0, 1_000), default=5, show_default=True, help="Number of examples to show.")
+@click.option("--rows", type=click.IntRange(0, 1_000), default=5, show_default=True, help="Examples to show.")
 @click.option("--verify", is_flag=True, help="Check the stored data against its hashes.")
 @json_option
 def show(name: str, home: Path, rows: int, verify: bool, as_json: bool) -> None:
     """Show column statistics and the first examples of the dataset NAME."""
-    dataset = shelf.find(home, name)
+    dataset = store.find(home, name)
     if verify:
         dataset.verify()
     if as_json:
@@ -106,9 +106,9 @@ def show(name: str, home: Path, rows: int, verify: bool, as_json: bool) -> None:
 @json_option
 def get(name: str, file: Path, home: Path, as_json: bool) -> None:
     """Export the dataset NAME to FILE, as .csv, .parquet, .npz or .safetensors."""
-    from ...executor.data.export import export
+    from ...frontend.datasets.export import export
 
-    export(shelf.find(home, name), file)
+    export(store.find(home, name), file)
     size = file.stat().st_size
     click.echo(json.dumps({"file": str(file), "bytes": size}) if as_json else f"{plain(str(file))}: {size:,} bytes")
 
@@ -119,5 +119,5 @@ def get(name: str, file: Path, home: Path, as_json: bool) -> None:
 @json_option
 def rm(name: str, home: Path, as_json: bool) -> None:
     """Delete the dataset NAME. Its source files are not touched."""
-    shelf.remove(home, name)
+    store.remove(home, name)
     click.echo(json.dumps({"removed": name}) if as_json else f"removed {name}")

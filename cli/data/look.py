@@ -8,11 +8,11 @@ from typing import Any
 import msgspec
 
 from ...client.json_keys import with_standard_keys
-from ...client.text import aligned, plain
-from ...executor.data import shelf
-from ...executor.data.dataset import Dataset
-from ...executor.data.manifest import Column
+from ...common.text import aligned, plain
 from ...executor.data.tensors import Array, countable
+from ...frontend.datasets import store
+from ...frontend.datasets.dataset import Dataset
+from ...frontend.datasets.manifest import Column
 from ...protocol.errors import LocalError
 
 _COLUMNS_SHOWN = 24
@@ -24,9 +24,9 @@ _CELL_CHARS = 32
 def listing(home: Path) -> list[dict[str, Any]]:
     """One entry for each dataset; of a damaged one, what is wrong with it."""
     found = list[dict[str, Any]]()
-    for name in shelf.names(home):
+    for name in store.names(home):
         try:
-            manifest = shelf.find(home, name).manifest
+            manifest = store.find(home, name).manifest
         except LocalError as error:
             found.append({"name": name, "fault": error.message, "from": f"damaged: {plain(error.message)}"})
             continue

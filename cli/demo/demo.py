@@ -31,15 +31,13 @@ from .infer import MODEL, demo_task, taught
 
 if TYPE_CHECKING:
     from ...protocol.inference import InferTask
-    from ...scheduler.job.wish import Wish
+    from ...scheduler.buyer.request import JobRequest
 
 NODES_MAX = 32
 
 
 @click.command()
-@click.option(
-    "--nodes", default=5, show_default=True, type=click.IntRange(4, NODES_MAX), help="Number of staked nodes to start."
-)
+@click.option("--nodes", default=5, show_default=True, type=click.IntRange(4, NODES_MAX), help="Staked nodes to start.")
 @click.option("--keep", is_flag=True, help="Keep the network running until Ctrl-C, and print how to use it.")
 @click.option(
     "--order",
@@ -88,19 +86,19 @@ def _clear(home: Path) -> None:
                 path.unlink()
             elif folder != home and path.name != "results":
                 shutil.rmtree(path, ignore_errors=True)
-        with suppress(OSError):
-            folder.rmdir()  # fails, as it should, where there are results
+        for empty in (folder / "results", folder):
+            with suppress(OSError):
+                empty.rmdir()  # fails, as it should, where there are results
 
 
 async def _demo(home: Path, nodes: int, keep: bool, job: Path | InferTask, endpoint: str | None, as_json: bool) -> int:
     """`job` is a job file, or what a model is to be asked."""
     from rich.console import Console
 
-    from ...client.compose import Place, open_client
+    from ...client.compose import Endpoints, open_client
     from ...client.profile import identity
-    from ...client.requester.locations import stored_location
-    from ...client.requester.orders import wish_for
-    from ...client.requester.results import saver
+    from ...client.requester.session import JobSession
+    from ...frontend.request import prepare_request
     from ...ledger.contracts.layout import LOCAL_PROGRAM_ID
     from ..submit.placing import conclude
     from ..submit.render import JobView
@@ -108,11 +106,11 @@ async def _demo(home: Path, nodes: int, keep: bool, job: Path | InferTask, endpo
     console, say = Console(stderr=True), teller()
     view, results = JobView(console), home / "results"
     order = job if isinstance(job, Path) else example("tiny_lm.py")
-    trainings: list[Wish] = []
+    trainings: list[JobRequest] = []
 
     async def capture() -> None:
         # Never abandoned: a thread that is inside torch when Python exits aborts the process.
-        trainings.append(await trio.to_thread.run_sync(wish_for, order))
+        trainings.append(await trio.to_thread.run_sync(prepare_request, order))
 
     async with AsyncExitStack() as stack:
         async with plain_nursery() as nursery:
@@ -121,17 +119,19 @@ async def _demo(home: Path, nodes: int, keep: bool, job: Path | InferTask, endpo
         if not network.sandboxed:
             say(click.style("no sandbox", fg="yellow") + ": bubblewrap is missing or may not be used here")
         pair, folder = identity(home, "requester", None)
-        place = Place(network.rpc, LOCAL_PROGRAM_ID, network.bootstrap)
+        place = Endpoints(network.rpc, LOCAL_PROGRAM_ID, network.bootstrap)
         async with open_client(pair, folder, place, view.observe, faucet=True) as service, view.shown():
             say(f"buyer      {base58(pair.node_id)}")
-            wish = trainings[0] if isinstance(job, Path) else await taught(network, service, trainings[0], job, say)
+            request = trainings[0] if isinstance(job, Path) else await taught(network, service, trainings[0], job, say)
             before = await balances(network, pair.node_id)
-            result = await service.submit(wish, stored_location(results, folder), saver(results))
+            async with plain_nursery() as nursery:
+                session = JobSession(service, nursery, folder, view.observe)
+                result = await session.result(await session.submit(request, results))
             after = await balances(network, pair.node_id)
         if result.receipt is not None:
             show_balances(console, before, after, result.receipt["timeline_ms"])
-            show_checks(console, result.receipt)
-        code = conclude(result, results, view, as_json=as_json, balances_before=before, balances_after=after)
+            show_checks(console, dict(result.receipt))
+        code = conclude(result, view, as_json=as_json, balances_before=before, balances_after=after)
         if keep:
             command = (
                 "train examples/digits.py" if isinstance(job, Path) else f"infer --model {MODEL} --prompt 'The lamp '"

@@ -7,7 +7,7 @@ from typing import Any
 import trio
 
 from ...client.local.network import RATES, Network
-from ...client.text import unmarked
+from ...common.text import unmarked
 from ...protocol.units import format_cyx, parse_cyx
 
 
@@ -22,7 +22,7 @@ def show_balances(
     """Who paid and who was paid, and whether that was worth its time by the node's own price."""
     from rich.table import Table
 
-    parts = {"working": ("awarded", "claimed"), "verifying": ("claimed", "signed")}
+    parts = {"working": ("awarded", "claimed"), "verifying": ("claimed", "carried")}
     took_s = {
         what: (timeline_ms[end] - timeline_ms[start]) / 1_000
         for what, (start, end) in parts.items()

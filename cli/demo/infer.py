@@ -1,6 +1,6 @@
 """`cyxnode demo --infer`: the demo's network trains a tiny language model and serves it, so that it can be asked.
 
-The training is an ordinary paid job, and its weights go onto the shelf of all nodes, as `cyxnode models add` puts them.
+The training is an ordinary paid job, and its weights are registered for all nodes, as by `cyxnode models add`.
 """
 
 from __future__ import annotations
@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING
 
 from ...client.local.network import Network
 from ...protocol.errors import ExecutionFailed
-from ...protocol.units import MicroCyx
+from ...scheduler.buyer.terms import JobTerms
 from ..submit.prompts import make_task, read_prompts
 from .examples import example
 
 if TYPE_CHECKING:
     from ...protocol.inference import InferTask
-    from ...scheduler.job.wish import Wish
-    from ...scheduler.requester import BuyerService
+    from ...scheduler.buyer.request import JobRequest
+    from ...scheduler.buyer.service import BuyerService
 
 MODEL = "tiny-lm"
 PROMPT = "A harbour at "
@@ -31,14 +31,14 @@ def demo_task(prompt: str | None) -> InferTask:
 
 
 async def taught(
-    network: Network, service: BuyerService, training: Wish, task: InferTask, say: Callable[[str], None]
-) -> Wish:
+    network: Network, service: BuyerService, training: JobRequest, task: InferTask, say: Callable[[str], None]
+) -> JobRequest:
     """A paid job makes the weights; then all nodes of this home serve them, and can be asked `task`."""
-    from ...client.asking import find_model, wish_for
-    from ...client.jobs.text_model import captured_text_model
-    from ...executor.models.adding import draft_torch
+    from ...client.asking import find_model, inference_request
+    from ...executor.models.kinds.captured import draft_torch
     from ...executor.models.record import write_record
-    from ..models.shelf import own_folder
+    from ...frontend.jobs.text_model import captured_text_model
+    from ..models.text import own_folder
 
     result = await service.submit(training)
     if result.result is None:
@@ -49,8 +49,10 @@ async def taught(
     weights.write_bytes(result.result)
     blobs = captured_text_model(example("tiny_lm.py"), weights)
     draft = draft_torch(MODEL, *blobs)
-    shelved = write_record(own_folder(network.home, None), draft.record, program=draft.program, weights=draft.weights)
-    say(f"model      {MODEL} {shelved.short_id}, {len(result.result)} bytes, registered on all nodes")
+    registered = write_record(
+        own_folder(network.home, None), draft.record, program=draft.program, weights=draft.weights
+    )
+    say(f"model      {MODEL} {registered.short_id}, {len(result.result)} bytes, registered on all nodes")
     served = await find_model(service, MODEL, nodes=len(network.nodes))
     say(f"offered    by {len(served.nodes)} nodes")
-    return wish_for(served, task, MicroCyx(0))
+    return inference_request(served, task, JobTerms())

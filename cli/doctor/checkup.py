@@ -27,7 +27,7 @@ class Level(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Finding:
+class CheckResult:
     """What a check found, and in one line what to do about it (empty when OK)."""
 
     level: Level
@@ -35,22 +35,22 @@ class Finding:
     fix: str = ""
 
 
-def fine(text: str) -> Finding:
+def fine(text: str) -> CheckResult:
     """All is well."""
-    return Finding(Level.OK, text)
+    return CheckResult(Level.OK, text)
 
 
-def warning(text: str, fix: str) -> Finding:
+def warning(text: str, fix: str) -> CheckResult:
     """It works, but not well."""
-    return Finding(Level.WARNING, text, fix)
+    return CheckResult(Level.WARNING, text, fix)
 
 
-def failure(text: str, fix: str) -> Finding:
+def failure(text: str, fix: str) -> CheckResult:
     """It does not work."""
-    return Finding(Level.FAILURE, text, fix)
+    return CheckResult(Level.FAILURE, text, fix)
 
 
-Ask = Callable[[], Awaitable[Sequence[Finding]]]
+Ask = Callable[[], Awaitable[Sequence[CheckResult]]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,11 +62,11 @@ class Check:
     within_s: float = CHECK_TIMEOUT_S
 
 
-def aside(ask: Callable[[], Sequence[Finding]]) -> Ask:
+def aside(ask: Callable[[], Sequence[CheckResult]]) -> Ask:
     """A check that blocks, in a thread; a late one is left behind, and ends with the process."""
 
-    async def asked() -> Sequence[Finding]:
-        answer: Sequence[Finding] = await trio.to_thread.run_sync(ask, abandon_on_cancel=True)  # type: ignore[call-arg]
+    async def asked() -> Sequence[CheckResult]:
+        answer: Sequence[CheckResult] = await trio.to_thread.run_sync(ask, abandon_on_cancel=True)  # type: ignore[call-arg]
         return answer
 
     return asked
@@ -76,22 +76,22 @@ def in_turn(first: Ask, second: Ask) -> tuple[Ask, Ask]:
     """Two questions that would be in each other's way: the second waits until the first is answered, or fails."""
     over = trio.Event()
 
-    async def ask_first() -> Sequence[Finding]:
+    async def ask_first() -> Sequence[CheckResult]:
         try:
             return await first()
         finally:
             over.set()
 
-    async def ask_second() -> Sequence[Finding]:
+    async def ask_second() -> Sequence[CheckResult]:
         await over.wait()
         return await second()
 
     return ask_first, ask_second
 
 
-async def examine(checks: Sequence[Check]) -> list[tuple[str, Finding]]:
+async def examine(checks: Sequence[Check]) -> list[tuple[str, CheckResult]]:
     """Ask all at once; findings in the order of the checks."""
-    found: dict[str, Sequence[Finding]] = {}
+    found: dict[str, Sequence[CheckResult]] = {}
 
     async def one(check: Check) -> None:
         found[check.name] = await _asked(check)
@@ -102,7 +102,7 @@ async def examine(checks: Sequence[Check]) -> list[tuple[str, Finding]]:
     return [(check.name, finding) for check in checks for finding in found[check.name]]
 
 
-async def _asked(check: Check) -> Sequence[Finding]:
+async def _asked(check: Check) -> Sequence[CheckResult]:
     try:
         with trio.fail_after(check.within_s):
             return await check.ask()
@@ -114,7 +114,7 @@ async def _asked(check: Check) -> Sequence[Finding]:
         return [_of(first_error(error))]
 
 
-def _of(error: BaseException) -> Finding:
+def _of(error: BaseException) -> CheckResult:
     if isinstance(error, LocalError):
         return failure(f"{error.field}: {error.message}", error.fix or "correct it")
     if isinstance(error, ChainUnreachable):

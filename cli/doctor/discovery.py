@@ -13,7 +13,7 @@ from ...p2p.transport import Libp2pTransport
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import CyxError
 from ..limits import LOOKUP_SLOW_S
-from .checkup import Finding, fine, warning
+from .checkup import CheckResult, fine, warning
 
 log = structlog.get_logger()
 _DIAL_S = 8.0
@@ -27,7 +27,7 @@ class DhtCheck:
     genesis: Callable[[], AbstractAsyncContextManager[bytes]]
     addresses: Callable[[], tuple[str, ...]]
 
-    async def dht(self) -> Sequence[Finding]:
+    async def dht(self) -> Sequence[CheckResult]:
         """One look-up of a place of nobody's."""
         from ...p2p.discovery.dht import Dht
         from ...p2p.discovery.raw_streams import RawStreams
@@ -56,7 +56,7 @@ class DhtCheck:
         return [judged(dht.table.size(), len(found.lookup.closest()), found.lookup.asked, found.took_s)]
 
 
-def judged(table: int, answered: int, asked: int, took_s: float) -> Finding:
+def judged(table: int, answered: int, asked: int, took_s: float) -> CheckResult:
     """What the figures of one look-up say."""
     text = (
         f"{table} peers in the routing table; a lookup queried {asked}, {answered} answered, in {took_s * 1000:.0f} ms"

@@ -10,6 +10,8 @@ import trio
 
 from ...client.profile import Profile
 from ...client.seeds import SeedSources
+from ...common.options import Heading, option
+from ..options.paying import sends_no_transaction
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import profile_options
 
@@ -18,9 +20,16 @@ _COLOURS = {"ok": "green", "warning": "yellow", "failure": "red"}
 
 
 @click.command()
+@sends_no_transaction
 @profile_options("node")
 @seed_options(IN_HOME)
-@click.option("--listen", default="127.0.0.1:0", show_default=True, help="HOST:PORT that `cyxnode run` will listen on.")
+@option(
+    "--listen",
+    default="127.0.0.1:0",
+    show_default=True,
+    help="HOST:PORT for `cyxnode run` to listen on.",
+    group=Heading.NETWORK,
+)
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON array.")
 def doctor(profile: Profile, bootstrap: SeedSources, listen: str, as_json: bool) -> int:
     """Check this machine, the chain, the wallet and peers without changing anything. Exits with code 9 if a node

@@ -10,6 +10,7 @@ from pathlib import Path
 from ...client.profile import Profile, load_key, program_id
 from ...client.seeds import SeedSources, seeds
 from ...client.world import SystemClock
+from ...common.listen import parse_listen
 from ...executor.limits import WORKER_START_MAX_S
 from ...ledger.client.http import open_http_rpc
 from ...ledger.client.json_rpc import JsonRpc
@@ -19,7 +20,6 @@ from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import LocalError
 from ...protocol.units import NodeId
 from ..options.paying import send_policy
-from ..options.serving import parse_listen
 from . import machine
 from .checkup import Check, aside, in_turn
 from .discovery import DhtCheck

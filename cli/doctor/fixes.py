@@ -8,9 +8,8 @@ from collections.abc import Mapping
 
 import click
 
-from ...hints import cyxnode_program
+from ...common.hints import cyxnode_program
 from ...install import HERE
-from ..main import cli
 
 CARRIED_OPTIONS = ("home", "name", "key", "rpc", "program")
 _COMMAND = re.compile(r"(?<![\w/.-])cyxnode ((?:(?:wallet|chain) )?[a-z]+)")
@@ -26,9 +25,10 @@ def given_options(context: click.Context | None) -> dict[str, str]:
 
 def runnable(fix: str, options: Mapping[str, str]) -> str:
     """Each `cyxnode COMMAND` gets the program's path if it needs one, and those of `options` that it takes."""
+    context = click.get_current_context(silent=True)
 
     def complete(match: re.Match[str]) -> str:
-        command: click.Command | None = cli
+        command: click.Command | None = context.find_root().command if context else None
         for word in match[1].split():
             command = command.get_command(click.Context(command), word) if isinstance(command, click.Group) else None
         if command is None:

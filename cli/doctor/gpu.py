@@ -9,10 +9,10 @@ import trio
 from ...executor.device.availability import find_gpu
 from ...executor.worker.runner import open_runner
 from ...protocol.errors import LocalError
-from .checkup import Finding, fine, warning
+from .checkup import CheckResult, fine, warning
 
 
-async def check_gpu() -> Sequence[Finding]:
+async def check_gpu() -> Sequence[CheckResult]:
     """Whether device files, driver, PyTorch and sandbox fit together."""
     try:
         if not await trio.to_thread.run_sync(find_gpu):

@@ -10,7 +10,9 @@ import shutil
 import socket
 import subprocess
 import sys
+from collections import deque
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import closing
 from importlib import metadata
 from pathlib import Path
 
@@ -18,21 +20,21 @@ import psutil
 from packaging.requirements import Requirement
 
 from ...client.profile import load_key
+from ...common.hints import bubblewrap_fix, installer_command, pip_command
 from ...executor.worker import landlock
 from ...executor.worker.sandbox import NO_SANDBOX, choose_sandbox
-from ...hints import bubblewrap_fix, installer_command, pip_command
 from ...install import HERE, PYTHON_MIN, package_name, pinned_versions
-from ...ledger.journal import LevelJournal
+from ...ledger.identity_journal import open_node_journal
 from ...protocol.errors import LocalError
 from ...protocol.units import base58
 from ..limits import CHECK_TIMEOUT_S, DISK_FREE_MIN_BYTES, DISK_FREE_WANTED_BYTES
-from .checkup import Finding, failure, fine, warning
+from .checkup import CheckResult, failure, fine, warning
 
 CONSTRAINTS = HERE / "constraints.txt" if (HERE / "pyproject.toml").exists() else None
 NEED_THE_INSTALLER = ("libp2p", "torch")  # pip would compile fastecdsa, and choose the wrong build of PyTorch
 
 
-def check_python(version: tuple[int, ...] = tuple(sys.version_info[:3])) -> Sequence[Finding]:
+def check_python(version: tuple[int, ...] = tuple(sys.version_info[:3])) -> Sequence[CheckResult]:
     """Its version."""
     text = ".".join(map(str, version))
     if version < PYTHON_MIN:
@@ -44,10 +46,10 @@ def check_packages(
     required: Iterable[str] | None = None,
     installed: Callable[[str], str] = metadata.version,
     constraints: Path | None = CONSTRAINTS,
-) -> Sequence[Finding]:
+) -> Sequence[CheckResult]:
     """What is installed, against the ranges of the package and, in a checkout, the tested versions."""
     pins = pinned_versions(constraints) if constraints else {}
-    found: list[Finding] = []
+    found: list[CheckResult] = []
     count = 0
     for text in required if required is not None else metadata.requires("cyxnode") or ():
         requirement = Requirement(text)
@@ -74,7 +76,9 @@ def _install(requirement: str) -> str:
     return installer_command("--exact") if package_name(requirement) in NEED_THE_INSTALLER else pip_command(requirement)
 
 
-def check_disk(home: Path, free_bytes: Callable[[Path], int] = lambda p: shutil.disk_usage(p).free) -> list[Finding]:
+def check_disk(
+    home: Path, free_bytes: Callable[[Path], int] = lambda p: shutil.disk_usage(p).free
+) -> list[CheckResult]:
     """Room for blobs and states, where --home lies or will lie."""
     there = next(path for path in (home.absolute(), *home.absolute().parents) if path.exists())
     free = free_bytes(there)
@@ -84,14 +88,15 @@ def check_disk(home: Path, free_bytes: Callable[[Path], int] = lambda p: shutil.
     return [warning(text, fix) if free < DISK_FREE_WANTED_BYTES else fine(text)]
 
 
-def check_journal(folder: Path) -> Sequence[Finding]:
-    """Whether it opens; one that is in use belongs to a running node, which has opened it."""
+def check_journal(folder: Path) -> Sequence[CheckResult]:
+    """Whether all of it can be read; one that is in use belongs to a running node, which has opened it."""
     path = folder / "journal"
     if not path.exists():
         return [fine(f"{path} will be created")]
 
     try:
-        LevelJournal(path).close()
+        with closing(open_node_journal(path)) as journal:
+            deque(journal.items(b""), maxlen=0)
     except LocalError as error:
         if "in use" in error.message:
             return [fine(f"{path} is in use by a running process")]
@@ -99,7 +104,7 @@ def check_journal(folder: Path) -> Sequence[Finding]:
     return [fine(f"{path} opens")]
 
 
-def check_key(path: Path) -> Sequence[Finding]:
+def check_key(path: Path) -> Sequence[CheckResult]:
     """Whether there is one that nobody else can read."""
     if not path.exists():
         return [warning(f"there is no key at {path} yet", "it is created at the first start; or run: cyxnode keygen")]
@@ -117,7 +122,7 @@ def check_sandbox(
     choose: Callable[..., object] = choose_sandbox,
     confined: Callable[[], bool] = confines,
     landlocked: Callable[[], object] = landlock.version,
-) -> Sequence[Finding]:
+) -> Sequence[CheckResult]:
     """Bubblewrap and seccomp, by using them; what is left without bubblewrap."""
     found = []
     try:
@@ -136,12 +141,12 @@ def _own_hosts() -> list[str]:
     return [one.address for interface in psutil.net_if_addrs().values() for one in interface]
 
 
-def check_port(host: str, port: int, own: Callable[[], list[str]] = _own_hosts) -> Sequence[Finding]:
+def check_port(host: str, port: int, own: Callable[[], list[str]] = _own_hosts) -> Sequence[CheckResult]:
     """Whether peers can dial us there, as far as this machine can tell."""
     return [_bindable(host, port), _reach(host, own())]
 
 
-def _bindable(host: str, port: int) -> Finding:
+def _bindable(host: str, port: int) -> CheckResult:
     if port == 0:
         fix = "choose a port, e.g. --listen 0.0.0.0:4002"
         return warning("the port changes at each start, so peers cannot reconnect after a restart", fix)
@@ -155,7 +160,7 @@ def _bindable(host: str, port: int) -> Finding:
     return fine(f"{host}:{port} is free")
 
 
-def _reach(host: str, own: list[str]) -> Finding:
+def _reach(host: str, own: list[str]) -> CheckResult:
     hosts = [text.partition("%")[0] for text in (own if host in ("0.0.0.0", "::") else [host])]
     addresses = []
     for text in hosts:

@@ -16,6 +16,7 @@ import trio
 from ... import __version__
 from ...ledger.client.ledger import LedgerClient
 from ...ledger.client.rpc import HistoryRpc
+from ...protocol.causes import shortened
 from ...protocol.envelope.envelope import PROTOCOL_VERSION, Signed, open_any, open_as, seal
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import CyxError
@@ -27,7 +28,7 @@ from ...protocol.units import NodeId, base58, format_cyx, format_sol
 from ...scheduler.peers.versions import upgrade_advice, version_behind
 from ...scheduler.wire.wire import PEERS
 from ..limits import RPC_SLOW_S
-from .checkup import Finding, failure, fine, warning
+from .checkup import CheckResult, failure, fine, warning
 from .split import one_network
 
 LAMPORTS_LOW = 10_000_000  # some hundred settlements' fees
@@ -46,7 +47,7 @@ class ChainChecks:
     clock: Clock
     node: NodeId | None
 
-    async def rpc(self) -> Sequence[Finding]:
+    async def rpc(self) -> Sequence[CheckResult]:
         """Whether and how quickly it answers."""
         async with self.open_rpc() as rpc:
             await rpc.time()
@@ -58,7 +59,7 @@ class ChainChecks:
             return [warning(text, "choose an RPC server that is nearer or less busy: --rpc URL")]
         return [fine(text)]
 
-    async def genesis(self) -> Sequence[Finding]:
+    async def genesis(self) -> Sequence[CheckResult]:
         """Whether the program was set up for this very cluster."""
         async with self.open_rpc() as rpc:
             config = await LedgerClient(rpc, KeyPair.generate(), self.program).config()
@@ -68,13 +69,13 @@ class ChainChecks:
             return [failure(text, "give the --rpc and the --program of the same network")]
         return [fine(f"genesis {base58(found)} matches the escrow program")]
 
-    async def time(self) -> Sequence[Finding]:
+    async def time(self) -> Sequence[CheckResult]:
         """This machine's clock beside the chain's, which counts seconds and may lag by a few."""
         async with self.open_rpc() as rpc:
             chain_ms = (await rpc.time()).unix_s * 1000
         return [_skew(self.clock.unix_ms() - chain_ms, "the chain's")]
 
-    async def wallet(self) -> Sequence[Finding]:
+    async def wallet(self) -> Sequence[CheckResult]:
         """Money for fees and stake, and how the node stands."""
         if self.node is None:
             return [
@@ -102,7 +103,7 @@ class ChainChecks:
         return [*found, fine(text)]
 
 
-def _fees(lamports: int, address: str) -> Finding:
+def _fees(lamports: int, address: str) -> CheckResult:
     text = f"{format_sol(lamports)} SOL for fees"
     fix = f"send SOL to {address} (local chain: cyxnode run --faucet)"
     if not lamports:
@@ -110,7 +111,7 @@ def _fees(lamports: int, address: str) -> Finding:
     return warning(text, fix) if lamports < LAMPORTS_LOW else fine(text)
 
 
-def _skew(ahead_ms: float, whose: str, slack_ms: int = CLOCK_SKEW_MS // 3) -> Finding:
+def _skew(ahead_ms: float, whose: str, slack_ms: int = CLOCK_SKEW_MS // 3) -> CheckResult:
     text = f"this clock is {abs(ahead_ms) / 1000:.1f} s {'ahead of' if ahead_ms > 0 else 'behind'} {whose}"
     fix = "synchronize the clock: sudo timedatectl set-ntp true"
     if abs(ahead_ms) > CLOCK_SKEW_MS:
@@ -127,8 +128,8 @@ class PeerChecks:
     genesis: Callable[[], AbstractAsyncContextManager[bytes]]
     addresses: Callable[[], tuple[str, ...]]
 
-    async def peers(self) -> Sequence[Finding]:
-        """Each address: whether it answers, how quickly, with which version; our clock beside the nodes'; and whether
+    async def peers(self) -> Sequence[CheckResult]:
+        """Each node: whether it answers, how quickly, with which version; our clock beside the nodes'; and whether
         all of it is one network."""
         addresses, key = self.addresses(), KeyPair.generate()
         if not addresses:
@@ -138,18 +139,23 @@ class PeerChecks:
                     "give --bootstrap ADDRESS, unless known peers are already stored on disk",
                 )
             ]
-        found: dict[str, Finding] = {}
+        by_node: dict[str, list[str]] = {}  # a node is dialled at all of its addresses together
+        for address in addresses:
+            by_node.setdefault(address.rpartition("/")[2], []).append(address)
+        found: dict[str, CheckResult] = {}
         skews: list[float] = []
         records: list[Signed[msgspec.Struct]] = []
         async with self.genesis() as genesis, self.open_transport(key) as transport:
 
             async def ask(address: str) -> None:
-                found[address] = await self._ask(transport, key, genesis, address, skews, records)
+                count = len(by_node[peer := address.rpartition("/")[2]])
+                name = address if count == 1 else f"the node {peer}, which has {count} addresses,"
+                found[address] = await self._ask(transport, key, genesis, address, name, skews, records)
 
             async with trio.open_nursery() as nursery:
                 for address in addresses:
                     nursery.start_soon(ask, address)
-        answered = [found[address] for address in addresses]
+        answered = [min((found[one] for one in same), key=lambda one: bool(one.fix)) for same in by_node.values()]
         if all(one.fix for one in answered):
             answered.append(
                 failure(
@@ -165,9 +171,10 @@ class PeerChecks:
         key: KeyPair,
         genesis: bytes,
         address: str,
+        name: str,
         skews: list[float],
         records: list[Signed[msgspec.Struct]],
-    ) -> Finding:
+    ) -> CheckResult:
         begun, node = trio.current_time(), None
         try:
             with trio.fail_after(_DIAL_S):
@@ -177,14 +184,14 @@ class PeerChecks:
             answer = open_as(raw, genesis, PeersAnswer)
         except (CyxError, trio.TooSlowError) as error:
             if node is not None and (theirs := await version_behind(error, transport, key, genesis, node)):
-                text = f"{address} speaks protocol version {theirs}, and this cyxnode version {PROTOCOL_VERSION}"
+                text = f"{name} speaks protocol version {theirs}, and this cyxnode version {PROTOCOL_VERSION}"
                 return failure(text, upgrade_advice(theirs))
             fix = "check that it is still running; if not, remove it from the list"
-            return warning(f"{address} does not answer: {error or 'too slow'}"[:300], fix)
+            return warning(shortened(f"{name} does not answer: {error or 'too slow'}", 300), fix)
         told = [open_any(raw, genesis) for raw in answer.message.records]
         records += told
         own, known = _own_record(told, node), len({one.sender for one in told})
-        text = f"{address} answered in {(trio.current_time() - begun) * 1000:.0f} ms and knows {known} nodes"
+        text = f"{name} answered in {(trio.current_time() - begun) * 1000:.0f} ms and knows {known} nodes"
         if own is None:
             return fine(text)
         skews.append(_ahead_ms(self.clock.unix_ms(), own.sent_at_ms))

@@ -12,11 +12,11 @@ from typing import Protocol
 
 import trio
 
+from ...node.reachability import MAPPINGS, ReachableTransport, port_fix, where
 from ...p2p.reach.figures import ReachReport
 from ...p2p.reach.reachability import Mapping, ReachVerdict
 from ...protocol.errors import CyxError, LocalError
-from ..node.reach import MAPPINGS, PORT_FIX, ReachableTransport, where
-from .checkup import Finding, fine, warning
+from .checkup import CheckResult, fine, warning
 
 _PATIENCE_S = 9.0
 _RELAYS_S = 4.0
@@ -41,7 +41,7 @@ class ReachChecks:
     listen: str
     port: int
 
-    async def reach(self) -> Sequence[Finding]:
+    async def reach(self) -> Sequence[CheckResult]:
         """Have the bootstrap nodes dial back, and reserve with them when they cannot."""
         addresses = self.addresses()
         if not addresses:
@@ -59,57 +59,55 @@ class ReachChecks:
             fix = "stop the node for this check, or read its output (`cyxnode run` reports whether it is reachable)"
             return [warning(f"dial-back was not tried: {self.listen} is in use, perhaps by the node itself", fix)]
 
-    def findings(self, report: ReachReport, asked: int) -> list[Finding]:
+    def findings(self, report: ReachReport, asked: int) -> list[CheckResult]:
         """What was found, in words; `asked` is how many peers there were to ask."""
         if report.leaning is ReachVerdict.UNKNOWN:
             fix = "try again, with more bootstrap addresses; older bootstrap nodes do not dial back"
             return [warning(f"none of {asked} peers dialled back, or they disagree", fix)]
-        return [self._dialled(report), _between(report), *_relayed(report)]
+        fix = port_fix(self.port)
+        return [self._dialled(report), _between(report, fix), *_relayed(report, fix)]
 
-    def _dialled(self, report: ReachReport) -> Finding:
+    def _dialled(self, report: ReachReport) -> CheckResult:
         by = "peers dialled" if report.verdict is not ReachVerdict.UNKNOWN else "the one peer that tried dialled"
         seen = report.seen_as[0]
         if report.leaning is ReachVerdict.UNREACHABLE:
-            return warning(f"{by} {self.listen} at {seen}, and did not get through: not reachable", PORT_FIX)
+            return warning(f"{by} {self.listen} at {seen}, and did not get through: not reachable", port_fix(self.port))
         text = f"{by} back and got through at {seen}: reachable {where(report)}"
         if not self.port:
-            return warning(f"{text}, but the port changes at each start", "choose one: --listen 0.0.0.0:4001")
+            return warning(f"{text}, but the port changes at each start", "choose one: --listen 0.0.0.0:4002")
         return fine(text)
 
 
-def _between(report: ReachReport) -> Finding:
+def _between(report: ReachReport, fix: str) -> CheckResult:
     text = MAPPINGS[report.mapping]
     if report.mapping is Mapping.CHANGING and report.leaning is ReachVerdict.UNREACHABLE:
-        return warning(text, PORT_FIX)
+        return warning(text, fix)
     return fine(text)
 
 
-def _relayed(report: ReachReport) -> list[Finding]:
+def _relayed(report: ReachReport, fix: str) -> list[CheckResult]:
     if report.leaning is not ReachVerdict.UNREACHABLE:
         return []
     if report.relays:
         return [fine(f"relays can forward connections instead ({len(report.relays)} with a reservation)")]
-    return [
-        warning("no relay accepted a reservation: only peers that this node dials itself could send it jobs", PORT_FIX)
-    ]
+    return [warning("no relay accepted a reservation: only peers that this node dials itself could send it jobs", fix)]
 
 
 async def _join(transport: DialledTransport, addresses: Sequence[str]) -> int:
-    """Dial all; returns how many answered."""
-    answered = 0
+    """Dial all; returns how many nodes answered."""
+    answered: set[str] = set()
 
     async def join(address: str) -> None:
-        nonlocal answered
         try:
             await transport.connect(address)
         except CyxError:
             return  # told by the check of the peers
-        answered += 1
+        answered.add(address.rpartition("/")[2])
 
     async with trio.open_nursery() as nursery:
         for address in addresses:
             nursery.start_soon(join, address)
-    return answered
+    return len(answered)
 
 
 async def _looked_at(transport: DialledTransport, peers: int) -> ReachReport:

@@ -16,7 +16,7 @@ from ...protocol.limits.presence import SPLIT_DIFFERING_MIN, SPLIT_EVIDENCE_MS
 from ...protocol.messages.presence import Capability, Heartbeat
 from ...protocol.units import NodeId
 from ...scheduler.presence.cells import Cell, shard_of
-from .checkup import Finding, warning
+from .checkup import CheckResult, warning
 
 Parts = dict[bytes, set[NodeId]]  # by digest, the nodes that said it last
 
@@ -43,7 +43,7 @@ def parts_of_cells(records: Iterable[Signed[msgspec.Struct]]) -> dict[Cell, Part
     return cells
 
 
-def one_network(records: Iterable[Signed[msgspec.Struct]]) -> list[Finding]:
+def one_network(records: Iterable[Signed[msgspec.Struct]]) -> list[CheckResult]:
     """A warning for each cell that looks split."""
     found = []
     for cell, parts in parts_of_cells(records).items():

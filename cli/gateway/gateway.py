@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 import click
 import trio
 
+from ...common.options import Heading, option
 from ...protocol.callers import is_loopback
 from ...protocol.errors import LocalError
 from ...protocol.limits.compute import CONTEXT_MAX
@@ -25,8 +26,8 @@ from ..submit.prices import parse_budget
 from .keys import FOLDER, keys
 
 if TYPE_CHECKING:
-    from ...gateway.door.keys import Keys
-    from ...scheduler.requester import BuyerService
+    from ...gateway.auth.keys import Keys
+    from ...scheduler.buyer.service import BuyerService
     from .local import LocalModel
 
 PORT = 8321
@@ -58,7 +59,7 @@ def _daily_budget(_: click.Context, __: click.Parameter, text: str | None) -> Mi
 @click.group("gateway", invoke_without_command=True)
 @profile_options("requester")
 @seed_options(IN_HOME)
-@listen_option(f"127.0.0.1:{PORT}", "HOST:PORT to serve the API on; port 0 picks a free one.")
+@listen_option(f"127.0.0.1:{PORT}", "Address of the API; port 0 picks a free one.")
 @click.option("--local", is_flag=True, help="Start a network on this machine, with a small model and test funds.")
 @click.option(
     "--from",
@@ -71,28 +72,34 @@ def _daily_budget(_: click.Context, __: click.Parameter, text: str | None) -> Mi
     ),
 )
 @click.option("--no-key", is_flag=True, help="Accept requests from this machine without an API key.")
-@click.option(
-    "--budget", default=None, help="Maximum cost of one contract, in CYX (default: ten minutes of generation)."
+@option(
+    "--budget",
+    default=None,
+    help="Maximum cost of one contract, in CYX (default: ten minutes of generation).",
+    group=Heading.PRICE,
 )
-@click.option(
+@option(
     "--daily-budget",
     default=None,
     callback=_daily_budget,
     help="Daily spending limit over all keys, in CYX (default: none).",
+    group=Heading.PRICE,
 )
-@click.option(
+@option(
     "--prefer",
     type=click.Choice(["cheapest", "fastest"]),
     default="cheapest",
     show_default=True,
     help="How to choose a worker. A request can override it with MODEL:cheapest, MODEL:fastest or MODEL:NODE_ID.",
+    group=Heading.PRICE,
 )
 @node_option
-@click.option(
+@option(
     "--usd-per-cyx",
     type=click.FloatRange(0, 1_000_000),
     default=0,
     help="Also show prices in US dollars, at this exchange rate.",
+    group=Heading.PRICE,
 )
 @click.option("--faucet", is_flag=True, help="Request test CYX and SOL from the local chain's faucet.")
 @ready_options
@@ -122,8 +129,9 @@ gateway.add_command(keys)
 
 def _local_models(options: GatewayOptions) -> list[LocalModel]:
     """What --local serves, once it is here."""
-    from ...client.local.shelf import name_of
-    from ...executor.models.hub.place import FILES, gguf_file, is_server
+    from ...client.local.models import name_of
+    from ...executor.models.hub.place import FILES, is_server
+    from ...frontend.exporting.export import servable_gguf
     from .local import LocalModel
 
     kept, say, models = options.profile.home / FILES, partial(click.echo, err=True), list[LocalModel]()
@@ -134,19 +142,19 @@ def _local_models(options: GatewayOptions) -> list[LocalModel]:
             served = trio.run(models_at, place)
             models += [LocalModel(name, place, min(context, CONTEXT_MAX)) for name, context in served.items()]
         else:
-            models.append(LocalModel(name_of(place), gguf_file(place, kept, say)))
+            models.append(LocalModel(name_of(place), servable_gguf(place, kept, say)))
     return models
 
 
 async def _serve(options: GatewayOptions, models: list[LocalModel], budget: MicroCyx, told_to_stop: trio.Event) -> None:
     """Until told to stop; then it says goodbye to all workers, whose contracts end at once."""
-    from ...client.requester.desk import Desk
+    from ...client.requester.session import JobSession
     from ...gateway.app import Office
     from ...gateway.app import gateway as gateway_app
-    from ...gateway.door.budgets import Budgets
-    from ...gateway.door.keys import Keys
-    from ...gateway.lines.market import Market
-    from ...gateway.lines.switchboard import Switchboard
+    from ...gateway.auth.budgets import Budgets
+    from ...gateway.auth.keys import Keys
+    from ...gateway.routing.market import Market
+    from ...gateway.routing.router import Router
     from ...gateway.server import serve_app
     from ...scheduler.wire.supervision import plain_nursery
 
@@ -154,8 +162,8 @@ async def _serve(options: GatewayOptions, models: list[LocalModel], budget: Micr
         kept = Keys(folder / FOLDER)
         market = Market(service, options.node, options.prefer == "fastest", options.usd_per_cyx)
         budgets = Budgets(kept, options.daily_budget)
-        board = Switchboard(service, market, nursery, budget, partial(budgets.spend, budgets.whole))
-        office = Office(market, board, budgets, Desk(service, nursery, folder))
+        board = Router(service, market, nursery, budget, partial(budgets.spend, budgets.whole))
+        office = Office(market, board, budgets, JobSession(service, nursery, folder))
         app = gateway_app(office, local=is_loopback(options.listen[0]), open_door=options.no_key)
         url = await nursery.start(partial(serve_app, app, *options.listen))
         key = _session_key(kept)

@@ -8,9 +8,9 @@ from pathlib import Path
 import click
 
 from ...client.profile import identity_folder
-from ...client.text import plain
-from ...gateway.door.budgets import Budgets, Spent
-from ...gateway.door.keys import Key, Keys
+from ...common.text import plain
+from ...gateway.auth.budgets import Budgets, Spent
+from ...gateway.auth.keys import Key, Keys
 from ...gateway.limits import KEY_RATE_MAX
 from ...protocol.units import MicroCyx, format_cyx
 from ..options.settings import Command, home_option, name_option

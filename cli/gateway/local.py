@@ -9,8 +9,8 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from ...client.local.models import put_on_shelf
 from ...client.local.network import open_network
-from ...client.local.shelf import put_on_shelf
 from ...client.profile import Profile
 from ...client.seeds import SeedSources
 from ..demo.demo import teller

@@ -1,23 +1,30 @@
-"""Before a command shows what jobs have cost, it asks the chain about their contracts that were still open."""
+"""How the `job` commands reach a job: by its journal, updated from the chain, or on the network."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 import trio
 
-from ...client.profile import DEFAULT_RPC
-from ...client.text import plain
-from ..options.declare import option
+from ...client.account import Account
+from ...client.profile import DEFAULT_RPC, Profile
+from ...client.seeds import SeedSources
+from ...common.options import option
+from ...common.text import plain
+from ...protocol.units import base58
+from ..options.paying import send_policy
 from ..options.settings import Command, program_option
 
 if TYPE_CHECKING:
     from ...client.requester.book import Book
-    from ...scheduler.chronicle.chronicle import Chronicle
+    from ...client.requester.result import Result
+    from ...client.requester.session import JobSession
+    from ...scheduler.buyer.log.job_log import JobLog
 
 
 def endpoint_options(command: Command) -> Command:
@@ -38,15 +45,16 @@ def updated_book(
     name: str,
     rpc: str | None,
     program: str | None,
-    select: Callable[[Book], list[Chronicle]],
+    select: Callable[[Book], list[JobLog]],
     *,
     asks_itself: bool = False,
-) -> Iterator[tuple[Book, list[Chronicle]]]:
+) -> Iterator[tuple[Book, list[JobLog]]]:
     """The book and the jobs that `select` takes from it, with their accounts as the chain has them. If the chain cannot
     be asked, standard error says so. A job that another program follows is kept up to date by that program.
     `asks_itself`: the command asks the chain about a job that has not ended, and reports if that fails."""
+    from ...client.network.membership import current_rpc
     from ...client.requester.book import open_book
-    from ...scheduler.chronicle.costs import last_endpoint
+    from ...scheduler.buyer.log.costs import last_endpoint
 
     with open_book(home, name) as book:
         jobs = select(book)
@@ -54,7 +62,7 @@ def updated_book(
         if not behind or book.journal is None:
             yield book, jobs
             return
-        rpc = rpc or last_endpoint(book.journal)
+        rpc = rpc or current_rpc(book.folder.parent, last_endpoint(book.journal))
     if archived := [told for told in behind if told.archived is not None]:
         from ...compat.unfinished_jobs import conclude_jobs
 
@@ -70,3 +78,21 @@ def updated_book(
         click.echo(f"open contracts are shown as they were last read from the chain: {plain(fault)}", err=True)
     with open_book(home, name) as book:
         yield book, select(book)
+
+
+def account_for(profile: Profile, bootstrap: SeedSources, told: JobLog) -> Account:
+    """On the network on which a job was announced."""
+    program = profile.program or base58(told.jobs[-1].program)
+    return Account(replace(profile, program=program), bootstrap, policy=send_policy())
+
+
+def show_session(account: Account, work: Callable[[JobSession], Awaitable[Result]]) -> Result:
+    """Show the events of `work` on the terminal. Ctrl-C leaves its job running."""
+    from ...client.requester.session import open_session
+    from ..submit.render import JobView
+
+    async def shown() -> Result:
+        async with (view := JobView()).shown(), open_session(account, view.observe) as session:
+            return await work(session)
+
+    return trio.run(shown)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import signal
+import sys
+from typing import TYPE_CHECKING
 
 import click
 
@@ -12,7 +14,11 @@ from ...client.seeds import SeedSources
 from ...protocol.errors import LocalError
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import profile_options
-from .resuming import resume_job
+from .accounts import account_for, show_session
+
+if TYPE_CHECKING:
+    from ...client.requester.result import Result
+    from ...client.requester.session import JobSession
 
 
 @click.command()
@@ -20,15 +26,14 @@ from .resuming import resume_job
 @profile_options("requester")
 @seed_options(IN_HOME)
 def cancel(job_id: str, profile: Profile, bootstrap: SeedSources) -> None:
-    """Cancel the job JOB_ID. The worker is paid for the work done so far. For a detached job, the command waits for
+    """Cancel JOB_ID. The worker is paid for the work done so far. For a detached job, the command waits for
     the partial result and saves it."""
     from ...client.programs import ProgramFiles
     from ...client.requester.book import open_book
-    from ...client.requester.results import save_result
 
     with open_book(profile.home, profile.name) as book:
         told = book.find(job_id)
-        running, folder = book.running(told), book.results_folder(told)
+        running = book.running(told)
     process = told.placed.process if told.placed is not None else 0
     if told.archived is not None:
         fix = f"see what it cost: cyxnode job status {told.name}"
@@ -43,10 +48,21 @@ def cancel(job_id: str, profile: Profile, bootstrap: SeedSources) -> None:
             "no `submit` of this job is running", field="job_id", fix="no action is needed: it costs nothing more"
         )
     if not running:
-        ended = resume_job(profile, bootstrap, told, folder, cancel=True)
-        files = "".join(f"\n{what:13} {path}" for what, path in save_result(ended, folder).items())
-        return click.echo(f"{ended.name} is {ended.phase.value}; it cost {ended.money}{files}")
+
+        async def cancelled(session: JobSession) -> Result:
+            await session.cancel(told.name)
+            return await session.result(told.name)
+
+        ended = show_session(account_for(profile, bootstrap, told), cancelled)
+        files = "".join(f"\n{what:13} {path}" for what, path in ended.files.items())
+        click.echo(f"{ended.job} is {ended.status}; it cost {ended.money}{files}")
+        if ended.errors:
+            raise ended.errors[0]
+        return
     if process and talks:
+        if sys.platform == "win32":  # where any signal kills a process outright
+            fix = "end it in the program that leads it"
+            raise LocalError(f"is a conversation of process {process}", field="job_id", fix=fix)
         os.kill(process, signal.SIGINT)  # a conversation ends with the program that leads it
     else:
         ProgramFiles(book.folder).request_cancel(told.number)

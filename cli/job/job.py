@@ -5,6 +5,7 @@ from __future__ import annotations
 import click
 
 from .cancel import cancel
+from .checkpoint import checkpoint
 from .look import audit, explain, list_jobs, status, trace
 from .result import result
 from .watch import watch
@@ -15,5 +16,5 @@ def job() -> None:
     """List, inspect and cancel your jobs, download their results, or watch any job."""
 
 
-for command in (list_jobs, status, explain, trace, audit, result, cancel, watch):
+for command in (list_jobs, status, explain, trace, audit, result, checkpoint, cancel, watch):
     job.add_command(command)

@@ -24,7 +24,7 @@ from .accounts import endpoint_options, given_rpc, updated_book
 
 if TYPE_CHECKING:
     from ...client.requester.explanation import OnChain
-    from ...scheduler.chronicle.chronicle import Chronicle
+    from ...scheduler.buyer.log.job_log import JobLog
 
 JOBS_LISTED = 20
 
@@ -51,7 +51,7 @@ def now_unix_ms() -> int:
     default=JOBS_LISTED,
     show_default=True,
     type=click.IntRange(1, JOBS_LISTED_MAX),
-    help="Number of jobs to show.",
+    help="Jobs to show.",
 )
 @endpoint_options
 def list_jobs(home: Path, name: str, as_json: bool, limit: int, rpc: str | None, program: str | None) -> None:
@@ -98,7 +98,7 @@ def status(job_id: str, home: Path, name: str, as_json: bool, rpc: str | None, p
 @rpc_option
 @program_option
 def explain(job_id: str, home: Path, name: str, as_json: bool, rpc: str, program: str | None) -> None:
-    """Explain the state of the job JOB_ID: what it is waiting for and until when, which nodes declined and why, and
+    """Explain the state of JOB_ID: what it is waiting for and until when, which nodes declined and why, and
     what you can do."""
     from ...client.requester.explanation import explain as explained
     from .text import explanation_json, explanation_lines
@@ -107,14 +107,19 @@ def explain(job_id: str, home: Path, name: str, as_json: bool, rpc: str, program
         book, (told,) = found
         running = book.running(told)
     chain, now_ms = _left_to_chain(told, running, rpc, program), now_unix_ms()
-    one = explained(told, now_ms, running=running, chain=chain)
+    if told.archived is not None:
+        from ...compat import jobs
+
+        one = jobs.explain(told)
+    else:
+        one = explained(told, now_ms, running=running, chain=chain)
     if as_json:
         click.echo(json.dumps(explanation_json(told.name, one)))
     else:
         click.echo("\n".join(explanation_lines(told.name, one, now_ms)))
 
 
-def _left_to_chain(told: Chronicle, running: bool, rpc: str, program: str | None) -> OnChain | None:
+def _left_to_chain(told: JobLog, running: bool, rpc: str, program: str | None) -> OnChain | None:
     """Of a job whose `submit` is gone before its end, what the chain says."""
     from ...client.requester.book import ask_chain
 
@@ -125,7 +130,7 @@ def _left_to_chain(told: Chronicle, running: bool, rpc: str, program: str | None
 @click.argument("job_id")
 @job_options()
 def trace(job_id: str, home: Path, name: str, as_json: bool) -> None:
-    """Show the timeline of the job JOB_ID: each state change with its cause, and the duration of each phase."""
+    """Show the timeline of JOB_ID: each state change with its cause, and the duration of each phase."""
     from ...client.requester.book import open_book
     from ...client.requester.summary import parts, stays
     from .text import show_trace, trace_json, wide_console

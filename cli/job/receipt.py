@@ -13,7 +13,7 @@ import trio
 
 from ...client.config import load_config
 from ...client.profile import DEFAULT_RPC
-from ...client.text import plain
+from ...common.text import plain
 from ...protocol.errors import LocalError
 from ...protocol.evidence.receipt import (
     RECEIPT_MAX_BYTES,
@@ -120,8 +120,14 @@ def _readable(fields: dict[str, Any]) -> Iterator[str]:
     for name in ("paid", "result", "metrics", "transactions", "timeline_ms"):
         yield from (f"{name + '.' + inner:32} {value}" for inner, value in fields[name].items())
     yield f"{'verified_by':16} {', '.join(fields['verified_by'])}"
-    for number, stage in enumerate(fields.get("stages", ()), 1):
+    if "verification" in fields:
+        yield f"{'verification':16} {fields['verification']}"
+    for number, one in enumerate(fields.get("instalments", ()), 1):
+        cost = f"{format_cyx(int(one['price_micro_cyx']))} CYX"
+        yield f"{f'instalment {number}':16} {one['units']} units for {cost}, {len(one['verified_by'])} approvals"
+    if len(fields.get("stages", ())) < 2:
+        return
+    for number, stage in enumerate(fields["stages"], 1):
         done = f"{stage['units']['paid']} units after {stage['first_unit']}"
         yield f"{f'stage {number}':16} {stage['job']}: {done}, by {stage['worker']}"
-    if "total" in fields:
-        yield f"{'total paid':16} {format_cyx(int(fields['total']['paid_micro_cyx']))} CYX"
+    yield f"{'total paid':16} {format_cyx(int(fields['total']['paid_micro_cyx']))} CYX"

@@ -12,10 +12,10 @@ from ...client.json_keys import with_standard_keys
 from ...client.requester.book import RESULTS
 from ...client.requester.explanation import Explanation
 from ...client.requester.summary import ID_SHOWN, JobSummary, Part, Stay
-from ...client.text import plain, unmarked, utc_text
+from ...common.text import plain, unmarked, utc_text
 from ...protocol.evidence.frozen.protocol1 import AuditedAward
 from ...protocol.units import base58, format_cyx
-from ...scheduler.chronicle.chronicle import Chronicle
+from ...scheduler.buyer.log.job_log import JobLog
 
 BAR_WIDTH = 40
 WIDTH = 180
@@ -127,9 +127,7 @@ def explanation_lines(name: str, one: Explanation, now_ms: int) -> list[str]:
         lines.append(f"until      {from_now(one.until_ms, now_ms)}, at most")
     if one.then:
         lines.append(f"then       {one.then}")
-    for cause in one.causes:
-        said = f" (for example: {cause.said})" if cause.said else ""
-        lines.append(f"nodes      {cause.count} {cause.reason}{said}: {cause.advice}")
+    lines += [f"declined   {cause}" for cause in one.causes]
     lines += [f"{name:10} {text}" for name, text in one.money.rows]
     lines += [f"you can    {text}" for text in one.advice]
     lines += [f"note       {text}" for text in one.notes]
@@ -158,7 +156,7 @@ def explanation_json(name: str, one: Explanation) -> dict[str, Any]:
     }
 
 
-def show_trace(console: Console, told: Chronicle, steps: list[Stay], way: list[Part]) -> None:
+def show_trace(console: Console, told: JobLog, steps: list[Stay], way: list[Part]) -> None:
     """Each state as a bar on one time axis, then the parts of the way."""
     ends = [part.began_ms + part.lasted_ms for part in way]
     total_ms = max(1, max([step.at_ms + (step.lasted_ms or 0) for step in steps] + ends) - told.placed_at_ms)
@@ -182,7 +180,7 @@ def show_trace(console: Console, told: Chronicle, steps: list[Stay], way: list[P
     console.print(totals)
 
 
-def trace_json(told: Chronicle, steps: list[Stay], way: list[Part]) -> dict[str, Any]:
+def trace_json(told: JobLog, steps: list[Stay], way: list[Part]) -> dict[str, Any]:
     """The same for a program, with every stage and transaction."""
     return {
         "job_id": told.name,

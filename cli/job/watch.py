@@ -23,8 +23,10 @@ from ...protocol.ports.ledger import Ledger
 from ...protocol.training_metrics import TrainingMetrics
 from ...protocol.units import JobId, base58, format_cyx, parse_id
 from ..limits import GOSSIP_QUEUE_MAX
+from ..options.paying import sends_no_transaction
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import chain_options, home_option
+from ..submit.options import term_options
 
 if TYPE_CHECKING:
     from ...scheduler.peers.service import PresenceService
@@ -34,12 +36,18 @@ POLL_S = 1.0
 
 @click.command()
 @click.argument("job_id")
+@sends_no_transaction
 @home_option
 @chain_options
 @seed_options(IN_HOME)
+@term_options("report_to")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")
-def watch(job_id: str, home: Path, rpc: str, program: str | None, bootstrap: SeedSources, as_json: bool) -> None:
-    """Follow the contract and progress of any buyer's job, by its full JOB_ID, until it ends."""
+def watch(
+    job_id: str, home: Path, rpc: str, program: str | None, bootstrap: SeedSources, as_json: bool, terms: dict[str, Any]
+) -> None:
+    """Follow the contract and progress of any buyer's job, by its full JOB_ID, until it ends. --report-to gets the
+    losses and the learning rate from now on."""
+    from ...client.training.reporters import open_reporters
     from ...client.world import SystemClock, SystemRandomness
     from ...p2p.transport import Libp2pTransport
     from ...scheduler.node import open_presence
@@ -57,6 +65,8 @@ def watch(job_id: str, home: Path, rpc: str, program: str | None, bootstrap: See
     async def say_progress(presence: PresenceService) -> None:
         async for digest in follow_progress(presence, job):
             say(progress_text(digest), progress_json(digest))
+            for row in progress_rows(digest):
+                record(row)
 
     async def main() -> None:
         async with open_wallet(rpc, program, key) as reader:
@@ -72,20 +82,22 @@ def watch(job_id: str, home: Path, rpc: str, program: str | None, bootstrap: See
                     say(contract_text(contract), contract_json(contract))
                 nursery.cancel_scope.cancel()
 
-    trio.run(main)
+    with open_reporters(terms.get("report_to", ()), name=base58(job)) as record:
+        trio.run(main)
 
 
 async def follow_contract(ledger: Ledger, job: JobId) -> AsyncIterator[Contract | None]:
-    """The contract now and after each change of state; None when it has ended. LocalError when there is none."""
+    """The contract now and after each change, until it is closed; None if its account is gone by then. LocalError when
+    there is none."""
     last = await ledger.contract(job)
     if last is None:
         fix = "check the id and --rpc; for a job that has ended, see its receipt"
         raise LocalError("no such contract: never started, or ended", field="job_id", fix=fix)
     yield last
-    while last is not None:
+    while last is not None and not last.closed:
         await trio.sleep(POLL_S)
         now = await ledger.contract(job)
-        if now is None or now.state is not last.state:
+        if now != last:
             yield now
         last = now
 
@@ -108,23 +120,38 @@ def contract_text(contract: Contract | None) -> str:
     """How the contract stands."""
     if contract is None:
         return "ended: all payments are settled"
-    terms = contract.terms
-    units = f"{contract.units} of {terms.units} units" if contract.units else f"{terms.units} units"
-    return f"{contract.state.name.lower()}  {units} for {format_cyx(terms.price)} CYX  worker {base58(contract.worker)}"
+    terms, claim = contract.terms, contract.claim
+    paid = f"{contract.paid_units} of {terms.units} units paid"
+    parts = [_state(contract), f"{paid}, {format_cyx(contract.spent)} of {format_cyx(terms.price)} CYX"]
+    if claim is not None:
+        parts.append(
+            f"an instalment of {claim.units} awaits {f'{len(claim.jury)} jurors' if claim.jury else 'its jury'}"
+        )
+    if contract.notice_slot and not contract.closed:
+        parts.append("the buyer has given notice")
+    return "  ".join([*parts, f"worker {base58(contract.worker)}"])
 
 
 def contract_json(contract: Contract | None) -> dict[str, Any]:
-    """The same for a program."""
+    """The same for a program. `units` are those that are paid or claimed."""
     if contract is None:
         return {"state": "ended"}
+    claim = contract.claim
     return {
-        "state": contract.state.name.lower(),
+        "state": _state(contract),
         "worker": base58(contract.worker),
         "price_micro_cyx": contract.terms.price,
-        "units": contract.units,
+        "spent_micro_cyx": contract.spent,
+        "units": contract.paid_units + (0 if claim is None else claim.units),
+        "units_paid": contract.paid_units,
         "units_total": contract.terms.units,
-        "jurors": [base58(juror) for juror in contract.jury],
+        "jurors": [base58(juror) for juror in (() if claim is None else claim.jury)],
+        "notice": bool(contract.notice_slot),
     }
+
+
+def _state(contract: Contract) -> str:
+    return "ended" if contract.closed else "working" if contract.claim is None else "claimed"
 
 
 def progress_text(digest: Progress) -> str:
@@ -138,6 +165,20 @@ def progress_json(digest: Progress) -> dict[str, Any]:
     now = digest.moments[-1]
     named = TrainingMetrics().after(digest, now, ("loss",)).named(ended=False)  # only the buyer knows the other names
     return {"progress_ppm": now.progress_ppm, "epoch": now.epoch, "loss_micro": _loss(now), **named}
+
+
+def progress_rows(digest: Progress) -> list[dict[str, float]]:
+    """As in `Run.metrics`; none for a job without a loss."""
+    return [
+        {"step": one.step, "learning_rate": one.learning_rate_nano / 1e9}
+        | {
+            name: micro[0] / 1e6
+            for name, micro in (("loss", one.batch_micro), ("validation_loss", one.validation_micro))
+            if micro
+        }
+        for one in digest.moments
+        if one.batch_micro or one.validation_micro
+    ]
 
 
 def _loss(now: Moment) -> int:

@@ -1,9 +1,10 @@
-"""`cyxnode models add`: put a language model on the shelf, once it has shown that it works."""
+"""`cyxnode models add`: put a language model in the registry, once it has shown that it works."""
 
 from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from contextlib import AsyncExitStack
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -13,12 +14,14 @@ import click
 import msgspec
 import trio
 
-from ...client.text import plain
-from ...executor.models.hub.place import FILES, QUANTISATIONS, gguf_file, is_server
+from ...common.options import Heading, option
+from ...common.platforms import is_linux, needs_linux
+from ...common.text import plain
+from ...executor.models.hub.place import FILES, QUANTISATIONS
+from ...frontend.exporting.export import servable_gguf
 from ...protocol.errors import LocalError
 from ...protocol.limits.conversation import TALKS_MAX
 from ...protocol.units import parse_cyx
-from ..options.declare import option
 from ..options.settings import Command, bundled, home_option
 
 if TYPE_CHECKING:
@@ -27,7 +30,12 @@ if TYPE_CHECKING:
 
 def place_options(command: Command) -> Command:
     """--home, --name and --json"""
-    name = click.option("--name", default=None, help="Apply to this identity only (default: all nodes in --home).")
+    name = option(
+        "--name",
+        default=None,
+        help="Apply to this identity only (default: all nodes in --home).",
+        group=Heading.IDENTITY,
+    )
     as_json = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
     return home_option(name(as_json(command)))
 
@@ -53,24 +61,28 @@ class AddOptions:
 @click.command("add")
 @click.argument("model")
 @place_options
-@click.option(
+@option(
     "--from",
     "place",
     metavar="SOURCE",
     default=None,
     help=(
-        "A Hugging Face repository, a transformers folder or a GGUF file, served with llama.cpp (extra llama); "
-        "or the URL of an OpenAI-compatible server, such as http://127.0.0.1:8000/v1."
+        "A Hugging Face repository, a transformers folder, a LoRA adapter's folder or a GGUF file, served with "
+        "llama.cpp (extra llama); or the URL of an OpenAI-compatible server, such as http://127.0.0.1:8000/v1."
     ),
+    group=Heading.DATA,
 )
-@click.option(
+@option(
     "--torch",
     nargs=2,
     type=click.Path(path_type=Path, dir_okay=False),
     default=None,
     help="A job file and its trained weights. Both are copied into the registry.",
+    group=Heading.DATA,
 )
-@click.option("--ollama", nargs=2, default=None, help="URL of an Ollama server and the model's name there.")
+@option(
+    "--ollama", nargs=2, default=None, help="URL of an Ollama server and the model's name there.", group=Heading.DATA
+)
 @click.option(
     "--price",
     default="0",
@@ -80,18 +92,20 @@ class AddOptions:
         "that. 0 derives the price from the throughput, to earn 0.02 CYX per second."
     ),
 )
-@click.option(
+@option(
     "--quantisation",
     type=click.Choice(QUANTISATIONS),
     default=QUANTISATIONS[0],
     show_default=True,
     help="Quantization used when --from converts weights to GGUF.",
+    group=Heading.DATA,
 )
-@click.option(
+@option(
     "--context",
     type=int,
     default=None,
     help="Context length in tokens (prompt and completion), for --from and --ollama.",
+    group=Heading.DATA,
 )
 @option(
     "--max-concurrency",
@@ -99,20 +113,20 @@ class AddOptions:
     former=("--at-once",),
     type=click.IntRange(1, TALKS_MAX),
     default=None,
-    help="Maximum number of concurrent conversations on a model server (default: 8, or 1 with --ollama).",
+    help="Maximum concurrent conversations on a model server (default: 8, or 1 with --ollama).",
 )
 @option(
     "--skip-test",
     "no_try",
     former=("--no-try",),
     is_flag=True,
-    help="Skip the test that loads the model and generates a few tokens.",
+    help="Do not load the model to generate test tokens.",
 )
 @bundled("options", AddOptions)
 def add(options: AddOptions) -> None:
-    """Add a language model to the local registry under the name MODEL. Running nodes offer it within seconds."""
+    """Add a language model to the local registry as MODEL. Running nodes offer it within seconds."""
     from ...executor.models.record import check_record, write_record
-    from .shelf import facts, own_folder, price_text, speed_text
+    from .text import facts, own_folder, price_text, speed_text
 
     if [options.place, options.torch, options.ollama].count(None) != 2:
         raise LocalError("has no source", field="model", fix="give one of --from, --torch and --ollama")
@@ -130,12 +144,12 @@ def add(options: AddOptions) -> None:
         return draft if options.no_try else await _tried(draft, said.append)
 
     draft = trio.run(work)
-    shelved = write_record(folder, draft.record, program=draft.program, weights=draft.weights)
+    registered = write_record(folder, draft.record, program=draft.program, weights=draft.weights)
     if options.as_json:
-        click.echo(json.dumps({**facts(shelved), "said": "".join(said)}))
+        click.echo(json.dumps({**facts(registered), "said": "".join(said)}))
         return
     manifest = draft.record.manifest
-    click.echo(f"added {options.model}, with the model id {shelved.id.hex()}")
+    click.echo(f"added {options.model}, with the model id {registered.id.hex()}")
     click.echo(f"  {manifest.kind}, {manifest.quantisation}, context {manifest.context_length}")
     click.echo(f"  {price_text(draft.record)}")
     if draft.record.at_once > 1:
@@ -143,6 +157,7 @@ def add(options: AddOptions) -> None:
     if not options.no_try:
         click.echo(f"  {speed_text(draft.record.tokens_per_s_micro)}; its response to 'Hi': {plain(''.join(said))}")
     click.echo("  `cyxnode run` offers it, without a restart; see it with `cyxnode market models`")
+    click.echo(f"  try it with: cyxnode chat --model {options.model}")
 
 
 def parse_price(text: str) -> int:
@@ -151,25 +166,28 @@ def parse_price(text: str) -> int:
 
 
 def _check_free(folder: Path, model: str) -> None:
-    from ...executor.models.record import read_shelf
+    from ...compat.models import read_migrated
 
-    if any(one.record.manifest.name == model for one in read_shelf([folder])[0]):
+    if any(one.record.manifest.name == model for one in read_migrated([folder])[0]):
         fix = "choose another name, or: cyxnode models price, cyxnode models remove"
         raise LocalError(f"{plain(model)} is already registered", field="model", fix=fix)
 
 
 async def _draft(options: AddOptions, price: int) -> Draft:
-    from ...executor.models.adding import draft_gguf, draft_ollama, draft_server, draft_torch
+    from ...executor.models.kinds.captured import draft_torch
+    from ...executor.models.kinds.llama import draft_gguf
+    from ...executor.models.kinds.ollama import draft_ollama
+    from ...executor.models.kinds.table import drafter_for
 
     if options.torch is not None:
-        from ...client.jobs.text_model import captured_text_model
+        from ...frontend.jobs.text_model import captured_text_model
 
         return draft_torch(options.model, *captured_text_model(*options.torch), price)
-    if options.place is not None and is_server(options.place):
-        return await draft_server(options.model, options.place, price, context=options.context)
+    if options.place is not None and (draft := drafter_for(options.place)):
+        return await draft(options.model, options.place, price, context=options.context)
     if options.place is not None:
         say = partial(click.echo, err=True)
-        path = gguf_file(options.place, options.home / FILES, say, options.quantisation)
+        path = servable_gguf(options.place, options.home / FILES, say, options.quantisation)
         return draft_gguf(options.model, path, price, context=options.context)
     assert options.ollama is not None
     return await draft_ollama(options.model, *options.ollama, price, context=options.context)
@@ -177,16 +195,13 @@ async def _draft(options: AddOptions, price: int) -> Draft:
 
 async def _tried(draft: Draft, say: Callable[[str], None]) -> Draft:
     from ...executor.models.adding import try_draft
-    from ...executor.models.sources import LlamaSource, OllamaSource, ServerSource, TorchSource
+    from ...executor.models.kinds.table import BACKENDS
+
+    if not is_linux():
+        raise needs_linux("running a model")
     from ...executor.worker.runner import open_runner
 
-    match draft.record.manifest.kind:
-        case "torch":
-            async with open_runner(warm=0) as runner:
-                return await try_draft(draft, TorchSource(runner), say)
-        case "gguf":
-            return await try_draft(draft, LlamaSource(), say)
-        case "ollama":
-            return await try_draft(draft, OllamaSource(), say)
-        case "server":
-            return await try_draft(draft, ServerSource(), say)
+    backend = BACKENDS[draft.record.manifest.kind]
+    async with AsyncExitStack() as stack:
+        runner = await stack.enter_async_context(open_runner(warm=0)) if backend.needs_runner else None
+        return await try_draft(draft, backend.open(runner, "auto"), say)

@@ -15,11 +15,11 @@ import trio
 
 from ...client.profile import program_id
 from ...client.seeds import SeedSources, nobody_known, seeds
-from ...client.text import aligned, plain
+from ...common.text import aligned, plain
 from ...protocol.limits.shared import MICRO
 from ...protocol.messages.presence import Capability, ModelOffer
 from ...protocol.units import MicroCyx, NodeId, base58, format_cyx
-from ..options.paying import send_policy
+from ..options.paying import send_policy, sends_no_transaction
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import Command, chain_options, home_option
 
@@ -128,12 +128,13 @@ def observer_options(command: Command) -> Command:
         type=click.FloatRange(1, 60),
         default=8.0,
         show_default=True,
-        help="Maximum time to wait for nodes to announce themselves, in seconds.",
+        help="Maximum seconds to wait for nodes to announce themselves.",
     )
     return home_option(chain_options(seed_options(IN_HOME)(wait(as_json(command)))))
 
 
 @market.command("models")
+@sends_no_transaction
 @observer_options
 def models(home: Path, rpc: str, program: str | None, bootstrap: SeedSources, wait: float, as_json: bool) -> None:
     """List the language models that live nodes offer now."""
@@ -146,6 +147,7 @@ def models(home: Path, rpc: str, program: str | None, bootstrap: SeedSources, wa
 
 
 @market.command("nodes")
+@sends_no_transaction
 @observer_options
 def nodes(home: Path, rpc: str, program: str | None, bootstrap: SeedSources, wait: float, as_json: bool) -> None:
     """List the live nodes with their hardware, throughput and price per second."""

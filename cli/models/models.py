@@ -8,12 +8,13 @@ from pathlib import Path
 import click
 import msgspec
 
-from ...client.local.shelf import shelf_folders
-from ...client.text import aligned, plain
-from ...executor.models.record import Fault, Shelved, find, read_shelf, remove_record, write_record
+from ...client.local.models import registry_folders
+from ...common.text import aligned, plain
+from ...compat.models import read_migrated
+from ...executor.models.record import Fault, RegisteredModel, find, remove_record, write_record
 from ...protocol.units import format_cyx
 from .add import add, parse_price, place_options
-from .shelf import facts, missing, price_text, size_text, speed_text, where
+from .text import facts, missing, price_text, size_text, speed_text, where
 
 
 @click.group()
@@ -28,24 +29,24 @@ models.add_command(add)
 @place_options
 def list_models(home: Path, name: str | None, as_json: bool) -> None:
     """List the models in the local registry. This does not check whether their model servers are running."""
-    shelved, faults = read_shelf(shelf_folders(home, name))
+    registered, faults = read_migrated(registry_folders(home, name))
     if as_json:
-        for one in shelved:
+        for one in registered:
             click.echo(json.dumps({**facts(one), "missing": missing(one)}))
         for fault in faults:
             click.echo(json.dumps({"record": str(fault.path), "fault": fault.reason}))
         return
-    if shelved:
-        click.echo("\n".join(_table(shelved)))
+    if registered:
+        click.echo("\n".join(_table(registered)))
     for fault in faults:
         click.echo(_fault_line(fault))
-    if not shelved and not faults:
+    if not registered and not faults:
         click.echo("no model is registered (cyxnode models add)")
 
 
-def _table(shelved: tuple[Shelved, ...]) -> list[str]:
+def _table(registered: tuple[RegisteredModel, ...]) -> list[str]:
     rows = [("name", "id", "kind", "quantised", "context", "price", "files", "speed")]
-    for one in shelved:
+    for one in registered:
         record, manifest = one.record, one.record.manifest
         state = missing(one) or speed_text(record.tokens_per_s_micro)
         price = format_cyx(record.price_at(record.tokens_per_s_micro))
@@ -63,7 +64,7 @@ def _fault_line(fault: Fault) -> str:
 @place_options
 def show(model: str, home: Path, name: str | None, as_json: bool) -> None:
     """Show the details of a registered model. MODEL is its name or a prefix of its id."""
-    one = find(read_shelf(shelf_folders(home, name))[0], model)
+    one = find(read_migrated(registry_folders(home, name))[0], model)
     if as_json:
         click.echo(json.dumps({**facts(one), "missing": missing(one)}))
         return
@@ -91,7 +92,7 @@ def show(model: str, home: Path, name: str | None, as_json: bool) -> None:
 def remove(model: str, home: Path, name: str | None, as_json: bool) -> None:
     """Remove MODEL from the local registry. Running nodes finish their current requests, and a GGUF file is not
     deleted."""
-    one = find(read_shelf(shelf_folders(home, name))[0], model)
+    one = find(read_migrated(registry_folders(home, name))[0], model)
     remove_record(one)
     click.echo(json.dumps({"removed": one.id.hex()}) if as_json else f"removed {one.record.manifest.name}")
 
@@ -103,7 +104,7 @@ def remove(model: str, home: Path, name: str | None, as_json: bool) -> None:
 def price(model: str, price: str, home: Path, name: str | None, as_json: bool) -> None:
     """Set the price of MODEL. PRICE is in CYX per 1,000 tokens; 0 derives it from the throughput. Running nodes
     apply it within seconds, and open contracts keep their price."""
-    one = find(read_shelf(shelf_folders(home, name))[0], model)
+    one = find(read_migrated(registry_folders(home, name))[0], model)
     changed = write_record(one.folder, msgspec.structs.replace(one.record, price=parse_price(price)))
     click.echo(
         json.dumps(facts(changed)) if as_json else f"{changed.record.manifest.name}: {price_text(changed.record)}"

@@ -1,46 +1,62 @@
-"""The address under which a network is advertised. It is read from this machine's interfaces; no packet is sent."""
+"""The addresses under which a network is advertised, and where it listens."""
 
 from __future__ import annotations
 
 import ipaddress
-import socket
-from pathlib import Path
-
-import psutil
+from collections.abc import Mapping
+from dataclasses import dataclass
 
 from ...p2p.addresses import parse_address
 from ...p2p.peer_id import peer_id_text
 from ...protocol.callers import is_loopback
 from ...protocol.errors import LocalError
 from ...protocol.units import NodeId
+from .state import NetworkState
 
 LOOPBACK = "127.0.0.1"
-_VIRTUAL_INTERFACES = ("docker", "br-", "veth", "virbr", "cni", "podman")
+AUTO = "auto"
+ALL_INTERFACES = ("0.0.0.0", "::")
 
 
-def detect_host() -> str:
-    """This machine's best IPv4 address: a public one, else that of the default route, else any, else loopback."""
-    status, routed = psutil.net_if_stats(), _default_interfaces()
-    found = [
-        (not ip.is_global, name not in routed, name.startswith(_VIRTUAL_INTERFACES), str(ip))
-        for name, entries in psutil.net_if_addrs().items()
-        if name not in status or status[name].isup
-        for ip in (ipaddress.IPv4Address(entry.address) for entry in entries if entry.family == socket.AF_INET)
-        if not (ip.is_loopback or ip.is_link_local)
-    ]
-    return min(found)[-1] if found else LOOPBACK
+@dataclass(frozen=True, slots=True)
+class Address:
+    """`kind` says who can reach it; "lost" is one that this machine seems to have had."""
+
+    host: str
+    kind: str
+    rpc_port: int
+    peer_port: int
 
 
-def _default_interfaces() -> set[str]:
-    try:
-        routes = [line.split() for line in Path("/proc/net/route").read_text().splitlines()]
-    except OSError:
-        return set()
-    return {route[0] for route in routes if route[1:2] == ["00000000"]}
+def advertised_addresses(state: NetworkState, own: Mapping[str, str], router: Address | None) -> list[Address]:
+    """--host, the router's address, and those of the machine's `own` on which the network listens."""
+    hosts = {state.host: _kind_of_host(state.host, own)} if state.host else {}
+    if state.listen in ALL_INTERFACES:
+        hosts |= own
+    elif not hosts:
+        hosts[state.listen] = _kind_of_host(state.listen, own)
+    found = [Address(host, kind, state.rpc_port, state.peer_port) for host, kind in hosts.items()]
+    if router is not None and router not in found:
+        found.insert(1 if state.host else 0, router)
+    return found
+
+
+def _kind_of_host(host: str, own: Mapping[str, str]) -> str:
+    """A public address that the machine lacks is its router's, unless the machine has a public address itself."""
+    if is_loopback(host):
+        return "this machine"
+    if (ip := _ip(host)) is None:
+        return "DNS name"
+    if str(ip) in own:
+        return own[str(ip)]
+    is_public = any(kind == "internet" and (":" in one) == (ip.version == 6) for one, kind in own.items())
+    return "internet" if ip.is_global and not is_public else "lost"
 
 
 def checked_host(text: str) -> str:
-    """An IP address or DNS name that peers could dial."""
+    """An IP address or DNS name that peers could dial; empty for "auto"."""
+    if text == AUTO:
+        return ""
     host = text.strip("[]")
     try:
         if _ip(host) is None and host.rpartition(".")[2].isdigit():
@@ -61,19 +77,10 @@ def checked_listen(text: str) -> str:
 
 
 def default_listen(host: str) -> str:
-    """All interfaces of the host's address family; only loopback if that is what is advertised."""
+    """All interfaces; only loopback if that is what is advertised."""
     if is_loopback(host):
         return host if _ip(host) else LOOPBACK
     return "::" if ":" in host else "0.0.0.0"
-
-
-def local_host(listen: str) -> str:
-    """Where this machine reaches its own listener."""
-    return {"0.0.0.0": LOOPBACK, "::": "::1"}.get(listen, listen)
-
-
-def http_url(host: str, port: int) -> str:
-    return f"http://{f'[{host}]' if ':' in host else host}:{port}"
 
 
 def peer_address(host: str, port: int, node: NodeId) -> str:
@@ -81,21 +88,31 @@ def peer_address(host: str, port: int, node: NodeId) -> str:
     return f"/{f'ip{ip.version}' if ip else 'dns4'}/{host}/tcp/{port}/p2p/{peer_id_text(node)}"
 
 
-def reach_warning(host: str, listen: str) -> str | None:
-    """Why some invited people will not reach `host`."""
-    fix = "(fix: run again with --host ADDRESS)"
-    if is_loopback(host):
-        return f"{host} is a loopback address: no other machine can join with this invite {fix}"
-    if is_loopback(listen):
-        return f"the network listens on {listen}: other machines reach it only through a tunnel or proxy"
-    if (ip := _ip(host)) is None or ip.is_global:
-        return None
-    if all(entry.address != host for entries in psutil.net_if_addrs().values() for entry in entries):
-        return f"{host} is a private address that this machine does not have; it may have changed {fix}"
-    return (
-        f"{host} is a private address: only machines in the same LAN or VPN can join. For others, forward the ports "
-        "on your router and run again with --host PUBLIC_ADDRESS"
-    )
+def reach_warnings(state: NetworkState, addresses: list[Address]) -> list[str]:
+    """Why some invited people will not reach the network."""
+    kinds, fix = {address.kind for address in addresses}, "(fix: run again with --host ADDRESS)"
+    if not addresses:
+        return ["this machine has no network address; it will be advertised as soon as there is one"]
+    if kinds == {"this machine"}:
+        return [f"{addresses[0].host} is a loopback address: no other machine can join with this invite {fix}"]
+    if is_loopback(state.listen):
+        return [f"the network listens on {state.listen}: other machines reach it only through a tunnel or proxy"]
+    found = [
+        f"{address.host} is not an address of this machine; it may have changed (fix: unless a router forwards it "
+        f"here, run again with --host {AUTO} or another address)"
+        for address in addresses
+        if address.kind == "lost"
+    ]
+    near = [(one.kind, ":" in one.host) for one in addresses]
+    if not found and "DNS name" not in kinds and ("internet", False) not in near:
+        ways = {"LAN": "in the same LAN", "VPN": "on the same VPN", "internet": "with IPv6"}
+        who = " or ".join(text for kind, text in ways.items() if kind in kinds)
+        ports = state.peer_port if state.cluster_rpc else f"{state.rpc_port} and {state.peer_port}"
+        found.append(
+            f"only machines {who} can join. For others, use a VPN such as Tailscale, or forward TCP {ports} on your "
+            "router and run again with --host PUBLIC_ADDRESS"
+        )
+    return found
 
 
 def _ip(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:

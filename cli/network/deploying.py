@@ -14,10 +14,14 @@ from ...ledger.deployment.founding import PLACE_STAKE, program_elf
 from ...ledger.deployment.network import DeploymentPlan, NetworkTerms, deploy_network, remaining_cost
 from ...ledger.wallet.faucet import transfer_lamports
 from ...protocol.errors import LocalError
-from ...protocol.units import NodeId, base58, format_sol
+from ...protocol.units import NodeId, base58, format_sol, parse_sol
+from ..chain.progress import UploadProgress
 from ..chain.session import ask, on_terminal, wait_for_finality
-from .options import NetworkOptions
+from .options import GRANT_RESERVE_LAMPORTS, GRANT_SOL_CLUSTER, NetworkOptions
 from .state import NetworkFolder, NetworkState
+
+GRANTS_FUNDED = 10  # for which a new network's authority gets SOL, as far as the payer has it
+_GRANT_LAMPORTS = parse_sol(GRANT_SOL_CLUSTER, field="sol") + GRANT_RESERVE_LAMPORTS
 
 
 def deployment_plan(folder: NetworkFolder) -> DeploymentPlan:
@@ -31,41 +35,52 @@ async def deploy_on_cluster(rpc: Rpc, folder: NetworkFolder, state: NetworkState
     """Do the steps that are still missing. Nothing is spent, and `state` is not saved, before the user has agreed."""
     plan = deployment_plan(folder)
     authority, cost = NodeId(bytes(plan.payer.pubkey())), await remaining_cost(rpc, plan)
-    short = max(0, cost.needed - cost.held)
+    transfer = 0
     if cost.needed:
         click.echo(
             f"Deploying costs at most {format_sol(cost.needed)} SOL, nearly all of it rent for the program. "
             f"The network's authority {base58(authority)} holds {format_sol(cost.held)} SOL.",
             err=True,
         )
-        await _check_funds(rpc, options, authority, short)
+        transfer = await _payers_share(rpc, options, authority, cost.needed - cost.held)
+        if transfer:
+            grants = (cost.held + transfer - cost.needed) // _GRANT_LAMPORTS
+            click.echo(
+                f"It gets {format_sol(transfer)} SOL from {options.payer}: enough for that, "
+                f"and to fund {grants} members with `cyxnode network grant`.",
+                err=True,
+            )
         if not options.yes and not on_terminal():
             raise LocalError("there is no terminal to confirm the cost", field="yes", fix="add --yes")
         ask("Deploy?", yes=options.yes)
     folder.save(state)
-    if short and options.payer:
-        await transfer_lamports(rpc, load_key(options.payer), authority, short, reference=os.urandom(8).hex())
-    await deploy_network(rpc, plan, warn=warn, progress=_progress)
+    if transfer and options.payer:
+        await transfer_lamports(rpc, load_key(options.payer), authority, transfer, reference=os.urandom(8).hex())
+    await deploy_network(rpc, plan, warn=warn, progress=UploadProgress())
     await wait_for_finality(rpc)
 
 
-async def _check_funds(rpc: Rpc, options: NetworkOptions, authority: NodeId, short: int) -> None:
-    if not short:
-        return
+async def _payers_share(rpc: Rpc, options: NetworkOptions, authority: NodeId, short: int) -> int:
+    """The lamports that --payer sends the authority, which lacks `short` for the deployment (negative: it has more).
+    Raises LocalError if the two cannot pay for the deployment."""
+    wanted = max(0, short + GRANTS_FUNDED * _GRANT_LAMPORTS)
     if options.payer is None:
-        fix = f"send that to {base58(authority)} and run the same command again, or add --payer KEY_FILE"
+        if short <= 0:
+            return 0
+        fix = (
+            f"send that to {base58(authority)}, or {format_sol(wanted)} SOL to fund {GRANTS_FUNDED} members as well, "
+            "and run the same command again, or add --payer KEY_FILE"
+        )
         raise LocalError(f"the authority needs {format_sol(short)} SOL more", field="payer", fix=fix)
     payer = load_key(options.payer).node_id
     account = await rpc.get_account(payer)
-    needed = short + await rpc.rent(0) + LAMPORTS_PER_SIGNATURE + rpc.policy.priority_fee_max_lamports
-    if (missing := needed - (account.lamports if account else 0)) > 0:
+    kept = await rpc.rent(0) + LAMPORTS_PER_SIGNATURE + rpc.policy.priority_fee_max_lamports
+    spare = (account.lamports if account else 0) - kept
+    if short > max(0, spare):
         fix = f"send that to {base58(payer)} and run the same command again"
-        raise LocalError(f"{options.payer} needs {format_sol(missing)} SOL more", field="payer", fix=fix)
+        raise LocalError(f"{options.payer} needs {format_sol(short - spare)} SOL more", field="payer", fix=fix)
+    return max(0, min(wanted, spare))
 
 
 def warn(text: str) -> None:
     click.echo(f"warning: {text}", err=True)
-
-
-def _progress(done: int, total: int) -> None:
-    click.echo(f"\ruploading the program: {done} of {total} chunks", err=True, nl=done == total)

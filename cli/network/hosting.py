@@ -2,40 +2,37 @@
 
 from __future__ import annotations
 
-import shlex
-import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
-from pathlib import Path
-from urllib.parse import urlsplit
 
+import click
 import trio
 from msgspec.structs import replace
 from solders.pubkey import Pubkey
 
-from ...client.network.invite import Invite, read_invite, sign_invite
-from ...client.network.joining import authority_of
+from ...client.network.invite import Invite, read_invite
+from ...client.network.joining import authority_of, join_network
 from ...client.profile import Profile
 from ...client.seeds import SeedSources
-from ...http_server import open_listeners
-from ...ledger.client.endpoint import origin, secrets_in
+from ...common.http_server import open_listeners
 from ...ledger.client.http import open_http_rpc
 from ...ledger.deployment.deploy import program_data
 from ...ledger.deployment.founding import read_config
 from ...ledger.private.chain import CHAIN_FOLDER, open_private_chain
-from ...protocol.callers import is_loopback
+from ...ledger.private.tls import load_certificate
+from ...p2p.upnp import Forwarding, forward_ports
+from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import LocalError
-from ...protocol.limits.shared import MICRO
-from ...protocol.units import NodeId, base58
+from ...protocol.units import base58
 from ..node.bootstrap import open_bootstrap_node
 from ..node.config import BootstrapConfig
 from ..options.paying import send_policy
-from ..options.serving import say_ready
-from .addresses import peer_address, reach_warning
-from .deploying import deploy_on_cluster, deployment_plan, warn
-from .joining import invite_facts
+from .addresses import ALL_INTERFACES
+from .deploying import deploy_on_cluster, deployment_plan
 from .options import NetworkOptions
-from .state import CURRENT_INVITE, NetworkFolder, NetworkState, write_private
+from .publishing import AddressPublisher, has_only_moved
+from .report import StartReport
+from .state import CURRENT_INVITE, NetworkFolder, NetworkState
 
 
 async def prepare(folder: NetworkFolder, state: NetworkState, options: NetworkOptions) -> NetworkState:
@@ -66,6 +63,16 @@ async def prepare(folder: NetworkFolder, state: NetworkState, options: NetworkOp
 
 async def serve(folder: NetworkFolder, state: NetworkState, options: NetworkOptions, stop: trio.Event) -> None:
     """Run the network until `stop` is set."""
+    async with open_network(folder, state, options) as report:
+        report.say(as_json=options.as_json)
+        await stop.wait()
+
+
+@asynccontextmanager
+async def open_network(
+    folder: NetworkFolder, state: NetworkState, options: NetworkOptions
+) -> AsyncIterator[StartReport]:
+    """Run the chain and the bootstrap node, write the invite, and make this home a member."""
     async with _open_chain(folder, state) as state:
         folder.save(state)
         program = base58(folder.key("program").node_id)
@@ -81,10 +88,28 @@ async def serve(folder: NetworkFolder, state: NetworkState, options: NetworkOpti
             until_stdin_closes=options.until_stdin_closes,
         )
         key, node_folder = profile.identity()
-        async with open_bootstrap_node(node, key, node_folder, ()) as (_, metrics_url):
-            invite, replaced = await _write_invite(folder, state, key.node_id)
-            _report(folder, state, invite, replaced=replaced, metrics_url=metrics_url, as_json=options.as_json)
-            await stop.wait()
+        publisher = await _new_publisher(folder, state, key)
+        async with _forward_ports(state, publisher) as forwarding:
+            last, invite = publisher.invite, publisher.publish()
+            changes, not_joined = _changes(last, publisher), _join_own_network(folder)
+            async with open_bootstrap_node(node, key, node_folder, (), publisher.run) as (_, metrics_url):
+                warnings = changes + not_joined
+                yield StartReport(
+                    folder, state, invite, publisher.addresses, warnings, not not_joined, metrics_url, forwarding
+                )
+
+
+@asynccontextmanager
+async def _forward_ports(state: NetworkState, publisher: AddressPublisher) -> AsyncIterator[Forwarding]:
+    """Have the router forward the ports, and advertise its address. The numbers stay, since old invites hold them."""
+
+    def changed(forwarding: Forwarding) -> None:
+        publisher.set_router_address(forwarding.host or None)
+        click.echo(str(forwarding), err=True)
+
+    async with forward_ports(state.listen, state.ports, changed, enabled=state.upnp, same_ports=True) as forwarding:
+        publisher.set_router_address(forwarding.host or None)
+        yield forwarding
 
 
 @asynccontextmanager
@@ -100,12 +125,25 @@ async def _open_chain(folder: NetworkFolder, state: NetworkState) -> AsyncIterat
     )
     if state.genesis and not (folder.path / CHAIN_FOLDER).is_dir():
         raise lost
-    plan, listeners = deployment_plan(folder), await open_listeners(state.listen, state.rpc_port, field="rpc-port")
-    port = listeners[0].socket.getsockname()[1]
-    async with open_private_chain(folder.path, plan, state.limits, state.token, listeners) as cluster:
+    tls, certificate = load_certificate(folder.path) if state.tls else (None, "")
+    plan, listeners = deployment_plan(folder), await _open_rpc_listeners(state)
+    port, plain_http = listeners[0].socket.getsockname()[1], state.plain_http or bool(state.invite_rpc)  # for its proxy
+    async with open_private_chain(
+        folder.path, plan, state.limits, state.token, listeners, tls=tls, plain_http=plain_http
+    ) as cluster:
         if state.genesis not in ("", genesis := base58(cluster.genesis_hash)):
             raise lost
-        yield replace(state, rpc_port=port, genesis=genesis)
+        yield replace(state, rpc_port=port, genesis=genesis, certificate=certificate)
+
+
+async def _open_rpc_listeners(state: NetworkState) -> list[trio.SocketListener]:
+    """All interfaces means both IPv4 and IPv6, as far as the machine has them."""
+    listeners = await open_listeners(state.listen, state.rpc_port, field="rpc-port")
+    if state.listen in ALL_INTERFACES:
+        (other,) = set(ALL_INTERFACES) - {state.listen}
+        with suppress(LocalError):
+            listeners += await open_listeners(other, listeners[0].socket.getsockname()[1], field="rpc-port")
+    return listeners
 
 
 def _check_invite_path(folder: NetworkFolder, state: NetworkState) -> None:
@@ -121,77 +159,48 @@ def _check_invite_path(folder: NetworkFolder, state: NetworkState) -> None:
             raise LocalError(f"{path} exists and is not this network's invite", field="out", fix="choose another path")
 
 
-async def _write_invite(folder: NetworkFolder, state: NetworkState, bootstrap: NodeId) -> tuple[Invite, bool]:
-    """Also returns whether it replaces an earlier one. The authority's key is read only if the content has changed."""
+async def _new_publisher(folder: NetworkFolder, state: NetworkState, key: KeyPair) -> AddressPublisher:
+    """`key` is the bootstrap node's."""
     program = Pubkey.from_bytes(folder.key("program").node_id)
     async with open_http_rpc(state.own_rpc, send_policy()) as rpc:
         installed, config = await program_data(rpc, program), await read_config(rpc, program)
     if installed is None or config is None:
         raise LocalError(f"the program {program} is no longer on the chain", field="rpc", fix="create a new network")
-    record, last = folder.path / CURRENT_INVITE, None
-    with suppress(LocalError):
-        last = read_invite(record)
-    invite = Invite(
+    terms = Invite(
         name=state.name,
         rpc=state.members_rpc,
         genesis=state.genesis,
         program=str(program),
         mint=base58(config.mint),
-        bootstrap=(peer_address(state.host, state.peer_port, bootstrap),),
+        bootstrap=(),
         faucet=state.limits.faucet and not state.cluster_rpc,
         min_jurors=state.min_jurors,
-        issued_at_s=last.issued_at_s if last else 0,
+        issued_at_s=0,
         authority=base58(authority_of(installed, config)),
     )
-    if changed := invite != last:
-        invite = replace(invite, issued_at_s=max(int(time.time()), invite.issued_at_s + 1))
-        signer = folder.key("authority" if installed.authority else "treasury")
-        write_private(record, sign_invite(invite, signer), "home")
-    write_private(folder.invite_path(state), record.read_bytes(), "out")
-    return invite, changed and last is not None
+    return AddressPublisher(folder, state, terms, "authority" if installed.authority else "treasury", key)
 
 
-def _report(
-    folder: NetworkFolder, state: NetworkState, invite: Invite, *, replaced: bool, metrics_url: str, as_json: bool
-) -> None:
-    path = folder.invite_path(state)
-    ports = [state.peer_port] if state.cluster_rpc else [state.rpc_port, state.peer_port]
-    for warning in _warnings(state, replaced=replaced):
-        warn(warning)
-    text = _instructions(folder, state, invite, path, ports)
-    say_ready(as_json, text, invite=str(path), ports=ports, metrics=metrics_url, **invite_facts(invite))
+def _changes(last: Invite | None, publisher: AddressPublisher) -> list[str]:
+    """What the members of an earlier start have to do."""
+    invite, record = publisher.invite, publisher.exchange.record
+    assert invite is not None and record is not None, "it has published"
+    if invite.sequence < record.sequence:
+        return ["the invite has former addresses, since the authority's key is offline (fix: start once with the key)"]
+    if last is None or last == invite:
+        return []
+    if has_only_moved(last, invite):
+        return [
+            "the network's addresses have changed. Members follow if they reach one of them, or a member who knows; "
+            "send the new invite to the others"
+        ]
+    return ["the invite has changed: send the new file to all members, who join with it again"]
 
 
-def _warnings(state: NetworkState, *, replaced: bool) -> list[str]:
-    found = [warning] if (warning := reach_warning(state.host, state.listen)) else []
-    url, fix = state.members_rpc, "(fix: give members another endpoint with --invite-rpc URL)"
-    if state.cluster_rpc and secrets_in(url):
-        found.append(f"the invite holds your RPC URL, including its API key {fix}")
-    if state.cluster_rpc and is_loopback(urlsplit(url).hostname or "") and not is_loopback(state.host):
-        found.append(f"the invite's RPC URL {origin(url)} works only on this machine {fix}")
-    if replaced:
-        found.append("the invite has changed: send the new file to all members, who join with it again")
-    return found
-
-
-def _instructions(folder: NetworkFolder, state: NetworkState, invite: Invite, path: Path, ports: list[int]) -> str:
-    limits, file = state.limits, shlex.quote(path.name)
-    faucet = (
-        f"{limits.faucet_per_key / MICRO:,.10g} CYX per key, {limits.faucet_per_address / MICRO:,.10g} per IP address, "
-        f"{limits.faucet_per_day / MICRO:,.10g} per day"
-        if invite.faucet
-        else "none; fund each member with `cyxnode network grant ADDRESS`"
-    )
-    return f"""\
-The network "{invite.name}" is running. Ctrl-C stops it, and `cyxnode network run` starts it again.
-  chain        {origin(invite.rpc)} ({"Solana cluster" if state.cluster_rpc else "private"})
-  bootstrap    {invite.bootstrap[0]}
-  fingerprint  {invite.fingerprint}
-  faucet       {faucet}
-  keys         {folder.path} (back this folder up, and keep it secret)
-
-1. Open TCP port{"s" * (len(ports) > 1)} {" and ".join(map(str, ports))} of {state.host} in your firewall.
-2. Send {path} to your friends, and tell them the fingerprint by another channel.
-3. To sell compute:  cyxnode up {file}
-   To buy compute:   cyxnode network join {file}
-Jobs start once {invite.min_jurors + 1} providers are up: one works, and {invite.min_jurors} verify."""
+def _join_own_network(folder: NetworkFolder) -> list[str]:
+    """Returns why not, if the home belongs to another network."""
+    try:
+        join_network(folder.path.parent, folder.path / CURRENT_INVITE, verify=False)
+    except LocalError as error:
+        return [f"this home has not joined its own network: {error.message} (fix: {error.fix})"]
+    return []

@@ -35,9 +35,10 @@ json_option = click.option("--json", "as_json", is_flag=True, help="Print one JS
 def join(invite: Path, home: Path, switch: bool, as_json: bool) -> None:
     """Verify the INVITE file and make its network the default for all commands, the gateway and the Python API."""
     from ...client.network.joining import join_network
+    from ...client.network.membership import current_view
 
     result = join_network(home, invite, switch=switch)
-    for place in overriding_settings(home, result.invite):
+    for place in overriding_settings(home, current_view(home, result.invite)):
         click.echo(f"warning: {place} overrides the invite (fix: remove it)", err=True)
     if as_json:
         click.echo(json.dumps({**invite_facts(result.invite), "new": result.is_new}))
@@ -56,13 +57,14 @@ def show(invite: Path | None, home: Path, offline: bool, as_json: bool) -> None:
     """Show the network that this home has joined or created, or the one in INVITE, and verify it against its chain."""
     from ...client.network.invite import read_invite
     from ...client.network.joining import verify_on_chain
-    from ...client.network.membership import joined_invite
+    from ...client.network.membership import current_view, joined_invite
 
     shown = read_invite(invite) if invite else joined_invite(home)
     if shown is None and (created := NetworkFolder.of(home).path / CURRENT_INVITE).exists():
         shown = read_invite(created)
     if shown is None:
         raise LocalError(f"{home} has joined no network", field="home", fix="run `cyxnode network join INVITE`")
+    shown = current_view(home, shown)
     facts, failure = invite_facts(shown) | {"verified": False}, None
     if not offline:
         try:
@@ -89,7 +91,7 @@ def leave(home: Path) -> None:
 
 def invite_facts(invite: Invite) -> dict[str, Any]:
     """What may be printed of an invite: everything but the access token."""
-    from ...client.text import utc_text
+    from ...common.text import utc_text
     from ...ledger.client.endpoint import redact_url
 
     plain = ("genesis", "program", "mint", "authority", "bootstrap", "faucet", "min_jurors")

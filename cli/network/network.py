@@ -5,9 +5,10 @@ from __future__ import annotations
 import click
 
 from .joining import join, leave, show
-from .operating import create, grant, run
+from .operating import create, grant, run, stop
+from .status import status
 
 
-@click.group(commands=[create, run, grant, join, show, leave])
+@click.group(commands=[create, run, stop, grant, join, show, status, leave])
 def network() -> None:
     """Create a network, or join one with its invite file."""

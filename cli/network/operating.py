@@ -1,27 +1,29 @@
-"""`cyxnode network create | run | grant`: the operator's commands."""
+"""`cyxnode network create | run | stop | grant`: the operator's commands."""
 
 from __future__ import annotations
 
 import json
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 import trio
 
+from ...client.profile import load_key
+from ...common.options import option, options_from
 from ...protocol.errors import ChainUnreachable, LocalError, TransactionUnknown
 from ...protocol.units import Lamports, MicroCyx, base58, format_cyx, format_sol, parse_id, parse_sol
 from ..chain.session import ask, wait_for_finality, yes_option
-from ..options.declare import option, options_from
 from ..options.paying import paying_options, send_policy
 from ..options.serving import run_until_told
 from ..options.settings import cyx_option, home_option
 from .joining import json_option
-from .options import NetworkOptions, next_state
-from .state import NetworkFolder
+from .options import GRANT_RESERVE_LAMPORTS, GRANT_SOL_CLUSTER, GRANT_SOL_PRIVATE, NetworkOptions, next_state
+from .state import NetworkFolder, local_host
 
-GRANT_SOL_PRIVATE, GRANT_SOL_CLUSTER = "1", "0.05"
-GRANT_RESERVE_LAMPORTS = 3_100_000  # the fee, and rent for the authority and for a new token account
+if TYPE_CHECKING:
+    from .report import StartReport
 
 
 @click.command()
@@ -45,13 +47,49 @@ def run(options: NetworkOptions) -> None:
     _start(options)
 
 
+@click.command()
+@home_option
+def stop(home: Path) -> None:
+    """Stop the network's systemd service and remove it. Its chain and keys are kept."""
+    from .service import NetworkService
+
+    NetworkFolder.of(home).require()
+    if NetworkService(home).remove():
+        click.echo("stopped the network; `cyxnode network run --service` starts it again")
+    else:
+        click.echo("the network has no service; if it runs in a terminal, press Ctrl-C there")
+
+
 def _start(options: NetworkOptions) -> None:
     from .hosting import prepare, serve
 
     folder = NetworkFolder.of(options.home)
+    if options.service:
+        return _start_service(folder, options)
     with folder.locked():
         state = trio.run(prepare, folder, next_state(options, folder.load()), options)
         run_until_told(partial(serve, folder, state, options), until_stdin_closes=options.until_stdin_closes)
+
+
+def _start_service(folder: NetworkFolder, options: NetworkOptions) -> None:
+    """The network first starts once in this process, where questions and errors reach the user."""
+    from ...common.systemd import LINGER_ADVICE, lingers, require_systemd
+    from .hosting import open_network, prepare
+    from .service import NetworkService
+
+    async def start_once() -> StartReport:
+        state = await prepare(folder, next_state(options, folder.load()), options)
+        async with open_network(folder, state, options) as report:
+            return report
+
+    require_systemd("cyxnode network create")
+    service = NetworkService(options.home, options.metrics)
+    with service.paused(), folder.locked():
+        report = trio.run(start_once)
+    service.start_network(local_host(report.state.listen), report.state.peer_port)
+    report.say(as_json=options.as_json, service=service.unit)
+    if not lingers():
+        click.echo(LINGER_ADVICE, err=options.as_json)
 
 
 @click.command()
@@ -64,10 +102,17 @@ def _start(options: NetworkOptions) -> None:
     parse=partial(parse_sol, field="sol"),
     help=f"SOL for fees. [default: {GRANT_SOL_PRIVATE} on a private chain, {GRANT_SOL_CLUSTER} on a cluster]",
 )
+@click.option(
+    "--payer",
+    type=click.Path(path_type=Path, dir_okay=False),
+    help="Key file that pays the SOL and the fee. [default: the network's authority]",
+)
 @paying_options
 @yes_option
 @json_option
-def grant(address: str, home: Path, cyx: MicroCyx, sol: Lamports | None, yes: bool, as_json: bool) -> None:
+def grant(
+    address: str, home: Path, cyx: MicroCyx, sol: Lamports | None, payer: Path | None, yes: bool, as_json: bool
+) -> None:
     """Fund the key at ADDRESS from the network's authority. The faucet's limits do not apply."""
     from solders.keypair import Keypair
     from solders.pubkey import Pubkey
@@ -79,6 +124,7 @@ def grant(address: str, home: Path, cyx: MicroCyx, sol: Lamports | None, yes: bo
 
     receiver, folder = parse_id(address, field="address"), NetworkFolder.of(home)
     state, key = folder.require(), folder.key("authority")
+    paying = key if payer is None else load_key(payer)
     lamports = (
         parse_sol(GRANT_SOL_CLUSTER if state.cluster_rpc else GRANT_SOL_PRIVATE, field="sol") if sol is None else sol
     )
@@ -89,15 +135,16 @@ def grant(address: str, home: Path, cyx: MicroCyx, sol: Lamports | None, yes: bo
 
     async def send() -> str:
         async with open_http_rpc(state.own_rpc, send_policy()) as rpc:
-            ledger, signer = LedgerClient(rpc, key, folder.key("program").node_id), Keypair.from_seed(key.seed)
-            mint, held = Pubkey.from_bytes((await ledger.config()).mint), (await ledger.wallet(key.node_id)).lamports
+            ledger = LedgerClient(rpc, key, folder.key("program").node_id)
+            mint, held = Pubkey.from_bytes((await ledger.config()).mint), (await ledger.wallet(paying.node_id)).lamports
             if lamports > held - GRANT_RESERVE_LAMPORTS:
-                fix = f"send SOL to {base58(key.node_id)}, or grant less"
-                raise LocalError(f"the authority holds only {format_sol(held)} SOL", field="sol", fix=fix)
+                fix = f"send SOL to {base58(paying.node_id)}, give --payer a funded key file, or grant less"
+                raise LocalError(f"{payer or 'the authority'} holds only {format_sol(held)} SOL", field="sol", fix=fix)
+            signers = [Keypair.from_seed(seed) for seed in dict.fromkeys([paying.seed, *([key.seed] if cyx else [])])]
             instructions = grant_instructions(
-                signer.pubkey(), mint, Pubkey.from_bytes(receiver), micro_cyx=cyx, lamports=lamports
+                Pubkey(key.node_id), mint, Pubkey(receiver), micro_cyx=cyx, lamports=lamports, payer=signers[0].pubkey()
             )
-            signature = await send_and_confirm(rpc, instructions, [signer])
+            signature = await send_and_confirm(rpc, instructions, signers)
             await wait_for_finality(rpc, signature)
             return signature
 

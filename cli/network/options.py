@@ -15,19 +15,23 @@ from typing import Any
 import click
 from msgspec.structs import replace
 
+from ...client.network.funding import FAUCET_MICRO_CYX
 from ...client.network.invite import JURORS_MAX, JURORS_MIN, NAME_MAX_CHARS, check_name
 from ...client.requester.locations import stored_location
+from ...common.listen import parse_listen
+from ...common.options import Heading, included, setting
 from ...ledger.client.endpoint import check_url
 from ...ledger.private.quotas import MemberLimits
 from ...protocol.errors import LocalError
 from ...protocol.limits.shared import MICRO
 from ...protocol.units import parse_cyx
-from ..options.declare import included, setting
-from ..options.serving import json_option, parse_listen, until_stdin_closes_option
+from ..options.serving import json_option, until_stdin_closes_option
 from ..options.settings import BOOTSTRAP_PORT, CHAIN_PORT, home_option
-from .addresses import checked_host, checked_listen, default_listen, detect_host
-from .state import NetworkFolder, NetworkState
+from .addresses import AUTO, checked_host, checked_listen, default_listen
+from .state import FORMAT_VERSION, NetworkFolder, NetworkState
 
+GRANT_SOL_PRIVATE, GRANT_SOL_CLUSTER = "1", "0.05"
+GRANT_RESERVE_LAMPORTS = 3_100_000  # the fee, and rent for the authority and for a new token account
 _DEFAULTS = MemberLimits()
 _LIMIT_OPTIONS = ("faucet", "faucet_per_key", "faucet_per_address", "faucet_per_day", "jurors_per_address")
 _PORT, _FILE = click.IntRange(0, 65535), click.Path(path_type=Path, dir_okay=False)
@@ -46,14 +50,16 @@ def _checked_by(check: Callable[[str], None]) -> Callable[[str], str]:
     return parse
 
 
-def _faucet_limit(per: str, text: str, default: int) -> Any:
+def _faucet_limit(per: str, text: str, default: int | None) -> Any:
     def parse(written: str) -> int:
-        if (amount := parse_cyx(written, field=f"faucet-per-{per}")) < _DEFAULTS.faucet_per_key:
-            fix = f"allow at least {_DEFAULTS.faucet_per_key // MICRO} CYX, or use --no-faucet"
+        if (amount := parse_cyx(written, field=f"faucet-per-{per}")) < FAUCET_MICRO_CYX:
+            fix = f"allow at least {FAUCET_MICRO_CYX // MICRO} CYX, or use --no-faucet"
             raise LocalError(f"{written} CYX is less than a new key asks for", field=f"faucet-per-{per}", fix=fix)
         return amount
 
-    return _remembered(text, default // MICRO, metavar="CYX", parse=parse)
+    return _remembered(
+        text, "none" if default is None else default // MICRO, metavar="CYX", parse=parse, group=Heading.FAUCET
+    )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -63,48 +69,76 @@ class NetworkOptions:
     home: Path = included(home_option)
     name: str | None = _remembered("Name that members see.", "this machine's name", parse=_checked_by(check_name))
     host: str | None = _remembered(
-        "IP address or DNS name by which others reach this machine.", "detected", metavar="ADDRESS", parse=checked_host
+        "Public IP address or DNS name, advertised before this machine's own addresses.",
+        AUTO,
+        metavar="ADDRESS",
+        parse=checked_host,
+        group=Heading.NETWORK,
     )
-    listen: str | None = _remembered("IP address to listen on.", "all", metavar="ADDRESS", parse=checked_listen)
-    rpc_port: int | None = _remembered("Port of the private chain; 0 picks one.", CHAIN_PORT, type=_PORT)
-    peer_port: int | None = _remembered("Port of the bootstrap node; 0 picks one.", BOOTSTRAP_PORT, type=_PORT)
+    listen: str | None = _remembered(
+        "IP address to listen on.", "all", metavar="ADDRESS", parse=checked_listen, group=Heading.NETWORK
+    )
+    rpc_port: int | None = _remembered(
+        "Port of the private chain; 0 picks one.", CHAIN_PORT, type=_PORT, group=Heading.NETWORK
+    )
+    peer_port: int | None = _remembered(
+        "Port of the bootstrap node; 0 picks one.", BOOTSTRAP_PORT, type=_PORT, group=Heading.NETWORK
+    )
+    upnp: bool | None = _remembered(
+        "Have the router forward the ports by UPnP.",
+        "on, unless CYXNODE_UPNP=0",
+        flag="--upnp/--no-upnp",
+        group=Heading.NETWORK,
+    )
     out: Path | None = _remembered("Where to write the invite.", "network/NAME.invite in --home", type=_FILE)
     rpc: str | None = _remembered(
         "Deploy on the Solana cluster at this URL instead of running a private chain.",
         metavar="URL",
         parse=_checked_by(check_url),
+        group=Heading.CHAIN,
     )
-    payer: Path | None = _remembered("With --rpc: key file that sends the authority the SOL it needs.", type=_FILE)
+    payer: Path | None = _remembered(
+        "With --rpc: key file that sends the authority the SOL it needs.", type=_FILE, group=Heading.CHAIN
+    )
     invite_rpc: str | None = _remembered(
         "RPC URL for the invite, if members need another: a public endpoint, or a TLS proxy for the private chain.",
         metavar="URL",
         parse=_checked_by(check_url),
+        group=Heading.CHAIN,
     )
     min_jurors: int | None = _remembered(
-        "Fewest jurors that must be available before a member's node bids.",
-        JURORS_MIN,
-        type=click.IntRange(JURORS_MIN, JURORS_MAX),
+        "Minimum number of jurors for a job. With 0, it is sold unverified when no jury is online.",
+        f"0; {JURORS_MIN} with --rpc",
+        type=click.IntRange(0, JURORS_MAX),
     )
     faucet: bool | None = _remembered(
-        "Whether the private chain funds new keys. If not, use `network grant`.", "on", flag="--faucet/--no-faucet"
+        "Whether the private chain funds new keys. If not, use `network grant`.",
+        "on",
+        flag="--faucet/--no-faucet",
+        group=Heading.FAUCET,
     )
-    faucet_per_key: int | None = _faucet_limit("key", "Most that one key gets in total.", _DEFAULTS.faucet_per_key)
+    faucet_per_key: int | None = _faucet_limit("key", "Maximum total for one key.", _DEFAULTS.faucet_per_key)
     faucet_per_address: int | None = _faucet_limit(
-        "address", "Most that one IP address gets in total.", _DEFAULTS.faucet_per_address
+        "address", "Maximum total for one IP address.", _DEFAULTS.faucet_per_address
     )
-    faucet_per_day: int | None = _faucet_limit("day", "Most that the faucet gives in a day.", _DEFAULTS.faucet_per_day)
+    faucet_per_day: int | None = _faucet_limit(
+        "day", "Maximum per day. One IP address gets a tenth, unless it has a total.", _DEFAULTS.faucet_per_day
+    )
     jurors_per_address: int | None = _remembered(
-        "Most jurors that one IP address may register in a pool of the private chain.",
+        "Maximum number of jurors that one IP address may register in a pool of the private chain.",
         _DEFAULTS.jurors_per_address,
         type=click.IntRange(1, JURORS_MAX),
     )
     new_invite: bool | None = _remembered("Revoke the private chain's invite and write a new one.", is_flag=True)
+    tls: bool | None = _remembered("Encrypt the RPC of a private chain from release 0.3.0; new ones do.", is_flag=True)
+    service: bool = setting(False, "Run the network in the background, as a systemd user service.", env=False)
     metrics: tuple[str, int] | None = setting(
         None,
         "Loopback address that serves the bootstrap node's /metrics, /health and /ready.",
         metavar="HOST:PORT",
         env=False,
         parse=lambda text: parse_listen(text, "metrics"),
+        group=Heading.OUTPUT,
     )
     yes: bool = setting(False, "Do not ask before spending SOL.", env=False)
     as_json: bool = included(json_option)
@@ -117,34 +151,43 @@ def next_state(options: NetworkOptions, last: NetworkState | None) -> NetworkSta
         text = f'this home already runs "{last.name}" on a private chain'
         raise LocalError(text, field="rpc", fix="give another --home for a network on a cluster")
     state = last or _first_state(options)
-    changes = _given(options, "name", "host", "listen", "rpc_port", "peer_port", "invite_rpc", "min_jurors")
-    if options.host and state.listen == default_listen(state.host):
+    changes = _given(options, "name", "host", "listen", "rpc_port", "peer_port", "upnp", "invite_rpc", "min_jurors")
+    if options.host is not None and state.listen == default_listen(state.host):
         changes.setdefault("listen", default_listen(options.host))
     if options.rpc:
         changes["cluster_rpc"] = options.rpc
     if options.out:
         changes["invite_path"] = stored_location(options.out.expanduser(), NetworkFolder.of(options.home).path)
     if options.new_invite:
-        changes["token"] = secrets.token_hex(16)
+        changes |= {"token": secrets.token_hex(16), "plain_http": False}
+    if options.new_invite or options.tls:
+        changes["tls"] = True
+    if changes.get("tls") or options.host == "":
+        changes["version"] = FORMAT_VERSION
     limits = _given(options, *_LIMIT_OPTIONS)
-    state = replace(state, limits=replace(state.limits, **limits), **changes)
+    state = replace(state, limits=replace(state.limits.migrate(), **limits), **changes)
     _refuse_unused(options, on_cluster=bool(state.cluster_rpc))
+    if state.cluster_rpc and state.min_jurors < JURORS_MIN:
+        text = f"a network on a cluster needs at least {JURORS_MIN}"
+        raise LocalError(text, field="min-jurors", fix="leave it out, or run a private chain (no --rpc)")
     if not state.cluster_rpc and state.rpc_port == state.peer_port != 0:
         raise LocalError(f"{state.peer_port} is also the chain's port", field="peer-port", fix="choose another")
     return state
 
 
 def _first_state(options: NetworkOptions) -> NetworkState:
-    name, host = options.name or socket.gethostname()[:NAME_MAX_CHARS] or "network", options.host or detect_host()
+    name, host = options.name or socket.gethostname()[:NAME_MAX_CHARS] or "network", options.host or ""
     return NetworkState(
         name=name,
         host=host,
         listen=default_listen(host),
         rpc_port=CHAIN_PORT,
         peer_port=BOOTSTRAP_PORT,
-        min_jurors=JURORS_MIN,
+        min_jurors=JURORS_MIN if options.rpc else 0,
         invite_path=f"{re.sub(r'[^a-z0-9]+', '-', name.lower()).strip('-') or 'network'}.invite",
         token=secrets.token_hex(16),
+        tls=not options.rpc,
+        plain_http=False,
     )
 
 
@@ -153,7 +196,7 @@ def _given(options: NetworkOptions, *names: str) -> dict[str, Any]:
 
 
 def _refuse_unused(options: NetworkOptions, *, on_cluster: bool) -> None:
-    private_only = ("rpc_port", *_LIMIT_OPTIONS, "new_invite")
+    private_only = ("rpc_port", *_LIMIT_OPTIONS, "new_invite", "tls")
     for name in _given(options, *(private_only if on_cluster else ("payer",))):
         text = f"applies only to a network on {'a private chain' if on_cluster else 'a cluster (--rpc)'}"
         raise LocalError(text, field=name.replace("_", "-"), fix="leave it out")

@@ -10,22 +10,25 @@ from pathlib import Path
 
 import msgspec
 
-from ...client.files import write_atomically
 from ...client.profile import load_key, make_key
+from ...common.files import write_atomically
 from ...ledger.client.endpoint import PRIVATE_CHAIN_PATH
+from ...ledger.client.routes import private_chain_url
 from ...ledger.locks import FileLock
 from ...ledger.private.quotas import MemberLimits
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import DamagedRecord, LocalError
 from ...protocol.stored import refuse_newer
-from .addresses import http_url, local_host
 
-FORMAT_VERSION = 1
+FORMAT_VERSION = 2  # adds TLS, and an empty `host`
 CURRENT_INVITE = "signed-invite.toml"  # the newest one, of which the operator hands out a copy
 
 
 class NetworkState(msgspec.Struct, frozen=True, kw_only=True):
-    """The options of the last start. `cluster_rpc` is empty for a private chain."""
+    """The options of the last start. `cluster_rpc` is empty for a private chain, and `host` if none was given.
+
+    The defaults describe a network of version 1.
+    """
 
     version: int = FORMAT_VERSION
     name: str
@@ -40,21 +43,32 @@ class NetworkState(msgspec.Struct, frozen=True, kw_only=True):
     cluster_rpc: str = ""
     invite_rpc: str = ""
     genesis: str = ""
+    upnp: bool | None = None  # None: as CYXNODE_UPNP says
+    tls: bool = False
+    certificate: str = ""  # of the last start with `tls`
+    plain_http: bool = True  # whether invites from before `tls` are still valid
 
     def __repr__(self) -> str:
         return f"NetworkState({self.name!r})"
 
     @property
+    def ports(self) -> list[int]:
+        """Those that members dial."""
+        return [self.peer_port] if self.cluster_rpc else [self.rpc_port, self.peer_port]
+
+    @property
     def own_rpc(self) -> str:
         """The URL by which the operator's machine reaches the chain."""
-        return self.cluster_rpc or http_url(local_host(self.listen), self.rpc_port) + PRIVATE_CHAIN_PATH + self.token
+        return self.cluster_rpc or private_chain_url(
+            [(local_host(self.listen), self.rpc_port)], self.token, self.certificate
+        )
 
     @property
     def members_rpc(self) -> str:
-        """The URL in the invite."""
+        """The URL in the invite, unless the address record names one."""
         if self.cluster_rpc:
             return self.invite_rpc or self.cluster_rpc
-        return (self.invite_rpc.rstrip("/") or http_url(self.host, self.rpc_port)) + PRIVATE_CHAIN_PATH + self.token
+        return self.invite_rpc.rstrip("/") + PRIVATE_CHAIN_PATH + self.token if self.invite_rpc else self.own_rpc
 
 
 class _Versioned(msgspec.Struct):
@@ -96,6 +110,10 @@ class NetworkFolder:
         """Where the invite for members is written."""
         return Path(os.path.normpath(self.path / state.invite_path))
 
+    def has_key(self, role: str) -> bool:
+        """False for one that is kept offline."""
+        return (self.path / f"{role}.json").exists()
+
     def key(self, role: str) -> KeyPair:
         """The key of "authority", "treasury" or "program". It is created only while there is no network yet."""
         file = self.path / f"{role}.json"
@@ -114,12 +132,17 @@ class NetworkFolder:
             raise LocalError(f"{self.path}: {error.strerror}", field="home", fix="choose a writable --home") from None
         lock = FileLock(self.path / "network.lock")
         if not lock.acquire():
-            fix = "stop it first, or give another --home for a second network"
+            fix = "stop it first (a service: `cyxnode network stop`), or give another --home for a second network"
             raise LocalError(f"the network in {self.path} is already running", field="home", fix=fix)
         try:
             yield
         finally:
             lock.release()
+
+
+def local_host(listen: str) -> str:
+    """Where this machine reaches its own listener."""
+    return {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(listen, listen)
 
 
 def write_private(path: Path, content: bytes, field: str) -> None:

@@ -3,25 +3,31 @@
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, closing
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 import trio
 
-from ...client.profile import identity
+from ...client.profile import identity, program_id
 from ...client.seeds import SEEDS_FILE, SeedSources, seeds
+from ...common.options import options_from
+from ...node.lan import wants_lan
 from ...p2p.limits.discovery import SEED_LIST_DAYS_MAX
 from ...p2p.peer_id import peer_id_text
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.units import base58
-from ..options.declare import options_from
-from ..options.discovering import wants_lan
+from ..options.paying import sends_no_transaction
 from ..options.serving import run_until_told, say_ready
 from ..options.settings import home_option, key_options
 from .config import BootstrapConfig
+
+if TYPE_CHECKING:
+    from ...protocol.ports.machine import Journal
+    from ...scheduler.peers.service import PresenceService
 
 
 @click.group()
@@ -30,6 +36,7 @@ def bootstrap() -> None:
 
 
 @bootstrap.command("run")
+@sends_no_transaction
 @options_from(BootstrapConfig, "options")
 def run_bootstrap(options: BootstrapConfig) -> None:
     """Run a bootstrap node: the well-known address through which new nodes join.
@@ -47,7 +54,12 @@ async def serve(
     options: BootstrapConfig, pair: KeyPair, folder: Path, peers: tuple[str, ...], told_to_end: trio.Event
 ) -> None:
     """Until told to end."""
-    async with open_bootstrap_node(options, pair, folder, peers) as (addresses, url):
+    from ...client.network.following import AddressFollower
+
+    profile = options.profile
+    follower = AddressFollower.of(profile.home, profile.rpc, program_id(profile.program))
+    follow = None if follower is None else lambda presence, _: follower.run(presence)
+    async with open_bootstrap_node(options, pair, folder, peers, follow) as (addresses, url):
         (options.profile.home / SEEDS_FILE).write_text("".join(f"{address}\n" for address in addresses))
         lines = ["bootstrap node ready at", *addresses, *([f"metrics {url}/metrics"] if url else ())]
         say_ready(options.as_json, "\n  ".join(lines), addresses=addresses, metrics=url)
@@ -56,22 +68,30 @@ async def serve(
 
 @asynccontextmanager
 async def open_bootstrap_node(
-    options: BootstrapConfig, pair: KeyPair, folder: Path, peers: tuple[str, ...]
+    options: BootstrapConfig,
+    pair: KeyPair,
+    folder: Path,
+    peers: tuple[str, ...],
+    beside: Callable[[PresenceService, Journal], Awaitable[None]] | None = None,
 ) -> AsyncIterator[tuple[tuple[str, ...], str]]:
-    """A running bootstrap node with its relay. Yields its addresses and the URL of its metrics."""
-    from ...bootstrap.discovery import Ways, open_discovery
+    """A running bootstrap node with its relay. Yields its addresses and the URL of its metrics.
+
+    `beside` runs as long as the node does.
+    """
+    from ...bootstrap.discovery import DiscoveryModes, open_discovery
     from ...bootstrap.server import open_bootstrap
     from ...client.world import SystemClock, SystemRandomness
     from ...ledger.client.same_chain import on_one_chain
-    from ...ledger.journal import LevelJournal
-    from ...p2p.door.bans import Bans
+    from ...ledger.identity_journal import open_node_journal
+    from ...node.metrics import Gauges
+    from ...node.metrics_server import open_metrics
+    from ...p2p.admission.bans import Bans
     from ...p2p.transport import Libp2pTransport
+    from ...scheduler.wire.supervision import plain_nursery
     from ..chain.session import open_wallet
-    from .metrics import Gauges
-    from .metrics_server import open_metrics
 
     profile, (host, port) = options.profile, options.listen
-    with closing(LevelJournal(folder / "journal")) as journal:
+    with closing(open_node_journal(folder / "journal")) as journal:
         transport = Libp2pTransport(
             pair, host=host, port=port, deny_list=options.deny_list, bans=Bans(journal), relay=True
         )
@@ -80,11 +100,17 @@ async def open_bootstrap_node(
             on_one_chain(wallet.ledger) as genesis,
             transport.run(),
             open_bootstrap(pair, transport, genesis, SystemClock(), SystemRandomness(), peers) as presence,
-            open_discovery(transport, presence, Ways(point=True, lan=wants_lan(host, options.mdns))) as discovery,
+            open_discovery(
+                transport, presence, DiscoveryModes(point=True, lan=wants_lan(host, options.mdns))
+            ) as discovery,
             open_metrics(options.metrics, Gauges(transport, presence, discovery=discovery)) as url,
+            plain_nursery() as nursery,
         ):
+            if beside is not None:
+                nursery.start_soon(beside, presence, journal)
             yield transport.addresses(), url
             await transport.drain()
+            nursery.cancel_scope.cancel()
 
 
 @bootstrap.group("list")

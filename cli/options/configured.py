@@ -23,11 +23,14 @@ from ...client.config import (
     HomeConfig,
     load_config,
 )
-from ...client.profile import default_home, identity_folder
+from ...client.profile import identity_folder
+from ...common.files import default_home
+from ...common.options import DeclaredOption, FormerOption, key_of
 from ...protocol.errors import LocalError
-from .declare import DeclaredOption, FormerOption, key_of
+from ..linux_only import LinuxOnlyCommand
 
 _SELECTED = "cyxnode.selected"
+JOIN_RESULT = "cyxnode.join_result"  # in the context's `meta`, if the command was given an invite
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +66,7 @@ def select_settings(ctx: click.Context, parameter: click.Parameter, value: Any) 
         return value
     invites = [invite for key in ("invite", "invite_file") if (invite := selected.pop(key, None)) is not None]
     for invite in invites:
-        _join(home, invite)
+        _join(ctx, home, invite)
     if invites or home != default_home() or path in (UP, DOWN):
         undecided = any(one.name == "reset" and "reset" not in selected for one in ctx.command.params)
         config = config_for(home, path, None if undecided or selected.get("reset") else selected.get("name"))
@@ -74,10 +77,11 @@ def select_settings(ctx: click.Context, parameter: click.Parameter, value: Any) 
     return value
 
 
-def _join(home: Path, invite: Path) -> None:
+def _join(ctx: click.Context, home: Path, invite: Path) -> None:
     from ...client.network.joining import join_network
 
-    if (result := join_network(home, invite)).is_new:
+    result = ctx.meta[JOIN_RESULT] = join_network(home, invite)
+    if result.is_new:
         click.echo(f"note: {result.summary}", err=True)
 
 
@@ -96,6 +100,8 @@ def check_tables(config: HomeConfig, commands: Iterable[str]) -> None:
 
 def default_map(config: HomeConfig, command: click.Command, path: Sequence[str]) -> dict[str, Any]:
     """Click's `default_map` for a command and its subcommands. Raises LocalError for an unknown key or a wrong type."""
+    if isinstance(command, LinuxOnlyCommand):  # a home from Linux may have settings for it
+        return {}
     defaults = {name: found.value for name, found in file_values(config, command, path).items()}
     for name, inner in _subcommands(command).items():
         defaults[name] = default_map(config, inner, (*path, name))

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import click
 
+from ...common.options import Heading, grouped, option, unlisted
 from ...ledger.client.policy import SendPolicy, parse_priority_fee, parse_rate_limit
 from ...ledger.limits import PRIORITY_FEE_MAX_LAMPORTS
 from ...protocol.units import format_sol
-from .declare import option, stacked
 
 _COMMITMENT, _PRIORITY_FEE = "cyxnode.commitment", "cyxnode.priority_fee_max_lamports"
 _RATE_LIMIT = "cyxnode.rpc_rate_limit"
@@ -39,7 +39,8 @@ def _keep_priority_fee(context: click.Context, _: click.Parameter, value: str) -
     context.meta[_PRIORITY_FEE] = parse_priority_fee(value)
 
 
-paying_options = stacked(
+paying_options = grouped(
+    Heading.CHAIN,
     option(
         "--rpc-rate-limit",
         metavar="LIMIT",
@@ -73,3 +74,4 @@ paying_options = stacked(
         help="With finalized, wait for finality before money is reported as paid. Jobs are followed at confirmed.",
     ),
 )
+sends_no_transaction = unlisted("--priority-fee-max", "--commitment")

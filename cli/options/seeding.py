@@ -7,8 +7,8 @@ from pathlib import Path
 import click
 
 from ...client.seeds import SEEDS_FILE, SeedSources
+from ...common.options import Decorator, Heading, bundled, grouped, option
 from .configured import select_settings
-from .declare import Decorator, bundled, option, stacked
 
 IN_HOME = f" (default: the joined network's, else the lines of {SEEDS_FILE} in --home)"
 
@@ -18,7 +18,8 @@ def seed_options(default: str, *, environment: bool = True) -> Decorator:
 
     `default` ends the help text of --bootstrap. Without `environment`, no CYXNODE_* variable is read.
     """
-    return stacked(
+    return grouped(
+        Heading.NETWORK,
         option(
             "--invite",
             type=click.Path(path_type=Path, dir_okay=False),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import signal
 import sys
 from collections.abc import Awaitable, Callable
@@ -12,9 +13,9 @@ from typing import Any
 import click
 import trio
 
+from ...common.listen import parse_listen
+from ...common.options import Decorator, Heading, option, stacked
 from ...p2p.limits.transport import STOP_TIMEOUT_S
-from ...protocol.errors import LocalError
-from .declare import Decorator, option, stacked
 
 json_option = option("--json", "as_json", is_flag=True, help="Print one JSON line on standard output when ready.")
 until_stdin_closes_option = option(
@@ -52,6 +53,10 @@ async def interruptible(action: Callable[[], Awaitable[int]]) -> int:
 
 
 async def _stdin_closes() -> None:
+    if sys.platform == "win32":  # trio can wait only for sockets there
+        while await trio.to_thread.run_sync(os.read, 0, 4096, abandon_on_cancel=True):
+            pass
+        return
     async with trio.lowlevel.FdStream(0) as stdin:
         while await stdin.receive_some(4096):
             pass
@@ -123,13 +128,12 @@ def run_until_told(
 def listen_option(default: str, text: str, *, env: bool = False) -> Decorator:
     """--listen, passed to the command as (host, port)."""
     return option(
-        "--listen", metavar="HOST:PORT", default=default, show_default=True, env=env, parse=parse_listen, help=text
+        "--listen",
+        metavar="HOST:PORT",
+        default=default,
+        show_default=True,
+        env=env,
+        parse=parse_listen,
+        help=text,
+        group=Heading.NETWORK,
     )
-
-
-def parse_listen(text: str, field: str = "listen") -> tuple[str, int]:
-    """'127.0.0.1:4001' -> (host, port)."""
-    host, separator, port = text.rpartition(":")
-    if not separator or not (port.isascii() and port.isdigit()) or len(port) > 5 or int(port) > 65535:
-        raise LocalError(f"{text!r} is not HOST:PORT", field=field, fix="write it like 127.0.0.1:4001")
-    return host.strip("[]"), int(port)

@@ -7,10 +7,11 @@ from pathlib import Path
 
 import click
 
-from ...client.profile import DEFAULT_RPC, Profile, default_home
+from ...client.profile import DEFAULT_RPC, Profile
+from ...common.files import default_home
+from ...common.options import Command, Decorator, Heading, bundled, option, stacked
 from ...protocol.units import parse_cyx
 from .configured import select_settings
-from .declare import Command, Decorator, bundled, option, stacked
 from .paying import paying_options
 
 __all__ = ["Command", "bundled"]
@@ -27,6 +28,7 @@ home_option = option(
     callback=select_settings,
     show_default="~/.cyxnode",
     help="Directory for settings, keys, journals and job data.",
+    group=Heading.IDENTITY,
 )
 rpc_option = option(
     "--rpc",
@@ -37,6 +39,7 @@ rpc_option = option(
     shared=True,
     show_default=DEFAULT_RPC,  # True would print a URL from config.toml, with its API key
     help="Solana RPC URL.",
+    group=Heading.CHAIN,
 )
 program_option = option(
     "--program",
@@ -45,6 +48,7 @@ program_option = option(
     env=True,
     shared=True,
     help="Address of the Solana escrow program (default: the joined network's, else the local chain's).",
+    group=Heading.CHAIN,
 )
 chain_options = stacked(program_option, rpc_option, paying_options)
 
@@ -63,7 +67,8 @@ def name_option(default_name: str) -> Decorator:
         show_default=True,
         is_eager=True,
         callback=select_settings,
-        help="Name of the identity: its folder in --home.",
+        help="Identity, which is a folder in --home.",
+        group=Heading.IDENTITY,
     )
 
 
@@ -75,6 +80,7 @@ def key_options(default_name: str) -> Decorator:
         default=None,
         env=True,
         help="Key file (default: key.json in the identity's folder, created if missing).",
+        group=Heading.IDENTITY,
     )
     return stacked(key_option, name_option(default_name))
 

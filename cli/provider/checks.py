@@ -6,13 +6,13 @@ from collections.abc import Callable
 
 import click
 
+from ...node.uplink import is_on_loopback
 from ...protocol.errors import LocalError
 from ..doctor.checkup import Level, examine
 from ..doctor.doctor import DOCTOR_FOUND_FAILURES
 from ..doctor.examination import Examination
 from ..doctor.fixes import given_options, runnable
 from ..node.config import NodeConfig
-from ..node.uplink import is_on_loopback
 
 NETWORK_CHECKS = {"port", "rpc", "genesis", "clock", "peers", "reach"}
 SKIPPED_CHECKS = {"key", "wallet", "dht"}  # `up` makes the key and checks the funds itself; the DHT only informs

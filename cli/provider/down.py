@@ -13,12 +13,12 @@ import trio
 
 from ...client.profile import Profile, identity_folder, load_key
 from ...client.programs import ProgramFiles
-from ...client.text import utc_text
+from ...common.text import utc_text
+from ...node.process import DRAIN_MAX_S, NodeProcess
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import CyxError, LocalError
 from ...protocol.limits.deal import LEAVING_S
 from ..chain.session import open_wallet
-from ..node.process import DRAIN_MAX_S, NodeProcess
 from ..options.settings import profile_options
 from . import local, staking
 from .saved import SavedChoices
@@ -38,21 +38,25 @@ POLL_S = 0.1
     type=click.IntRange(0, DRAIN_MAX_S),
     default=900,
     show_default=True,
-    help="Longest time that the node stays for open juries and for verdicts on its own claims.",
+    help="Maximum time that the node stays for its own claims and its juries. With 0 it makes no claim, and its "
+    "contracts continue after `cyxnode up`.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def down(profile: Profile, unstake: bool, timeout: int, as_json: bool) -> None:
-    """Stop the node in good order, and show when its stake comes back.
+    """Stop the node gracefully, and show when its stake comes back.
 
-    The node stops bidding, claims the work that it has done, leaves the juror registries, and finishes the juries that
-    it was selected for. Its systemd service is removed. Keys and saved options stay, so `cyxnode up` resumes.
+    The node stops bidding, claims the work that it has done, closes its contracts, leaves the juror registries, and
+    finishes the claims that it is verifying.
+
+    Its systemd service is removed. Keys and saved options stay, so `cyxnode up` resumes.
     """
     say: Callable[[str], None] = partial(click.echo, err=as_json)
     folder = identity_folder(profile.home, profile.name)
     process = NodeProcess(folder)
     record = process.find()
     if record is not None:
-        say(f"stopping the node (process {record.pid}): it claims its work and finishes its juries first")
+        first = ": it claims its work and finishes its juries first" if timeout else ""
+        say(f"stopping the node (process {record.pid}){first}")
         _stop(process, timeout)
     removed = UserService(profile.home, profile.name).remove()
     if record is None and folder.exists() and ProgramFiles(folder).host_lock.held_by_another():
@@ -80,7 +84,8 @@ def down(profile: Profile, unstake: bool, timeout: int, as_json: bool) -> None:
     elif report is not None:
         click.echo("\n".join(stake_lines(report, time.time())))
     if report is not None and report.undecided_claims:
-        text = f"jurors have not decided {report.undecided_claims} of the node's claims; it is slashed if it stays away"
+        deposits = f"it loses {cyx(report.in_contracts)} of deposits if it stays away"
+        text = f"{report.undecided_claims} of the node's claims are not approved yet; {deposits}"
         click.echo(f"warning: {text} (fix: run `cyxnode up` now, and `cyxnode down` again later)", err=True)
 
 
@@ -97,7 +102,9 @@ def stake_lines(report: StakeReport, now_s: float) -> list[str]:
             f"  {cyx(report.in_registrations)} of juror registrations unlock {when}; then: cyxnode down --unstake"
         )
     if report.in_contracts:
-        lines.append(f"  {cyx(report.in_contracts)} unlock when open contracts end; `cyxnode up` completes them")
+        lines.append(f"  {cyx(report.in_contracts)} of deposits unlock when their claims are approved")
+    if report.open_contracts:
+        lines.append(f"open contracts: {report.open_contracts}; `cyxnode up` continues them")
     return lines
 
 

@@ -12,12 +12,12 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from ...client.config import NETWORK_FILE, load_config
-from ...client.files import write_atomically
+from ...client.local.models import FOLDER as MODELS_FOLDER
 from ...client.local.network import Network, start_nodes
 from ...client.local.processes import Child, open_child
-from ...client.local.shelf import FOLDER as MODELS_FOLDER
 from ...client.network.invite import toml_lines
 from ...client.network.membership import joined_invite
+from ...common.files import write_atomically
 from ...ledger.locks import FileLock
 from ...p2p.addresses import parse_address
 from ...protocol.contract.draw import JURORS_MIN

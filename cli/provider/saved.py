@@ -12,11 +12,11 @@ import click
 from click.core import ParameterSource
 
 from ...client.config import SAVED_FILE, load_config
-from ...client.files import write_atomically
 from ...client.network.invite import toml_lines
 from ...client.requester.locations import stored_location
+from ...common.files import write_atomically
+from ...common.options import key_of, unparsed_values
 from ...protocol.errors import LocalError
-from ..options.declare import key_of, unparsed_values
 
 _HEADER = "# Written by `cyxnode up`. [chosen] overrides config.toml; config.toml overrides [proposed].\n"
 NOT_SAVED = {

@@ -2,32 +2,14 @@
 
 from __future__ import annotations
 
-import os
-import re
-import subprocess
-import sys
-from collections.abc import Mapping
 from dataclasses import dataclass
-from hashlib import sha256
 from pathlib import Path
 
-from ...client.files import write_atomically
-from ...protocol.errors import LocalError
-from ...protocol.limits.deal import LEAVING_S
-
-STOP_TIMEOUT_S = round(LEAVING_S) + 30  # time to claim the work in hand, and to stop a local network
-RESTART_AFTER_S = 15
-SYSTEMCTL_TIMEOUT_S = STOP_TIMEOUT_S + 30
-PASSED_VARIABLES = re.compile(
-    r"PATH|LD_LIBRARY_PATH|PYTHONPATH|CUDA_\w+|HF_(HOME|ENDPOINT|HUB_CACHE|TOKEN_PATH)|CYXNODE_(IPFS|LOG)_\w+|"
-    r"RAY_(ADDRESS|AUTH_MODE|AUTH_TOKEN|AUTH_TOKEN_PATH|TMPDIR|USE_TLS|TLS_\w+)|"
-    r"SSL_CERT_(FILE|DIR)|TZ|(?i:(https?|all|no)_proxy)"
-)
-"""A service does not inherit the shell's environment. Variables that set options are saved with the other choices."""
+from ...common.systemd import RESTART_AFTER_S, STOP_TIMEOUT_S, UserUnit
 
 
 @dataclass(frozen=True, slots=True)
-class UserService:
+class UserService(UserUnit):
     """The unit of the node `name` in `home`."""
 
     home: Path
@@ -35,38 +17,30 @@ class UserService:
 
     @property
     def unit(self) -> str:
-        """`cyxnode.service` for the default node; every other node has a name of its own."""
-        folder = (self.home / self.name).resolve()
-        if folder == (Path.home() / ".cyxnode" / "node").resolve():
-            return "cyxnode.service"
-        label = re.sub(r"[^A-Za-z0-9_-]", "-", self.name)[:64]
-        return f"cyxnode-{label}-{sha256(os.fsencode(folder)).hexdigest()[:8]}.service"
+        """`cyxnode.service` for the default node."""
+        return self.unit_name(self.home, self.name, "node", "cyxnode.service")
 
     @property
-    def path(self) -> Path:
-        """Of the unit file."""
-        return Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config") / "systemd" / "user" / self.unit
+    def arguments(self) -> list[str]:
+        """The node restarts with its saved choices, and never adds stake, since nobody could agree."""
+        return ["up", "--home", str(self.home.absolute()), "--name", self.name, "--keep-stake"]
 
-    def text(self, environment: Mapping[str, str]) -> str:
-        """The unit file. The node restarts with its saved choices, and never adds stake, since nobody could agree."""
-        home = str(self.home.absolute())
-        arguments = ["-P", "-m", "cyxnode.cli.main", "up", "--home", home, "--name", self.name, "--keep-stake"]
-        command = " ".join([_quoted(sys.executable), *(_quoted(word).replace("$", "$$") for word in arguments)])
-        passed = {name: value for name, value in environment.items() if PASSED_VARIABLES.fullmatch(name)}
-        variables = "".join(f"Environment={_quoted(f'{name}={value}')}\n" for name, value in sorted(passed.items()))
+    @property
+    def template(self) -> str:
+        """See UserUnit."""
         return f"""\
 # Written by `cyxnode up --service`; `cyxnode down` removes it.
 [Unit]
 Description=cyxnode provider
-# Never give up: a node that stays away from a job that it has claimed is slashed.
+# Never give up: a node that stays away loses the deposits of its open claims.
 StartLimitIntervalSec=0
 
 [Service]
 Type=exec
-ExecStart={command}
-{variables}Restart=on-failure
+{{command}}
+Restart=on-failure
 RestartSec={RESTART_AFTER_S}
-# Only the node gets SIGTERM. It needs its workers to claim the work in hand.
+# Only the node gets SIGTERM. It needs its workers to answer the jurors of open claims.
 KillMode=mixed
 TimeoutStopSec={STOP_TIMEOUT_S}
 # The node survives a worker that runs out of memory.
@@ -76,79 +50,3 @@ LimitNOFILE=8192
 [Install]
 WantedBy=default.target
 """
-
-    def install(self) -> None:
-        """Write and enable the unit, and start it. The file is private, because a proxy URL may hold a password."""
-        try:
-            self.path.parent.mkdir(parents=True, exist_ok=True)
-            write_atomically(self.path, os.fsencode(self.text(os.environ)), mode=0o600)
-        except OSError as error:
-            fix = "check its owner and mode"
-            raise LocalError(f"cannot write {self.path}: {error.strerror}", field="service", fix=fix) from None
-        _systemctl("daemon-reload")
-        _systemctl("enable", str(self.path))
-        _systemctl("restart", self.unit)
-
-    def has_exited(self) -> bool:
-        """Whether the process that was started has ended, even if systemd is about to restart it."""
-        shown = _systemctl("show", "--property=SubState,NRestarts", self.unit)
-        state = dict(line.partition("=")[::2] for line in shown.splitlines())
-        return state.get("SubState") not in ("start", "running") or state.get("NRestarts", "0") != "0"
-
-    def remove(self) -> bool:
-        """Stop, disable and delete the unit. Returns whether there was one."""
-        if not self.path.exists():
-            return False
-        if reachable := _manager_problem() is None:
-            _systemctl("stop", self.unit, check=False)
-            _systemctl("disable", self.unit, check=False)
-        for path in (self.path, self.path.parent / "default.target.wants" / self.unit):
-            path.unlink(missing_ok=True)
-        if reachable:
-            _systemctl("daemon-reload")
-            _systemctl("reset-failed", self.unit, check=False)
-        return True
-
-
-def require_systemd() -> None:
-    """Raises LocalError unless this user has a running systemd manager."""
-    if (problem := _manager_problem()) is not None:
-        fix = (
-            "log in directly rather than through su or sudo; without systemd, run `cyxnode up` in tmux or a supervisor"
-        )
-        raise LocalError(f"systemd's user manager is not available: {problem}", field="service", fix=fix)
-
-
-def lingers() -> bool:
-    """Whether the user's services start at boot and survive a logout."""
-    import pwd
-
-    return (Path("/var/lib/systemd/linger") / pwd.getpwuid(os.getuid()).pw_name).exists()
-
-
-def _manager_problem() -> str | None:
-    try:
-        _systemctl("show", "--property=Version")
-    except LocalError as error:
-        return error.message
-    return None
-
-
-def _systemctl(*arguments: str, check: bool = True) -> str:
-    command = ["systemctl", "--user", *arguments]
-    try:
-        done = subprocess.run(command, capture_output=True, text=True, timeout=SYSTEMCTL_TIMEOUT_S, check=False)
-    except FileNotFoundError:
-        raise LocalError("systemctl is not installed", field="service", fix="run without --service") from None
-    except (OSError, subprocess.TimeoutExpired) as error:
-        raise LocalError(str(error), field="service", fix="see `systemctl --user status`") from None
-    if check and done.returncode:
-        said = " ".join(done.stderr.split()) or f"systemctl exited with {done.returncode}"
-        raise LocalError(said[:300], field="service", fix="see `systemctl --user status`")
-    return done.stdout
-
-
-def _quoted(word: str) -> str:
-    """One word of a unit file, in which `%` begins a specifier and a backslash an escape."""
-    escaped = word.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%")
-    return '"' + re.sub(r"[\x00-\x1f\x7f]", lambda found: f"\\x{ord(found[0]):02x}", escaped) + '"'

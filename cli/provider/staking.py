@@ -8,12 +8,13 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ...protocol.contract.accounts import Config, State
+from ...protocol.contract.accounts import Config
+from ...protocol.contract.draw import SIGNERS_MAX
 from ...protocol.contract.instructions import CheckIn, Stake, Withdraw
 from ...protocol.contract.pools import PROGRAM_POOLS
 from ...protocol.errors import LocalError
 from ...protocol.units import Lamports, MicroCyx, base58, format_cyx, format_sol
-from ..chain.session import Wallet, on_terminal
+from ..chain.session import WalletSession, on_terminal
 
 if TYPE_CHECKING:
     from ...protocol.ports.ledger import Ledger
@@ -45,6 +46,7 @@ class StakePlan:
     lamports: int
     terms: Config
     slot_ms: int
+    balance: int = 0  # the part of `available` that is in the escrow account
 
     @property
     def missing(self) -> int:
@@ -53,32 +55,33 @@ class StakePlan:
 
     def explanation(self) -> list[str]:
         """The amount, and how it can be lost."""
-        slots = self.terms.waits
-        locked, away = (duration(count * self.slot_ms / 1_000) for count in (slots.place_kept, slots.verdict))
+        locked = duration(self.terms.waits.place_kept * self.slot_ms / 1_000)
         beside = f", in addition to the {cyx(self.staked)} that are staked" if self.staked else ""
+        share = f"1/{self.terms.deposit_divisor}"
         return [
             f"The node {self.address} will stake {cyx(self.missing)}{beside}.",
             f"  Each juror registration locks {cyx(self.terms.place_stake)} until {locked} after `cyxnode down`.",
-            "  You can lose stake, up to all of it:",
-            "  - a job's price plus five juror fees, if jurors find the node's result wrong, or if it claims a job and",
-            f"    then stays offline for {away};",
-            "  - 200 juror fees, if it approves another node's wrong result.",
+            f"  The rest covers deposits: a claim locks {SIGNERS_MAX} juror fees and {share} of an instalment's price.",
+            "  You can lose stake: the deposit of each claim that jurors do not approve, because the result is wrong,",
+            "  too few of them answer, or the node goes offline while they verify. Judging never costs stake.",
         ]
 
 
-async def plan_stake(wallet: Wallet, wanted: int) -> StakePlan:
+async def plan_stake(wallet: WalletSession, wanted: int) -> StakePlan:
     """Read the chain; nothing is sent."""
     ledger, me = wallet.ledger, wallet.key.node_id
     terms, purse, held = await ledger.config(), await ledger.purse(me), await ledger.wallet(me)
     staked, balance = (purse.stake, purse.balance) if purse else (0, 0)
-    return StakePlan(base58(me), wanted, staked, balance + held.micro_cyx, held.lamports, terms, ledger.slot_ms)
+    return StakePlan(
+        base58(me), wanted, staked, balance + held.micro_cyx, held.lamports, terms, ledger.slot_ms, balance
+    )
 
 
 def check_amount(plan: StakePlan, *, bids: bool) -> None:
     """Raises LocalError for a stake with which the node could not register as a juror, or never bid."""
     each, total = plan.terms.place_stake, max(plan.wanted, plan.staked)
     if total < each or (bids and total == each):
-        text = f"{cyx(total)} is too little: a juror registration locks {cyx(each)}, and jobs need collateral besides"
+        text = f"{cyx(total)} is too little: a juror registration locks {cyx(each)}, and claims need a deposit besides"
         raise LocalError(text, field="stake", fix=f"give --stake {cyx(2 * each or 1).removesuffix(' CYX')} or more")
 
 
@@ -115,24 +118,29 @@ class StakeReport:
 
     stake: int
     free: int
-    in_contracts: int
+    in_contracts: int  # the deposits of open claims
     in_registrations: int
     unlocks_in_s: float | None
     balance: int
     withdrawn: int
     undecided_claims: int
+    open_contracts: int
 
     def facts(self) -> dict[str, Any]:
         """For `--json`, with the unit in the name of each amount."""
-        plain = ("unlocks_in_s", "undecided_claims")
+        plain = ("unlocks_in_s", "undecided_claims", "open_contracts")
         return {name if name in plain else f"{name}_micro_cyx": value for name, value in asdict(self).items()}
 
 
 async def leave_registries(ledger: Ledger, pools: set[bytes]) -> None:
-    """End the registrations that a crashed node has left behind."""
+    """End the registrations that a crashed node has left behind. One without which other nodes' claims could not be
+    seated is left to expire."""
+    from ...scheduler.juror.registration import is_dispensable
+
     for pool in sorted(pools | PROGRAM_POOLS.keys()):
         slot, roll = await ledger.slot(), await ledger.roll(pool)
-        if any(one.key == ledger.signer and one.memory_mb and one.until >= slot for one in roll.places):
+        own = [one for one in roll.places if one.key == ledger.signer and one.memory_mb and one.until >= slot]
+        if any(is_dispensable(one.key, roll, slot, one.memory_mb) for one in own):
             await ledger.submit(CheckIn(pool, 0))
 
 
@@ -148,12 +156,6 @@ async def withdraw_free(ledger: Ledger) -> int:
     return purse.balance + free
 
 
-async def undecided_claims(ledger: Ledger) -> int:
-    """How many claims of this key jurors may still want to check."""
-    mine = [one for one in await ledger.contracts(ledger.signer) if one.worker == ledger.signer]
-    return sum(one.state in (State.CLAIMED, State.OBJECTED) for one in mine)
-
-
 async def report_stake(ledger: Ledger, pools: set[bytes], withdrawn: int) -> StakeReport | None:
     """None for a key that has never staked."""
     purse = await ledger.purse(ledger.signer)
@@ -164,6 +166,10 @@ async def report_stake(ledger: Ledger, pools: set[bytes], withdrawn: int) -> Sta
         ends += [one.until + kept for one in (await ledger.roll(pool)).places if one.key == ledger.signer]
     unlocks_in_s = (max(ends) + 1 - slot) * ledger.slot_ms / 1_000 if ends and max(ends) >= slot else None
     free = max(0, purse.free_stake)
-    undecided = await undecided_claims(ledger) if purse.at_risk else 0
-    registered = max(0, purse.stake - purse.at_risk - free)
-    return StakeReport(purse.stake, free, purse.at_risk, registered, unlocks_in_s, purse.balance, withdrawn, undecided)
+    contracts = [one for one in await ledger.contracts(ledger.signer) if one.worker == ledger.signer and not one.closed]
+    return StakeReport(
+        stake=purse.stake, free=free, in_contracts=purse.at_risk,
+        in_registrations=max(0, purse.stake - purse.at_risk - free), unlocks_in_s=unlocks_in_s, balance=purse.balance,
+        withdrawn=withdrawn, undecided_claims=sum(one.claim is not None for one in contracts),
+        open_contracts=len(contracts),
+    )  # fmt: skip

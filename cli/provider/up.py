@@ -18,26 +18,30 @@ from ...client.config import SAVED_FILE, UP
 from ...client.network.membership import joined_invite
 from ...client.profile import identity_folder, program_id
 from ...client.seeds import SeedSources, seeds
+from ...common.listen import parse_listen
+from ...common.options import Heading, options_from, setting, unlisted
+from ...common.systemd import LINGER_ADVICE, lingers, require_systemd
+from ...node.process import NodeIsRunning, NodeProcess, ProcessRecord
+from ...node.provider import arithmetic_of, check_simulated
+from ...node.uplink import is_on_loopback
 from ...protocol.contract.draw import JURORS_MIN
-from ...protocol.errors import CyxError, DeviceFailed, LocalError, TransientError
+from ...protocol.errors import ChainUnreachable, CyxError, DeviceFailed, LocalError, TransientError
 from ...protocol.slots import main_slot
 from ...protocol.units import MicroCyx, format_cyx
 from ..chain.session import open_wallet
 from ..node.config import NodeConfig
-from ..node.process import NodeIsRunning, NodeProcess, ProcessRecord
-from ..node.run import arithmetic_of, check_simulated, run_node, serve
-from ..node.uplink import is_on_loopback
-from ..options.configured import config_for, file_values, select_settings
-from ..options.declare import options_from, setting
-from ..options.serving import parse_listen, say_ready
+from ..node.run import run_node, serve
+from ..options.configured import JOIN_RESULT, config_for, file_values, select_settings
+from ..options.serving import say_ready
 from ..options.settings import BOOTSTRAP_PORT
 from . import local, staking
 from .ports import reserved_port
 from .price import propose_price
 from .saved import SavedChoices, options_given
-from .service import UserService, lingers, require_systemd
+from .service import UserService
 
 if TYPE_CHECKING:
+    from ...client.network.joining import JoinResult
     from ...protocol.messages.presence import Capability
     from ...protocol.ports.compute import Compute
     from ...scheduler.node import NodeSettings
@@ -59,6 +63,7 @@ class UpConfig(NodeConfig):
         metavar="HOST:PORT",
         parse=parse_listen,
         show_default=f"0.0.0.0 and the first free port from {FIRST_PORT}; loopback for a network on this machine",
+        group=Heading.NETWORK,
     )
     local: bool = setting(False, "Run a network of your own on this machine, with test tokens, instead of joining one.")
     service: bool = setting(False, "Run the node in the background, as a systemd user service.", env=False)
@@ -79,6 +84,7 @@ class UpConfig(NodeConfig):
     is_eager=True,
     callback=select_settings,
 )
+@unlisted("--invite")  # the argument does the same
 @options_from(UpConfig, "options")
 @click.pass_context
 def up(ctx: click.Context, invite_file: Path | None, options: UpConfig) -> None:
@@ -96,6 +102,7 @@ def up(ctx: click.Context, invite_file: Path | None, options: UpConfig) -> None:
     if (running := _wait_until_ready(NodeProcess(folder), options)) is not None:
         changed = [key for key, value in given.items() if saved.chosen.get(key) != value]
         _say_running(options, running, changed)
+        _say_whether_invite_applies(ctx.meta.get(JOIN_RESULT))
         return
     if "local" not in given and joined_invite(profile.home) is not None and saved.chosen.pop("local", False):
         options = replace(options, local=False)  # the home has joined a network since
@@ -196,7 +203,12 @@ class Startup:
     def _agree_on_stake(self) -> None:
         """Afterwards `options.stake` is what the user has agreed to, and the money for it is there."""
         options = self.options
-        plan = trio.run(self._plan_stake)
+        try:
+            plan = trio.run(self._plan_stake)
+        except ChainUnreachable:
+            if not trio.run(self._find_moved_network):
+                raise
+            plan = trio.run(self._plan_stake)
         if options.keep_stake:
             if plan.missing:
                 self.say(f"warning: only {staking.cyx(plan.staked)} is staked; to add more, run `cyxnode up` by hand")
@@ -211,6 +223,18 @@ class Startup:
         if options.faucet:
             staking.check_funds(trio.run(partial(self._plan_stake, top_up=True)), faucet=True)
 
+    async def _find_moved_network(self) -> bool:
+        from ...client.compose import find_moved_network
+        from ...client.network.following import AddressFollower
+        from ...ledger.identity_journal import read_journal
+
+        profile = self.options.profile
+        follower = AddressFollower.of(profile.home, profile.rpc, program_id(profile.program))
+        if follower is None or not (self._folder / "journal").exists():
+            return await find_moved_network(follower, None)
+        with read_journal(self._folder / "journal") as journal:
+            return await find_moved_network(follower, journal)
+
     async def _plan_stake(self, *, top_up: bool = False) -> staking.StakePlan:
         from ...client.network import funding
 
@@ -218,6 +242,8 @@ class Startup:
         async with open_wallet(profile.rpc, profile.program, profile.identity()[0]) as wallet:
             if top_up:
                 await funding.top_up(wallet.rpc, wallet.ledger, wallet.key.node_id)
+                plan = await staking.plan_stake(wallet, self.options.stake)
+                await funding.refill(wallet.rpc, wallet.ledger, wallet.key.node_id, plan.missing - plan.balance)
             return await staking.plan_stake(wallet, self.options.stake)
 
     async def _main(self, told_to_stop: trio.Event) -> None:
@@ -255,7 +281,7 @@ class Startup:
             await self._serve(told_to_stop)
 
     async def _serve(self, told_to_stop: trio.Event) -> None:
-        pair, folder = self.options.profile.identity()
+        folder = self.options.profile.identity()[1]
         peers = seeds(self.options.profile.home, self.options.bootstrap, folder)
 
         async def adjust(settings: NodeSettings, compute: Compute) -> NodeSettings:
@@ -265,11 +291,11 @@ class Startup:
             self._priced = True
             return settings
 
-        await serve(self.options, pair, folder, peers, told_to_stop, adjust)
+        await serve(self.options, told_to_stop, adjust, fixed_stake=self._is_chosen("stake"))
 
     async def _price(self, settings: NodeSettings, compute: Compute, peers: tuple[str, ...]) -> NodeSettings:
         """Measure the slots and propose a price, unless there is one. Bids then use that measurement too."""
-        from ..node.hardware import measure_throughput
+        from ...node.qualification import measure_throughput
 
         if self._is_chosen("rate") or "rate" in self.saved.proposed or self.options.simulated is not None:
             return settings
@@ -312,10 +338,10 @@ class Startup:
         lines = [*_summary(record, "runs as a service"), f"logs: journalctl --user -u {service.unit} -f"]
         say_ready(options.as_json, "\n  ".join(lines), **record.facts, service=service.unit)
         if not lingers():
-            self.say("To keep it running after you log out, and to start it at boot, run: loginctl enable-linger")
+            self.say(LINGER_ADVICE)
 
     async def _stake(self) -> None:
-        from ...scheduler.job.purse import fill_purse
+        from ...scheduler.contract.funding import fill_purse
 
         profile = self.options.profile
         async with open_wallet(profile.rpc, profile.program, profile.identity()[0]) as wallet:
@@ -324,19 +350,16 @@ class Startup:
 
 def _start(service: UserService, process: NodeProcess) -> ProcessRecord:
     """Install the service and wait until its node is ready. One that cannot start is removed again."""
-    deadline = time.monotonic() + READY_WAIT_S
-    try:
-        service.install()
-        while (record := process.find()) is None or record.phase != "ready":
-            if service.has_exited() or time.monotonic() > deadline:
-                fix = f"read `journalctl --user -u {service.unit}`, or run this command without --service to see why"
-                text = "the node did not start, so the service was removed; `cyxnode down --unstake` returns any stake"
-                raise LocalError(text, field="service", fix=fix)
-            time.sleep(READY_POLL_S)
-    except LocalError:
-        service.remove()
-        raise
-    return record
+    seen: list[ProcessRecord] = []
+
+    def is_ready() -> bool:
+        if (record := process.find()) is not None and record.phase == "ready":
+            seen.append(record)
+        return bool(seen)
+
+    failure = "the node did not start, so the service was removed; `cyxnode down --unstake` returns any stake"
+    service.start(is_ready, READY_WAIT_S, failure)
+    return seen[0]
 
 
 def _wait_until_ready(process: NodeProcess, options: UpConfig) -> ProcessRecord | None:
@@ -363,10 +386,24 @@ def _say_running(options: UpConfig, record: ProcessRecord, changed: list[str]) -
         click.echo(f"warning: not applied: {flags} (fix: run `cyxnode down`, then this command again)", err=True)
 
 
+def _say_whether_invite_applies(joined: JoinResult | None) -> None:
+    """A running node takes up a new invite's addresses and access token, and nothing else."""
+    from ...client.network.following import ROUND_S
+
+    fix = "(fix: run `cyxnode down`, then `cyxnode up`)"
+    if joined is not None and joined.is_new:
+        click.echo(f"warning: the running node stays on the network on which it started {fix}", err=True)
+    elif joined is not None and joined.replaced is not None:
+        click.echo(f"note: the running node takes up the new invite's addresses within {ROUND_S:g} s", err=True)
+        if joined.replaced.min_jurors != joined.invite.min_jurors:
+            click.echo(f"warning: not applied: the invite's new number of jurors {fix}", err=True)
+
+
 def _summary(record: ProcessRecord, state: str) -> list[str]:
     facts: dict[str, Any] = record.facts
     return [
         f"node {facts['node']} {state} (process {record.pid})",
+        *([f"at its start: {facts['cannot_sell']}"] if facts.get("cannot_sell") else []),
         f"price {staking.cyx(facts['rate_micro_per_s'])} per slot and second",
         *([f"dashboard {facts['dashboard']}"] if facts.get("dashboard") else []),
         "`cyxnode status` shows what it does, and `cyxnode down` stops it",

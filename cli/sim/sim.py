@@ -17,10 +17,10 @@ from typing import Any
 
 import click
 
+from ...common.options import Heading, option
 from ...ledger.endpoint.behavior import parse_behavior
 from ...protocol.errors import LocalError
 from ...simulation.plan import IDEAL_ENDPOINT, PROFILES, Plan
-from ..options.declare import option
 
 LAW_BROKEN = 8
 PEERS_MAX = 5_000
@@ -55,16 +55,29 @@ def _check_endpoint(context: click.Context, parameter: click.Parameter, text: st
 
 
 PLAN_OPTIONS = (
-    click.option("--peers", default=12, show_default=True, type=click.IntRange(4, PEERS_MAX), help="Number of nodes."),
-    click.option(
+    option(
+        "--peers",
+        default=12,
+        show_default=True,
+        type=click.IntRange(4, PEERS_MAX),
+        help="Simulated nodes.",
+        group=Heading.WORKLOAD,
+    ),
+    option(
         "--minutes",
         default=5.0,
         show_default=True,
         type=click.FloatRange(0.1, 1440),
         help="Simulated duration, in minutes.",
+        group=Heading.WORKLOAD,
     ),
-    click.option(
-        "--jobs", default=8, show_default=True, type=click.IntRange(0, 100_000), help="Number of jobs submitted."
+    option(
+        "--jobs",
+        default=8,
+        show_default=True,
+        type=click.IntRange(0, 100_000),
+        help="Jobs submitted.",
+        group=Heading.WORKLOAD,
     ),
     option(
         "--buyers",
@@ -74,20 +87,23 @@ PLAN_OPTIONS = (
         show_default=True,
         type=click.IntRange(1, 1_000),
         help="Number of buyers.",
+        group=Heading.WORKLOAD,
     ),
-    click.option(
+    option(
         "--faults",
         default="none",
         show_default=True,
         type=click.Choice(sorted(PROFILES)),
         help="Profile of injected faults.",
+        group=Heading.FAULTS,
     ),
-    click.option(
+    option(
         "--endpoint",
         default=None,
         metavar="BEHAVIOR,...",
         callback=_check_endpoint,
         help="How the chain's RPC endpoint behaves, as in `chain run`, or none (default: as --faults says).",
+        group=Heading.FAULTS,
     ),
     option(
         "--fault-rate",
@@ -97,50 +113,83 @@ PLAN_OPTIONS = (
         show_default=True,
         type=click.FloatRange(0, 1_000),
         help="Multiplier for the rate of injected faults.",
+        group=Heading.FAULTS,
     ),
-    click.option(
-        "--cheaters", default="0%", show_default=True, type=Share(), help="Fraction of participants that cheat."
+    option(
+        "--cheaters",
+        default="0%",
+        show_default=True,
+        type=Share(),
+        help="Fraction of participants that cheat.",
+        group=Heading.FAULTS,
     ),
-    click.option(
+    option(
         "--decoys",
         default=8,
         show_default=True,
         type=click.IntRange(0, 100_000),
-        help="Number of jobs per decoy job of the treasury; 0 disables decoys.",
+        help="Jobs per decoy job of the treasury; 0 disables decoys.",
+        group=Heading.FAULTS,
     ),
-    click.option(
+    option(
         "--real-jobs",
         default="0%",
         show_default=True,
         type=Share(),
         help="Fraction of jobs with the sizes of real models.",
+        group=Heading.WORKLOAD,
     ),
-    click.option("--gpus", default="0%", show_default=True, type=Share(), help="Fraction of nodes with a GPU."),
-    click.option(
-        "--prompt-jobs", default="0%", show_default=True, type=Share(), help="Fraction of jobs that are LLM inference."
+    option(
+        "--gpus",
+        default="0%",
+        show_default=True,
+        type=Share(),
+        help="Fraction of nodes with a GPU.",
+        group=Heading.WORKLOAD,
     ),
-    click.option(
+    option(
+        "--prompt-jobs",
+        default="0%",
+        show_default=True,
+        type=Share(),
+        help="Fraction of jobs that are LLM inference.",
+        group=Heading.WORKLOAD,
+    ),
+    option(
         "--absent",
         default="0%",
         show_default=True,
         type=Share(),
         help="Fraction of nodes that go offline while registered as jurors.",
+        group=Heading.FAULTS,
     ),
-    click.option(
+    option(
         "--interruptions",
         default="0%",
         show_default=True,
         type=Share(),
         help="Fraction of jobs whose buyer sleeps, detaches or restarts, or whose worker sleeps or restarts.",
+        group=Heading.FAULTS,
     ),
-    click.option(
+    option(
         "--long-jobs",
         default="0%",
         show_default=True,
         type=Share(),
-        help="Fraction of jobs that run in several stages.",
+        help="Fraction of jobs that are paid in several instalments.",
+        group=Heading.WORKLOAD,
     ),
-    click.option("--cheat", "cheats", multiple=True, help="Use only this kind of cheating; repeatable."),
+    option(
+        "--nights",
+        default="0%",
+        show_default=True,
+        type=Share(),
+        help="Fraction of nodes that are switched off once, for longer than any timeout.",
+        group=Heading.FAULTS,
+    ),
+    option(
+        "--cheat", "cheats", multiple=True, help="Use only this kind of cheating; repeatable.", group=Heading.FAULTS
+    ),
 )
 
 
@@ -152,7 +201,7 @@ def plan_options(command: Command) -> Command:
         names = ("peers", "minutes", "jobs", "requesters", "faults", "haste", "cheaters", "decoys", "real_jobs", "gpus")
         fields = {
             name: options.pop(name)
-            for name in (*names, "endpoint", "prompt_jobs", "absent", "interruptions", "long_jobs")
+            for name in (*names, "endpoint", "prompt_jobs", "absent", "interruptions", "long_jobs", "nights")
         }
         _check_cheats(cheats)
 
@@ -177,7 +226,7 @@ def _interruptible() -> None:
     signal.signal(signal.SIGTERM, lambda *_: (_ for _ in ()).throw(KeyboardInterrupt()))
 
 
-class Progress:
+class ProgressLine:
     """One line on standard error: on a terminal rewritten each second, else a new one every ten."""
 
     def __init__(self, total_s: float) -> None:
@@ -218,8 +267,11 @@ def sim() -> None:
 @click.option(
     "--drop", multiple=True, type=click.IntRange(0, 1_000_000), help="Skip the event with this number; repeatable."
 )
-@click.option(
-    "--html", type=click.Path(path_type=Path, dir_okay=False), help="Write an HTML report with plots to this file."
+@option(
+    "--html",
+    type=click.Path(path_type=Path, dir_okay=False),
+    help="Write an HTML report with plots to this file.",
+    group=Heading.OUTPUT,
 )
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object on standard output.")
 def run_world(seed: int, plan_of: Callable[..., Plan], drop: tuple[int, ...], html: Path | None, as_json: bool) -> int:
@@ -235,7 +287,7 @@ def run_world(seed: int, plan_of: Callable[..., Plan], drop: tuple[int, ...], ht
         raise LocalError(f"{html.parent} is not a folder", field="html", fix="create it, or choose another path")
     plan = plan_of(seed, drop)
     _interruptible()
-    progress = Progress(plan.minutes * 60)
+    progress = ProgressLine(plan.minutes * 60)
     with Worlds() as worlds:
         report = worlds.play(plan, progress.world)
     progress.end()
@@ -253,9 +305,7 @@ def run_world(seed: int, plan_of: Callable[..., Plan], drop: tuple[int, ...], ht
 
 
 @sim.command("sweep")
-@click.option(
-    "--seeds", default=100, show_default=True, type=click.IntRange(1, SEEDS_MAX), help="Number of seeds to run."
-)
+@click.option("--seeds", default=100, show_default=True, type=click.IntRange(1, SEEDS_MAX), help="Seeds to run.")
 @click.option("--from", "first", default=0, show_default=True, type=click.IntRange(0, SEED_MAX), help="The first seed.")
 @plan_options
 @click.option(
@@ -264,7 +314,7 @@ def run_world(seed: int, plan_of: Callable[..., Plan], drop: tuple[int, ...], ht
     default=100,
     show_default=True,
     type=click.IntRange(0),
-    help="Maximum number of runs used to minimize the first failing seed.",
+    help="Maximum runs to minimize the first failing seed.",
 )
 @option(
     "--max-concurrency",
@@ -272,7 +322,7 @@ def run_world(seed: int, plan_of: Callable[..., Plan], drop: tuple[int, ...], ht
     former=("--at-once",),
     default=0,
     type=click.IntRange(0, 1_024),
-    help="Number of concurrent runs; 0 means one per CPU core.",
+    help="Concurrent runs; 0 means one per CPU core.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object on standard output.")
 def sweep_seeds(seeds: int, first: int, plan_of: Callable[..., Plan], trials: int, at_once: int, as_json: bool) -> int:
@@ -285,7 +335,7 @@ def sweep_seeds(seeds: int, first: int, plan_of: Callable[..., Plan], trials: in
     from ...simulation.sweep.sweep import sweep, totals
 
     _interruptible()
-    progress, played = Progress(0.0), 0
+    progress, played = ProgressLine(0.0), 0
 
     def observe(plan: Plan, report: dict[str, Any]) -> None:
         nonlocal played

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import click
 
+from ...common.options import Decorator, Heading, grouped
 from ...protocol.limits.compute import PREDICT_MAX, TOP_K_MAX
-from ..options.declare import Decorator, stacked
 
 model_option = click.option(
     "--model", required=True, help="Model name as listed by `cyxnode market models`, or at least 8 digits of its id."
@@ -14,7 +14,8 @@ model_option = click.option(
 
 def generation_options(*, num_predict: int) -> Decorator:
     """The system prompt and the sampling options. `num_predict` is the command's default."""
-    return stacked(
+    return grouped(
+        Heading.GENERATION,
         click.option("--system", default="", help="System prompt."),
         click.option(
             "--temperature", default="0", show_default=True, help="Sampling temperature, from 0 (greedy) to 2."
@@ -31,7 +32,7 @@ def generation_options(*, num_predict: int) -> Decorator:
             type=click.IntRange(1, PREDICT_MAX),
             default=num_predict,
             show_default=True,
-            help="Maximum number of output tokens per response.",
+            help="Maximum output tokens per response.",
         ),
         click.option(
             "--seed", type=click.IntRange(0, 2**53), default=0, show_default=True, help="Random seed for sampling."

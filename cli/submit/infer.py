@@ -8,18 +8,20 @@ from typing import TYPE_CHECKING
 
 import click
 
+from ...common.options import Heading, option
+from ...scheduler.buyer.terms import terms_of
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import bundled, profile_options
 from .generation import generation_options, model_option
-from .options import SubmitOptions, absence_options, max_cost_option
+from .options import SubmitOptions, absence_options, term_options
 from .placing import place
 from .prices import parse_budget
 from .prompts import make_task, parse_model, read_prompts
 
 if TYPE_CHECKING:
     from ...protocol.inference import InferTask
-    from ...scheduler.job.wish import Wish
-    from ...scheduler.requester import BuyerService
+    from ...scheduler.buyer.request import JobRequest
+    from ...scheduler.buyer.service import BuyerService
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,18 +61,12 @@ class InferOptions(SubmitOptions):
 @generation_options(num_predict=128)
 @profile_options("requester")
 @seed_options(IN_HOME)
-@click.option(
-    "--budget",
-    default=None,
-    show_default="from live prices",
-    help="Maximum total price of the job's contracts, in CYX.",
-)
-@max_cost_option
+@term_options("budget", "max_cost", "min_jurors")
 @absence_options
 @click.option(
     "--output", type=click.Path(path_type=Path), default=None, help="Folder for the responses and the receipt."
 )
-@click.option("--estimate", is_flag=True, help="Print the live price range and stop.")
+@option("--estimate", is_flag=True, help="Print the live price range and stop.", group=Heading.PRICE)
 @click.option("--faucet", is_flag=True, help="Request test CYX and SOL from the local chain's faucet.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object at the end.")
 @bundled("options", InferOptions)
@@ -78,12 +74,12 @@ def submit_infer(options: InferOptions) -> int:
     """Run verified inference with a model on the network. The worker and seven jurors can read the prompts and
     responses, and so can their replacements after a failover."""
     model = parse_model(options.model)
-    budget = parse_budget(options.budget)
+    parse_budget(options.terms.get("budget"))
     task = options.task()
 
-    async def make_wish(service: BuyerService) -> Wish:
-        from ...client.asking import find_model, wish_for
+    async def make_request(service: BuyerService) -> JobRequest:
+        from ...client.asking import find_model, inference_request
 
-        return wish_for(await find_model(service, model, judged=True), task, budget)
+        return inference_request(await find_model(service, model, judged=True), task, terms_of(options.terms))
 
-    return place(options, make_wish)
+    return place(options, make_request)

@@ -2,28 +2,35 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from functools import partial
+from functools import wraps
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
-from ...client.profile import Profile, program_id
-from ...client.seeds import SeedSources, seeds
+from ...client.account import Account
+from ...client.profile import Profile
+from ...client.seeds import SeedSources
+from ...common.options import Heading, option
 from ...protocol.errors import LocalError
-from ...protocol.units import NodeId, parse_id, parse_max_cost
+from ...protocol.units import NodeId, parse_id
+from ...scheduler.buyer.terms import TERMS, terms_of
 from ..options.paying import send_policy
 from ..options.settings import Command
 
 if TYPE_CHECKING:
-    from ...scheduler.job.wish import News
-    from ...scheduler.requester import BuyerService
+    from ...client.compose import Opened
 
-    Opened = Callable[[Callable[[News], None]], AbstractAsyncContextManager[BuyerService]]
-
+PROGRAM_TERMS = (
+    "budget", "max_cost", "instalment", "value_of_time", "memory_mb", "region", "required_device", "min_jurors",
+)  # fmt: skip
+_TERM_HEADINGS = (  # any other term is listed under Job
+    dict.fromkeys(("budget", "max_cost", "instalment", "value_of_time"), Heading.PRICE)
+    | dict.fromkeys(("memory_mb", "region", "required_device"), Heading.HARDWARE)
+    | {"patience": Heading.TRAINING, "run_name": Heading.OUTPUT, "report_to": Heading.OUTPUT}
+)
 REPLACE_AFTER_LEAST_S = 30  # a worker reports every 10 s, and is dialled after 15
 
 
@@ -34,82 +41,106 @@ def node_option(command: Command) -> Command:
         return frozenset(NodeId(parse_id(text, field="node")) for text in ids)
 
     text = "Buy only from the node with this id; repeatable."
-    return click.option("--node", metavar="ID", multiple=True, callback=parse, help=text)(command)
+    return option("--node", metavar="ID", multiple=True, callback=parse, help=text, group=Heading.HARDWARE)(command)
 
 
-def max_cost_option(command: Command) -> Command:
-    """--max-cost"""
+def term_options(*names: str) -> Callable[[Command], Command]:
+    """A flag for each of these terms of a job. The command gets them as `terms`, for `JobTerms.updated`."""
 
-    def check(_: click.Context, __: click.Parameter, text: str | None) -> str | None:
-        parse_max_cost(text)  # before the model is captured
-        return text
+    def decorate(command: Command) -> Command:
+        @wraps(command)
+        def with_terms(**options: Any) -> Any:
+            given = {name: value for name in names if (value := options.pop(name)) not in (None, ())}
+            terms_of(given)  # before the model is captured
+            return command(**options, terms=given)
 
-    text = "Maximum total cost of the job in CYX, including juror fees and the bond for an objection."
-    return click.option("--max-cost", default=None, callback=check, help=text)(command)
+        for term in (TERMS[name] for name in reversed(names)):
+            kind = click.Choice(term.kind) if isinstance(term.kind, tuple) else term.kind
+            flag = f"--{term.name.replace('_', '-')}"
+            default: dict[str, Any] = {"multiple": True} if term.repeats else {"default": None}
+            option(
+                flag,
+                type=kind,
+                metavar=term.metavar,
+                help=term.help,
+                group=_TERM_HEADINGS.get(term.name, Heading.JOB),
+                **default,
+            )(with_terms)
+        return with_terms
+
+    return decorate
 
 
 def pin_option(command: Command) -> Command:
     """--pin"""
     text = "Pin the result in your own IPFS node (Kubo) under the CID in its receipt. This makes it public on IPFS."
-    return click.option("--pin", is_flag=True, help=text)(command)
+    return option("--pin", is_flag=True, help=text, group=Heading.OUTPUT)(command)
 
 
 def absence_options(command: Command) -> Command:
     """--detach, --replace-after and --pin"""
     command = pin_option(command)
-    command = click.option(
+    command = option(
         "--replace-after",
         type=click.IntRange(REPLACE_AFTER_LEAST_S, 86_400),
         default=None,
         metavar="SECONDS",
         show_default="3 to 30 minutes, by the job's length",
-        help="Timeout after which an unresponsive worker is replaced, if the budget covers both workers.",
+        help="Timeout after which an unresponsive worker is replaced, if another can take the job.",
+        group=Heading.JOB,
     )(command)
     text = (
         "Return once a worker's contract is on the chain. The job keeps running; download the result later with "
         "`cyxnode job result`."
     )
-    return click.option("--detach", is_flag=True, help=text)(command)
+    return option("--detach", is_flag=True, help=text, group=Heading.JOB)(command)
 
 
 @dataclass(frozen=True, slots=True)
-class BuyerOptions:
-    """Who buys, on which network, and for how much."""
+class AccountOptions:
+    """Who buys, and on which network."""
 
     profile: Profile
     bootstrap: SeedSources
-    budget: str | None
     faucet: bool
 
-    def join(self) -> tuple[Opened, Path]:
-        """What joins the network, given who hears the news; and the folder of this identity."""
-        from ...client.compose import Place, open_client
+    @property
+    def account(self) -> Account:
+        return Account(self.profile, self.bootstrap, self.faucet, policy=send_policy())
 
-        pair, folder = self.profile.identity()
-        bootstrap = seeds(self.profile.home, self.bootstrap, folder)
-        place = Place(self.profile.rpc, program_id(self.profile.program), bootstrap, policy=send_policy())
-        return partial(open_client, pair, folder, place, faucet=self.faucet), folder
+    def join(self) -> tuple[Opened, Path]:
+        """See `connection`."""
+        from ...client.compose import connection
+
+        return connection(self.account)
 
 
 @dataclass(frozen=True, slots=True)
-class SubmitOptions(BuyerOptions):
+class BuyerOptions(AccountOptions):
+    """The same with a budget."""
+
+    budget: str | None
+
+
+@dataclass(frozen=True, slots=True)
+class SubmitOptions(AccountOptions):
     """What `cyxnode submit train` is told, and `cyxnode submit infer` among other things."""
 
     output: Path | None
     estimate: bool
     as_json: bool
-    max_cost: str | None = field(default=None, kw_only=True)
+    terms: Mapping[str, Any] = field(default_factory=dict, kw_only=True)
     replace_after: int | None = field(default=None, kw_only=True)
     detach: bool = field(default=False, kw_only=True)
     pin: bool = field(default=False, kw_only=True)
 
-    def client(self) -> tuple[Opened, Path]:
-        """What joins the network, and the folder for results. With --pin, Kubo has to answer."""
+    def results_folder(self) -> Path:
+        """Raises LocalError for a wrong key, a folder that cannot be written, and --pin without Kubo."""
         from ...client.requester.pinning import check_pin
         from ...client.requester.results import writable
 
         if self.pin and self.detach:
             raise LocalError("cannot be combined with --detach", field="pin", fix="cyxnode job result JOB --pin")
         check_pin(self.pin and not self.estimate)
-        opened, folder = self.join()
-        return opened, writable(self.output or folder / "results")
+        _, folder = self.join()
+        return writable(self.output or folder / "results")

@@ -6,7 +6,7 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 
-from ...client.text import svg_text
+from ...common.text import svg_text
 from ...executor.program.outline import Layer
 
 LEFT, BOX, BAR, ROW, MARGIN = 90, 420, 150, 58, 24  # of all curves, a box and the longest bar; and heights

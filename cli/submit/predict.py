@@ -4,23 +4,18 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
-import trio
 
+from ...common.options import Heading, option
 from ...protocol.errors import LocalError
 from ...protocol.precision import PRECISIONS
 from ...protocol.units import Precision
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import bundled, profile_options
-from .options import SubmitOptions, absence_options, max_cost_option
+from .options import PROGRAM_TERMS, SubmitOptions, absence_options, term_options
 from .placing import place
 from .prices import parse_budget
-
-if TYPE_CHECKING:
-    from ...scheduler.job.wish import Wish
-    from ...scheduler.requester import BuyerService
 
 FORMATS = (".csv", ".npy", ".safetensors")
 
@@ -38,28 +33,31 @@ class PredictOptions(SubmitOptions):
 
 @click.command("predict")
 @click.argument("job", type=click.Path(path_type=Path, dir_okay=False))
-@click.option(
+@option(
     "--weights",
     type=click.Path(path_type=Path, dir_okay=False),
     help="Weights file produced by training JOB.",
+    group=Heading.DATA,
 )
-@click.option(
+@option(
     "--data",
     default=None,
     show_default="from the job file",
     help="Input data: a path, or the name of a stored dataset.",
+    group=Heading.DATA,
 )
-@click.option(
-    "--size", type=click.IntRange(1, 4096), default=None, help="Resize all images to this height and width, in pixels."
+@option(
+    "--size",
+    type=click.IntRange(1, 4096),
+    default=None,
+    help="Resize all images to this height and width, in pixels.",
+    group=Heading.DATA,
 )
 @profile_options("requester")
 @seed_options(IN_HOME)
-@click.option(
-    "--budget", default=None, help="Maximum total price of the job's contracts, in CYX. Overrides the job file."
-)
-@max_cost_option
+@term_options(*PROGRAM_TERMS)
 @absence_options
-@click.option(
+@option(
     "--precision",
     type=click.Choice(PRECISIONS),
     default=None,
@@ -67,6 +65,7 @@ class PredictOptions(SubmitOptions):
         "Numeric precision; overrides the job file. bf16 is faster on GPUs but has a weaker verification "
         "guarantee, which --dry-run prints."
     ),
+    group=Heading.JOB,
 )
 @click.option(
     "--output",
@@ -74,8 +73,15 @@ class PredictOptions(SubmitOptions):
     default=None,
     help="File for the outputs (.csv, .npy, .safetensors), or folder for them and the receipt.",
 )
-@click.option("--estimate", is_flag=True, help="Print the live price range and stop.")
-@click.option("--dry-run", is_flag=True, help="Validate the job and run its first batch locally, without a network.")
+@option(
+    "--estimate", is_flag=True, help="Print the live price range and the expected time, and stop.", group=Heading.PRICE
+)
+@option(
+    "--dry-run",
+    is_flag=True,
+    help="Validate the job and run its first batch locally, without a network.",
+    group=Heading.JOB,
+)
 @click.option("--faucet", is_flag=True, help="Request test CYX and SOL from the local chain's faucet.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object at the end.")
 @bundled("options", PredictOptions)
@@ -85,26 +91,21 @@ def submit_predict(job: Path, options: PredictOptions) -> int:
     JOB is a Python file that defines `model` and `data`, as for `submit train`; it is executed only on this machine.
     The worker and seven jurors can read the model, inputs and outputs, and so can their replacements after a failover.
     """
-    from ...client.jobs.predictions import read_predictions
-    from ...client.requester.orders import limited
-    from ...client.requester.results import writable
+    from ...client.requester.results import check_room, writable
+    from ...frontend.jobs.predictions import read_predictions
 
     if options.detach and options.output is not None and options.output.suffix in FORMATS:
         fix = "name a folder: `job result` puts the outputs there, as safetensors"
         raise LocalError("a detached job cannot write this file", field="output", fix=fix)
-    budget = None if options.budget is None else parse_budget(options.budget)
-    wish = read_predictions(job, options.weights, options.data, options.size, budget, options.precision)
+    parse_budget(options.terms.get("budget"))
+    request = read_predictions(job, options.weights, options.data, options.size, options.terms, options.precision)
     if options.dry_run:
         from .capturing import try_here
 
-        return try_here(limited(wish, options.max_cost), as_json=options.as_json)
-
-    async def make_wish(_: BuyerService) -> Wish:
-        await trio.lowlevel.checkpoint()
-        return wish
+        return try_here(request, as_json=options.as_json)
 
     file = options.output
     if file is None or file.suffix not in FORMATS:
-        return place(options, make_wish)
-    writable(file.parent)
-    return place(replace(options, output=None), make_wish, file=file)
+        return place(options, request)
+    check_room(writable(file.parent), request.size.state_bytes)
+    return place(replace(options, output=None), request, file=file)

@@ -5,13 +5,11 @@ Bytes are read as UTF-8 and never more of them than a task can hold.
 
 from __future__ import annotations
 
-import fcntl
 import os
 import re
 import select
 import stat
 import sys
-import termios
 from decimal import Decimal, DecimalException
 from pathlib import Path
 from typing import BinaryIO
@@ -121,14 +119,25 @@ def _has_piped_text() -> bool:
     """Whether standard input is a pipe or a file with something to read. Nothing is consumed."""
     try:
         descriptor = sys.stdin.fileno()
-        mode = os.fstat(descriptor).st_mode
-        if stat.S_ISFIFO(mode):
-            select.select([descriptor], [], [], _PIPE_WAIT_S)
-        elif not stat.S_ISREG(mode) or os.lseek(descriptor, 0, os.SEEK_CUR):  # a shell loop is reading that file
-            return False
-        return any(fcntl.ioctl(descriptor, termios.FIONREAD, bytes(4)))
-    except (AttributeError, OSError, ValueError):  # there is no such file
+        status = os.fstat(descriptor)
+        if stat.S_ISREG(status.st_mode):
+            return status.st_size > 0 and not os.lseek(descriptor, 0, os.SEEK_CUR)  # else a shell loop is reading it
+        return stat.S_ISFIFO(status.st_mode) and _pipe_has_bytes(descriptor)
+    except (AttributeError, ImportError, OSError, ValueError):  # there is no such file, or no way to look into it
         return False
+
+
+def _pipe_has_bytes(descriptor: int) -> bool:
+    if sys.platform == "win32":
+        import _winapi
+        import msvcrt
+
+        return bool(_winapi.PeekNamedPipe(msvcrt.get_osfhandle(descriptor))[0])
+    import fcntl
+    import termios
+
+    select.select([descriptor], [], [], _PIPE_WAIT_S)
+    return any(fcntl.ioctl(descriptor, termios.FIONREAD, bytes(4)))
 
 
 def _stdin() -> str:

@@ -11,19 +11,24 @@ from rich.console import Console
 from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
 from rich.table import Table
 
-from ...client.requester.worker_figures import worker_figures
-from ...client.text import plain, unmarked
-from ...scheduler.chronicle.phases import FINAL
-from ...scheduler.job.wish import JobResult, Measured, News, Stage
+from ...client.requester.result import Result
+from ...client.requester.saved_checkpoints import checkpoints_json
+from ...common.text import plain, unmarked
+from ...install import shell_line
+from ...protocol.evidence.frozen.receipt5 import NOT_VERIFIED
+from ...scheduler.buyer.log.phases import FINAL, JobPhase
+from ...scheduler.buyer.request import Measured, News, Stage
 
 WATERFALL = (
     ("deposit", "submitted", "deposited"),
     ("find a worker", "submitted", "awarded"),
     ("download and start", "awarded", "started"),
     ("work", "started", "claimed"),
-    ("verify", "claimed", "signed"),
-    ("pay", "signed", "paid"),
+    ("verify", "claimed", "carried"),
+    ("more instalments", "checkpoint", "completed"),
+    ("download and close", "carried", "completed"),
 )
+"""A timeline has the first time of each stage, so `work` and `verify` are those of the first instalment."""
 
 
 REMIND_S = 10.0
@@ -33,34 +38,36 @@ WAITS = {
     "bids": "the award",
     "awarded": "the winning bidder to download the job, test it and start",
     "started": "the worker's first progress report",
-    "training": "a progress report; an unresponsive worker is replaced if the budget allows",
+    "training": "a progress report; an unresponsive worker gets notice and is replaced",
     "claimed": "the selection of jurors",
-    "seated": "three juror signatures; new jurors are selected after half an hour",
-    "signed": "the payment",
+    "seated": "a majority of jurors to approve the instalment",
+    "carried": "the download of the paid instalment",
+    "fetched": "the worker to close the contract",
+    "checkpoint": "the next instalment",
+    "notice": "the worker's last claim, or the end of the notice period",
     "left": "another worker",
-    "waiting for worker": "the worker to come back, or its deadline, since the budget does not cover a second one",
-    "waiting for refund": "an earlier contract to end, since the budget does not cover both",
+    "waiting for worker": "the worker to come back, since no other could take the job",
 }
 """What a job waits for after each stage."""
 LABELS = {
     "seated": "jury selected",
     "carried": "approved",
     "left": "failover",
-    "signed": "accepted",
+    "paid": "closed",
+    "fetched": "downloaded",
     "trouble": "problem",
     "going on": "resuming",
 }
 """What is shown for stages whose stored names are not standard terms."""
-VERDICTS = {"RIGHT": "approves", "FALSE": "rejects", "OVERLOOKED": "rejects", "INCONCLUSIVE": "inconclusive"}
-COLOURS = {"trouble": "red", "declined": "dim", "objected": "red", "left": "yellow"}
+COLOURS = {"trouble": "red", "declined": "dim", "notice": "yellow", "left": "yellow", "not verified": "yellow"}
 BESIDE_METRICS = 43  # columns that the words, the share and the time of a live bar take
 
 
 class JobView:
     """Shows the news of one job. Everything goes to `console`, so results on standard output stay clean."""
 
-    def __init__(self, console: Console) -> None:
-        self.console = console
+    def __init__(self, console: Console | None = None) -> None:
+        self.console = console or Console(stderr=True)
         self.validation: Mapping[str, float] = {}
         """Held-out metrics by name, as the worker says."""
         self.units = "units"
@@ -112,9 +119,8 @@ class JobView:
         self._last = stage.name if stage.name in WAITS else self._last
         seconds = (stage.at_ms - self._began_ms) / 1000
         colour = COLOURS.get(stage.name, "cyan")
-        first, colon, rest = stage.detail.partition(":")
-        detail = VERDICTS.get(first, first) + colon + rest if stage.name.startswith("juror ") else stage.detail
-        if stage.name in ("claimed", "signed", "checkpoint"):
+        detail = stage.detail
+        if stage.name in ("claimed", "carried", "checkpoint"):
             detail = detail.replace(" units", f" {self.units}")
         self._line(f"[dim]{seconds:7.2f} s[/]  [{colour}]{LABELS.get(stage.name, stage.name):14}[/]", detail)
 
@@ -149,16 +155,18 @@ def _measures(metrics: Mapping[str, float]) -> str:
     return "  ".join(f"{plain(name)} {value:.4g}" for name, value in metrics.items())
 
 
-def waterfall(timeline_ms: dict[str, int]) -> list[tuple[str, int, int]]:
+def waterfall(timeline_ms: Mapping[str, int]) -> list[tuple[str, int, int]]:
     """(stage, start, duration) in milliseconds, for the stages that happened in this order."""
     rows = []
-    for name, start, end in WATERFALL:
+    for name, start, end in WATERFALL[:-1] if "checkpoint" in timeline_ms else WATERFALL:
+        if name == "work" and end not in timeline_ms:  # an unverified claim is paid at once
+            end = "carried"
         if start in timeline_ms and end in timeline_ms and timeline_ms[start] <= timeline_ms[end]:
             rows.append((name, timeline_ms[start], timeline_ms[end] - timeline_ms[start]))
     return rows
 
 
-def show_waterfall(console: Console, timeline_ms: dict[str, int]) -> None:
+def show_waterfall(console: Console, timeline_ms: Mapping[str, int]) -> None:
     """Each stage as a bar on one time axis."""
     rows = waterfall(timeline_ms)
     total = max((start + length for _, start, length in rows), default=1) or 1
@@ -169,19 +177,19 @@ def show_waterfall(console: Console, timeline_ms: dict[str, int]) -> None:
     console.print(table)
 
 
-def last_lines(result: JobResult, files: Mapping[str, str], held_out: Mapping[str, float]) -> list[str]:
-    """What every job ends with: where its `files` are, what it has cost, and who verified it."""
-    receipt = result.receipt or {}
+def last_lines(result: Result) -> list[str]:
+    """What every job ends with: where its files are, what it has cost, and who verified it."""
+    receipt, files, held_out = result.receipt or {}, result.files, result.validation_metrics
     verified = receipt.get("verified_by", [])
     lines = [
-        f"job id        {result.name}",
-        f"status        {result.phase.value}" + (f": {plain(result.reason)}" if result.reason else ""),
+        f"job id        {result.job}",
+        f"status        {result.status}" + (f": {plain(result.reason)}" if result.reason else ""),
     ]
     money = [f"{name:13} {text}" for name, text in result.money.rows]
-    if result.phase not in FINAL:
-        return [*lines, *money, f"detached      fetch the result with: cyxnode job result {result.name}"]
+    if JobPhase(result.status) not in FINAL:
+        return [*lines, *money, f"detached      fetch the result with: cyxnode job result {result.job}"]
     if not files:
-        return [*lines, *(money if result.money.contracts else ()), f"more          cyxnode job explain {result.name}"]
+        return [*lines, *(money if result.money.contracts else ()), f"more          cyxnode job explain {result.job}"]
     lines += [
         f"result        {next((path for what, path in files.items() if what != 'receipt'), '-')}",
         f"receipt       {files.get('receipt') or '-'}",
@@ -192,19 +200,33 @@ def last_lines(result: JobResult, files: Mapping[str, str], held_out: Mapping[st
         lines.insert(3, f"pinned        {files['pinned']}")
     if "adapter" in files:
         lines.insert(3, f"adapter       {files['adapter']}")
+    lines[3:3] = (f"{what:13} {value}" for what, value in checkpoints_json(files, result.job).items())
     if held_out:
         lines.insert(3, f"validation    {_measures(held_out)}")
     lines += _end_metrics(result)
     if verified:
         lines.append(f"verified by   {', '.join(verified)}")
+    if receipt.get("verification") == NOT_VERIFIED:
+        lines.append(f"not verified  no juror checked {'some of ' * bool(verified)}the work")
+    if "adapter" in files:
+        lines += adapter_hints(files["adapter"])
     return lines
 
 
-def _end_metrics(result: JobResult) -> list[str]:
+def adapter_hints(folder: str) -> list[str]:
+    """The commands that put an adapter to use."""
+    adapter = shell_line(folder)
+    return [
+        f"to serve it   cyxnode models add NAME --from {adapter}",
+        f"for Ollama    cyxnode export {adapter} --format gguf --output NAME.gguf",
+    ]
+
+
+def _end_metrics(result: Result) -> list[str]:
     """The worker's own figures, which no juror checks."""
     names = ("final_loss", "final_accuracy", "best_epoch")
     ended = {name: result.training_metrics[name] for name in names if name in result.training_metrics}
-    figures, work = worker_figures(result.receipt), list[str]()
+    figures, work = result.worker_figures, list[str]()
     if "compute_time_ms" in figures:
         work.append(f"{figures['compute_time_ms'] / 1000:.2f} s")
     if "tokens_generated" in figures:

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import click
 
-from ...client.jobs.job import Prepared
-from ...client.text import plain, unmarked
+from ...common.text import plain, unmarked
 from ...executor.program.check import read_program
 from ...executor.program.outline import Layer, outline
+from ...frontend.jobs.job import Prepared
 from ...protocol.errors import LocalError
 from .picture import brief, draw, sides
 

@@ -3,30 +3,28 @@ examples to outputs, `submit infer` (infer.py) one from prompts to answers."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass
-from functools import partial, reduce
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from functools import reduce
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
-import trio
 
+from ...common.options import Heading, option
+from ...protocol.errors import LocalError
 from ...protocol.precision import PRECISIONS
 from ...protocol.units import Precision
-from ..options.declare import option
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import Command, bundled, profile_options
 from .infer import submit_infer
-from .options import SubmitOptions, absence_options, max_cost_option
-from .placing import place
+from .options import PROGRAM_TERMS, SubmitOptions, absence_options, term_options
+from .placing import conclude, place, show_job
 from .predict import submit_predict
 
 if TYPE_CHECKING:
-    from ...client.jobs.job import Prepared
-    from ...scheduler.job.wish import Wish
-    from ...scheduler.requester import BuyerService
-    from .placing import MakeWish
+    from ...frontend.jobs.job import Prepared
+    from ...scheduler.buyer.terms import JobTerms
 
 
 @click.group()
@@ -44,11 +42,35 @@ class TrainOptions(SubmitOptions):
     picture: Path | None
     precision: Precision | None = None
     gpus: int | None = None
+    eval_steps: int | None = None
+    save_steps: int | None = None
+    best: bool | None = None
+
+    @property
+    def intervals(self) -> dict[str, int]:
+        """The fields of a `Recipe` that are given for evaluating and saving."""
+        given = {"eval_steps": self.eval_steps, "save_steps": self.save_steps, "best": self.best}
+        return {name: value for name, value in given.items() if value is not None}
 
     @property
     def stays_here(self) -> bool:
         """Whether nothing is sent."""
         return bool(self.dry_run or self.pack or self.show or self.picture)
+
+    def check(self) -> None:
+        """Raises LocalError for a wrong key or reporter before the model is captured, which takes a while."""
+        from ...client.training.reporters import check_reporters
+
+        if not self.stays_here:
+            self.results_folder()
+        if not self.stays_here and not self.estimate:
+            self.check_detach(self.terms.get("report_to"))
+            check_reporters(self.terms.get("report_to"))
+
+    def check_detach(self, report_to: tuple[str, ...] | None) -> None:
+        if self.detach and report_to not in (None, (), ("none",)):
+            fix = "give --report-to none, then run: cyxnode job watch JOB --report-to …"
+            raise LocalError("cannot be combined with --detach", field="report_to", fix=fix)
 
 
 def training_options(*, output: str = "Folder for weights and receipt.") -> Callable[[Command], Command]:
@@ -56,12 +78,9 @@ def training_options(*, output: str = "Folder for weights and receipt.") -> Call
     options: list[Callable[[Command], Command]] = [
         profile_options("requester"),
         seed_options(IN_HOME),
-        click.option(
-            "--budget", default=None, help="Maximum total price of the job's contracts, in CYX. Overrides the job file."
-        ),
-        max_cost_option,
+        term_options(*PROGRAM_TERMS, "patience", "run_name", "report_to"),
         absence_options,
-        click.option(
+        option(
             "--precision",
             type=click.Choice(PRECISIONS),
             default=None,
@@ -69,36 +88,74 @@ def training_options(*, output: str = "Folder for weights and receipt.") -> Call
                 "Numeric precision; overrides the job file. bf16 is faster on GPUs but has a weaker verification "
                 "guarantee, which --dry-run prints."
             ),
+            group=Heading.TRAINING,
         ),
-        click.option(
+        option(
             "--gpus",
             type=int,
             metavar="N",
             help="Train on N GPUs of one node, which split each batch; overrides the job file.",
+            group=Heading.HARDWARE,
+        ),
+        option(
+            "--eval-steps",
+            type=int,
+            metavar="N",
+            help="Evaluate after every N steps and the last, instead of each epoch.",
+            group=Heading.TRAINING,
+        ),
+        option(
+            "--save-steps",
+            type=int,
+            metavar="N",
+            help="Also deliver the weights after every N steps.",
+            group=Heading.TRAINING,
+        ),
+        option(
+            "--best/--no-best",
+            default=None,
+            help="Make the checkpoint with the lowest validation loss the result.",
+            group=Heading.TRAINING,
         ),
         click.option("--output", type=click.Path(path_type=Path), default=None, help=output),
-        click.option(
+        option(
             "--wait",
             is_flag=True,
             expose_value=False,
             help="Follow the job until it ends (the default; kept for scripts).",
+            group=Heading.UNLISTED,
         ),
-        click.option("--estimate", is_flag=True, help="Print the live price range and stop."),
-        click.option(
-            "--dry-run", is_flag=True, help="Validate the job and run its first step locally, without a network."
+        option(
+            "--estimate",
+            is_flag=True,
+            help="Print the live price range and the expected time, and stop.",
+            group=Heading.PRICE,
         ),
-        click.option(
+        option(
+            "--dry-run",
+            is_flag=True,
+            help="Validate the job and run its first step locally, without a network.",
+            group=Heading.JOB,
+        ),
+        option(
             "--pack",
             type=click.Path(path_type=Path, dir_okay=False),
             help="Like --dry-run, then write model, data and settings to this file for submission to a gateway.",
+            group=Heading.JOB,
         ),
-        click.option("--show", is_flag=True, help="Print the captured graph of the model, layer by layer, and stop."),
+        option(
+            "--show",
+            is_flag=True,
+            help="Print the model's captured graph, layer by layer, and stop.",
+            group=Heading.JOB,
+        ),
         option(
             "--diagram",
             "picture",
             former=("--picture",),
             type=click.Path(path_type=Path, dir_okay=False),
             help="Write a diagram of the captured graph to this SVG file, and stop.",
+            group=Heading.JOB,
         ),
         click.option("--faucet", is_flag=True, help="Request test CYX and SOL from the local chain's faucet."),
         click.option("--json", "as_json", is_flag=True, help="Print one JSON object at the end."),
@@ -114,56 +171,56 @@ def submit_train(job: Path, options: TrainOptions) -> int:
     """Train a PyTorch module on the network.
 
     JOB is a Python file that defines `model`, `data` and the training settings; it is executed only on this machine. A
-    JSON or TOML file with a model graph also works. The worker and seven jurors can read the captured model and the
-    data, and so can their replacements after a failover.
+    JSON or TOML file with a model graph also works. Flags override the file. The worker and seven jurors can read the
+    captured model and the data, and so can their replacements after a failover.
     """
-    from ...client.requester.orders import read_training, wish_of_job
+    from ...frontend.request import read_training
 
-    if job.is_file() and not options.stays_here:
-        options.client()  # a wrong key is told before the model is captured, which takes a while
-    prepared, terms = read_training(job, options.budget, options.precision, options.gpus)
-    wish = wish_of_job(prepared, terms)
-    if terms.nodes is None or options.show or options.picture is not None:
-        return submit_training(options, job.name, wish, prepared)
-
-    from .capturing import try_here
-    from .team import estimate_team, team_of, train_team
-
-    team = team_of(options, prepared, terms)
-    if options.dry_run:
-        click.echo(f"the training takes {team.jobs} jobs in {team.rounds} rounds; this is the first one", err=True)
-        return try_here(team.limited(team.first_round[0]), as_json=options.as_json)
-    return estimate_team(options, team) if options.estimate else train_team(options, team, prepared)
+    if job.is_file():
+        options.check()
+    prepared, terms = read_training(job, options.terms, options.precision, options.gpus, options.intervals)
+    return submit_training(options, job.name, prepared, terms)
 
 
-def submit_training(options: TrainOptions, title: str, wish: Wish, prepared: Prepared) -> int:
+def submit_training(options: TrainOptions, title: str, prepared: Prepared, terms: JobTerms, adapter: str = "") -> int:
     """Show, try or submit a captured training, as the options say; returns the exit code."""
-    from ...client.requester.orders import limited
+    from ...client.requester.finishing import finish
+    from ...client.training.following import Diary
+    from ...client.training.reporters import open_reporters
+    from ...client.training.training import Training
+    from ...frontend.jobs.hub_upload import upload_instead
+    from .capturing import try_here
+    from .render import JobView
+    from .showing import show
+    from .team import check_team, estimate_team, train_team
 
-    if options.show or options.picture is not None:
-        from .showing import show
-
+    only_shown = options.show or options.picture is not None
+    terms = replace(terms, replace_after_s=options.replace_after or 0)
+    training = Training(prepared, replace(terms, nodes=None, rounds=None) if only_shown else terms, adapter)
+    request, team = training.request, training.team
+    if only_shown:
         return show(prepared, title, options.picture, as_json=options.as_json)
+    if team is not None:
+        check_team(options)
+        request = team.first_round[0]
     if options.dry_run or options.pack:
-        from .capturing import try_here
-
-        return try_here(limited(wish, options.max_cost), as_json=options.as_json, pack=options.pack)
-
-    async def given(wish: Wish, _: BuyerService) -> Wish:
-        await trio.lowlevel.checkpoint()
-        return wish
-
-    def measure(weights: bytes | memoryview) -> Mapping[str, float]:
-        from ...client.training.measuring import measured_whole
-
-        return measured_whole(prepared, weights)
-
-    def instead(reason: str) -> MakeWish | None:
-        from ...client.jobs.hub_upload import needs_upload, with_weights_uploaded
-
-        return partial(given, with_weights_uploaded(wish)) if needs_upload(wish, reason) else None
-
-    return place(options, partial(given, wish), measure, adapter=wish.adapter, instead=instead)
+        if team is not None:
+            click.echo(f"the training takes {team.jobs} jobs in {team.rounds} rounds; this is the first one", err=True)
+        return try_here(request, as_json=options.as_json, pack=options.pack, preview=prepared.preview)
+    if options.estimate:
+        return place(options, request) if team is None else estimate_team(options, training)
+    options.check_detach(terms.report_to)
+    with open_reporters(terms.report_to or (), name=terms.name, output=options.output) as record:
+        if team is not None:
+            return train_team(options, training, record)
+        diary = Diary(lambda share, text: None, record, warns=False)
+        result = show_job(options, request, view := JobView(), diary.hear)
+        if result is not None and not result.is_there and (other := upload_instead(request, result.reason)):
+            result = show_job(options, other, view := JobView(), diary.hear)
+        assert result is not None
+        result = finish(result, measure=training.measure)
+        diary.conclude(result, prepared.order.steps)
+        return conclude(result, view, as_json=options.as_json)
 
 
 submit.add_command(submit_predict)

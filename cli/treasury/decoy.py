@@ -1,4 +1,4 @@
-"""`cyxnode treasury decoy`: false work that is ordered to see which jurors sign without a look."""
+"""`cyxnode treasury decoy`: an audit that orders invalid work, to see which jurors approve without verifying."""
 
 from __future__ import annotations
 
@@ -9,7 +9,8 @@ import click
 import trio
 
 from ...client.profile import identity
-from ...protocol.contract.accounts import State
+from ...common.options import Heading, option
+from ...common.text import plain
 from ...protocol.order import encode_order
 from ...protocol.units import base58
 from ..options.seeding import IN_HOME, seed_options
@@ -17,14 +18,15 @@ from ..options.settings import bundled, profile_options
 from ..submit.options import BuyerOptions
 
 if TYPE_CHECKING:
-    from ...protocol.contract.accounts import Contract
+    from ...scheduler.buyer.auction.auction import Unsold
+    from ...scheduler.buyer.service import DecoyReport
 
 NOT_TAKEN = 7
 
 
 @click.group()
 def treasury() -> None:
-    """Audit jurors with decoy jobs. For the operator of the treasury, which receives slashed stake."""
+    """Audit jurors with decoy jobs. For the operator of a network."""
 
 
 @treasury.command()
@@ -32,39 +34,41 @@ def treasury() -> None:
 @click.option("--worker", required=True, help="Name of your own node in --home. It must run with --decoys.")
 @profile_options("decoy")
 @seed_options(IN_HOME)
-@click.option("--budget", default=None, help="Budget in CYX. Overrides the job file.")
+@option("--budget", default=None, help="Budget in CYX. Overrides the job file.", group=Heading.PRICE)
 @click.option("--faucet", is_flag=True, help="Request test CYX and SOL from the local chain's faucet.")
 @bundled("options", BuyerOptions)
 def decoy(job: Path, worker: str, options: BuyerOptions) -> int:
-    """Submit JOB as a decoy (forced error): your own node returns an invalid result, and every juror who approves it is
-    slashed.
+    """Submit JOB as a decoy (forced error): your own node returns an invalid result, and the jurors who approve it are
+    listed. They lose nothing; your node loses the claim's deposit to the treasury.
 
     A known buyer gives the decoy away, so use a new --name each time, with funds that cannot be traced to you.
     """
-    from ...client.requester.orders import wish_for
-    from ..node.decoys import marked
+    from ...frontend.request import prepare_request
+    from ...node.decoys import marked
+    from ...scheduler.buyer.auction.auction import Unsold
 
-    wish = wish_for(job, options.budget)
+    request = prepare_request(job, budget=options.budget)
     node, folder = identity(options.profile.home, worker, None)
     opened, _ = options.join()
 
-    async def work() -> Contract | None:
-        with marked(folder, encode_order(wish.order)):
+    async def work() -> DecoyReport | Unsold:
+        with marked(folder, encode_order(request.order)):
             async with opened(lambda news: None) as service:
-                return await service.set_decoy(wish, node.node_id)
+                return await service.set_decoy(request, node.node_id)
 
     ended = trio.run(work)
-    click.echo(said_of(ended))
-    return NOT_TAKEN if ended is None else 0
+    if isinstance(ended, Unsold):
+        click.echo(f"your node did not take the job: {plain(ended.why)}")
+        return NOT_TAKEN
+    click.echo("\n".join(report_lines(ended)))
+    return 0
 
 
-def said_of(ended: Contract | None) -> str:
-    """What came of it, in a line."""
-    if ended is None:
-        return "your node did not take the job: check that it runs with --decoys and has enough stake"
-    lazy = ", ".join(base58(juror) for juror in ended.right)
-    if ended.state is State.OVERLOOKED:
-        return f"slashed for approving without verifying: {lazy}"
-    return "no juror was slashed" + (
-        f", although these approved it: {lazy}" if lazy else ": all jurors who responded had verified it"
-    )
+def report_lines(report: DecoyReport) -> list[str]:
+    """The finding, then each juror's verdict."""
+    answered, approved = len(report.opinions), len(report.approved)
+    if not answered:
+        return ["no juror answered, so the audit shows nothing: see your node's log"]
+    verdicts = {"valid": "approved without verifying", "invalid": "found it invalid"}
+    lines = [f"{base58(juror)}  {verdicts.get(status, status)}" for juror, status in sorted(report.opinions.items())]
+    return [f"{approved or 'none'} of the {answered} jurors who answered approved the invalid result", *lines]

@@ -13,11 +13,11 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+from ...common.screen import is_watched
 from ...protocol.errors import LocalError
 from ..account import NAME, Account, surrounding
-from ..loop import Kept, call, call_async, close_shared, keep
+from ..loop import OpenContext, call, call_async, close_shared, keep
 from ..profile import Profile
-from ..screen import is_watched
 from ..seeds import SeedSources
 from .network import Network, open_network
 
@@ -29,7 +29,7 @@ class LocalNetwork:
 
     def __init__(self, nodes: int, say: Callable[[str], None], endpoint: str | None = None) -> None:
         self._count, self._say, self._endpoint = nodes, say, endpoint
-        self._network: Kept[Network] | None = None
+        self._network: OpenContext[Network] | None = None
 
     @property
     def home(self) -> Path:

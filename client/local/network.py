@@ -10,6 +10,7 @@ from typing import Any
 
 import trio
 
+from ...common.platforms import is_linux, needs_linux
 from ...protocol.units import NodeId, parse_id
 from .processes import Child, open_child
 
@@ -37,6 +38,8 @@ async def open_network(home: Path, nodes: int, say: Any, endpoint: str | None = 
     """
     from ...ledger.endpoint.behavior import parse_behavior
 
+    if not is_linux():
+        raise needs_linux("a local network")
     behaving = []
     if endpoint is not None:
         parse_behavior(endpoint)

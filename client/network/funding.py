@@ -1,4 +1,4 @@
-"""Asking a chain's faucet for what a new key needs."""
+"""Asks a chain's faucet for test money: for a new key, and whenever a job or a stake needs more."""
 
 from __future__ import annotations
 
@@ -9,29 +9,51 @@ import structlog
 from ...ledger.client.ledger import LedgerClient
 from ...ledger.client.rpc import FaucetRpc
 from ...ledger.wallet.faucet import request_airdrop, request_tokens
-from ...protocol.errors import ChainRejected, LocalError
+from ...protocol.errors import ChainRejected, LocalError, RpcRefused
 from ...protocol.limits.shared import MICRO
+from ...protocol.ports.ledger import Faucet
 from ...protocol.units import NodeId, base58
 
 FAUCET_LAMPORTS = 1_000_000_000
-FAUCET_MICRO_CYX = 500 * MICRO
+FAUCET_MICRO_CYX = 500 * MICRO  # for a new key; later grants are multiples of it
 _log = structlog.get_logger()
 
 
 async def top_up(rpc: FaucetRpc, ledger: LedgerClient, address: NodeId) -> None:
-    """Ask for SOL and CYX where they are short. A refusal raises LocalError only if the key has none of that currency:
-    a faucet's limit must not stop someone who can still pay."""
+    """At a program's start. A refusal raises LocalError only if the key has none of that currency: a faucet's limit
+    must not stop someone who can still pay."""
     wallet = await ledger.wallet(address)
-    wanted: list[tuple[Callable[[FaucetRpc, bytes, int], Awaitable[str]], int, int]] = []
+    is_new = wallet.micro_cyx < FAUCET_MICRO_CYX // 2 and await ledger.purse(address) is None
+    if refusal := await refill(rpc, ledger, address, FAUCET_MICRO_CYX // 2 if is_new else 0):
+        wallet = await ledger.wallet(address)
+        if not wallet.lamports or (is_new and not wallet.micro_cyx):
+            fix = f"ask the network's operator to run `cyxnode network grant {base58(address)}`"
+            raise LocalError(refusal, field="faucet", fix=fix)
+
+
+def faucet_of(rpc: FaucetRpc, ledger: LedgerClient) -> Faucet:
+    """For the ledger's signer."""
+
+    async def faucet(micro_cyx: int) -> str:
+        try:
+            return await refill(rpc, ledger, ledger.signer, micro_cyx)
+        except RpcRefused as error:  # a cluster has no faucet for CYX
+            return str(error)
+
+    return faucet
+
+
+async def refill(rpc: FaucetRpc, ledger: LedgerClient, address: NodeId, micro_cyx: int) -> str:
+    """See `Faucet`."""
+    wallet, refusal = await ledger.wallet(address), ""
+    wanted: list[tuple[Callable[[FaucetRpc, bytes, int], Awaitable[str]], int]] = []
     if wallet.lamports < FAUCET_LAMPORTS // 2:
-        wanted.append((request_airdrop, FAUCET_LAMPORTS, wallet.lamports))
-    if wallet.micro_cyx < FAUCET_MICRO_CYX // 2 and await ledger.purse(address) is None:
-        wanted.append((request_tokens, FAUCET_MICRO_CYX, wallet.micro_cyx))
-    for request, amount, held in wanted:
+        wanted.append((request_airdrop, FAUCET_LAMPORTS))
+    if (lacking := micro_cyx - wallet.micro_cyx) > 0:
+        wanted.append((request_tokens, -(-lacking // FAUCET_MICRO_CYX) * FAUCET_MICRO_CYX))
+    for request, amount in wanted:
         try:
             await request(rpc, address, amount)
-        except ChainRejected as refusal:
-            if not held:
-                fix = f"ask the network's operator to run `cyxnode network grant {base58(address)}`"
-                raise LocalError(str(refusal), field="faucet", fix=fix) from None
-            _log.info("faucet refused", cause=str(refusal))
+        except ChainRejected as error:
+            _log.info("faucet refused", cause=(refusal := str(error)))
+    return refusal

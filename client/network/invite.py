@@ -2,13 +2,15 @@
 
 The signature covers the values and not the text, so line endings, comments and spacing may change in transit. A valid
 signature alone proves nothing, since anyone can sign a file: `joining.py` checks the signer against the chain.
+
+Version 2 adds `sequence`, a pinned certificate and further addresses in `rpc`, and fewer than three jurors. An invite
+that uses none of these is written as version 1, with the signature that it always had.
 """
 
 from __future__ import annotations
 
 import codecs
 import json
-import tomllib
 from collections.abc import Mapping
 from hashlib import sha256
 from pathlib import Path
@@ -17,17 +19,20 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import Meta
 
-from ...ledger.client.endpoint import check_url
+from ...common.text import plain
+from ...common.toml import load_toml
+from ...ledger.client.routes import routes_of
 from ...p2p.addresses import parse_address
 from ...protocol.envelope import codec
 from ...protocol.envelope.identity import KeyPair, verify
 from ...protocol.errors import LocalError
 from ...protocol.units import parse_id
 
-INVITE_KIND, INVITE_VERSION = "cyxnode invite", 1
+INVITE_KIND, INVITE_VERSION = "cyxnode invite", 2
 INVITE_MAX_BYTES = 64 * 1024
 NAME_MAX_CHARS = 64
 BOOTSTRAP_MAX = 16
+SEQUENCE_MAX = 2**53
 JURORS_MIN, JURORS_MAX = 3, 4096
 _SIGNATURE_DOMAIN = b"cyx/invite/1"
 _FINGERPRINT_DOMAIN = b"cyx/network"
@@ -40,8 +45,11 @@ _HEADER = """\
 _ASK_AGAIN = "ask the network's operator to send the file again"
 
 
-class Invite(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The signed content. Keys and hashes are in base58, and `rpc` may hold an access token."""
+class Invite(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
+    """The signed content. Keys and hashes are in base58, and `rpc` may hold an access token.
+
+    `sequence` is that of the address record (`address_record.py`) from which `rpc` and `bootstrap` were taken.
+    """
 
     name: Annotated[str, Meta(min_length=1, max_length=NAME_MAX_CHARS)]
     rpc: str
@@ -50,9 +58,16 @@ class Invite(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     mint: str
     bootstrap: Annotated[tuple[str, ...], Meta(min_length=1, max_length=BOOTSTRAP_MAX)]
     faucet: bool
-    min_jurors: Annotated[int, Meta(ge=JURORS_MIN, le=JURORS_MAX)]
+    min_jurors: Annotated[int, Meta(ge=0, le=JURORS_MAX)]  # 0: a job is sold unverified when no jury is online
     issued_at_s: Annotated[int, Meta(ge=0, le=2**53)]
     authority: str
+    sequence: Annotated[int, Meta(ge=0, le=SEQUENCE_MAX)] = 0
+
+    @property
+    def version(self) -> int:
+        """The oldest format that can hold it."""
+        is_new = self.sequence or self.min_jurors < JURORS_MIN or routes_of(self.rpc).certificate
+        return INVITE_VERSION if is_new else 1
 
     @property
     def fingerprint(self) -> str:
@@ -68,7 +83,7 @@ class Invite(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
 def sign_invite(invite: Invite, authority: KeyPair) -> bytes:
     """The file's bytes. Raises LocalError for content that `parse_invite` would refuse."""
     signature = authority.sign(_SIGNATURE_DOMAIN + codec.encode(invite)).hex()
-    values = {"kind": INVITE_KIND, "version": INVITE_VERSION, **msgspec.structs.asdict(invite), "signature": signature}
+    values = {"kind": INVITE_KIND, "version": invite.version, **msgspec.to_builtins(invite), "signature": signature}
     raw = (_HEADER + toml_lines(values)).encode()
     parse_invite(raw, "the new invite")
     return raw
@@ -98,20 +113,20 @@ def parse_invite(raw: bytes, source: str) -> Invite:
     """The invite, if it is complete and signed by the authority that it names. `source` names it in errors."""
     values = _table(raw, source)
     version = values.pop("version", None)
-    if type(version) is int and version > INVITE_VERSION:
+    if type(version) is int and INVITE_VERSION < version < 2**16:
         text = f"{source} has format version {version}, and this cyxnode reads version {INVITE_VERSION}"
         raise LocalError(text, field="invite", fix="upgrade cyxnode")
     if "signature" not in values:
         raise LocalError(f"{source} is incomplete: it has no signature", field="invite", fix=_ASK_AGAIN)
     try:
-        if type(version) is not int or version != INVITE_VERSION:
+        if type(version) is not int or not 1 <= version <= INVITE_VERSION:
             raise ValueError(f"its version is {version!r}")
         signature = bytes.fromhex(msgspec.convert(values.pop("signature"), str))
         invite = msgspec.convert(values, Invite)
         _check_values(invite)
     except (ValueError, msgspec.ValidationError, LocalError) as error:
         cause = f"{error.field}: {error.message}" if isinstance(error, LocalError) else str(error)
-        raise LocalError(f"{source} is damaged: {cause[:200]}", field="invite", fix=_ASK_AGAIN) from None
+        raise LocalError(f"{source} is damaged: {plain(cause[:200])}", field="invite", fix=_ASK_AGAIN) from None
     if not verify(parse_id(invite.authority, field="authority"), _SIGNATURE_DOMAIN + codec.encode(invite), signature):
         raise LocalError(f"{source} was changed after it was signed", field="invite", fix=_ASK_AGAIN)
     return invite
@@ -134,8 +149,8 @@ def _table(raw: bytes, source: str) -> dict[str, Any]:
     if not text.strip():
         raise LocalError(f"{source} is empty", field="invite", fix=_ASK_AGAIN)
     try:
-        values = tomllib.loads("\n".join(text.splitlines()))
-    except (ValueError, RecursionError) as error:
+        values = load_toml("\n".join(text.splitlines()))
+    except ValueError as error:
         if INVITE_KIND not in text:
             raise other_kind from None
         raise LocalError(f"{source} is incomplete or damaged: {error}", field="invite", fix=_ASK_AGAIN) from None
@@ -146,7 +161,7 @@ def _table(raw: bytes, source: str) -> dict[str, Any]:
 
 def _check_values(invite: Invite) -> None:
     check_name(invite.name)
-    check_url(invite.rpc)
+    routes_of(invite.rpc)
     for field in ("genesis", "program", "mint", "authority"):
         parse_id(getattr(invite, field), field=field)
     for address in invite.bootstrap:

@@ -12,7 +12,7 @@ import trio
 from ...protocol.errors import ChainUnreachable, LocalError, RpcRefused
 from ...protocol.units import base58, parse_id
 from .invite import Invite, parse_invite, read_invite_bytes
-from .membership import JOINED_INVITE_FILE, joined_invite, save_membership
+from .membership import JOINED_INVITE_FILE, current_view, joined_invite, save_membership
 
 if TYPE_CHECKING:
     from ...ledger.client.rpc import Rpc
@@ -24,10 +24,12 @@ _HTTP_UNAUTHORIZED = 401
 
 @dataclass(frozen=True, slots=True)
 class JoinResult:
-    """The invite now in force, and whether the home was new to its network."""
+    """The invite now in force, and whether the home was new to its network. `replaced` is an older invite to the
+    same network that was in force until now."""
 
     invite: Invite
     is_new: bool
+    replaced: Invite | None = None
 
     @property
     def summary(self) -> str:
@@ -36,11 +38,11 @@ class JoinResult:
         return f'{verb} the network "{self.invite.name}", fingerprint {self.invite.fingerprint}'
 
 
-def join_network(home: Path, path: Path, *, switch: bool = False) -> JoinResult:
+def join_network(home: Path, path: Path, *, switch: bool = False, verify: bool = True) -> JoinResult:
     """Make the invite's network the default of `home`. Blocks, and may be called inside or outside an event loop.
 
     Joining again needs no connection, and of two invites to one network the newer stays in force. A home that belongs
-    to another network raises LocalError unless `switch` is set.
+    to another network raises LocalError unless `switch` is set. Only the invite's own signer may leave out `verify`.
     """
     raw = read_invite_bytes(path)
     invite, current = parse_invite(raw, str(path)), joined_invite(home)
@@ -50,10 +52,11 @@ def join_network(home: Path, path: Path, *, switch: bool = False) -> JoinResult:
         return JoinResult(current, is_new=False)
     if is_new and not switch:
         _refuse_other_network(home, path, invite, current)
-    with ThreadPoolExecutor(1) as thread:
-        thread.submit(trio.run, verify_on_chain, invite).result()
+    if verify:
+        with ThreadPoolExecutor(1) as thread:
+            thread.submit(trio.run, verify_on_chain, current_view(home, invite)).result()
     save_membership(home, invite, raw)
-    return JoinResult(invite, is_new)
+    return JoinResult(invite, is_new, None if is_new else current)
 
 
 async def verify_on_chain(invite: Invite) -> Config:
@@ -126,12 +129,12 @@ def _refuse_other_network(home: Path, path: Path, invite: Invite, current: Invit
 def _identities_of_other_networks(home: Path, invite: Invite) -> list[str]:
     """Identities whose journal has records of some chain, and none of the invite's."""
     from ...ledger.client.chain_memory import PREFIX, network_prefix
-    from ...ledger.journal_copy import open_copy
+    from ...ledger.identity_journal import read_journal
 
     own = network_prefix(parse_id(invite.genesis, field="genesis") + parse_id(invite.program, field="program"))
     names = []
     for folder in sorted(home.glob("*/journal")):
-        with open_copy(folder) as journal:
+        with read_journal(folder) as journal:
             keys = [key for key, _ in journal.items(PREFIX)]
         if keys and not any(key.startswith(own) for key in keys):
             names.append(folder.parent.name)

@@ -2,17 +2,24 @@
 
 Two files record it, both private because the RPC URL may hold an access token. `network.invite` is the verified invite.
 `network.toml` holds the settings that follow from it, which commands read as defaults below `config.toml`.
+Once the network has moved, `network.addresses` holds its newest address record, and the settings follow that.
 """
 
 from __future__ import annotations
 
 from pathlib import Path
 
+from ...common.files import write_atomically
+from ...ledger.client.routes import token_of
+from ...protocol.contract.draw import JURORS_MIN
 from ...protocol.errors import LocalError
-from ..files import write_atomically
+from ...protocol.units import base58
+from .address_record import AddressRecord, read_record, signer_of, with_addresses
 from .invite import Invite, read_invite, toml_lines
 
 JOINED_INVITE_FILE, SETTINGS_FILE = "network.invite", "network.toml"
+ADDRESSES_FILE = "network.addresses"
+OWN_ADDRESSES_FILE = "network/own.addresses"  # written by a network that runs in this home; never passed on
 _HEADER = "# Written by `cyxnode network join`. To override a setting, put it into config.toml.\n"
 
 
@@ -26,21 +33,71 @@ def joined_invite(home: Path) -> Invite | None:
         raise LocalError(error.message, field="invite", fix=fix) from None
 
 
+def least_jury(home: Path, program: bytes) -> int:
+    """Of the network that runs `program`. Only its signed invite can allow fewer jurors than usual."""
+    invite = joined_invite(home)
+    return JURORS_MIN if invite is None or invite.program != base58(program) else min(invite.min_jurors, JURORS_MIN)
+
+
 def save_membership(home: Path, invite: Invite, raw: bytes) -> None:
     """Record a verified invite. The settings come second, so no command uses a network whose invite is not recorded."""
-    settings = {key: getattr(invite, key) for key in ("rpc", "program", "bootstrap", "faucet", "min_jurors")}
+    _write(home, JOINED_INVITE_FILE, raw)
+    save_settings(home, invite)
+
+
+def save_settings(home: Path, invite: Invite, record: AddressRecord | None = None) -> None:
+    """Bring `network.toml` up to date, after storing `record` if that is newer."""
+    if record is not None and record.sequence > max(invite.sequence, _sequence(stored_record(home, invite))):
+        _write(home, ADDRESSES_FILE, record.raw)
+    view = current_view(home, invite)
+    settings = {key: getattr(view, key) for key in ("rpc", "program", "bootstrap", "faucet", "min_jurors")}
+    _write(home, SETTINGS_FILE, (_HEADER + toml_lines(settings)).encode())
+
+
+def current_view(home: Path, invite: Invite, record: AddressRecord | None = None) -> Invite:
+    """The invite with the newest addresses that `home` or `record` knows. The home that runs the network gets
+    loopback."""
+    for known in (record, stored_record(home, invite)):
+        if known is not None and known.sequence > invite.sequence:
+            invite = with_addresses(invite, known.addresses)
+    own = stored_record(home, invite, OWN_ADDRESSES_FILE)
+    return with_addresses(invite, own.addresses) if own is not None and own.sequence >= invite.sequence else invite
+
+
+def is_url_of(home: Path, invite: Invite, rpc: str) -> bool:
+    """Whether `rpc` is or was the URL that joining gave the home, and not one that the user chose."""
+    return rpc in (invite.rpc, current_view(home, invite).rpc) or (
+        "#" in rpc and token_of(rpc) == token_of(invite.rpc) != ""
+    )
+
+
+def current_rpc(home: Path, rpc: str) -> str:
+    """A URL that was stored some time ago, at the joined network's present addresses if it is that network's."""
+    invite = joined_invite(home)
+    return current_view(home, invite).rpc if invite is not None and is_url_of(home, invite, rpc) else rpc
+
+
+def stored_record(home: Path, invite: Invite, name: str = ADDRESSES_FILE) -> AddressRecord | None:
+    """See `read_record`."""
+    return read_record(home / name, invite.genesis, signer_of(invite))
+
+
+def _sequence(record: AddressRecord | None) -> int:
+    return 0 if record is None else record.sequence
+
+
+def _write(home: Path, name: str, content: bytes) -> None:
     try:
         home.mkdir(parents=True, exist_ok=True, mode=0o700)
-        for name, content in ((JOINED_INVITE_FILE, raw), (SETTINGS_FILE, (_HEADER + toml_lines(settings)).encode())):
-            if not (path := home / name).exists() or path.read_bytes() != content:
-                write_atomically(path, content, mode=0o600)
+        if not (path := home / name).exists() or path.read_bytes() != content:
+            write_atomically(path, content, mode=0o600)
     except OSError as error:
         raise LocalError(f"{home}: {error.strerror}", field="home", fix="choose a writable --home") from None
 
 
 def forget_membership(home: Path) -> bool:
-    """Remove both files; returns whether there was one. Keys and journals stay."""
-    found = [path for name in (SETTINGS_FILE, JOINED_INVITE_FILE) if (path := home / name).exists()]
+    """Remove the files; returns whether there was one. Keys and journals stay."""
+    found = [path for name in (SETTINGS_FILE, JOINED_INVITE_FILE, ADDRESSES_FILE) if (path := home / name).exists()]
     try:
         for path in found:
             path.unlink()

@@ -10,22 +10,22 @@ import trio
 
 from ...ledger.client.http import open_http_rpc
 from ...ledger.client.ledger import LedgerClient
-from ...ledger.shared_journal import SharedJournal
+from ...ledger.identity_journal import open_buyer_journal
 from ...protocol.contract.accounts import Contract
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import CyxError
 from ...protocol.limits.job import CHRONICLES_MAX
 from ...protocol.ports.ledger import Ledger
-from ...scheduler.chronicle.account import Money
-from ...scheduler.chronicle.chronicle import Chronicle, read_chronicles
-from ...scheduler.job.bookkeeper import Bookkeeper
+from ...scheduler.buyer.bookkeeper import Bookkeeper
+from ...scheduler.buyer.log.account import Money
+from ...scheduler.buyer.log.job_log import JobLog, read_job_logs
 from ..limits import ACCOUNTS_READ_S
 from ..profile import load_key, program_id
 from ..world import SystemClock
 
 
-async def update_jobs(folder: Path, rpc: str, program: str | None, jobs: Sequence[Chronicle]) -> str:
-    """Read the contracts of `jobs`, which have been announced. With the identity's key, overdue contracts are finished
+async def update_jobs(folder: Path, rpc: str, program: str | None, jobs: Sequence[JobLog]) -> str:
+    """Read the contracts of `jobs`, which have been announced. With the identity's key, abandoned contracts are settled
     first. Returns why that failed, or nothing."""
     try:
         has_key = (folder / "key.json").is_file()
@@ -35,9 +35,9 @@ async def update_jobs(folder: Path, rpc: str, program: str | None, jobs: Sequenc
             with trio.move_on_after(ACCOUNTS_READ_S):
                 if (await ledger.config()).genesis not in {told.jobs[-1].genesis for told in jobs}:
                     return "the RPC endpoint belongs to another network"
-                with closing(SharedJournal(folder / "journal")) as journal:
+                with closing(open_buyer_journal(folder / "journal")) as journal:
                     books = Bookkeeper(ledger, journal, SystemClock())
-                    await books.finish_overdue()
+                    await books.settle_abandoned()
                     for told in jobs:
                         await books.update(told.number)
                 return ""
@@ -47,15 +47,15 @@ async def update_jobs(folder: Path, rpc: str, program: str | None, jobs: Sequenc
 
 
 async def update_accounts(folder: Path, ledger: Ledger) -> tuple[list[Contract], list[tuple[list[bytes], Money]]]:
-    """Finish the overdue contracts of the ledger's key, and read all that were open. Returns the contracts that are
+    """Settle the abandoned contracts of the ledger's key, and read all that were open. Returns the contracts that are
     still open, and each job on this network: the ids of its contracts, and its money.
-    LocalError where a node owns the journal."""
-    with closing(SharedJournal(folder / "journal")) as journal:
+    LocalError while a node has the journal open as a LevelDB."""
+    with closing(open_buyer_journal(folder / "journal")) as journal:
         books, genesis = Bookkeeper(ledger, journal, SystemClock()), (await ledger.config()).genesis
-        still_open = await books.finish_overdue()
+        still_open = await books.settle_abandoned()
         await books.update_pending()
         found = []
-        for told in read_chronicles(journal, CHRONICLES_MAX):
+        for told in read_job_logs(journal, CHRONICLES_MAX):
             if not told.jobs or told.jobs[-1].genesis != genesis:
                 continue
             if any(one.job not in told.costs.contracts for one in told.account.started if one.status != "ended"):

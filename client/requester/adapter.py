@@ -1,7 +1,7 @@
 """The result of a fine-tuning as a folder that PEFT loads. Needs neither torch nor peft.
 
-What is needed for that travels with the order, as `Wish.adapter`, and is kept in the journal. So any later program can
-write the adapter, and not only the one that ordered it.
+What is needed for that travels with the order, as `JobRequest.adapter`, and is kept in the journal. So any later
+program can write the adapter, and not only the one that ordered it.
 """
 
 from __future__ import annotations
@@ -13,11 +13,14 @@ from typing import Any
 
 import msgspec
 
+from ...common.files import read_or_map, write_atomically
+from ...frontend.finetuning.settings import QUANTIZATION_FILE, QUANTIZATION_KEY, TEMPLATE_KEY
 from ...protocol.errors import LocalError
-from ..files import write_atomically
 from .results import writable
+from .saved_checkpoints import checkpoint_files
 
 CONFIG, WEIGHTS = "adapter_config.json", "adapter_model.safetensors"
+TEMPLATE = "chat_template.jinja"
 _ADAPTER_NAME = re.compile(r"(\.lora_\w+)\.default\b")  # which PEFT has in memory, and not in its files
 
 
@@ -27,8 +30,11 @@ class AdapterPlan(msgspec.Struct, frozen=True):
     config: dict[str, Any]
     folder: str = ""
 
+    def folder_for(self, job: str, results: Path) -> Path:
+        return Path(self.folder) if self.folder else results / f"{job}.adapter"
+
     def encode(self) -> str:
-        """As `Wish.adapter` holds it."""
+        """As `JobRequest.adapter` holds it."""
         return msgspec.json.encode(self).decode()
 
 
@@ -43,30 +49,53 @@ def free_folder(folder: Path) -> Path:
 
 
 def export_adapter(plan: str, job: str, results: Path, weights: bytes | memoryview) -> Path:
-    """Write the adapter of a job that has left its files in `results`; returns its folder.
+    """Write the adapter of a job that has left its files in `results`, and its checkpoints; returns its folder.
     If another adapter has taken the planned folder since, it stays, and this one goes into a folder inside it."""
     planned = msgspec.json.decode(plan, type=AdapterPlan)
-    folder = Path(planned.folder) if planned.folder else results / f"{job}.adapter"
+    folder = planned.folder_for(job, results)
     try:
-        tensors = _peft_weights(weights)
-        if (folder / WEIGHTS).exists() and (folder / WEIGHTS).read_bytes() != tensors:
-            folder = folder / job
-        folder.mkdir(parents=True, exist_ok=True)
-        write_adapter_config(planned.config, folder)
-        write_atomically(folder / WEIGHTS, tensors)
+        folder = _write_adapter(planned.config, weights, folder, folder / job)
+        for step, path in checkpoint_files(results, job).items():
+            _write_step(planned.config, read_or_map(path), folder, step, job)
     except OSError as error:
         fix = f"make it writable, then run: cyxnode job result {job}"
         raise LocalError(f"{folder}: {error.strerror}", field="output", fix=fix) from None
     return folder
 
 
+def export_checkpoint(plan: str, job: str, results: Path, step: int, weights: bytes | memoryview) -> None:
+    """Write one checkpoint as an adapter, where `export_adapter` will have it. Raises OSError."""
+    planned = msgspec.json.decode(plan, type=AdapterPlan)
+    _write_step(planned.config, weights, planned.folder_for(job, results), step, job)
+
+
+def _write_step(config: dict[str, Any], weights: bytes | memoryview, folder: Path, step: int, job: str) -> None:
+    _write_adapter(config, weights, folder / f"checkpoint-{step}", folder / f"checkpoint-{step}-{job}")
+
+
+def _write_adapter(config: dict[str, Any], weights: bytes | memoryview, folder: Path, instead: Path) -> Path:
+    """Into `folder`, unless that has another adapter."""
+    tensors = _peft_weights(weights)
+    if (folder / WEIGHTS).exists() and (folder / WEIGHTS).read_bytes() != tensors:
+        folder = instead
+    folder.mkdir(parents=True, exist_ok=True)
+    write_adapter_config(config, folder)
+    write_atomically(folder / WEIGHTS, tensors)
+    return folder
+
+
 def write_adapter_config(config: dict[str, Any], folder: Path) -> None:
-    """The first of an adapter's two files. Raises OSError."""
-    write_atomically(folder / CONFIG, json.dumps(config, indent=2, sort_keys=True).encode())
+    """An adapter's configuration, and what it changes of the base's chat template and weights. Raises OSError."""
+    if TEMPLATE_KEY in config:
+        write_atomically(folder / TEMPLATE, config[TEMPLATE_KEY].encode())
+    if QUANTIZATION_KEY in config:
+        write_atomically(folder / QUANTIZATION_FILE, json.dumps(config[QUANTIZATION_KEY]).encode())
+    own = {key: value for key, value in config.items() if key not in (TEMPLATE_KEY, QUANTIZATION_KEY)}
+    write_atomically(folder / CONFIG, json.dumps(own, indent=2, sort_keys=True).encode())
 
 
 def write_adapter_weights(weights: bytes | memoryview, folder: Path) -> None:
-    """The second one, from a job's result. Raises OSError."""
+    """Its weights, from a job's result. Raises OSError."""
     write_atomically(folder / WEIGHTS, _peft_weights(weights))
 
 

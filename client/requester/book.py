@@ -1,26 +1,22 @@
-"""A requester's jobs as its journal has them: read from a copy, so that a running `submit` is not in the way.
-
-The copy is what the journal itself would say after a kill now. It can be read while the journal's owner is suspended,
-and it is never migrated in place.
-"""
+"""A buyer's jobs as its journal has them: read from a snapshot, so that a running `submit` is not in the way."""
 
 from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from ...ledger.journal_copy import open_copy
+from ...common.text import plain
+from ...ledger.identity_journal import has_sqlite, open_buyer_journal, read_journal
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import CyxError, LocalError
 from ...protocol.ports.machine import Journal
-from ...scheduler.chronicle.chronicle import Chronicle, numbers_named, read_chronicle, read_chronicles
+from ...scheduler.buyer.log.job_log import RECORDS, JobLog, numbers_named, read_job_log, read_job_logs
 from ..limits import CANDIDATES_SHOWN_MAX
 from ..profile import identity_folder, program_id
 from ..programs import ProgramFiles
-from ..text import plain
 from .explanation import OnChain
 from .locations import resolve_location
 
@@ -34,15 +30,15 @@ class Book:
     folder: Path
     journal: Journal | None
 
-    def running(self, told: Chronicle) -> bool:
+    def running(self, told: JobLog) -> bool:
         """Whether a program is following the job."""
         return ProgramFiles(self.folder).follows_elsewhere(told.number)
 
-    def latest(self, limit: int) -> list[Chronicle]:
+    def latest(self, limit: int) -> list[JobLog]:
         """Newest first."""
-        return list(read_chronicles(self.journal, limit)) if self.journal is not None else []
+        return list(read_job_logs(self.journal, limit)) if self.journal is not None else []
 
-    def find(self, text: str) -> Chronicle:
+    def find(self, text: str) -> JobLog:
         """The job whose id begins with `text`, or the order of that number; LocalError names the candidates."""
         named = numbers_named(self.journal, text) if self.journal is not None and text else {}
         if len(set(named.values())) > 1:
@@ -52,17 +48,17 @@ class Book:
             raise LocalError(f"{plain(text)!r} matches {len(named)} jobs", field="job_id", fix=fix)
         told = None
         if self.journal is not None and named:
-            told = read_chronicle(self.journal, next(iter(named.values())))
+            told = read_job_log(self.journal, next(iter(named.values())))
         if told is None:
             raise LocalError(f"no job of this buyer begins with {plain(text)[:80]!r}", field="job_id", fix=FIX_ID)
         return told
 
-    def results_folder(self, told: Chronicle) -> Path:
+    def results_folder(self, told: JobLog) -> Path:
         """Where the files of a job are put."""
         named = told.placed.results if told.placed is not None else ""
         return resolve_location(named, self.folder, lambda folder: bool(_files_in(folder, told.name)))
 
-    def results(self, told: Chronicle) -> dict[str, str]:
+    def results(self, told: JobLog) -> dict[str, str]:
         """The files that a job has left, by what they are."""
         return _files_in(self.results_folder(told), told.name)
 
@@ -79,17 +75,20 @@ RESULT_FILES = {**RESULTS, "receipt": "receipt.json"}
 
 @contextmanager
 def open_book(home: Path, name: str) -> Iterator[Book]:
-    """LocalError when the journal is damaged."""
+    """A LevelDB that holds jobs is moved to SQLite on the way. LocalError when the journal is damaged."""
     folder = identity_folder(home, name)
     path = folder / "journal"
     if not path.is_dir():
         yield Book(folder, None)
         return
-    with open_copy(path) as journal:
+    with read_journal(path) as journal:
+        if not has_sqlite(path) and any(journal.items(RECORDS)):
+            with suppress(LocalError):  # a node has it open, or the disk is read-only
+                open_buyer_journal(path).close()
         yield Book(folder, journal)
 
 
-async def ask_chain(rpc: str, program: str | None, told: Chronicle) -> OnChain | None:
+async def ask_chain(rpc: str, program: str | None, told: JobLog) -> OnChain | None:
     """What the chain says of a job that its `submit` left; None of one that never had an id."""
     if told.job is None:
         return None

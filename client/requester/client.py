@@ -6,38 +6,50 @@ share a connection, which closes with the last of them or with the program.
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
+from datetime import timedelta
 from os import PathLike
 from typing import TYPE_CHECKING, Concatenate, ParamSpec, TypeVar
 
 import trio
 
-from ...scheduler.deal.office import NO_JOB
-from ...scheduler.job.wish import News, Stage, Wish
+from ...frontend.request import prepare_request
+from ...scheduler.buyer.request import JobRequest, News, Stage
+from ...scheduler.contract.watcher import NO_JOB
 from ...scheduler.wire.supervision import supervised
 from ..account import find_account
 from ..limits import JOBS_LISTED_MAX
-from ..loop import Kept, call, call_async, share
-from .desk import Balance, Desk, open_desk
-from .orders import limited, wish_for
+from ..loop import OpenContext, call, call_async, share
+from .estimate import Estimate
+from .finishing import warn_of_errors
 from .result import Result
+from .session import Balance, JobSession, open_session
 from .summary import JobSummary
 
 if TYPE_CHECKING:
-    from .orders import Orderable
+    from ...frontend.request import Orderable
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
 
-async def _submit_and_bind(desk: Desk, wish: Wish) -> str:
-    name = await desk.submit(wish)
+def _request_for(order: Orderable, **terms: object) -> JobRequest:
+    request = prepare_request(order, **terms)
+    if isinstance(order, str | PathLike) and request.terms.report_to not in (None, (), ("none",)):
+        message = "report_to has no effect in Client.submit: use cyxnode job watch --report-to"
+        warnings.warn_explicit(message, UserWarning, "cyxnode", 0)
+    return request
+
+
+async def _submit_and_bind(session: JobSession, request: JobRequest) -> str:
+    name = await session.submit(request)
     try:
-        heard, news = await desk.news(name, 0)
+        heard, news = await session.events(name, 0)
         while news and not any(isinstance(one, Stage) and one.name == "started" for one in news):
-            heard, news = await desk.news(name, heard)
+            heard, news = await session.events(name, heard)
     except trio.Cancelled:  # the caller never learns its id
-        desk.nursery.start_soon(supervised, NO_JOB, desk.cancel, name)
+        session.nursery.start_soon(supervised, NO_JOB, session.cancel, name)
         raise
     return name
 
@@ -59,17 +71,17 @@ class Joining:
         self.account = find_account(
             home=home, name=name, rpc=rpc, program=program, bootstrap=bootstrap, faucet=faucet, invite=invite
         )
-        self._desk: Kept[Desk] | None = None
+        self._session: OpenContext[JobSession] | None = None
 
-    async def _join(self) -> Desk:
-        if self._desk is None or self._desk.ended.is_set():
-            self._desk = await share(self.account.folder.absolute(), lambda: open_desk(self.account))
-        return self._desk.value
+    async def _join(self) -> JobSession:
+        if self._session is None or self._session.ended.is_set():
+            self._session = await share(self.account.folder.absolute(), lambda: open_session(self.account))
+        return self._session.value
 
     async def _leave(self) -> None:
-        desk, self._desk = self._desk, None
-        if desk is not None:
-            await desk.close()
+        session, self._session = self._session, None
+        if session is not None:
+            await session.close()
 
 
 class Client(Joining):
@@ -92,50 +104,58 @@ class Client(Joining):
         """Disconnect. Unfinished jobs are detached, and `result` resumes them later."""
         call(self._leave)
 
+    def estimate(self, order: Orderable, *, budget: str | float | None = None) -> Estimate:
+        """Return what live nodes would ask for what `submit` takes, and how long they would take. It pays nothing."""
+        return self._at(JobSession.estimate, prepare_request(order, budget=budget))
+
     def submit(
         self,
         order: Orderable,
         *,
         budget: str | float | None = None,
         max_cost: str | float | None = None,
+        instalment: str | timedelta | None = None,
         wait: bool = True,
     ) -> str:
         """Submit a `Job`, a `PredictJob` or the path of a job file, and return the job's id.
 
         `budget` limits the total price of the job's contracts and `max_cost` its total cost with fees, both in CYX.
-        Raises LocalError if the job cannot be announced.
+        `instalment`, such as "10m", is the work between two payments and checkpoints. Raises LocalError if the job
+        cannot be announced.
 
         The call returns once a worker's contract is on the chain, or the job has ended without one. The process may
         then exit: the job runs to its end, and `result` downloads it later. With `wait=False` the call returns as soon
         as the job is announced, and the process must keep running until a worker has the data.
         """
-        return self._at(_submit_and_bind if wait else Desk.submit, limited(wish_for(order, budget), max_cost))
+        request = _request_for(order, budget=budget, max_cost=max_cost, instalment=instalment)
+        return self._at(_submit_and_bind if wait else JobSession.submit, request)
 
     def list(self, limit: int = JOBS_LISTED_MAX) -> tuple[JobSummary, ...]:
         """Return the jobs of this identity, newest first."""
-        return self._at(Desk.summaries, limit)
+        return self._at(JobSession.summaries, limit)
 
     def watch(self, job: str, *, after: int = 0) -> Iterator[News]:
         """Yield the job's events (state changes and metrics) from its start in this process until it ends, skipping
         the first `after`."""
-        heard, news = self._at(Desk.news, job, after)
+        heard, news = self._at(JobSession.events, job, after)
         while news:
             yield from news
-            heard, news = self._at(Desk.news, job, heard)
+            heard, news = self._at(JobSession.events, job, heard)
 
     def cancel(self, job: str) -> None:
         """Cancel a job. Completed work is paid, and `result` returns the partial result."""
-        self._at(Desk.cancel, job)
+        self._at(JobSession.cancel, job)
 
     def result(self, job: str) -> Result:
-        """Wait for a job to end and return its result. This also works for jobs that an earlier process submitted."""
-        return self._at(Desk.result, job)
+        """Wait for a job to end and return its result, with the adapter of a fine-tuning among its `files`. This also
+        works for jobs that an earlier process submitted."""
+        return warn_of_errors(self._at(JobSession.result, job))
 
     def balance(self) -> Balance:
         """Return the funds that this identity can spend."""
-        return self._at(Desk.balance)
+        return self._at(JobSession.balance)
 
-    def _at(self, work: Callable[Concatenate[Desk, P], Awaitable[T]], *args: P.args, **options: P.kwargs) -> T:
+    def _at(self, work: Callable[Concatenate[JobSession, P], Awaitable[T]], *args: P.args, **options: P.kwargs) -> T:
         async def there() -> T:
             return await work(await self._join(), *args, **options)
 
@@ -156,42 +176,50 @@ class AsyncClient(Joining):
         """See `Client.close`."""
         await call_async(self._leave)
 
+    async def estimate(self, order: Orderable, *, budget: str | float | None = None) -> Estimate:
+        """See `Client.estimate`. Capturing the model blocks the event loop."""
+        return await self._at(JobSession.estimate, prepare_request(order, budget=budget))
+
     async def submit(
         self,
         order: Orderable,
         *,
         budget: str | float | None = None,
         max_cost: str | float | None = None,
+        instalment: str | timedelta | None = None,
         wait: bool = True,
     ) -> str:
         """See `Client.submit`. Capturing the model blocks the event loop."""
-        return await self._at(_submit_and_bind if wait else Desk.submit, limited(wish_for(order, budget), max_cost))
+        request = _request_for(order, budget=budget, max_cost=max_cost, instalment=instalment)
+        return await self._at(_submit_and_bind if wait else JobSession.submit, request)
 
     async def list(self, limit: int = JOBS_LISTED_MAX) -> tuple[JobSummary, ...]:
         """See `Client.list`."""
-        return await self._at(Desk.summaries, limit)
+        return await self._at(JobSession.summaries, limit)
 
     async def watch(self, job: str, *, after: int = 0) -> AsyncIterator[News]:
         """See `Client.watch`."""
-        heard, news = await self._at(Desk.news, job, after)
+        heard, news = await self._at(JobSession.events, job, after)
         while news:
             for one in news:
                 yield one
-            heard, news = await self._at(Desk.news, job, heard)
+            heard, news = await self._at(JobSession.events, job, heard)
 
     async def cancel(self, job: str) -> None:
         """See `Client.cancel`."""
-        await self._at(Desk.cancel, job)
+        await self._at(JobSession.cancel, job)
 
     async def result(self, job: str) -> Result:
         """See `Client.result`."""
-        return await self._at(Desk.result, job)
+        return warn_of_errors(await self._at(JobSession.result, job))
 
     async def balance(self) -> Balance:
         """See `Client.balance`."""
-        return await self._at(Desk.balance)
+        return await self._at(JobSession.balance)
 
-    async def _at(self, work: Callable[Concatenate[Desk, P], Awaitable[T]], *args: P.args, **options: P.kwargs) -> T:
+    async def _at(
+        self, work: Callable[Concatenate[JobSession, P], Awaitable[T]], *args: P.args, **options: P.kwargs
+    ) -> T:
         async def there() -> T:
             return await work(await self._join(), *args, **options)
 

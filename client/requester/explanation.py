@@ -9,45 +9,18 @@ from __future__ import annotations
 from collections import Counter
 from dataclasses import dataclass, replace
 
-from ...protocol.contract.accounts import Contract, State
-from ...protocol.limits.deal import WORKER_SILENT_S
+from ...protocol.contract.accounts import Contract
 from ...protocol.limits.trade import SILENT_WINNER_S, UNSOLD_AFTER_S
 from ...protocol.units import format_cyx
-from ...scheduler.chronicle.account import Money
-from ...scheduler.chronicle.chronicle import Chronicle
-from ...scheduler.chronicle.facts import INCONCLUSIVE
-from ...scheduler.chronicle.phases import JobPhase
+from ...scheduler.buyer.log.account import Money
+from ...scheduler.buyer.log.job_log import JobLog
+from ...scheduler.buyer.log.phases import JobPhase
+from ...scheduler.contract.decline_text import counted, decline_text
 
-ADVICE = {
-    "BUSY": "wait until they are idle, and submit again",
-    "PRICE": "raise the budget",
-    "MEMORY": "ask for less memory",
-    "REGION": "remove the region requirement",
-    "DEVICE": "remove the device requirement",
-    "GPUS": "ask for fewer gpus, or wait for a node with that many GPUs or CPU slots (cyxnode run --slots N)",
-    "GATED": "ask an operator with access to the model to run with --gated-models, or upload the weights",
-    "STAKE": "wait: their stakes are locked by other jobs, or too small for this price",
-    "DRAINING": "wait for other nodes: these are shutting down or paused",
-    "MODEL": "see what is served: cyxnode market models",
-    "DISK": "wait for other nodes, or send less data",
-    "PURSE": "increase your escrow balance: cyxnode wallet deposit",
-    "FEE": "raise the juror fee",
-    "ROLL": "wait for more jurors that can verify it",
-    "SLOW": "serve the data faster, or leave this machine running",
-    "ORDER": "read their reason, change the job, and submit it again",
-    "CHAIN": "wait: they could not reach the chain",
-}
-"""Reason of a node that does not bid -> what a buyer can do about it."""
 UNDECIDED = frozenset({JobPhase.DRAFT, JobPhase.QUEUED, JobPhase.AWARDED, JobPhase.UNSOLD})
 """Where another order might have found a worker."""
 NOTHING_LOST = "nothing was paid"
-NEWS = {
-    State.WORKING: ("the worker is computing", "the worker's claim"),
-    State.CLAIMED: ("the worker has submitted its claim, and jurors are verifying it", "three juror signatures"),
-    State.CARRIED: ("jurors approved the claim", "your signature, or the end of the objection period"),
-    State.OBJECTED: ("you objected to the claim", "five new jurors"),
-}
-"""State of a contract whose `submit` is gone -> what happens, and what is waited for."""
+INCONCLUSIVE = "inconclusive"  # an ending of contracts before release 0.4.0, which cost the jurors' fees
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,6 +31,10 @@ class Cause:
     reason: str
     said: str
     advice: str
+    label: str = ""  # `reason` in words
+
+    def __str__(self) -> str:
+        return counted(self.count, self.label) + (f": {self.said}" if self.said else "")
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,12 +61,8 @@ class OnChain:
     fault: str = ""
 
 
-def explain(told: Chronicle, now_ms: int, *, running: bool, chain: OnChain | None = None) -> Explanation:
+def explain(told: JobLog, now_ms: int, *, running: bool, chain: OnChain | None = None) -> Explanation:
     """`running` says whether the `submit` of this job is up; `chain` is what the chain was asked when it is not."""
-    if told.archived is not None:
-        from ...compat import jobs
-
-        return jobs.explain(told)
     left, causes = not told.ended and not running, _causes(told)
     if not told.ended and _talking(told):
         found = _conversation(told, left=left)
@@ -105,15 +78,14 @@ def explain(told: Chronicle, now_ms: int, *, running: bool, chain: OnChain | Non
     return replace(found, state=state, since_ms=told.since_ms, causes=causes, advice=advice, notes=notes)
 
 
-def _causes(told: Chronicle) -> tuple[Cause, ...]:
-    counted = Counter(one.reason for one in told.declines.values()).most_common()
-    said = {one.reason: one.hint for one in told.declines.values()}
-    return tuple(
-        Cause(count, reason, said[reason], ADVICE.get(reason, "ask its operator")) for reason, count in counted
-    )
+def _causes(told: JobLog) -> tuple[Cause, ...]:
+    found = [(one, decline_text(one.code or one.reason, one.hint)) for one in told.declines.values()]
+    counts = Counter((one.reason, text) for one, text in found).most_common()
+    said = {(one.reason, text): one.hint for one, text in found}
+    return tuple(Cause(count, reason, said[reason, text], text.buyer, text.label) for (reason, text), count in counts)
 
 
-def _notes(told: Chronicle, now_ms: int) -> tuple[str, ...]:
+def _notes(told: JobLog, now_ms: int) -> tuple[str, ...]:
     notes = []
     if told.trouble is not None:
         at_ms, detail = told.trouble
@@ -131,73 +103,91 @@ def _notes(told: Chronicle, now_ms: int) -> tuple[str, ...]:
     return tuple(notes)
 
 
-def _inconclusive_costs(told: Chronicle) -> list[int]:
+def _inconclusive_costs(told: JobLog) -> list[int]:
     return [one.cost_micro_cyx or 0 for one in told.account.money.contracts if one.status == INCONCLUSIVE]
 
 
-def _cost(told: Chronicle) -> str:
+def _cost(told: JobLog) -> str:
     money = told.account.money
     if told.account.damaged:
         return "its cost cannot be read"
     return NOTHING_LOST if money.cost_micro_cyx == 0 and not money.locked_micro_cyx else f"it cost {money}"
 
 
-def _live(told: Chronicle, now_ms: int) -> Explanation:
+def _live(told: JobLog, now_ms: int) -> Explanation:
     match told.phase:
         case JobPhase.DRAFT:
             return Explanation(
                 "the job was just submitted; the escrow balance and the chain are being checked", "the chain's answer"
             )
         case JobPhase.QUEUED:
-            heard = f"{len(told.declines)} nodes do not bid" if told.declines else "no node has answered so far"
+            heard = counted(len(told.declines), "declined") if told.declines else "no node has answered so far"
             why = f"the job is announced every second, to more nodes each time; {heard}"
             until_ms = told.since_ms + int(1_000 * UNSOLD_AFTER_S)
             silent = (
-                () if told.declines else ("find out why no node responds: run cyxnode doctor, and check --bootstrap",)
+                ()
+                if told.declines
+                else (
+                    "see who is online with `cyxnode network status`, and check your connection with `cyxnode doctor`",
+                )
             )
-            return Explanation(why, "a bid", until_ms, f"it ends UNSOLD; {_cost(told)}", silent)
+            return Explanation(why, "a bid", until_ms, f"it ends unsold; {_cost(told)}", silent)
         case JobPhase.AWARDED:
             why = "the best bidder won the award: it is downloading the job and testing its first step"
             until_ms = told.since_ms + int(1_000 * SILENT_WINNER_S)
             then = "the next bidder in the ranking gets an award; the first to start gets the job"
             return Explanation(why, "a node to start", until_ms if now_ms <= until_ms else None, then)
-        case JobPhase.RUNNING:
-            why = "the worker is computing"
-            if told.worked is not None:
-                at_ms, news = told.worked
-                why += f": {news.progress_ppm / 10_000:.1f} %, {max(0, now_ms - at_ms) / 1000:.0f} s ago"
-            then = "completed work is claimed and paid, and another worker resumes from its checkpoint"
-            gone = f"a worker that is silent for {WORKER_SILENT_S:.0f} s or more is replaced, if the budget covers both"
-            return Explanation(why, "the worker's claim", told.deadline_ms, then, (gone,))
         case JobPhase.CLAIMED:
-            why = "the worker has submitted its claim; seven randomly selected jurors verify the same steps"
-            then = (
-                "once three approve, you get the result and sign, and the worker is paid; unresponsive "
-                "jurors are replaced after half an hour; without a verdict you are refunded after 15 hours"
-            )
-            return Explanation(why, "three juror signatures", then=then)
+            why = "the worker has claimed an instalment; randomly selected jurors verify samples of it"
+            then = "if a majority approves, the worker is paid for it; a claim that is not approved costs you nothing"
+            return _under_contract(told, Explanation(why + _progress(told, now_ms), "a majority of jurors", then=then))
         case JobPhase.CARRIED:
-            waits_for = "the result to be downloaded and saved, or an objection"
-            then = "without either the worker is paid after 12 hours"
-            return Explanation("three jurors approved the claim", waits_for, then=then)
+            why = "jurors approved an instalment, and the worker was paid for it"
+            then = "it is a checkpoint, or the result if it was the last"
+            return _under_contract(told, Explanation(why, "its download", then=then))
         case _:
-            then = "if they uphold the claim your bond is lost, and the worker is paid"
-            advice = ("wait: this usually takes minutes, and at most a day",)
-            return Explanation(f"you objected: {told.cause}", "five of seven new jurors", then=then, advice=advice)
+            then = "each approved instalment is paid, and is a checkpoint from which another worker can resume"
+            why = f"the worker is computing{_progress(told, now_ms)}"
+            return _under_contract(told, Explanation(why, "the worker's next claim", then=then))
 
 
-def _talking(told: Chronicle) -> bool:
+def _progress(told: JobLog, now_ms: int) -> str:
+    if told.worked is None:
+        return ""
+    at_ms, news = told.worked
+    return f"; it reported {news.progress_ppm / 10_000:.1f} %, {max(0, now_ms - at_ms) / 1000:.0f} s ago"
+
+
+def _under_contract(told: JobLog, found: Explanation) -> Explanation:
+    """With what is paid so far, and what a notice changes."""
+    advice = ["wait: a silent or late worker gets notice and is replaced, and only approved instalments are paid"]
+    if "checkpoint" in told.details:
+        found = replace(found, why=f"{found.why}; paid so far: {told.details['checkpoint']}")
+        advice += _checkpoint_advice(told)
+    if "notice" not in told.details:
+        return replace(found, advice=tuple(advice))
+    why = f"{found.why}; you have given notice: {told.details['notice'] or 'no reason was recorded'}"
+    then = "the contract is closed and the unspent price refunded; unless you cancelled, the rest is sold again"
+    return Explanation(why, "the worker's last claim, or the end of the notice period", None, then, tuple(advice[1:]))
+
+
+def _checkpoint_advice(told: JobLog) -> tuple[str, ...]:
+    trains = told.placed is not None and told.placed.kind == "train"
+    return (f"save the last paid weights: cyxnode job checkpoint {told.name} --output FILE",) if trains else ()
+
+
+def _talking(told: JobLog) -> bool:
     talks = told.placed is not None and told.placed.kind == "converse"
     return talks and told.phase in (JobPhase.RUNNING, JobPhase.SETTLED)
 
 
-def _conversation(told: Chronicle, *, left: bool) -> Explanation:
+def _conversation(told: JobLog, *, left: bool) -> Explanation:
     why = "its `chat` process has exited" if left else "a chat session is open, and you sign for each response"
     then = "the worker is paid for the responses that you signed for, and the rest is refunded"
-    return Explanation(why, "the worker to close the contract" if left else "your next prompt", told.deadline_ms, then)
+    return Explanation(why, "the worker to close the contract" if left else "your next prompt", then=then)
 
 
-def _ended(told: Chronicle) -> Explanation:
+def _ended(told: JobLog) -> Explanation:
     cause = told.cause or "no reason was given"
     again = ("change the job, or submit it again",)
     if told.phase in (JobPhase.UNSOLD, JobPhase.FAILED) and _inconclusive_costs(told):
@@ -207,11 +197,11 @@ def _ended(told: Chronicle) -> Explanation:
         case JobPhase.SETTLED if _talking(told):
             return Explanation(f"the conversation has ended: {cause}; the rest was refunded")
         case JobPhase.SETTLED:
-            why = "jurors approved the claim, you have the result, and the worker was paid"
+            why = "you have the result, and the worker was paid for each approved instalment"
             why += f"; it ended early: {told.shortcoming}" if told.shortcoming else ""
             return Explanation(why, advice=(f"see where it is: cyxnode job result {told.name}",))
         case JobPhase.UNSOLD:
-            return Explanation(f"no node started it: {cause}; {_cost(told)}", advice=again)
+            return Explanation(f"no node started it: {cause}; {_cost(told)}", advice=() if told.declines else again)
         case JobPhase.FAILED:
             why = f"the job failed: {cause}; {_cost(told)}"
             return Explanation(why, advice=again)
@@ -219,7 +209,7 @@ def _ended(told: Chronicle) -> Explanation:
             return Explanation(f"it was cancelled: {cause}; {_cost(told)}", advice=again)
 
 
-def _left(told: Chronicle, chain: OnChain | None) -> Explanation:
+def _left(told: JobLog, chain: OnChain | None) -> Explanation:
     """The job goes on without its `submit`: nothing that it earned or lost depends on it."""
     gone = "its `submit` process exited before the job ended"
     if told.job is None:
@@ -232,8 +222,17 @@ def _left(told: Chronicle, chain: OnChain | None) -> Explanation:
     if chain.contract is None and told.bound is None:
         why = f"{gone}, while it was waiting for a worker; it has no contract on the chain, and {_cost(told)}"
         return Explanation(why, advice=(f"announce it again: cyxnode job result {told.name}",))
-    if chain.contract is None:
+    contract = chain.contract
+    if contract is None:
         return Explanation(f"{gone}; its contract has ended", advice=(fetch,))
-    what, waits_for = NEWS.get(chain.contract.state, ("its contract has ended", "any node to settle the contract"))
-    then = "it is settled without you, and unspent funds are refunded"
-    return Explanation(f"{gone}; {what}", waits_for, then=then, advice=(fetch,))
+    paid = f"{contract.paid_units} of {contract.terms.units} units are paid"
+    if contract.closed:
+        return Explanation(f"{gone}; its contract is closed, and {paid}", advice=(fetch,))
+    what, waits_for = "the worker is computing", "the worker's next claim"
+    if contract.claim is not None:
+        what, waits_for = "jurors are verifying an instalment", "a majority of jurors"
+    then = "the worker is paid for each approved instalment without you, and closes the contract after the last"
+    if contract.notice_slot:
+        what, then = f"{what}, and you have given notice", "the contract can be closed, which refunds the rest"
+    advice = (fetch, *(_checkpoint_advice(told) if contract.paid_units else ()))
+    return Explanation(f"{gone}; {what}; {paid}", waits_for, then=then, advice=advice)

@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 
 import trio
 
-from ...scheduler.job.run import JobRun
-from ...scheduler.job.wish import News
+from ...scheduler.buyer.job_run import JobRun
+from ...scheduler.buyer.request import News
 from ..limits import NEWS_KEPT_MAX
 
 
@@ -21,6 +21,7 @@ class Followed:
     resumed: int = 0  # the number of the chronicle that it takes up, known before `run` is
     ended: bool = False
     failure: Exception | None = None
+    encoded_answers: bytes | memoryview | None = None  # of prompts: what the receipt's CID names
     heard: int = 0  # how many news there were
     _news: deque[News] = field(default_factory=lambda: deque(maxlen=NEWS_KEPT_MAX))
     _changed: trio.Event = field(default_factory=trio.Event)

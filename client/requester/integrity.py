@@ -7,9 +7,10 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from ...common.files import read_or_map
 from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import LocalError
-from ..files import read_or_map
+from .saved_checkpoints import read_index
 
 DAMAGED_SUFFIX = ".damaged"
 _LENGTH_BYTES = 8
@@ -27,7 +28,8 @@ def set_aside_damaged(files: Mapping[str, str]) -> list[str]:
             if what in ("receipt", "answers"):
                 problem = "" if _json_object(path) is not None else "is not complete JSON"
             else:
-                problem = _tensors_problem(path, result if isinstance(result, dict) else {})
+                best = read_index(path.parent, path.name.partition(".")[0]).best
+                problem = _tensors_problem(path, best or (result if isinstance(result, dict) else {}))
             if problem:
                 path.replace(aside := path.with_name(path.name + DAMAGED_SUFFIX))
                 notes.append(f"{path} {problem}; it was renamed to {aside.name}")

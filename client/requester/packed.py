@@ -1,6 +1,6 @@
 """A training that is captured, as one file of plain data: who orders it needs no torch, and runs nobody's code.
 
-MAGIC, the length of the head in four bytes, little-endian, the head in MessagePack, then the blobs one after the other.
+The line `cyx/order/VERSION`, the head's length (four bytes, little-endian), the head in MessagePack, then the blobs.
 What the head says of the work is believed here; the winner finds it out before it is bound, as of any order.
 """
 
@@ -15,23 +15,33 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import Meta
 
+from ...protocol.contract.draw import JURORS_MAX
 from ...protocol.envelope import codec
 from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import LocalError, RemoteError
 from ...protocol.limits.data import STORED_MAX_BYTES
+from ...protocol.limits.trade import INSTALMENT_S
 from ...protocol.messages.fields import Amount, Count, Millis, Word
 from ...protocol.order import TrainOrder, decode_order, encode_order
 from ...protocol.stored import refuse_newer
-from ...scheduler.job.wish import Wish
+from ...scheduler.buyer.request import JobRequest
 from ..limits import PACKED_HEAD_MAX_BYTES
 
-PACKED_VERSION = 1
-MAGIC = b"cyx/order/%d\n" % PACKED_VERSION
+PACKED_VERSION = 2
+_MAGIC = b"cyx/order/%d\n"
 _ANY_MAGIC = re.compile(rb"cyx/order/([0-9]{1,9})\n")
+_FIELDS_OF_VERSION_1 = frozenset([
+    "order", "sizes", "terms", "work_mflop", "state_bytes", "judged_bytes", "budget", "memory_mb", "region", "device",
+    "worth_micro_per_s", "metrics", "patience", "max_cost", "kind", "program", "fixed", "train", "validation",
+    "optimizer", "learning_rate_nano", "schedule", "warmup", "weight_decay_micro", "clip_micro", "accumulation",
+    "epochs", "steps", "first_step", "first_state", "seed", "secret", "mixed_precision", "hub", "optimizer_table",
+    "gpus", "optimizer_steps", "also_deliver", "beta1_micro", "beta2_micro",
+])  # fmt: skip
+"""Of head, terms and order. A job that uses no other is written as version 1, which earlier releases read."""
 
 
 class _Terms(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """As a `Wish` has them, within what an announce can say."""
+    """Of `JobRequest.flat`, within what an announce can say."""
 
     work_mflop: Millis
     state_bytes: Annotated[int, Meta(ge=0, le=STORED_MAX_BYTES)]
@@ -45,29 +55,38 @@ class _Terms(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
     patience: Annotated[int, Meta(ge=1)] | None
     max_cost: Amount = 0
     access_key: Annotated[bytes, Meta(max_length=32)] = b""
+    juror_memory_mb: Count = 0
+    instalment_s: Annotated[int, Meta(ge=1, le=INSTALMENT_S)] = INSTALMENT_S
+    min_jurors: Annotated[int, Meta(ge=0, le=JURORS_MAX)] = 0
 
 
-class _Head(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class _Head(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     order: bytes
     sizes: tuple[Annotated[int, Meta(ge=0)], ...]  # bytes of each blob, as the order lists them
-    terms: _Terms
+    terms: _Terms  # a 16th field there would change the encoding of all packed jobs
+    evaluation_mflop: Millis = 0
+    checkpoint_bytes: Annotated[int, Meta(ge=0, le=STORED_MAX_BYTES)] = 0
 
 
-def write_packed(wish: Wish, path: Path) -> None:
+def write_packed(request: JobRequest, path: Path) -> None:
     """With its model and all of its data. Raises LocalError when the file cannot be written."""
-    blobs = [wish.blobs[cid] for cid in wish.order.blobs]
-    terms = _Terms(*(getattr(wish, name) for name in _Terms.__struct_fields__))
-    head = codec.encode(_Head(encode_order(wish.order), tuple(map(len, blobs)), terms))
+    blobs = [request.blobs[cid] for cid in request.order.blobs]
+    flat = request.flat()
+    terms = _Terms(*map(flat.__getitem__, _Terms.__struct_fields__))
+    intervals = flat["evaluation_mflop"], flat["checkpoint_bytes"]
+    fields = _Head(encode_order(request.order), tuple(map(len, blobs)), terms, *intervals)
+    used = {name for part in (fields, terms, request.order) for name in msgspec.to_builtins(part)}
+    head, version = codec.encode(fields), 1 if used <= _FIELDS_OF_VERSION_1 else PACKED_VERSION
     try:
         with path.open("wb") as file:
-            file.writelines([MAGIC, len(head).to_bytes(4, "little"), head, *blobs])
+            file.writelines([_MAGIC % version, len(head).to_bytes(4, "little"), head, *blobs])
     except OSError as error:
         raise LocalError(
             f"{path}: {error.strerror}", field="pack", fix="free some disk space, or choose another file"
         ) from None
 
 
-def read_packed(path: Path) -> Wish:
+def read_packed(path: Path) -> JobRequest:
     """Of hostile bytes; hashes all of them. The blobs stay on the disk: the file may be removed, but not written over.
     Raises LocalError."""
     try:
@@ -75,9 +94,9 @@ def read_packed(path: Path) -> Wish:
             first_line = file.readline(32)
             if named := _ANY_MAGIC.fullmatch(first_line):
                 refuse_newer("the packed order", int(named[1]), PACKED_VERSION, field="file")
-            if first_line != MAGIC:
+            if first_line not in (_MAGIC % 1, _MAGIC % PACKED_VERSION):
                 raise RemoteError("it has an unknown header")
-            return _unpacked(memoryview(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ))[len(MAGIC) :])
+            return _unpacked(memoryview(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ))[len(first_line) :])
     except OSError as error:
         raise LocalError(f"cannot be read: {error.strerror}", field="file", fix="send it again") from None
     except RemoteError as error:
@@ -85,7 +104,7 @@ def read_packed(path: Path) -> Wish:
         raise LocalError(f"is not a packed training job: {error}", field="file", fix=fix) from None
 
 
-def _unpacked(data: memoryview) -> Wish:
+def _unpacked(data: memoryview) -> JobRequest:
     end = 4 + min(int.from_bytes(data[:4], "little"), PACKED_HEAD_MAX_BYTES + 1)
     head = codec.decode(bytes(data[4:end]), _Head, max_bytes=PACKED_HEAD_MAX_BYTES)
     order, ends = decode_order(head.order), list(accumulate(head.sizes, initial=end))
@@ -94,4 +113,5 @@ def _unpacked(data: memoryview) -> Wish:
     blobs = {cid: data[ends[index] : ends[index + 1]] for index, cid in enumerate(order.blobs)}
     if ends[-1] != len(data) or any(cid_of(blob) != cid for cid, blob in blobs.items()):
         raise RemoteError("it is truncated or damaged")
-    return Wish(order=order, blobs=blobs, **msgspec.structs.asdict(head.terms))
+    intervals = {"evaluation_mflop": head.evaluation_mflop, "checkpoint_bytes": head.checkpoint_bytes}
+    return JobRequest.of_flat(order, blobs, **msgspec.structs.asdict(head.terms) | intervals)

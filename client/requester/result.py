@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 import json
-import warnings
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
+from ...common.files import read_or_map
+from ...common.text import plain
 from ...protocol.errors import DamagedRecord, LocalError
-from ...scheduler.chronicle.account import Money
-from ...scheduler.chronicle.chronicle import Chronicle
-from ..files import read_or_map
-from ..text import plain
+from ...protocol.limits.shared import MICRO
+from ...scheduler.buyer.log.account import Money
+from ...scheduler.buyer.log.job_log import JobLog
 from .pinning import ANSWERS_FIX, pin_result
+from .saved_checkpoints import checkpoint_files, read_index
 from .worker_figures import worker_figures
 
 
@@ -34,6 +35,16 @@ class Result:
     """Of predictions: safetensors with one tensor, `outputs`, which has a row for each example."""
     money: Money = Money()  # noqa: RUF009 - frozen
     """What the cost consists of, and what is still locked."""
+    files: Mapping[str, str] = field(default_factory=dict)
+    """Paths of its weights, outputs, answers, receipt and adapter, as far as it has them."""
+    training_metrics: Mapping[str, float] = field(default_factory=dict)  # see `TrainingMetrics.named`
+    validation_metrics: Mapping[str, float] = field(
+        default_factory=dict
+    )  # computed on this machine, or of the best step
+    errors: tuple[LocalError, ...] = ()  # why its adapter is not exported, or it is not pinned
+    checkpoints: Mapping[int, Path] = field(default_factory=dict)  # with `save_steps`: a weights file by step
+    validation_loss: Mapping[int, float] = field(default_factory=dict)  # with `eval_steps`: by step; not verified
+    best_step: int | None = None  # with `best`: the step whose checkpoint `weights` is
 
     def __post_init__(self) -> None:
         if self.cost_micro_cyx and self.money == Money():  # made by a program that does not know `money`
@@ -57,17 +68,9 @@ class Result:
         return pin_result(self.job, data)
 
 
-def pin_or_warn(result: Result) -> None:
-    """A Kubo that fails at the end must not cost a program the result that it has paid for."""
-    try:
-        result.pin()
-    except LocalError as error:
-        warnings.warn_explicit(str(error), UserWarning, "cyxnode", 0)
-
-
-def read_result(told: Chronicle, files: Mapping[str, str]) -> Result:
-    """`files` are paths by what they are. LocalError when one of them cannot be read."""
-    if damaged := told.damaged + told.costs.damaged:
+def read_result(told: JobLog, files: Mapping[str, str], *, exact: bool = True) -> Result:
+    """`files` are paths by what they are. LocalError when one of them cannot be read, or the cost is not `exact`."""
+    if exact and (damaged := told.damaged + told.costs.damaged):
         fix = f"restore the journal from a backup; cyxnode job status {told.name} lists the job's files"
         raise DamagedRecord(f"the cost of job {told.name}", f"{damaged} of its records are damaged", fix=fix)
     try:
@@ -77,7 +80,16 @@ def read_result(told: Chronicle, files: Mapping[str, str]) -> Result:
     except (OSError, ValueError) as error:
         raise LocalError(f"its files cannot be read: {error}", field="job", fix="restore them") from None
     why = plain(told.shortcoming)  # a worker's words, which programs print
-    return Result(
+    metrics = {} if told.worked is None else told.worked[1].metrics.named(ended=True)
+    result = Result(
         told.name, told.phase.value, why, told.cost, blobs.get("weights"), tuple(answers), receipt,
-        blobs.get("outputs"), told.account.money,
+        blobs.get("outputs"), told.account.money, files, metrics,
+    )  # fmt: skip
+    if "weights" not in files:
+        return result
+    index = read_index(folder := Path(files["weights"]).parent, told.name)
+    of_best = told.worked[1].metrics.result_micro if told.worked is not None and index.best_step else {}
+    return replace(
+        result, checkpoints=checkpoint_files(folder, told.name), validation_loss=index.validation_loss,
+        best_step=index.best_step, validation_metrics={name: micro / MICRO for name, micro in of_best.items()},
     )  # fmt: skip

@@ -14,16 +14,17 @@ from typing import Any
 
 import trio
 
+from ...common.files import write_atomically
+from ...common.text import size_text
 from ...protocol.errors import LocalError
 from ...protocol.evidence.replies import open_replies
 from ...protocol.units import JobKind
-from ...scheduler.chronicle.account import Money
-from ...scheduler.job.wish import JobResult
-from ..files import write_atomically
+from ...scheduler.buyer.log.account import Money
+from ...scheduler.buyer.request import JobResult
 from ..json_keys import with_standard_keys
-from ..text import size_text
 from .book import RESULT_FILES, RESULTS
-from .worker_figures import worker_figures
+from .result import Result
+from .saved_checkpoints import checkpoints_json, write_checkpoints
 
 BRINGS: Mapping[JobKind, str] = {"train": "weights", "predict": "outputs", "infer": "answers", "converse": "answers"}
 """Which of RESULTS a job of each kind leads to."""
@@ -69,10 +70,13 @@ def save_result(result: JobResult, folder: Path) -> dict[str, str]:
                 _write_json(path, {"answers": replies_of(result)})
                 held.unlink(missing_ok=True)
             else:
-                if held.exists() and held.stat().st_size == len(result.result):
+                data = result.result
+                if result.saved is not None:
+                    data = write_checkpoints(result.saved, data, folder, result.name)
+                if data is result.result and held.exists() and held.stat().st_size == len(data):
                     held.replace(path)
                 else:
-                    write_atomically(path, result.result)
+                    write_atomically(path, data)
                     held.unlink(missing_ok=True)
             files[what] = str(path)
         if result.receipt is not None:
@@ -134,24 +138,26 @@ def money_json(money: Money) -> dict[str, Any]:
     return {"cost_micro_cyx": money.cost_micro_cyx, "locked_micro_cyx": money.locked_micro_cyx, "money": asdict(money)}
 
 
-def summary(result: JobResult, files: dict[str, str], validation: Mapping[str, float]) -> dict[str, Any]:
+def summary(result: Result) -> dict[str, Any]:
     """A job's end as JSON."""
-    receipt = result.receipt or {}
+    receipt, files = result.receipt or {}, result.files
     fields = {
-        "job_id": result.name,
-        "status": result.phase.value,
+        "job_id": result.job,
+        "status": result.status,
         "reason": result.reason,
         "result_cid": receipt.get("result", {}).get("uri", "").removeprefix("ipfs://"),
         **{what: files.get(what, "") for what in RESULTS},
-        "results": replies_of(result),
+        "results": list(result.answers),
         "receipt": files.get("receipt", ""),
+        **checkpoints_json(files, result.job),
         "completed_in_ms": receipt.get("completed_in_ms", 0),
         **money_json(result.money),
         "paid": receipt.get("paid", {}),
         "verified_by": receipt.get("verified_by", []),
-        "held_out": dict(validation),
+        "held_out": dict(result.validation_metrics),
         "training_metrics": dict(result.training_metrics),
-        **worker_figures(result.receipt),
+        **result.worker_figures,
         "timeline_ms": receipt.get("timeline_ms", {}),
+        **{what: files[what] for what in ("adapter", "pinned") if what in files},
     }
     return with_standard_keys(fields)

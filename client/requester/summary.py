@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from collections import Counter
+from dataclasses import dataclass, field, replace
 
 from ...protocol.envelope import codec
 from ...protocol.errors import RemoteError
 from ...protocol.limits.deal import CLAIM_MAX_BYTES
 from ...protocol.messages.deal import ClaimFile
 from ...protocol.units import base58
-from ...scheduler.chronicle.account import Money
-from ...scheduler.chronicle.chronicle import Chronicle
-from ...scheduler.chronicle.phases import JobPhase
+from ...scheduler.buyer.log.account import Money
+from ...scheduler.buyer.log.first_release import JobEvidence, OldJob
+from ...scheduler.buyer.log.job_log import JobLog
+from ...scheduler.buyer.log.phases import JobPhase
+from ...scheduler.contract.decline_text import counted, decline_text
 
 ID_SHOWN = 10  # characters of an id that are shown where space is short: enough to find the job by
-PARTS = (("purse", "submitted"), ("sale", "named"), ("work", "started"), ("judging", "claimed"), ("payment", "signed"))
+PARTS = (("purse", "submitted"), ("sale", "named"), ("work", "started"), ("judging", "claimed"), ("payment", "carried"))
 """Each part of a job's way begins at a stage and ends where the next one begins, or the job."""
 
 
@@ -52,7 +55,7 @@ class JobSummary:
     name: str = ""  # the job's `run_name`
 
 
-def summarise(told: Chronicle, *, running: bool) -> JobSummary:
+def summarise(told: JobLog, *, running: bool) -> JobSummary:
     """`running` as for `explain`."""
     placed, bound, money = told.placed, told.bound, told.account.money
     left, damaged = not told.ended and not running, told.damaged + told.costs.damaged
@@ -85,13 +88,11 @@ def summarise(told: Chronicle, *, running: bool) -> JobSummary:
         name=placed.name if placed is not None else "",
     )
     if told.archived is not None:
-        from ...compat.jobs import complete_summary
-
-        return complete_summary(summary, told)
+        return _complete_summary(summary, told)
     return summary
 
 
-def _reason(told: Chronicle, *, left: bool) -> str:
+def _reason(told: JobLog, *, left: bool) -> str:
     """One line: the cause of an end, else what a job waits for in its state."""
     if left:
         return f"`submit` exited before the job ended: cyxnode job explain {told.name[:ID_SHOWN]}"
@@ -99,10 +100,12 @@ def _reason(told: Chronicle, *, left: bool) -> str:
         return told.shortcoming
     if told.trouble is not None:
         return told.trouble[1]
-    return f"{len(told.declines)} nodes do not bid" if told.declines and told.phase is JobPhase.QUEUED else ""
+    labels = Counter(decline_text(one.code or one.reason, one.hint).label for one in told.declines.values())
+    declined = ", ".join(counted(count, label) for label, count in labels.most_common())
+    return declined if told.phase is JobPhase.QUEUED else ""
 
 
-def _result(told: Chronicle) -> str:
+def _result(told: JobLog) -> str:
     """Where a result can be had that its buyer has accepted."""
     if told.phase is not JobPhase.SETTLED or "claim" not in told.evidence:
         return ""
@@ -113,7 +116,7 @@ def _result(told: Chronicle) -> str:
     return f"ipfs://{claim.result}"
 
 
-def _progress(told: Chronicle) -> dict[str, int]:
+def _progress(told: JobLog) -> dict[str, int]:
     if told.worked is None or told.ended:
         return {}
     at_ms, news = told.worked
@@ -145,7 +148,7 @@ class Part:
     lasted_ms: int
 
 
-def stays(told: Chronicle, now_ms: int) -> list[Stay]:
+def stays(told: JobLog, now_ms: int) -> list[Stay]:
     """Each phase with its cause, and how long the job stayed: in its present one, until `now_ms`."""
     steps = [(f"{told.number}.1", told.placed_at_ms, JobPhase.DRAFT.value, "the order was placed")]
     steps += [(f"{told.number}.{place}", at_ms, phase.value, cause) for place, at_ms, phase, cause in told.moves]
@@ -157,9 +160,54 @@ def stays(told: Chronicle, now_ms: int) -> list[Stay]:
     ]
 
 
-def parts(told: Chronicle, now_ms: int) -> list[Part]:
-    """The parts of its way that a job has begun."""
-    begun = [(name, told.stages[stage]) for name, stage in PARTS if stage in told.stages]
+def parts(told: JobLog, now_ms: int) -> list[Part]:
+    """The parts of its way that a job has begun. The worker computes on while an instalment is verified, so the work
+    lasts until the last claim."""
+    times = dict(told.stages)
+    if "signed" in times:  # before release 0.4.0, the buyer's signature paid
+        times["carried"] = times["signed"]
+    else:
+        for _, at_ms, phase, _ in told.moves:
+            if phase in (JobPhase.RUNNING, JobPhase.CLAIMED):
+                times = {stage: ms for stage, ms in times.items() if stage not in ("claimed", "carried")}
+            if phase in (JobPhase.CLAIMED, JobPhase.CARRIED):
+                times[phase.value] = at_ms
+    begun = [(name, times[stage]) for name, stage in PARTS if stage in times]
     last_ms = max([told.ended_at_ms, *told.stages.values()]) if told.ended else now_ms
     ends = [at_ms for _, at_ms in begun[1:]] + [last_ms]
     return [Part(name, at_ms, max(0, end - at_ms)) for (name, at_ms), end in zip(begun, ends, strict=False)]
+
+
+def _complete_summary(summary: JobSummary, told: JobLog) -> JobSummary:
+    """Add what only the records of release 0.1.0 say."""
+    assert told.archived is not None
+    job = OldJob.read(told.archived.records)
+    evidence = JobEvidence(job)
+    damaged = (f"{job.damaged} records of this job cannot be read",) if job.damaged else ()
+    return replace(
+        summary,
+        status=job.state,
+        left=not job.ended,
+        completed_at_ms=job.since_ms if job.ended else None,
+        completed_in_ms=job.since_ms - job.placed_at_ms if job.ended else None,
+        price_micro_cyx=evidence.price,
+        worker=base58(evidence.worker) if evidence.worker else "",
+        verified_by=tuple(map(base58, evidence.verified_by)),
+        result=evidence.result_uri,
+        transactions=job.transactions,
+        progress={} if job.ended else _old_progress(job),
+        notes=(*summary.notes, *damaged, *evidence.notes),
+    )
+
+
+def _old_progress(job: OldJob) -> dict[str, int]:
+    if job.worked is None:
+        return {}
+    at_ms, news = job.worked
+    return {
+        "at_ms": at_ms,
+        "progress_ppm": news.progress_ppm,
+        "current_epoch": news.epoch,
+        "batch_loss_micro": news.loss_micro,
+        "batch_accuracy_micro": news.accuracy_micro,
+    } | ({"characters": news.characters} if news.characters else {})

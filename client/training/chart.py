@@ -12,8 +12,8 @@ from os import PathLike
 from pathlib import Path
 from typing import Any
 
+from ...common.text import plain, svg_text
 from ...protocol.training_metrics import STANDARD
-from ..text import plain, svg_text
 
 Row = Mapping[str, float]
 Points = list[tuple[float, float]]

@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
+from ...common.screen import Show
 from ...protocol.errors import ExecutionFailed
 from ...protocol.training_metrics import STANDARD
-from ...scheduler.job.wish import Measured, News, Stage
+from ...scheduler.buyer.request import Measured, News, Stage
 from ..requester.client import Client
 from ..requester.result import Result
-from ..screen import Show
 from .chart import HELD_OUT
-from .recorders import Record
+from .reporters import Record
 
 PHASES = {
     "submitted": "depositing into escrow",
@@ -20,7 +21,9 @@ PHASES = {
     "awarded": "starting",
     "started": "working",
     "claimed": "verifying",
-    "signed": "paying",
+    "carried": "downloading",
+    "checkpoint": "working",
+    "notice": "waiting for the last claim",
     "going on": "finding another worker",
     "completed": "done",
     "cancelled": "done",
@@ -54,15 +57,16 @@ def follow(client: Client, job: str, diary: Diary) -> Result:
     return result
 
 
-def end_metrics(rows: Sequence[Mapping[str, float]]) -> dict[str, float]:
+def end_metrics(rows: Sequence[Mapping[str, float]], best_step: int | None = None) -> dict[str, float]:
     """From the rows of a `Diary`, by the rules of `TrainingMetrics.named`; also of several nodes' averaged weights."""
     times = [row["total_time_ms"] for row in rows if "total_time_ms" in row]
     found = {"total_time_ms": times[-1]} if times else {}
     prefix = HELD_OUT if any(f"{HELD_OUT}loss" in row for row in rows) else "epoch_"
     if ends := [row for row in rows if f"{prefix}loss" in row]:
-        found |= {f"final_{name}": ends[-1][prefix + name] for name in STANDARD if prefix + name in ends[-1]}
+        final = next((row for row in ends if best_step and row["step"] == best_step), ends[-1])
+        found |= {f"final_{name}": final[prefix + name] for name in STANDARD if prefix + name in final}
         found["best_epoch"] = min(ends, key=lambda row: row[f"{prefix}loss"]).get("epoch", 0)
-    return found
+    return found | ({} if best_step is None else {"best_step": best_step})
 
 
 @dataclass(slots=True)
@@ -72,6 +76,7 @@ class Diary:
     show: Show
     record: Record
     watch: Callable[[News], None] | None = None
+    warns: bool = True  # of a job that is not verified, which a progress bar would not keep
     rows: list[dict[str, float]] = field(default_factory=list)
     share: float = 0.0  # of the work that is done, from 0 to 1
     _phase: str = ""
@@ -81,6 +86,8 @@ class Diary:
         """The next one."""
         match news:
             case Stage():
+                if news.name == "not verified" and self.warns:
+                    warnings.warn(f"this job is not verified: {news.detail}", stacklevel=2)
                 self._phase = PHASES.get(news.name, self._phase)
                 self.share = 1.0 if news.name in ("completed", "cancelled") else self.share
                 self.show(self.share, self._phase)
@@ -89,13 +96,26 @@ class Diary:
         if self.watch is not None:
             self.watch(news)
 
+    def conclude(self, result: Result, steps: int) -> None:
+        """Add what only the result of a job of so many `steps` tells, such as evaluations that no report has."""
+        for step, loss in result.validation_loss.items():
+            self._merge(step, {"loss": loss})
+        if result.best_step is None:
+            return self.add(result.validation_metrics, steps)
+        self._merge(result.best_step, result.validation_metrics)
+
     def add(self, figures: Mapping[str, float], step: int) -> None:
         """Held-out metrics of the result itself, which belong to its last row."""
-        if not figures:
-            return
-        self.rows = self.rows or [{"step": step}]
-        self.rows[-1] |= {HELD_OUT + name: value for name, value in figures.items()}
-        self.record(self.rows[-1])
+        if figures:
+            self._merge(self.rows[-1]["step"] if self.rows else step, figures)
+
+    def _merge(self, step: float, held_out: Mapping[str, float]) -> None:
+        at = sum(row["step"] < step for row in self.rows)
+        if at == len(self.rows) or self.rows[at]["step"] != step:
+            self.rows.insert(at, {"step": step})
+        if (row := self.rows[at] | {HELD_OUT + name: value for name, value in held_out.items()}) != self.rows[at]:
+            self.rows[at] = row
+            self.record(row)
 
     def _measured(self, news: Measured) -> None:
         self.share = news.share

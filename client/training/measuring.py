@@ -9,17 +9,17 @@ from collections.abc import Mapping
 import torch
 from torch import Tensor, nn
 
-from ...executor.capture.placeholders import is_shapes_only
-from ...executor.capture.untouched import untouched
 from ...executor.data.columns import Columns
 from ...executor.data.tensors import Array, read_tensors
 from ...executor.program.check import LOSS_ITEMS, METRIC_ITEMS
-from ..jobs.class_loss import counting_items
-from ..jobs.fitting import Step, tensors_of
-from ..jobs.job import Prepared
-from ..jobs.metrics import PERPLEXITY
-from ..jobs.module import beside, mixing_types, weighing
-from ..jobs.predictions import fed
+from ...frontend.capture.placeholders import is_shapes_only
+from ...frontend.capture.untouched import untouched
+from ...frontend.jobs.class_loss import counting_items
+from ...frontend.jobs.fitting import Step, tensors_of
+from ...frontend.jobs.job import Prepared
+from ...frontend.jobs.metrics import PERPLEXITY
+from ...frontend.jobs.module import beside, mixing_types, weighing
+from ...frontend.jobs.predictions import fed
 from ..limits import EVALUATION_BATCH
 from .predict import outputs
 

@@ -7,44 +7,39 @@ from __future__ import annotations
 import warnings
 from collections.abc import Callable
 from contextlib import ExitStack
-from typing import Any, TypedDict, Unpack, overload
+from typing import Any, Unpack, overload
 
 import torch
 from torch import Tensor, nn
 
-from ...executor.capture.untouched import untouched
+from ...common.screen import progress_bar
 from ...executor.data.tensors import read_tensors
 from ...executor.steps.layout import place
 from ...executor.steps.predictions import OUTPUTS
+from ...frontend.capture.untouched import untouched
+from ...frontend.jobs.data import load_named
+from ...frontend.jobs.fitting import tensors_of
+from ...frontend.jobs.module import beside, mixing_types
+from ...frontend.jobs.predictions import BATCH, Fed, fed, prediction_request
 from ...protocol.errors import LocalError
 from ...protocol.units import Precision
-from ...scheduler.job.wish import News, Wish
-from ..jobs.data import load_named
-from ..jobs.fitting import tensors_of
-from ..jobs.job_file import TERMS, terms_of
-from ..jobs.module import beside, mixing_types
-from ..jobs.predictions import BATCH, Fed, fed, wish_of_predictions
+from ...scheduler.buyer.request import JobRequest, News
+from ...scheduler.buyer.terms import TermKeywords, terms_of
 from ..limits import EVALUATION_BATCH
 from ..requester.client import Client
+from ..requester.finishing import finish, warn_of_errors
 from ..requester.pinning import check_pin
-from ..requester.result import Result, pin_or_warn
-from ..screen import progress_bar
+from ..requester.result import Result
 from .following import Diary, follow
 
 
-class Buying(TypedDict, total=False):
+class Buying(TermKeywords, total=False):
     """What few need who buy predictions."""
 
     batch_size: int  # examples that are computed, judged and paid together: 32
     precision: Precision  # see `train`
     watch: Callable[[News], None]  # hears all news
     client: Client
-    max_cost: str | float  # see `train`
-    value_of_time: str | float  # see `train`
-    second_is_worth: str | float  # the former name of `value_of_time`
-    memory_mb: int
-    region: str
-    required_device: str  # see `train`
     pin: bool  # see `train`
 
 
@@ -99,7 +94,7 @@ def predict(
 
 def check_local(budget: str | float | None, more: Buying) -> None:
     """Raises LocalError for what a prediction on this machine would ignore."""
-    for name in ("precision", "max_cost", "pin"):
+    for name in ("precision", "max_cost", "instalment", "min_jurors", "pin"):
         if budget is None and more.get(name) is not None:
             raise LocalError("applies only to predictions on the network", field=name, fix="give a budget too")
 
@@ -115,32 +110,29 @@ def outputs(module: nn.Module, examples: Fed) -> Tensor:
     return torch.cat(found)
 
 
-def wanted(module: nn.Module, examples: Fed, budget: str | float, more: Buying) -> Wish:
+def wanted(module: nn.Module, examples: Fed, budget: str | float, more: Buying) -> JobRequest:
     """The order for the same. Raises LocalError for what no node would take."""
-    named: dict[str, Any] = {name: value for name, value in more.items() if name in TERMS}
     try:
-        return wish_of_predictions(
+        return prediction_request(
             module,
             examples,
             more.get("batch_size", BATCH),
-            terms_of({"budget": budget, **named}),
+            terms_of({**more, "budget": budget}),
             more.get("precision"),
         )
     except LocalError as error:
         raise error.with_traceback(None) from None  # it names the user's own line, and ours would hide it
 
 
-def buy(wish: Wish, rows: int, more: Buying) -> Predictions:
+def buy(request: JobRequest, rows: int, more: Buying) -> Predictions:
     """Have it done for so many examples, and wait. Raises ExecutionFailed when nothing came of it, and warns when there
     are outputs for some of them only."""
     check_pin(more.get("pin", False))
     with ExitStack() as stack:
         network = more.get("client") or stack.enter_context(Client())
         show = stack.enter_context(progress_bar("predicting"))
-        result = follow(network, network.submit(wish, wait=False), Diary(show, lambda row: None, more.get("watch")))
-    if more.get("pin"):
-        pin_or_warn(result)
-    found = Predictions(result)
+        result = follow(network, network.submit(request, wait=False), Diary(show, lambda row: None, more.get("watch")))
+    found = Predictions(warn_of_errors(finish(result, pin=more.get("pin", False))))
     if len(found.outputs) < rows:
         message = f"there are outputs for the first {len(found.outputs)} of {rows} examples: {found.reason}"
         warnings.warn(message, stacklevel=3)

@@ -11,14 +11,15 @@ from typing import Any, TypeVar, Unpack, overload
 
 from torch import Tensor, nn
 
-from ...executor.capture.placeholders import has_numbers
 from ...executor.data.columns import Columns
-from ...executor.data.encoding import encoding_of
 from ...executor.data.tensors import read_tensors
 from ...executor.steps.frozen import shared_tensor
-from ..jobs.data import load_like, load_named
-from ..jobs.module import weighing
-from ..jobs.predictions import fed
+from ...frontend.capture.placeholders import has_numbers
+from ...frontend.datasets.encoding import encoding_of
+from ...frontend.jobs.data import load_like, load_named
+from ...frontend.jobs.hub_weights import pin_base_revision
+from ...frontend.jobs.module import set_unsaved, unsaved_tensors, weighing
+from ...frontend.jobs.predictions import fed
 from ..requester.result import Result
 from .chart import DERIVED, draw
 from .following import end_metrics
@@ -55,14 +56,16 @@ class Run:
         self.money = result.money
         """What the cost consists of over all `jobs`, and what is still locked."""
         self.metrics = list(metrics)
-        """A row for the end of each epoch, and for some steps between: step, epoch, learning_rate, batch_time_ms,
-        total_time_ms, and the metrics of a batch; loss and accuracy also as batch_loss and batch_accuracy. At the ends
-        there are also epoch_loss, epoch_accuracy, and the metrics of held-out data, which begin with `validation_`."""
-        self.final_metrics = end_metrics(self.metrics)
-        """total_time_ms, final_loss, final_accuracy and best_epoch, as far as they exist."""
+        """A row for each evaluation, and for some steps between: step, epoch, learning_rate, batch_time_ms,
+        total_time_ms, and the metrics of a batch; loss and accuracy also as batch_loss and batch_accuracy. The former
+        also have epoch_loss, epoch_accuracy, and the metrics of held-out data, which begin with `validation_`."""
+        self.final_metrics = end_metrics(self.metrics, result.best_step)
+        """total_time_ms, final_loss, final_accuracy, best_epoch and best_step, as far as they exist."""
+        self.checkpoints = dict(result.checkpoints)
+        """With `save_steps`: the weights file of each saved step."""
         self.classes = learnt.classes.get("y", ()) if learnt is not None else ()
         """Names of the classes, by their numbers, where the targets were texts or folders."""
-        self.adapter: Path | None = None
+        self.adapter = Path(result.files["adapter"]) if "adapter" in result.files else None
         """Of `finetune`: the folder that PEFT loads."""
         self._encoding = None if learnt is None else encoding_of(learnt)
         assert result.weights is not None
@@ -100,6 +103,11 @@ class Run:
             return module
         # weights that stayed on a hub may be missing, but only from a module that has the same names
         module.load_state_dict(self._tensors(), strict=module.state_dict().keys() != self._sent.keys())
+        unsaved = unsaved_tensors(self._module)
+        set_unsaved(
+            module, unsaved | {name: shared_tensor(self._trained[name]) for name in unsaved.keys() & self._trained}
+        )
+        pin_base_revision(module, self._module)
         return module
 
     @overload
@@ -122,8 +130,8 @@ class Run:
             examples = fed(module, columns, train)
             if budget is None:
                 return outputs(module, examples)
-            wish = wanted(module, examples, budget, more)
-        return buy(wish, examples.columns.rows, more)
+            request = wanted(module, examples, budget, more)
+        return buy(request, examples.columns.rows, more)
 
     @contextmanager
     def trained(self) -> Iterator[nn.Module]:

@@ -9,15 +9,15 @@ import numpy as np
 import torch
 from torch.nn.modules.batchnorm import _BatchNorm
 
-from ...executor.capture.placeholders import is_shapes_only
-from ...executor.capture.untouched import untouched
 from ...executor.data.columns import Columns
 from ...executor.program.check import Pass
 from ...executor.steps.layout import array_of
 from ...executor.steps.order import pass_mflop
-from ..jobs.fitting import tensors_of
-from ..jobs.job import Prepared
-from ..jobs.module import beside, mixing_types, weighing
+from ...frontend.capture.placeholders import is_shapes_only
+from ...frontend.capture.untouched import untouched
+from ...frontend.jobs.fitting import tensors_of
+from ...frontend.jobs.job import Prepared
+from ...frontend.jobs.module import beside, mixing_types, weighing
 from .measuring import mean_metrics
 from .outer_step import TryWeights, Weights
 

@@ -10,13 +10,13 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 
 import numpy as np
 from msgspec import UNSET
 from msgspec.structs import replace as altered
 from numpy.typing import NDArray
 
-from ...executor.capture.placeholders import is_shapes_only
 from ...executor.data.columns import blob
 from ...executor.data.plan import training_blob
 from ...executor.data.scratch import joined
@@ -26,16 +26,17 @@ from ...executor.steps.delivery import OPTIMIZER_STATE, first_weights, split_res
 from ...executor.steps.optimizer import table_of
 from ...executor.steps.optimizer_table import OptimizerTable, read_table
 from ...executor.steps.order import check_order, steps_of
+from ...frontend.capture.placeholders import stays_shapes_only
+from ...frontend.jobs.job import Prepared
+from ...frontend.jobs.order import request_of
 from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import ExecutionFailed, LocalError
 from ...protocol.order import TrainOrder
 from ...protocol.units import MicroCyx
-from ...scheduler.chronicle.account import Money
-from ...scheduler.job.record import Patience
-from ...scheduler.job.wish import Measured, News, Wish
-from ..jobs.job import Prepared
-from ..jobs.job_file import Terms
-from ..jobs.order import wish_of
+from ...scheduler.buyer.log.account import Money
+from ...scheduler.buyer.recorder import EarlyStopping
+from ...scheduler.buyer.request import JobRequest, Measured, News
+from ...scheduler.buyer.terms import JobTerms
 from ..requester.client import Client
 from ..requester.result import Result
 from .chart import HELD_OUT
@@ -44,28 +45,27 @@ from .measuring import measured_means
 from .outer_step import OuterOptimizer
 from .sample_loss import sample_loss
 
-NODES_MAX = 64
-
 
 class Team:
     """A training on `nodes` nodes, whose weights are combined `rounds` times: by default after each epoch."""
 
-    def __init__(
-        self, prepared: Prepared, terms: Terms, nodes: int, rounds: int | None = None, *, replace_after_s: int = 0
-    ) -> None:
+    def __init__(self, prepared: Prepared, terms: JobTerms) -> None:
         """Raises LocalError when the work cannot be divided so."""
-        epochs = prepared.order.epochs
-        if type(nodes) is not int or not 1 <= nodes <= NODES_MAX:
-            raise LocalError(f"{nodes!r} is not allowed", field="nodes", fix=f"a whole number from 1 to {NODES_MAX}")
+        for name in filter(partial(getattr, prepared.order), ("result", "save_steps", "eval_steps")):
+            message, fix = "does not work with nodes: no worker has the combined weights", "leave it out, or use gpus"
+            raise LocalError(message, field="best" if name == "result" else name, fix=fix)
+        epochs, nodes, rounds = prepared.order.epochs, terms.nodes or 1, terms.rounds
         self.rounds = epochs if rounds is None else rounds
-        if type(self.rounds) is not int or self.rounds < 1 or epochs % self.rounds:
+        if epochs % self.rounds:
             fix = f"a whole number that divides {epochs} epochs"
             raise LocalError(f"{rounds!r} is not allowed", field="rounds", fix=fix)
-        if terms.patience is not None and is_shapes_only(prepared.model):
+        if terms.patience is not None and stays_shapes_only(prepared.model):
             message = "needs the validation loss of the averaged weights, and the model cannot run on this machine"
             raise LocalError(message, field="patience", fix="leave it out, or train on one node")
         self._prepared, self._terms, self._nodes = prepared, terms, nodes
-        self.jobs, self._replace_after_s = nodes * self.rounds, replace_after_s
+        self.jobs = nodes * self.rounds
+        budget, max_cost = (max(1, limit // self.jobs) if limit else 0 for limit in (terms.budget, terms.max_cost))
+        self._terms_of_each = replace(terms, budget=MicroCyx(budget), max_cost=max_cost, patience=None)
         self._program, plan = read_program(prepared.captured.document), prepared.plan
         rows = self._program.training.rows
         self._batches = prepared.train.rows // nodes // rows if plan is None else plan.batches_per_epoch // nodes
@@ -83,17 +83,16 @@ class Team:
     def run(self, client: Client, diary: Diary) -> tuple[Result, list[Result]]:
         """The whole training, and the jobs that it was made of. Ctrl-C cancels those of the present round, and what
         they bring counts. Raises ExecutionFailed when a round brings nothing."""
-        patience = None if self._terms.patience is None else Patience(self._terms.patience)
-        jobs, reason, done, round_wishes = list[Result](), "", 0, self.first_round
+        patience = None if self._terms.patience is None else EarlyStopping(self._terms.patience)
+        jobs, reason, done, requests = list[Result](), "", 0, self.first_round
         document = self._program.document
         first = first_weights(document, self._prepared.blobs[self._prepared.order.first_state])
         outer = OuterOptimizer(first, sample_loss(self._prepared, self._program.training))
         for number in range(self.rounds):
-            heard = _Heard(diary, number, self.rounds, done, round_wishes[0].units)
-            done += round_wishes[0].units
-            wishes = [self.limited(wish) for wish in round_wishes]
+            heard = _Heard(diary, number, self.rounds, done, requests[0].units)
+            done += requests[0].units
             try:
-                ended, stopped = _side_by_side(client, wishes, heard.hear)
+                ended, stopped = _side_by_side(client, requests, heard.hear)
             except LocalError as error:
                 if error.field != "max_cost":
                     raise
@@ -114,24 +113,12 @@ class Team:
                 stand_in = next(iter(found.values()))  # for a share whose job was lost
                 moments = [found.get(place, stand_in)[1] for place in range(self._nodes)]
                 trained, written = ([weights[name] for name in document.names(kind)] for kind in ("trained", "written"))
-                round_wishes = self._round(number + 1, [joined([*trained, *own, *written]) for own in moments])
+                requests = self._round(number + 1, [joined([*trained, *own, *written]) for own in moments])
         jobs = [client.result(one.job) if one.money.locked_micro_cyx else one for one in jobs]  # later refunds
         money, last = sum((one.money for one in jobs), Money()), jobs[-1]
         status = "cancelled" if reason else "settled"
         whole = Result(last.job, status, reason, money.cost_micro_cyx, write_tensors(weights), (), last.receipt)
         return replace(whole, money=money), jobs
-
-    def limited(self, wish: Wish) -> Wish:
-        """Each job gets an equal part of the limits."""
-        limits = self._terms.budget, self._terms.max_cost
-        budget, max_cost = (max(1, limit // self.jobs) if limit else 0 for limit in limits)
-        return replace(
-            wish,
-            budget=MicroCyx(budget),
-            max_cost=max_cost,
-            replace_after_s=self._replace_after_s,
-            name=self._terms.run_name,
-        )
 
     def _share(self, place: int, epochs: range) -> bytes | memoryview:
         """One node's data: every n-th example, or the batches of every n-th step of the batch plan."""
@@ -142,9 +129,9 @@ class Team:
         steps = np.arange(self._batches // per_step * nodes * per_step).reshape(-1, per_step)
         return training_blob(*plan.share(train, epochs, steps[place::nodes].reshape(-1)))
 
-    def _round(self, number: int, states: Sequence[bytes | memoryview]) -> list[Wish]:
+    def _round(self, number: int, states: Sequence[bytes | memoryview]) -> list[JobRequest]:
         """An order for each share. It goes through its part of the whole training's schedule, in fewer steps."""
-        whole, terms, prepared = self._prepared.order, self._terms, self._prepared
+        whole, terms, prepared = self._prepared.order, self._terms_of_each, self._prepared
         epochs = whole.epochs // self.rounds
         per_epoch = self._batches // whole.accumulation
         steps = _steps_of_round(whole, self._whole_per_epoch, per_epoch, number * epochs, epochs)
@@ -166,7 +153,7 @@ class Team:
         common = {cid: prepared.blobs[cid] for cid in (whole.program, whole.fixed) if cid is not None}
         common |= {} if table is None else {cid_of(table): table}
         return [
-            wish_of(
+            request_of(
                 altered(
                     part,
                     train=cid,
@@ -175,10 +162,7 @@ class Team:
                     secret=os.urandom(32),
                 ),
                 {**common, first: state, cid: share},
-                worth_micro_per_s=terms.second_is_worth,
-                memory_mb=terms.memory_mb,
-                region=terms.region,
-                device=terms.device,
+                terms,
             )
             for place, ((cid, share), state) in enumerate(zip(self._shares, states, strict=True))
             for first in [cid_of(state)]
@@ -234,13 +218,15 @@ class _Heard:
         return news
 
 
-def _side_by_side(client: Client, wishes: Sequence[Wish], hear: Callable[[News], None]) -> tuple[list[Result], bool]:
+def _side_by_side(
+    client: Client, requests: Sequence[JobRequest], hear: Callable[[News], None]
+) -> tuple[list[Result], bool]:
     """The results of all, and whether an interruption has ended them early. Whatever else breaks this off cancels all,
     and is raised when that is done."""
     jobs = list[str]()
     try:
-        for wish in wishes:
-            jobs.append(client.submit(wish, wait=False))
+        for request in requests:
+            jobs.append(client.submit(request, wait=False))
         for news in client.watch(jobs[0]):
             hear(news)
         return [client.result(job) for job in jobs], False

@@ -8,38 +8,34 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
-from dataclasses import replace
 from os import PathLike
 from typing import Any, Literal, Unpack
 
 from torch import nn
 from torch.optim import Optimizer
 
-from ...executor.data.sources.chats import ChatTokenizer
-from ...protocol.errors import ExecutionFailed, LocalError
+from ...common.screen import progress_bar
+from ...frontend.jobs.aliases import TrainerNames
+from ...frontend.jobs.fitting import Step
+from ...frontend.jobs.job import Job, prepare
+from ...frontend.jobs.job_file import OTHER_NAMES
+from ...frontend.jobs.metrics import Measure
+from ...frontend.jobs.recipe import OptimizerName, Recipe, Scheduler
+from ...frontend.jobs.settings import default, job_and_rest, only_given
+from ...frontend.readers.chats import ChatTokenizer
+from ...protocol.errors import LocalError
 from ...protocol.units import Precision
-from ...scheduler.job.wish import News, Wish
-from ..jobs.aliases import TrainerNames
-from ..jobs.fitting import Step
-from ..jobs.hub_upload import needs_upload, with_weights_uploaded
-from ..jobs.job import Job, prepare
-from ..jobs.job_file import TEAM_TERMS, TERMS, terms_of
-from ..jobs.metrics import Measure
-from ..jobs.recipe import OptimizerName, Recipe, Scheduler, flag, warn
-from ..jobs.settings import default, job_and_rest, only_given
+from ...scheduler.buyer.request import News
+from ...scheduler.buyer.terms import TermKeywords
 from ..requester.client import Client
-from ..requester.orders import wish_of_job
-from ..requester.pinning import check_pin
-from ..requester.result import Result, pin_or_warn
-from ..screen import progress_bar
-from .following import Diary, follow
-from .measuring import measured_whole
-from .recorders import open_recorders
+from ..requester.finishing import warn_of_errors
+from .following import Diary
+from .reporters import open_reporters
 from .run import Run
-from .team import Team
+from .training import Training, checked_terms
 
 
-class More(TrainerNames, total=False):
+class More(TrainerNames, TermKeywords, total=False):
     """What few need: the rest of `Recipe` and `Job`, and terms of the job."""
 
     schedule: Literal["constant", "linear", "cosine"]
@@ -60,6 +56,10 @@ class More(TrainerNames, total=False):
     gpus: int
     """GPUs of one node that share each batch. `batch_size` is that of all together, and must be a multiple of it."""
     seed: int
+    eval_steps: int | float | Literal["epoch"]
+    save_steps: int | float | Literal["epoch"]
+    best: bool
+    """Return the saved checkpoint with the lowest validation loss, instead of the last weights."""
     recipe: Recipe
     inputs: Sequence[str]
     categorical: Sequence[str]
@@ -67,25 +67,14 @@ class More(TrainerNames, total=False):
     max_length: int
     trim_padding: bool
     drawn_epochs: int
-    max_cost: str | float
-    """The most that it may cost in CYX, jurors' fees and the bond of an objection included."""
-    value_of_time: str | float
-    """What finishing one second sooner is worth, in CYX. Without it the cheapest node wins, however slow."""
-    second_is_worth: str | float  # the former name of `value_of_time`
     run_name: str
-    """The job's name in the dashboard and in `cyxnode status`; by default the module's class. No node sees it."""
-    memory_mb: int
-    region: str
-    required_device: Literal["cpu", "cuda"]
-    """Nodes that compute on anything else do not bid."""
+    report_to: str | Sequence[str]
+    """For curves: "tensorboard", "wandb" or both, as in transformers' TrainingArguments."""
     nodes: int
     """Number of nodes that train concurrently, each on its share of the examples, by DiLoCo."""
     rounds: int  # as many as there are epochs, unless it is given
     pin: bool
     """Pin the weights in your own Kubo, under the CID that the receipt names."""
-
-
-OTHER_NAMES = (*TERMS, *TEAM_TERMS, "pin")  # settings of `train` that are no part of a Job
 
 
 def train(
@@ -150,43 +139,19 @@ def run_job(
     tensorboard: str | PathLike[str] | None,
     client: Client | None,
     adapter: str = "",
+    output: str = "",
 ) -> Run:
-    """What `train` does with a job. `rest` has the settings in OTHER_NAMES; `adapter`: see `Wish`."""
+    """What `train` does with a job. `rest` has the settings in OTHER_NAMES; `adapter`: see `JobRequest`."""
     try:
-        terms = terms_of(rest)
-        if "rounds" in rest and "nodes" not in rest:
-            warn("rounds has no effect without nodes")
-        if (pin := flag("pin", rest.get("pin", False))) and "nodes" in rest:
-            fix = "leave it out, and add the folder of run.save to IPFS"
-            raise LocalError("does not work with nodes: no receipt covers the combined weights", field="pin", fix=fix)
-        check_pin(pin)
-        prepared = prepare(job)
-        wish = replace(wish_of_job(prepared, terms), adapter=adapter)
-        team = Team(prepared, terms, rest["nodes"], rest.get("rounds")) if "nodes" in rest else None
+        terms = checked_terms(rest)
+        training = Training(prepared := prepare(job), terms, adapter)
     except LocalError as error:
         raise error.with_traceback(None) from None  # it names the user's own line, and ours would hide it
     with ExitStack() as stack:
-        record = stack.enter_context(open_recorders(tensorboard))
+        record = stack.enter_context(open_reporters(terms.report_to, tensorboard, name=terms.name, output=output))
         network = client or stack.enter_context(Client())
-        show = stack.enter_context(progress_bar("training"))
-        diary = Diary(show, record, watch)
-        if team is None:
-            result = _submitted(network, wish, diary)
-            jobs = [result]
-        else:
-            result, jobs = team.run(network, diary)
-        assert result.weights is not None, "that is what a training brings"
-        diary.add(measured_whole(prepared, result.weights), prepared.order.steps)
-    if pin:
-        pin_or_warn(result)
-    return Run(job.model, result, diary.rows, prepared.train, jobs, prepared.captured.parameters)
-
-
-def _submitted(network: Client, wish: Wish, diary: Diary) -> Result:
-    """See `follow`. A gated model that no node could download is uploaded in a second job."""
-    try:
-        return follow(network, network.submit(wish, wait=False), diary)
-    except ExecutionFailed as error:
-        if not needs_upload(wish, str(error)):
-            raise
-    return follow(network, network.submit(with_weights_uploaded(wish), wait=False), diary)
+        diary = Diary(stack.enter_context(progress_bar("training")), record, watch)
+        result, jobs = training.run(network, diary, pin=rest.get("pin", False))
+    if adapter and "adapter" not in result.files:
+        raise result.errors[0]
+    return Run(job.model, warn_of_errors(result), diary.rows, prepared.train, jobs, prepared.captured.parameters)

@@ -1,6 +1,6 @@
 // Charts as SVG: axes, sparklines, and earnings by day.
 
-import {box, cyx, element, money} from "./parts.js";
+import {box, cyx, element, figure, money} from "./parts.js";
 
 export const SOURCES = [["work", "Work"], ["inference", "Inference"], ["judging", "Judging"]];
 
@@ -16,7 +16,8 @@ export const legend = (...items) => box("p", "legend", ...items.filter(Boolean).
 
 /** Round values that cover a range, about four of them. */
 function ticks(low, high) {
-  const rough = (high - low || Math.abs(high) || 1) / 4, power = 10 ** Math.floor(Math.log10(rough));
+  if (high - low <= Math.abs(high) / 1000) [low, high] = [low - Math.abs(low) / 10, high + Math.abs(high) / 10];  // a constant
+  const rough = (high - low || 1) / 4, power = 10 ** Math.floor(Math.log10(rough));
   const step = power * [1, 2, 5, 10].find((factor) => factor * power >= rough);
   const first = Math.floor(low / step), last = Math.max(first + 1, Math.ceil(high / step));
   return Array.from({length: last - first + 1}, (_, index) => (first + index) * step);
@@ -26,8 +27,9 @@ function ticks(low, high) {
 export function frame(width, height, low, high, description) {
   const marks = ticks(low, high), left = 52, right = width - 6, bottom = height - 22;
   const y = (value) => bottom - (bottom - 8) * (value - marks[0]) / (marks.at(-1) - marks[0]);
+  const largest = Math.max(...marks.map(Math.abs)), text = largest < 1e-3 || largest >= 1e6 ? figure : money;  // one notation for an axis
   const svg = shape("svg", {viewBox: `0 0 ${width} ${height}`, role: "img", "aria-label": description, class: "chart"});
-  for (const mark of marks) svg.append(shape("path", {class: "grid", d: `M${left} ${y(mark)}H${right}`}), label(left - 8, y(mark) + 4, money(mark), "end"));
+  for (const mark of marks) svg.append(shape("path", {class: "grid", d: `M${left} ${y(mark)}H${right}`}), label(left - 8, y(mark) + 4, text(mark), "end"));
   return {svg, y, left, right, bottom};
 }
 

@@ -1,10 +1,11 @@
-// The list of jobs. Each row opens to its loss curve, metrics and events.
+// The list of jobs. Each row opens to its charts, metrics and events, and can be ticked for a comparison.
 
 import {sparkline} from "./charts.js";
-import {lossChart} from "./curve.js";
+import {COMPARED_MAX, clearCompared, compare, isCompared, isFull, showComparison} from "./compare.js";
+import {jobCharts} from "./curve.js";
 import {$, box, call, cyx, duration, element, percent, prose, redraw, saver, short, sol, when} from "./parts.js";
 
-const TONES = {completed: "good", paid: "good", running: "live", failed: "bad", slashed: "bad", unsold: "warn", withdrawn: "warn", detached: "warn", interrupted: "warn"};
+const TONES = {completed: "good", paid: "good", running: "live", failed: "bad", slashed: "bad", unsold: "warn", waiting: "warn", withdrawn: "warn", detached: "warn", interrupted: "warn"};
 const EMPTY = {
   "": "No jobs yet. Jobs that you buy, work on or judge appear here.",
   bought: "You have bought no job yet. Start one with `cyxnode submit train JOB.py`.",
@@ -22,12 +23,18 @@ export function showJobs(status = latest) {
   rows = new Map();
   for (const job of status.jobs.filter((one) => [one.role, ""].includes(role) && matches(one))) {
     const key = `${job.identity}/${job.role}/${job.role === "bought" ? `${job.started_at_ms}/${job.name}` : job.job_id}`;
-    const unique = rows.has(key) ? `${key}/${job.job_id}` : key, row = before.get(unique) ?? newRow();
+    const unique = rows.has(key) ? `${key}/${job.job_id}` : key, row = before.get(unique) ?? newRow(unique);
     rows.set(unique, row);
     row.job = job;
-    redraw(row.firstChild, [job, job.active && status.at_ms], () => summary(job, several));
-    if (row.open) showDetails(row);
+    const [tick, details] = row.children;
+    if (isCompared(unique)) compare(unique, job);
+    Object.assign(tick, {checked: isCompared(unique), disabled: !isCompared(unique) && isFull(), hidden: !job.curve.length, ariaLabel: `Compare ${job.name || job.what}`});
+    redraw(details.firstChild, [job, job.active && status.at_ms], () => summary(job, several));
+    if (details.open) showDetails(row);
   }
+  showComparison();
+  const comparable = status.jobs.filter((job) => job.curve.length).length > 1;
+  $("compare-hint").textContent = !$("compare").hidden ? "Go to the comparison ↓" : comparable ? `Tick up to ${COMPARED_MAX} jobs to compare them` : "";
   const place = $("job-rows"), wanted = [...rows.values()];
   $("job-head").hidden = !wanted.length;
   if (!wanted.length) return place.replaceChildren(prose("p", text ? "None of the listed jobs matches." : EMPTY[role], "dim empty"));
@@ -35,9 +42,14 @@ export function showJobs(status = latest) {
   wanted.forEach((row, index) => { if (place.children[index] !== row) place.insertBefore(row, place.children[index] ?? null); });
 }
 
-function newRow() {
-  const row = box("details", "", box("summary", ""), box("div", "", box("div", "split"), box("div", "actions")));
-  row.addEventListener("toggle", () => row.open && showDetails(row));
+function newRow(key) {
+  const tick = Object.assign(element("input"), {type: "checkbox"});
+  const details = box("details", "", box("summary", ""), box("div", "", box("div", "split"), box("div", "actions"))), row = box("div", "job", tick, details);
+  details.addEventListener("toggle", () => details.open && showDetails(row));
+  tick.addEventListener("change", () => {
+    compare(key, tick.checked && row.job);
+    showJobs();
+  });
   return row;
 }
 
@@ -71,14 +83,16 @@ function amount(job) {
 }
 
 function showDetails(row) {
-  const job = row.job, [place, actions] = row.lastChild.children, width = chartWidth(place);
+  const job = row.job, [place, actions] = row.lastChild.lastChild.children, width = chartWidth(place);
   const facts = [
     ["Job id", job.job_id], [job.role === "bought" ? "Worker" : "Buyer", job.peer], ["Started", when(job.started_at_ms)],
     ["Price", job.price_micro_cyx && `${cyx(job.price_micro_cyx)} CYX`], ["Locked", job.locked_micro_cyx && `${cyx(job.locked_micro_cyx)} CYX`],
+    ["Paid", job.paid_units !== null && `${job.paid_units} of ${job.units} units`], ["Lost", job.lost_micro_cyx && `${cyx(job.lost_micro_cyx)} CYX`],
+    ["Open claim", job.claim && `no. ${job.claim.number}: ${job.claim.units} units, ${job.claim.jurors} jurors`], ["Deposit", job.claim && `${cyx(job.claim.deposit_micro_cyx)} CYX`],
     ...Object.entries(job.metrics).map(([name, value]) => [name, String(Number.isInteger(value) ? value : Number(value.toPrecision(4)))]),
   ].filter(([, value]) => value);
   redraw(place, [job, width], () => [
-    box("div", "", job.reason && prose("p", job.reason, "finding"), job.curve.length > 1 && lossChart(job.curve, width),
+    box("div", "", job.reason && prose("p", job.reason, "finding"), jobCharts(job, width),
       box("ol", "events", ...job.events.map(([at, text]) => box("li", "", element("time", when(at)), element("span", text)))),
       job.role === "bought" && prose("p", `More: \`cyxnode job explain ${job.job_id.slice(0, 10)}\``, "dim")),
     box("dl", "pairs", ...facts.flatMap(([name, value]) => [element("dt", name), element("dd", value)]))]);
@@ -110,6 +124,10 @@ function result(job, path) {
     job.receipt_id && job.kind === "train" && saver("Save the weights", `${path}/result`, `${job.job_id}.safetensors`)];
 }
 
+$("compare-clear").addEventListener("click", () => {
+  clearCompared();
+  showJobs();
+});
 $("search").addEventListener("input", () => showJobs());
 for (const button of $("roles").children) button.addEventListener("click", () => {
   role = button.dataset.role;

@@ -3,10 +3,11 @@
 import {SOURCES, earningsChart} from "./charts.js";
 import {updateGateway} from "./gateway.js";
 import {chartWidth, showJobs} from "./jobs.js";
+import {showNetwork} from "./network.js";
 import {showNodes} from "./nodes.js";
 import {$, call, count, cyx, element, fill, keepKey, keyIsKnown, prose, redraw, rounded, short, showCards, sol, when} from "./parts.js";
 
-const POLL_MS = 2000, GATEWAY_POLL_MS = 5000, HIDDEN_POLL_MS = 60000, JOBS_MAX = 320;
+const POLL_MS = 2000, GATEWAY_POLL_MS = 5000, HIDDEN_POLL_MS = 60000, JOBS_MAX = 320, ANSWER_MS = 8000;
 let limit = 20, gatewayDue = 0, wake = () => {}, updatedAt = null;
 
 function showFigures(status, nodes) {
@@ -36,7 +37,7 @@ function showEarnings({days, today, lifetime}) {
     ...SOURCES.map(([kind, name]) => row(name, `${kind}_micro_cyx`)),
     ...lifetime.undated_micro_cyx ? [row("Work without a date", "undated_micro_cyx")] : [],
     row("Earned", "earned_micro_cyx", "sum", `Net of ${cyx(lifetime.shares_micro_cyx)} CYX that went to jurors and the treasury`),
-    row("Slashed", "slashed_micro_cyx", lifetime.slashed_micro_cyx ? "bad" : "dim", "Slashed stake, fines and penalties"),
+    row("Lost", "lost_micro_cyx", lifetime.lost_micro_cyx ? "bad" : "dim", "Stake lost, mostly as deposits of failed claims"),
     row("Fees paid, SOL", "fee_lamports", "dim", "Solana transaction fees", sol),
     row("Fees refunded, SOL", "refund_lamports", "dim", "What buyers paid towards those fees", sol)]);
 }
@@ -44,7 +45,7 @@ function showEarnings({days, today, lifetime}) {
 function showBalances(identities) {
   const number = (text, kind = "") => [text, `number ${kind}`];
   fill($("balance-rows"),
-    ["Identity", ["Address", "more"], number("Wallet, CYX"), number("Escrow"), number("Stake"), number("At risk", "more"), number("SOL", "more"), number("As of", "more")],
+    ["Identity", ["Address", "more"], number("Wallet, CYX"), number("Escrow"), number("Stake"), number("Deposits", "more"), number("SOL", "more"), number("As of", "more")],
     identities.map(({name, address, balances: held}) => [name, [short(address), "more", address],
       ...["wallet", "escrow", "stake"].map((part) => number(rounded(held[`${part}_micro_cyx`]))), number(rounded(held.at_risk_micro_cyx), "more"),
       number(sol(held.wallet_lamports), "more"), number(when(held.read_at_ms), "dim more")]));
@@ -53,7 +54,8 @@ function showBalances(identities) {
 function show(status) {
   const nodes = status.identities.filter((one) => one.is_node), funded = status.identities.filter((one) => one.balances);
   const empty = !status.identities.length && !status.gateway;
-  const sections = {welcome: empty, nodes: nodes.length, earnings: status.earnings.days.length, jobs: !empty, balances: funded.length, gateway: status.gateway};
+  const network = status.network, isAlone = network?.checked_at_ms === null || network?.problems[0]?.code === "no_network";
+  const sections = {welcome: empty, members: network && !(empty && isAlone), nodes: nodes.length, earnings: status.earnings.days.length, jobs: !empty, balances: funded.length, gateway: status.gateway};
   for (const [name, shown] of Object.entries(sections)) {
     for (const one of document.querySelectorAll(`#${name}, nav [href="#${name}"]`)) one.hidden = !shown;
   }
@@ -61,15 +63,18 @@ function show(status) {
   $("more").hidden = !status.more_jobs || limit >= JOBS_MAX;
   showFigures(status, nodes);
   redraw($("notes"), status.notes, () => status.notes.map((note) => prose("p", note, "finding")));
+  if (network) showNetwork(network);
+  $("problems").hidden = !sections.members;
   showNodes($("node-cards"), status);
   if (sections.earnings) showEarnings(status.earnings);
   showJobs(status);
   showBalances(funded);
 }
 
-function say(text, kind) {
-  $("state").replaceChildren(element("span", text, `pill ${kind}`));
-  document.querySelector("main").classList.toggle("stale", kind === "bad");
+/** The page is `stale` while its server does not answer. */
+function say(text, kind, stale = kind === "bad") {
+  redraw($("state"), [text, kind], () => [element("span", text, `pill ${kind}`)]);
+  document.querySelector("main").classList.toggle("stale", stale);
 }
 
 function open(known) {
@@ -79,25 +84,27 @@ function open(known) {
 }
 
 async function update() {
-  const status = await (await call(`dashboard/status?limit=${limit}`)).json();
+  const status = await (await call(`dashboard/status?limit=${limit}`, {signal: AbortSignal.timeout(ANSWER_MS)})).json();
   open(true);
   keepKey();
   show(status);
   updatedAt = status.at_ms;
+  if (status.outages.length) say(status.outages.join(" · "), "bad", false);
+  else say(...status.live ? ["Live", "good"] : ["Checking the network…", ""]);
   if (status.gateway && Date.now() >= gatewayDue) {
-    await updateGateway();
-    gatewayDue = Date.now() + GATEWAY_POLL_MS;
+    gatewayDue = Infinity;  // it reads the chain, and must not hold up the news that the chain is down
+    updateGateway().then(() => "", (error) => error.message).then((failure) => {
+      $("gateway-error").textContent = failure && `These figures are not up to date: ${failure}`;
+      gatewayDue = gatewayDue && Date.now() + GATEWAY_POLL_MS;
+    });
   }
 }
 
 async function poll() {
-  for (let live = false; ;) {
+  for (;;) {
     try {
       await update();
-      if (!live) say("Live", "good");
-      live = true;
     } catch (error) {
-      live = false;
       if (error.status === 401) {
         say(keyIsKnown() ? "This key is not valid" : "An API key is needed", "bad");
         return open(false);

@@ -14,7 +14,7 @@ export function keepKey(other) {
 
 export async function call(path, options = {}) {
   const headers = {"content-type": "application/json", ...(key && {authorization: `Bearer ${key}`})};
-  const reply = await fetch(path, {...options, headers}).catch(() => { throw new Error("cyxnode is not reachable"); });
+  const reply = await fetch(path, {...options, headers}).catch(() => { throw new Error("cyxnode is down or does not answer"); });
   if (reply.ok) return reply;
   const told = await reply.json().catch(() => ({}));
   throw Object.assign(new Error(told.error?.message ?? `the server answered with status ${reply.status}`), {status: reply.status});
@@ -97,6 +97,7 @@ export function fill(table, heads, rows, nothing) {
 
 export const short = (id) => id.slice(0, 8);
 export const money = (amount) => Number(amount).toLocaleString(undefined, {maximumSignificantDigits: 4});
+export const figure = (value) => value && (Math.abs(value) < 1e-3 || Math.abs(value) >= 1e6) ? Number(value.toPrecision(3)).toExponential() : money(value);
 export const cyx = (micro) => (micro / 1e6).toFixed(6);
 export const sol = (lamports) => (lamports / 1e9).toFixed(6);
 export const percent = (share) => `${Math.round(100 * share)} %`;

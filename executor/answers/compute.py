@@ -10,17 +10,19 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
 
-from ...protocol.contract.accounts import Contract
 from ...protocol.contract.statements import model_pool
 from ...protocol.errors import ExecutionFailed, LocalError
+from ...protocol.evidence.replies import Reply
 from ...protocol.inference import InferTask
-from ...protocol.messages.deal import ClaimFile
-from ...protocol.order import AnswerOrder, ConversationOrder, decode_order
-from ...protocol.ports.compute import Finding, InferenceSession, Models, Order, Show
+from ...protocol.latest import Latest
+from ...protocol.order import AnswerOrder, ConversationOrder, decode_order, order_hash
+from ...protocol.ports.compute import Finding, InferenceSession, JudgingTask, Models, Order, Show
 from ...protocol.units import Buffer
 from ..text.model import check_task
 from .judge import AnswerJudge
 from .work import AnswerWork, ConversationTry
+
+_JOBS_KEPT = 16  # whose answers stay in memory for a later session
 
 
 class AnswerCompute:
@@ -29,6 +31,7 @@ class AnswerCompute:
     def __init__(self, models: Models) -> None:
         self._models = models
         self._working = list[AnswerWork]()
+        self._written: Latest[tuple[bytes, bytes], list[Reply]] = Latest(_JOBS_KEPT)  # by job and order hash
 
     @property
     def pools(self) -> tuple[bytes, ...]:
@@ -41,10 +44,12 @@ class AnswerCompute:
         return {"models": ", ".join(offer.name for offer in self._models.offers())}
 
     def discard_checkpoints(self, is_obsolete: Callable[[bytes], bool]) -> None:
-        """Answers have none."""
+        """Forget the answers of these jobs."""
+        for key in [key for key in self._written if is_obsolete(key[0])]:
+            del self._written[key]
 
     def prepare(self) -> None:
-        """The shelf keeps its models warm."""
+        """The registry keeps its models warm."""
 
     def interrupt(self) -> None:
         """End all jobs of prompts before the response that is being written."""
@@ -57,10 +62,10 @@ class AnswerCompute:
         shows when it is needed: ExecutionFailed."""
         return self._work(order)
 
-    async def judge(self, order: Order, claim: ClaimFile, result: Buffer, contract: Contract, show: Show) -> Finding:
+    async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: Show) -> Finding:
         """See the port; raises the same."""
         asked = _answer_order(order)
-        return await AnswerJudge(partial(self._session, asked), asked.task).judge(claim, bytes(result), contract, show)
+        return await AnswerJudge(partial(self._session, asked), asked.task).judge(task, bytes(result))
 
     @asynccontextmanager
     async def _work(self, order: Order) -> AsyncIterator[AnswerWork]:
@@ -70,7 +75,11 @@ class AnswerCompute:
             yield ConversationTry(partial(self._session, asked), asked, dimensions, partial(self._is_warm, asked))
         else:
             asked = _answer_order(order)
-            self._working.append(work := AnswerWork(partial(self._session, asked), asked.task))
+            key = order.job, order_hash(order.encoded)
+            written = self._written.get(key) or []
+            if order.job:
+                self._written[key] = written
+            self._working.append(work := AnswerWork(partial(self._session, asked), asked.task, written))
             try:
                 yield work
             finally:

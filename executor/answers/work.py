@@ -1,6 +1,6 @@
 """A worker at a job of prompts: a unit is an answer, and its leaf covers it.
 
-The model's sampling law leaves no freedom, so answers can be made again after a crash, and any of them can be shown for
+The model's sampling is deterministic, so answers can be made again after a crash, and any of them can be shown for
 as long as the contract lasts.
 """
 
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 import struct
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import replace
 from typing import Any
@@ -21,7 +21,7 @@ from ...protocol.evidence.replies import Replies, Reply, shown, tree_of
 from ...protocol.inference import InferTask, TokensGenerated, weighed_most
 from ...protocol.limits.conversation import MODEL_TRIAL_LOAD_S
 from ...protocol.order import ConversationOrder
-from ...protocol.ports.compute import Attempt, BatchDone, InferenceSession, WorkDone
+from ...protocol.ports.compute import BatchDone, InferenceSession, TrialResult, WorkDone
 from ...protocol.tree import Part, ShownState, single
 from ..limits import MODEL_TRY_TOKENS
 
@@ -30,17 +30,19 @@ Emit = Callable[[Any], Awaitable[None]]
 
 
 class AnswerWork:
-    """The session of one order. `open_session` gives the model for a task."""
+    """The session of one order. `open_session` gives the model for a task. `written` outlives the session: it has
+    the answers of earlier ones, and gets those of this one."""
 
     _own_words = False  # the prompt is ours: whoever ordered is not to blame when the model refuses it
 
-    def __init__(self, open_session: Open, task: InferTask) -> None:
+    def __init__(self, open_session: Open, task: InferTask, written: list[Reply] | None = None) -> None:
         self._open, self._task = open_session, task
+        self._written = [] if written is None else written
         self._replies: tuple[Reply, ...] = ()
         self._stopped = False
         self._writing = trio.CancelScope()
 
-    async def attempt(self) -> Attempt:
+    async def attempt(self) -> TrialResult:
         """Begin the first answer, and estimate from that how long a whole one takes. All prompts are looked at."""
         begun, opened, tokens, first_s, last_s = trio.current_time(), False, 0, 0.0, 0.0
 
@@ -64,21 +66,31 @@ class AnswerWork:
                     raise
                 if opened and self._own_words:
                     raise ExecutionFailed(str(error)) from None
-                return Attempt(0, 0, 0, str(error))
+                return TrialResult(0, 0, 0, str(error))
         each_s = (last_s - first_s) / max(1, tokens - 1)
         whole_s = first_s + each_s * (self._task.num_predict - 1)
         size, tokens = 4 * self._task.num_predict, weighed_most(self._task)
-        return Attempt(max(1, round(1000 * whole_s)), size, 0, "", tokens=tokens)
+        return TrialResult(max(1, round(1000 * whole_s)), size, 0, "", tokens=tokens)
 
-    async def work(self, emit: Emit) -> WorkDone:
+    async def work(self, emit: Emit, units: int = 0) -> WorkDone:
         """Answer the prompts in order; `emit` is told of each. After `stop` the answer that grows is
         finished."""
-        return await self._write(len(self._task.prompts), emit)
+        return await self._write(units or len(self._task.prompts), emit)
 
     async def repeat(self, units: int) -> WorkDone:
-        """Write the first answers again."""
+        """The first answers again: written anew unless they are still here."""
         self._stopped = False
         return await self._write(units, None)
+
+    async def recheck(self, units: Sequence[int]) -> str:
+        """Nothing: a model has one backend here, so there is no second code path."""
+        await trio.lowlevel.checkpoint()
+        return ""
+
+    async def probes(self, unit: int, keys: Sequence[bytes]) -> tuple[bytes, ...]:
+        """Empty ones: model servers expose no intermediate result."""
+        await trio.lowlevel.checkpoint()
+        return (b"",) * len(keys)
 
     def stop(self) -> None:
         """End `work` after the answer that it is at."""
@@ -120,10 +132,13 @@ class AnswerWork:
         with trio.CancelScope() as scope:
             if emit is not None:
                 self._writing = scope
-            if units and not self._stopped:
+            if emit is None and units <= len(self._written):
+                replies += self._written[:units]
+            elif units and not self._stopped:
                 async with self._open(self._task) as session:
                     await session.generate(hear)
         self._replies = tuple(replies)
+        self._written[: len(replies)] = replies
         ended = "" if len(replies) == len(self._task.prompts) else "stopped"
         result = encode(Replies(replies=self._replies))
         return WorkDone(len(replies), tree_of(replies).root, b"", result, fault=False, ended=ended)
@@ -148,14 +163,14 @@ class ConversationTry(AnswerWork):
         self._open_session, self._is_warm, self._opening = open_session, is_warm, trio.CancelScope()
         self._units = order.units_of(tokens, 0) if dimensions else order.units_of(0, tokens)
 
-    async def attempt(self) -> Attempt:
+    async def attempt(self) -> TrialResult:
         """Write a few words, and estimate from that what a unit takes. A model that is still loading is not tried:
         the buyer would give up on the contract, while its first prompt can wait for minutes."""
         with trio.move_on_after(MODEL_TRIAL_LOAD_S) as self._opening:
             return await self._try()
-        return await self._try() if self._is_warm() else Attempt(0, 0, 0, "")
+        return await self._try() if self._is_warm() else TrialResult(0, 0, 0, "")
 
-    async def _try(self) -> Attempt:
+    async def _try(self) -> TrialResult:
         tried = await super().attempt()
         return replace(tried, unit_ms=tried.unit_ms // self._units, state_bytes=0)
 

@@ -19,7 +19,7 @@ from typing import Any, cast
 import structlog
 import trio
 
-from ...hints import extra_command
+from ...common.hints import extra_command
 from ...protocol.errors import CyxError, ExecutionFailed, LocalError
 from ...protocol.inference import InferTask
 from ..device.class_digest import class_digest
@@ -34,12 +34,12 @@ from ..limits import (
 )
 from ..text.model import ModelFiles, ModelManifest, check_manifest, check_task
 from ..worker import landlock
-from ..worker.conversation import Conversation
+from ..worker.conversation import WorkerExchange
 from ..worker.inference import ProcessInferenceSession
 from ..worker.pipes import WorkerPipe
 from ..worker.pool import first_frame
 from ..worker.sandbox import NO_SANDBOX, SandboxChoice, choose_sandbox, worker_command
-from ..worker.wire import LoadModel, Ready, Stop
+from ..worker.wire import LoadModel, Ready, StopTraining
 from .llama_library import THREADS
 
 log = structlog.get_logger()
@@ -71,7 +71,7 @@ class LlamaModel:
                 raise ExecutionFailed("the model has been unloaded")
             pipe = await self._waiting()
             load = LoadModel(self._manifest, b"", b"", task)
-            talk = Conversation(pipe, load, silence_max_s=MODEL_SILENCE_MAX_S, time_max_s=WORKER_TIME_MAX_S)
+            talk = WorkerExchange(pipe, load, silence_max_s=MODEL_SILENCE_MAX_S, time_max_s=WORKER_TIME_MAX_S)
             self._left = False
             try:
                 # half a command would make nonsense of the next one
@@ -82,7 +82,7 @@ class LlamaModel:
                 # who has gone does not wait until the process notices; the next one does
                 deadline = trio.current_time() + WORKER_EXIT_MAX_S
                 with trio.CancelScope(shield=True, deadline=deadline), suppress(ExecutionFailed):
-                    await pipe.send(Stop())
+                    await pipe.send(StopTraining())
 
     async def _waiting(self) -> WorkerPipe:
         """The process, once it waits for a task; another one where it is dead, or deaf."""

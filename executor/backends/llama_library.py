@@ -12,13 +12,15 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 from unicodedata import normalize
 
+import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
-from ...hints import pinned_command
+from ...common.hints import pinned_command
 from ...protocol.errors import ExecutionFailed, LocalError
 from ...protocol.inference import Turn
-from ..limits import TOKEN_MAX_BYTES, UNIT_VECTORS_KEY
+from ..limits import CHAT_FORMAT_KEY, CHAT_FORMAT_MAX_BYTES, TOKEN_MAX_BYTES, UNIT_VECTORS_KEY
+from ..text.chat_format import ChatFormat
 
 THREADS = 1  # that is faster on a busy machine
 PROMPT_BATCH = 512  # tokens of a prompt that are read at once
@@ -137,10 +139,10 @@ class LoadedFile:
         self._decomposes = self._said("tokenizer.ggml.model") == "bert"
         self.vocabulary = int(library.llama_vocab_n_tokens(self._words))
 
-    def _said(self, key: str) -> str:
+    def _said(self, key: str, size: int = _PIECE_BYTES) -> str:
         """What the file says of itself; '' for nothing."""
-        buffer = ctypes.create_string_buffer(_PIECE_BYTES)
-        length = self._library.llama_model_meta_val_str(self._model, key.encode(), buffer, _PIECE_BYTES)
+        buffer = ctypes.create_string_buffer(size)
+        length = self._library.llama_model_meta_val_str(self._model, key.encode(), buffer, size)
         return buffer.value.decode(errors="replace") if length > 0 else ""
 
     def free(self) -> None:
@@ -156,6 +158,11 @@ class LoadedFile:
 
         Raises ExecutionFailed for a template that llama.cpp does not recognise.
         """
+        if stored := self._said(CHAT_FORMAT_KEY, CHAT_FORMAT_MAX_BYTES + 1):
+            try:
+                return msgspec.json.decode(stored, type=ChatFormat).render(dialogue)
+            except (msgspec.DecodeError, RecursionError) as error:
+                raise ExecutionFailed(f"the model's {CHAT_FORMAT_KEY} is invalid: {error}") from None
         template = self._library.llama_model_chat_template(self._model, None)
         if not template:
             return "\n\n".join(turn.text for turn in dialogue)

@@ -2,7 +2,7 @@
 wants it. It reads prompts of strangers, and a file that somebody made.
 
 It says Ready once the file is loaded, and again after each Stop: then it has let go of its task, and takes another. It
-writes and judges by the same law as every engine that gives logits. The chat template is the model's own.
+writes and judges with the same sampling as every engine that gives logits. The chat template is the model's own.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from ..text.writing import Author, check, generate
 from ..worker import landlock, seccomp
 from ..worker.sandbox import allow_mapped, limit_self, limit_threads
 from ..worker.service import Service
-from ..worker.wire import Alive, CheckGeneration, Generate, GenerationDone, LoadModel, Ready, Stop
+from ..worker.wire import Alive, CheckGeneration, Generate, GenerationDone, LoadModel, Ready, StopTraining
 from .llama_library import ANSWER_BATCH, PROMPT_BATCH, THREADS, LoadedFile, open_library
 
 _SECONDS_MAX = 2.0**31  # of CPU time: it serves for months
@@ -45,8 +45,8 @@ class LlamaEngine:
     def encode(self, task: InferTask, index: int) -> tuple[int, ...]:
         """In the model's own chat template, unless the text is plain."""
         framed = task.prompts[index] if task.plain else self._file.framed(task.dialogue(index))
-        if task.thinking is False and not task.plain:
-            framed += self._file.skipped_thoughts()
+        if task.thinking is False and not task.plain and (skipped := self._file.skipped_thoughts()):
+            framed = framed.removesuffix(skipped).removesuffix("<think>\n") + skipped  # a template may begin them
         return self._file.tokenize(framed + task.begun)
 
     def serve(self, salt: str) -> None:
@@ -125,7 +125,7 @@ class LlamaProcess(Service):
                 return GenerationDone(self._drive(self._generate()))
             case CheckGeneration(claimed):
                 return self._drive(self._check(claimed))
-            case Stop():
+            case StopTraining():
                 return self._ready
         raise ExecutionFailed(f"the model process does not support {type(command).__name__}")
 

@@ -14,7 +14,7 @@ from ...protocol.json_text import replace_lone_surrogates
 from ...protocol.limits.compute import CONTEXT_MAX
 from ...protocol.limits.shared import MICRO
 from ..limits import MODEL_IDLE_MAX_S
-from .openai_api import Choice, Delta, Logprobs, Token, refusal_of
+from .openai_api import Delta, Logprobs, ServerChoice, Token, refusal_of
 
 _SEEDS = 2**31
 
@@ -42,10 +42,10 @@ class Completion(msgspec.Struct):
     debug_info: DebugInfo | None = msgspec.field(default=None, name="_debug_info")
     error: Any = None
 
-    def as_choice(self) -> Choice:
+    def as_choice(self) -> ServerChoice:
         """The same in OpenAI's form."""
         delta = Delta(content=self.response or self.message.content, reasoning=self.thinking or self.message.thinking)
-        return Choice(delta=delta, logprobs=Logprobs(self.logprobs))
+        return ServerChoice(delta=delta, logprobs=Logprobs(self.logprobs))
 
 
 class Embeddings(msgspec.Struct):

@@ -46,7 +46,7 @@ class Delta(msgspec.Struct):
     reasoning: str | None = None
 
 
-class Choice(msgspec.Struct):
+class ServerChoice(msgspec.Struct):
     delta: Delta = msgspec.field(default_factory=Delta)
     text: str | None = None
     finish_reason: str | None = None
@@ -54,14 +54,14 @@ class Choice(msgspec.Struct):
     token_ids: list[int] | None = None
 
 
-class Usage(msgspec.Struct):
+class ServerUsage(msgspec.Struct):
     prompt_tokens: int = 0
     completion_tokens: int = 0
 
 
 class Chunk(msgspec.Struct):
-    choices: list[Choice] = []
-    usage: Usage | None = None
+    choices: list[ServerChoice] = []
+    usage: ServerUsage | None = None
     error: Any = None
 
 
@@ -69,14 +69,14 @@ class Chance(msgspec.Struct):
     logprob: float
 
 
-class Reading(msgspec.Struct):
+class PromptLogprobs(msgspec.Struct):
     """For each token that was read, by its number, how likely it was, and the likeliest ones; None for the first."""
 
     prompt_logprobs: list[dict[str, Chance] | None]
 
 
 class Readings(msgspec.Struct):
-    choices: Annotated[list[Reading], Meta(min_length=1)]
+    choices: Annotated[list[PromptLogprobs], Meta(min_length=1)]
 
 
 class Tokens(msgspec.Struct):
@@ -91,23 +91,23 @@ class Vector(msgspec.Struct):
     embedding: list[float]
 
 
-class Vectors(msgspec.Struct):
+class ServerEmbeddings(msgspec.Struct):
     data: Annotated[list[Vector], Meta(min_length=1)]
-    usage: Usage = msgspec.field(default_factory=Usage)
+    usage: ServerUsage = msgspec.field(default_factory=ServerUsage)
 
 
 class About(msgspec.Struct):
     n_ctx: int | None = None
 
 
-class Model(msgspec.Struct):
+class ServerModel(msgspec.Struct):
     id: str
     max_model_len: int | None = None
     meta: About | None = None
 
 
-class Models(msgspec.Struct):
-    data: list[Model]
+class ServerModels(msgspec.Struct):
+    data: list[ServerModel]
 
 
 def request_of(task: InferTask, index: int, model: str) -> tuple[str, dict[str, Any]]:
@@ -157,7 +157,7 @@ def words_of(task: InferTask, index: int) -> dict[str, Any]:
     return words | {"add_generation_prompt": False, "continue_final_message": True}
 
 
-def text_of(choice: Choice, thinks: bool) -> tuple[str, bool]:
+def text_of(choice: ServerChoice, thinks: bool) -> tuple[str, bool]:
     """What a part adds to the answer, and whether thoughts go on after it."""
     thought = choice.delta.reasoning_content or choice.delta.reasoning or ""
     text = choice.delta.content or choice.text or ""
@@ -168,7 +168,7 @@ def text_of(choice: Choice, thinks: bool) -> tuple[str, bool]:
     return thought + text, not text and (thinks or bool(thought))
 
 
-def odds_of(choice: Choice, most: int | None) -> tuple[Odds, ...]:
+def odds_of(choice: ServerChoice, most: int | None) -> tuple[Odds, ...]:
     """How likely its tokens were, each with `most` of the likeliest; None: nobody asked."""
     tokens = (choice.logprobs and choice.logprobs.content) or []
     if most is None:

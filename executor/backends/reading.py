@@ -14,8 +14,8 @@ from ...protocol.errors import ExecutionFailed, LocalError
 from ...protocol.inference import Generated, InferenceCheck, InferTask
 from ...protocol.limits.shared import MICRO
 from ..text.model import EXCESS_MAX_PPM, ModelManifest
+from .likelihood import excess
 from .openai_api import Readings, Text, Tokens, words_of
-from .surprise import excess
 
 T = TypeVar("T")
 _LIKELIEST = 20  # the most that vLLM tells, unless its operator wants otherwise

@@ -25,7 +25,7 @@ from ..device.class_digest import class_digest
 from ..limits import MODEL_LOOK_PATIENCE_S
 from ..text.model import ModelFiles, check_manifest, check_task
 from .http_client import ModelServerClient, open_client
-from .openai_api import Chunk, Models, Usage, Vectors, odds_of, read_chunk, request_of, text_of
+from .openai_api import Chunk, ServerEmbeddings, ServerModels, ServerUsage, odds_of, read_chunk, request_of, text_of
 from .reading import check
 from .repeated_text import Emit, RepeatingSession, refuse_begun_document
 
@@ -77,7 +77,7 @@ class ServerSession(RepeatingSession):
 
     async def _written(self, index: int, emit: Emit | None) -> Generated:
         started, pieces, thinks = trio.current_time(), list[str](), False
-        usage, reason, odds, told = Usage(), "", tuple[Odds, ...](), self._task.logprobs is None
+        usage, reason, odds, told = ServerUsage(), "", tuple[Odds, ...](), self._task.logprobs is None
         tokens, sent = list[int](), 0
         async with aclosing(self._chunks(index)) as chunks:
             async for chunk in chunks:
@@ -180,7 +180,7 @@ class ServerInference:
             if not response.is_success:
                 url, status, fix = self._client.url, response.status_code, "give its base URL, ending in /v1"
                 raise ExecutionFailed(f"{url} is not a model server: GET models returns {status} (fix: {fix})")
-            found = msgspec.json.decode(response.content, type=Models).data
+            found = msgspec.json.decode(response.content, type=ServerModels).data
         return {one.id: one.max_model_len or (one.meta and one.meta.n_ctx) or 0 for one in found}
 
     async def dimensions(self, name: str) -> int:
@@ -199,7 +199,9 @@ class ServerInference:
 
     async def vector(self, name: str, text: str, index: int) -> tuple[bytes, int]:
         """What a text becomes, as float32, and how many tokens were read. Raises what the module says."""
-        made = await self.ask("embeddings", {"model": name, "input": text, "encoding_format": "float"}, Vectors, index)
+        made = await self.ask(
+            "embeddings", {"model": name, "input": text, "encoding_format": "float"}, ServerEmbeddings, index
+        )
         # LM Studio counts nothing here; a word is a token at the least
         read = made.usage.prompt_tokens or max(1, len(text.split()))
         return np.array(made.data[0].embedding, "<f4").tobytes(), read

@@ -19,6 +19,7 @@ from .shuffle import permutation
 from .tensors import TYPES, Array, BadTensors, countable, read_tensors, type_name, write_tensors
 
 HELD_OUT = 0.2
+IGNORED = -100  # the target that cross_entropy ignores by default
 PLAN = "cyxnode.batch_plan"  # the one tensor of a blob that is no column: see `plan.py`
 _SPLIT_SEED = 20
 _FLOAT32_MAX = np.finfo(np.float32).max

@@ -9,19 +9,21 @@ from __future__ import annotations
 import ctypes
 import mmap
 import os
+import sys
 
 from ...protocol.errors import ExecutionFailed
 from ...protocol.ports.machine import Blob, BlobFile
 
-_libc = ctypes.CDLL(None, use_errno=True)
-_libc.mmap.restype = ctypes.c_void_p
-_libc.mmap.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_long)
+if sys.platform != "win32":
+    _libc = ctypes.CDLL(None, use_errno=True)
+    _libc.mmap.restype = ctypes.c_void_p
+    _libc.mmap.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_long)
+    _libc.madvise.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int)
 _FAILED = ctypes.c_void_p(-1).value
 _view = ctypes.pythonapi.PyMemoryView_FromMemory
 _view.restype = ctypes.py_object
 _view.argtypes = (ctypes.c_void_p, ctypes.c_ssize_t, ctypes.c_int)
 _READ_ONLY = 0x100
-_libc.madvise.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int)
 _mapped: list[range] = []  # the addresses of every view
 
 
@@ -32,6 +34,8 @@ def map_file(descriptor: int, size: int) -> memoryview:
             return memoryview(b"")
         if os.fstat(descriptor).st_size < size:
             raise ExecutionFailed("a blob is shorter than its declared size")
+        if sys.platform == "win32":  # where only a buyer runs
+            return memoryview(mmap.mmap(descriptor, size, access=mmap.ACCESS_READ))
         address = _libc.mmap(None, size, mmap.PROT_READ, mmap.MAP_SHARED, descriptor, 0)
         if address == _FAILED:
             raise ExecutionFailed(f"out of memory: a blob of {size} bytes cannot be mapped")
@@ -54,6 +58,6 @@ def bytes_of(blob: Blob) -> bytes | memoryview:
     if not isinstance(blob, BlobFile):
         return blob
     try:
-        return map_file(os.open(blob.path, os.O_RDONLY | os.O_CLOEXEC), blob.size)
+        return map_file(os.open(blob.path, os.O_RDONLY), blob.size)
     except OSError as error:
         raise ExecutionFailed(f"a blob cannot be read: {error}") from None

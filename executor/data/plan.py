@@ -15,10 +15,9 @@ import numpy as np
 from numpy.typing import NDArray
 
 from ..limits import DATASET_MAX_BYTES
-from .columns import PLAN, Columns, blob
+from .columns import IGNORED, PLAN, Columns, blob
 from .scratch import computed
 from .shuffle import permutation
-from .targets import IGNORED
 from .tensors import Array
 
 BatchShape = tuple[tuple[int, ...], ...]  # of each column, rows first

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import math
 import os
+import shutil
 import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import accumulate
@@ -33,7 +34,10 @@ def scratch(size: int) -> NDArray[np.uint8]:
         return np.zeros(size, np.uint8)
     try:
         with tempfile.TemporaryFile(dir=folder()) as file:
-            os.posix_fallocate(file.fileno(), 0, size)  # or a full disk would end the process later
+            if hasattr(os, "posix_fallocate"):
+                os.posix_fallocate(file.fileno(), 0, size)  # or a full disk would end the process later
+            elif shutil.disk_usage(folder()).free < size:
+                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
             return np.memmap(file, np.uint8, "r+", shape=(size,))
     except OSError as error:
         raise no_room(error, size) from None

@@ -70,7 +70,7 @@ class Arithmetic:
 
     def check(self) -> None:
         """LocalError when this processor lacks the instructions: the first operation would end its process."""
-        if platform.machine() != "x86_64" or self.instructions == "default":
+        if (platform.system(), platform.machine()) != ("Linux", "x86_64") or self.instructions == "default":
             return
         flag = {"avx2": "avx2", "avx512": "avx512f"}[self.instructions]
         if f" {flag} " not in Path("/proc/cpuinfo").read_text().replace("\n", " "):

@@ -1,6 +1,6 @@
 """Whose failure an exception from torch is: this node's (DeviceFailed) or the order's (OrderAtFault).
 
-A juror rejects a claim whose step "nobody can do", so a wrong OrderAtFault slashes an honest worker, while a wrong
+A juror rejects a claim whose step "nobody can do", so a wrong OrderAtFault costs a worker its deposit, while a wrong
 DeviceFailed costs one verdict. Hence only a CPU can establish that an order is at fault. A GPU reports an order's bad
 index as a device-side assert, some calls later, which looks like any other broken kernel and leaves the process unable
 to use the GPU. Whoever needs to know repeats the step on the CPU.
@@ -18,7 +18,8 @@ from ...protocol.errors import DeviceFailed, ExecutionFailed, OrderAtFault
 if TYPE_CHECKING:
     import torch
 
-_OUT_OF_MEMORY = re.compile(r"allocate|out of memory|bad_alloc|ALLOC_FAILED")
+OUT_OF_MEMORY = "out of memory"  # begins the message of such a DeviceFailed
+_NO_MEMORY = re.compile(r"allocate|out of memory|bad_alloc|ALLOC_FAILED")
 _LIBRARY = re.compile(
     r"\b(CUDA|HIP|NCCL|NVRTC|NVML|cuDNN|cuFFT)\b|\b(CUDA|CUBLAS|CUDNN|CUFFT|CUSOLVER|CUSPARSE|NVRTC)_[A-Z]"
     r"|NVIDIA driver|deterministic implementation|could not (create|execute) a primitive$"
@@ -39,8 +40,8 @@ _DEVICE_ERRORS = (
 def device_failure(error: BaseException) -> DeviceFailed | None:
     """The error as a failure of the machine, if its type or its message shows that it is one."""
     cause, classes = _cause(error), {kind.__name__ for kind in type(error).__mro__}
-    if classes & {"MemoryError", "OutOfMemoryError"} or _OUT_OF_MEMORY.search(cause):
-        return DeviceFailed(f"out of memory: {cause}" if cause else "out of memory")
+    if classes & {"MemoryError", "OutOfMemoryError"} or _NO_MEMORY.search(cause):
+        return DeviceFailed(f"{OUT_OF_MEMORY}: {cause}" if cause else OUT_OF_MEMORY)
     if classes.intersection(_DEVICE_ERRORS) or _LIBRARY.search(cause):
         return DeviceFailed(f"the device failed: {cause}")
     return None

@@ -9,8 +9,9 @@ from collections.abc import Sequence
 import torch
 from torch.nn import functional
 
-from ...hints import installer_command
+from ...common.hints import installer_command
 from ...protocol.errors import LocalError
+from . import other_kernels
 from .determinism import forbid_low_memory_fallbacks
 from .memory import GpuMemory
 
@@ -77,11 +78,7 @@ def exercise(device: torch.device) -> None:
 
 def use_other_kernels() -> None:
     """Compute the same operations with other GPU kernels, which round elsewhere: a juror's second code path."""
-    torch.backends.cudnn.enabled = False
-    torch.backends.cuda.enable_flash_sdp(False)
-    torch.backends.cuda.enable_cudnn_sdp(False)
-    if torch.backends.cuda.is_built():  # type: ignore[no-untyped-call]
-        torch.backends.cuda.preferred_blas_library("cublaslt")
+    other_kernels.use_other_kernels(torch.device("cuda"))
 
 
 def gpu_memory(device: torch.device) -> GpuMemory:

@@ -8,26 +8,25 @@ uploads and judging take the time that `costs.py` gives them. For simulated worl
 from __future__ import annotations
 
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable
+import struct
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
-from hashlib import sha256
-from itertools import islice
+from hashlib import sha256, shake_256
 
 import trio
+from msgspec import UNSET
 
-from ...protocol.contract.accounts import Contract, State
-from ...protocol.contract.draw import steps_drawn
-from ...protocol.contract.statements import Kind, pool_id
+from ...protocol.contract.statements import pool_id
 from ...protocol.envelope import codec
 from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import ExecutionFailed, LocalError
 from ...protocol.limits.shared import MICRO, SPEC_MAX_BYTES
 from ...protocol.limits.trade import STEPS_CHECKED
-from ...protocol.messages.deal import ClaimFile
 from ...protocol.messages.presence import ModelOffer
 from ...protocol.order import TrainOrder
-from ...protocol.ports.compute import Attempt, BatchDone, Finding, Order, Show, WorkDone
+from ...protocol.ports.compute import BatchDone, ClaimStatus, Finding, JudgingTask, Order, Show, TrialResult, WorkDone
+from ...protocol.probe import PROBE_BINS, PROBE_BYTES
 from ...protocol.slots import DeviceSlot
 from ...protocol.tree import LOSS_BYTES, STATE, Part, PartHashes, ShownState, Tree, leaf_hash, part_hash
 from ...protocol.units import Buffer
@@ -35,19 +34,21 @@ from ..data.mapped import bytes_of
 from .costs import STATES_SHOWN, Hardware, StoredStates, Uplink, Workload, workload_in
 
 POOL = pool_id("float32")
-STATE_BYTES = 276
+STATE_SIZES = 256, 16, 0, 4
+STATE_BYTES = sum(STATE_SIZES)
 REFERENCE_ENTRIES = 64
 REPORTS, REPORT_MOST_S = 8, 60.0  # of one order, about; of a long one more, each with a checkpoint
 _LOST = bytes(32)
 """Weights that no step changes any more: every step from there is right, and dead."""
 _BROKEN = b"broken in unit "
 Emit = Callable[[BatchDone], Awaitable[None]]
-Says = Callable[[Contract], Awaitable[Finding]]
+Says = Callable[[JudgingTask], Awaitable[Finding]]
 
 
 @dataclass(frozen=True, slots=True)
 class Lies:
-    """What a worker does wrong. Its states before and after a false unit are as they should be."""
+    """What a worker does wrong, in each instalment: units count from the instalment's start. Its states before and
+    after a false unit are as they should be."""
 
     false_units: frozenset[int] = frozenset()
     false_share: float = 0.0  # of all units, others in each order
@@ -56,6 +57,7 @@ class Lies:
     quits: int = 0  # units after which it claims what it has, and leaves the rest to others; 0: none
     hides: Callable[[int], bool] = lambda leaf: False
     other_result: bool = False
+    faulty_hardware: bool = False  # the false units are not on purpose, so the worker's recheck finds them
 
     def next_to(self, weights: bytes, order: bytes, unit: int) -> bytes:
         """What the worker says that a unit leads to."""
@@ -83,6 +85,11 @@ def states(order: bytes, units: int, lies: Lies = HONEST, first: bytes = b"") ->
     return found
 
 
+def validation_at(step: int) -> int:
+    """The validation loss after a step, scale 10^6."""
+    return int.from_bytes(sha256(step.to_bytes(4, "big")).digest()[:2], "big")
+
+
 def parts_of(weights: bytes) -> dict[Part, bytes]:
     """A whole state, of STATE_BYTES in all."""
     return {Part.WEIGHTS: weights * 8, Part.MOMENTS: weights[:16], Part.SQUARES: b"", Part.BUFFERS: weights[16:20]}
@@ -93,6 +100,11 @@ def gradient_at(weights: bytes) -> bytes:
     return (_LOST if weights == _LOST else sha256(weights + b"gradient").digest()) * 8
 
 
+def probe_at(weights: bytes, key: bytes) -> bytes:
+    """Of the unit that begins with these weights."""
+    return struct.pack(f"<{PROBE_BINS}f", *(byte - 127.5 for byte in shake_256(weights + key).digest(PROBE_BINS)))
+
+
 def hashes_of(weights: bytes, before: bytes = b"") -> PartHashes:
     """Of a whole state, and of the unit that led there from the weights `before`."""
     parts, step = parts_of(weights), (part_hash(gradient_at(before)), bytes(LOSS_BYTES)) if before else ()
@@ -100,7 +112,7 @@ def hashes_of(weights: bytes, before: bytes = b"") -> PartHashes:
 
 
 def broken_data(unit: int) -> bytes:
-    """Training data with which nobody can compute this unit."""
+    """Training data with which nobody can compute this unit, counted from the job's start."""
     return _BROKEN + str(unit).encode()
 
 
@@ -125,8 +137,16 @@ def simulated_order(
 
 
 def _broken_unit(order: Order) -> int:
-    data = bytes(bytes_of(order.blobs.get(_decode(order).train, b"")))
-    return int(data.removeprefix(_BROKEN)) if data.startswith(_BROKEN) else 0
+    """Counted from the order's start; below 1 if there is none."""
+    spec = _decode(order)
+    data = bytes(bytes_of(order.blobs.get(spec.train, b"")))
+    return int(data.removeprefix(_BROKEN)) - spec.first_step if data.startswith(_BROKEN) else 0
+
+
+def _first_weights(order: Order) -> bytes:
+    spec = _decode(order)
+    state = bytes(bytes_of(order.blobs.get(spec.first_state, b""))) if spec.first_step else b""
+    return state[:32] if len(state) >= 32 else sha256(order.encoded).digest()
 
 
 def _workload(order: Order) -> Workload | None:
@@ -156,26 +176,33 @@ class SimulatedWork:
         self._stored = StoredStates(1, 0)
         self._result_mb = 0.0  # that the buyer has still to fetch
 
-    async def attempt(self) -> Attempt:
+    async def attempt(self) -> TrialResult:
         """See the port."""
         await self._spend(self.unit_s)
         state_bytes = STATE_BYTES if self.workload is None else self.workload.state_mb * MICRO
-        return Attempt(unit_ms=round(1_000 * self.unit_s), state_bytes=state_bytes, work_mflop=0, objection="")
+        memory_bytes = 0 if self.workload is None else self.workload.memory_mb * MICRO
+        return TrialResult(
+            round(1_000 * self.unit_s), state_bytes, work_mflop=0, objection="", memory_bytes=memory_bytes
+        )
 
     def stop(self) -> None:
         """See the port."""
         self.stopped.set()
 
-    async def work(self, emit: Emit) -> WorkDone:
+    async def work(self, emit: Emit, units: int = 0) -> WorkDone:
         """See the port. Wakes to report only, so that a unit costs next to nothing."""
-        total, broken = self.spec.units, _broken_unit(self.order)
-        last, done = (broken - 1 if 0 < broken <= total else total), self._checkpoint
+        total, broken = min(units or self.spec.units, self.spec.units), _broken_unit(self.order)
+        last, done = (broken - 1 if 0 < broken <= total else total), min(total, self._checkpoint)
         stretch, end = max(4, total // REPORTS), min(last, self.compute.lies.quits or last)
         stretch = min(stretch, max(4, int(REPORT_MOST_S / max(1e-9, self.unit_s))))
         while done < end and not self.stopped.is_set():
-            done += await self._compute(min(stretch, end - done), done)
+            every, first = self.spec.eval_steps, self.spec.first_step
+            done += await self._compute(
+                min(stretch, end - done, every - (first + done) % every if every else end), done
+            )
             self._keep(done)
-            await emit(BatchDone(self.spec.first_step + done, 0, (5,), 1, 1))
+            evaluates = every and ((first + done) % every == 0 or first + done == self.spec.steps)
+            await emit(BatchDone(first + done, 0, (5,), 1, 1, (validation_at(first + done),) if evaluates else None))
         if done == last < total:
             return self._done(done, "a label does not exist", fault=True)
         return self._done(done, "" if done == total else "stopped on request")
@@ -213,14 +240,37 @@ class SimulatedWork:
     async def repeat(self, units: int) -> WorkDone:
         """See the port."""
         await self._spend(max(0, units - self._checkpoint) * self.unit_s * self.compute.lies.costs)
-        self._keep(units)
+        self._keep(max(units, self._checkpoint))
         return self._done(units, "")
+
+    async def recheck(self, units: Sequence[int]) -> str:
+        """See the port. A liar's recheck finds nothing."""
+        compute, weights = self.compute, self.weights
+        for unit in units:
+            await self._replay(unit - 1)
+        await self._spend(compute.judging_s(self.workload) * len(units) / STEPS_CHECKED)
+        false = (unit for unit in units if compute.lies.faulty_hardware and _step(weights[unit - 1]) != weights[unit])
+        return next((f"unit {unit} is invalid" for unit in false), "")
+
+    async def probes(self, unit: int, keys: Sequence[bytes]) -> tuple[bytes, ...]:
+        """See the port."""
+        await self._replay(unit - 1)
+        await self._spend(self.unit_s / self.spec.accumulation)
+        return tuple(probe_at(self.weights[unit - 1], key) for key in keys)
+
+    async def _replay(self, leaf: int, *, gradient: bool = False) -> None:
+        """Take as long as rebuilding a state does."""
+        compute, unit_s = self.compute, self.unit_s * self.compute.lies.costs
+        replay_s = await self._stored.open(leaf, unit_s)
+        if gradient:
+            replay_s += await self._stored.open_gradient(leaf, unit_s)
+        compute.worked_s += replay_s
+        compute.replayed_s += replay_s
 
     def _done(self, units: int, ended: str, *, fault: bool = False) -> WorkDone:
         self._stored = StoredStates(self.compute.hardware.checkpoint_spacing(self.workload, units, self.unit_s), units)
         self._result_mb = 0.0 if self.workload is None else self.workload.weights_mb
-        first = bytes(bytes_of(self.order.blobs.get(self.spec.first_state, b""))) if self.spec.first_step else b""
-        self.weights = states(self.order.encoded, units, self.compute.lies, first[:32] if len(first) >= 32 else b"")
+        self.weights = states(self.order.encoded, units, self.compute.lies, _first_weights(self.order))
         self.tree = Tree(list(map(leaf_hash, map(hashes_of, self.weights, [b"", *self.weights]))))
         result = b"rubbish" if self.compute.lies.other_result else self.weights[-1] * 8
         return WorkDone(units, self.tree.root, b"", result, fault, ended, reference_entries=REFERENCE_ENTRIES)
@@ -238,11 +288,7 @@ class SimulatedWork:
         compute = self.compute
         if self.tree is None or compute.lies.hides(leaf):
             raise LocalError("the simulated worker withholds this checkpoint")
-        replay_s = await self._stored.open(leaf, self.unit_s * compute.lies.costs)
-        if part is Part.GRADIENT and self.workload is not None:
-            replay_s += await self._stored.open_gradient(leaf, self.unit_s * compute.lies.costs)
-        compute.worked_s += replay_s
-        compute.replayed_s += replay_s
+        await self._replay(leaf, gradient=part is Part.GRADIENT and self.workload is not None)
         weights, before = self.weights[leaf], self.weights[leaf - 1] if leaf else b""
         parts = parts_of(weights) | {Part.GRADIENT: before and gradient_at(before)}
         return ShownState({part: parts.get(part, b"")}, hashes_of(weights, before), self.tree.proof(leaf))
@@ -255,27 +301,44 @@ class SimulatedWork:
             await compute.uplink.send(mb, compute.hardware.uplink_bytes_per_s)
 
 
-async def _weights(show: Show, leaf: int) -> bytes | None:
-    shown = await show(leaf, (Part.WEIGHTS,))
-    return None if shown is None else bytes(shown.parts[Part.WEIGHTS])
+class _Refused(Exception):
+    """A juror's status and reason for a claim that it does not approve."""
 
 
-async def _look(order: Order, unit: int, claim: ClaimFile, show: Show) -> Finding:
-    """Is this unit right, and was it work?"""
-    if unit > claim.units:
-        broken = _broken_unit(order) == unit
-        return (
-            Finding(Kind.RIGHT, 0, "") if broken else Finding(Kind.FALSE, unit, "the order does not fail at this unit")
-        )
-    before, after = await _weights(show, unit - 1), await show(unit, (Part.WEIGHTS, Part.GRADIENT))
-    if before is None or after is None:
-        return Finding(None, 0, f"the checkpoints of unit {unit} were not provided")
+async def _fetch(show: Show, leaf: int, *parts: Part) -> ShownState:
+    if (shown := await show(leaf, parts)) is None:
+        raise _Refused(ClaimStatus.UNAVAILABLE, f"the checkpoint of leaf {leaf} was not provided")
+    return shown
+
+
+async def _check_unit(order: Order, unit: int, show: Show) -> bytes:
+    """Raises _Refused unless this unit is right, and was work. Returns the weights before it."""
+    before = _first_weights(order)
+    if unit > 1:
+        before = bytes((await _fetch(show, unit - 1, Part.WEIGHTS)).parts[Part.WEIGHTS][:32])
+    after = await _fetch(show, unit, Part.WEIGHTS, Part.GRADIENT)
     weights, gradient = bytes(after.parts[Part.WEIGHTS]), bytes(after.parts[Part.GRADIENT])
-    if gradient != gradient_at(before[:32]) or _step(before[:32]) != weights[:32]:
-        return Finding(Kind.FALSE, unit, f"unit {unit} is invalid")
+    if gradient != gradient_at(before) or _step(before) != weights[:32]:
+        raise _Refused(ClaimStatus.INVALID, f"unit {unit} is invalid")
     if not any(gradient) and _decode(order).reference_entries != 0:
-        return Finding(Kind.FALSE, unit, f"unit {unit} is dead")
-    return Finding(Kind.RIGHT, 0, "")
+        raise _Refused(ClaimStatus.INVALID, f"unit {unit} is dead")
+    return before
+
+
+async def _check_claim(order: Order, task: JudgingTask, result: Buffer, show: Show) -> bytes:
+    """Raises _Refused. Returns the probe."""
+    claim = task.claim
+    if (await _fetch(show, 0, Part.BUFFERS)).hashes != hashes_of(_first_weights(order)):
+        raise _Refused(ClaimStatus.INVALID, "it started from a different checkpoint")
+    before = [await _check_unit(order, unit, show) for unit in task.drawn]
+    if claim.fault is not UNSET and _broken_unit(order) != claim.units + 1:
+        raise _Refused(ClaimStatus.INVALID, "the order does not fail at this unit")
+    last = bytes((await _fetch(show, claim.units, Part.WEIGHTS)).parts[Part.WEIGHTS])
+    if last != result:
+        raise _Refused(ClaimStatus.INVALID, "the result does not match the final checkpoint")
+    if last[:32] == _LOST:
+        await _check_unit(order, claim.units, show)
+    return probe_at(before[0], task.probe_key)
 
 
 @dataclass
@@ -333,39 +396,34 @@ class SimulatedCompute:
         finally:
             self.sessions -= 1
 
-    async def judge(self, order: Order, claim: ClaimFile, result: Buffer, contract: Contract, show: Show) -> Finding:
+    async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: Show) -> Finding:
         """See the port."""
         self.judged += 1
         if self.says is not None:
-            return await self.says(contract)
+            return await self.says(task)
         workload = _workload(order)
-        judge_s = self.judge_s if workload is None else self.hardware.judging_s(workload)
+        judge_s = self.judging_s(workload)
         self.judged_s += judge_s
         self.judged_core_s += self.hardware.judging_core_s(workload)
         await trio.sleep(judge_s)
-        objected = contract.state is State.OBJECTED
-        drawn = list(islice(steps_drawn(contract), STEPS_CHECKED))
-        for unit in [contract.step] if objected else [*drawn, *([claim.units + 1] if contract.fault else [])]:
-            found = await _look(order, unit, claim, show)
-            if found.kind is Kind.FALSE and objected and unit in drawn:
-                return Finding(Kind.OVERLOOKED, found.unit, found.reason)
-            if found.kind is not Kind.RIGHT:
-                return found
-        last = await _weights(show, claim.units)
-        if last != result:
-            return Finding(
-                Kind.FALSE if last is not None else None, claim.units, "the result does not match the final checkpoint"
-            )
-        if last is not None and last[:32] == _LOST and not objected:
-            return await _look(order, claim.units, claim, show)
-        return Finding(Kind.RIGHT, 0, "")
+        try:
+            probe = await _check_claim(order, task, result, show)
+        except _Refused as refused:
+            return Finding(*refused.args)
+        return Finding(ClaimStatus.VALID, probe=probe, state_sizes=STATE_SIZES)
+
+    def judging_s(self, workload: Workload | None) -> float:
+        """For how long the device checks STEPS_CHECKED units."""
+        return self.judge_s if workload is None else self.hardware.judging_s(workload)
 
 
-def always(kind: Kind | None, unit: int = 0) -> Says:
-    """A juror who says the same of every claim, without a look."""
+def always(status: ClaimStatus) -> Says:
+    """A juror who says the same of every claim, without a look. So its probe is wrong."""
 
-    async def say(contract: Contract) -> Finding:
+    async def say(task: JudgingTask) -> Finding:
         await trio.lowlevel.checkpoint()
-        return Finding(kind, unit, "so I say")
+        if status is ClaimStatus.VALID:
+            return Finding(status, probe=bytes(PROBE_BYTES), state_sizes=STATE_SIZES)
+        return Finding(status, "so I say")
 
     return say

@@ -16,7 +16,6 @@ MEAN_MAX = 1e-6
 and its change says nothing. Honest: 1e-7 at most."""
 ROUNDING_ALLOWED = 2
 """Times the rounding that the juror measured, for each number: two machines may err in opposite directions."""
-UNDERFLOW = 2.0**-126  # the smallest normal float32: a result below it may lose all of its digits
 _CHUNK = 1 << 15  # numbers of a tensor that are compared at once, so that they fit the CPU's cache
 
 

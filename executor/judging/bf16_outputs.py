@@ -12,19 +12,21 @@ from torch.utils._python_dispatch import _disable_current_modes
 
 from ...protocol.errors import OrderAtFault
 from .bf16_tolerance import Distances, Measurement, is_verifiable, judge_distances
-from .finding import Finding
+from .finding import StepFinding
 from .port import Batches
 
 
 def judge_bf16_batch(
     compute: Batches, batch: int, shown: Tensor, own: Tensor, seed: int
-) -> Generator[None, None, Finding]:
+) -> Generator[None, None, StepFinding]:
     """`own` is what the juror has computed in bf16. Yields to show that it is alive."""
     yield
     try:
         measurement, distances = _measure(compute, batch, own)
     except OrderAtFault:
-        return Finding(math.inf, "it is numerically unstable: bf16 rounding errors dominate the result", unclear=True)
+        return StepFinding(
+            math.inf, "it is numerically unstable: bf16 rounding errors dominate the result", unclear=True
+        )
     return (yield from judge_distances(measurement, distances(shown), seed))
 
 

@@ -16,25 +16,25 @@ from torch.utils._python_dispatch import _disable_current_modes
 from ...protocol.errors import OrderAtFault
 from .arithmetic import length, means_rounding, ulp
 from .bf16_tolerance import Distances, Measurement, is_verifiable, judge_distances
-from .finding import Finding
-from .port import State, Training
+from .finding import StepFinding
+from .port import State, TrainingPort
 
 
 def judge_bf16_gradient(
-    compute: Training, step: int, before: State, after: State, gradient: State, seed: int
-) -> Generator[None, None, Finding]:
+    compute: TrainingPort, step: int, before: State, after: State, gradient: State, seed: int
+) -> Generator[None, None, StepFinding]:
     """`after` has the worker's gradient and buffers, and `gradient` the juror's own in bf16."""
     yield
     exact = _float32_gradient(compute, before, step)
     if exact is None:
-        return Finding(math.inf, "its gradient cannot be computed in float32", unclear=True)
+        return StepFinding(math.inf, "its gradient cannot be computed in float32", unclear=True)
     tensors = _lengths(after[name] - exact[name] for name in _names(exact, "g."))
     shown = _with_whole(tensors, _buffer_distances(before, after, exact))
     return (yield from judge_distances(_measure(compute, step, before, gradient, exact), shown, seed))
 
 
 def can_be_judged_in_bf16(
-    compute: Training, step: int, state: State, gradient: State, seed: int, samples: int
+    compute: TrainingPort, step: int, state: State, gradient: State, seed: int, samples: int
 ) -> Generator[None, None, bool]:
     """Whether the rule would reject half a batch at this step."""
     yield
@@ -44,7 +44,7 @@ def can_be_judged_in_bf16(
     return (yield from is_verifiable(_measure(compute, step, state, gradient, exact), seed, samples))
 
 
-def _float32_gradient(compute: Training, state: State, step: int) -> State | None:
+def _float32_gradient(compute: TrainingPort, state: State, step: int) -> State | None:
     try:
         exact = compute.variant("float32").gradient(state, step)
     except OrderAtFault:
@@ -52,7 +52,7 @@ def _float32_gradient(compute: Training, state: State, step: int) -> State | Non
     return exact if math.isfinite(length(exact)) else None
 
 
-def _measure(compute: Training, step: int, state: State, gradient: State, exact: State) -> Measurement:
+def _measure(compute: TrainingPort, step: int, state: State, gradient: State, exact: State) -> Measurement:
     tensors, buffers = _names(exact, "g."), _names(exact, "b.")
 
     def distances(found: State) -> Distances:

@@ -4,7 +4,7 @@ The error of bf16 ranges from 0.2 % to over 30 % of a gradient, so no fixed limi
 step or batch in float32 and in bf16, and the distance of the two is the error, as a whole and for each part. A result
 within a multiple of it passes. If it does not, the juror samples the error again with other rounding and with unfused
 attention. What still fails is false only if it also fails against much coarser rounding; between the two lies the grey
-zone, in which a worker is neither paid nor slashed. docs/figures.md has the calibration.
+zone, in which a step is inconclusive. docs/figures.md has the calibration.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ from numpy.typing import NDArray
 from torch.nn.attention import SDPBackend, sdpa_kernel
 
 from ...protocol.errors import OrderAtFault
-from .finding import Finding
-from .shaking import Dithered
+from .finding import StepFinding
+from .perturbation import Dithered
 
 WHOLE_LIMIT = 1.3  # times the rounding error, for the whole gradient or batch
 PART_LIMIT = 4.0  # the same for each tensor, buffer or example: there are many, and some have few numbers
@@ -29,7 +29,7 @@ ERROR_MIN = 2.0**-9  # of a result's length: rounding it to bf16 once moves a nu
 SAMPLES = 8  # of the error with other rounding, at most
 COARSE_SAMPLES = 4
 TRIAL_SAMPLES = 2  # one with fused attention and one without
-SLASHED_WHOLE, SLASHED_PART = 2.0, 10.0
+INVALID_WHOLE, INVALID_PART = 2.0, 10.0
 """Times the limit under coarse rounding, beyond which a result is false and not just inconclusive."""
 
 Distances = NDArray[np.float64]
@@ -49,7 +49,7 @@ class Measurement:
     half_batch: Callable[[], Distances]  # of the bf16 result of half the batch. Raises OrderAtFault.
 
 
-def judge_distances(measurement: Measurement, shown: Distances, seed: int) -> Generator[None, None, Finding]:
+def judge_distances(measurement: Measurement, shown: Distances, seed: int) -> Generator[None, None, StepFinding]:
     """Judge a worker's result by its distances from the float32 one. Yields to show that it is alive."""
     error = _RoundingError(measurement, seed)
     try:
@@ -60,7 +60,7 @@ def judge_distances(measurement: Measurement, shown: Distances, seed: int) -> Ge
         worst = int(excess.argmax())
         reason = f"{measurement.names[worst]} differs by more than bf16 rounding"
         if error.hides_everything:
-            return Finding(
+            return StepFinding(
                 float(excess[worst]),
                 "it is numerically unstable: bf16 rounding errors dominate the result",
                 unclear=True,
@@ -68,19 +68,23 @@ def judge_distances(measurement: Measurement, shown: Distances, seed: int) -> Ge
         if excess[worst] <= 1:
             yield
             if error.hides_half_a_batch():
-                return Finding(
+                return StepFinding(
                     float(excess[worst]), "the tolerance is so wide that half of the batch would pass too", unclear=True
                 )
-            return Finding(float(excess[worst]))
+            return StepFinding(float(excess[worst]))
         for _ in range(COARSE_SAMPLES):
             yield
             error.sample(coarse=True)
     except OrderAtFault:  # with other rounding it cannot be computed at all
-        return Finding(math.inf, "it is numerically unstable: bf16 rounding errors dominate the result", unclear=True)
-    beyond = error.excess_for_slashing(shown)
+        return StepFinding(
+            math.inf, "it is numerically unstable: bf16 rounding errors dominate the result", unclear=True
+        )
+    beyond = error.excess_beyond_grey_zone(shown)
     if beyond.max() <= 1:
-        return Finding(float(excess[worst]), reason, inconclusive=True)
-    return Finding(float(beyond.max()), f"{measurement.names[int(beyond.argmax())]} differs by more than bf16 rounding")
+        return StepFinding(float(excess[worst]), reason, inconclusive=True)
+    return StepFinding(
+        float(beyond.max()), f"{measurement.names[int(beyond.argmax())]} differs by more than bf16 rounding"
+    )
 
 
 def is_verifiable(measurement: Measurement, seed: int, samples: int = TRIAL_SAMPLES) -> Generator[None, None, bool]:
@@ -125,11 +129,11 @@ class _RoundingError:
             ratios = np.where(distances == 0, 0.0, distances / self._allowed())
         return np.where(np.isnan(ratios), math.inf, ratios)
 
-    def excess_for_slashing(self, distances: Distances) -> Distances:
+    def excess_beyond_grey_zone(self, distances: Distances) -> Distances:
         """A finite change where the juror saw no gradient at all never counts: a ReLU or a router may have fallen the
         other way for the worker alone."""
-        excess = self.excess(distances) / SLASHED_PART
-        excess[0] *= SLASHED_PART / SLASHED_WHOLE
+        excess = self.excess(distances) / INVALID_PART
+        excess[0] *= INVALID_PART / INVALID_WHOLE
         return np.where((self._allowed() == 0) & np.isfinite(distances), 0.0, excess)
 
     @property

@@ -12,6 +12,7 @@ from __future__ import annotations
 import math
 import random
 from collections.abc import Generator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from enum import Enum
 from functools import partial
@@ -28,23 +29,23 @@ from ...protocol.limits.verification import SLICED_FROM_BYTES
 from ...protocol.tree import HASHED, STATE, Part, PartHashes, ShownState
 from ..device.gradients import count_active, gradients_of
 from .arithmetic import of_kinds
-from .port import Order, State, Training
-from .rule import GRAVE, Finding, attempt_gradient, judge_gradient
+from .perturbation import failures
+from .port import OrderPort, State, TrainingPort
+from .rule import StepFinding, attempt_gradient, judge_gradient
 from .sampling import Sample, SampledTraining, draw_slices, spans_of
-from .shaking import failures
 from .update import check_update
 
 
 @dataclass(frozen=True, slots=True)
-class Claimed:
+class ClaimedSteps:
     """What a worker has bound itself to, as far as a juror needs it. Raises RemoteError if it contradicts itself."""
 
-    order: Order
+    order: OrderPort
     root: bytes
     units: int  # steps done: leaves from 0 to `units` lie under the root
     weights: str  # CID of the weights that it delivers
     fault: bool = False  # it says that nobody can do the next step, or that it is dead
-    draw: bytes = b""  # the contract's seed, which nobody knew at the claim: all jurors choose alike by it
+    draw: bytes = b""  # the draw's seed, which nobody knew at the claim: all jurors choose alike by it
     reference_entries: int = 0  # the reference for dead steps by which it has worked
 
     def __post_init__(self) -> None:
@@ -70,19 +71,19 @@ class Verdict(Enum):
 
     RIGHT = "right"
     FALSE = "false"
-    NOT_SHOWN = "not shown"  # nothing to sign, unless it stays so after an objection
-    UNCLEAR = "cannot be judged"  # no step is false, and one cannot be judged: not paid, and not slashed
+    NOT_SHOWN = "not shown"
+    UNCLEAR = "cannot be judged"  # no step is false, and one cannot be judged
     INCONCLUSIVE = "inconclusive"  # no step is false, and one lies just beyond a limit of bf16
 
 
 @dataclass(frozen=True, slots=True)
 class Judgement:
-    """`reason` is for people. Of a false step, `unit` is what an objection names."""
+    """`reason` is for people. `unit` is the one that it is about."""
 
     verdict: Verdict
     reason: str = ""
     unit: int | None = None
-    grave: bool = False  # so false that no honest juror who had to check this unit can have overlooked it
+    probe: bytes = b""  # of a claim that is right
 
 
 T = TypeVar("T")
@@ -95,32 +96,31 @@ _LOW, _HIGH = 0.9, 1.1
 right at the threshold."""
 
 
-def judge_claim(compute: Training, claimed: Claimed, drawn: Sequence[int], *, count: int, seed: int) -> Work:
-    """Judge the first `count` of the `drawn` units and both ends of the claim. `seed` is the juror's own secret.
+def judge_claim(
+    compute: TrainingPort, claimed: ClaimedSteps, drawn: Sequence[int], *, seed: int, probe_key: bytes = b""
+) -> Work:
+    """Judge the `drawn` units and both ends of the claim. `seed` is the juror's own secret.
 
     No other unit is drawn in the place of one that cannot be judged: a worker could make all its faked steps so."""
-    juror = _Juror(compute, claimed, seed)
+    juror = _Juror(compute, claimed, seed, {drawn[0]: probe_key} if drawn and probe_key else {})
     try:
         yield from juror.check_ends()
-        for unit in drawn[:count]:
+        for unit in drawn:
             yield from juror.check_unit(unit)
         if claimed.fault:
             yield from juror.check_unit(claimed.units, must_be_clear=False)
             yield from juror.check_failure()
     except _Settled as settled:
         return settled.judgement
-    return juror.doubt or Judgement(Verdict.RIGHT)
+    return juror.doubt or Judgement(Verdict.RIGHT, probe=juror.probe)
 
 
-def judge_unit(compute: Training, claimed: Claimed, unit: int, *, seed: int) -> Work:
-    """Judge the one unit that an objection names, whole, with the end of the claim that it touches."""
-    juror = _Juror(compute, claimed, seed)
+def judge_units(compute: TrainingPort, claimed: ClaimedSteps, units: Sequence[int], *, seed: int) -> Work:
+    """Judge these units as drawn ones, and nothing else of the claim: a worker's check of its own work."""
+    juror = _Juror(compute, claimed, seed, {})
     try:
-        yield from juror.check_unit(unit, whole=True)
-        if unit in (1, claimed.units):
-            yield from juror.check_ends()
-        if unit == claimed.units and claimed.fault:
-            yield from juror.check_failure()
+        for unit in units:
+            yield from juror.check_unit(unit)
     except _Settled as settled:
         return settled.judgement
     return juror.doubt or Judgement(Verdict.RIGHT)
@@ -136,13 +136,14 @@ class _Settled(Exception):
 class _Juror:
     """One claim under judgement. It keeps no state in memory between two checks."""
 
-    def __init__(self, compute: Training, claimed: Claimed, seed: int) -> None:
+    def __init__(self, compute: TrainingPort, claimed: ClaimedSteps, seed: int, probe_keys: dict[int, bytes]) -> None:
+        self._probe_keys, self.probe = probe_keys, b""  # by unit
         self._compute, self._claimed, self._rng = compute, claimed, random.Random(seed)
         first = compute.new_first()
         self._spans, self._device = spans_of(first), next(iter(first.values())).device
         self._sliced = sum(value.nbytes for value in first.values()) > SLICED_FROM_BYTES
         self._moments = tuple(part for part in STATE[1:3] if of_kinds(first, part.value))
-        self._findings: dict[int, Finding] = {}
+        self._findings: dict[int, StepFinding] = {}
         stated = claimed.order.reference_entries
         self._reference = claimed.reference_entries if stated is UNSET else stated
         """The reference for dead steps that the worker is bound to."""
@@ -184,6 +185,12 @@ class _Juror:
     def _doubt(self, verdict: Verdict, reason: str, unit: int) -> None:
         self.doubt = self.doubt or Judgement(verdict, reason, unit)
 
+    def _take_probe(self, unit: int, before: State) -> None:
+        """While the state before the unit is at hand. A step that fails here is not approved anyway."""
+        if (key := self._probe_keys.pop(unit, None)) is not None:
+            with suppress(OrderAtFault):
+                (self.probe,) = self._compute.probes(before, self._claimed.step_of_leaf(unit - 1), [key])
+
     def _is_dead(self, gradient: State, floor: float) -> bool:
         return count_active(gradients_of(gradient), scale=_LOW, enough=floor) < floor
 
@@ -192,13 +199,13 @@ class _Juror:
         claimed, compute = self._claimed, self._compute
         hashes, _ = yield from self._fetch(0, ())
         if hashes != compute.layout.hashes(compute.new_first()):
-            raise _Settled(Judgement(Verdict.FALSE, "it started from a different checkpoint", 1, grave=True))
+            raise _Settled(Judgement(Verdict.FALSE, "it started from a different checkpoint", 1))
         if claimed.order.reference_entries is UNSET:
             yield from self._check_reference()
         last = yield from self._state(claimed.units, STATE if claimed.order.also_deliver else _COMPUTED_FROM)
         if cid_of(compute.deliver(last)) != claimed.weights:
             reason = "the delivered weights do not match the final checkpoint"
-            raise _Settled(Judgement(Verdict.FALSE, reason, claimed.units, grave=True))
+            raise _Settled(Judgement(Verdict.FALSE, reason, claimed.units))
         if not self._floor:
             return
         # The delivered weights are here already, so they tell without a download whether the last step may be dead.
@@ -210,7 +217,7 @@ class _Juror:
             yield from self.check_unit(claimed.units, must_be_clear=False)
 
     def _check_reference(self) -> Asking[None]:
-        """The claim's reference must be that of the first step: later contracts of the job inherit it."""
+        """The claim's reference must be that of the first step: later instalments inherit it."""
         weights = yield from self._state(0, _COMPUTED_FROM)
         gradient = attempt_gradient(self._compute, weights, self._claimed.step_of_leaf(0))
         if gradient is None:
@@ -221,17 +228,17 @@ class _Juror:
             self._doubt(Verdict.UNCLEAR, reason, 1)
         self._floor = max(self._floor, JUROR_FLOOR * least)
 
-    def check_unit(self, unit: int, *, whole: bool = False, must_be_clear: bool = True) -> Asking[None]:
+    def check_unit(self, unit: int, *, must_be_clear: bool = True) -> Asking[None]:
         """Judge the step between two leaves. One that was not drawn need not be clear: it adds no assurance, and the
         last step before a training diverges seldom is."""
         if unit not in self._findings:
-            passed = self._sliced and not whole and (yield from self._sample_passes(unit))
-            self._findings[unit] = Finding(0.0) if passed else (yield from self._judge_whole(unit))
+            passed = self._sliced and (yield from self._sample_passes(unit))
+            self._findings[unit] = StepFinding(0.0) if passed else (yield from self._judge_whole(unit))
         finding = self._findings[unit]
         reason = f"step {self._claimed.step_of_leaf(unit - 1)}: {finding.reason}"
         measured = f"{reason} ({finding.excess:.3g} times the limit)" if math.isfinite(finding.excess) else reason
         if finding.false:
-            raise _Settled(Judgement(Verdict.FALSE, measured, unit, grave=finding.excess > GRAVE))
+            raise _Settled(Judgement(Verdict.FALSE, measured, unit))
         if finding.inconclusive:
             self._doubt(Verdict.INCONCLUSIVE, measured, unit)
         elif finding.unclear and (must_be_clear or finding.reason == _DEAD):
@@ -241,6 +248,7 @@ class _Juror:
         claimed, step = self._claimed, self._claimed.step_of_leaf(unit - 1)
         drawn = draw_slices(self._spans, claimed.draw + claimed.root + (unit - 1).to_bytes(4, "little"))
         sample, weights = Sample(self._spans, drawn, self._device), (yield from self._state(unit - 1, _COMPUTED_FROM))
+        self._take_probe(unit, weights)
         own = attempt_gradient(self._compute, weights, step)
         if own is None or self._is_dead(own, self._floor):
             return False
@@ -250,37 +258,38 @@ class _Juror:
         after |= yield from self._state(unit, (Part.BUFFERS,))
         if check_update(self._compute.optimizer(step), before, after).false:
             return False
-        compute = cast(Training, SampledTraining(self._compute, weights, sample))
+        compute = cast(TrainingPort, SampledTraining(self._compute, weights, sample))
         finding = yield from self._judge_gradient(compute, unit, before, after, own)
         return not (finding.false or finding.unclear or finding.inconclusive)
 
-    def _judge_whole(self, unit: int) -> Asking[Finding]:
+    def _judge_whole(self, unit: int) -> Asking[StepFinding]:
         step = self._claimed.step_of_leaf(unit - 1)
         before, after = (yield from self._state(unit - 1)), (yield from self._state(unit, HASHED))
         if (update := check_update(self._compute.optimizer(step), before, after)).false:
             return update
         before, after = of_kinds(before, "wb"), of_kinds(after, "gb")  # the activations need the memory
+        self._take_probe(unit, before)
         own = attempt_gradient(self._compute, before, step)
         # The worker has counted these very numbers, so rounding is no excuse. But it could add noise to them.
         shown_is_dead = self._is_dead(after, JUROR_FLOOR * self._reference)
         own_is_dead = own is not None and self._is_dead(own, max(1, self._floor))
         is_empty = own_is_dead and self._compute.has_no_items(before, step)
         if shown_is_dead and not is_empty:
-            return Finding(math.inf, _DEAD)
+            return StepFinding(math.inf, _DEAD)
         finding = yield from self._judge_gradient(self._compute, unit, before, after, own)
         if is_empty and finding.excess <= 1:  # half of nothing passes too, which makes no step unclear
-            return Finding(finding.excess)
+            return StepFinding(finding.excess)
         if not finding.false and own_is_dead and self._floor:
-            return Finding(finding.excess, _DEAD, unclear=True)
+            return StepFinding(finding.excess, _DEAD, unclear=True)
         return finding
 
     def _judge_gradient(
-        self, compute: Training, unit: int, before: State, after: State, own: State | None
-    ) -> Asking[Finding]:
+        self, compute: TrainingPort, unit: int, before: State, after: State, own: State | None
+    ) -> Asking[StepFinding]:
         step, elsewhere = self._claimed.step_of_leaf(unit - 1), partial(self._taking_sides, compute, unit)
         return judge_gradient(compute, step, before, after, own, self._seed(), elsewhere)
 
-    def _taking_sides(self, compute: Training, unit: int) -> Asking[Training]:
+    def _taking_sides(self, compute: TrainingPort, unit: int) -> Asking[TrainingPort]:
         """The same steps, where numbers near an edge fall as they did for the worker in this unit."""
         step = self._claimed.step_of_leaf(unit)
         shown = yield Ask(step, (Part.SIDES,))

@@ -15,7 +15,7 @@ from torch import Tensor
 
 from .arithmetic import ROUNDING_ALLOWED
 from .bf16_outputs import batch_can_be_judged_in_bf16, judge_bf16_batch
-from .finding import Finding
+from .finding import StepFinding
 from .port import Batches
 from .rule import TENSOR_MAX, WHOLE_MAX, bounded_rounding
 
@@ -24,7 +24,9 @@ ROUNDING_OF_ONE = 10
 _OUTPUTS = "outputs"
 
 
-def judge_batch(compute: Batches, batch: int, shown: Tensor, own: Tensor, seed: int) -> Generator[None, None, Finding]:
+def judge_batch(
+    compute: Batches, batch: int, shown: Tensor, own: Tensor, seed: int
+) -> Generator[None, None, StepFinding]:
     """Judge the outputs `shown` for `batch` by the rule of the order's precision. `own` is `compute.outputs(batch)`."""
     if compute.precision == "bf16":
         return (yield from judge_bf16_batch(compute, batch, shown, own, seed))
@@ -40,7 +42,7 @@ def batch_can_be_judged(compute: Batches, batch: int, own: Tensor, seed: int) ->
 
 def judge_outputs(
     attempt: Callable[[], Tensor], shown: Tensor, own: Tensor, seed: int
-) -> Generator[None, None, Finding]:
+) -> Generator[None, None, StepFinding]:
     """Hold what is `shown` against the juror's `own`, which `attempt` has found; both of one type and shape, one row an
     example. Yields to show that it is alive; `seed` is the juror's secret."""
     first_look = _compare(shown, own, None)
@@ -48,7 +50,7 @@ def judge_outputs(
         return first_look
     noise = yield from _noise(attempt, own, seed)
     return (
-        Finding(first_look.excess, "it is numerically unstable: rounding errors dominate the result", unclear=True)
+        StepFinding(first_look.excess, "it is numerically unstable: rounding errors dominate the result", unclear=True)
         if noise is None
         else _compare(shown, own, noise)
     )
@@ -65,7 +67,7 @@ def _noise(attempt: Callable[[], Tensor], own: Tensor, seed: int) -> Generator[N
     return None if noise is None else noise[_OUTPUTS]
 
 
-def _compare(shown: Tensor, own: Tensor, noise: Tensor | None) -> Finding:
+def _compare(shown: Tensor, own: Tensor, noise: Tensor | None) -> StepFinding:
     """`noise`: see `_noise`."""
     mine = _numbers(own)
     apart = (_numbers(shown) - mine).abs_().masked_fill_(~_alike(shown, own), math.inf)
@@ -76,8 +78,8 @@ def _compare(shown: Tensor, own: Tensor, noise: Tensor | None) -> Finding:
     alone = _excess(each, TENSOR_MAX * _lengths(mine) + allowed)
     worst = int(alone.argmax())
     if float(alone[worst]) > whole:
-        return Finding(float(alone[worst]), f"example {worst + 1} of the batch has a different output")
-    return Finding(whole, "the outputs differ")
+        return StepFinding(float(alone[worst]), f"example {worst + 1} of the batch has a different output")
+    return StepFinding(whole, "the outputs differ")
 
 
 def _numbers(values: Tensor) -> Tensor:

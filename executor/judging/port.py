@@ -6,7 +6,7 @@ The gradient of a step is `g.*`.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Protocol
 
 from msgspec import UnsetType
@@ -14,34 +14,10 @@ from torch import Tensor
 
 from ...protocol.tree import Part, PartHashes
 from ...protocol.units import Precision
+from ..optimizers.base import GroupStep
 from ..program.variants import Variant
 
 State = Mapping[str, Tensor]
-
-
-class ParameterGroup(Protocol):
-    """The settings of some tensors at one step: of Adam, or of momentum SGD if `beta2` is 0."""
-
-    @property
-    def step(self) -> int: ...
-    @property
-    def rate(self) -> float: ...
-    @property
-    def decay(self) -> float: ...
-    @property
-    def beta1(self) -> float: ...
-    @property
-    def beta2(self) -> float: ...
-    @property
-    def epsilon(self) -> float: ...
-    @property
-    def coupled(self) -> bool:
-        """Whether decay is a part of Adam's gradient; AdamW takes it from the weights."""
-
-    @property
-    def dampening(self) -> float: ...
-    @property
-    def nesterov(self) -> bool: ...
 
 
 class Optimizer(Protocol):
@@ -50,11 +26,11 @@ class Optimizer(Protocol):
     @property
     def step(self) -> int: ...
 
-    def of(self, name: str) -> ParameterGroup:
+    def of(self, name: str) -> GroupStep:
         """The group of a trained tensor. Tensors of one group get equal, hashable objects."""
 
 
-class Order(Protocol):
+class OrderPort(Protocol):
     """Unit `n` is the step from leaf `n - 1` to leaf `n`."""
 
     @property
@@ -72,7 +48,7 @@ class Order(Protocol):
         """See `protocol/dead_steps.py`."""
 
 
-class Layout(Protocol):
+class LayoutPort(Protocol):
     """States as bytes."""
 
     def read(self, part: Part, data: bytes | memoryview) -> State:
@@ -82,19 +58,19 @@ class Layout(Protocol):
         """What a leaf covers."""
 
 
-class Training(Protocol):
+class TrainingPort(Protocol):
     """The steps of an order on this machine. Steps are numbered from 0."""
 
     def new_first(self) -> State:
         """The state that the order begins with. Only the caller keeps it in memory."""
 
     @property
-    def layout(self) -> Layout: ...
+    def layout(self) -> LayoutPort: ...
 
     @property
     def precision(self) -> Precision: ...
 
-    def variant(self, name: Variant) -> Training:
+    def variant(self, name: Variant) -> TrainingPort:
         """The same steps of a bf16 order, computed in another way: see `program.variants`."""
 
     @property
@@ -104,7 +80,7 @@ class Training(Protocol):
     def sides(self, state: State, step: int, *, cautious: bool = False) -> bytes:
         """On which sides they fall here. Raises OrderAtFault. `cautious`: only those that any worker would tell of."""
 
-    def taking(self, sides: bytes) -> Training:
+    def taking(self, sides: bytes) -> TrainingPort:
         """The same for one step, in which they fall as they did elsewhere. Raises RemoteError."""
 
     def sway(self, state: State, step: int) -> None:
@@ -112,6 +88,9 @@ class Training(Protocol):
 
     def gradient(self, state: State, step: int) -> State:
         """Gradients `g.*` of `step`, and buffers `b.*` after it; needs no moments. Raises OrderAtFault."""
+
+    def probes(self, state: State, step: int, keys: Sequence[bytes]) -> tuple[bytes, ...]:
+        """See `protocol/probe.py`; needs no moments. Raises OrderAtFault."""
 
     def has_no_items(self, state: State, step: int) -> bool:
         """Whether the loss of `step` is a mean of nothing, so that the data leaves it no gradient. Raises

@@ -18,9 +18,9 @@ import torch
 
 from ...protocol.errors import OrderAtFault
 from ...protocol.units import Precision
+from ..optimizers.rounding import UNDERFLOW
 from .arithmetic import (
     ROUNDING_ALLOWED,
-    UNDERFLOW,
     batches,
     chunks,
     length,
@@ -30,9 +30,9 @@ from .arithmetic import (
     ulp,
 )
 from .bf16_steps import can_be_judged_in_bf16, judge_bf16_gradient
-from .finding import Finding as Finding
-from .port import State, Training
-from .shaking import REPETITIONS, failures, rounding, swayed
+from .finding import StepFinding as StepFinding
+from .perturbation import REPETITIONS, failures, rounding, swayed
+from .port import State, TrainingPort
 from .update import check_update
 
 WHOLE_MAX = 1e-4
@@ -40,21 +40,20 @@ WHOLE_MAX = 1e-4
 TENSOR_MAX = 1e-3  # the same within each tensor
 BUFFERS_MAX = 1e-3  # distance of the buffers, of their change. Honest: 3e-4 at most.
 NOISE_MAX = 0.02  # share of the gradient that rounding may decide. Honest: 0.013 at most. Beyond, anything would pass.
-GRAVE = 10  # times a limit, from which on no honest juror can have overlooked it
 
 Y = TypeVar("Y")
 S = TypeVar("S")
 
 
 def judge_step(
-    compute: Training,
+    compute: TrainingPort,
     step: int,
     before: State,
     after: State,
     gradient: State | None,
     seed: int,
-    elsewhere: Callable[[], Generator[Y, S, Training]],
-) -> Generator[Y | None, S, Finding]:
+    elsewhere: Callable[[], Generator[Y, S, TrainingPort]],
+) -> Generator[Y | None, S, StepFinding]:
     """Judge `step` from the state `before` it to the one `after` it, which holds the worker's gradient too."""
     update = check_update(compute.optimizer(step), before, after)
     if update.false:
@@ -64,22 +63,22 @@ def judge_step(
 
 
 def judge_gradient(
-    compute: Training,
+    compute: TrainingPort,
     step: int,
     before: State,
     after: State,
     gradient: State | None,
     seed: int,
-    elsewhere: Callable[[], Generator[Y, S, Training]],
-) -> Generator[Y | None, S, Finding]:
+    elsewhere: Callable[[], Generator[Y, S, TrainingPort]],
+) -> Generator[Y | None, S, StepFinding]:
     """Judge the worker's gradient and buffers, which are in `after`; yields None to show that it is alive.
 
     `gradient` is what `attempt_gradient` found at `before`. `seed` is the juror's own: nobody can prepare for it.
-    `elsewhere` gives `compute` with the sides on which numbers fell for the worker, see `Training.taking`.
+    `elsewhere` gives `compute` with the sides on which numbers fell for the worker, see `TrainingPort.taking`.
     """
     if gradient is None:
         failed = yield from failures(lambda: compute.gradient(before, step), seed)
-        return Finding(math.inf, "this step fails when it is recomputed", unclear=failed < REPETITIONS)
+        return StepFinding(math.inf, "this step fails when it is recomputed", unclear=failed < REPETITIONS)
     if compute.precision == "bf16":
         return (yield from judge_bf16_gradient(compute, step, before, after, gradient, seed))
     first_look = _compare(before, after, gradient, None)
@@ -97,14 +96,14 @@ def judge_gradient(
     # of the juror's own sides: strange ones must not make a step unclear
     noise = yield from _bounded_rounding(compute, step, before, gradient, seed)
     if noise is None:
-        return Finding(
+        return StepFinding(
             first_look.excess, "it is numerically unstable: rounding errors dominate the result", unclear=True
         )
     return _compare(before, after, fallen, noise)
 
 
 def can_be_judged(
-    compute: Training, step: int, state: State, seed: int, repetitions: int = REPETITIONS
+    compute: TrainingPort, step: int, state: State, seed: int, repetitions: int = REPETITIONS
 ) -> Generator[None, None, bool]:
     """Whether machines would agree about `step` from `state`. A worker looks before it binds itself to an order."""
     gradient = attempt_gradient(compute, state, step)
@@ -123,14 +122,15 @@ def why_unverifiable(precision: Precision, unit: str) -> str:
 
 
 def _bounded_rounding(
-    compute: Training, step: int, state: State, gradient: State, seed: int, repetitions: int = REPETITIONS
+    compute: TrainingPort, step: int, state: State, gradient: State, seed: int, repetitions: int = REPETITIONS
 ) -> Generator[None, None, State | None]:
-    """What rounding may do to each number of the gradient, edges apart; None if it decides too much."""
+    """What rounding may do to each number of the gradient and the buffers, edges apart; None if it decides too much
+    of the gradient."""
     try:
         settled = compute.taking(compute.sides(state, step, cautious=True)) if compute.edged else compute
     except OrderAtFault:
         return None
-    found = of_kinds(gradient, "g")
+    found = {name: value for name, value in gradient.items() if value.is_floating_point()}
     return (yield from bounded_rounding(lambda: settled.gradient(state, step), found, seed, repetitions))
 
 
@@ -139,10 +139,14 @@ def bounded_rounding(
 ) -> Generator[None, None, State | None]:
     """The same of whatever `attempt` has `found`."""
     noise = yield from rounding(attempt, found, seed, repetitions)
-    return noise if noise is not None and length(noise) <= NOISE_MAX * length(found) else None
+    bounded = [name for name in found if not name.startswith("b.")]  # a forged buffer saves no work
+    if noise is None:
+        return None
+    moved, size = (length({name: table[name] for name in bounded}) for table in (noise, found))
+    return noise if moved <= NOISE_MAX * size else None
 
 
-def attempt_gradient(compute: Training, state: State, step: int) -> State | None:
+def attempt_gradient(compute: TrainingPort, state: State, step: int) -> State | None:
     """The juror's own gradient; None where it cannot be computed or is not finite."""
     try:
         gradient = compute.gradient(state, step)
@@ -151,13 +155,13 @@ def attempt_gradient(compute: Training, state: State, step: int) -> State | None
     return gradient if math.isfinite(length(gradient)) else None
 
 
-def _compare(before: State, after: State, gradient: State, noise: State | None) -> Finding:
+def _compare(before: State, after: State, gradient: State, noise: State | None) -> StepFinding:
     """`noise` is what rounding may do to each number of the juror's `gradient`, if that was measured."""
     distances = dict(_distances(after, gradient, noise))
     apart, size = (math.hypot(*column) for column in zip(*distances.values(), strict=True))
     tensors = [(_ratio(*pair) / TENSOR_MAX, f"the gradient of {name[2:]} differs") for name, pair in distances.items()]
     whole = _ratio(apart, size) / WHOLE_MAX, "the gradient differs"
-    return _worst([whole, *tensors, *_buffers(before, after, gradient)])
+    return _worst([whole, *tensors, *_buffers(before, after, gradient, noise)])
 
 
 def _distances(shown: State, own: State, noise: State | None) -> Iterator[tuple[str, tuple[float, ...]]]:
@@ -173,7 +177,7 @@ def _distances(shown: State, own: State, noise: State | None) -> Iterator[tuple[
         yield from zip(names, sums, strict=True)
 
 
-def _buffers(before: State, after: State, gradient: State) -> Iterator[tuple[float, str]]:
+def _buffers(before: State, after: State, gradient: State, noise: State | None) -> Iterator[tuple[float, str]]:
     buffers = [name for name in gradient if name.startswith("b.")]
     for name in buffers:
         if not gradient[name].is_floating_point() and not torch.equal(after[name], gradient[name]):
@@ -183,16 +187,19 @@ def _buffers(before: State, after: State, gradient: State) -> Iterator[tuple[flo
         return
     rows = torch.stack([torch.cat([table[name].reshape(-1) for name in names]) for table in (before, after, gradient)])
     old, shown, own = rows.double().unbind()
-    beyond = ((shown - own).abs_() - 2 * ulp(rows[:2].abs().amax(0)) - means_rounding(gradient, names)).clamp_(min=0)
+    allowed = 2 * ulp(rows[:2].abs().amax(0)) + means_rounding(gradient, names)
+    if noise is not None:
+        allowed += ROUNDING_ALLOWED * torch.cat([noise[name].reshape(-1) for name in names]).nan_to_num(0, 0, 0)
+    beyond = ((shown - own).abs_() - allowed).clamp_(min=0)
     sizes = [gradient[name].numel() for name in names]
     for name, (apart, moved) in zip(names, piece_lengths([beyond, own - old], sizes), strict=True):
         yield _ratio(apart, moved) / BUFFERS_MAX, f"the buffer {name[2:]} differs"
 
 
-def _worst(measures: list[tuple[float, str]]) -> Finding:
+def _worst(measures: list[tuple[float, str]]) -> StepFinding:
     """The largest excess, and the first reason to call the step false."""
     reasons = (reason for excess, reason in measures if not excess <= 1)
-    return Finding(max(math.inf if math.isnan(excess) else excess for excess, _ in measures), next(reasons, ""))
+    return StepFinding(max(math.inf if math.isnan(excess) else excess for excess, _ in measures), next(reasons, ""))
 
 
 def _ratio(part: float, whole: float) -> float:

@@ -1,7 +1,7 @@
 """A step of a large job, judged on a sample of slices.
 
 The juror computes the whole gradient from the whole weights. Of the worker's gradient, the optimizer's state and the
-weights after the step, it sees only the slices that the contract's seed names: one in SLICE_SHARE, and some of every
+weights after the step, it sees only the slices that the draw's seed names: one in SLICE_SHARE, and some of every
 tensor. The rule then judges those numbers as if they were all. A sample can pass a step but never rejects one: a step
 that does not pass is fetched whole and judged again.
 """
@@ -22,7 +22,7 @@ from ...protocol.evidence.slices import encode_slices, slices_in
 from ...protocol.limits.verification import SLICE_BYTES, SLICE_SHARE, SLICES_MAX, SLICES_SAMPLED_MAX
 from ...protocol.tree import Part
 from ...protocol.units import Buffer
-from .port import State, Training
+from .port import State, TrainingPort
 
 _NUMBERS = SLICE_BYTES // 4  # in a slice
 _WHOLE_UP_TO = 4  # slices of a tensor that is not sampled: the gains and biases of norms decide about all the rest
@@ -88,7 +88,7 @@ class Sample:
 class SampledTraining:
     """The port Training for the rule: whatever state it is given, it computes with `whole`, and tells the sample."""
 
-    def __init__(self, compute: Training, whole: State, sample: Sample) -> None:
+    def __init__(self, compute: TrainingPort, whole: State, sample: Sample) -> None:
         self._compute, self._whole, self._sample = compute, whole, sample
 
     def gradient(self, state: State, step: int) -> State:

@@ -1,4 +1,4 @@
-"""The kernels built for the CPU, so that machines without a GPU can test them. Needs a C++20 compiler.
+"""The kernels built for the CPU, so that machines without a GPU can test them.
 
 A node never uses this build: on a CPU, `blake3` and numpy are faster.
 """
@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import ctypes
 import os
+import shutil
 import subprocess
+import sys
 from collections.abc import Callable
 from functools import cache
 from hashlib import sha256
@@ -19,7 +21,7 @@ from .launcher import SOURCE, THREADS, KernelError
 
 HARNESS = SOURCE.with_name("host.cpp")
 FLAGS = ("-std=c++20", "-O2", "-shared", "-fPIC", "-fno-strict-aliasing", "-Werror=return-type")
-COMPILE_TIMEOUT_S = 300
+COMPILE_TIMEOUT_S = 900  # ziglang first builds its C++ library
 _FAILURES = {1: "no such kernel", 2: "invalid grid or arguments", 3: "some threads of a block skipped a barrier"}
 
 
@@ -45,6 +47,12 @@ class HostLauncher:
             raise KernelError(f"{name} failed on the host: {_FAILURES[status]}")
 
 
+def compiler() -> list[str]:
+    """The machine's C++ compiler; without one, that of the package ziglang, which the extra `dev` installs."""
+    found = os.environ.get("CXX") or shutil.which("c++")
+    return [found] if found else [sys.executable, "-m", "ziglang", "c++"]
+
+
 @cache
 def build() -> Path:
     """The shared library, compiled once for each version of the sources and kept beside their bytecode."""
@@ -53,7 +61,7 @@ def build() -> Path:
     if library.exists():
         return library
     partial = library.with_suffix(f".{os.getpid()}.tmp")
-    command = [os.environ.get("CXX", "c++"), *FLAGS, str(HARNESS), "-o", str(partial)]
+    command = [*compiler(), *FLAGS, str(HARNESS), "-o", str(partial)]
     try:
         library.parent.mkdir(exist_ok=True)
         done = subprocess.run(command, capture_output=True, text=True, timeout=COMPILE_TIMEOUT_S)

@@ -1,4 +1,4 @@
-"""Compares a device's kernels with `blake3` and numpy. A wrong digest or mask would cost a worker its stake."""
+"""Compares a device's kernels with `blake3` and numpy. A wrong digest or mask would cost a worker its deposit."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Which loaded models must go so that another one fits. Pure: times are the caller's.
 
-Law: what is in use stays; of the rest the least recently used goes first, and no more of them than is needed.
+What is in use stays; of the rest the least recently used goes first, and no more of them than is needed.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from ...protocol.errors import ExecutionFailed
 
 
 @dataclass(frozen=True, slots=True)
-class Held:
+class LoadedModel:
     """A loaded model, by its place among all. `users` are its open sessions; `used_s` is when it last had one, or was
     loaded."""
 
@@ -30,7 +30,7 @@ def fits_ever(size: int, budget: int) -> None:
         )
 
 
-def room_for(size: int, budget: int, held: Iterable[Held]) -> tuple[int, ...] | None:
+def room_for(size: int, budget: int, held: Iterable[LoadedModel]) -> tuple[int, ...] | None:
     """What to unload, in this order, before `size` bytes are loaded; None while those in use leave no room."""
     loaded = tuple(held)
     excess = size + sum(one.size for one in loaded) - budget
@@ -44,7 +44,7 @@ def room_for(size: int, budget: int, held: Iterable[Held]) -> tuple[int, ...] | 
     return tuple(leaving) if excess <= 0 else None
 
 
-def idle(held: Iterable[Held], now_s: float, patience_s: float) -> tuple[int, ...]:
+def idle(held: Iterable[LoadedModel], now_s: float, patience_s: float) -> tuple[int, ...]:
     """Models that nobody has used for `patience_s`."""
     return tuple(one.place for one in held if not one.users and now_s - one.used_s >= patience_s)
 

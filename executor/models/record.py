@@ -18,22 +18,24 @@ import msgspec
 from msgspec import Meta
 
 from ...protocol.errors import LocalError
+from ...protocol.inference import LOCAL_KINDS
 from ...protocol.limits.compute import DIMENSIONS_MAX, MODEL_NAME_MAX_CHARS, TOKENS_PER_S_ASSUMED
 from ...protocol.limits.conversation import TALKS_MAX
 from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import REFERENCE_MICRO_PER_S
 from ...protocol.messages.fields import Amount
 from ...protocol.units import MicroCyx
-from ..limits import MODEL_RECORD_MAX_BYTES, MODELS_SHELVED_MAX
+from ..limits import MODEL_RECORD_MAX_BYTES, REGISTERED_MODELS_MAX
 from ..text.model import ModelManifest, check_manifest, model_id
 from .hub.place import FILES
 
 SHORT_ID_CHARS = 16
+NOT_CONVERTED = "is a record of release 0.1.0 (fix: `cyxnode models list` converts it, or says why it cannot)"
 _RECORD, _PROGRAM, _WEIGHTS = ".json", ".program", ".safetensors"
 _OF_FIRST_RELEASE = (".graph", ".json.0.1.0")  # what the migration of a model leaves beside it
 
 
-class Record(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class ModelRecord(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """One model, its price, and where it is."""
 
     version: Literal[1] = 1
@@ -57,10 +59,10 @@ class Record(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
 
 
 @dataclass(frozen=True, slots=True)
-class Shelved:
+class RegisteredModel:
     """A checked record and the folder that it lies in."""
 
-    record: Record
+    record: ModelRecord
     folder: Path
 
     @property
@@ -86,13 +88,9 @@ class Shelved:
     @property
     def files(self) -> tuple[Path, ...]:
         """What must be readable here for the model to be served."""
-        match self.record.manifest.kind:
-            case "torch":
-                return (self.program_path, self.weights_path)
-            case "gguf":
-                return (Path(self.record.path),)
-            case _:
-                return ()
+        if self.record.manifest.kind == "torch":
+            return (self.program_path, self.weights_path)
+        return (Path(self.record.path),) if self.record.path else ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,9 +106,9 @@ def short_id(model: bytes) -> str:
     return model.hex()[:SHORT_ID_CHARS]
 
 
-def read_shelf(folders: Iterable[Path]) -> tuple[tuple[Shelved, ...], tuple[Fault, ...]]:
+def read_registry(folders: Iterable[Path]) -> tuple[tuple[RegisteredModel, ...], tuple[Fault, ...]]:
     """All records by name, and what is none. Of two records of one model, that of the earlier folder counts."""
-    found: dict[bytes, Shelved] = {}
+    found: dict[bytes, RegisteredModel] = {}
     faults = []
     for folder in folders:
         try:
@@ -120,18 +118,25 @@ def read_shelf(folders: Iterable[Path]) -> tuple[tuple[Shelved, ...], tuple[Faul
         except OSError as error:
             faults.append(Fault(folder, error.strerror or "cannot be read"))
             continue
-        faults += [Fault(path, f"the folder has more than {MODELS_SHELVED_MAX}") for path in paths[MODELS_SHELVED_MAX:]]
-        for path in paths[:MODELS_SHELVED_MAX]:
+        faults += [
+            Fault(path, f"the folder has more than {REGISTERED_MODELS_MAX}") for path in paths[REGISTERED_MODELS_MAX:]
+        ]
+        for path in paths[:REGISTERED_MODELS_MAX]:
             try:
-                one = Shelved(_read_record(path), folder)
+                one = RegisteredModel(_read_record(path), folder)
             except (LocalError, OSError, ValueError) as error:
-                faults.append(Fault(path, str(error).splitlines()[0][:200] if str(error) else type(error).__name__))
+                faults.append(Fault(path, reason_of(error)))
             else:
                 found.setdefault(one.id, one)
     return tuple(sorted(found.values(), key=lambda one: (one.record.manifest.name, one.id))), tuple(faults)
 
 
-def _read_record(path: Path) -> Record:
+def reason_of(error: Exception) -> str:
+    """One short line, for a `Fault`."""
+    return str(error).splitlines()[0][:200] if str(error) else type(error).__name__
+
+
+def _read_record(path: Path) -> ModelRecord:
     # a pipe in its place would keep its reader waiting
     if not path.is_file():
         raise ValueError("is not a file")
@@ -140,10 +145,8 @@ def _read_record(path: Path) -> Record:
     if len(data) > MODEL_RECORD_MAX_BYTES:
         raise ValueError(f"has more than {MODEL_RECORD_MAX_BYTES} bytes")
     if b'"generated_rate":' in data:  # release 0.1.0 also wrote `"version": 1`
-        from ...compat.models import migrate_record
-
-        return migrate_record(path, data)
-    record = msgspec.json.decode(data, type=Record)
+        raise ValueError(NOT_CONVERTED)
+    record = msgspec.json.decode(data, type=ModelRecord)
     record = msgspec.structs.replace(record, path=locate_file(record.path, path.parent))
     check_record(record)
     if path.stem != short_id(model_id(record.manifest)):
@@ -178,17 +181,17 @@ def _homes(folder: Path) -> tuple[Path, ...]:
     return (above, above.parent) if of_identity else (above,)
 
 
-def check_record(record: Record) -> None:
+def check_record(record: ModelRecord) -> None:
     """Refuse a record whose parts do not fit its kind. Raises LocalError with field 'model.…'."""
     check_manifest(record.manifest)
     kind = record.manifest.kind
-    served = kind in ("ollama", "server")
-    wanted = {"path": kind == "gguf", "server": served, "server_model": served}
+    served = kind not in LOCAL_KINDS
+    wanted = {"path": not served and kind != "torch", "server": served, "server_model": served}
     for name, needed in wanted.items():
         if bool(getattr(record, name)) != needed:
             what = "is missing" if needed else f"does not apply to {kind}"
             raise LocalError(what, field=f"model.{name}", fix="cyxnode models remove, then add it again")
-    if record.dimensions and kind != "server":
+    if record.dimensions and (not served or kind == "ollama"):
         raise LocalError(f"does not apply to {kind}", field="model.dimensions", fix="remove it")
     if record.at_once > 1 and not served:
         raise LocalError(
@@ -198,23 +201,23 @@ def check_record(record: Record) -> None:
         raise LocalError("is not absolute", field="model.path", fix="give an absolute path")
 
 
-def write_record(folder: Path, record: Record, *, program: bytes = b"", weights: bytes = b"") -> Shelved:
-    """Put a model on the shelf, or change its record there. A torch model's blobs are written when they are given.
+def write_record(folder: Path, record: ModelRecord, *, program: bytes = b"", weights: bytes = b"") -> RegisteredModel:
+    """Put a model in the registry, or change its record there. A torch model's blobs are written when they are given.
 
     A reader sees the old record or the new one, and never one without its blobs. Raises LocalError, field 'home'.
     """
     check_record(record)
-    shelved = Shelved(record, folder)
+    registered = RegisteredModel(record, folder)
     try:
         folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-        for path, data in ((shelved.program_path, program), (shelved.weights_path, weights)):
+        for path, data in ((registered.program_path, program), (registered.weights_path, weights)):
             if data:
                 _replace(path, data)
         stored = msgspec.structs.replace(record, path=_stored_path(record.path, folder))
-        _replace(folder / f"{shelved.short_id}{_RECORD}", msgspec.json.format(msgspec.json.encode(stored)))
+        _replace(folder / f"{registered.short_id}{_RECORD}", msgspec.json.format(msgspec.json.encode(stored)))
     except OSError as error:
         raise LocalError(f"{folder}: {error.strerror}", field="home", fix="choose a writable --home") from None
-    return shelved
+    return registered
 
 
 def _replace(path: Path, data: bytes) -> None:
@@ -226,20 +229,22 @@ def _replace(path: Path, data: bytes) -> None:
         draft.unlink(missing_ok=True)
 
 
-def remove_record(shelved: Shelved) -> None:
-    """Take a model off the shelf: its record and, of a torch model, its blobs. Raises LocalError, field 'home'."""
-    own = shelved.files if shelved.record.manifest.kind == "torch" else ()
-    own += tuple(shelved.folder / f"{shelved.short_id}{suffix}" for suffix in _OF_FIRST_RELEASE)
+def remove_record(registered: RegisteredModel) -> None:
+    """Remove a model's record and, of a torch model, its blobs. Raises LocalError, field 'home'."""
+    own = registered.files if registered.record.manifest.kind == "torch" else ()
+    own += tuple(registered.folder / f"{registered.short_id}{suffix}" for suffix in _OF_FIRST_RELEASE)
     try:
-        for path in (shelved.folder / f"{shelved.short_id}{_RECORD}", *own):
+        for path in (registered.folder / f"{registered.short_id}{_RECORD}", *own):
             path.unlink(missing_ok=True)
     except OSError as error:
-        raise LocalError(f"{shelved.folder}: {error.strerror}", field="home", fix="choose a writable --home") from None
+        raise LocalError(
+            f"{registered.folder}: {error.strerror}", field="home", fix="choose a writable --home"
+        ) from None
 
 
-def find(shelved: Iterable[Shelved], text: str) -> Shelved:
+def find(registered: Iterable[RegisteredModel], text: str) -> RegisteredModel:
     """The one model with this name, or whose id begins so, with at least 6 digits. Raises LocalError, field 'model'."""
-    everything = tuple(shelved)
+    everything = tuple(registered)
     begins = text.lower() if len(text) >= 6 else "-"
     matches = [one for one in everything if one.record.manifest.name == text or one.id.hex().startswith(begins)]
     if len(matches) == 1:

@@ -1,4 +1,4 @@
-"""One model of a shelf as the node sees it: whether it is offered, whether it is loaded, and who uses it."""
+"""One model of a registry as the node sees it: whether it is offered, whether it is loaded, and who uses it."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import trio
 
 from ...protocol.errors import CyxError
 from ...protocol.messages.presence import ModelOffer
-from .record import Shelved
+from .record import RegisteredModel
 from .session import Speed
 from .sources import Found, Loaded
 
@@ -26,10 +26,10 @@ class BackgroundLoad:
 
 
 @dataclass(eq=False, slots=True)
-class Served:
-    """One model of the shelf."""
+class ServedModel:
+    """One model of the registry."""
 
-    shelved: Shelved
+    registered: RegisteredModel
     speed: Speed
     found: Found | None = None
     reason: str = "has not been checked yet"  # why there is no offer; empty when there is one
@@ -39,7 +39,7 @@ class Served:
     used_s: float = 0.0
     failed: tuple[str, float, str] | None = None  # stamp of what could not be loaded, when, and why
     failures: int = 0  # sessions in a row that this machine could not do
-    gone: bool = False  # no longer on the shelf; if it comes back, it is another one
+    gone: bool = False  # no longer in the registry; if it comes back, it is another one
     stale: bool = False  # to be unloaded once nobody uses it
     loading: trio.Lock = field(default_factory=trio.Lock)
     background_load: BackgroundLoad | None = None
@@ -57,19 +57,19 @@ class Served:
     def withdraw(self, reason: str) -> None:
         """Offer it no more, until the next look finds it well."""
         if self.reason != reason:
-            log.warning("model_withdrawn", model=self.shelved.record.manifest.name, cause=reason)
+            log.warning("model_withdrawn", model=self.registered.record.manifest.name, cause=reason)
         self.reason = reason
 
     def offer(self) -> ModelOffer | None:
         """How the market sees it; None while it is not served."""
         if self.found is None or self.reason:
             return None
-        record = self.shelved.record
+        record = self.registered.record
         manifest = record.manifest
         return ModelOffer(
             name=manifest.name,
             kind=manifest.kind,
-            model=self.shelved.id,
+            model=self.registered.id,
             backend=self.found.backend,
             quantisation=manifest.quantisation,
             context_length=manifest.context_length,

@@ -9,13 +9,13 @@ from ...protocol.inference import Generated, InferenceCheck, TokensGenerated
 from ...protocol.limits.shared import MICRO
 from ...protocol.ports.compute import InferenceSession
 from ..limits import MODEL_SPEED_SESSIONS
-from .record import Record
+from .record import ModelRecord
 
 
 class Speed:
     """A moving figure of tokens per second: each session counts for one in MODEL_SPEED_SESSIONS."""
 
-    def __init__(self, record: Record) -> None:
+    def __init__(self, record: ModelRecord) -> None:
         """Begins with what the record says, which was measured when the model was added."""
         self.tokens_per_s_micro = record.tokens_per_s_micro
 

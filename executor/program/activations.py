@@ -15,9 +15,17 @@ from numpy.typing import NDArray
 from ..limits import NF4_PIECE
 from .check import form_bytes
 from .dataflow import CASTS, Dataflow, deferred_casts, family_of, is_product, mutable_values, operands, result_forms
-from .document import Document, Form, Graph, Node
+from .document import Document, Form, Graph, GraphNode
 from .edges import EDGES, POOL, TOP_K
-from .fused import FUSED, LINEAR_CROSS_ENTROPY, converted_by_operator, unfused_attention_bytes
+from .fused import (
+    DROPOUT_MAX,
+    FUSED,
+    LINEAR_CROSS_ENTROPY,
+    SCORES_MAX,
+    converted_by_operator,
+    is_regular_attention,
+    unfused_attention_bytes,
+)
 from .operations import SIZES, references
 
 Bytes = NDArray[np.int64]
@@ -122,7 +130,7 @@ class _Walk:
             for at, size in self._sizes.items()
         ]
 
-    def _add(self, place: int, node: Node) -> None:
+    def _add(self, place: int, node: GraphNode) -> None:
         slot, read, name = self._flow.first + place, operands(node), _name(node)
         made = sum(map(form_bytes, result_forms(node)))
         if slot in self._casts:
@@ -149,14 +157,14 @@ class _Walk:
         """An empty one for a value that is several tensors: only `getitem` reads those."""
         return self._flow.forms[slot] or _EMPTY
 
-    def _shares_memory(self, node: Node, source: int) -> bool:
+    def _shares_memory(self, node: GraphNode, source: int) -> bool:
         if node.operation in CASTS:
             return node.operation != "_to_copy.default" and node.result == self._flow.forms[source]
         if _name(node) in _COPY_IF_STRIDED and source in self._strided:
             return False
         return family_of(node) in ("view", "write") or _drops_nothing(node)
 
-    def _scratch(self, node: Node, read: list[int], made: int) -> int:
+    def _scratch(self, node: GraphNode, read: list[int], made: int) -> int:
         family, name, forms = family_of(node), _name(node), list(map(self._form, read))
         if family == "view":
             return 0
@@ -181,7 +189,7 @@ class _Walk:
             scratch += _attention_bytes(node, forms, self._perturbed)[1]
         return scratch
 
-    def _add_backward(self, place: int, node: Node, read: list[int], made: int) -> None:
+    def _add_backward(self, place: int, node: GraphNode, read: list[int], made: int) -> None:
         slot, name = self._flow.first + place, _name(node)
         self._differentiable.add(slot)
         beside = _SAVED_BESIDE.get(name, 0) * 4 * sum(math.prod(form.shape) for form in result_forms(node))
@@ -201,7 +209,7 @@ class _Walk:
         inputs = [form_bytes(self._form(one)) for one in read if one in self._differentiable]
         self.temporaries[-1] = _TEMPORARIES.get(name, 1) * max([made, *inputs])
 
-    def _saved_by(self, node: Node, slot: int, read: list[int]) -> list[int]:
+    def _saved_by(self, node: GraphNode, slot: int, read: list[int]) -> list[int]:
         name, family = _name(node), family_of(node)
         if family == "view" or name in _SAVE_NOTHING or name == "dropout" or node.operation == LINEAR_CROSS_ENTROPY:
             return []
@@ -214,13 +222,18 @@ class _Walk:
         return [*read, slot] if family in ("attention", "recurrent") else read
 
 
-def _attention_bytes(node: Node, forms: list[Form], perturbed: bool) -> tuple[int, int]:
+def _attention_bytes(node: GraphNode, forms: list[Form], perturbed: bool) -> tuple[int, int]:
     """What `scaled_dot_product_attention` saves beside its operands and result, and its scratch memory."""
     if len(forms) < 3 or min(len(form.shape) for form in forms[:2]) < 2:
         return 0, 0
     query, key = forms[:2]
     scores = math.prod(query.shape[:-1]) * key.shape[-2]
     if len(node.args) > 4 and node.args[4]:
+        causal, grouped = bool(node.args[5:] and node.args[5]), bool(node.named.get("enable_gqa"))
+        regular = is_regular_attention([form.shape for form in forms], causal=causal, grouped=grouped)
+        if regular and scores > SCORES_MAX and type(node.args[4]) is float and 0 < node.args[4] <= DROPOUT_MAX:
+            operands = 4 * 4 * sum(math.prod(form.shape) for form in forms)
+            return 0, operands + unfused_attention_bytes(scores, perturbed, drops=True)
         return _ATTENTION_MATRICES * 4 * scores, 2 * 4 * scores
     mask = SIZES[query.dtype] * math.prod(forms[3].shape) if len(forms) > 3 else 0
     repeated = 2 * form_bytes(query) if node.named.get("enable_gqa") else 0
@@ -257,7 +270,7 @@ def _uncut_ranges(document: Document, graph: Graph, flow: Dataflow) -> list[tupl
     ]
 
 
-def _may_alias(node: Node) -> list[int]:
+def _may_alias(node: GraphNode) -> list[int]:
     """The operands that a node's result may share memory with."""
     name = _name(node)
     if node.operation == "div.out":
@@ -272,9 +285,9 @@ def _is_float(form: Form) -> bool:
     return form.dtype.startswith(("float", "bfloat", "complex"))
 
 
-def _drops_nothing(node: Node) -> bool:
+def _drops_nothing(node: GraphNode) -> bool:
     return node.operation == "dropout.default" and not all(node.args[1:])
 
 
-def _name(node: Node) -> str:
+def _name(node: GraphNode) -> str:
     return node.operation.partition(".")[0]

@@ -1,6 +1,7 @@
 """Attention for a block of heads and queries at a time, where no fused kernel can take the whole call.
 
-Only one block's scores and mask exist at once. Nothing of a block is saved: the backward pass computes it again.
+Only one block's scores and mask exist at once. Nothing of a block is saved: the backward pass computes it again,
+with the same dropout mask. With dropout the blocks follow from the shapes alone, so every device draws the same masks.
 """
 
 from __future__ import annotations
@@ -20,7 +21,8 @@ from torch.backends import cuda
 from torch.nn import functional
 from torch.utils._python_dispatch import _disable_current_modes
 
-from .fused import QUERIES_MAX, SCORES_MAX
+from .draws import Draws
+from .fused import QUERIES_MAX, SCORES_MAX, is_regular_attention
 
 _Index = tuple[slice, ...]
 
@@ -33,6 +35,7 @@ class Scoring:
     causal: bool = False
     window: int | None = None  # of causal attention: how many tokens a query sees, itself included
     softcap: float | None = None
+    dropout: float = 0.0  # below 1
 
 
 def attention(
@@ -41,8 +44,7 @@ def attention(
     """`scaled_dot_product_attention` without dropout, in blocks where PyTorch would hold large matrices."""
     if isinstance(mask, Tensor) and mask.is_cuda and mask.requires_grad and not query.requires_grad:
         query = query.detach().requires_grad_()  # CUDA's kernel saves nothing for the gradient of a mask alone
-    regular = _is_regular(query, key, value, mask, grouped) and not (scoring.causal and mask is not None)
-    large = regular and math.prod(query.shape[:3]) * key.shape[2] > SCORES_MAX
+    large = is_large(query, key, value, mask, scoring, grouped=grouped)
     if large and not _is_fused(query, key, value, mask, scoring.causal):
         if not _is_fused_ungrouped(query, key, value, mask, scoring.causal):
             return blockwise_attention(query, key, value, scoring, mask=mask)
@@ -60,26 +62,27 @@ def blockwise_attention(
     *,
     mask: Tensor | None = None,
     sequence: Tensor | None = None,
+    draws: Draws | None = None,
 ) -> Tensor:
     """Operands and result are [rows, heads, tokens, width]. Attention is either causal or has a `mask`, or neither.
-    With `sequence` [rows, tokens], a query of causal attention sees only keys with its own number."""
+    With `sequence` [rows, tokens], a query of causal attention sees only keys with its own number.
+    Dropout takes its masks from `draws`, or else from a stream that torch's generator seeds."""
+    if not scoring.dropout:
+        draws = None
+    elif draws is None:
+        draws = Draws("step", int(torch.randint(2**62, ())))
     mask = None if mask is None else mask[(None,) * (4 - mask.dim())]
-    mixed: Tensor = _Function.apply(scoring, sequence, query, key, value, mask)  # type: ignore[no-untyped-call]
+    mixed: Tensor = _Function.apply(scoring, draws, sequence, query, key, value, mask)  # type: ignore[no-untyped-call]
     return mixed
 
 
-def _is_regular(query: Tensor, key: Tensor, value: Tensor, mask: Any, grouped: bool) -> bool:
-    """Whether only the mask is broadcast. All other calls, the invalid ones too, are left to PyTorch."""
-    if not all(isinstance(one, Tensor) and one.dim() == 4 and one.numel() for one in (query, key, value)):
+def is_large(query: Tensor, key: Tensor, value: Tensor, mask: Any, scoring: Scoring, *, grouped: bool) -> bool:
+    """Whether the call has more scores than one block, and can be cut into blocks."""
+    operands = [query, key, value] if mask is None else [query, key, value, mask]
+    if not all(isinstance(one, Tensor) for one in operands):
         return False
-    heads_match = query.shape[1] % key.shape[1] == 0 if grouped else query.shape[1] == key.shape[1]
-    if not heads_match or len(query) != len(key) or key.shape[:3] != value.shape[:3]:
-        return False
-    if mask is None:
-        return True
-    scores = *query.shape[:3], key.shape[2]
-    sides = zip(reversed(mask.shape), reversed(scores), strict=False) if isinstance(mask, Tensor) else None
-    return sides is not None and 2 <= mask.dim() <= 4 and all(side in (1, whole) for side, whole in sides)
+    regular = is_regular_attention([one.shape for one in operands], causal=scoring.causal, grouped=grouped)
+    return regular and math.prod(query.shape[:3]) * key.shape[2] > SCORES_MAX
 
 
 def _is_fused(query: Tensor, key: Tensor, value: Tensor, mask: Tensor | None, causal: bool) -> bool:
@@ -122,6 +125,7 @@ def _blocks(query: Tensor, key: Tensor, value: Tensor, mask: Tensor | None, scor
     if (
         query.is_cuda
         and scoring.softcap is None
+        and not scoring.dropout
         and mask is None
         and _is_fused_ungrouped(query, key, value, None, False)
     ):
@@ -142,7 +146,7 @@ def _blocks(query: Tensor, key: Tensor, value: Tensor, mask: Tensor | None, scor
         )
 
 
-def _attend(block: _Block, scoring: Scoring, sequence: Tensor | None, pieces: list[Any]) -> Tensor:
+def _attend(block: _Block, scoring: Scoring, draws: Draws | None, sequence: Tensor | None, pieces: list[Any]) -> Tensor:
     query: Tensor = pieces[0]
     key, value, mask = _repeated(pieces[1], query), _repeated(pieces[2], query), pieces[3]
     if scoring.causal:
@@ -153,33 +157,48 @@ def _attend(block: _Block, scoring: Scoring, sequence: Tensor | None, pieces: li
             mask = mask & (other > own[:, None] - scoring.window)
         if sequence is not None:
             mask = mask & (sequence[rows, None, queries, None] == sequence[rows, None, None, keys])
-    if scoring.softcap is None:
+    if scoring.softcap is None and draws is None:
         return functional.scaled_dot_product_attention(query, key, value, mask, scale=scoring.scale)
-    scale = scoring.scale or query.shape[3] ** -0.5
-    scores = (query.float() @ key.float().mT * (scale / scoring.softcap)).tanh() * scoring.softcap
-    shares = scores.masked_fill(~mask, -math.inf).softmax(-1).to(value.dtype)
+    scale = query.shape[3] ** -0.5 if scoring.scale is None else scoring.scale
+    scores = query.float() @ key.float().mT * (scale / (scoring.softcap or 1))
+    if scoring.softcap is not None:
+        scores = scores.tanh() * scoring.softcap
+    shares = masked_softmax(scores, mask).to(value.dtype)
+    del scores
+    if draws is not None:
+        shares = draws.dropout(shares, scoring.dropout)
     return (shares.float() @ value.float()).to(value.dtype)
+
+
+def masked_softmax(scores: Tensor, mask: Tensor | None) -> Tensor:
+    """As in `scaled_dot_product_attention`, a query that sees no key gets zeros."""
+    if mask is not None:
+        scores = scores.masked_fill(~mask, -math.inf) if mask.dtype == torch.bool else scores + mask
+    shares: Tensor = torch.ops.aten._safe_softmax(scores, -1)
+    return shares
 
 
 class _Function(torch.autograd.Function):
     @staticmethod
-    def forward(ctx: Any, scoring: Scoring, sequence: Tensor | None, *operands: Any) -> Tensor:
+    def forward(ctx: Any, scoring: Scoring, draws: Draws | None, sequence: Tensor | None, *operands: Any) -> Tensor:
         ctx.save_for_backward(sequence, *operands)
-        ctx.scoring = scoring
+        ctx.scoring, ctx.draws = scoring, draws and draws.fork()
         query, _, value, _ = operands
         # tokens before heads, as the fused kernels have it and the next layer reads it
         mixed: Tensor = query.new_empty(len(query), query.shape[2], query.shape[1], value.shape[3]).transpose(1, 2)
         with _as_one_kernel(operands) as (query, key, value, mask):
             for block in _blocks(query, key, value, mask, scoring):
                 pairs = zip((query, key, value, mask), block.indices(mask), strict=True)
-                mixed[block.queries] = _attend(block, scoring, sequence, [_piece(one, at, False) for one, at in pairs])
+                pieces = [_piece(one, at, False) for one, at in pairs]
+                mixed[block.queries] = _attend(block, scoring, draws, sequence, pieces)
         return mixed.detach()
 
     @staticmethod
     @once_differentiable
     def backward(ctx: Any, outer: Tensor) -> tuple[Tensor | None, ...]:
         sequence, *saved = ctx.saved_tensors
-        wanted = [at for at, needed in enumerate(ctx.needs_input_grad[2:]) if needed]
+        draws = ctx.draws and ctx.draws.fork()
+        wanted = [at for at, needed in enumerate(ctx.needs_input_grad[3:]) if needed]
         # a query lies in one block, and the others are sums over several
         wide = torch.promote_types(outer.dtype, torch.float32)
         totals = {at: torch.zeros_like(saved[at], dtype=wide if at else outer.dtype) for at in wanted}
@@ -190,11 +209,12 @@ class _Function(torch.autograd.Function):
                 pieces = [_piece(one, indices[at], at in wanted) for at, one in enumerate(operands)]
                 # the hooks of whoever recomputes the whole step must not see this small graph
                 with torch.enable_grad(), saved_tensors_hooks(Tensor.detach, lambda saved: saved):
-                    mixed = _attend(block, ctx.scoring, sequence, pieces)
+                    mixed = _attend(block, ctx.scoring, draws, sequence, pieces)
                 found = torch.autograd.grad(mixed, [pieces[at] for at in wanted], outer[block.queries])
                 for at, gradient in zip(wanted, found, strict=True):
                     totals[at][indices[at]].add_(gradient)
-        return None, None, *(totals.pop(at).to(one.dtype) if at in wanted else None for at, one in enumerate(saved))
+        gradients = [totals.pop(at).to(one.dtype) if at in wanted else None for at, one in enumerate(saved)]
+        return None, None, None, *gradients
 
 
 @contextmanager

@@ -19,7 +19,7 @@ from torch.autograd.graph import saved_tensors_hooks
 
 from ...protocol.errors import LocalError
 from .dataflow import Dataflow, deferred_casts, mutable_values, operands
-from .document import Document, Form, Graph, Node
+from .document import Document, Form, Graph, GraphNode
 from .drawn import DRAWN
 from .draws import Draws
 from .edges import EDGES, POOL, TOP_K, Edges, top_k
@@ -30,7 +30,7 @@ from .interruption import INTERRUPTION, Interrupted
 from .operations import operations
 from .operators import function_of
 from .peak import Groups
-from .recompute import PassState, run_group
+from .recompute import PassState, Tap, run_group
 from .stored_weights import StoredWeight, Weight, before_widening, deferred_cast, embedding, materialized, pack, unpack
 from .upcasting import needs_upcast, upcast
 
@@ -62,7 +62,7 @@ _ALIKE: Mapping[str, Callable[..., Tensor]] = {
     "copysign.Tensor": _copysign,
     "batch_norm.default": _batch_norm,
 }
-"""Made alike on all machines, or an order could have honest ones condemn one another. What is no number has a sign that
+"""Made alike on all machines, or an order could have honest ones disagree. What is no number has a sign that
 depends on a processor's instructions: here it has none. The variance of numbers that lie in another order is
 a difference of squares on processors, of which nothing may be left, and none on graphics cards."""
 
@@ -164,11 +164,12 @@ class Calls:
         draws: Draws | None,
         edges: Edges | None = None,
         recomputed: Groups = (),
+        tap: Tap | None = None,
     ) -> dict[str, Tensor]:
         """The outputs by name. Without `draws`, torch's own generator serves, and nothing may be `recomputed`: see
         `RecomputePlan`. Raises LocalError for a false claim."""
         given = [*(tensors[name] for name in self._names), *(batch[name] for name in self._inputs)]
-        state = PassState(dict(enumerate(given)), draws, edges)
+        state = PassState(dict(enumerate(given)), draws, edges, tap)
         before = [] if self._confirmed else self._versions(tensors)
         for segments in recomputed:
             run_group(self, segments, state)
@@ -183,6 +184,7 @@ class Calls:
     def execute(self, places: range, state: PassState) -> None:
         """Run some consecutive nodes."""
         values, draws, edges = state.values, state.draws, state.edges
+        tap = state.tap
         outer = enabled = torch.is_grad_enabled()
         try:
             for place in places:
@@ -202,6 +204,8 @@ class Calls:
                 del args, named  # converted weights must not outlive their use
                 if not self._confirmed:
                     _confirm(node, values[self._first + place], place)
+                if tap is not None and tap.place == place:
+                    values[self._first + place] = tap.see(materialized(values[self._first + place]))
                 for slot in call.over:
                     del values[slot]
         finally:
@@ -242,7 +246,7 @@ def _meet(edges: Edges, call: _Call, operation: str, args: list[Any]) -> Callabl
     return edges.pool if operation == POOL else call.function
 
 
-def _call(node: Node, device: torch.device, written: bool) -> _Call:
+def _call(node: GraphNode, device: torch.device, written: bool) -> _Call:
     function = function_of((_SEEN if written else _RESHAPED).get(node.operation, node.operation))
     function = embedding_bag(node) if node.operation == EMBEDDING_BAG else _ALIKE.get(node.operation, function)
     if device.type == "cuda" and may_lack_kernel(node):
@@ -275,7 +279,7 @@ def _slots(value: Any) -> list[int]:
     return [slot for one in value for slot in _slots(one)] if type(value) is list else []
 
 
-def _confirm(node: Node, result: Any, place: int) -> None:
+def _confirm(node: GraphNode, result: Any, place: int) -> None:
     found = forms_of(result)
     if found != (node.result, node.results):
         claimed, given = (one[1] if one[1] is not None else one[0] for one in ((node.result, node.results), found))

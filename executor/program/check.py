@@ -15,7 +15,7 @@ from typing import NoReturn
 from ...protocol.errors import LocalError
 from ...protocol.limits.compute import METRICS_MAX
 from ..limits import ACTIVATION_MAX_BYTES, ELEMENTS_MAX, LIST_MAX, OPERATIONS_MAX, SHAPES_NODES_MAX
-from .document import Document, Form, Graph, Held, Input, Node, decode_document
+from .document import Document, Form, Graph, GraphNode, Input, ModelTensor, decode_document
 from .fused import FUSED
 from .operations import SIZES, Operation, fits, operations, references
 
@@ -118,7 +118,7 @@ def read_model(blob: bytes | memoryview) -> tuple[Document, Pass]:
 def _read(blob: bytes | memoryview) -> Document:
     """A document whose parts fit one another, its graphs still unchecked."""
     document = decode_document(blob)
-    kinds: dict[str, Held] = {}
+    kinds: dict[str, ModelTensor] = {}
     for held in document.tensors:
         if held.name in kinds:
             _refuse("tensors", f"has {held.name!a} twice")
@@ -141,7 +141,7 @@ def _refuse(place: str, message: str, fix: str = "capture it again") -> NoReturn
     raise LocalError(message, field=f"program.{place}", fix=fix)
 
 
-def form_bytes(form: Form | Held | Input) -> int:
+def form_bytes(form: Form | ModelTensor | Input) -> int:
     """Size of a tensor."""
     return math.prod(form.shape) * SIZES[form.dtype]
 
@@ -175,7 +175,7 @@ def _check_graph(graph: Graph, document: Document, name: str) -> Pass:
 class _Walk:
     """Along the nodes, with the claimed form of each value so far."""
 
-    def __init__(self, tensors: Sequence[Held], inputs: Sequence[Input], place: str) -> None:
+    def __init__(self, tensors: Sequence[ModelTensor], inputs: Sequence[Input], place: str) -> None:
         self.known: list[Form | tuple[Form | None, ...] | None] = [Form(one.dtype, one.shape) for one in tensors]
         self.known += [Form(one.dtype, one.shape) for one in inputs]
         self._written = {slot for slot, held in enumerate(tensors) if held.kind == "written"}
@@ -184,7 +184,7 @@ class _Walk:
         for slot in range(len(self.known)):
             self._measure(slot, "")
 
-    def add(self, place: int, node: Node) -> None:
+    def add(self, place: int, node: GraphNode) -> None:
         """Check one node, and count what it costs."""
         where = f"[{place}] {node.operation[:60]!a}"
         operation = operations().get(node.operation)
@@ -216,7 +216,7 @@ class _Walk:
                 "use a smaller batch or model",
             )
 
-    def _fused_operations(self, node: Node, where: str) -> int:
+    def _fused_operations(self, node: GraphNode, where: str) -> int:
         try:
             return FUSED[node.operation](node, self.known).operations
         except ValueError as error:
@@ -228,7 +228,7 @@ class _Walk:
             _refuse(self._place + where, "refers to a value that is not a tensor")
         return form
 
-    def _check_arguments(self, operation: Operation, node: Node, where: str) -> None:
+    def _check_arguments(self, operation: Operation, node: GraphNode, where: str) -> None:
         if not operation.needed <= len(node.args) <= len(operation.places):
             _refuse(self._place + where, f"has {len(node.args)} arguments, but takes {len(operation.places)}")
         pairs = [*zip(operation.places, node.args, strict=False)]
@@ -238,7 +238,7 @@ class _Walk:
             if not kind or not fits(kind, value, len(self.known)):
                 _refuse(self._place + where, f"cannot take {ascii(value)[:60]}")
 
-    def _check_effects(self, node: Node, where: str) -> None:
+    def _check_effects(self, node: GraphNode, where: str) -> None:
         """What torch would do without a trace, for minutes, or otherwise with each batch."""
         if self._varies(node, where):
             fix = "pass the number of classes, and multiply by a mask instead of selecting"
@@ -263,14 +263,14 @@ class _Walk:
             if not whole or _pieces(node, self._form(whole[0], where)) > LIST_MAX:
                 _refuse(self._place + where, f"makes more than {LIST_MAX} pieces")
 
-    def _varies(self, node: Node, where: str) -> bool:
+    def _varies(self, node: GraphNode, where: str) -> bool:
         """Whether numbers decide about its shape: the first batch would say nothing about the memory of later ones."""
         if node.operation == "one_hot.default":
             return len(node.args) < 2 or node.args[1] < 0
         chosen = references(node.args[1:]) if node.operation == "index.Tensor" else []
         return any(self._form(slot, where).dtype in ("bool", "uint8") for slot in chosen)
 
-    def _fits_norm(self, node: Node, where: str) -> bool:
+    def _fits_norm(self, node: GraphNode, where: str) -> bool:
         """Whether there is one length for each row: torch does not look, and reads beyond their end."""
         forms = [self._form(slot, where) for slot in references(node.args[:2])]
         dim = node.args[2] if len(node.args) > 2 else 0
@@ -279,7 +279,7 @@ class _Walk:
         rows, lengths = forms
         return lengths == Form(rows.dtype, tuple(side if at == dim else 1 for at, side in enumerate(rows.shape)))
 
-    def _fits_lstm(self, node: Node, where: str) -> bool:
+    def _fits_lstm(self, node: GraphNode, where: str) -> bool:
         """Whether each state and weight has the shape that its place wants: torch does not look, and writes beyond
         their ends."""
         if not references(node.args[:1]):
@@ -306,7 +306,7 @@ class _Walk:
         return forms
 
 
-def _pieces(node: Node, form: Form) -> int:
+def _pieces(node: GraphNode, form: Form) -> int:
     """How many results a division of a tensor has."""
     if node.operation in _COUNTED:
         return int(node.args[1])

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from .document import Form, Graph, Held, Node
+from .document import Form, Graph, GraphNode, ModelTensor
 from .operations import operations, references
 
 CASTS = ("_to_copy.default", "to.device", "to.dtype", "to.dtype_layout", "type_as.default")
@@ -13,33 +13,33 @@ FLOAT_TYPES = "float32", "bfloat16", "float16"  # in which a frozen weight may b
 _PRODUCT_FAMILIES = ("attention", "convolution", "einsum", "matmul", "recurrent")
 
 
-def family_of(node: Node) -> str:
+def family_of(node: GraphNode) -> str:
     """Its family in the table of operations; "" for a candidate that is not in it yet."""
     known = operations().get(node.operation)
     return "" if known is None else known.family
 
 
-def is_product(node: Node) -> bool:
+def is_product(node: GraphNode) -> bool:
     """Whether it multiplies matrices: the operations whose cost depends on the precision."""
     return family_of(node) in _PRODUCT_FAMILIES
 
 
-def is_view(node: Node) -> bool:
+def is_view(node: GraphNode) -> bool:
     """Whether its result may share the memory of its first argument, which it leaves as it is."""
     return family_of(node) == "view"
 
 
-def is_write(node: Node) -> bool:
+def is_write(node: GraphNode) -> bool:
     """Whether it changes its first argument in place."""
     return node.operation.partition(".")[0].endswith("_") and not node.operation.startswith("__")
 
 
-def operands(node: Node) -> list[int]:
+def operands(node: GraphNode) -> list[int]:
     """The values that it reads."""
     return references([node.args, *node.named.values()])
 
 
-def result_forms(node: Node) -> list[Form]:
+def result_forms(node: GraphNode) -> list[Form]:
     """The tensors that it gives."""
     return [form for form in (node.result, *(node.results or ())) if form is not None]
 
@@ -53,15 +53,15 @@ def renumbered(value: Any, number: Callable[[int], int]) -> Any:
     return [renumbered(one, number) for one in value] if isinstance(value, list) else value
 
 
-def cast_node(source: int, form: Form, grad: bool | None) -> Node:
+def cast_node(source: int, form: Form, grad: bool | None) -> GraphNode:
     """A copy of value `source` in the type of `form`."""
-    return Node("_to_copy.default", [{"v": source}], {"dtype": {"dtype": form.dtype}}, grad, form)
+    return GraphNode("_to_copy.default", [{"v": source}], {"dtype": {"dtype": form.dtype}}, grad, form)
 
 
 class Dataflow:
     """The values of one checked graph, by number: the model's tensors, the inputs, then one for each node."""
 
-    def __init__(self, tensors: Sequence[Held], graph: Graph) -> None:
+    def __init__(self, tensors: Sequence[ModelTensor], graph: Graph) -> None:
         self.forms: list[Form | None] = [Form(held.dtype, held.shape) for held in tensors]
         self.forms += [Form(one.dtype, one.shape) for one in graph.inputs]
         self.first = len(self.forms)
@@ -88,7 +88,7 @@ class Dataflow:
         return self.owners[slot] in self._written
 
 
-def mutable_values(tensors: Sequence[Held], graph: Graph, flow: Dataflow) -> dict[int, int]:
+def mutable_values(tensors: Sequence[ModelTensor], graph: Graph, flow: Dataflow) -> dict[int, int]:
     """The buffers and inputs that may change, and what writes to them return, each with the tensor that it is."""
     inputs = range(len(tensors), flow.first)
     found = {slot: slot for slot, held in enumerate(tensors) if held.kind == "written"}
@@ -100,7 +100,7 @@ def mutable_values(tensors: Sequence[Held], graph: Graph, flow: Dataflow) -> dic
     return found
 
 
-def deferred_casts(tensors: Sequence[Held], graph: Graph, flow: Dataflow) -> set[int]:
+def deferred_casts(tensors: Sequence[ModelTensor], graph: Graph, flow: Dataflow) -> set[int]:
     """The values that are only a frozen weight in another floating-point type. They are computed at each use."""
     frozen, casts = {slot for slot, held in enumerate(tensors) if held.kind == "fixed"}, set[int]()
     for slot, node in enumerate(graph.nodes, flow.first):

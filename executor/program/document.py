@@ -43,7 +43,7 @@ class Form(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=T
     shape: Shape
 
 
-class Held(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class ModelTensor(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """A tensor of the model, by its name in `module.state_dict()`."""
 
     name: Name
@@ -69,7 +69,7 @@ class Still(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
     end: Side
 
 
-class Node(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class GraphNode(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """One operation."""
 
     operation: Name
@@ -85,7 +85,7 @@ class Graph(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """From a batch to named results; `loss` is one of them, others that are single numbers are metrics."""
 
     inputs: Annotated[tuple[Input, ...], Meta(min_length=1, max_length=INPUTS_MAX)]
-    nodes: Annotated[tuple[Node, ...], Meta(max_length=NODES_MAX)]
+    nodes: Annotated[tuple[GraphNode, ...], Meta(max_length=NODES_MAX)]
     outputs: Annotated[dict[Name, Side], Meta(min_length=1, max_length=OUTPUTS_MAX)]
 
 
@@ -95,7 +95,7 @@ class Document(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     version: Literal[1]
     torch: Annotated[str, Meta(pattern=r"^\d{1,3}\.\d{1,3}\Z")]
     """Whose operations these are: another version may understand them otherwise."""
-    tensors: Annotated[tuple[Held, ...], Meta(max_length=HELD_MAX)]
+    tensors: Annotated[tuple[ModelTensor, ...], Meta(max_length=HELD_MAX)]
     evaluation: Graph
     training: Graph | None = None
     still: Annotated[tuple[Still, ...], Meta(max_length=HELD_MAX)] = ()

@@ -14,8 +14,10 @@ import torch
 from torch import Tensor
 from torch.nn import functional
 
-from .blockwise_attention import Scoring, attention
+from .blockwise_attention import Scoring, attention, blockwise_attention, is_large, masked_softmax
 from .draws import CPU, Draws
+from .fused import DROPOUT_MAX, PACKED_ATTENTION
+from .packed_attention import packed_attention
 
 _ALPHA = 1.7580993408473766
 """What SELU tends to for very negative numbers, with its sign changed: alpha dropout sets units to that."""
@@ -142,18 +144,18 @@ def _attention(
     scale: float | None = None,
     enable_gqa: bool = False,
 ) -> Tensor:
+    scoring = Scoring(scale, is_causal, dropout=dropout_p)
     if dropout_p == 0:
-        return attention(query, key, value, attn_mask, Scoring(scale, is_causal), grouped=enable_gqa)
+        return attention(query, key, value, attn_mask, scoring, grouped=enable_gqa)
+    if 0 < dropout_p <= DROPOUT_MAX and is_large(query, key, value, attn_mask, scoring, grouped=enable_gqa):
+        return blockwise_attention(query, key, value, scoring, mask=attn_mask, draws=draws)
     if enable_gqa:
         groups = query.shape[-3] // key.shape[-3]
         key, value = key.repeat_interleave(groups, -3), value.repeat_interleave(groups, -3)
     scores = query @ key.transpose(-2, -1) * (1 / math.sqrt(query.shape[-1]) if scale is None else scale)
     if is_causal:
         attn_mask = torch.ones(scores.shape[-2:], dtype=torch.bool, device=scores.device).tril()
-    if attn_mask is not None:
-        hidden = attn_mask.dtype == torch.bool
-        scores = scores.masked_fill(~attn_mask, -math.inf) if hidden else scores + attn_mask
-    return _dropout(draws, scores.softmax(-1), dropout_p, True) @ value
+    return _dropout(draws, masked_softmax(scores, attn_mask), dropout_p, True) @ value
 
 
 def _recurrent(name: str) -> Callable[..., tuple[Tensor, ...]]:
@@ -192,6 +194,7 @@ def _recurrent(name: str) -> Callable[..., tuple[Tensor, ...]]:
 
 
 DRAWN: Mapping[str, Callable[..., Any]] = {
+    PACKED_ATTENTION: lambda draws, *args, **named: packed_attention(*args, **named, draws=draws),
     "alpha_dropout.default": _alpha_dropout,
     "bernoulli.default": _bernoulli,
     "bernoulli_.Tensor": _bernoulli_,

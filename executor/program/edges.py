@@ -100,7 +100,7 @@ class Watched:
     """Notes the sides as they fall.
 
     A `cautious` one leaves out all of which a worker may have told nothing: where many numbers are rounding alone, they
-    may all have been exactly on the edge there. Who took them for settled would condemn it.
+    may all have been exactly on the edge there. Who took them for settled would reject it.
     """
 
     def __init__(self, *, cautious: bool = False) -> None:

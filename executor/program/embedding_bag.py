@@ -13,13 +13,13 @@ from typing import Any
 import torch
 from torch import Tensor
 
-from .document import Node
+from .document import GraphNode
 
 EMBEDDING_BAG = "embedding_bag.padding_idx"
 _MODE, _MAX = 4, 2  # the argument's position, and its value for maxima
 
 
-def embedding_bag(node: Node) -> Callable[..., tuple[Tensor, ...]]:
+def embedding_bag(node: GraphNode) -> Callable[..., tuple[Tensor, ...]]:
     """The function to call for `node`."""
     declared = {at: form.shape for at, form in enumerate(node.results or ()) if form}
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from ..limits import LIST_MAX
-from .document import Form, Node
+from .document import Form, GraphNode
 from .operations import SIZES, is_integer, references
 
 LINEAR_CROSS_ENTROPY = "cyxnode::linear_cross_entropy.default"
@@ -22,6 +22,7 @@ GATED_DELTA_RULE = "cyxnode::gated_delta_rule.default"
 IGNORED = -100  # the target of a token that has no loss
 SCORES_MAX = 1 << 23  # attention scores that exist at once where no kernel fuses them
 QUERIES_MAX = 1_024  # of one block of attention
+DROPOUT_MAX = 1 - 2**-16  # masks are made of 16-bit numbers
 DELTA_CHUNK = 64  # tokens whose updates of the state the gated delta rule solves together; a power of 2
 _LOGITS_MAX = 1 << 25  # that exist at once
 _CHUNK_TOKENS_MAX = 512
@@ -58,7 +59,8 @@ def loss_chunks(classes: int, width: int) -> tuple[int, int]:
 
 @dataclass(frozen=True, slots=True)
 class LinearCrossEntropy:
-    """A call of `linear_cross_entropy.py`. It saves only gradients: none of its operands."""
+    """A call of `linear_cross_entropy.py`. It saves gradients, and its operands only for a loss per token with a
+    trained weight."""
 
     product_type: str
     tokens: int
@@ -66,9 +68,10 @@ class LinearCrossEntropy:
     width: int  # of all terms together
     capped: bool
     differentiable: Mapping[int, Form]  # the inputs and the weights, by their numbers
+    weights_in_backward: tuple[int, ...]  # those whose gradient, if they need one, only the backward pass computes
 
     @classmethod
-    def of(cls, node: Node, forms: Sequence[Any]) -> LinearCrossEntropy:
+    def of(cls, node: GraphNode, forms: Sequence[Any]) -> LinearCrossEntropy:
         """Raises ValueError."""
         inputs, weights = ([_form(one, forms, 2) for one in listed] for listed in node.args[:2])
         target = _form(node.args[2], forms, 1)
@@ -82,7 +85,8 @@ class LinearCrossEntropy:
         _require_positive(node, "scale", "softcap")
         slots = [one["v"] for listed in node.args[:2] for one in listed]
         width, capped = sum(x.shape[1] for x in inputs), node.named.get("softcap") is not None
-        return cls(dtype, tokens, classes, width, capped, {slot: forms[slot] for slot in slots})
+        late = tuple(slots[len(inputs) :]) if node.named.get("per_token") else ()
+        return cls(dtype, tokens, classes, width, capped, {slot: forms[slot] for slot in slots}, late)
 
     @property
     def operations(self) -> int:
@@ -91,7 +95,9 @@ class LinearCrossEntropy:
         return self.tokens * self.classes * (2 * self.width + 8) + (rounds - 1) * _CALL_FLOP
 
     def saved_bytes(self, trained: Callable[[int], bool]) -> int:
-        return sum(4 * math.prod(form.shape) for slot, form in self.differentiable.items() if trained(slot))
+        gradients = sum(4 * math.prod(form.shape) for slot, form in self.differentiable.items() if trained(slot))
+        operands = sum(SIZES[form.dtype] * math.prod(form.shape) for form in self.differentiable.values())
+        return gradients + operands * any(map(trained, self.weights_in_backward))
 
     def scratch_bytes(self, *, perturbed: bool = False) -> int:
         tokens, rows = loss_chunks(self.classes, self.width)
@@ -113,9 +119,10 @@ class PackedAttention:
     width: int  # of a head: the larger of key and value
     sequences: int  # of a row, at most
     window: int
+    drops: bool
 
     @classmethod
-    def of(cls, node: Node, forms: Sequence[Any]) -> PackedAttention:
+    def of(cls, node: GraphNode, forms: Sequence[Any]) -> PackedAttention:
         """Raises ValueError."""
         query, key, value = (_form(one, forms, 4) for one in node.args[:3])
         rows, heads, tokens, width = query.shape
@@ -128,8 +135,10 @@ class PackedAttention:
         _require(counted, f"from 1 to {LIST_MAX} sequences in all rows together")
         _require(window is None or is_integer(window, 1), "a window of at least 1")
         _require_positive(node, "scale", "softcap")
-        width = max(width, value.shape[3])
-        return cls(query.dtype, rows, heads, tokens, width, node.named["sequences"], min(window or tokens, tokens))
+        dropout = node.named.get("dropout", 0)
+        _require(type(dropout) in (int, float) and 0 <= dropout <= DROPOUT_MAX, "a dropout from 0 to below 1")
+        width, window = max(width, value.shape[3]), min(window or tokens, tokens)
+        return cls(query.dtype, rows, heads, tokens, width, node.named["sequences"], window, dropout > 0)
 
     @property
     def operations(self) -> int:
@@ -149,13 +158,29 @@ class PackedAttention:
         sequences = self.rows * self.sequences
         splits, padded = -(-_SM_MAX // (sequences * self.heads)), self.rows * self.tokens + 128 * sequences
         flash = 4 * splits * padded * self.heads * self.width + 12 * self._elements
-        blocks = 16 * self._elements + unfused_attention_bytes(self.rows * self.heads * self.tokens**2, perturbed)
+        scores = self.rows * self.heads * self.tokens**2
+        blocks = 16 * self._elements + unfused_attention_bytes(scores, perturbed, drops=self.drops)
         return max(blocks, flash if self.product_type == "bfloat16" else 0)
 
 
-def unfused_attention_bytes(scores: int, perturbed: bool) -> int:
+def unfused_attention_bytes(scores: int, perturbed: bool, *, drops: bool = False) -> int:
     """The scratch memory of `blockwise_attention.py` for matrices of so many scores in all."""
-    return (8 if perturbed else 5) * 4 * min(scores, SCORES_MAX)
+    return (8 if perturbed or drops else 5) * 4 * min(scores, SCORES_MAX)
+
+
+def is_regular_attention(shapes: Sequence[Sequence[int]], *, causal: bool, grouped: bool) -> bool:
+    """By the shapes of query, key, value and perhaps a mask: whether only the mask is broadcast. All other calls of
+    `scaled_dot_product_attention`, the invalid ones too, are not cut into blocks."""
+    query, key, value, *masks = shapes
+    if not all(len(one) == 4 and all(one) for one in (query, key, value)):
+        return False
+    heads_match = query[1] % key[1] == 0 if grouped else query[1] == key[1]
+    if not heads_match or query[0] != key[0] or key[:3] != value[:3]:
+        return False
+    if not masks:
+        return True
+    sides = zip(reversed(masks[0]), reversed((*query[:3], key[2])), strict=False)
+    return not causal and 2 <= len(masks[0]) <= 4 and all(side in (1, whole) for side, whole in sides)
 
 
 @dataclass(frozen=True, slots=True)
@@ -169,7 +194,7 @@ class ExpertLinear:
     inputs: int
 
     @classmethod
-    def of(cls, node: Node, forms: Sequence[Any]) -> ExpertLinear:
+    def of(cls, node: GraphNode, forms: Sequence[Any]) -> ExpertLinear:
         """Raises ValueError."""
         x, weight, chosen = (_form(one, forms, dims) for one, dims in zip(node.args, (2, 3, 1), strict=True))
         _require(x.dtype in _COMPUTED and weight.dtype in _STORED, "an input in float32 or bf16, and a float weight")
@@ -203,7 +228,7 @@ class GatedDeltaRule:
     product_type: str = "float32"
 
     @classmethod
-    def of(cls, node: Node, forms: Sequence[Any]) -> GatedDeltaRule:
+    def of(cls, node: GraphNode, forms: Sequence[Any]) -> GatedDeltaRule:
         """Raises ValueError."""
         *floats, positions = (_form(one, forms, dims) for one, dims in zip(node.args, (4, 4, 4, 3, 3, 2), strict=True))
         query, key, *others = floats
@@ -231,7 +256,7 @@ class GatedDeltaRule:
         return (3 if perturbed else 2) * self.saved_bytes(lambda _: True) // 2
 
 
-FUSED: Mapping[str, Callable[[Node, Sequence[Any]], FusedCall]] = {
+FUSED: Mapping[str, Callable[[GraphNode, Sequence[Any]], FusedCall]] = {
     LINEAR_CROSS_ENTROPY: LinearCrossEntropy.of,
     PACKED_ATTENTION: PackedAttention.of,
     EXPERT_LINEAR: ExpertLinear.of,
@@ -241,7 +266,7 @@ FUSED: Mapping[str, Callable[[Node, Sequence[Any]], FusedCall]] = {
 raises a ValueError that says what it needs."""
 
 
-def converted_by_operator(node: Node) -> list[int]:
+def converted_by_operator(node: GraphNode) -> list[int]:
     """The operands that may keep their stored type, whatever the node computes in: it converts them piece by piece."""
     if node.operation == EXPERT_LINEAR:
         return references(node.args[1:2])
@@ -260,7 +285,7 @@ def _require(condition: bool, what: str) -> None:
         raise ValueError(what)
 
 
-def _require_positive(node: Node, *names: str) -> None:
+def _require_positive(node: GraphNode, *names: str) -> None:
     for name in names:
         value = node.named.get(name)
         _require(value is None or (type(value) in (int, float) and 1e-9 <= value <= 1e9), f"a {name} from 1e-9 to 1e9")

@@ -10,13 +10,13 @@ from torch import Tensor
 from torch.utils._pytree import tree_map, tree_map_only
 
 from .dataflow import Dataflow, family_of, operands, result_forms
-from .document import Document, Graph, Node
+from .document import Document, Graph, GraphNode
 
 ALIGNMENT_BYTES = 16
 _FLOAT_ONLY_FAMILIES = ("convolution", "einsum", "image", "matmul")
 
 
-def may_lack_kernel(node: Node) -> bool:
+def may_lack_kernel(node: GraphNode) -> bool:
     """Whether it multiplies or pools integers. cuBLAS, cuDNN and most of PyTorch's image kernels take only floats."""
     integers = all("float" not in form.dtype and "complex" not in form.dtype for form in result_forms(node))
     return integers and family_of(node) in _FLOAT_ONLY_FAMILIES

@@ -7,12 +7,17 @@ operations, and the steps before it can still be claimed. Replays for jurors are
 from __future__ import annotations
 
 import signal
+import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-SIGNAL = signal.SIGURG  # processes without a handler ignore it
+# Processes without a handler ignore SIGURG. Windows has none, and no workers that would be sent it.
+if sys.platform == "win32":
+    SIGNAL = signal.SIGTERM
+else:
+    SIGNAL = signal.SIGURG
 REASON = "the worker's owner paused it"
 LONG_STEP_S = 0.2  # from which the backward pass is watched too; hooks would slow down shorter ones
 HOOKS_MIN = 128  # a larger backward pass is checked at even intervals, since each hook costs as much as a launch

@@ -3,6 +3,9 @@
 It takes a chunk of tokens at a time and computes their gradient at once, while their logits exist, so nothing is
 computed twice. PyTorch's `linear_cross_entropy` does that too, but has neither soft-capping nor an adapter, and needs
 the whole weight in the type of the input.
+
+Each token's loss depends only on its own row of the inputs, so that also works for a loss that weights tokens by what
+it finds later, as DPO does. Only the gradient of a weight then needs the logits a second time.
 """
 
 from __future__ import annotations
@@ -26,36 +29,39 @@ def linear_cross_entropy(
     *,
     scale: float | None = None,
     softcap: float | None = None,
+    per_token: bool = False,
 ) -> Tensor:
-    """The float32 sum of the cross entropies of all tokens whose target is not IGNORED.
+    """The float32 sum of the cross entropies of all tokens whose target is not IGNORED. With `per_token`, the terms of
+    that sum, and 0 for the other tokens.
 
     The logits are `scale` times the sum of each `input @ weight.T`, and then `softcap * tanh(logits / softcap)`. The
     products are in the type of the inputs. A target that is no class makes the sum NaN.
     """
     operands = *inputs, *weights
     wanted = [torch.is_grad_enabled() and one.requires_grad for one in operands]
-    total: Tensor = _Function.apply(target, scale, softcap, wanted, *operands)  # type: ignore[no-untyped-call]
+    function: Any = _PerToken if per_token else _Summed
+    total: Tensor = function.apply(target, scale, softcap, wanted, *operands)
     return total
 
 
-def shapes_only(inputs: Sequence[Tensor], weights: Sequence[Tensor], target: Tensor, **_: Any) -> Tensor:
+def shapes_only(
+    inputs: Sequence[Tensor], weights: Sequence[Tensor], target: Tensor, per_token: bool = False, **_: Any
+) -> Tensor:
     """For fake tensors: a result of the right form that depends on the same operands."""
-    return torch.stack([one.sum(dtype=torch.float32) for one in (*inputs, *weights)]).sum()
+    total = torch.stack([one.sum(dtype=torch.float32) for one in (*inputs, *weights)]).sum()
+    return total.repeat(len(target)) if per_token else total
 
 
-class _Function(torch.autograd.Function):
+class _Summed(torch.autograd.Function):
     @staticmethod
     def forward(
         ctx: Any, target: Tensor, scale: float | None, softcap: float | None, wanted: list[bool], *operands: Tensor
     ) -> Tensor:
-        gradients = [
-            torch.zeros(one.shape, dtype=torch.float32, device=one.device) if needed else None
-            for one, needed in zip(operands, wanted, strict=True)
-        ]
+        gradients = _zeros(operands, wanted)
         head = _Head(operands, gradients, scale or 1.0, softcap)
         total = torch.zeros((), dtype=torch.float32, device=target.device)
         for tokens in _chunks(target, head.chunk_tokens):
-            total = total + head.loss(tokens, target[tokens])
+            total = total + head.losses(tokens, target[tokens]).sum()
         ctx.save_for_backward(*gradients)
         ctx.types = [one.dtype for one in operands]
         return total
@@ -65,6 +71,44 @@ class _Function(torch.autograd.Function):
     def backward(ctx: Any, outer: Tensor) -> tuple[Tensor | None, ...]:
         pairs = zip(ctx.saved_tensors, ctx.types, strict=True)
         return None, None, None, None, *(None if one is None else (one * outer).to(dtype) for one, dtype in pairs)
+
+
+class _PerToken(torch.autograd.Function):
+    @staticmethod
+    def forward(
+        ctx: Any, target: Tensor, scale: float | None, softcap: float | None, wanted: list[bool], *operands: Tensor
+    ) -> Tensor:
+        terms = len(operands) // 2
+        gradients = _zeros(operands, [*wanted[:terms], *[False] * terms])
+        head = _Head(operands, gradients, scale or 1.0, softcap)
+        losses = torch.zeros(target.shape, dtype=torch.float32, device=target.device)
+        for tokens in _chunks(target, head.chunk_tokens):
+            losses[tokens] = head.losses(tokens, target[tokens])
+        ctx.save_for_backward(*gradients[:terms], *((target, *operands) if any(wanted[terms:]) else ()))
+        ctx.types, ctx.wanted, ctx.logits = [one.dtype for one in operands], wanted, (scale or 1.0, softcap)
+        return losses
+
+    @staticmethod
+    @once_differentiable
+    def backward(ctx: Any, outer: Tensor) -> tuple[Tensor | None, ...]:
+        terms, saved = len(ctx.types) // 2, ctx.saved_tensors
+        gradients: list[Tensor | None] = [None for _ in ctx.types]
+        if saved[terms:]:
+            target, *operands = saved[terms:]
+            gradients = _zeros(operands, [*[False] * terms, *ctx.wanted[terms:]])
+            head = _Head(operands, gradients, *ctx.logits)
+            for tokens in _chunks(target, head.chunk_tokens):
+                head.losses(tokens, target[tokens], outer[tokens])
+        gradients[:terms] = [None if one is None else one * outer[:, None] for one in saved[:terms]]
+        pairs = zip(gradients, ctx.types, strict=True)
+        return None, None, None, None, *(None if one is None else one.to(dtype) for one, dtype in pairs)
+
+
+def _zeros(operands: Sequence[Tensor], wanted: Sequence[bool]) -> list[Tensor | None]:
+    return [
+        torch.zeros(one.shape, dtype=torch.float32, device=one.device) if needed else None
+        for one, needed in zip(operands, wanted, strict=True)
+    ]
 
 
 def _chunks(target: Tensor, size: int) -> Sequence[slice | Tensor]:
@@ -93,8 +137,8 @@ class _Head:
         self.chunk_tokens, rows = loss_chunks(classes, sum(one.shape[1] for one in self._inputs))
         self._slices = [slice(first, first + rows) for first in range(0, classes, rows)]
 
-    def loss(self, tokens: slice | Tensor, target: Tensor) -> Tensor:
-        """Of these tokens, summed."""
+    def losses(self, tokens: slice | Tensor, target: Tensor, outer: Tensor | None = None) -> Tensor:
+        """Of each of these tokens. `outer` is their gradient, if that is not 1."""
         inputs = [one[tokens] for one in self._inputs]
         logits, counted = self._logits(inputs), target != IGNORED
         if self._softcap is not None:
@@ -109,9 +153,9 @@ class _Head:
         if self._differentiates:
             # a comparison, since deterministic scattering on a GPU sorts
             errors = logarithms.exp_().sub_((self._classes == target[:, None]).view(torch.uint8))
-            errors.mul_((counted * self._scale)[:, None])
+            errors.mul_((counted * (self._scale if outer is None else self._scale * outer))[:, None])
             self._add_gradients(errors if slope is None else errors.mul_(slope), inputs, tokens)
-        return torch.where(counted, losses, 0.0).sum()
+        return torch.where(counted, losses, 0.0)
 
     def _logits(self, inputs: Sequence[Tensor]) -> Tensor:
         logits = torch.empty(len(inputs[0]), len(self._classes), dtype=torch.float32, device=self._classes.device)

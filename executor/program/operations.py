@@ -53,7 +53,7 @@ def operations() -> Mapping[str, Operation]:
 
 def read_operations(table: Path) -> Mapping[str, Operation]:
     """A table in the form of `operations.tsv`."""
-    return {row.name: row for row in map(_parse, table.read_text().splitlines()[1:])}
+    return {row.name: row for row in map(_parse, table.read_text("utf-8").splitlines()[1:])}
 
 
 def _parse(line: str) -> Operation:

@@ -46,13 +46,14 @@ def _define(function: Function, shapes_only: Function, schema: str) -> Function:
 fused_linear_cross_entropy = _define(
     linear_cross_entropy.linear_cross_entropy,
     linear_cross_entropy.shapes_only,
-    "(Tensor[] inputs, Tensor[] weights, Tensor target, *, float? scale=None, float? softcap=None) -> Tensor",
+    "(Tensor[] inputs, Tensor[] weights, Tensor target, *, float? scale=None, float? softcap=None, "
+    "bool per_token=False) -> Tensor",
 )
 fused_packed_attention = _define(
     packed_attention.packed_attention,
     packed_attention.shapes_only,
     "(Tensor query, Tensor key, Tensor value, Tensor positions, *, int sequences, float? scale=None, "
-    "int? window=None, float? softcap=None) -> Tensor",
+    "int? window=None, float? softcap=None, float dropout=0.0) -> Tensor",
 )
 fused_expert_linear = _define(
     expert_linear.expert_linear, expert_linear.shapes_only, "(Tensor input, Tensor weight, Tensor experts) -> Tensor"

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from itertools import pairwise
 
 from .check import Pass
-from .document import Document, Form, Node
+from .document import Document, Form, GraphNode
 from .operations import operations, references
 
 INPUT, LOSS = "(input)", "(loss)"
@@ -79,9 +79,9 @@ def _layers(document: Document, whole: Pass, paths: list[str]) -> list[Layer]:
     return layers
 
 
-def _read(node: Node) -> list[int]:
+def _read(node: GraphNode) -> list[int]:
     return references([node.args, *node.named.values()])
 
 
-def _name(node: Node) -> str:
+def _name(node: GraphNode) -> str:
     return node.operation.partition(".")[0].strip("_")

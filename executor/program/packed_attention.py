@@ -2,6 +2,7 @@
 
 A GPU runs the variable-length kernel of FlashAttention where it can, and else takes blocks of queries. Neither reads
 the positions on the host, so the step can be a CUDA graph. A CPU takes one sequence after another.
+No fused kernel draws the protocol's random numbers, so with dropout every device takes blocks.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from torch import Tensor
 from torch.backends import cuda
 
 from .blockwise_attention import Scoring, attention, blockwise_attention
+from .draws import Draws
 
 
 def packed_attention(
@@ -25,6 +27,8 @@ def packed_attention(
     scale: float | None = None,
     window: int | None = None,
     softcap: float | None = None,
+    dropout: float = 0.0,
+    draws: Draws | None = None,
 ) -> Tensor:
     """From operands of [rows, heads, tokens, width] to [rows, tokens, heads, width]. Heads may share keys and values.
 
@@ -34,12 +38,13 @@ def packed_attention(
     begins = positions == 0
     begins[:, 0].fill_(False)
     sequence = begins.cumsum(1).clamp(max=sequences - 1)
-    scoring = Scoring(scale, True, None if window is None or window >= query.shape[2] else window, softcap)
-    if query.device.type == "cpu":
+    scoring = Scoring(scale, True, None if window is None or window >= query.shape[2] else window, softcap, dropout)
+    if query.device.type == "cpu" and not dropout:
         return _one_by_one(query, key, value, sequence, scoring)
-    if softcap is None and _has_flash(query, key, value):
+    if softcap is None and not dropout and _has_flash(query, key, value):
         return _flash(query, key, value, _boundaries(sequence, sequences), scoring)
-    return blockwise_attention(query, key, value, scoring, sequence=sequence).transpose(1, 2).contiguous()
+    mixed = blockwise_attention(query, key, value, scoring, sequence=sequence, draws=draws)
+    return mixed.transpose(1, 2).contiguous()
 
 
 def shapes_only(query: Tensor, key: Tensor, value: Tensor, positions: Tensor, **_: Any) -> Tensor:

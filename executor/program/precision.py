@@ -1,7 +1,7 @@
 """Whether a checked program fits the precision of its order. No torch.
 
-Jurors choose their rule by the order's precision. A float32 order that multiplied in bf16 would get an honest worker
-slashed, so every node widens such a training to float32, and refuses such predictions.
+Jurors choose their rule by the order's precision. A float32 order that multiplied in bf16 would cost an honest worker
+its deposit, so every node widens such a training to float32, and refuses such predictions.
 """
 
 from __future__ import annotations

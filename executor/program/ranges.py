@@ -11,7 +11,7 @@ import math
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
-from .document import Document, Form, Graph, Node
+from .document import Document, Form, Graph, GraphNode
 from .fused import LINEAR_CROSS_ENTROPY
 from .operations import operations, references
 
@@ -63,12 +63,12 @@ def input_ranges(document: Document, graph: Graph) -> Mapping[str, tuple[Range, 
     return {name: tuple(one for (of, _), one in found.items() if of == name) for name, _ in found}
 
 
-def _passes(node: Node) -> bool:
+def _passes(node: GraphNode) -> bool:
     """Whether it gives numbers of its first operand, in whatever shape."""
     return node.operation in _AS_IT_IS or operations()[node.operation].family == "view"
 
 
-def _shown(node: Node, origin: _Origin, before: Form | None) -> _Origin | None:
+def _shown(node: GraphNode, origin: _Origin, before: Form | None) -> _Origin | None:
     """What of an input can be seen behind a view; None when that is not known."""
     after = node.result
     if before is None or after is None:
@@ -89,7 +89,7 @@ def _shown(node: Node, origin: _Origin, before: Form | None) -> _Origin | None:
     return replace(origin, picked=(*origin.picked[: side - 1], picked, *origin.picked[side:]), sides=kept)
 
 
-def _limits(node: Node, forms: list[Form | None]) -> list[tuple[int, Range]]:
+def _limits(node: GraphNode, forms: list[Form | None]) -> list[tuple[int, Range]]:
     if node.operation == LINEAR_CROSS_ENTROPY:
         weight = forms[node.args[1][0]["v"]]
         return [] if weight is None else [(node.args[2]["v"], Range(weight.shape[0], _IGNORED, "classes"))]

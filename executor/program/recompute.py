@@ -22,6 +22,14 @@ from .edges import Edges
 from .stored_weights import Packed, pack
 
 
+@dataclass(frozen=True, slots=True)
+class Tap:
+    """The result of the node at `place` goes through `see`: once, and not again when it is recomputed."""
+
+    place: int
+    see: Callable[[Tensor], Tensor]
+
+
 @dataclass(slots=True)
 class PassState:
     """All that changes during a pass through a graph."""
@@ -29,6 +37,7 @@ class PassState:
     values: dict[int, Any]  # by number
     draws: Draws | None
     edges: Edges | None
+    tap: Tap | None = None
 
 
 class Interpreter(Protocol):

@@ -15,7 +15,7 @@ from torch import Tensor
 from torch.autograd.graph import saved_tensors_hooks
 
 from .dataflow import family_of, is_product, result_forms
-from .document import Node
+from .document import GraphNode
 from .stored_weights import StoredWeight, mark_converted, pack, source_of, unpack
 
 Function = Callable[..., Any]
@@ -29,7 +29,7 @@ def has_fast_bf16(device: torch.device) -> bool:
     return bool(torch.backends.mkldnn.is_available() and torch.ops.mkldnn._is_mkldnn_bf16_supported())  # type: ignore[no-untyped-call]
 
 
-def needs_upcast(node: Node, device: torch.device) -> bool:
+def needs_upcast(node: GraphNode, device: torch.device) -> bool:
     """Whether it is a slow bf16 product on this device. The fused attention kernel is quick enough everywhere."""
     if not is_product(node) or family_of(node) == "attention":
         return False

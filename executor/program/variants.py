@@ -12,7 +12,7 @@ from typing import Any, Literal
 
 from .check import Program
 from .dataflow import CASTS, Dataflow, cast_node, operands, renumbered
-from .document import Form, Graph, Held, Node
+from .document import Form, Graph, GraphNode, ModelTensor
 
 Variant = Literal["float32", "half batch"]
 HALF_TYPES = "bfloat16", "float16"
@@ -25,7 +25,7 @@ def variant_of(program: Program, name: Variant) -> Program:
     return replace(program, training=first, other_shapes=tuple(others))
 
 
-def variant_graph(tensors: Sequence[Held], graph: Graph, name: Variant) -> Graph:
+def variant_graph(tensors: Sequence[ModelTensor], graph: Graph, name: Variant) -> Graph:
     """The variant of one graph over `tensors`."""
     return _VARIANTS[name](_Rewrite(Dataflow(tensors, graph), graph))
 
@@ -36,9 +36,9 @@ class _Rewrite:
     def __init__(self, flow: Dataflow, graph: Graph) -> None:
         self.flow, self.graph = flow, graph
         self.numbers = list(range(flow.first))
-        self._nodes: list[Node] = []
+        self._nodes: list[GraphNode] = []
 
-    def add(self, node: Node) -> int:
+    def add(self, node: GraphNode) -> int:
         self._nodes.append(node)
         return self.flow.first + len(self._nodes) - 1
 
@@ -71,10 +71,10 @@ def _in_float32(new: _Rewrite) -> Graph:
             if flow.is_written(source) or flow.is_written(slot):
                 changed = cast_node(number(source), result, node.grad)
             else:
-                changed = Node("alias.default", [{"v": number(source)}], {}, node.grad, result)
+                changed = GraphNode("alias.default", [{"v": number(source)}], {}, node.grad, result)
         else:
             args, named = (_wide_types(renumbered(one, number)) for one in (node.args, node.named))
-            changed = Node(node.operation, args, named, node.grad, result, results)
+            changed = GraphNode(node.operation, args, named, node.grad, result, results)
         new.numbers.append(new.add(changed))
     return new.done()
 
@@ -103,11 +103,11 @@ def _half_batch(new: _Rewrite) -> Graph:
         halves = []
         for kept in (length - length // 2, length // 2):
             form = Form(one.dtype, (*one.shape[:side], kept, *one.shape[side + 1 :]))
-            halves.append({"v": new.add(Node("narrow.default", [{"v": slot}, side, 0, kept], {}, None, form))})
-        new.numbers[slot] = new.add(Node("cat.default", [halves, side], {}, None, Form(one.dtype, one.shape)))
+            halves.append({"v": new.add(GraphNode("narrow.default", [{"v": slot}, side, 0, kept], {}, None, form))})
+        new.numbers[slot] = new.add(GraphNode("cat.default", [halves, side], {}, None, Form(one.dtype, one.shape)))
     for node in new.graph.nodes:
         args, named = (renumbered(one, new.numbers.__getitem__) for one in (node.args, node.named))
-        new.numbers.append(new.add(Node(node.operation, args, named, node.grad, node.result, node.results)))
+        new.numbers.append(new.add(GraphNode(node.operation, args, named, node.grad, node.result, node.results)))
     return new.done()
 
 

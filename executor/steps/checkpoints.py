@@ -2,7 +2,7 @@
 
 They are evenly spaced, at multiples of a power of two. When the file is full the spacing doubles and every second
 checkpoint goes, so a job that is stopped early has them as evenly as one that runs to its end. The last state and
-states rebuilt for jurors are kept too.
+states rebuilt for jurors are kept too, and so are the states that the buyer has ordered.
 """
 
 from __future__ import annotations
@@ -14,13 +14,13 @@ import tempfile
 import threading
 import time
 import weakref
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Callable, Generator, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
+from ...common.files import write_at
 from ...protocol.errors import ExecutionFailed
-from ...protocol.limits.deal import STAGE_S
-from ...protocol.limits.verification import CHECKPOINTS_MAX, REBUILT_KEPT
+from ...protocol.limits.verification import CHECKPOINTS_MAX, CHECKPOINTS_MIN, REBUILT_KEPT
 
 Pieces = Iterable[bytes | memoryview]
 CPU_INTERVAL_S_PER_GB, GPU_INTERVAL_S_PER_GB = 16.0, 4.0
@@ -41,8 +41,9 @@ class Scratch:
 
 
 class Checkpoints:
-    """The stored states of a job of `units` steps from `first_step` on. The first state is the order's, and not here.
+    """The stored states of an instalment of `units` steps from `first_step` on. The order has the first state.
 
+    The states after the `pinned` steps are never thinned out, as far as the disk has room; others have to be replayed.
     `due` and `write` may be called from different threads; all else comes after the last `write`.
     """
 
@@ -54,13 +55,16 @@ class Checkpoints:
         units: int,
         state_bytes: int,
         on_cpu: bool = True,
+        pinned: Sequence[int] = (),
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._file = scratch.descriptor if scratch.descriptor is not None else self._temporary()
         self._first, self._units, self._state_bytes = first_step, units, state_bytes
         self._stride = max(1, -(-state_bytes // mmap.ALLOCATIONGRANULARITY)) * mmap.ALLOCATIONGRANULARITY
         self._start, fitting = scratch.start, (scratch.bytes_max - scratch.start) // self._stride
-        self._slots = max(_SLOTS_MIN, min(fitting, CHECKPOINTS_MAX + 1 + REBUILT_KEPT))
+        spare = max(0, fitting - min(units + 1, CHECKPOINTS_MIN + 1 + REBUILT_KEPT))
+        self._pinned = frozenset(pinned[:spare])
+        self._slots = max(_SLOTS_MIN, min(fitting, CHECKPOINTS_MAX + 1 + REBUILT_KEPT + len(self._pinned)))
         self._interval_s = state_bytes / 1e9 * (CPU_INTERVAL_S_PER_GB if on_cpu else GPU_INTERVAL_S_PER_GB)
         self._clock, self._began_s = clock, clock()
         self._spacing, self._settled = 1, False
@@ -78,8 +82,9 @@ class Checkpoints:
 
     @property
     def _capacity(self) -> int:
-        """Checkpoints that leave room for the last state and for rebuilt ones."""
-        return self._slots - 1 - min(REBUILT_KEPT, self._slots // 2)
+        """Checkpoints that leave room for the last state, and for pinned and rebuilt ones."""
+        slots = max(_SLOTS_MIN, self._slots - len(self._pinned))
+        return slots - 1 - min(REBUILT_KEPT, slots // 2)
 
     def recover(self, step_of: Callable[[memoryview], int | None]) -> Generator[None, None, int]:
         """Take over the states that an earlier process has left in the file; returns the latest step among them, or
@@ -92,21 +97,22 @@ class Checkpoints:
                 self._kept.setdefault(step, slot)
             yield
         latest = max(self._kept, default=self._first)
-        if len(self._kept) > self._capacity:
+        if len(self._kept.keys() - self._pinned) > self._capacity and latest not in self._pinned:
             self._rebuilt[latest] = self._kept.pop(latest)  # it has to outlast the thinning
-            self._thin(self._capacity)
+        self._thin(self._capacity)
         return latest
 
     def due(self, step: int) -> bool:
         """Whether the state after `step` steps should be written. Ask once for each step, in order."""
+        return self._is_spaced(step) or step in self._pinned
+
+    def _is_spaced(self, step: int) -> bool:
         done = step - self._first
         if done % self._spacing or not self._capacity:
             return False
         if not self._settled:
-            # a buyer has long work claimed after STAGE_S: plan for that much, and write nothing that would go again
-            elapsed_s = max(1e-9, self._clock() - self._began_s)
-            expected = min(self._units, STAGE_S * done / elapsed_s)
-            if elapsed_s < self._interval_s or expected > self._capacity * self._spacing:
+            # write nothing that would be thinned out again
+            if self._clock() - self._began_s < self._interval_s or self._units > self._capacity * self._spacing:
                 self._spacing *= 2
                 return False
             self._settled = True
@@ -115,14 +121,15 @@ class Checkpoints:
     def write(self, step: int, pieces: Pieces) -> None:
         """Store a checkpoint that is `due`: the bytes of the state's parts, in order. A full disk makes them fewer."""
         with self._lock:
-            self._thin(self._capacity - 1)
-            if (step - self._first) % self._spacing or not self._capacity:
-                return
+            if step not in self._pinned:
+                self._thin(self._capacity - 1)
+                if (step - self._first) % self._spacing or not self._capacity:
+                    return
             slot = self._free_slot()
             if self._store(slot, pieces):
                 self._kept[step] = slot
             else:
-                self._slots = max(_SLOTS_MIN, slot)
+                self._slots, self._pinned = max(_SLOTS_MIN, slot), frozenset()
                 self._thin(self._capacity)
 
     def end(self, step: int, pieces: Callable[[], Pieces]) -> None:
@@ -164,9 +171,13 @@ class Checkpoints:
             raise ExecutionFailed(f"a checkpoint cannot be read: {error}") from None
 
     def _thin(self, most: int) -> None:
-        while len(self._kept) > max(0, most):
+        while len(self._kept.keys() - self._pinned) > max(0, most):
             self._spacing *= 2
-            self._kept = {at: slot for at, slot in self._kept.items() if (at - self._first) % self._spacing == 0}
+            self._kept = {
+                at: slot
+                for at, slot in self._kept.items()
+                if (at - self._first) % self._spacing == 0 or at in self._pinned
+            }
 
     def _free_slot(self) -> int:
         """The lowest one, so that space which the disk has given once is used again."""
@@ -194,7 +205,7 @@ class Checkpoints:
             for piece in pieces:
                 rest = memoryview(piece)
                 while rest:
-                    written = os.pwrite(self._file, rest, offset)
+                    written = write_at(self._file, rest, offset)
                     rest, offset = rest[written:], offset + written
         except OSError as error:
             if error.errno not in _FULL:

@@ -31,6 +31,7 @@ from ..device.failures import at_fault
 from ..device.readback import Readback
 from ..kernels.registry import kernels_for
 from ..limits import METRIC_MICRO_MAX
+from ..optimizers.registry import OPTIMIZERS
 from ..program.check import LOSS_ITEMS, METRIC_ITEMS, Program
 from ..program.draws import Draws
 from ..program.edges import Edges, Sides, Watched
@@ -44,12 +45,13 @@ from .model import REFUSALS, Model, State
 from .optimizer import OptimizerSchedule, OptimizerStep
 from .order import CheckedOrder, activation_budget, memory_bytes
 from .packing import copies
+from .projection import project
 
 _ITEMS_MIN = 1e-12  # a step without any item has a gradient of zero
 
 
 @dataclass(frozen=True, slots=True)
-class Attempt:
+class StepGradient:
     """A step up to its gradient, on the device: `metrics` of its batches as scalars, the loss first; `tensors` are
     `g.*`, and the buffers `b.*` as they are afterwards."""
 
@@ -167,6 +169,12 @@ class Computation:
         """The epoch (0-based) that `step` belongs to."""
         return step // self.batches.steps_per_epoch
 
+    def evaluates_after(self, steps: int) -> bool:
+        """Whether an evaluation is due once so many steps are done."""
+        if self.order.eval_steps:
+            return steps % self.order.eval_steps == 0
+        return self.epoch_of(steps) != self.epoch_of(steps - 1)
+
     def optimizer(self, step: int) -> OptimizerStep:
         """The optimizer's values at `step`."""
         return self._schedule.at(step)
@@ -202,7 +210,7 @@ class Computation:
                 except REFUSALS as error:
                     raise at_fault(error, f"step {step}", self.device) from None
 
-    def attempt(self, state: State, step: int, edges: Edges | None = None) -> Attempt:
+    def attempt(self, state: State, step: int, edges: Edges | None = None) -> StepGradient:
         """Metrics and gradient of `step` at `state`, which needs no moments. Raises OrderAtFault if torch refuses."""
         count = self.order.accumulation
         if edges is None and self._sides is not None:
@@ -242,9 +250,9 @@ class Computation:
             metrics = list(torch.stack(metrics).view(count, -1).mean(0, dtype=torch.float64).unbind())
         if self.order.clip_micro:
             gradients = self._clipped(gradients)
-        return Attempt(metrics, dict(zip(names, gradients, strict=True)) | found, counted)
+        return StepGradient(metrics, dict(zip(names, gradients, strict=True)) | found, counted)
 
-    def _attempt_by_ranks(self, state: State, step: int, edges: Edges | None) -> Attempt:
+    def _attempt_by_ranks(self, state: State, step: int, edges: Edges | None) -> StepGradient:
         """The ranks' sums are added from the last to the first. The buffers are those of rank 0, as in PyTorch's
         DistributedDataParallel."""
         if self.other_ranks is not None and edges is None:
@@ -262,7 +270,7 @@ class Computation:
         if self.order.clip_micro:
             gradients = self._clipped(gradients)
         named = {f"g.{name}": gradient for name, gradient in zip(self._model.names, gradients, strict=True)}
-        return Attempt((values * inverse).unbind(), {**named, **buffers}, weights[0] if self._items else None)
+        return StepGradient((values * inverse).unbind(), {**named, **buffers}, weights[0] if self._items else None)
 
     @property
     def rank_sum_length(self) -> int:
@@ -301,6 +309,13 @@ class Computation:
     def gradient(self, state: State, step: int) -> State:
         """Gradients `g.*` of `step`, and buffers `b.*` after it. Raises OrderAtFault."""
         return _checked(self.attempt(state, step), step).tensors
+
+    def probes(self, state: State, step: int, keys: Sequence[bytes]) -> tuple[bytes, ...]:
+        """The probe of the first batch of `step` for each key. Raises OrderAtFault."""
+        try:
+            return project(self._model.activation_gradient(state, *next(self._batches_of(step, 0))), keys)
+        except REFUSALS as error:
+            raise at_fault(error, f"step {step}", self.device) from None
 
     def has_no_items(self, state: State, step: int) -> bool:
         """Whether the loss of `step` is a mean of nothing, as in a batch without labels. Raises OrderAtFault."""
@@ -343,10 +358,9 @@ class Computation:
 
     def finite_if(self, after: State, step: int) -> list[Tensor]:
         """A few flat tensors: the state that `step` led to is finite if they are."""
-        # First moments that are not finite show in the weights. These are finite where the squares are: Adam moves them
-        # by some thousand rates at most, unless decay lets them grow.
+        # First moments that are not finite show in the weights.
         group = self.optimizer(step).groups[0]  # the only one; a table's epsilon may be too small for that bound
-        bounded = self.checked.optimizer_table is None and group.beta2 and group.rate * group.decay <= 1
+        bounded = self.checked.optimizer_table is None and group.keeps_weights_finite
         return self.layout.floats(after, [*(() if bounded else (Part.WEIGHTS,)), Part.SQUARES, Part.BUFFERS])
 
     def deliver(self, state: State) -> bytes:
@@ -409,7 +423,7 @@ def not_finite(what: str, step: int) -> OrderAtFault:
     return OrderAtFault(f"{what} step {step} is not finite: the learning rate may be too high")
 
 
-def _checked(attempt: Attempt, step: int) -> Attempt:
+def _checked(attempt: StepGradient, step: int) -> StepGradient:
     if not math.isfinite(attempt.metrics[0]):
         raise not_finite("the loss of", step)
     return attempt
@@ -417,7 +431,7 @@ def _checked(attempt: Attempt, step: int) -> Attempt:
 
 def _example(checked: CheckedOrder) -> dict[str, Tensor]:
     """A state without numbers, for names, types and shapes."""
-    slots = "wm" if checked.order.optimizer == "sgd" else "wmv"
+    slots = OPTIMIZERS[checked.order.optimizer].slots
     found: dict[str, Tensor] = {}
     for held in checked.program.document.tensors:
         empty = torch.empty(held.shape, dtype=getattr(torch, held.dtype), device="meta")

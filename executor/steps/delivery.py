@@ -9,10 +9,11 @@ from typing import Final
 import numpy as np
 from msgspec import UNSET
 
-from ...protocol.errors import LocalError
+from ...protocol.errors import LocalError, RemoteError
 from ...protocol.order import TrainOrder
+from ...protocol.saved_weights import HEAD_MAX_BYTES
 from ...protocol.tree import STATE, Part
-from ..data.tensors import Array, read_tensors
+from ..data.tensors import TYPES, Array, read_tensors, write_tensors
 from ..limits import TENSOR_NAME_MAX_CHARS, TENSORS_MAX
 from ..program.document import Document
 
@@ -47,6 +48,20 @@ def split_result(document: Document, result: bytes | memoryview) -> tuple[dict[s
     moments = (prefix + name for prefix in _PREFIXES.values() for name in trained)
     weights = {name: tensors[name] for name in (*trained, *document.names("written"))}
     return weights, [tensors[name] for name in moments if name in tensors]
+
+
+def saved_weights(document: Document, blob: bytes | memoryview) -> bytes:
+    """A checked blob of `protocol/saved_weights.py` as safetensors, like the result of a job that ends at its step.
+    Raises RemoteError if it is too short for the model."""
+    held = [tensor for kind in ("trained", "written") for tensor in document.tensors if tensor.kind == kind]
+    sizes = [math.prod(tensor.shape) * TYPES[tensor.dtype].itemsize for tensor in held]
+    if not 0 < (offset := len(blob) - sum(sizes)) <= HEAD_MAX_BYTES:
+        raise RemoteError(f"a checkpoint of {len(blob)} bytes does not fit a model of {sum(sizes)}")
+    tensors = {}
+    for tensor, size in zip(held, sizes, strict=True):
+        tensors[tensor.name] = np.frombuffer(blob[offset : offset + size], TYPES[tensor.dtype]).reshape(tensor.shape)
+        offset += size
+    return write_tensors(tensors)
 
 
 def first_weights(document: Document, state: bytes | memoryview) -> dict[str, Array]:

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)
-class Progress:
+class StepProgress:
     """How it goes: of one batch, scale 10^6."""
 
     step: int
@@ -17,7 +17,7 @@ class Progress:
 
 @dataclass(frozen=True, slots=True)
 class EpochDone:
-    """Held-out metrics after an epoch, scale 10^6; none without held-out data."""
+    """Held-out metrics after an epoch, or after `eval_steps` steps, scale 10^6; none without held-out data."""
 
     epoch: int
     metrics_micro: tuple[int, ...]
@@ -33,17 +33,17 @@ class Leaves:
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class TrainingOutcome:
     """What a training came to."""
 
     units: int  # steps done, each ending in a leaf
     step: int  # steps of the whole training that are done
     root: bytes  # over the leaves from 0 to `units`
     weights: bytes  # the model at the last leaf, as safetensors
-    metrics_micro: tuple[int, ...]  # held out, scale 10^6
+    metrics_micro: tuple[int, ...] | None  # held out, scale 10^6; None where no validation was due
     reason: str = ""  # why it ended early
     fault: bool = False  # the order's: nobody can do the next step, or it is dead
     reference_entries: int = 0  # see `protocol/dead_steps.py`
 
 
-Event = Progress | EpochDone | Leaves
+Event = StepProgress | EpochDone | Leaves

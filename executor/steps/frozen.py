@@ -20,7 +20,7 @@ from ..data.mapped import release_pages
 from ..data.tensors import BFLOAT16, TYPES, Array, BadTensors, layout_of, read_tensors
 from ..limits import NF4_BLOCK
 from ..program.dataflow import FLOAT_TYPES
-from ..program.document import Document, Held
+from ..program.document import Document, ModelTensor
 from ..program.nf4 import quantize
 from ..program.operations import SIZES
 from ..program.stored_weights import StoredWeight, Weight
@@ -33,7 +33,7 @@ _QUANTIZED_AT_ONCE = 1 << 21  # numbers
 class FrozenTensor:
     """One of them: what the graph expects, and how it is stored."""
 
-    held: Held
+    held: ModelTensor
     stored_dtype: str
     array: Array | None  # a read-only view into a blob; None where a buyer checks its order without the hub's files
     on_hub: bool
@@ -142,7 +142,7 @@ def _hub_parts(order: ProgramOrder, blobs: Mapping[str, bytes | memoryview]) -> 
     return {index: sorted(parts, key=lambda one: one[2]) for index, parts in found.items()}
 
 
-def _from_hub(held: Held, parts: _Parts, blobs: Mapping[str, bytes | memoryview], *, nf4: bool) -> FrozenTensor:
+def _from_hub(held: ModelTensor, parts: _Parts, blobs: Mapping[str, bytes | memoryview], *, nf4: bool) -> FrozenTensor:
     (count, rest), dtype, arrays = divmod(math.prod(held.shape), len(parts)), parts[0][1].dtype, []
     for number, (file, stored, part) in enumerate(parts):
         if part != number:
@@ -171,7 +171,7 @@ def _refuse(file: HubFile, message: str) -> NoReturn:
     raise LocalError(f"{file}: {message}", field="hub", fix="capture the module again")
 
 
-def _read_uploaded(expected: list[Held], blob: bytes | memoryview) -> Mapping[str, Array]:
+def _read_uploaded(expected: list[ModelTensor], blob: bytes | memoryview) -> Mapping[str, Array]:
     wanted: dict[str, tuple[str, tuple[int, ...]]] = {held.name: (held.dtype, held.shape) for held in expected}
     try:
         found = read_tensors(blob) if blob else {}

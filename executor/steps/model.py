@@ -8,6 +8,7 @@ from copy import copy
 
 import torch
 from torch import Tensor
+from torch.autograd.graph import GradientEdge, get_gradient_edge
 
 from ...protocol.errors import LocalError, OrderAtFault
 from ..program.calls import Calls
@@ -17,6 +18,8 @@ from ..program.edges import Edges
 from ..program.gpu_gaps import aligned, alignment_sensitive
 from ..program.interruption import INTERRUPTION
 from ..program.peak import ActivationBudget, Groups
+from ..program.probed_node import middle_trained_layer
+from ..program.recompute import Tap
 from ..program.stored_weights import Weight
 from .packing import copies, packed_copies
 
@@ -43,6 +46,7 @@ class Model:
         self, program: Program, fixed: Mapping[str, Weight], device: torch.device, budget: ActivationBudget
     ) -> None:
         document = program.document
+        self._held = document.tensors
         self._graphs = {one.shapes: one.graph for one in program.passes}
         self._budget, self._recomputed = budget, dict[Shapes, Groups]()
         self._training = {one.shapes: Calls(document, one.graph, device) for one in program.passes}
@@ -94,24 +98,47 @@ class Model:
         """Have `edges` meet a batch, without the way back. Returns the buffers after it."""
         return self._forth(state, batch, draws, edges)[2]
 
+    def activation_gradient(self, state: State, batch: Mapping[str, Tensor], draws: Draws) -> Tensor | None:
+        """The gradient of a batch's loss by the output of the middle trained layer; None if there is no such layer."""
+        place, seen = middle_trained_layer(self._held, self._graphs[self._shapes(batch)]), list[GradientEdge]()
+        if place is None:
+            return None
+
+        def see(output: Tensor) -> Tensor:
+            output = output.clone()  # it may be a view, whose place in the autograd graph a later write would drop
+            if output.requires_grad:
+                seen.append(get_gradient_edge(output))
+            return output
+
+        loss = self._forth(state, batch, draws, None, Tap(place, see))[0]["loss"]
+        return torch.autograd.grad(loss, seen, allow_unused=True)[0] if seen else None
+
+    def _shapes(self, batch: Mapping[str, Tensor]) -> Shapes:
+        return tuple(tuple(batch[name].shape) for name in self._inputs)
+
     def _forth(
-        self, state: State, batch: Mapping[str, Tensor], draws: Draws, edges: Edges | None
+        self, state: State, batch: Mapping[str, Tensor], draws: Draws, edges: Edges | None, tap: Tap | None = None
     ) -> tuple[dict[str, Tensor], list[Tensor], dict[str, Tensor]]:
         leaves = {name: state[f"w.{name}"].detach().requires_grad_() for name in self.names}
         buffers = self._buffers_of(state)
         with torch.enable_grad():
-            outputs = self._run({**aligned(leaves, self._aligned), **buffers, **self._fixed}, batch, draws, edges)
+            outputs = self._run({**aligned(leaves, self._aligned), **buffers, **self._fixed}, batch, draws, edges, tap)
         return outputs, list(leaves.values()), {f"b.{name}": value.detach() for name, value in buffers.items()}
 
     def _run(
-        self, tensors: Mapping[str, Weight], batch: Mapping[str, Tensor], draws: Draws, edges: Edges | None
+        self,
+        tensors: Mapping[str, Weight],
+        batch: Mapping[str, Tensor],
+        draws: Draws,
+        edges: Edges | None,
+        tap: Tap | None,
     ) -> dict[str, Tensor]:
         """The training graph for the shape of this batch."""
-        shapes = tuple(tuple(batch[name].shape) for name in self._inputs)
+        shapes = self._shapes(batch)
         if shapes not in self._recomputed:
             self._recomputed[shapes] = self._budget.plan(self._graphs[shapes]).groups
         try:
-            return self._training[shapes].run(tensors, batch, draws, edges, self._recomputed[shapes])
+            return self._training[shapes].run(tensors, batch, draws, edges, self._recomputed[shapes], tap)
         except LocalError as error:
             if len(self._training) == 1:
                 raise

@@ -3,8 +3,6 @@
 A buyer runs its own optimizer and scheduler objects ahead of time and sends the numbers, so no scheduler code reaches a
 node, and every machine reads the same bits. The blob is safetensors: `group` gives each trained tensor's column, and
 each setting is a float64 matrix, with a single row if it never changes.
-
-The ranges are those within which jurors can check a step (`executor/judging/update.py`).
 """
 
 from __future__ import annotations
@@ -17,25 +15,15 @@ import numpy as np
 from numpy.typing import NDArray
 
 from ...protocol.errors import LocalError
-from ...protocol.limits.compute import LEARNING_RATE_NANO_MAX
+from ...protocol.order import OptimizerName
 from ..data.tensors import BadTensors, read_tensors, write_tensors
+from ..optimizers.base import Matrix
+from ..optimizers.registry import OPTIMIZERS
 
-Matrix = NDArray[np.float64]
 TABLE_MAX_BYTES = 64 * 1024**2  # every juror downloads it
 _HEADER_MAX_BYTES = 4_096
 RATE_MIN = 1e-20
 """Of a learning rate other than 0. Far below it float32 keeps too few digits of a rate for its step to be checked."""
-RANGES: Mapping[str, tuple[float, float]] = {
-    "lr": (0.0, LEARNING_RATE_NANO_MAX / 1e9),
-    "weight_decay": (0.0, 1.0),
-    "beta1": (0.0, 0.999_999),  # SGD's momentum
-    "beta2": (0.000_001, 0.999_999),
-    "eps": (1e-16, 1.0),
-    "dampening": (0.0, 0.99),  # at 1 the momentum would say nothing about the gradient
-    "nesterov": (0.0, 1.0),
-}
-ADAM_SETTINGS = "lr", "weight_decay", "beta1", "beta2", "eps"
-SGD_SETTINGS = "lr", "weight_decay", "beta1", "dampening", "nesterov"
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +58,7 @@ class OptimizerTable:
         return write_tensors({"group": self.group, **self.settings})
 
 
-def read_table(blob: bytes | memoryview, optimizer: str, *, tensors: int, steps: int) -> OptimizerTable:
+def read_table(blob: bytes | memoryview, optimizer: OptimizerName, *, tensors: int, steps: int) -> OptimizerTable:
     """The table of a training of so many trained `tensors` and `steps`, from untrusted bytes. Raises LocalError."""
     if len(blob) > TABLE_MAX_BYTES:
         _refuse(f"has {len(blob) >> 20} MiB of settings, and {TABLE_MAX_BYTES >> 20} are allowed")
@@ -78,7 +66,8 @@ def read_table(blob: bytes | memoryview, optimizer: str, *, tensors: int, steps:
         arrays = read_tensors(blob, _HEADER_MAX_BYTES)
     except BadTensors as error:
         _refuse(str(error))
-    names = SGD_SETTINGS if optimizer == "sgd" else ADAM_SETTINGS
+    kind = OPTIMIZERS[optimizer]
+    names = tuple(kind.ranges)
     if arrays.keys() != {"group", *names}:
         _refuse(f"does not have exactly the settings of {optimizer}: {', '.join(names)}")
     group = arrays["group"]
@@ -88,23 +77,16 @@ def read_table(blob: bytes | memoryview, optimizer: str, *, tensors: int, steps:
     if used[0] != 0 or used[-1] != count - 1:
         _refuse("has a group without tensors")
     for name in names:
-        matrix, (low, high) = arrays[name], RANGES[name]
+        matrix, (low, high) = arrays[name], kind.ranges[name]
         if matrix.dtype != np.float64 or matrix.shape not in ((1, count), (steps, count)):
             _refuse(f"does not have {name} for {count} groups and {steps} steps")
         if not low <= matrix.min() <= matrix.max() <= high:
             _refuse(f"has {name} outside of {low:g} to {high:g}")
     if ((arrays["lr"] > 0) & (arrays["lr"] < RATE_MIN)).any():
         _refuse(f"has a learning rate between 0 and {RATE_MIN:g}")
-    if optimizer == "sgd":
-        _check_momentum(arrays["beta1"], arrays["dampening"], arrays["nesterov"])
+    if why := kind.why_invalid(arrays):
+        _refuse(why)
     return OptimizerTable(group, {name: arrays[name] for name in names})
-
-
-def _check_momentum(momentum: Matrix, dampening: Matrix, nesterov: Matrix) -> None:
-    if ((nesterov != 0) & ((nesterov != 1) | (dampening != 0))).any():
-        _refuse("has Nesterov momentum that is neither on nor off, or is dampened")
-    if ((momentum == 0) & ((nesterov != 0) | (dampening != 0))).any():
-        _refuse("has dampening or Nesterov momentum without momentum")
 
 
 def _refuse(message: str) -> NoReturn:

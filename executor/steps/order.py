@@ -16,11 +16,13 @@ from ...protocol.errors import LocalError
 from ...protocol.limits.data import STORED_MAX_BYTES
 from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import UNITS_COMPUTED
-from ...protocol.order import ProgramOrder, TrainOrder
+from ...protocol.order import OptimizerName, ProgramOrder, TrainOrder
+from ...protocol.saved_weights import HEAD_MAX_BYTES
 from ..data.columns import PLAN
 from ..data.examples import Bring, Examples, read_examples
 from ..data.scratch import in_pieces
 from ..limits import BATCH_COST_SPREAD_MAX
+from ..optimizers.registry import OPTIMIZERS
 from ..program.check import Pass, Program, form_bytes, read_program
 from ..program.peak import ActivationBudget, peak_bytes
 from ..program.precision import program_in
@@ -64,9 +66,14 @@ class CheckedOrder:
         return len(self.train) // self.program.training.rows if plan is None else len(plan) // self.train.plan_epochs
 
 
-def state_bytes(program: Program, optimizer: str) -> int:
+def state_bytes(program: Program, optimizer: OptimizerName) -> int:
     """Size of one state, moments included."""
-    return program.bytes_of("trained") * (2 if optimizer == "sgd" else 3) + program.bytes_of("written")
+    return program.bytes_of("trained") * len(OPTIMIZERS[optimizer].slots) + program.bytes_of("written")
+
+
+def checkpoint_bytes(program: Program) -> int:
+    """Size of one saved checkpoint, at most."""
+    return program.bytes_of("trained") + program.bytes_of("written") + HEAD_MAX_BYTES
 
 
 def memory_bytes(checked: CheckedOrder, at_least: int = 0) -> int:
@@ -135,12 +142,17 @@ def work_mflop(checked: CheckedOrder) -> int:
     return max(1, round(batches + beside + held_out_batches(checked) * pass_mflop(program.evaluation)))
 
 
+def evaluation_mflop(checked: CheckedOrder) -> int:
+    """The same of one pass over the validation set."""
+    evaluation = checked.program.evaluation
+    return 0 if checked.validation is None else int(len(checked.validation) // evaluation.rows * pass_mflop(evaluation))
+
+
 def held_out_batches(checked: CheckedOrder) -> int:
     """Those of all evaluations that are left to do."""
     if checked.validation is None:
         return 0
-    epochs = -(-checked.order.units * checked.order.epochs // checked.order.steps)
-    return epochs * (len(checked.validation) // checked.program.evaluation.rows)
+    return checked.order.evaluations * (len(checked.validation) // checked.program.evaluation.rows)
 
 
 def judged_bytes(checked: CheckedOrder) -> int:

@@ -5,7 +5,7 @@ A requester has its order checked here before anything is sent or paid, and ever
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from copy import copy
 from dataclasses import dataclass
 
@@ -29,11 +29,14 @@ from ..program.document import Document, Form
 from ..program.draws import Draws
 from ..program.peak import peak_bytes
 from ..program.precision import check_precision
+from ..program.probed_node import middle_activation
+from ..program.recompute import Tap
 from ..program.variants import Variant, variant_graph
 from .batches import gather, upload
 from .frozen import FrozenWeights, read_frozen
 from .model import REFUSALS
 from .order import check_blobs, pass_mflop
+from .projection import project
 
 OUTPUTS = "outputs"  # what a program calls them, and the result's one tensor
 _HALF = ("bfloat16", "float16")
@@ -153,7 +156,7 @@ def _check_types(document: Document, used: Pass, precision: Precision) -> None:
         raise LocalError(message, field="model", fix='return scores, or use precision="float32"')
 
 
-class Predictions:
+class BatchPredictor:
     """Every batch of an order, on one device."""
 
     def __init__(self, checked: CheckedPredictions, device: torch.device) -> None:
@@ -166,14 +169,27 @@ class Predictions:
         """The order's."""
         return self.checked.order.precision
 
-    def variant(self, name: Variant) -> Predictions:
+    def variant(self, name: Variant) -> BatchPredictor:
         """The same batches, computed in another way; weights and data are shared."""
         document, other = self.checked.document, copy(self)
         other._calls = Calls(document, variant_graph(document.tensors, self.checked.used.graph, name), self._device)
         return other
 
+    def probes(self, batch: int, keys: Sequence[bytes]) -> tuple[bytes, ...]:
+        """The probe of a batch for each key, taken of a middle activation. Raises OrderAtFault."""
+        place = middle_activation(self.checked.document.tensors, self.checked.used.graph, OUTPUTS)
+        found = [project(None, keys)]
+
+        def see(activation: Tensor) -> Tensor:
+            found.append(project(activation, keys))
+            return activation
+
+        if place is not None:
+            self.outputs(batch, Tap(place, see))
+        return found[-1]
+
     @torch.no_grad()
-    def outputs(self, batch: int) -> Tensor:
+    def outputs(self, batch: int, tap: Tap | None = None) -> Tensor:
         """What the model gives for the examples of `checked.rows(batch)`. Raises OrderAtFault."""
         checked = self.checked
         wanted, whole = checked.rows(batch), checked.used.rows
@@ -181,7 +197,7 @@ class Predictions:
         chosen = np.arange(first, first + whole)
         examples = upload(gather(checked.data, chosen, self._device), self._device)
         try:
-            found = self._calls.run(self._fixed, examples, Draws("evaluation", 0, batch))[OUTPUTS]
+            found = self._calls.run(self._fixed, examples, Draws("evaluation", 0, batch), tap=tap)[OUTPUTS]
         except REFUSALS as error:
             raise at_fault(error, f"batch {batch}", self._device) from None
         return found[wanted.start - first :]

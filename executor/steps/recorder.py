@@ -30,7 +30,7 @@ from ..device.transfers import Download, transfers_for
 from ..kernels.device import DeviceKernels
 from ..kernels.registry import kernels_for
 from .checkpoints import Checkpoints
-from .computation import Attempt, Computation, not_finite
+from .computation import Computation, StepGradient, not_finite
 from .layout import bytes_of, hash_pieces, is_finite, part_hashes
 from .model import State
 from .step_journal import StepDigest
@@ -65,7 +65,7 @@ class StepRecorder(ABC):
         self._faultless = True  # so far
 
     @abstractmethod
-    def record(self, step: int, state: State, attempt: Attempt) -> None:
+    def record(self, step: int, state: State, attempt: StepGradient) -> None:
         """Start to record the state after `step` steps, and the gradient and metrics of the last one."""
 
     @abstractmethod
@@ -130,7 +130,7 @@ class DeviceRecorder(StepRecorder):
         self._writes: deque[Future[None]] = deque()
         self._staged_max = max(1, STAGED_MAX_BYTES // computation.layout.state_bytes)
 
-    def record(self, step: int, state: State, attempt: Attempt) -> None:
+    def record(self, step: int, state: State, attempt: StepGradient) -> None:
         parts, gradients = self._parts(state), gradients_of(attempt.tensors)
         if self._checkpoints.due(step):
             self._make_room()
@@ -201,7 +201,7 @@ class HostRecorder(StepRecorder):
         self._storing: Future[None] | None = None
         self._records: list[StepRecord] = []
 
-    def record(self, step: int, state: State, attempt: Attempt) -> None:
+    def record(self, step: int, state: State, attempt: StepGradient) -> None:
         self.finish()
         gradients = gradients_of(attempt.tensors)
         checked = self._computation.finite_if(state, step - 1) if self._on_cpu else self._extremes(state, step)
@@ -266,7 +266,7 @@ class HostRecorder(StepRecorder):
             self._store(step, download.result()[: len(STATE)])
 
 
-def _scalars(attempt: Attempt) -> list[Tensor]:
+def _scalars(attempt: StepGradient) -> list[Tensor]:
     """Its metrics, and its items if they are counted."""
     return [*attempt.metrics] if attempt.items is None else [*attempt.metrics, attempt.items]
 

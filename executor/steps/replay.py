@@ -120,7 +120,7 @@ class Replay:
                 data = (yield from self._stored(step))[part] if part in STATE else (yield from self._gradient(step))
                 opening = (yield from open_slices(data, slices, self._slice_values(data))) if slices else data
             else:
-                opening = self._computation.sides((yield from self._state(step - 1)), step - 1)
+                opening = self._computation.sides((yield from self.state(step - 1)), step - 1)
             self._openings[step, part, slices] = opening
             while len(self._openings) > 1 and sum(map(len, self._openings.values())) > _OPENINGS_KEPT_BYTES:
                 self._openings.popitem(last=False)
@@ -130,7 +130,7 @@ class Replay:
         """The bytes of the gradient that led to the state after `step` steps."""
         if (kept := self._openings.get((step, Part.GRADIENT, b""))) is not None:
             return memoryview(kept)
-        state = yield from self._state(step - 1)
+        state = yield from self.state(step - 1)
         self.replayed += 1
         data = bytes_of(flatten(gradients_of(self._computation.attempt(state, step - 1).tensors)))
         if part_hash(data, blake3.AUTO) != self._digests[step - self._first - 1].gradient:
@@ -149,10 +149,11 @@ class Replay:
     def _stored(self, step: int) -> Generator[None, None, dict[Part, memoryview]]:
         """The parts of a state in the scratch file, where it is put if it is not there."""
         if self._checkpoints.nearest(step) != step:
-            state = yield from self._state(step)
+            state = yield from self.state(step)
             self._checkpoints.add_rebuilt(step, lambda: pieces_of(self._computation.layout, state))
         return _split(self._computation, self._checkpoints.read(step))
 
-    def _state(self, step: int) -> Generator[None, None, State]:
+    def state(self, step: int) -> Generator[None, None, State]:
+        """The state after `step` steps, on the device."""
         self.replayed += step - (self._checkpoints.nearest(step) or self._first)
         return (yield from rebuild(self._computation, self._checkpoints, step))

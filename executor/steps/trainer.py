@@ -28,7 +28,7 @@ from ..device.gradients import count_active, gradients_of
 from ..program.interruption import INTERRUPTION, REASON, Interrupted
 from .checkpoints import Checkpoints, Scratch
 from .computation import Computation, to_micro
-from .events import EpochDone, Event, Leaves, Outcome, Progress
+from .events import EpochDone, Event, Leaves, StepProgress, TrainingOutcome
 from .model import State
 from .recorder import StepRecord, open_recorder
 from .replay import Replay, pieces_of, rebuild
@@ -69,21 +69,27 @@ class Trainer:
         step, offset = found
         return SavedCheckpoint(step, offset, size, journal_bytes(step - self._order.first_step), self._journal.size)
 
-    def train(self, units: int | None = None) -> Generator[Event | None, None, Outcome]:
-        """From the first state to the end, or as far as it goes; only so many `units` if they are given."""
+    def train(
+        self, units: int | None = None, *, repeating: bool = False
+    ) -> Generator[Event | None, None, TrainingOutcome]:
+        """From the first state to the end, or as far as it goes; only so many `units` if they are given.
+        `repeating`: they were claimed before, so no interruption drops a step, and no validation runs."""
         order, compute = self._order, self._computation
-        end = order.steps if units is None else order.first_step + units
-        step, layout, pace = order.first_step, compute.layout, Pace()
+        end = order.steps if units is None else min(order.steps, order.first_step + units)
+        step, layout, pace = order.first_step, compute.layout, ReportTimer()
         on_cpu = compute.device.type == "cpu"
         checkpoints = Checkpoints(
-            self._scratch, first_step=step, units=end - step, state_bytes=layout.state_bytes, on_cpu=on_cpu
-        )
+            self._scratch, first_step=step, units=end - step, state_bytes=layout.state_bytes, on_cpu=on_cpu,
+            pinned=order.saved_steps(step, end - step),
+        )  # fmt: skip
         state = compute.new_first()
         log = _StepLog(step, state_hash(layout.hashes(state)), self._journal)
         self._progress = checkpoints, log
         if (step := (yield from self._recover(checkpoints, log, end))) > order.first_step:
             del state
             state = yield from rebuild(compute, checkpoints, step)
+            if order.eval_steps and compute.evaluates_after(step) and not repeating:  # it may have died in this one
+                yield EpochDone(compute.epoch_of(step - 1), (yield from self._evaluate(step, state)))
         refusal: OrderAtFault | None = None
         with (
             open_recorder(compute, checkpoints, self._reference(log)) as recorder,
@@ -92,7 +98,7 @@ class Trainer:
         ):
             while step < end and not self._stopped and log.fault is None:
                 try:
-                    with INTERRUPTION.allowed(units is None):
+                    with INTERRUPTION.allowed(not repeating):
                         attempt = compute.attempt(state, step)  # forward, backward and clipping: `state` is only read
                     recorder.release_state()
                     state = compute.update(state, attempt.tensors, step, spend=True)
@@ -105,13 +111,12 @@ class Trainer:
                 step += 1
                 recorder.record(step, state, attempt)  # leaf, faults, and a checkpoint if one is due
                 del attempt  # the next step needs the gradients' memory
-                epoch = compute.epoch_of(step - 1)
-                epoch_ended = compute.epoch_of(step) != epoch
-                log.extend(recorder.take(wait=epoch_ended))
-                if pace.progress_due() or epoch_ended:
+                evaluates = compute.evaluates_after(step)
+                log.extend(recorder.take(wait=evaluates))
+                if pace.progress_due() or evaluates:
                     yield from log.news(compute)
-                if epoch_ended and log.fault is None:
-                    yield EpochDone(epoch, (yield from self._evaluate(step, state)))
+                if evaluates and log.fault is None and not repeating:
+                    yield EpochDone(compute.epoch_of(step - 1), (yield from self._evaluate(step, state)))
             log.extend(recorder.take(wait=True))
         fault = log.fault or refusal  # a step that was found late came before the one that torch refused
         if fault is not None:
@@ -120,11 +125,13 @@ class Trainer:
             state = yield from self._state_before_fault(checkpoints, log)
         checkpoints.end(step, lambda: pieces_of(layout, state))
         yield from log.news(compute)
-        figures = yield from self._evaluate(step, state)
+        due = self._stopped or step == order.steps or compute.evaluates_after(step)
+        figures = (yield from self._evaluate(step, state)) if due and not repeating else None
         self.replay = Replay(compute, checkpoints, log.leaves, log.digests)
         weights = compute.deliver(state)
         units, reference = len(log.digests), self._reference(log) or 0
-        return Outcome(units, step, self.replay.root, weights, figures, self._stopped, fault is not None, reference)
+        ended = self._stopped if step < end else ""
+        return TrainingOutcome(units, step, self.replay.root, weights, figures, ended, fault is not None, reference)
 
     def _reference(self, log: _StepLog) -> int | None:
         """For dead steps: the order's, or that of the first step once it is done."""
@@ -149,13 +156,13 @@ class Trainer:
         if done := step - first:
             yield log.resume(digests[:done])
             (loss,) = struct.unpack("<f", digests[done - 1].loss)
-            yield Progress(step, self._computation.epoch_of(step - 1), (to_micro(loss),))
+            yield StepProgress(step, self._computation.epoch_of(step - 1), (to_micro(loss),))
         return step
 
     def _state_before_fault(self, checkpoints: Checkpoints, log: _StepLog) -> Generator[None, None, State]:
         """Rebuilds the last good state, which later steps have overwritten.
 
-        A worker is slashed for a fault that jurors cannot reproduce, so a GPU must find it twice, or
+        A worker loses its deposit for a fault that jurors cannot reproduce, so a GPU must find it twice, or
         DeviceFailed is raised."""
         compute = self._computation
         state = yield from rebuild(compute, checkpoints, log.step)
@@ -236,7 +243,7 @@ class _StepLog:
             self._epoch_sums = list(map(operator.add, self._epoch_sums, record.metrics))
         if records:
             means = tuple(to_micro(total / self._epoch_steps) for total in self._epoch_sums)
-            yield Progress(self.step, self._epoch, tuple(map(to_micro, records[-1].metrics)), means)
+            yield StepProgress(self.step, self._epoch, tuple(map(to_micro, records[-1].metrics)), means)
         losses = b"".join(record.digest.loss for record in records)
         if records and self._journal is not None:
             self._journal.write(len(self.leaves) - len(records), self.digests[-len(records) :])
@@ -244,7 +251,7 @@ class _StepLog:
         yield Leaves(first, tuple(self.leaves[first:]), losses) if first < len(self.leaves) else None
 
 
-class Pace:
+class ReportTimer:
     """When it is time to say something again."""
 
     def __init__(self) -> None:

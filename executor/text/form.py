@@ -50,13 +50,13 @@ class AnyTimes:
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Named:
+class GrammarReference:
     """A part that stands elsewhere, so that it may hold itself."""
 
     name: str
 
 
-Part = OneOf | InOrder | Either | AnyTimes | Named
+Part = OneOf | InOrder | Either | AnyTimes | GrammarReference
 
 
 @dataclass(frozen=True, slots=True, eq=False, weakref_slot=True)
@@ -84,7 +84,7 @@ def up_to(times: int, part: Part) -> Part:
     return more
 
 
-class Form:
+class OutputGrammar:
     """`named` has all parts that are called by name. Raises LocalError for one that holds itself and nothing else."""
 
     def __init__(self, root: Part, named: Mapping[str, Part]) -> None:
@@ -162,6 +162,6 @@ class Form:
                     todo += [self._on(one, stack.rest) for one in reversed(parts)]
                 case AnyTimes(one):
                     todo += [self._on(one, stack), stack.rest]
-                case Named(name):
+                case GrammarReference(name):
                     todo.append(self._on(self._named[name], stack.rest))
         return tuple(found)

@@ -14,7 +14,7 @@ import msgspec
 
 from ...protocol.errors import LocalError
 from ..limits import FORM_BLANKS_MAX, FORM_DEPTH_MAX, FORM_DIGITS_MAX, FORM_ITEMS_MAX, FORM_PARTS_MAX
-from .form import NOTHING, AnyTimes, Either, Form, InOrder, Named, OneOf, Part, literal, up_to
+from .form import NOTHING, AnyTimes, Either, GrammarReference, InOrder, OneOf, OutputGrammar, Part, literal, up_to
 
 _NOTES = frozenset(
     {"title", "description", "default", "examples", "$schema", "$id", "$comment", "$defs", "definitions", "deprecated"}
@@ -42,7 +42,7 @@ _INTEGER = InOrder(
 _FRACTION = InOrder((literal(b"."), _DIGIT, up_to(FORM_DIGITS_MAX, _DIGIT)))
 _POWER = InOrder((OneOf(frozenset(b"eE")), Either((NOTHING, OneOf(frozenset(b"+-")))), _DIGIT, up_to(2, _DIGIT)))
 _NUMBER = InOrder((_INTEGER, Either((NOTHING, _FRACTION)), Either((NOTHING, _POWER))))
-_VALUE, _OBJECT = Named("any value"), Named("any object")
+_VALUE, _OBJECT = GrammarReference("any value"), GrammarReference("any object")
 _SIMPLE: dict[str, Part] = {
     "string": _STRING,
     "integer": _INTEGER,
@@ -52,14 +52,14 @@ _SIMPLE: dict[str, Part] = {
 }
 
 
-def json_form(schema: str) -> Form:
+def json_form(schema: str) -> OutputGrammar:
     """Raises LocalError (field 'task.form…') for a text that is no schema, or says what a form cannot."""
     try:
         document = msgspec.json.decode(schema.encode())
     except (ValueError, RecursionError):
         raise LocalError("is not valid JSON", field="task.form", fix="give a JSON schema") from None
     reader = _Reader(document)
-    return Form(reader.read(document, "", 0), reader.named)
+    return OutputGrammar(reader.read(document, "", 0), reader.named)
 
 
 class _Reader:
@@ -180,7 +180,7 @@ class _Reader:
                 found = found.get(step.replace("~1", "/").replace("~0", "~")) if isinstance(found, dict) else None
             self.named[name] = NOTHING  # while it is read: it may hold itself
             self.named[name] = self.read(found, name[:64], depth + 1)
-        return Named(name)
+        return GrammarReference(name)
 
 
 def _pair(name: Part, value: Part) -> Part:

@@ -16,9 +16,9 @@ from numpy.typing import NDArray
 from ...protocol.errors import LocalError
 from ...protocol.inference import InferTask
 from .engine import Engine
-from .form import Form, State
+from .form import OutputGrammar, State
 from .json_form import json_form
-from .sampling import Law, choose
+from .sampling import SamplingParameters, choose
 
 _END, _SILENT = 256, 257
 _LOOKED_AT = 64
@@ -26,11 +26,11 @@ _FORBIDDEN = np.float32(-1e6)  # below every token that an honest worker could t
 _first_bytes: WeakKeyDictionary[Engine, NDArray[np.int16]] = WeakKeyDictionary()
 
 
-class Kept:
+class GrammarCursor:
     """One answer as it grows. `state` is where it begins."""
 
-    def __init__(self, engine: Engine, form: Form, state: State, law: Law) -> None:
-        self._engine, self._form, self._state, self._law = engine, form, state, law
+    def __init__(self, engine: Engine, form: OutputGrammar, state: State, sampling: SamplingParameters) -> None:
+        self._engine, self._form, self._state, self._sampling = engine, form, state, sampling
         self._firsts = _firsts_of(engine)
         self._position = 0
         self._stuck = False
@@ -43,7 +43,7 @@ class Kept:
         fits[_END] = self._form.complete(self._state)
         row = np.where(fits[self._firsts], logits, np.float32(-np.inf))
         self._stuck = False
-        while not self._fits(token := int(choose(row[None], self._law, self._position)[0])):
+        while not self._fits(token := int(choose(row[None], self._sampling, self._position)[0])):
             if not np.isfinite(row[token]):
                 self._stuck = True
                 return np.where(self._firsts == _END, logits, np.float32(-np.inf))
@@ -77,7 +77,7 @@ class Kept:
         return bool(spelt) and bool(self._form.after(self._state, spelt))
 
 
-def begun(task: InferTask) -> tuple[Form, State] | None:
+def begun(task: InferTask) -> tuple[OutputGrammar, State] | None:
     """The form that answers keep to, if the task has one, and how they begin. Raises LocalError when it is no form, or
     does not fit that beginning."""
     if not task.form:

@@ -7,7 +7,7 @@ import re
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from hashlib import sha256
-from typing import Annotated, Literal, Protocol
+from typing import Annotated, Literal, Protocol, get_args
 
 import msgspec
 from msgspec import Meta
@@ -23,7 +23,7 @@ EXCESS_MAX_PPM = 10**12  # of a claim that no honest worker could have sent
 _TEXT = f"at most {limits.PROMPT_MAX_BYTES} bytes"
 _FIXES = {
     "name": "letters, digits and . _ : / -, as in 'smollm2:135m'",
-    "kind": "torch, gguf, ollama or server",
+    "kind": " or ".join(get_args(ModelKind)),
     "digest": "the 32 bytes of the sha256 of the weights",
     "program_cid": "the CID of the model's captured graph",
     "weights_cid": "the CID of the weights",
@@ -71,10 +71,9 @@ class ModelManifest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
 def model_id(manifest: ModelManifest) -> bytes:
     """32 bytes that name all of a model that decides about its answers; what a person calls it is left out."""
     nameless = msgspec.structs.replace(manifest, name="model")
-    if manifest.graph_cid is not msgspec.UNSET:
-        from ...compat.models import first_model_id
-
-        return first_model_id(nameless)
+    if manifest.graph_cid is not msgspec.UNSET:  # as release 0.1.0 computed it
+        names = ("name", "kind", "digest", "graph_cid", "weights_cid", "tokenizer", "quantisation", "context_length")
+        return sha256(b"cyx/model" + msgspec.msgpack.encode({name: getattr(nameless, name) for name in names})).digest()
     return sha256(b"cyx/model" + msgspec.msgpack.encode(nameless, order="deterministic")).digest()
 
 

@@ -22,10 +22,10 @@ from ..device.failures import failures_named
 from ..limits import TOKENS_DELAY_MAX_MS
 from .claimed_text import judge, malformed, stop_reason
 from .engine import Engine, text_of
-from .kept import Kept, begun
+from .kept import GrammarCursor, begun
 from .model import EXCESS_MAX_PPM, check_task
 from .penalties import penalised
-from .sampling import Law, choose, gaps
+from .sampling import SamplingParameters, choose, gaps
 
 Encode = Callable[[InferTask, int], tuple[int, ...]]
 
@@ -55,9 +55,9 @@ class Author:
         self.prompts = encode_prompts(task, engine.encode, engine.context)
         self._begun = begun(task)
 
-    def kept(self, law: Law) -> Kept | None:
+    def kept(self, sampling: SamplingParameters) -> GrammarCursor | None:
         """What keeps an answer to the form, if the task has one."""
-        return None if self._begun is None else Kept(self.engine, *self._begun, law)
+        return None if self._begun is None else GrammarCursor(self.engine, *self._begun, sampling)
 
 
 def generate(author: Author) -> Generator[TokensGenerated | None, None, tuple[Generated, ...]]:
@@ -71,16 +71,16 @@ def generate(author: Author) -> Generator[TokensGenerated | None, None, tuple[Ge
 
 def _answer(author: Author, index: int) -> Generator[TokensGenerated | None, None, Generated]:
     engine, prompt = author.engine, author.prompts[index]
-    law, started = Law.of(author.task, index), time.monotonic()
+    sampling, started = SamplingParameters.of(author.task, index), time.monotonic()
     tokens, chosen = list[int](), list[float]()
-    outbox, form = Outbox(index, len(prompt), engine.spell), author.kept(law)
+    outbox, form = TokenBuffer(index, len(prompt), engine.spell), author.kept(sampling)
     engine.begin()
     fed: tuple[int, ...] = prompt
     while True:
         logits = engine.advance(fed)
         (weighed,) = penalised(logits[None], author.task.penalties, prompt, tokens)
         allowed = weighed if form is None else form.allowed(weighed)
-        token = int(choose(allowed[None], law, len(tokens))[0])
+        token = int(choose(allowed[None], sampling, len(tokens))[0])
         if form is not None:
             form.take(token)
         tokens.append(token)
@@ -131,7 +131,7 @@ def _odds(engine: Engine, logits: NDArray[np.float32], token: int, likeliest: in
     return tuple((engine.spell(one)[:TOKEN_TEXT_MAX_BYTES], min(0, round(MICRO * apart[one]))) for one in told)
 
 
-class Outbox:
+class TokenBuffer:
     """Gathers tokens so that fast models send fewer events. A token that waits goes with the next one after the
     interval: at an even pace it waits less than TOKENS_DELAY_MAX_MS, and a slower model sends each at once."""
 
@@ -171,16 +171,16 @@ def check(author: Author, claimed: Generated) -> Generator[None, None, Inference
     reason = malformed(claimed, author.engine, author.prompts, author.task)
     if reason:
         return InferenceCheck(False, 0, reason, b"", EXCESS_MAX_PPM)
-    prompt, law = author.prompts[claimed.prompt_index], Law.of(author.task, claimed.prompt_index)
+    prompt, sampling = author.prompts[claimed.prompt_index], SamplingParameters.of(author.task, claimed.prompt_index)
     border, below, trace = author.engine.tolerance.token, list[float](), b""
-    form = author.kept(law)
+    form = author.kept(sampling)
     yield
     with failures_named():
         for logits, tokens in _passed(author, prompt, claimed.tokens):
             before = claimed.tokens[: len(below) + len(logits) - 1]
             weighed = penalised(logits, author.task.penalties, prompt, before)
             allowed = weighed if form is None else form.judged(weighed, tokens)
-            below += gaps(allowed, law, len(below), tokens, border=border)
+            below += gaps(allowed, sampling, len(below), tokens, border=border)
             trace += _trace(logits, tokens)
             yield
     return judge(claimed, below, trace, author.engine.tolerance)

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from msgspec import UNSET
+
+from ...protocol.ports.compute import JudgingTask
 from ...protocol.tree import Part
 from ...protocol.units import Buffer
 
@@ -16,16 +19,24 @@ class Case:
     units: int
     result: str  # CID of the delivered weights
     fault: bool  # the claim says that the order's next unit cannot be computed
-    drawn: tuple[int, ...]  # units in the order of the draw
-    count: int  # so many of them are to be judged
-    objected: int  # the unit that an objection names; 0 without one
+    drawn: tuple[int, ...]  # units to check; the probe is taken in the first
     delivered: Buffer = b""  # the result itself
-    seed: bytes = b""  # the contract's: it names the slices that all jurors ask for
+    seed: bytes = b""  # of the draw: it names the slices that all jurors ask for
     reference_entries: int = 0  # the claim's, see `protocol/dead_steps.py`
+    probe_key: bytes = b""
+
+
+def case_of(task: JudgingTask, delivered: Buffer = b"") -> Case:
+    """The part of a task that the process needs."""
+    claim = task.claim
+    fault, reference = claim.fault is not UNSET, claim.reference_entries or 0
+    return Case(
+        claim.root, claim.units, claim.result, fault, task.drawn, delivered, task.seed, reference, task.probe_key
+    )
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class StateRequest:
     """Parts of a state that the juror asks for."""
 
     leaf: int

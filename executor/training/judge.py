@@ -9,20 +9,19 @@ from dataclasses import replace
 
 import torch
 
-from ...protocol.contract.statements import Kind
 from ...protocol.errors import RemoteError
-from ...protocol.ports.compute import Finding, Order
-from ...protocol.tree import Part, ShownState, part_hash
+from ...protocol.ports.compute import ClaimStatus, Finding, Order
+from ...protocol.tree import STATE, Part, ShownState, part_hash
 from ..data.examples import Bring
 from ..data.tensors import BadTensors, bytes_of_array, read_tensors
 from ..device.description import CPU
-from ..judging.juror import Claimed, Judgement, Verdict, judge_claim, judge_unit
+from ..judging.juror import ClaimedSteps, Judgement, Verdict, judge_claim
 from ..steps.computation import Computation
 from ..steps.delivery import delivered_name, delivered_parts
-from .case import Case, Wanted
+from .case import Case, StateRequest
 from .work import load
 
-Judging = Generator[Wanted | None, ShownState | None, Finding]
+Judging = Generator[StateRequest | None, ShownState | None, Finding]
 
 
 def judge(order: Order, case: Case, bring: Bring | None = None, device: torch.device = CPU) -> Judging:
@@ -30,30 +29,28 @@ def judge(order: Order, case: Case, bring: Bring | None = None, device: torch.de
     compute = load(order, device, judging=True, bring=bring)
     asked = compute.order
     try:
-        claimed = Claimed(asked, case.root, case.units, case.result, case.fault, case.seed, case.reference_entries)
+        claimed = ClaimedSteps(asked, case.root, case.units, case.result, case.fault, case.seed, case.reference_entries)
     except RemoteError as error:
-        return Finding(Kind.FALSE, case.units, str(error))
-    seed = secrets.randbits(60)
-    if case.objected:
-        looking = judge_unit(compute, claimed, case.objected, seed=seed)
-    else:
-        looking = judge_claim(compute, claimed, case.drawn, count=case.count, seed=seed)
+        return Finding(ClaimStatus.INVALID, str(error))
+    looking = judge_claim(compute, claimed, case.drawn, seed=secrets.randbits(60), probe_key=case.probe_key)
     shown: ShownState | None = None
     while True:
         try:
             ask = looking.send(shown)
         except StopIteration as ended:
-            return _finding(ended.value, case)
+            return _finding(ended.value, compute)
         shown = None
         if ask is None:
             yield None
         else:
             # the hashes come with any part, and this is the smallest one
-            wanted = Wanted(ask.step - asked.first_step, ask.parts or (Part.BUFFERS,), ask.slices)
+            wanted = StateRequest(ask.step - asked.first_step, ask.parts or (Part.BUFFERS,), ask.slices)
             shown = yield from _fetch(wanted, case, compute)
 
 
-def _fetch(wanted: Wanted, case: Case, compute: Computation) -> Generator[Wanted, ShownState | None, ShownState | None]:
+def _fetch(
+    wanted: StateRequest, case: Case, compute: Computation
+) -> Generator[StateRequest, ShownState | None, ShownState | None]:
     """Large parts of the last state are in the result, which is here already. If they are not, the worker is asked."""
     here = [part for part in wanted.parts if part in delivered_parts(compute.order) and part is not Part.BUFFERS]
     if wanted.leaf != case.units or wanted.slices or not here:
@@ -73,17 +70,15 @@ def _fetch(wanted: Wanted, case: Case, compute: Computation) -> Generator[Wanted
     return (yield wanted)
 
 
-def _finding(judgement: Judgement, case: Case) -> Finding:
+def _finding(judgement: Judgement, compute: Computation) -> Finding:
     match judgement.verdict:
         case Verdict.RIGHT:
-            return Finding(Kind.RIGHT, 0, "")
-        case Verdict.FALSE:
-            # after an objection, a unit that the first jury had to check and that is plainly wrong is its fault, too
-            overlooked = judgement.grave and case.objected in case.drawn[: case.count]
             return Finding(
-                Kind.OVERLOOKED if overlooked else Kind.FALSE, judgement.unit or case.units, judgement.reason
+                ClaimStatus.VALID, probe=judgement.probe, state_sizes=tuple(map(compute.layout.part_bytes, STATE))
             )
-        case Verdict.INCONCLUSIVE:
-            return Finding(Kind.INCONCLUSIVE, judgement.unit or case.units, judgement.reason)
-        case _:
-            return Finding(None, judgement.unit or 0, judgement.reason, judgement.verdict is Verdict.NOT_SHOWN)
+        case Verdict.FALSE:
+            return Finding(ClaimStatus.INVALID, judgement.reason)
+        case Verdict.INCONCLUSIVE | Verdict.UNCLEAR:
+            return Finding(ClaimStatus.INCONCLUSIVE, judgement.reason)
+        case Verdict.NOT_SHOWN:
+            return Finding(ClaimStatus.UNAVAILABLE, judgement.reason)

@@ -13,23 +13,25 @@ from collections.abc import Callable, Generator
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
+import numpy as np
 import torch
+from numpy.typing import NDArray
 
 from ...protocol.dead_steps import dead_step
 from ...protocol.errors import DeviceFailed, OrderAtFault
 from ...protocol.limits.trade import REFERENCE_MFLOP_PER_S
-from ...protocol.ports.compute import Attempt
+from ...protocol.ports.compute import TrialResult
 from ...protocol.tree import state_hash
 from ..device.clock import clock_of
 from ..device.description import CPU
 from ..device.gradients import count_active, flatten, gradients_of
+from ..judging.perturbation import REPETITIONS
 from ..judging.rule import can_be_judged, why_unverifiable
-from ..judging.shaking import REPETITIONS
 from ..kernels.registry import kernels_for
 from ..steps.computation import Computation
 from ..steps.layout import bytes_of, hash_pieces
 from ..steps.model import State
-from ..steps.order import held_out_batches, judged_bytes, memory_bytes, step_mflop, work_mflop
+from ..steps.order import checkpoint_bytes, held_out_batches, judged_bytes, memory_bytes, step_mflop, work_mflop
 
 TIMED_RUNS = 2  # after the warm-up; one only if a second would take more than TIMING_SHARE of the time that is left
 TIMING_SHARE = 0.2
@@ -40,6 +42,8 @@ CPU_CONFIRMATION_MAX_S = 60.0
 LATER_STEPS = 3  # that a CPU tries after the first one
 LATER_STEPS_MAX_S = 0.25  # of a first step, for that: beside a longer one they would cost too much time and memory
 SLOWER_TIMES = 3  # from which on a later step is slower, and not only disturbed
+EARLY_COST_MAX = 2  # times the mean, that the steps up to any point may cost
+EARLY_COST_SLACK = 32  # mean steps beyond that, which shuffled batches of unequal length do not reach
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,16 +86,19 @@ def fault_on_cpu(unit: Callable[[], object], unit_mflop: float, deadline: float)
     return ""
 
 
-def try_training(compute: Computation, device: torch.device, deadline: float) -> Generator[None, None, Attempt]:
+def try_training(compute: Computation, device: torch.device, deadline: float) -> Generator[None, None, TrialResult]:
     """The trial of a training. Raises DeviceFailed when this machine cannot do it."""
     checked, order = compute.checked, compute.order
     devices = 1 if compute.other_ranks is None else order.ranks
-    sizes = Attempt(0, compute.layout.state_bytes, work_mflop(checked), "", judged_bytes(checked))
+    sizes = TrialResult(0, compute.layout.state_bytes, work_mflop(checked), "", judged_bytes(checked))
+    sizes = replace(sizes, saved_bytes=len(order.saved_steps()) * checkpoint_bytes(checked.program))
     try:
         step = yield from time_unit(lambda: first_leaf(compute), device, deadline)
         unit_s = step.device_s
         if checked.program.other_shapes:  # steps differ: time the dearest one, which also needs the most memory
             costs = step_mflop(checked)
+            if why := why_front_loaded(costs):
+                return replace(sizes, objection=why)
             dearest = order.first_step + int(costs.argmax())
             timed = yield from time_unit(lambda: _leaf_after(compute, dearest), device, deadline)
             unit_s = max(min(unit_s, timed.device_s), timed.device_s * float(costs.mean() / costs.max()))
@@ -113,6 +120,18 @@ def try_training(compute: Computation, device: torch.device, deadline: float) ->
     clear = yield from can_be_judged(compute.on_one_device(), order.first_step, compute.first, 0, runs)
     against = "" if clear else why_unverifiable(order.precision, "step")
     return replace(sizes, unit_ms=max(1, round(1_000 * unit_s)), objection=against, memory_bytes=memory_bytes(checked))
+
+
+def why_front_loaded(costs: NDArray[np.float64]) -> str:
+    """The reason to decline steps of these costs, or nothing. Every step is paid alike, so a buyer could put the
+    expensive ones first and cancel the rest."""
+    spent = np.cumsum(costs) / costs.mean()
+    excess = spent - EARLY_COST_MAX * np.arange(1, len(costs) + 1)
+    if excess.max() <= EARLY_COST_SLACK:
+        return ""
+    steps = int(excess.argmax()) + 1
+    times = spent[steps - 1] / steps
+    return f"its first {steps} steps cost {times:.1f} times the mean, but all steps are paid alike: shuffle the batches"
 
 
 def _time_later_steps(compute: Computation, unit_s: float, deadline: float) -> Generator[None, None, float]:

@@ -17,13 +17,14 @@ from dataclasses import replace
 from importlib import import_module
 from typing import TYPE_CHECKING, assert_never, cast
 
-from ...protocol.errors import CyxError, ExecutionFailed
+from ...protocol.errors import CyxError, DeviceFailed, ExecutionFailed
 from ...protocol.limits.verification import PIECE_BYTES
-from ...protocol.ports.compute import Attempt, BatchDone, Order
+from ...protocol.ports.compute import BatchDone, Order, TrialResult
 from ...protocol.tree import Part, ShownState
 from ...protocol.units import Buffer
 from ..data.mapped import map_file
 from ..device.determinism import Arithmetic, Instructions, configure_environment
+from ..device.failures import OUT_OF_MEMORY, failures_named
 from ..text.model import ModelFiles
 from ..training.case import WantedChunks
 from . import landlock, parent, seccomp
@@ -40,14 +41,18 @@ from .wire import (
     Generate,
     GenerationDone,
     JudgeClaim,
-    Lease,
     LoadModel,
     LoadOrder,
-    Piece,
+    MemoryLease,
+    Probed,
     Ready,
+    Recheck,
+    Rechecked,
+    ResultChunk,
     ShownParts,
     ShowPart,
-    Stop,
+    StopTraining,
+    TakeProbes,
     TryUnit,
     WantedResult,
 )
@@ -64,12 +69,14 @@ Command = (
     LoadOrder
     | TryUnit
     | DoUnits
-    | Stop
+    | Recheck
+    | TakeProbes
+    | StopTraining
     | ShowPart
     | JudgeClaim
     | ShownParts
     | Brought
-    | Piece
+    | ResultChunk
     | LoadModel
     | Generate
     | CheckGeneration
@@ -81,7 +88,7 @@ def main(arguments: list[str]) -> None:
     arithmetic, memory_bytes, gpu, options = read_arguments(arguments)
     limit_self(memory_bytes=None, gpu=gpu)
     end_with_input(True)
-    worker = Worker(arithmetic, memory_bytes, gpu=gpu)
+    worker = WorkerService(arithmetic, memory_bytes, gpu=gpu)
     worker.keep_output()
     try:
         worker.start(options)
@@ -110,7 +117,7 @@ def end_with_input(wanted: bool) -> None:
         os._exit(0)
 
 
-class Worker(Service):
+class WorkerService(Service):
     """One order, or one torch model with one task."""
 
     def __init__(self, arithmetic: Arithmetic, memory_bytes: int, *, gpu: bool, ranks: int = 1) -> None:
@@ -118,7 +125,7 @@ class Worker(Service):
         self._ranks = ranks
         self._arithmetic, self._memory_bytes, self._gpu = arithmetic, memory_bytes, gpu
         self._work: ProgramWork | None = None
-        self._lease: Lease | None = None
+        self._lease: MemoryLease | None = None
 
     @staticmethod
     def load_torch(arithmetic: Arithmetic) -> None:
@@ -182,9 +189,9 @@ class Worker(Service):
         self._send(replace(self._ready, seccomp=confined, forks=False))
 
     def _send(self, message: object) -> None:
-        if isinstance(message, Attempt | BatchDone):
+        if isinstance(message, TrialResult | BatchDone):
             # RAM is measured once: later the pages of a dataset that were read count as resident, too
-            first = self._lease or Lease(self._ranks * 1024 * resource.getrusage(resource.RUSAGE_SELF).ru_maxrss)
+            first = self._lease or MemoryLease(self._ranks * 1024 * resource.getrusage(resource.RUSAGE_SELF).ru_maxrss)
             lease = replace(first, vram_bytes=self._startup.peak_vram_bytes(self._device))  # CUDA graphs may add some
             if lease != self._lease:
                 self._lease = lease
@@ -205,10 +212,14 @@ class Worker(Service):
                 return Alive()
             case TryUnit(deadline):
                 return self._drive(self._working().attempt(deadline))
-            case DoUnits(units):
+            case DoUnits(units, repeat):
                 work = self._working()
-                done = self._drive(work.repeat(units) if units else work.work())
+                done = self._drive(work.repeat(units) if repeat else work.work(units))
                 return replace(done, result=self._ahead(RESULT, done.result))
+            case Recheck(drawn):
+                return Rechecked(self._recheck(drawn))
+            case TakeProbes(unit, keys):
+                return Probed(self._drive(self._working().probes(unit, keys)))
             case ShowPart(leaf, part, slices):
                 shown = self._drive(self._working().show(leaf, Part(part), slices))
                 return replace(shown, parts={Part(part): self._ahead(part, shown.parts[Part(part)])})
@@ -218,7 +229,7 @@ class Worker(Service):
                 return self._judge(
                     self._programs.judge(self._order, case, self._bring if self._in_part else None, self._device)
                 )
-            case Stop() | ShownParts() | Brought() | Piece():
+            case StopTraining() | ShownParts() | Brought() | ResultChunk():
                 return Alive()  # it came when there was nothing to stop any more
             case LoadModel():
                 return self._load_model(command)
@@ -234,6 +245,16 @@ class Worker(Service):
         if self._work is None:
             self._work = self._programs.open_work(self._order, self._device, *self._scratch, self._memory_bytes)
         return self._work
+
+    def _recheck(self, units: Sequence[int]) -> str:
+        """Other kernels may need more memory than this session has. That says nothing about the work."""
+        try:
+            with failures_named():
+                return self._drive(self._working().recheck(units))
+        except DeviceFailed as error:
+            if str(error).startswith(OUT_OF_MEMORY):
+                return ""
+            raise
 
     def _judge(self, looking: Judging) -> Finding:
         """Ask the node for what the juror wants."""
@@ -259,7 +280,7 @@ class Worker(Service):
     def _gather(self) -> tuple[dict[str, Buffer], object]:
         """The pieces that come next, joined by their names, and the command after them."""
         joined: dict[str, bytearray] = {}
-        while isinstance(command := self._next_command(), Piece):
+        while isinstance(command := self._next_command(), ResultChunk):
             joined.setdefault(command.name, bytearray()).extend(command.data)
         return {name: memoryview(data) for name, data in joined.items()}, command
 
@@ -283,7 +304,7 @@ class Worker(Service):
         return Alive()
 
     def _look_up(self) -> None:
-        if self._work is not None and not self._commands.empty() and isinstance(self._next_command(), Stop):
+        if self._work is not None and not self._commands.empty() and isinstance(self._next_command(), StopTraining):
             self._work.stop()
 
 

@@ -16,6 +16,9 @@ from pathlib import Path
 from ..device.memory import Memory, host_memory
 from .pipes import WorkerPipe
 
+STARVED_BELOW_BYTES, RECOVERED_FROM_BYTES = 250 * 10**6, 500 * 10**6
+"""Of RAM that other programs leave: no juror's process fits below the first. The gap keeps a node from flapping."""
+
 
 @dataclass(slots=True)
 class HostBudget:
@@ -27,6 +30,8 @@ class HostBudget:
     scratch_bytes: int | None = None
     read_ram: Callable[[], Memory] = host_memory
     sessions: list[WorkerPipe] = field(default_factory=list)
+    _jurors: int = 0
+    _starved: bool = False
     _growth: dict[object, tuple[str, Callable[[], int]]] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
@@ -39,6 +44,23 @@ class HostBudget:
     def share_bytes(self, free_bytes: int) -> int:
         """Of one slot, with what its own sessions have leased. It shrinks when other programs take memory."""
         return min(self.memory_bytes, free_bytes + self._leased_bytes()) // self.slot_count
+
+    def is_starved(self, free_bytes: int) -> bool:
+        """Whether other programs leave no RAM to judge with. The answer stays as it is while a process of this node
+        takes an unknown amount: a juror, or a session that has not reported its lease."""
+        if not self._jurors and all(pipe.lease.ram_bytes for pipe in self.sessions if pipe.alive):
+            needed = RECOVERED_FROM_BYTES if self._starved else STARVED_BELOW_BYTES
+            self._starved = free_bytes + self._leased_bytes() < needed
+        return self._starved
+
+    @contextmanager
+    def judging(self) -> Iterator[None]:
+        """A juror's process runs while this is open."""
+        self._jurors += 1
+        try:
+            yield
+        finally:
+            self._jurors -= 1
 
     def _leased_bytes(self) -> int:
         # a session on several slots is listed by each of them

@@ -21,7 +21,7 @@ from ..limits import SLOT_THREADS_MAX
 from .budget import HostBudget
 from .family import ProcessFamily
 from .pipes import WorkerPipe
-from .wire import Lease, Ready
+from .wire import MemoryLease, Ready
 
 READING_VALID_S = 1.0  # announces may come faster than the driver answers
 JUDGING_VRAM_SHARE = 0.9  # the driver and CUDA's contexts take the rest
@@ -83,7 +83,7 @@ class SlotCapacity:
             kind="cpu" if gpu is None else "cuda",
             devices=(self._ready.device,),
             ram_mb=self.job_ram_bytes() // MICRO,
-            judging_mb=judging_bytes // MICRO,
+            judging_mb=0 if self._budget.is_starved(self._free()[0]) else judging_bytes // MICRO,
             vram_mb=self._vram_bytes() // MICRO,
             fingerprint=self._fingerprint,
             mflop_per_s=dict(self.mflop_per_s),
@@ -130,7 +130,7 @@ class SlotCapacity:
 
     def suspend(self, suspended: bool) -> None:
         """Freeze the processes of all sessions, or let them continue. One that serves a claim keeps running, since a
-        claim that jurors cannot check is slashed."""
+        claim that jurors cannot check loses its deposit."""
         self._suspended = suspended
         for session in self._sessions:
             session.family.suspend(suspended and not session.pipe.serves_claim)
@@ -140,10 +140,10 @@ class SlotCapacity:
         for session in self._sessions:
             session.family.interrupt()
 
-    def _leased(self) -> Lease:
+    def _leased(self) -> MemoryLease:
         alive = [session for session in self._sessions if session.pipe.alive]
         ram_bytes = sum(session.pipe.lease.ram_bytes // session.slot_count for session in alive)
-        return Lease(ram_bytes, sum(session.pipe.lease.vram_bytes for session in alive))
+        return MemoryLease(ram_bytes, sum(session.pipe.lease.vram_bytes for session in alive))
 
     def _vram_bytes(self) -> int:
         if (gpu := self._ready.gpu) is None:

@@ -11,12 +11,11 @@ from dataclasses import replace
 
 import structlog
 
-from ...protocol.contract.statements import Kind
 from ...protocol.errors import CyxError, DeviceFailed, ExecutionFailed
-from ...protocol.ports.compute import Finding
+from ...protocol.ports.compute import ClaimStatus, Finding
 from .launch import WorkerSettings
 
-_MILDEST_FIRST = (Kind.RIGHT, Kind.INCONCLUSIVE, Kind.FALSE, Kind.OVERLOOKED)
+_MILDEST_FIRST = (ClaimStatus.VALID, ClaimStatus.INCONCLUSIVE, ClaimStatus.INVALID)
 log = structlog.get_logger()
 
 
@@ -55,12 +54,12 @@ async def confirmed_finding(
             return rejection
         if rejection is not None:
             # a worker that shows nothing any more is not cleared by that
-            return rejection if finding.kind is None else min(finding, rejection, key=_severity)
-        if finding.kind in (None, Kind.RIGHT):
+            return rejection if finding.status is ClaimStatus.UNAVAILABLE else min(finding, rejection, key=_severity)
+        if finding.status in (ClaimStatus.VALID, ClaimStatus.UNAVAILABLE):
             return finding
         rejection = finding
     raise DeviceFailed(failure if rejection is None else f"a rejection could not be confirmed: {failure}")
 
 
 def _severity(finding: Finding) -> int:
-    return _MILDEST_FIRST.index(finding.kind)
+    return _MILDEST_FIRST.index(finding.status)

@@ -10,12 +10,12 @@ import trio
 
 from ...protocol.errors import CyxError, ExecutionFailed
 from .pipes import WorkerPipe
-from .wire import Alive, Piece
+from .wire import Alive, ResultChunk
 
 T = TypeVar("T")
 
 
-class Conversation:
+class WorkerExchange:
     """One session with one worker. `load` is sent before the first command; the first failure ends the session."""
 
     def __init__(self, pipe: WorkerPipe, load: object, *, silence_max_s: float, time_max_s: float) -> None:
@@ -62,7 +62,7 @@ class Conversation:
         with trio.move_on_after(self._time_max_s):
             await self.load()
             if self._owed is not None:
-                await self._hear(self._owed, (Piece,), None)
+                await self._hear(self._owed, (ResultChunk,), None)
             self._owed = answer
             await self._pipe.send(command)
             return await self._hear(answer, events, emit)

@@ -11,14 +11,14 @@ from collections.abc import Awaitable, Callable
 from ...protocol.errors import ExecutionFailed
 from ...protocol.inference import Generated, InferenceCheck, InferTask, TokensGenerated
 from ..limits import TOKEN_MAX_BYTES
-from .conversation import Conversation
+from .conversation import WorkerExchange
 from .wire import CheckGeneration, Generate, GenerationDone
 
 
 class ProcessInferenceSession:
     """One model and one task in one process."""
 
-    def __init__(self, talk: Conversation, task: InferTask) -> None:
+    def __init__(self, talk: WorkerExchange, task: InferTask) -> None:
         self._talk, self._task = talk, task
 
     async def generate(self, emit: Callable[[TokensGenerated], Awaitable[None]]) -> tuple[Generated, ...]:

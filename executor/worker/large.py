@@ -14,15 +14,15 @@ from typing import IO
 from ...protocol.errors import ExecutionFailed
 from ...protocol.limits.verification import PIECE_BYTES
 from ...protocol.units import Buffer
-from .wire import Piece
+from .wire import ResultChunk
 
 RESULT = "result"  # the name of a result's pieces; those of a state are named after its parts
 
 
-def pieces_of(name: str, data: Buffer) -> Iterator[Piece]:
+def pieces_of(name: str, data: Buffer) -> Iterator[ResultChunk]:
     """The frames for `data`."""
     for start in range(0, len(data), PIECE_BYTES):
-        yield Piece(name, memoryview(data)[start : start + PIECE_BYTES])
+        yield ResultChunk(name, memoryview(data)[start : start + PIECE_BYTES])
 
 
 def scratch_file(folder: Path | None) -> IO[bytes]:
@@ -49,7 +49,7 @@ class Collector:
         if self._file is not None:
             self._file.close()
 
-    def add(self, piece: Piece) -> None:
+    def add(self, piece: ResultChunk) -> None:
         """Raises ExecutionFailed when they are too many, or the disk is full."""
         self._left -= len(piece.data)
         if self._left < 0:

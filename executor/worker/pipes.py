@@ -16,10 +16,21 @@ from typing import Self
 
 import trio
 
+from ...protocol.causes import shortened
 from ...protocol.errors import ExecutionFailed
 from ..limits import WORKER_EXIT_MAX_S, WORKER_FILE_BYTES_MAX, WORKER_READ_BYTES, WORKER_STDERR_TAIL_BYTES
 from .process import ForkedProcess, StartedProcess, WorkerProcess
-from .wire import HEADER, REPORTS, Alive, Failure, Lease, decode_frame, encode_frame, frame_length, from_failure
+from .wire import (
+    HEADER,
+    REPORTS,
+    Alive,
+    MemoryLease,
+    WorkerFailure,
+    decode_frame,
+    encode_frame,
+    frame_length,
+    from_failure,
+)
 
 _FATAL = (signal.SIGKILL, signal.SIGABRT, signal.SIGSEGV, signal.SIGBUS)
 
@@ -55,7 +66,7 @@ class WorkerPipe:
         self._output = trio.lowlevel.FdStream(reader)
         self._buffer = bytearray()
         self._closed = False
-        self.lease = Lease()
+        self.lease = MemoryLease()
         self.serves_claim = False  # its work is done, and jurors may be waiting for it
         self.idle_since_s = math.inf
         """When its last command was done, in trio's time; infinite before the first one, and while there is one."""
@@ -118,9 +129,9 @@ class WorkerPipe:
             # thousands may have come at once, and whatever else the node does must not wait for them all
             await trio.lowlevel.checkpoint()
             message = decode_frame(await self._frame(), REPORTS)
-            if isinstance(message, Lease):
+            if isinstance(message, MemoryLease):
                 self.lease, message = message, Alive()
-            if isinstance(message, Failure):
+            if isinstance(message, WorkerFailure):
                 raise from_failure(message)
             return message
         raise ExecutionFailed(f"timeout: the worker process sent nothing for {silence_max_s:g} s")
@@ -154,7 +165,7 @@ class WorkerPipe:
             return f"the worker process was killed by {signal.Signals(number).name}{hint}"
         tail = os.pread(self._errors, WORKER_STDERR_TAIL_BYTES, max(0, self._size() - WORKER_STDERR_TAIL_BYTES))
         last = tail.rstrip(b"\0").decode(errors="replace").strip().rpartition("\n")[2]
-        return f"the worker process exited with {code}: {last[:200] or 'no message'}"
+        return f"the worker process exited with {code}: {shortened(last, 200) or 'no message'}"
 
     def _size(self) -> int:
         return os.lseek(self._errors, 0, os.SEEK_CUR)

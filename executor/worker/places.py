@@ -19,7 +19,7 @@ from .pipes import WorkerPipe
 log = structlog.get_logger()
 
 
-class Places:
+class ProcessLimiter:
     """`most` in all."""
 
     def __init__(self, most: int) -> None:

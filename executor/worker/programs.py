@@ -23,7 +23,7 @@ def open_work(
 ) -> ProgramWork:
     """A worker's, with a file for checkpoints. Raises LocalError when the order is invalid."""
     if _predicts(order):
-        return PredictionWork(order, device)
+        return PredictionWork(order, device, scratch_bytes, scratch)
     return TrainingWork(order, device, scratch_bytes, scratch, ram_bytes)
 
 

@@ -13,14 +13,12 @@ from pathlib import Path
 
 import trio
 
-from ...protocol.contract.accounts import Contract
 from ...protocol.contract.pools import is_large
 from ...protocol.errors import LocalError
 from ...protocol.inference import InferTask
 from ...protocol.limits.data import LOAD_MB_PER_S
 from ...protocol.limits.shared import MICRO
-from ...protocol.messages.deal import ClaimFile
-from ...protocol.ports.compute import Finding, Order, Show
+from ...protocol.ports.compute import Finding, JudgingTask, Order, Show
 from ...protocol.ports.machine import BlobFile
 from ...protocol.slots import DeviceSlot
 from ...protocol.units import Buffer
@@ -31,7 +29,7 @@ from ..text.model import ModelFiles, check_manifest, check_task
 from .budget import HostBudget
 from .capacity import SlotCapacity, default_memory_bytes
 from .code_paths import code_paths, confirmed_finding
-from .conversation import Conversation
+from .conversation import WorkerExchange
 from .family import ProcessFamily
 from .files import opened
 from .inference import ProcessInferenceSession
@@ -39,7 +37,7 @@ from .kept_checkpoints import KeptCheckpoints
 from .large import Collector, scratch_file
 from .launch import FirstWorker, WorkerSettings, single_worker, start_first_worker, start_worker
 from .pipes import WorkerPipe
-from .places import Places
+from .places import ProcessLimiter
 from .pool import Pool
 from .ranks.launch import can_run_ranks, rank_worker
 from .sandbox import SandboxChoice, choose_sandbox
@@ -67,7 +65,7 @@ class ProcessRunner:
             self.report_gpu_problem(first.gpu_problem)
         if ready.kernel_fallback:
             self._description["kernel_fallback"] = ready.kernel_fallback
-        self._places, self._judging_places = Places(WORKERS_MAX), Places(WORKERS_MAX)
+        self._places, self._judging_places = ProcessLimiter(WORKERS_MAX), ProcessLimiter(WORKERS_MAX)
         self.capacity = SlotCapacity(ready, budget, name, settings.cores)
         self.capacity.gpu_id = settings.gpu
         self.disqualified = ""
@@ -131,10 +129,10 @@ class ProcessRunner:
         self.capacity.interrupt()
 
     def work(self, order: Order, others: Sequence[ProcessRunner] = ()) -> AbstractAsyncContextManager[ProcessWork]:
-        """A training or predictions in a warm worker if there is one; at most WORKERS_MAX at a time, see `Places`."""
+        """A training or predictions in a warm worker if there is one; at most WORKERS_MAX at a time."""
         return self._work(order, (self, *others))
 
-    async def judge(self, order: Order, claim: ClaimFile, result: Buffer, contract: Contract, show: Show) -> Finding:
+    async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: Show) -> Finding:
         """See the port, and `code_paths.py`. Raises DeviceFailed when this node's hardware gives no verdict."""
 
         async def look(path: WorkerSettings) -> Finding:
@@ -142,12 +140,13 @@ class ProcessRunner:
             async with self._judging_places.hold(worker) as pipe:
                 load = replace(_hand_over(order, pipe), memory_bytes=self.capacity.judging_ram_bytes())
                 juror = ProcessJudge(self._talk(pipe, load), _in_part(order))
-                return await juror.judge(claim, result, contract, show)
+                return await juror.judge(task, result, show)
 
-        needed_mb = contract.terms.memory_mb
+        needed_mb = task.memory_mb
         fits_gpu, fits_cpu = needed_mb <= self.slot.vram_mb, needed_mb * MICRO <= self.capacity.judging_ram_bytes()
-        paths = code_paths(self._settings, fits_gpu=fits_gpu, fits_cpu=fits_cpu, large=is_large(contract.terms.pool))
-        return await confirmed_finding(paths, look)
+        paths = code_paths(self._settings, fits_gpu=fits_gpu, fits_cpu=fits_cpu, large=is_large(task.pool))
+        with self._budget.judging():
+            return await confirmed_finding(paths, look)
 
     def inference_session(
         self, model: ModelFiles, task: InferTask
@@ -197,11 +196,11 @@ class ProcessRunner:
             load = LoadModel(model.manifest, model.program, model.weights, task)
             yield ProcessInferenceSession(self._talk(pipe, load), task)
 
-    def _talk(self, pipe: WorkerPipe, load: object) -> Conversation:
+    def _talk(self, pipe: WorkerPipe, load: object) -> WorkerExchange:
         settings = self._settings
         # a worker checks all of its data before it says anything
         checking_s = sum(load.sizes.values()) / (LOAD_MB_PER_S * 1e6) if isinstance(load, LoadOrder) else 0.0
-        return Conversation(
+        return WorkerExchange(
             pipe, load, silence_max_s=settings.silence_max_s + checking_s, time_max_s=settings.time_max_s
         )
 

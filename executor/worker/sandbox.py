@@ -19,7 +19,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Literal
 
-from ...hints import bubblewrap_fix
+from ...common.hints import bubblewrap_fix
+from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ...protocol.limits.data import STORED_MAX_BYTES
 from ..device.graphics import gpu_minors
@@ -73,7 +74,7 @@ def _probe() -> str | None:
     except (OSError, subprocess.TimeoutExpired) as error:
         return f"bwrap does not run: {error}"
     if outcome.returncode != 0:
-        return f"bwrap does not run: {outcome.stderr.decode(errors='replace').strip()[:120]}"
+        return f"bwrap does not run: {shortened(outcome.stderr.decode(errors='replace').strip(), 200)}"
     return None
 
 

@@ -21,7 +21,7 @@ from ..device.failures import failures_named
 from ..limits import ORDER_BLOBS_MAX, WORKER_ALIVE_INTERVAL_MS, WORKER_READ_BYTES
 from ..program.interruption import INTERRUPTION
 from .parent import REPORTS
-from .wire import COMMANDS, HEADER, Alive, Failure, decode_frame, encode_frame, frame_length, to_failure
+from .wire import COMMANDS, HEADER, Alive, WorkerFailure, decode_frame, encode_frame, frame_length, to_failure
 
 T = TypeVar("T")
 
@@ -84,7 +84,9 @@ class Service(ABC):
         except Exception as error:
             traceback.print_exc()
             self._send(
-                Failure("execution", f"internal error in the worker process: {type(error).__name__}: {error}"[:300])
+                WorkerFailure(
+                    "execution", f"internal error in the worker process: {type(error).__name__}: {error}"[:300]
+                )
             )
 
     @abstractmethod

@@ -18,13 +18,13 @@ from ...protocol.errors import CyxError, DeviceFailed, ExecutionFailed, LocalErr
 from ...protocol.inference import Generated, InferenceCheck, InferTask, TokensGenerated
 from ...protocol.limits.compute import ANSWERS_MAX_BYTES
 from ...protocol.limits.verification import PIECE_BYTES
-from ...protocol.ports.compute import Attempt, BatchDone, Finding, WorkDone
+from ...protocol.ports.compute import BatchDone, Finding, TrialResult, WorkDone
 from ...protocol.tree import ShownState
 from ...protocol.units import Buffer
 from ..device.memory import GpuMemory
 from ..limits import WORKER_FRAME_MAX_BYTES, WORKER_REPORT_MAX_BYTES
 from ..text.model import ModelManifest
-from ..training.case import Case, Wanted, WantedChunks
+from ..training.case import Case, StateRequest, WantedChunks
 
 HEADER = struct.Struct(">I")
 OTHER_KERNELS, PRIVATE_TMP = "other-kernels", "private-tmp"  # options on a worker's command line
@@ -51,7 +51,7 @@ class Ready:
 
 
 @dataclass(frozen=True, slots=True)
-class Lease:
+class MemoryLease:
     """Worker to node, after its first steps and whenever its VRAM has grown: the most memory that it has needed."""
 
     ram_bytes: Annotated[int, msgspec.Meta(ge=0)] = 0
@@ -78,14 +78,43 @@ class TryUnit:
 
 @dataclass(frozen=True, slots=True)
 class DoUnits:
-    """Node to worker: train, and stream events. `units` to do again after a crash; 0: all of them, for the first
-    time."""
+    """Node to worker: compute the first `units` (0: all), and stream events."""
 
     units: int
+    repeat: bool = False  # they were claimed before, so no step may be dropped
 
 
 @dataclass(frozen=True, slots=True)
-class Stop:
+class Recheck:
+    """Node to worker: judge these units of its own work, with other kernels."""
+
+    units: tuple[int, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Rechecked:
+    """Answer to Recheck: why jurors may refuse the units, or nothing."""
+
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
+class TakeProbes:
+    """Node to worker: the probe of a unit for each key."""
+
+    unit: int
+    keys: tuple[bytes, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Probed:
+    """Answer to TakeProbes."""
+
+    probes: tuple[bytes, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class StopTraining:
     """Node to a worker that trains: end after this unit. It has no answer of its own."""
 
 
@@ -99,7 +128,7 @@ class ShowPart:
 
 
 @dataclass(frozen=True, slots=True)
-class Piece:
+class ResultChunk:
     """In both directions: of a result or of a state's part, which is empty in the message that follows them."""
 
     name: str
@@ -166,7 +195,7 @@ class Alive:
 
 
 @dataclass(frozen=True, slots=True)
-class Failure:
+class WorkerFailure:
     """The command failed. `kind` says whose fault it is: local, remote, device or execution."""
 
     kind: str
@@ -178,19 +207,19 @@ class Failure:
 COMMANDS = {
     kind.__name__: kind
     for kind in (
-        LoadOrder, TryUnit, DoUnits, Stop, ShowPart, JudgeClaim, ShownParts, Brought, LoadModel, Generate,
-        CheckGeneration, Piece,
+        LoadOrder, TryUnit, DoUnits, StopTraining, ShowPart, JudgeClaim, ShownParts, Brought, LoadModel, Generate,
+        CheckGeneration, ResultChunk, Recheck, TakeProbes,
     )
 }  # fmt: skip
 REPORTS = {
     kind.__name__: kind
     for kind in (
-        Ready, Attempt, BatchDone, WorkDone, ShownState, Wanted, WantedChunks, Finding, TokensGenerated,
-        GenerationDone, InferenceCheck, Alive, Failure, Lease, Piece, WantedResult,
+        Ready, TrialResult, BatchDone, WorkDone, ShownState, StateRequest, WantedChunks, Finding, TokensGenerated,
+        GenerationDone, InferenceCheck, Alive, WorkerFailure, MemoryLease, ResultChunk, WantedResult, Rechecked, Probed,
     )
 }  # fmt: skip
 _LARGE = {
-    **{kind.__name__: PIECE_BYTES + WORKER_REPORT_MAX_BYTES for kind in (WorkDone, ShownState, Piece)},
+    **{kind.__name__: PIECE_BYTES + WORKER_REPORT_MAX_BYTES for kind in (WorkDone, ShownState, ResultChunk)},
     GenerationDone.__name__: 2 * ANSWERS_MAX_BYTES,
 }
 """Reports that may be larger than others."""
@@ -225,16 +254,16 @@ def decode_frame(payload: bytes | bytearray, kinds: dict[str, Any]) -> object:
         raise ExecutionFailed(f"the worker process sent an invalid message: {str(error)[:80]}") from None
 
 
-def to_failure(error: CyxError) -> Failure:
+def to_failure(error: CyxError) -> WorkerFailure:
     """How an error travels to the node."""
     if isinstance(error, LocalError):
-        return Failure("local", error.message, error.field, error.fix)
+        return WorkerFailure("local", error.message, error.field, error.fix)
     if isinstance(error, DeviceFailed):
-        return Failure("device", str(error))
-    return Failure("remote" if isinstance(error, RemoteError) else "execution", str(error))
+        return WorkerFailure("device", str(error))
+    return WorkerFailure("remote" if isinstance(error, RemoteError) else "execution", str(error))
 
 
-def from_failure(failure: Failure) -> CyxError:
+def from_failure(failure: WorkerFailure) -> CyxError:
     """The error as the node raises it."""
     if failure.kind == "local":
         return LocalError(failure.message, field=failure.field, fix=failure.fix)

@@ -72,7 +72,7 @@ def new_batch(files: Files, file: File, endpoint: Endpoint, metadata: dict[str, 
         )
     files.check_room(file.bytes)  # its results will take about as much
     names = set[str]()
-    for number, line in enumerate(lines_of(files, file), start=1):
+    for number, line in _numbered_lines(files, file):
         where = f"input_file_id: line {number}"
         if line.url != endpoint:
             raise LocalError(f"is for {line.url[:64]}", field=where, fix=f"use {endpoint} in every line")
@@ -100,7 +100,11 @@ def new_batch(files: Files, file: File, endpoint: Endpoint, metadata: dict[str, 
 
 def lines_of(files: Files, file: File) -> Iterator[Line]:
     """The requests, one by one. Raises LocalError that names the line."""
-    for number, text in enumerate(files.lines(file), start=1):
+    return (line for _, line in _numbered_lines(files, file))
+
+
+def _numbered_lines(files: Files, file: File) -> Iterator[tuple[int, Line]]:
+    for number, text in files.lines(file):
         where = f"input_file_id: line {number}"
         if len(text) > GATEWAY_BODY_MAX_BYTES:
             raise LocalError(f"has {len(text)} bytes", field=where, fix=f"at most {GATEWAY_BODY_MAX_BYTES}")
@@ -112,4 +116,4 @@ def lines_of(files: Files, file: File) -> Iterator[Line]:
             raise LocalError(f"is not a valid request: {error}"[:200], field=where, fix=fix) from None
         if streamed:
             raise LocalError("asks for streaming, which batches do not support", field=where, fix="leave stream out")
-        yield line
+        yield number, line

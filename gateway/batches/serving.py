@@ -9,12 +9,12 @@ import trio
 from starlette.requests import Request
 from starlette.responses import Response
 
+from ..auth.keys import Key
 from ..dialects.fields import Body
 from ..dialects.reply import written
-from ..door.keys import Key
-from ..files.cabinet import paged
+from ..files.record_store import paged
 from .batch import Endpoint, new_batch
-from .clerk import Clerk
+from .runner import BatchRunner
 
 
 class BatchFields(msgspec.Struct, kw_only=True):
@@ -25,10 +25,10 @@ class BatchFields(msgspec.Struct, kw_only=True):
     metadata: dict[str, str] | None = None
 
 
-BATCH = Body(BatchFields, {"completion_window": ("24h",)})
+BATCH = Body(BatchFields, {"completion_window": ("24h",)}, harmless={"output_expires_after"})
 
 
-async def create_batch(clerk: Clerk, request: Request) -> Response:
+async def create_batch(clerk: BatchRunner, request: Request) -> Response:
     """Create a batch from an uploaded file of requests."""
     key: Key = request.scope["key"]
     asked = await BATCH.read(request)
@@ -40,17 +40,17 @@ async def create_batch(clerk: Clerk, request: Request) -> Response:
     return written(batch)
 
 
-async def list_batches(clerk: Clerk, request: Request) -> Response:
+async def list_batches(clerk: BatchRunner, request: Request) -> Response:
     """List batches, newest first."""
     return paged(clerk.batches(request.scope["key"]).all(), request)
 
 
-async def show_batch(clerk: Clerk, request: Request) -> Response:
+async def show_batch(clerk: BatchRunner, request: Request) -> Response:
     """Get a batch and its progress."""
     return written(clerk.batches(request.scope["key"]).get(request.path_params["name"]))
 
 
-async def cancel_batch(clerk: Clerk, request: Request) -> Response:
+async def cancel_batch(clerk: BatchRunner, request: Request) -> Response:
     """Cancel a batch. Responses that are already complete are kept."""
     key: Key = request.scope["key"]
     return written(clerk.cancel(key, clerk.batches(key).get(request.path_params["name"])))

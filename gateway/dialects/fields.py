@@ -9,15 +9,17 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from contextlib import aclosing
 from dataclasses import dataclass, field
+from functools import cache
 from math import isfinite
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, cast
 
 import msgspec
 import trio
+from msgspec import inspect
 from starlette.requests import ClientDisconnect, Request
 
 from ...protocol.errors import LocalError, TransientError
-from ...protocol.json_text import replace_lone_surrogates
+from ...protocol.json_text import as_utf8, replace_lone_surrogates
 from ..limits import GATEWAY_BODY_MAX_BYTES, GATEWAY_BODY_WITHIN_S
 from ..refusals import Refused
 
@@ -66,11 +68,36 @@ def _same(one: object, other: object) -> bool:
 def converted(fields: dict[str, Any], kind: type[T], within: str = "") -> T:
     """With their types and bounds. Raises LocalError that names the field, which may lie `within` another."""
     try:
-        return msgspec.convert(fields, kind)
+        return msgspec.convert(_without_nulls(fields, _type_info(cast(Any, kind))), kind)
     except msgspec.ValidationError as error:
         message, _, where = str(error).partition(" - at `$.")
         field = _named(within, where.rstrip("`")[:64]) or "body"
         raise LocalError(message[:200], field=field, fix="see docs/gateway.md") from None
+
+
+@cache
+def _type_info(kind: Any) -> inspect.Type:
+    return inspect.type_info(kind)
+
+
+def _without_nulls(value: Any, kind: inspect.Type) -> Any:
+    """In an object of a known type, null means "not given". In a JSON schema or a call's arguments it is a value."""
+    match kind:
+        case inspect.Metadata():
+            return _without_nulls(value, kind.type)
+        case inspect.UnionType() if isinstance(value, dict | list):
+            for member in kind.types:
+                value = _without_nulls(value, member)
+        case inspect.ListType() if isinstance(value, list):
+            return [_without_nulls(item, kind.item_type) for item in value]
+        case inspect.StructType() if isinstance(value, dict):
+            known = {one.encode_name: one for one in kind.fields}
+            return {
+                name: _without_nulls(item, known[name].type) if name in known else item
+                for name, item in value.items()
+                if item is not None or (name in known and known[name].required)
+            }
+    return value
 
 
 def _number(text: str) -> float:
@@ -101,7 +128,7 @@ async def read_object(request: Request) -> dict[str, Any]:
         late = f"was not received within {GATEWAY_BODY_WITHIN_S:.0f} s"
         raise Refused(408, late, field="body", fix="send it again") from None
     try:
-        fields = _JSON.decode(replace_lone_surrogates(b"".join(parts)) or b"{}")
+        fields = _JSON.decode(replace_lone_surrogates(as_utf8(b"".join(parts))) or b"{}")
     except (ValueError, RecursionError) as error:
         raise LocalError(f"is not valid JSON: {error}"[:200], field="body", fix="send a JSON object") from None
     if not isinstance(fields, dict):

@@ -9,7 +9,7 @@ from ...protocol.errors import LocalError
 from ...protocol.inference import Odds
 from ...protocol.limits.compute import LIKELIEST_MAX
 from ...protocol.limits.shared import MICRO
-from ..lines.spoken import Said
+from ..routing.response_stream import CompletedResponse
 
 
 def wanted(told: bool, likeliest: int | None) -> int | None:
@@ -39,7 +39,7 @@ class Margin:
         return found
 
 
-def beside(said: Said) -> list[Odds]:
+def beside(said: CompletedResponse) -> list[Odds]:
     """Of a whole answer."""
     return Margin(said.logprobs).beside(said.text)
 

@@ -6,8 +6,9 @@ inside the stream. A client that leaves ends the answer, and what came until the
 
 from __future__ import annotations
 
+import time
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Protocol
 
 import msgspec
@@ -20,11 +21,13 @@ from ...protocol.inference import Odds
 from ...protocol.limits.shared import MICRO
 from ...protocol.units import MicroCyx, base58, format_cyx
 from ...scheduler.wire.supervision import plain_nursery
-from ..lines.spoken import Asked, Said, Spoken, receipt_id
+from ..routing.response_stream import CompletedResponse, InferenceRequest, ResponseStream, receipt_id
 from .logprobs import Margin
 from .tools import Tools
 
-Answer = Callable[[Asked, Spoken], Awaitable[Said]]  # has a prompt answered; see `Switchboard.answer`
+Answer = Callable[
+    [InferenceRequest, ResponseStream], Awaitable[CompletedResponse]
+]  # has a prompt answered; see `Switchboard.answer`
 
 
 class Script(Protocol):
@@ -34,7 +37,7 @@ class Script(Protocol):
     def media_type(self) -> str:
         """Of the stream."""
 
-    def whole(self, said: Said) -> object:
+    def whole(self, said: CompletedResponse) -> object:
         """All at once, as JSON."""
 
     def begin(self) -> bytes:
@@ -43,7 +46,7 @@ class Script(Protocol):
     def piece(self, text: str, logprobs: Sequence[Odds] = ()) -> bytes:
         """More text, with the odds of tokens that end in it, if they were asked."""
 
-    def end(self, said: Said) -> bytes:
+    def end(self, said: CompletedResponse) -> bytes:
         """After the last word."""
 
     def broken(self, error: CyxError) -> bytes:
@@ -59,24 +62,26 @@ class _Page:
     silent: bool
     enough: trio.Event = field(default_factory=trio.Event)
     receipt: str = field(default_factory=receipt_id)
-    said: Said | None = None
+    said: CompletedResponse | None = None
     error: CyxError | None = None
     logprobs: list[Odds] = field(default_factory=list)
     _whole: str = ""
     _shown: int = 0
+    _first_text_ns: int = 0
     _text: str = ""
     _changed: trio.Event = field(default_factory=trio.Event)
 
     def write(self, text: str) -> None:
         """More of the answer. What may be a call is not shown."""
         self._whole += text
+        self._first_text_ns = self._first_text_ns or time.monotonic_ns()
         self._show(self.tools.visible(self._whole))
         if self.tools.over(self._whole):
             self.enough.set()
 
-    def finish(self, said: Said) -> None:
+    def finish(self, said: CompletedResponse) -> None:
         """All of it."""
-        self.said = self.tools.read(said)
+        self.said = self.tools.read(replace(said, first_text_ns=self._first_text_ns))
         self._show(self.said.text)
 
     def fail(self, error: CyxError) -> None:
@@ -105,7 +110,7 @@ class _Page:
 class Voice:
     """One answer that is wanted, and how it is written down."""
 
-    asked: Asked
+    asked: InferenceRequest
     script: Script
 
 
@@ -114,7 +119,7 @@ def _first(whole: Sequence[Any]) -> object:
 
 
 @dataclass(slots=True)
-class Reply:
+class ReplyApp:
     """An ASGI application that answers one request. Several voices speak side by side; `join` makes one object of
     theirs."""
 
@@ -137,15 +142,15 @@ class Reply:
                 await (await self._whole(pages))(scope, receive, send)
             nursery.cancel_scope.cancel()
 
-    async def _write(self, asked: Asked, page: _Page) -> None:
-        spoken = Spoken(asked.stop, page.write, page.enough, page.receipt, logprobs=page.logprobs)
+    async def _write(self, asked: InferenceRequest, page: _Page) -> None:
+        spoken = ResponseStream(asked.stop, page.write, page.enough, page.receipt, logprobs=page.logprobs)
         try:
             page.finish(await self.answer(asked, spoken))
         except CyxError as error:
             page.fail(error)
 
     async def _whole(self, pages: Sequence[_Page]) -> Response:
-        written_down, all_said = list[Any](), list[Said]()
+        written_down, all_said = list[Any](), list[CompletedResponse]()
         for voice, page in zip(self.voices, pages, strict=True):
             await page.read()
             assert page.said is not None
@@ -196,7 +201,7 @@ def written(content: object, *, status: int = 200, headers: dict[str, str] | Non
     return Response(msgspec.json.encode(content), status, headers, "application/json")
 
 
-def origin(*answers: Said) -> dict[str, str]:
+def origin(*answers: CompletedResponse) -> dict[str, str]:
     """What no dialect has a word for: who has answered, under which contract, for how much, and what proves it."""
     cost = sum(said.cost for said in answers)
     usd = {"usd": f"{cost * answers[0].usd_per_cyx / MICRO:.9f}"} if answers[0].usd_per_cyx else {}

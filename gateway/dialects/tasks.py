@@ -14,7 +14,7 @@ from ...protocol.errors import LocalError
 from ...protocol.inference import InferTask, Turn
 from ...protocol.limits.compute import PREDICT_MAX
 from ..limits import ANSWER_TOKENS, STOP_WORD_MAX_CHARS, STOP_WORDS_MAX
-from .law import Law
+from .sampling import SamplingOptions
 from .tools import Tools, call_text, result_text
 
 _TEXT_ALONE = "models on this network accept only text"
@@ -33,11 +33,12 @@ Content = str | list[dict[str, Any]] | None
 class Message(msgspec.Struct, kw_only=True):
     """One message of a dialogue, as OpenAI, Anthropic and Ollama write it."""
 
-    role: Literal["system", "developer", "user", "assistant", "tool"]
+    role: Literal["system", "developer", "user", "assistant", "tool", "function"]
     content: Content = None
     images: list[str] | None = None
     tool_calls: list[ToolCall] | None = None
     function_call: Function | None = None  # OpenAI's older form of one call
+    audio: dict[str, Any] | None = None
     refusal: str | None = None  # what the assistant said instead of a content
 
 
@@ -51,10 +52,26 @@ class Function(msgspec.Struct):
     arguments: str | dict[str, Any] = ""
 
 
+class CustomCall(msgspec.Struct):
+    """A call of a tool that takes free text."""
+
+    name: str
+    input: str
+
+
 class ToolCall(msgspec.Struct):
     """A tool call from an earlier response."""
 
-    function: Function
+    function: Function | None = None
+    custom: CustomCall | None = None
+
+    def called(self, where: str) -> Function:
+        """Raises LocalError if it names no tool."""
+        if self.custom is not None:
+            return Function(self.custom.name, {"input": self.custom.input})
+        if self.function is None:
+            raise LocalError("has a call without a function", field=f"{where}.tool_calls", fix="add name and arguments")
+        return self.function
 
 
 def turn_of(message: Message, where: str) -> Turn:
@@ -62,23 +79,26 @@ def turn_of(message: Message, where: str) -> Turn:
     text = text_of(message.content, f"{where}.content") or message.refusal or ""
     if message.images:
         raise LocalError("are not text", field=f"{where}.images", fix=_TEXT_ALONE)
-    if message.role == "tool":
+    if message.audio:
+        raise LocalError("is not text", field=f"{where}.audio", fix=_TEXT_ALONE)
+    if message.role == "tool" or message.role == "function":
         return Turn("user", result_text(text))
-    functions = [call.function for call in message.tool_calls or ()] or filter(None, [message.function_call])
+    functions = [call.called(where) for call in message.tool_calls or ()] or filter(None, [message.function_call])
     calls = [call_text(function.name, function.arguments) for function in functions]
     role = "system" if message.role == "developer" else message.role
     return Turn(role, "\n".join(filter(None, [text, *calls])))
 
 
-def text_of(content: Content, where: str) -> str:
+def text_of(content: object, where: str) -> str:
     """The text of a content, which may come in parts. LocalError for a picture or a sound."""
     if isinstance(content, str) or content is None:
         return content or ""
     texts = []
-    for index, part in enumerate(content):
+    for index, given in enumerate(content if isinstance(content, list) else [content]):
+        part = given if isinstance(given, dict) else {}
         text = part.get("refusal" if part.get("type") == "refusal" else "text")
         if part.get("type") not in ("text", "input_text", "output_text", "refusal") or not isinstance(text, str):
-            raise LocalError("is not text", field=f"{where}[{index}]", fix=_TEXT_ALONE)
+            raise LocalError(f"{str(part.get('type'))[:64]!r} is not text", field=f"{where}[{index}]", fix=_TEXT_ALONE)
         texts.append(text)
     return "".join(texts)
 
@@ -88,7 +108,7 @@ def task_of(
     *,
     tokens: int | None = None,
     tools: Tools = Tools(),  # noqa: B008 - frozen
-    law: Law,
+    law: SamplingOptions,
     logprobs: int | None = None,
     thinking: bool | UnsetType = UNSET,
 ) -> InferTask:
@@ -180,4 +200,6 @@ def _schema(wished: object, field: str) -> str:
             return msgspec.json.encode(schema).decode()
         case {"type": "json_schema", "schema": dict() as schema}:
             return msgspec.json.encode(schema).decode()
+        case {"type": "json_schema", "json_schema": {"name": str(), **rest}} if rest.get("schema") is None:
+            return '{"type": "object"}'
     raise LocalError("is not a supported structured output type", field=field, fix="text, json_object or json_schema")

@@ -18,7 +18,7 @@ _TEMPLATE_HINTS = ("thinking_budget", "clear_thinking", "preserve_thinking")
 
 def thinking_of(*switches: object, template_arguments: dict[str, Any] | None = None) -> bool | UnsetType:
     """The first switch that is set; UNSET leaves it to the model. Raises LocalError for other template arguments."""
-    arguments = template_arguments or {}
+    arguments = {name: value for name, value in (template_arguments or {}).items() if value is not None}
     for name in arguments:
         if name not in _TEMPLATE_SWITCHES + _TEMPLATE_HINTS:
             fix = "leave it out: only the thinking switch reaches the template"

@@ -17,7 +17,7 @@ from ...executor.text.json_form import json_form
 from ...protocol.errors import LocalError
 from ...protocol.inference import Turn
 from ..limits import TOOLS_MAX
-from ..lines.spoken import Call, Said
+from ..routing.response_stream import CompletedResponse, ResponseToolCall
 
 _OPEN, _CLOSE = "<tool_call>", "</tool_call>"
 _TOLD = """\
@@ -104,13 +104,13 @@ class Tools:
         begun = next((size for size in range(len(_OPEN) - 1, 0, -1) if text.endswith(_OPEN[:size])), 0)
         return text[: len(text) - begun].rstrip()
 
-    def read(self, said: Said) -> Said:
+    def read(self, said: CompletedResponse) -> CompletedResponse:
         """An answer with the calls in which it ends. What is no call of these tools is text."""
         if not self.tools:
             return said
         said = replace(said, ended="end") if self.over(said.text) else said
         before, *written = ("", said.text) if self._kept else said.text.split(_OPEN)
-        calls = list[Call]()
+        calls = list[ResponseToolCall]()
         for text in written[:1] if self.single else written:
             try:
                 call = msgspec.json.decode(text.partition(_CLOSE)[0], type=_Written)
@@ -118,7 +118,7 @@ class Tools:
                 break
             if call.name not in {tool.name for tool in self.tools}:
                 break
-            calls.append(Call(call.name, call.arguments))
+            calls.append(ResponseToolCall(call.name, call.arguments))
         return replace(said, text=before.rstrip(), calls=tuple(calls)) if calls else said
 
 
@@ -160,6 +160,16 @@ def tools_of(tools: Sequence[Tool], choice: str, only: str = "", *, single: bool
     if not chosen:
         raise LocalError(f"is not a tool of this request: {only[:64]}", field="tool_choice", fix="name one of tools")
     return Tools(chosen, choice in ("any", "required"), single, answer)
+
+
+def unsupported_tool(kind: str, where: str) -> LocalError:
+    """The refusal of a type of tool that the client would run."""
+    return LocalError(f"{kind[:64]!r} is not a supported type of tool", field=where, fix="describe it as a function")
+
+
+def allowed_tools(tools: Sequence[Tool], names: Sequence[object]) -> list[Tool]:
+    """Those that OpenAI's `allowed_tools` leaves to the model."""
+    return [tool for tool in tools if tool.name in names]
 
 
 def call_text(name: str, arguments: str | dict[str, Any]) -> str:

@@ -18,7 +18,7 @@ from ...protocol.inference import InferTask
 from ...protocol.limits.compute import PROMPTS_MAX
 from ...scheduler.wire.supervision import plain_nursery
 from ..limits import TEXTS_AT_ONCE_BYTES, TEXTS_MAX
-from ..lines.spoken import Asked, Said, Spoken
+from ..routing.response_stream import CompletedResponse, InferenceRequest, ResponseStream
 from .reply import Answer, notice_leaving, origin, written
 
 _PLACE = re.compile(r"(?s)task\.prompts\[(\d+)\]: (.*)")
@@ -57,7 +57,7 @@ def fits(model: Served, dimensions: int | None) -> None:
 
 
 @dataclass(frozen=True, slots=True)
-class Vectors:
+class EmbeddingsApp:
     """An ASGI application that answers one request. `write` makes JSON of all vectors, in the order of their texts, and
     of the number of tokens that were read."""
 
@@ -70,7 +70,7 @@ class Vectors:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Raises CyxError while nothing is sent."""
         parts, enough = list(_shared(self.wanted.texts)), trio.Event()
-        answers = dict[int, Said]()
+        answers = dict[int, CompletedResponse]()
         async with plain_nursery() as nursery:
             nursery.start_soon(notice_leaving, receive, [enough])
             async with plain_nursery() as working:
@@ -87,11 +87,15 @@ class Vectors:
             await written(whole, headers=headers)(scope, receive, send)
             nursery.cancel_scope.cancel()
 
-    async def _embed(self, first: int, texts: tuple[str, ...], enough: trio.Event, answers: dict[int, Said]) -> None:
+    async def _embed(
+        self, first: int, texts: tuple[str, ...], enough: trio.Event, answers: dict[int, CompletedResponse]
+    ) -> None:
         task = InferTask(prompts=texts, dimensions=self.model.dimensions, cut=self.wanted.cut)
         try:
             check_task(task)
-            answers[first] = await self.answer(Asked(self.name, task), Spoken((), lambda _: None, enough))
+            answers[first] = await self.answer(
+                InferenceRequest(self.name, task), ResponseStream((), lambda _: None, enough)
+            )
         except LocalError as error:
             raise self._named(error, first) from None
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import secrets
 import shutil
 import time
@@ -15,7 +16,7 @@ import msgspec
 
 from ...protocol.errors import LocalError
 from ..limits import FILES_MAX_BYTES
-from .cabinet import Cabinet
+from .record_store import RecordStore
 
 _ADDING = Lock()  # each file is counted before the next one comes, whichever thread brings it
 Purpose = Literal["batch", "fine-tune", "training", "batch_output", "fine-tune-results"]
@@ -41,9 +42,9 @@ class Files:
     folder: Path
 
     @property
-    def records(self) -> Cabinet[File]:
+    def records(self) -> RecordStore[File]:
         """What they are; see `path` for what they hold."""
-        return Cabinet(self.folder / "files", File, "file_id")
+        return RecordStore(self.folder / "files", File, "file_id")
 
     def path(self, file: File) -> Path:
         """Where its content is."""
@@ -89,10 +90,17 @@ class Files:
             self.path(file).unlink(missing_ok=True)
             raise
 
-    def lines(self, file: File) -> Iterator[bytes]:
-        """Of a text, without those that are empty."""
+    def lines(self, file: File) -> Iterator[tuple[int, bytes]]:
+        """Those of a text that are not empty, with their numbers, as UTF-8. Raises LocalError."""
         with self.path(file).open("rb") as source:
-            yield from (line for line in source if line.strip())
+            encoding = json.detect_encoding(source.read(4))
+        with self.path(file).open(encoding=encoding, errors="surrogateescape") as lines:
+            try:
+                for number, line in enumerate(lines, 1):
+                    if text := line.removeprefix("\ufeff").strip():  # each of several joined files may have one
+                        yield number, text.encode(errors="surrogateescape")
+            except UnicodeError:
+                raise LocalError(f"is damaged {encoding}", field=file.id, fix="save it as UTF-8") from None
 
     def remove(self, file: File) -> None:
         """Record and content."""

@@ -16,8 +16,8 @@ from ...protocol.errors import LocalError, TransientError
 from ..dialects.reply import written
 from ..limits import FILE_MAX_BYTES, FILE_WITHIN_S
 from ..refusals import Refused
-from .cabinet import paged
 from .files import UPLOADED, Files
+from .record_store import paged
 
 _FIELDS_MAX = 8
 

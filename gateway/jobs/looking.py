@@ -16,28 +16,28 @@ from starlette.types import Receive, Scope, Send
 from ...client.json_keys import with_standard_keys
 from ...client.limits import JOBS_LISTED_MAX
 from ...client.requester.book import RESULTS
-from ...client.requester.desk import Desk
+from ...client.requester.session import JobSession
 from ...client.requester.summary import JobSummary
 from ...client.requester.worker_figures import saved_worker_figures
-from ...scheduler.chronicle.phases import FINAL, JobPhase
-from ...scheduler.job.wish import News, Stage
+from ...scheduler.buyer.log.phases import FINAL, JobPhase
+from ...scheduler.buyer.request import News, Stage
 from ...scheduler.wire.supervision import plain_nursery
+from ..auth.keys import Key, Keys
 from ..dialects.reply import event, written
-from ..door.keys import Key, Keys
 from ..refusals import Refused
 
 
 @dataclass(frozen=True, slots=True)
 class Counter:
-    """What one key sees of a desk."""
+    """What one key sees of a session."""
 
-    desk: Desk
+    session: JobSession
     keys: Keys
     key: Key
 
     async def summaries(self) -> list[JobSummary]:
         """The newest first."""
-        return self._seen(await self.desk.summaries(JOBS_LISTED_MAX))
+        return self._seen(await self.session.summaries(JOBS_LISTED_MAX))
 
     def _seen(self, found: Iterable[JobSummary]) -> list[JobSummary]:
         own = set(self.keys.jobs(self.key))
@@ -46,7 +46,7 @@ class Counter:
     async def find(self, request: Request) -> JobSummary:
         """The one that a path names by its id, or the beginning of it."""
         name = request.path_params["name"]
-        found = await self.desk.summary(name)
+        found = await self.session.summary(name)
         if found is None or not self._seen([found]):
             raise Refused(404, f"there is no job {name[:64]}", field="job_id", fix="see GET /v1/jobs")
         return found
@@ -60,20 +60,20 @@ async def list_jobs(counter: Counter, _: Request) -> Response:
 async def show_job(counter: Counter, request: Request) -> Response:
     """Get the status and result of a job."""
     one = await counter.find(request)
-    card = _card(one) | {"metrics": counter.desk.metrics.get(one.number)}
+    card = _card(one) | {"metrics": counter.session.metrics.get(one.number)}
     if one.status == JobPhase.SETTLED.value:
-        files = counter.desk.book.results(await counter.desk.ended(one.job_id))
+        files = counter.session.book.results(await counter.session.ended(one.job_id))
         card["receipt_id"] = one.job_id if "receipt" in files else None
         card |= saved_worker_figures(files)
         if "answers" in files:
-            card["result"] = (await counter.desk.result(one.job_id)).answers
+            card["result"] = (await counter.session.result(one.job_id)).answers
     return written(card)
 
 
 async def fetch_result(counter: Counter, request: Request) -> Response:
     """Wait for a job to end and download its result: weights or predictions as safetensors, responses as JSON."""
-    name, book = (await counter.find(request)).job_id, counter.desk.book
-    told = await counter.desk.ended(name)
+    name, book = (await counter.find(request)).job_id, counter.session.book
+    told = await counter.session.ended(name)
     path = next((path for what, path in book.results(told).items() if what in RESULTS), None)
     if path is None:
         raise Refused(404, f"{name} has no result: {told.shortcoming or told.phase.value}", field="job_id")
@@ -87,7 +87,7 @@ async def show_receipt(counter: Counter, request: Request) -> Response:
         raise Refused(
             404, "is a conversation: each response has its own receipt", field="job_id", fix="see GET /v1/answers"
         )
-    result = await counter.desk.result(one.job_id)
+    result = await counter.session.result(one.job_id)
     if result.receipt is None:
         raise Refused(404, f"{result.job} has no receipt: {result.reason or result.status}", field="job_id")
     return written(dict(result.receipt))
@@ -103,25 +103,25 @@ async def cancel_job(counter: Counter, request: Request) -> Response:
             field="job_id",
             fix="stop sending requests, and it ends by itself",
         )
-    await counter.desk.cancel(one.job_id)
+    await counter.session.cancel(one.job_id)
     return Response(status_code=204)
 
 
 async def watch_job(counter: Counter, request: Request) -> _Watched:
     """Stream a job's events as server-sent events, from the oldest one stored until the job ends."""
     name = (await counter.find(request)).job_id
-    heard, news = await counter.desk.news(name, 0)
+    heard, news = await counter.session.events(name, 0)
     if not news:  # nobody here follows it: its course until now
-        told = counter.desk.book.find(name)
+        told = counter.session.book.find(name)
         news = [Stage(stage, at_ms, told.details.get(stage, "")) for stage, at_ms in told.stages.items()]
-    return _Watched(counter.desk, name, heard, news)
+    return _Watched(counter.session, name, heard, news)
 
 
 @dataclass(frozen=True, slots=True)
 class _Watched:
     """An ASGI application."""
 
-    desk: Desk
+    session: JobSession
     name: str
     heard: int
     news: list[News]
@@ -135,7 +135,7 @@ class _Watched:
             while news:
                 data = b"".join(event(*_told(one)) for one in news)
                 await send({"type": "http.response.body", "body": data, "more_body": True})
-                heard, news = await self.desk.news(self.name, heard)
+                heard, news = await self.session.events(self.name, heard)
             await send({"type": "http.response.body", "body": event({}, "end"), "more_body": False})
             nursery.cancel_scope.cancel()
 

@@ -14,13 +14,13 @@ from starlette.responses import Response
 from ...protocol import stored
 from ...protocol.errors import LocalError
 from ...protocol.units import base58
-from ...scheduler.job.record import answer_receipt
+from ...scheduler.buyer.receipts import answer_receipt
 from ...scheduler.wire.party import Party
+from ..auth.keys import Key
 from ..dialects.reply import written
-from ..door.keys import Key
 from ..limits import RECEIPTS_MAX
-from ..lines.spoken import Said
 from ..refusals import Refused
+from ..routing.response_stream import CompletedResponse
 from .looking import Counter
 
 BY_ID, BY_PLACE, NEXT = b"gateway/answer/", b"gateway/answer-place/", b"gateway/answers"
@@ -36,7 +36,7 @@ class _Stub(msgspec.Struct, frozen=True, array_like=True):
     signed: bytes
 
 
-def keep_receipt(party: Party, key: Key, said: Said) -> None:
+def keep_receipt(party: Party, key: Key, said: CompletedResponse) -> None:
     """In the place of the one that is RECEIPTS_MAX older. A full disk withholds no answer that is paid for."""
     journal, name = party.journal, BY_ID + said.receipt.encode()
     place = journal.get(NEXT) or b"0"
@@ -52,14 +52,14 @@ def keep_receipt(party: Party, key: Key, said: Said) -> None:
 
 async def show_answer_receipt(counter: Counter, request: Request) -> Response:
     """Get the receipt of a response, which anyone can check with `cyxnode receipt verify`."""
-    name, key, service = request.path_params["name"], counter.key, counter.desk.service
+    name, key, service = request.path_params["name"], counter.key, counter.session.service
     kept = service.party.journal.get(BY_ID + name.encode(errors="replace"))
     stub = stored.decode(kept, _Stub, "the journal's record of this answer") if kept else None
     if stub is None or not (key.sees_all or key.digest == stub.key):
         fix = f"use the x-cyxnode-receipt header of a finished response, one of the last {RECEIPTS_MAX}"
         raise Refused(404, f"there is no response {name[:64]}", field="receipt_id", fix=fix)
     try:
-        told = counter.desk.book.find(base58(stub.job))
+        told = counter.session.book.find(base58(stub.job))
     except LocalError:
         raise Refused(404, "its contract is no longer stored", field="receipt_id", fix="fetch it sooner") from None
-    return written(answer_receipt(told, service.buyer.office, stub.signed, stub.at_ms))
+    return written(answer_receipt(told, service.purchases.chain, stub.signed, stub.at_ms))

@@ -11,28 +11,28 @@ import trio
 from starlette.requests import Request
 from starlette.responses import Response
 
-from ...client.asking import wish_for
-from ...client.graphs.request import GraphJobRequest
-from ...client.requester.orders import limited
+from ...client.asking import inference_request
 from ...client.requester.packed import read_packed
+from ...frontend.graphs.request import GraphJobRequest
 from ...protocol.errors import LocalError
 from ...protocol.inference import InferTask
-from ...protocol.units import MicroCyx, parse_cyx
-from ...scheduler.job.wish import Wish
-from ...scheduler.sale.sellers import Sellers
+from ...scheduler.buyer.auction.sellers import Sellers
+from ...scheduler.buyer.request import JobRequest
+from ...scheduler.buyer.terms import terms_of
+from ..auth.orders import Orders
 from ..dialects.fields import Body, read_object
-from ..dialects.law import LawFields, Temperature
 from ..dialects.reply import written
+from ..dialects.sampling import SamplingFields, Temperature
 from ..dialects.tasks import Text, checked, form_of, tokens_of
-from ..door.orders import Orders
 from ..files.files import Files
-from ..lines.market import Market
+from ..routing.market import Market
+from ..terms import terms_given, with_terms
 from .graphs import GraphPacker
 
 HARMLESS = frozenset(["client_key", "metadata", "timestamp"])
 
 
-class JobFields(LawFields, kw_only=True):
+class JobFields(SamplingFields, kw_only=True):
     """An inference job. `budget` limits its contract prices and `max_cost` its total cost, in CYX."""
 
     model: str
@@ -43,8 +43,6 @@ class JobFields(LawFields, kw_only=True):
     temperature: Temperature = 0
     seed: int = 0
     response_format: dict[str, Any] | None = None
-    budget: str | float | None = None
-    max_cost: str | float | None = None
 
 
 class TrainingFields(msgspec.Struct, kw_only=True):
@@ -53,41 +51,51 @@ class TrainingFields(msgspec.Struct, kw_only=True):
 
     type: Literal["training"]
     file: str
-    budget: str | float | None = None
-    max_cost: str | float | None = None
 
 
-JOB = Body(JobFields, harmless=HARMLESS)
-TRAINING = Body(TrainingFields, harmless=HARMLESS)
-GRAPH = Body(GraphJobRequest, harmless=HARMLESS)
+_OF_THE_CAPTURE = ("memory_mb", "patience")  # they are checked against the captured job, and packed with it
+JOB = Body(with_terms(JobFields, (*_OF_THE_CAPTURE, "instalment", "required_device")), harmless=HARMLESS)
+TRAINING = Body(with_terms(TrainingFields, _OF_THE_CAPTURE), harmless=HARMLESS)
+GRAPH = Body(with_terms(GraphJobRequest, (*_OF_THE_CAPTURE, "max_cost")), harmless=HARMLESS)  # it has payment_amount
 
 
 async def submit(market: Market, orders: Orders, packer: GraphPacker, request: Request) -> Response:
-    """Submit an inference or training job that jurors verify. Returns just before the job is announced."""
+    """Submit an inference or training job. Returns just before the job is announced."""
     key, fields = request.scope["key"], await read_object(request)
     files, more = Files(orders.budgets.keys.folder_of(key)), dict[str, list[str]]()
     if fields.keys() & {"model_definition", "dataset_uri"}:
         if "type" in fields and "job_type" not in fields:
             fields["job_type"] = fields.pop("type")
-        wish, more["notes"] = await packer.pack(GRAPH.of(fields), files)
-        wish = replace(wish, sellers=Sellers(only=market.only))
+        job, more["notes"] = await _graph(market, packer, files, GRAPH.of(fields))
     elif fields.get("type") == "training":
-        wish = await _training(market, files, TRAINING.of(fields))
+        job = await _training(market, files, TRAINING.of(fields))
     else:
-        wish = await _answers(market, JOB.of(fields))
-    name, now = await orders.place(key, wish), datetime.now(UTC)
-    starts = now + timedelta(seconds=market.service.starts_in_s(wish) or 0)
+        job = await _answers(market, JOB.of(fields))
+    name, now = await orders.place(key, job), datetime.now(UTC)
+    starts = now + timedelta(seconds=market.service.starts_in_s(job) or 0)
     told = {"submitted_at": now.isoformat(), "estimated_start": starts.isoformat()}
     return written({"job_id": name, "status": "pending", **told, **more}, status=202)
 
 
-async def _training(market: Market, files: Files, asked: TrainingFields) -> Wish:
-    wish = await trio.to_thread.run_sync(read_packed, files.path(files.records.get(asked.file)))
-    wish = replace(wish, budget=_budget(asked.budget) or wish.budget, sellers=Sellers(only=market.only))
-    return limited(wish, asked.max_cost)
+async def _graph(
+    market: Market, packer: GraphPacker, files: Files, asked: GraphJobRequest
+) -> tuple[JobRequest, list[str]]:
+    given = msgspec.structs.asdict(asked)
+    own = GraphJobRequest(**{name: given.pop(name) for name in GraphJobRequest.__struct_fields__})
+    terms_of(given)  # before the data is fetched
+    job, notes = await packer.pack(own, files)
+    return replace(job, terms=replace(job.terms.updated(given), sellers=Sellers(only=market.only))), notes
 
 
-async def _answers(market: Market, asked: JobFields) -> Wish:
+async def _training(market: Market, files: Files, asked: TrainingFields) -> JobRequest:
+    job = await trio.to_thread.run_sync(read_packed, files.path(files.records.get(asked.file)))
+    terms = job.terms.updated(terms_given(asked))
+    return replace(
+        job, terms=replace(terms, budget=terms.budget or job.terms.budget, sellers=Sellers(only=market.only))
+    )
+
+
+async def _answers(market: Market, asked: JobFields) -> JobRequest:
     if asked.type not in ("inference", "infer"):
         raise LocalError("is not a supported job type", field="type", fix="inference or training")
     task = InferTask(
@@ -98,8 +106,4 @@ async def _answers(market: Market, asked: JobFields) -> Wish:
         **asked.law,
     )
     served = await market.find(asked.model, vectors=False, judged=True)
-    return limited(wish_for(served, checked(task, "prompt"), _budget(asked.budget)), asked.max_cost)
-
-
-def _budget(said: str | float | None) -> MicroCyx:
-    return MicroCyx(0) if said is None else parse_cyx(str(said), field="budget")
+    return inference_request(served, checked(task, "prompt"), terms_of(terms_given(asked)))

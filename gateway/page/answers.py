@@ -11,13 +11,13 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from ...protocol.units import base58
+from ..auth.keys import Key
 from ..dialects.reply import written
-from ..door.keys import Key
 from ..limits import ANSWERS_LISTED_MAX
-from ..lines.spoken import Said
+from ..routing.response_stream import CompletedResponse
 
 
-class Answered(msgspec.Struct, frozen=True, kw_only=True):
+class ResponseRecord(msgspec.Struct, frozen=True, kw_only=True):
     """One answer. `ms` is from the request to its last word, `first_ms` to its first."""
 
     at_ms: int
@@ -40,15 +40,15 @@ class Answers:
     count: int = 0
     tokens: int = 0
     cost_micro_cyx: int = 0
-    _kept: deque[Answered] = field(default_factory=lambda: deque(maxlen=ANSWERS_LISTED_MAX))
+    _kept: deque[ResponseRecord] = field(default_factory=lambda: deque(maxlen=ANSWERS_LISTED_MAX))
 
-    def add(self, key: Key, model: str, said: Said, *, first_s: float, took_s: float) -> None:
+    def add(self, key: Key, model: str, said: CompletedResponse, *, first_s: float, took_s: float) -> None:
         """One more."""
         self.count += 1
         self.tokens += said.generated_tokens
         self.cost_micro_cyx += said.cost
         self._kept.appendleft(
-            Answered(
+            ResponseRecord(
                 at_ms=time.time_ns() // 1_000_000,
                 key=key.name,
                 model=model,

@@ -9,7 +9,7 @@ from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 
 from ...client.cache import Cache
-from ..door.keys import Key
+from ..auth.keys import Key
 from ..refusals import Refused
 from .answers import Answers
 

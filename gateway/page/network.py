@@ -11,24 +11,24 @@ from ...client.asking import Served
 from ...protocol.limits.shared import MICRO
 from ...protocol.messages.presence import Capability, ModelOffer
 from ...protocol.units import MicroCyx, NodeId, base58, format_cyx
+from ..auth.budgets import Budgets
+from ..auth.keys import Key
 from ..dialects.reply import written
-from ..door.budgets import Budgets
-from ..door.keys import Key
 from ..limits import OFFERS_LISTED_MAX
-from ..lines.market import Market
-from ..lines.paces import Pace, Paces
+from ..routing.latency import Latency, LatencyHistory
+from ..routing.market import Market
 from .own_nodes import OwnNodes
 
 
 async def network(market: Market, own: OwnNodes, budgets: Budgets, request: Request) -> Response:
     """As this buyer sees it now. Only who sees all hears of the owner's nodes, and what the gateway has spent."""
     key: Key = request.scope["key"]
-    desk = own.desk
-    models, nodes = await market.models(), desk.service.presence.alive()
-    balance = await desk.balance()
+    session = own.session
+    models, nodes = await market.models(), session.service.presence.alive()
+    balance = await session.balance()
     return written(
         {
-            "identity": base58(desk.service.party.me),
+            "identity": base58(session.service.party.me),
             "balance_cyx": format_cyx(MicroCyx(balance.micro_cyx)),
             "locked_micro_cyx": balance.locked_micro_cyx,
             "spent_today_micro_cyx": budgets.spent(budgets.whole if key.sees_all else key).today,
@@ -40,7 +40,7 @@ async def network(market: Market, own: OwnNodes, budgets: Budgets, request: Requ
     )
 
 
-def _model(served: Served, paces: Paces) -> dict[str, object]:
+def _model(served: Served, paces: LatencyHistory) -> dict[str, object]:
     """At the cheapest node, and the pace of the fastest; then the cheapest nodes one by one."""
     cheapest = nsmallest(OFFERS_LISTED_MAX, served.nodes.items(), key=lambda one: one[1].price)
     return {
@@ -54,7 +54,7 @@ def _model(served: Served, paces: Paces) -> dict[str, object]:
     }
 
 
-def _offer(node: NodeId, offer: ModelOffer, pace: Pace) -> dict[str, object]:
+def _offer(node: NodeId, offer: ModelOffer, pace: Latency) -> dict[str, object]:
     """Its pace as this gateway has measured it, in the middle of its last answers; before the first one, as the node
     says, and nobody knows how long it takes to begin."""
     return {

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from ...client.cache import Cache
 from ...client.profile import load_key
-from ...client.requester.desk import Desk
+from ...client.requester.session import JobSession
 from ...dashboard.earnings import blocking
 from ...dashboard.record import EarningsRecord, net_of_shares
 from ...protocol.errors import LocalError
@@ -22,7 +22,7 @@ from ..limits import OWN_NODES_MAX, OWN_NODES_S
 class OwnNodes:
     """Identities beside the gateway's own that have a stake."""
 
-    desk: Desk
+    session: JobSession
     kept: Cache[None, list[dict[str, object]]] = field(default_factory=lambda: Cache(1, OWN_NODES_S))
 
     async def told(self) -> list[dict[str, object]]:
@@ -32,8 +32,8 @@ class OwnNodes:
         return found
 
     async def _read(self) -> list[dict[str, object]]:
-        found, ledger = [], self.desk.service.party.ledger
-        for path in sorted(self.desk.folder.parent.glob("*/key.json"))[:OWN_NODES_MAX]:
+        found, ledger = [], self.session.service.party.ledger
+        for path in sorted(self.session.folder.parent.glob("*/key.json"))[:OWN_NODES_MAX]:
             try:
                 node = NodeId(load_key(path).node_id)
                 purse = await ledger.purse(node)

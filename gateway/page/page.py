@@ -22,9 +22,11 @@ async def greet(request: Request) -> Response:
 
 
 async def status(reader: HomeReader, counter: Counter, request: Request) -> Response:
-    name, limit = counter.desk.folder.name, jobs_limit(request)
+    name, limit = counter.session.folder.name, jobs_limit(request)
     if counter.key.sees_all:
         return json_response(replace(await reader.status(limit), gateway=name))
     own = await counter.summaries()
     jobs = tuple(bought_row(one, name) for one in own[:limit])
-    return json_response(Status(at_ms=now_ms(), jobs=jobs, more_jobs=len(own) > limit, gateway=name))
+    found = Status(at_ms=now_ms(), jobs=jobs, more_jobs=len(own) > limit, gateway=name)
+    # the network's problems may name the owner's endpoints
+    return json_response(replace(reader.with_network(found, []), network=None))

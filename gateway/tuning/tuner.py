@@ -7,40 +7,37 @@ from __future__ import annotations
 
 import dataclasses
 import shutil
-import sys
 import time
-import zipfile
-from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from io import BytesIO
 from pathlib import Path
 
 import msgspec
 import trio
 from msgspec.structs import replace
 
-from ...client.finetuning.settings import EPOCHS, LEARNING_RATE
-from ...client.local.shelf import is_on_shelf, name_of, put_on_shelf
-from ...client.requester.adapter import CONFIG, WEIGHTS, write_adapter_weights
-from ...client.requester.desk import Desk
-from ...client.requester.orders import limited
-from ...client.requester.packed import read_packed
+from ...client.local.models import is_on_shelf, put_on_shelf
+from ...client.requester.adapter import CONFIG, AdapterPlan
 from ...client.requester.result import Result
+from ...client.requester.session import JobSession
+from ...common.files import write_atomically
+from ...frontend.finetuning.settings import DPO_LEARNING_RATE, EPOCHS, LEARNING_RATE
 from ...protocol.errors import CyxError, ExecutionFailed, LocalError
 from ...protocol.order import TrainOrder
-from ...protocol.units import JobId, parse_cyx
-from ...scheduler.job.wish import Measured, News
-from ...scheduler.sale.sellers import Sellers
+from ...protocol.units import JobId
+from ...scheduler.buyer.auction.sellers import Sellers
+from ...scheduler.buyer.request import Measured, News
 from ...scheduler.wire.supervision import supervised
-from ..door.keys import Key, Keys
-from ..door.orders import Orders
-from ..files.cabinet import Cabinet
+from ..auth.keys import Key, Keys
+from ..auth.orders import Orders
+from ..capture import TuningRequest, capture
 from ..files.files import Files
+from ..files.record_store import RecordStore
 from ..limits import EVENTS_MAX
-from ..lines.market import Market
-from .capturing import PACKED, WARNINGS, Refusal, Wanted
-from .tuning import ENDED, Event, Hyperparameters, Tuning
+from ..refusals import Refused
+from ..routing.market import Market
+from .adapters import job_named, model_name, store_adapter, store_checkpoints, stored_adapter, unpack_adapter
+from .tuning import ENDED, Checkpoint, Event, Hyperparameters, Tuning
 
 OFFERED_S = 60  # within which a node must have seen what is new on its shelf
 
@@ -55,16 +52,16 @@ class Tuner:
     _memory: trio.Lock = field(default_factory=trio.Lock)
 
     @property
-    def desk(self) -> Desk:
-        return self.orders.desk
+    def session(self) -> JobSession:
+        return self.orders.session
 
     @property
     def keys(self) -> Keys:
         return self.orders.budgets.keys
 
-    def jobs(self, key: Key) -> Cabinet[Tuning]:
+    def jobs(self, key: Key) -> RecordStore[Tuning]:
         """Of one key."""
-        return Cabinet(self.keys.folder_of(key) / "tunings", Tuning, "fine_tuning_job_id")
+        return RecordStore(self.keys.folder_of(key) / "tunings", Tuning, "fine_tuning_job_id")
 
     def resume(self) -> None:
         """Go on with all that have not ended."""
@@ -78,14 +75,14 @@ class Tuner:
         self._scopes[job.id] = trio.CancelScope()
         give_up = partial(self._fail, key, job, ExecutionFailed("internal error in the gateway; see its log"))
         lead = partial(supervised, JobId(b""), self._lead, key, job, on_defect=give_up)
-        self.desk.nursery.start_soon(lead)
+        self.session.nursery.start_soon(lead)
 
     async def cancel(self, key: Key, job: Tuning) -> Tuning:
         """Buy no more of it. What is done is paid."""
         if job.status in ENDED:
             return job
         if job.contract is not None:
-            await self.desk.cancel(job.contract)
+            await self.session.cancel(job.contract)
         elif job.id in self._scopes:
             self._scopes[job.id].cancel()
         return self._change(key, job, status="cancelled", finished_at=int(time.time()))
@@ -97,6 +94,25 @@ class Tuner:
         except OSError:
             return []
         return [msgspec.json.decode(line, type=Event) for line in reversed(lines)]
+
+    def checkpoints(self, key: Key, job: Tuning) -> list[Checkpoint]:
+        """The last step first."""
+        try:
+            return msgspec.json.decode(self._path(key, job, "checkpoints").read_bytes(), type=list[Checkpoint])
+        except FileNotFoundError:
+            return []
+
+    def adapter_file(self, key: Key, model: str) -> str:
+        """The id of the file of one of the key's own fine-tuned models or checkpoints. Raises LocalError."""
+        known = dict[str, str]()
+        if (job := job_named(model, self.jobs(key).all())) is not None:
+            known = {one.fine_tuned_model_checkpoint: one.result_file for one in self.checkpoints(key, job)}
+            known |= {model_name(job): file for file in job.result_files}
+        if model not in known:
+            fix = "give the fine_tuned_model of a job, or the fine_tuned_model_checkpoint of one of its checkpoints"
+            raise Refused(404, f"this key has not fine-tuned {model[:128]!r}", field="model", fix=fix)
+        stored_adapter(known[model], Files(self.keys.folder_of(key)))
+        return known[model]
 
     async def _lead(self, key: Key, job: Tuning) -> None:
         folder = self._path(key, job, "order")
@@ -115,54 +131,69 @@ class Tuner:
     async def _order(self, key: Key, job: Tuning, folder: Path) -> Tuning:
         self._tell(key, job, Event(created_at=int(time.time()), message="reading model and files"))
         async with self._memory:
-            await _capture(_wanted(job, Files(self.keys.folder_of(key))), folder)
-            for warning in msgspec.json.decode((folder / WARNINGS).read_bytes(), type=list[str]):
-                self._tell(key, job, Event(created_at=int(time.time()), message=warning, level="warn"))
-            budget, sellers = parse_cyx(job.budget, field="budget"), Sellers(only=self.market.only)
-            wish = limited(await trio.to_thread.run_sync(read_packed, folder / PACKED), job.max_cost)
-            contract = await self.orders.place(key, dataclasses.replace(wish, budget=budget, sellers=sellers))
-        assert isinstance(wish.order, TrainOrder), "that is what a fine-tuning packs"
-        return self._change(key, job, contract=contract, status="queued", precision=wish.order.precision)
+            await trio.Path(folder).mkdir(parents=True, exist_ok=True, mode=0o700)
+            wanted = await trio.to_thread.run_sync(_wanted, job, Files(self.keys.folder_of(key)), folder)
+            try:
+                request, notes = await capture(wanted, folder)
+            except ExecutionFailed as error:
+                raise ExecutionFailed(f"the model could not be read: {error}") from None
+            for note in notes:
+                self._tell(
+                    key, job, Event(created_at=int(time.time()), message=note.replace(f"{folder}/", ""), level="warn")
+                )
+            request = dataclasses.replace(request, terms=request.terms.updated(wanted.terms))
+            contract = await self.orders.place(key, request.with_terms(sellers=Sellers(only=self.market.only)))
+        assert isinstance(request.order, TrainOrder), "that is what a fine-tuning packs"
+        return self._change(key, job, contract=contract, status="queued", precision=request.order.precision)
 
     async def _follow(self, key: Key, job: Tuning, folder: Path) -> None:
         assert job.contract is not None
-        heard, news, last = 0, list[News](), -1.0
+        heard, news, last = 0, list[News](), {False: -1.0, True: -1.0}  # the share of the last batch and evaluation
         while True:
-            heard, news = await self.desk.news(job.contract, heard)
+            heard, news = await self.session.events(job.contract, heard)
             for one in news:
                 if isinstance(one, Measured):
-                    if not one.batch or one.share - last < 1 / EVENTS_MAX:
+                    if not one.batch or one.share - last[bool(one.validation)] < 1 / EVENTS_MAX:
                         continue
-                    last = one.share
+                    last[bool(one.validation)] = one.share
                 elif one.name == "started":
                     self._change(key, job, status="running")
                 self._tell(key, job, _event(one))
             if not news:
                 break
-        result = await self.desk.result(job.contract)
-        files = Files(self.keys.folder_of(key))
-        made = [files.add(f"{job.id}.zip", "fine-tune-results", _adapter(result, folder)).id] if result.weights else []
+        plan = AdapterPlan(msgspec.json.decode((folder / CONFIG).read_bytes()), str(folder))
+        result = await self.session.result(job.contract, adapter=plan.encode())
+        if result.weights and not job.result_files:  # a gateway that was restarted may have them
+            self._change(key, job, **await trio.to_thread.run_sync(self._store, key, job, result))
         if self.jobs(key).get(job.id).status == "cancelled":
-            self._change(key, job, result_files=made)
-        elif not made:
+            return
+        if not result.weights:
             raise ExecutionFailed(f"the job produced no result: {result.reason or result.status}")
-        else:
-            name = await self._serve(key, job, folder) if key.sees_all else None
-            self._change(
-                key, job, status="succeeded", result_files=made, fine_tuned_model=name, finished_at=int(time.time())
-            )
+        if result.status == "failed":
+            raise ExecutionFailed(f"the job failed: {result.reason}; result_files has the partial result")
+        name = await self._serve(key, job, folder) if key.sees_all else None
+        self._change(key, job, status="succeeded", fine_tuned_model=name, finished_at=int(time.time()))
+
+    def _store(self, key: Key, job: Tuning, result: Result) -> dict[str, object]:
+        """Add the adapter and its checkpoints to the key's files; returns what that changes in the job's record."""
+        if result.errors:
+            raise result.errors[0]
+        files = Files(self.keys.folder_of(key))
+        job = replace(job, result_files=[store_adapter(Path(result.files["adapter"]), job.id, files)])
+        checkpoints = list(store_checkpoints(job, result, self.events(key, job), files))
+        write_atomically(self._path(key, job, "checkpoints"), msgspec.json.encode(checkpoints))
+        return {"result_files": job.result_files, "best_step": result.best_step}
 
     async def _serve(self, key: Key, job: Tuning, folder: Path) -> str | None:
         """Have the nodes of this home sell the model with its adapter; None where none does. The adapter is kept in any
         case, so what goes wrong here is only told."""
-        name = f"ft:{name_of(job.model)[:40]}:{name_of(job.suffix or 'cyxnode')[:20]}:{job.id[-8:]}"
+        name = model_name(job)
         self._tell(key, job, Event(created_at=int(time.time()), message=f"adding {name} to the local model registry"))
         try:
-            home = self.desk.folder.parent
+            home = self.session.folder.parent
             if not is_on_shelf(home, name):  # a gateway that began anew may find it there
                 async with self._memory:
-                    whole = await _merge(job.model, folder)
-                    await put_on_shelf(home, name, whole)
+                    await put_on_shelf(home, name, folder)
             for _ in range(OFFERED_S):
                 if any(one.name == name for one in await self.market.models()):
                     return name
@@ -199,62 +230,32 @@ def _event(news: News) -> Event:
     return Event(created_at=int(time.time()), message=message, type="metrics", data={"step": news.step, **data})
 
 
-def _wanted(job: Tuning, files: Files) -> Wanted:
+def _wanted(job: Tuning, files: Files, folder: Path) -> TuningRequest:
+    """Unpacks into `folder` the adapter that the job continues from."""
+
     def path(name: str) -> str:
         return str(files.path(files.records.get(name)).absolute())
 
-    chosen = job.hyperparameters
+    model = job.model
+    if job.starting_file is not None:
+        unpack_adapter(job.starting_file, files, folder / "start")
+        model = str(folder.absolute() / "start")
+    chosen, is_dpo = job.hyperparameters, job.method.type == "dpo"
     factor = 1.0 if chosen.learning_rate_multiplier == "auto" else chosen.learning_rate_multiplier
-    return Wanted(
-        model=job.model,
+    return TuningRequest(
+        model=model,
         train=path(job.training_file),
         validation=None if job.validation_file is None else path(job.validation_file),
         epochs=EPOCHS if chosen.n_epochs == "auto" else chosen.n_epochs,
         batch_size=None if chosen.batch_size == "auto" else chosen.batch_size,
-        learning_rate=LEARNING_RATE * factor,
+        learning_rate=(DPO_LEARNING_RATE if is_dpo else LEARNING_RATE) * factor,
         seed=job.seed,
         precision=job.precision,
+        objective="dpo" if is_dpo else "sft",
+        beta=job.method.beta,
+        intervals={"eval_steps": job.eval_steps, "save_steps": job.save_steps, "best": job.best},
+        terms={"budget": job.budget, "max_cost": job.max_cost} | job.terms,
     )
-
-
-async def _capture(wanted: Wanted, folder: Path) -> None:
-    """Raises LocalError for what is wrong with model or data, ExecutionFailed for what else went wrong."""
-    await trio.Path(folder).mkdir(parents=True, exist_ok=True, mode=0o700)
-    command: Sequence[str] = (sys.executable, "-s", "-P", "-m", "cyxnode.gateway.tuning.capturing", str(folder))
-    done = await trio.run_process(
-        command, stdin=msgspec.json.encode(wanted), capture_stdout=True, capture_stderr=True, check=False
-    )
-    if done.returncode == 2:
-        refusal = msgspec.json.decode(done.stdout, type=Refusal)
-        raise LocalError(refusal.message, field=refusal.field, fix=refusal.fix)
-    if done.returncode:
-        cause = _last_line(done.stderr) or f"exit status {done.returncode}"
-        raise ExecutionFailed(f"the model could not be read: {cause}")
-
-
-def _adapter(result: Result, folder: Path) -> BytesIO:
-    """As PEFT loads it, in one file; its two parts stay in the folder."""
-    assert result.weights is not None
-    write_adapter_weights(result.weights, folder)
-    content = BytesIO()
-    with zipfile.ZipFile(content, "w") as packed:
-        for name in (CONFIG, WEIGHTS):
-            packed.write(folder / name, name)
-    return content
-
-
-async def _merge(model: str, folder: Path) -> Path:
-    """The whole model, as a folder of `transformers`."""
-    whole = folder / "whole"
-    command = (sys.executable, "-s", "-P", "-m", "cyxnode.gateway.tuning.merging", model, str(folder), str(whole))
-    done = await trio.run_process(command, capture_stderr=True, check=False)
-    if done.returncode:
-        raise ExecutionFailed(f"the adapter could not be merged into the model: {_last_line(done.stderr)}")
-    return whole
-
-
-def _last_line(said: bytes) -> str:
-    return said.decode(errors="replace").strip().rpartition("\n")[2][:200]
 
 
 def checked(chosen: Hyperparameters) -> Hyperparameters:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import secrets
-from typing import Any, Literal
+from typing import Annotated, Any, Literal
 
 import msgspec
 
@@ -12,6 +12,7 @@ from ...protocol.units import Precision
 Status = Literal["validating_files", "queued", "running", "succeeded", "failed", "cancelled"]
 ENDED = ("succeeded", "failed", "cancelled")
 Auto = Literal["auto"]
+Interval = Annotated[float, msgspec.Meta(gt=0)] | Literal["epoch"]  # steps; below 1, their share of all steps
 
 
 class Hyperparameters(msgspec.Struct, frozen=True, kw_only=True):
@@ -19,7 +20,39 @@ class Hyperparameters(msgspec.Struct, frozen=True, kw_only=True):
 
     n_epochs: int | Auto = "auto"
     batch_size: int | Auto = "auto"
-    learning_rate_multiplier: float | Auto = "auto"  # of LEARNING_RATE
+    learning_rate_multiplier: float | Auto = "auto"  # of the method's default
+
+
+class DpoHyperparameters(Hyperparameters, frozen=True, kw_only=True):
+    """Those of DPO."""
+
+    beta: float | Auto = "auto"
+
+
+class Supervised(msgspec.Struct, frozen=True):
+    """Supervised fine-tuning."""
+
+    hyperparameters: Hyperparameters = Hyperparameters()
+
+
+class Dpo(msgspec.Struct, frozen=True):
+    """Direct preference optimization."""
+
+    hyperparameters: DpoHyperparameters = DpoHyperparameters()
+
+
+class Method(msgspec.Struct, frozen=True):
+    """The fine-tuning method."""
+
+    type: Literal["supervised", "dpo"] = "supervised"
+    supervised: Supervised | None = None
+    dpo: Dpo | None = None
+
+    @property
+    def beta(self) -> float | None:
+        """If one is given."""
+        beta = self.dpo.hyperparameters.beta if self.dpo else "auto"
+        return None if beta == "auto" else beta
 
 
 class Tuning(msgspec.Struct, frozen=True, kw_only=True):
@@ -32,8 +65,15 @@ class Tuning(msgspec.Struct, frozen=True, kw_only=True):
     created_at: int
     hyperparameters: Hyperparameters
     seed: int
-    budget: str = "0"
+    method: Method = Method()
+    budget: str = "0"  # releases up to 0.3.0 stored these two, and no `terms`
     max_cost: str | None = None
+    terms: dict[str, Any] = {}  # for `JobTerms.updated`
+    eval_steps: Interval | None = None
+    save_steps: Interval | None = None
+    best: bool = False
+    best_step: int | None = None
+    starting_file: str | None = None  # the adapter of a `model` that is fine-tuned
     status: Status = "validating_files"
     object: Literal["fine_tuning.job"] = "fine_tuning.job"
     organization_id: str = "cyxnode"
@@ -46,6 +86,19 @@ class Tuning(msgspec.Struct, frozen=True, kw_only=True):
     metadata: dict[str, str] | None = None
     suffix: str | None = None
     precision: Precision | None = "float32"  # None until the model and the data have decided it
+
+
+class Checkpoint(msgspec.Struct, frozen=True, kw_only=True):
+    """The adapter after one step, as OpenAI's clients know it. `result_file` is the id of its ZIP file."""
+
+    id: str
+    created_at: int
+    fine_tuned_model_checkpoint: str
+    fine_tuning_job_id: str
+    step_number: int
+    metrics: dict[str, float]
+    result_file: str
+    object: Literal["fine_tuning.job.checkpoint"] = "fine_tuning.job.checkpoint"
 
 
 class Event(msgspec.Struct, frozen=True, kw_only=True):

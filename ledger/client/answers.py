@@ -26,7 +26,7 @@ class Error(msgspec.Struct):
     data: Any = None
 
 
-class Answer(msgspec.Struct):
+class RpcResponse(msgspec.Struct):
     result: msgspec.Raw = msgspec.Raw()
     error: Error | None = None
 
@@ -42,7 +42,7 @@ class Seen(msgspec.Struct, Generic[T]):
     value: T
 
 
-class Account(msgspec.Struct):
+class AccountInfo(msgspec.Struct):
     data: tuple[bytes, Literal["base64"]]
     owner: str
     lamports: Count
@@ -50,20 +50,20 @@ class Account(msgspec.Struct):
 
 class Listed(msgspec.Struct):
     pubkey: str
-    account: Account
+    account: AccountInfo
 
 
 class LatestBlockhash(msgspec.Struct):
     blockhash: str
 
 
-class Status(msgspec.Struct, rename="camel"):
+class SignatureStatus(msgspec.Struct, rename="camel"):
     slot: Count
     err: Any = None
     confirmation_status: Level | None = None
 
 
-class Outcome(msgspec.Struct, rename="camel"):
+class SimulationOutcome(msgspec.Struct, rename="camel"):
     err: Any = None
     logs: tuple[str, ...] | None = None
     units_consumed: Count | None = None

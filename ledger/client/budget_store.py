@@ -6,7 +6,6 @@ names and times, never a URL. It is only a cache: when it is damaged or cannot b
 
 from __future__ import annotations
 
-import fcntl
 import os
 import stat
 import tempfile
@@ -19,7 +18,11 @@ from pathlib import Path
 import msgspec
 import trio
 
+from ...protocol.errors import LocalError
 from ..limits import BUDGET_FILE_MAX_BYTES
+from ..locks import FileLock
+
+_USER = os.getuid() if hasattr(os, "getuid") else None  # on Windows each user has a temporary folder
 
 
 class Budget(msgspec.Struct):
@@ -57,11 +60,11 @@ class SharedBudgetStore(BudgetStore):
 
     def __init__(self, origin: str) -> None:
         super().__init__()
-        self._folder = Path(tempfile.gettempdir()) / f"cyxnode-rpc-{os.getuid()}"
+        self._folder = Path(tempfile.gettempdir()) / f"cyxnode-rpc-{_USER or 0}"
         self._path = self._folder / sha256(origin.lower().encode()).hexdigest()[:32]
         with suppress(OSError):
             self._check_folder()
-            self._load(self._path.read_bytes())
+            self._read()
 
     def now(self) -> float:
         return time.monotonic()
@@ -69,43 +72,37 @@ class SharedBudgetStore(BudgetStore):
     @contextmanager
     def locked(self) -> Iterator[bool]:
         """See BudgetStore. Never blocks: the holder may be a stopped process."""
+        lock = FileLock(self._path)
         try:
             self._folder.mkdir(mode=0o700, exist_ok=True)
             self._check_folder()
-            file = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
-        except OSError:
-            yield True
+            is_free = lock.acquire()
+        except (OSError, LocalError):
+            is_free = None
+        if not is_free:
+            yield is_free is None
             return
         try:
-            if not _try_lock(file):
-                yield False
-                return
-            with suppress(OSError):
-                self._load(os.pread(file, BUDGET_FILE_MAX_BYTES, 0))
+            self._read()
             yield True
             self.budget.written_at = self.now()
-            with suppress(OSError):
-                os.ftruncate(file, os.pwrite(file, msgspec.msgpack.encode(self.budget), 0))
+            with suppress(OSError), self._path.open("r+b" if self._path.exists() else "wb") as file:
+                file.truncate(file.write(msgspec.msgpack.encode(self.budget)))
         finally:
-            os.close(file)
+            lock.release()
 
     def _check_folder(self) -> None:
         found = self._folder.lstat()
-        if not stat.S_ISDIR(found.st_mode) or found.st_uid != os.getuid() or found.st_mode & 0o022:
+        is_shared = _USER is not None and (found.st_uid != _USER or found.st_mode & 0o022)
+        if is_shared or not stat.S_ISDIR(found.st_mode):
             raise PermissionError(f"{self._folder} is not a folder owned by this user")
+
+    def _read(self) -> None:
+        with suppress(OSError), self._path.open("rb") as file:
+            self._load(file.read(BUDGET_FILE_MAX_BYTES))
 
     def _load(self, raw: bytes) -> None:
         with suppress(msgspec.MsgspecError, ValueError):
             found = msgspec.msgpack.decode(raw, type=Budget)
             if found.written_at <= self.now():  # else it is from before a reboot
                 self.budget = found
-
-
-def _try_lock(file: int) -> bool:
-    try:
-        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return False
-    except OSError:  # a file system without locks: sharing without them is better than not sharing
-        pass
-    return True

@@ -21,11 +21,11 @@ from ..limits import (
     RETRY_AFTER_DEFAULT_S,
     RETRY_AFTER_MAX_S,
 )
-from .answers import Answer, Error, Outcome, Question
+from .answers import Error, Question, RpcResponse, SimulationOutcome
 from .endpoint import REDACTED
 from .rate_limit import METHOD_CALLS_HEADER, RateLimiter
 from .rpc import RpcBehind, TransactionFault
-from .transport import Reply, RpcTransport
+from .transport import HttpResponse, RpcTransport
 
 T = TypeVar("T")
 _METHOD_NOT_FOUND, _PREFLIGHT_FAILURE = -32601, -32002
@@ -83,7 +83,7 @@ class RpcCaller:
     def strange(self) -> ChainUnreachable:
         return ChainUnreachable(f"the response of {self._name} is not Solana JSON-RPC")
 
-    async def _post(self, question: Question) -> Reply:
+    async def _post(self, question: Question) -> HttpResponse:
         async with self._limiter.counted(question.method):
             with trio.move_on_after(CHAIN_REQUEST_TIMEOUT_S):
                 try:
@@ -92,7 +92,7 @@ class RpcCaller:
                     raise _Down(f"{self._name} {error}") from None
         raise ChainUnreachable(f"timeout: no answer from {self._name} within {CHAIN_REQUEST_TIMEOUT_S:.0f} s")
 
-    def _result(self, method: str, reply: Reply, kind: type[T]) -> T:
+    def _result(self, method: str, reply: HttpResponse, kind: type[T]) -> T:
         if reply.status == 429:
             if reply.headers.get(METHOD_CALLS_HEADER) == "0":  # how public endpoints close a method
                 raise RpcRefused(f"{self._name} does not serve {method}")
@@ -105,7 +105,7 @@ class RpcCaller:
         if reply.status != 200:
             raise ChainUnreachable(self._http_text(reply.status))
         try:
-            answer = msgspec.json.decode(reply.body, type=Answer)
+            answer = msgspec.json.decode(reply.body, type=RpcResponse)
             if answer.error is None:
                 return msgspec.json.decode(answer.result, type=kind)
             refusal = self._refusal(answer.error, method)
@@ -127,7 +127,7 @@ class RpcCaller:
         if method not in _WRITES:
             return RpcRefused(f"{self._name} refuses {method}: {message}", code=error.code)
         if error.code == _PREFLIGHT_FAILURE and error.data is not None:
-            outcome = msgspec.convert(error.data, Outcome)
+            outcome = msgspec.convert(error.data, SimulationOutcome)
             return TransactionFault(outcome.err, logs=outcome.logs or ())
         return ChainRejected(message)
 

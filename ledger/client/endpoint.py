@@ -9,8 +9,8 @@ import re
 from ipaddress import ip_address
 from urllib.parse import unquote, urlsplit
 
+from ...common.proxies import is_loopback
 from ...protocol.errors import LocalError
-from ...proxies import is_loopback
 
 REDACTED = "[redacted]"
 PRIVATE_CHAIN_PATH = "/invite/"  # followed by the access token

@@ -3,27 +3,30 @@
 from __future__ import annotations
 
 import os
+import ssl
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import aclosing, asynccontextmanager
 
 import httpx2
 
-from ...postponed import postponed
+from ...common.postponed import postponed
 from ...protocol.errors import ChainUnreachable
-from ...proxies import async_transport
-from ..limits import RPC_ANSWER_MAX_BYTES, RPC_KEEPALIVE_S
+from ..limits import RPC_ANSWER_MAX_BYTES
 from .budget_store import SharedBudgetStore
 from .endpoint import check_url, is_own_validator, origin, secrets_in
+from .failover import FailoverTransport
 from .json_rpc import JsonRpc
 from .policy import RATE_LIMIT_VARIABLE, SendPolicy, parse_rate_limit
 from .rate_limit import RateLimiter
-from .transport import Reply
+from .routes import routes_of
+from .transport import HttpResponse
 
 with postponed(("pydantic", "solana._pydantic", "solana.rpc.jsonrpc", "solana.rpc.models")):
     from solana.rpc.async_http_provider import AsyncHTTPProvider
     from solana.rpc.types import URI
 
 _HEADERS = {"content-type": "application/json", "accept-encoding": "gzip", "user-agent": "cyxnode"}
+_FORGED = "is not this network's server: its TLS certificate is not the one in the invite, so nothing was sent to it"
 
 
 @asynccontextmanager
@@ -33,9 +36,8 @@ async def open_http_rpc(url: str, policy: SendPolicy | None = None) -> AsyncIter
     policy = policy or SendPolicy()
     setting = policy.rate_limit or parse_rate_limit(os.environ.get(RATE_LIMIT_VARIABLE) or "auto")
     limiter = RateLimiter(setting, SharedBudgetStore(origin(url)), assume_public=not is_own_validator(url))
-    # public endpoints limit new connections too
-    async with async_transport(url, limits=httpx2.Limits(keepalive_expiry=RPC_KEEPALIVE_S)) as pool:
-        yield JsonRpc(HttpTransport(pool, url), origin(url), policy, limiter, secrets=secrets_in(url))
+    async with aclosing(FailoverTransport(url, HttpTransport)) as transport:
+        yield JsonRpc(transport, origin(url), policy, limiter, secrets=secrets_in(routes_of(url).urls[0]))
 
 
 class HttpTransport(AsyncHTTPProvider):
@@ -45,21 +47,28 @@ class HttpTransport(AsyncHTTPProvider):
     on its own, because only `JsonRpc` knows which calls are safe to repeat.
     """
 
-    def __init__(self, pool: httpx2.AsyncBaseTransport, url: str) -> None:
+    def __init__(self, pool: httpx2.AsyncBaseTransport, url: str, pinned: bool = False) -> None:
+        self._pinned = pinned
         # The provider's own constructor would fail on a proxy variable that does not apply to this URL.
         self.endpoint_uri, self._max_transport_retries, self._limiter = URI(origin(url)), 0, None
         self.session = httpx2.AsyncClient(transport=_Endpoint(pool, url), timeout=None, trust_env=False)
 
-    async def post(self, body: bytes) -> Reply:
+    async def post(self, body: bytes) -> HttpResponse:
         """See RpcTransport. The provider's public methods drop the headers, which carry the rate limits."""
         try:
             response = await self._post_request(body.decode(), _HEADERS)
         except (httpx2.HTTPError, httpx2.InvalidURL, OSError, UnicodeError) as error:
-            cause: BaseException = error
-            while cause.__cause__ is not None:
-                cause = cause.__cause__
+            cause = _root_cause(error)
+            if self._pinned and isinstance(cause, ssl.SSLCertVerificationError):
+                raise ChainUnreachable(_FORGED) from None
             raise ChainUnreachable(f"did not answer: {str(cause) or type(cause).__name__}") from None
-        return Reply(response.status_code, response.content, dict(response.headers))
+        return HttpResponse(response.status_code, response.content, dict(response.headers))
+
+
+def _root_cause(error: BaseException) -> BaseException:
+    """httpcore keeps the cause of a failed TLS handshake only as an argument, and trio groups failed connections."""
+    inner = [error.__cause__, *(error.exceptions if isinstance(error, BaseExceptionGroup) else error.args)]
+    return next((_root_cause(one) for one in inner if isinstance(one, BaseException)), error)
 
 
 class _Endpoint(httpx2.AsyncBaseTransport):

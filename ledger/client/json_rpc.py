@@ -21,16 +21,16 @@ from ...protocol.units import base58, parse_id
 from .. import limits
 from ..runtime.addresses import CLOCK_SYSVAR
 from .answers import (
-    Account,
+    AccountInfo,
     Count,
     Fee,
     LatestBlockhash,
     Listed,
-    Outcome,
     PerformanceSample,
     Question,
     Seen,
-    Status,
+    SignatureStatus,
+    SimulationOutcome,
 )
 from .batching import Batcher
 from .caller import RpcCaller
@@ -43,7 +43,7 @@ from .transport import RpcTransport
 T = TypeVar("T")
 Options = dict[str, Any]
 _BASE64 = {"encoding": "base64"}
-_ONE_OR_MORE_ACCOUNTS: Any = Seen[list[Account | None] | Account | None]
+_ONE_OR_MORE_ACCOUNTS: Any = Seen[list[AccountInfo | None] | AccountInfo | None]
 _PROGRAM_ACCOUNTS: Any = Seen[list[Listed]] | list[Listed]  # some endpoints ignore withContext
 _TRANSACTION: Any = dict[str, Any] | None
 TRANSACTION_VERSION_MAX = 1
@@ -112,7 +112,7 @@ class JsonRpc:
     async def get_finalized_accounts(self, addresses: Sequence[bytes]) -> list[AccountData | None]:
         """See Rpc."""
         params = [[base58(address) for address in addresses], {**_BASE64, "commitment": "finalized"}]
-        answer = await self._call("getMultipleAccounts", params, Seen[list[Account | None]])
+        answer = await self._call("getMultipleAccounts", params, Seen[list[AccountInfo | None]])
         return self._each_account(answer.value, len(addresses))
 
     async def get_program_accounts(
@@ -139,6 +139,11 @@ class JsonRpc:
     async def finalized_slot(self) -> int:
         """See Rpc."""
         return await self._call("getSlot", [{"commitment": "finalized"}], Count)
+
+    @property
+    def slot_ms_measured(self) -> bool:
+        """See Rpc."""
+        return self._timer.measured
 
     async def slot_ms(self) -> int:
         """See Rpc."""
@@ -184,7 +189,7 @@ class JsonRpc:
     async def simulate(self, transaction: bytes) -> Simulation:
         """See Rpc."""
         build = _asking("simulateTransaction", b64encode(transaction).decode(), **_BASE64)
-        outcome = (await self._read(build, Seen[Outcome], urgent=True)).value
+        outcome = (await self._read(build, Seen[SimulationOutcome], urgent=True)).value
         return Simulation(outcome.err, outcome.units_consumed or 0, outcome.logs or ())
 
     async def status(self, signature: str, *, since_slot: int = 0, signed_slot: int = 0) -> TransactionStatus | None:
@@ -194,7 +199,7 @@ class JsonRpc:
             self._must_have_seen(since_slot, slot)
         if found is None and since_slot and slot - signed_slot > limits.STATUS_CACHE_SLOTS:
             params = [[signature], {"searchTransactionHistory": True}]
-            answer = await self._call("getSignatureStatuses", params, Seen[tuple[Status | None]])
+            answer = await self._call("getSignatureStatuses", params, Seen[tuple[SignatureStatus | None]])
             self._must_have_seen(since_slot, answer.context.slot)
             [found] = answer.value
         if found is None:
@@ -306,7 +311,7 @@ class JsonRpc:
         found = (await self._read(build, _ONE_OR_MORE_ACCOUNTS)).value
         return self._each_account(found if isinstance(found, list) else [found], len(close()))
 
-    async def _fetch_statuses(self, close: Callable[[], list[str]]) -> list[tuple[int, Status | None]]:
+    async def _fetch_statuses(self, close: Callable[[], list[str]]) -> list[tuple[int, SignatureStatus | None]]:
         """From the server's cache of recent statuses, each with the slot of the answer."""
         await trio.sleep_until(self._statuses_at + min(self.poll_s, limits.LIMITED_POLL_S))
 
@@ -314,7 +319,7 @@ class JsonRpc:
             self._statuses_at = trio.current_time()
             return Question("getSignatureStatuses", [close()])
 
-        answer = await self._caller.call(build, Seen[list[Status | None]])
+        answer = await self._caller.call(build, Seen[list[SignatureStatus | None]])
         if len(answer.value) != len(close()):
             raise self._caller.strange()
         return [(answer.context.slot, found) for found in answer.value]
@@ -324,12 +329,12 @@ class JsonRpc:
     async def _call(self, method: str, params: list[Any], kind: type[T], *, urgent: bool = False) -> T:
         return await self._caller.call(lambda: Question(method, params), kind, urgent=urgent)
 
-    def _each_account(self, accounts: list[Account | None], asked: int) -> list[AccountData | None]:
+    def _each_account(self, accounts: list[AccountInfo | None], asked: int) -> list[AccountData | None]:
         if len(accounts) != asked:
             raise self._caller.strange()
         return [self._data(account) if account else None for account in accounts]
 
-    def _data(self, account: Account) -> AccountData:
+    def _data(self, account: AccountInfo) -> AccountData:
         return AccountData(account.data[0], self._id(account.owner), account.lamports)
 
     def _id(self, text: str) -> bytes:

@@ -11,8 +11,18 @@ from solders.instruction import Instruction as SolanaInstruction
 from solders.keypair import Keypair
 from solders.pubkey import Pubkey
 
-from ...protocol.contract.accounts import Config, Contract, Purse, Roll, State, Wallet
-from ...protocol.contract.instructions import CancelAwards, CheckIn, Deposit, Instruction, Stake, Start, Withdraw
+from ...protocol.contract.accounts import Config, Contract, Purse, Roll, Wallet
+from ...protocol.contract.instructions import (
+    CancelAwards,
+    CheckIn,
+    Close,
+    Deposit,
+    Instruction,
+    Release,
+    Stake,
+    Start,
+    Withdraw,
+)
 from ...protocol.contract.statements import job_id
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import ChainRejected, LocalError, RemoteError, RpcRefused
@@ -21,11 +31,11 @@ from ...protocol.limits.shared import SLOT_MS_UNMEASURED
 from ...protocol.ports.machine import Journal
 from ...protocol.units import JobId, MicroCyx, NodeId, base58
 from ..contracts.errors import ERRORS, PLACE_TAKEN
-from ..contracts.instructions import Encoder, choose_place
+from ..contracts.former import is_former
+from ..contracts.instructions import InstructionEncoder, choose_place
 from ..contracts.layout import (
     CONTRACT_BYTES,
     CONTRACT_TAG,
-    POOL_AT,
     PURSE_BYTES,
     REQUESTER_AT,
     WORKER_AT,
@@ -43,7 +53,7 @@ from ..limits import (
     CATCH_UP_TIMEOUT_S,
     CHAIN_RETRY_MAX_S,
     CHECK_IN_ATTEMPTS_MAX,
-    ENDING_PAUSES_S,
+    HISTORY_PAUSES_S,
     ROLLBACK_SLOTS,
     RPC_ACCOUNTS_MAX,
     SEND_TIMEOUT_S,
@@ -56,9 +66,9 @@ from ..runtime.addresses import (
     associated_token_address,
 )
 from ..runtime.slot_hashes import find_slot_hash
+from . import former_history
 from .chain_memory import ChainMemory
-from .contract_start import read_start
-from .ending import read_ending
+from .contract_calls import ContractCalls
 from .finality import wait_until_final
 from .past_transaction import read_transaction
 from .rpc import AccountData, HistoryRpc, RpcBehind, TransactionFault
@@ -170,25 +180,18 @@ class LedgerClient:
             await self._settle_starts()
         return (*await self._holding(REQUESTER_AT, party), *await self._holding(WORKER_AT, party))
 
-    async def ended(self, seen: Contract) -> Contract | None:
+    async def former_contract(self, job: JobId) -> Contract | None:
         """See the port."""
+        treasury = (await self.config()).treasury
+        calls = ContractCalls(self._rpc, self.program, bytes(contract_address(self._program, job)))
         with suppress(RpcRefused):
-            for pause_s in ENDING_PAUSES_S:
-                if (ending := await read_ending(self._rpc, self.program, seen)) is not None:
-                    return ending
+            if (first := await calls.first()) is None or former_history.started_by(first) is None:
+                return None
+            for pause_s in (0, *HISTORY_PAUSES_S):
                 await trio.sleep(pause_s)
-            return await read_ending(self._rpc, self.program, seen)
-        return None
-
-    async def under_review(self, pool: bytes) -> tuple[Contract, ...]:
-        """See the port."""
-        waiting = (State.CLAIMED, State.OBJECTED)
-        return tuple(one for one in await self._holding(POOL_AT, pool) if one.state in waiting)
-
-    async def started(self, job: JobId) -> Contract | None:
-        """See the port."""
-        with suppress(RpcRefused):
-            return await read_start(self._rpc, self.program, bytes(contract_address(self._program, job)))
+                former = former_history.replay(await calls.all())
+                if former is not None and former.finished_slot is not None:
+                    return former.closed(treasury)
         return None
 
     async def fee(self, signature: str) -> int | None:
@@ -212,8 +215,8 @@ class LedgerClient:
                 log.warning("contracts cannot be listed: falling back to the journal and peers", cause=str(refusal))
             self._listing_refused = True
             known = (await self._contracts(await self._known_jobs(key if at == REQUESTER_AT else None))).values()
-            return tuple(one for one in known if key == _field_at(one, at))
-        contracts = tuple(decode_contract(self._owned(account)) for _, account in found)
+            return tuple(one for one in known if key == (one.requester if at == REQUESTER_AT else one.worker))
+        contracts = tuple(_decode(self._owned(account)) for _, account in found)
         for contract in contracts:
             self._remember(contract)
         return contracts
@@ -239,7 +242,11 @@ class LedgerClient:
                 await trio.sleep(CHAIN_RETRY_MAX_S)
 
     def _remember(self, contract: Contract) -> None:
-        if self._signer in (contract.worker, contract.requester):
+        """A closed contract stays on the chain until its buyer releases it, so only the buyer has to remember it."""
+        if self._signer == contract.worker and contract.closed:
+            self._memory.saw_slot(self._rpc.seen_slot)
+            self._memory.forget(contract.job)
+        elif self._signer in (contract.worker, contract.requester):
             self._memory.saw_slot(self._rpc.seen_slot)
             self._memory.keep(contract.job, self._rpc.seen_slot)
         else:
@@ -281,27 +288,33 @@ class LedgerClient:
             encoder = await self._encoder(wished)
             instructions = encoder.encode(wished)
             try:
-                return await send_and_confirm(self._rpc, instructions, [self._keypair], self._signed)
+                signature = await send_and_confirm(self._rpc, instructions, [self._keypair], self._signed)
             except TransactionFault as fault:
                 rejected = self._explained(fault, instructions)
                 if rejected.code != PLACE_TAKEN or attempt == CHECK_IN_ATTEMPTS_MAX - 1:
                     raise rejected from fault
+            else:
+                for job, contract in encoder.contracts.items():
+                    if Release(job) in wished or (Close(job) in wished and contract.worker == self._signer):
+                        self._memory.forget(job)
+                return signature
         raise AssertionError("the last attempt returns or raises")
 
-    async def _encoder(self, wished: Sequence[Instruction]) -> Encoder:
+    async def _encoder(self, wished: Sequence[Instruction]) -> InstructionEncoder:
         config = await self.config()
         jobs = {
             wish.job
             for wish in wished
             if not isinstance(wish, Deposit | Withdraw | Stake | CheckIn | Start | CancelAwards)
         }
+        jobs -= {job_id(wish.requester, wish.terms.number) for wish in wished if isinstance(wish, Start)}
         contracts = await self._contracts(sorted(jobs))
         for job in jobs - contracts.keys():
-            raise ChainRejected(f"contract {base58(job)} is not on the chain: finished, or never started")
+            raise ChainRejected(f"contract {base58(job)} is not on the chain: released, or never started")
         places = {}
         for pool in {wish.pool for wish in wished if isinstance(wish, CheckIn)}:
             places[pool] = choose_place(await self.roll(pool), self._signer, config, await self.slot())
-        return Encoder(self._program, self._signer, config, contracts, places)
+        return InstructionEncoder(self._program, self._signer, config, contracts, places)
 
     async def _contracts(self, jobs: Sequence[JobId]) -> dict[JobId, Contract]:
         """Those that are on the chain; each RPC_ACCOUNTS_MAX of them are read in one slot."""
@@ -311,7 +324,7 @@ class LedgerClient:
             found = await self._rpc.get_accounts([bytes(contract_address(self._program, job)) for job in some])
             for job, account in zip(some, found, strict=True):
                 if account is not None and account.owner == self.program:
-                    contracts[job] = decode_contract(account.data)
+                    contracts[job] = _decode(account.data)
                     self._remember(contracts[job])
                 else:
                     self._memory.missing(job, since_slot)
@@ -343,5 +356,8 @@ class LedgerClient:
         return ChainRejected(ERRORS.get(code, str(fault)), code=code, logs=fault.logs)
 
 
-def _field_at(contract: Contract, at: int) -> bytes:
-    return {REQUESTER_AT: contract.requester, WORKER_AT: contract.worker, POOL_AT: contract.terms.pool}[at]
+def _decode(data: bytes) -> Contract:
+    if is_former(data):
+        fix = "its upgrade authority runs `cyxnode chain deploy --upgrade`, which settles such contracts"
+        raise LocalError("this network still has a contract of an earlier release", field="program", fix=fix)
+    return decode_contract(data)

@@ -1,6 +1,6 @@
 """The seam between the chain client and a cluster: a small part of Solana's JSON-RPC, as typed calls.
 
-Two adapters: `JsonRpc` speaks to any cluster, `DirectRpc` to a `LocalCluster` in this process without any encoding.
+Two adapters: `JsonRpc` speaks to any cluster, `DirectRpc` to a `LocalChain` in this process without any encoding.
 Addresses, hashes and owners are 32 raw bytes; signatures are base58 text.
 """
 
@@ -125,6 +125,10 @@ class Rpc(Protocol):
 
     async def finalized_slot(self) -> int:
         """The newest slot that is final."""
+
+    @property
+    def slot_ms_measured(self) -> bool:
+        """False while `slot_ms` is only assumed."""
 
     async def slot_ms(self) -> int:
         """How long a slot takes, as measured lately. Never raises."""

@@ -28,6 +28,11 @@ class SlotTimer:
         measured = self._sampled_ms or (median_low(self._timed_ms) if self._timed_ms else SLOT_MS_UNMEASURED)
         return max(SLOT_MS_MIN, min(SLOT_MS, SLOT_MS_STEP * round(measured / SLOT_MS_STEP)))
 
+    @property
+    def measured(self) -> bool:
+        """False while `slot_ms` is only assumed."""
+        return bool(self._sampled_ms or self._timed_ms)
+
     def take_samples(self, samples: Sequence[PerformanceSample]) -> None:
         """What getRecentPerformanceSamples answered."""
         each_ms = [1_000 * one.sample_period_secs / one.num_slots for one in samples if one.num_slots]

@@ -8,7 +8,7 @@ from typing import Protocol
 
 
 @dataclass(frozen=True, slots=True)
-class Reply:
+class HttpResponse:
     """An HTTP response. Header names are in lower case."""
 
     status: int
@@ -19,5 +19,5 @@ class Reply:
 class RpcTransport(Protocol):
     """Carries one request, once."""
 
-    async def post(self, body: bytes) -> Reply:
+    async def post(self, body: bytes) -> HttpResponse:
         """Raises ChainUnreachable when there is no response."""

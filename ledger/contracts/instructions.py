@@ -1,22 +1,22 @@
-"""Wishes of `protocol/contract/instructions.py` as Solana instructions (`ledger/program/contracts/layout.h`).
+"""Encodes the values of `protocol/contract/instructions.py` as Solana instructions (`program/contracts/layout.h`).
 
-Several wishes may go in one transaction. What was signed must stand right before the instruction that needs it, so each
-such wish brings its own Ed25519 precompile; compute-budget instructions belong in front of all.
+Several may go in one transaction. Signatures must stand right before the instruction that needs them, so each such
+instruction brings its own Ed25519 precompile; compute-budget instructions belong in front of all.
 """
 
 from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import assert_never
 
 from solders.instruction import AccountMeta, Instruction
 from solders.pubkey import Pubkey
 
 from ...protocol.contract import instructions as wishes
-from ...protocol.contract.accounts import Config, Contract, Roll, State
-from ...protocol.contract.statements import Kind, award_message, job_id, terms_bytes, verdict_message
+from ...protocol.contract.accounts import Config, Contract, Roll
+from ...protocol.contract.statements import acceptance_message, approval_message, award_message, job_id, terms_bytes
 from ...protocol.errors import LocalError
 from ...protocol.units import JobId, NodeId
 from ..runtime.addresses import (
@@ -28,23 +28,20 @@ from ..runtime.addresses import (
     program_data_address,
 )
 from ..runtime.parts import create_associated, key_bytes, meta, pack
-from ..runtime.precompile import Statement, ed25519
+from ..runtime.precompile import SignedMessage, ed25519
 from .layout import config_address, contract_address, purse_address, roll_address, vault_address
 
-(INITIALISE, DEPOSIT, WITHDRAW, STAKE, CHECK_IN, START, CLAIM, SEAT, REDRAW, JUDGE, ACCEPT, OBJECT, FINISH) = range(13)
-JUDGE_INCONCLUSIVE, VOTE, WITHDRAW_CLAIM, EVICT, CANCEL_AWARDS = range(13, 18)
-CONTRACT_AT = {
-    START: 1, CLAIM: 1, SEAT: 0, REDRAW: 1, JUDGE: 0, ACCEPT: 1, OBJECT: 1, FINISH: 0, JUDGE_INCONCLUSIVE: 1, VOTE: 1,
-    WITHDRAW_CLAIM: 1, EVICT: 0,
-}  # fmt: skip
+DEPOSIT, WITHDRAW, STAKE, CHECK_IN, SEAT, CANCEL_AWARDS = 1, 2, 3, 4, 7, 17  # the others below 18: see `former.py`
+INITIALISE, START, CLAIM, JUDGE, ACCEPT, NOTICE, CLOSE, RELEASE, CONVERT = range(18, 27)
+CONTRACT_AT = {START: 1, CLAIM: 1, SEAT: 0, JUDGE: 1, ACCEPT: 1, NOTICE: 1, CLOSE: 1, RELEASE: 1, CONVERT: 0}
 """Place of the contract among an instruction's accounts."""
 NEW_PLACE = 2**32 - 1  # as the number of a place on a Roll: one more at its end
 
 
 @dataclass(slots=True)
-class Encoder:
-    """One transaction of `signer`. `contracts` holds those that the wishes name, and follows what they change;
-    `places` the number of the signer's place on each Roll that it checks in to (`choose_place`)."""
+class InstructionEncoder:
+    """One transaction of `signer`. `contracts` holds those that the instructions name, and gains those that they start;
+    `places` holds the number of the signer's place on each Roll that it checks in to (`choose_place`)."""
 
     program: Pubkey
     signer: NodeId
@@ -75,22 +72,18 @@ class Encoder:
                 return [self._claim(wish)]
             case wishes.Judge():
                 return self._judge(wish)
-            case wishes.JudgeInconclusive():
-                return self._judge_inconclusive(wish)
             case wishes.Accept():
                 return self._accept(wish)
-            case wishes.CastVote() | wishes.Evict() | wishes.WithdrawClaim():
-                return [self._about_votes(wish)]
             case wishes.Seat():
                 job, roll = self._contract(wish.job), self._roll(wish.job)
                 return [self._make(bytes([SEAT]), job, roll, meta(SLOT_HASHES_SYSVAR))]
-            case wishes.Redraw():
-                job, roll = self._contract(wish.job), self._roll(wish.job)
-                return [self._make(bytes([REDRAW]), self._signs(), job, roll, self._config())]
-            case wishes.Object():
-                return self._object(wish)
-            case wishes.Finish():
-                return [self._finish(wish)]
+            case wishes.Notice():
+                return [self._make(bytes([NOTICE]), self._signs(), self._contract(wish.job))]
+            case wishes.Close():
+                buyer = self._purse(self.contracts[wish.job].requester)
+                return [self._make(bytes([CLOSE]), *self._deal(wish.job), buyer)]
+            case wishes.Release():
+                return [self._make(bytes([RELEASE]), self._signs(), self._contract(wish.job), self._purse(self.signer))]
             case _:
                 assert_never(wish)
 
@@ -114,7 +107,13 @@ class Encoder:
     def _roll(self, job: JobId) -> AccountMeta:
         return meta(roll_address(self.program, self.contracts[job].terms.pool))
 
-    # wishes
+    def _deal(self, job: JobId) -> tuple[AccountMeta, ...]:
+        """The first accounts of every instruction that can end a claim. None of them depends on the contract's state,
+        so it does not matter what earlier instructions of the transaction change."""
+        purses = self._purse(self.contracts[job].worker), self._purse(self.config.treasury)
+        return self._signs(), self._contract(job), self._config(), *purses
+
+    # instructions
 
     def _withdraw(self, wish: wishes.Withdraw) -> list[Instruction]:
         owner, mint = Pubkey(self.signer), Pubkey(self.config.mint)
@@ -139,80 +138,34 @@ class Encoder:
             message = award_message(self.config.genesis, bytes(self.program), requester, self.signer, wish.terms)
         except struct.error as error:
             raise LocalError(f"a number is out of range: {error}", field="terms", fix="use a smaller number") from None
+        job = job_id(requester, wish.terms.number)
+        started = Contract(job=job, requester=requester, worker=self.signer, terms=wish.terms, started_slot=0)
+        self.contracts.setdefault(job, started)
         accounts = (
-            self._signs(), self._contract(job_id(requester, wish.terms.number)), self._purse(requester),
+            self._signs(), self._contract(job), self._purse(requester),
             self._purse(self.signer), self._config(), meta(INSTRUCTIONS_SYSVAR), meta(SYSTEM_PROGRAM),
         )  # fmt: skip
-        signed = ed25519([Statement(requester, wish.award, message)])
+        signed = ed25519([SignedMessage(requester, wish.award, message)])
         return [signed, self._make(bytes([START, 0, 0, 0]) + terms, *accounts)]
 
     def _claim(self, wish: wishes.Claim) -> Instruction:
-        data = pack("<BBxxI32s", CLAIM, wish.fault, wish.units, key_bytes(wish.digest, "digest"))
-        accounts = (self._signs(), self._contract(wish.job), self._roll(wish.job))
-        self.contracts[wish.job] = replace(
-            self.contracts[wish.job],
-            state=State.CLAIMED,
-            units=wish.units,
-            fault=wish.fault,
-            digest=wish.digest,
-            draw=1,
-        )
-        return self._make(data, *accounts)
+        data = pack("<B7xII32s", CLAIM, wish.number, wish.units, key_bytes(wish.digest, "digest"))
+        return self._make(data, *self._deal(wish.job), self._roll(wish.job))
 
     def _judge(self, wish: wishes.Judge) -> list[Instruction]:
-        contract = self.contracts[wish.job]
-        message = verdict_message(self.config.genesis, bytes(self.program), contract, wish.kind)
-        signed = ed25519([Statement(juror, signature, message) for juror, signature in wish.signatures])
-        accounts = (self._contract(wish.job), self._config(), meta(INSTRUCTIONS_SYSVAR))
-        signers = {juror for juror, _ in wish.signatures}
-        signers_drawn = tuple(juror for juror in contract.jury if juror in signers)
-        if wish.kind is Kind.RIGHT and contract.state is State.CLAIMED:
-            self.contracts[wish.job] = replace(contract, state=State.CARRIED, right=signers_drawn)
-        else:
-            self.contracts[wish.job] = replace(contract, decided=signers_drawn)
-        return [signed, self._make(bytes([JUDGE, wish.kind]), *accounts)]
-
-    def _judge_inconclusive(self, wish: wishes.JudgeInconclusive) -> list[Instruction]:
-        contract, statements = self.contracts[wish.job], list[Statement]()
-        for kind, signatures in (Kind.INCONCLUSIVE, wish.inconclusive), (Kind.RIGHT, wish.right):
-            message = verdict_message(self.config.genesis, bytes(self.program), contract, kind)
-            statements += [Statement(juror, signature, message) for juror, signature in signatures]
-        accounts = (self._signs(), self._contract(wish.job), self._config(), meta(INSTRUCTIONS_SYSVAR))
-        signers = {statement.signer for statement in statements}
-        self.contracts[wish.job] = replace(contract, decided=tuple(one for one in contract.jury if one in signers))
-        return [ed25519(statements), self._make(bytes([JUDGE_INCONCLUSIVE]), *accounts)]
-
-    def _about_votes(self, wish: wishes.CastVote | wishes.Evict | wishes.WithdrawClaim) -> Instruction:
-        """`Finish` cannot follow in the same transaction: whom it pays depends on votes that may still land."""
-        job = self._contract(wish.job)
-        if isinstance(wish, wishes.CastVote):
-            return self._make(pack("<BB", VOTE, wish.vote), self._signs(), job, self._config())
-        if isinstance(wish, wishes.Evict):
-            roll = meta(self._roll(wish.job).pubkey, writable=True)
-            return self._make(pack("<B3xI", EVICT, wish.place), job, roll, self._config())
-        return self._make(bytes([WITHDRAW_CLAIM]), self._signs(), job, self._purse(self.signer))
+        contract, network = self.contracts[wish.job], (self.config.genesis, bytes(self.program))
+        purses = [self._purse(key_bytes(juror, "signatures")) for juror, _ in wish.signatures]
+        judge = self._make(bytes([JUDGE]), *self._deal(wish.job), meta(INSTRUCTIONS_SYSVAR), *purses)
+        if (claim := contract.claim) is None or not wish.signatures:
+            return [judge]  # the program names what is missing
+        message = approval_message(*network, contract, claim.number, claim.units, claim.digest)
+        return [ed25519([SignedMessage(juror, signature, message) for juror, signature in wish.signatures]), judge]
 
     def _accept(self, wish: wishes.Accept) -> list[Instruction]:
         contract, data = self.contracts[wish.job], pack("<B3xI", ACCEPT, wish.units)
-        message = verdict_message(self.config.genesis, bytes(self.program), contract, Kind.RIGHT, units=wish.units)
-        signed = ed25519([Statement(contract.requester, wish.signature, message)])
-        accounts = (self._signs(), self._contract(wish.job), self._config(), meta(INSTRUCTIONS_SYSVAR))
-        return [signed, self._make(data, *accounts)]
-
-    def _object(self, wish: wishes.Object) -> list[Instruction]:
-        contract, data = self.contracts[wish.job], pack("<B3xI", OBJECT, wish.step)
-        accounts = (self._signs(), self._contract(wish.job), self._purse(self.signer), self._roll(wish.job))
-        if not wish.signatures:
-            return [self._make(data, *accounts)]
-        message = verdict_message(self.config.genesis, bytes(self.program), contract, Kind.RIGHT)
-        signed = ed25519([Statement(juror, signature, message) for juror, signature in wish.signatures])
-        return [signed, self._make(data, *accounts, self._config(), meta(INSTRUCTIONS_SYSVAR))]
-
-    def _finish(self, wish: wishes.Finish) -> Instruction:
-        contract = self.contracts[wish.job]
-        owners = (contract.requester, contract.worker, self.config.treasury, *contract.right, *contract.decided)
-        accounts = (self._contract(wish.job), self._config(), *(self._purse(owner) for owner in owners))
-        return self._make(bytes([FINISH]), *accounts)
+        message = acceptance_message(self.config.genesis, bytes(self.program), contract, wish.units)
+        signed = ed25519([SignedMessage(contract.requester, wish.signature, message)])
+        return [signed, self._make(data, *self._deal(wish.job), meta(INSTRUCTIONS_SYSVAR))]
 
 
 def deposit(program: Pubkey, payer: NodeId, owner: bytes, mint: bytes, wish: wishes.Deposit) -> Instruction:
@@ -241,8 +194,8 @@ def initialise(program: Pubkey, authority: Pubkey, config: Config) -> Instructio
     ]  # fmt: skip
     waits = config.waits
     data = pack(
-        "<B7x32s32sQ6I", INITIALISE, key_bytes(config.genesis, "genesis"), key_bytes(config.treasury, "treasury"),
-        config.place_stake, waits.work_grace, waits.verdict, waits.objection, waits.redraw, waits.check_in,
+        "<BB6x32s32sQ4I", INITIALISE, config.deposit_divisor, key_bytes(config.genesis, "genesis"),
+        key_bytes(config.treasury, "treasury"), config.place_stake, waits.notice, waits.judging, waits.check_in,
         waits.place_kept,
     )  # fmt: skip
     return Instruction(program, data, accounts)

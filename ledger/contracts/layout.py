@@ -1,21 +1,32 @@
 """The program's accounts: where they are and what their bytes mean (`ledger/program/contracts/layout.h`).
 
-What is read here comes from an RPC server and is hostile until it is decoded: a wrong length, tag, version, state or
+What is read here comes from an RPC server and is hostile until it is decoded: a wrong length, tag, version or
 count raises RemoteError.
 """
 
 from __future__ import annotations
 
 import struct
+from dataclasses import fields, replace
 from pathlib import Path
 from typing import Final
 
 from solders.pubkey import Pubkey
 
-from ...protocol.contract.accounts import Config, Contract, Place, Purse, Roll, State, Terms, Vote, Waits
-from ...protocol.contract.draw import DRAWS, JURORS_MAX
+from ...protocol.contract.accounts import (
+    Config,
+    Contract,
+    OpenClaim,
+    Place,
+    Purse,
+    Roll,
+    Terms,
+    Waits,
+)
+from ...protocol.contract.draw import JURORS_MAX, SIGNERS_MAX
+from ...protocol.contract.statements import TERMS, job_id
 from ...protocol.errors import LocalError, RemoteError
-from ...protocol.units import JobId, Lamports, MicroCyx, NodeId
+from ...protocol.units import Lamports, MicroCyx, NodeId
 from ..runtime.addresses import local_keypair
 
 PROGRAM_PATH = Path(__file__).parents[1] / "program" / "contracts.so"  # the built program (sBPF v3)
@@ -24,15 +35,17 @@ FIRST_LOCAL_PROGRAM_ID: Final[bytes] = bytes(local_keypair("program").pubkey()) 
 
 CONFIG_TAG, PURSE_TAG, ROLL_TAG, CONTRACT_TAG = 0xD1, 0xD2, 0xD3, 0xD4
 """First byte of each kind of account, for memcmp filters at offset 0."""
-LAYOUT_VERSION = 1
-PLACES_MAX, SIGNERS_MAX = 8, 5
+LAYOUT_VERSION, CONTRACT_VERSION = 1, 2
+"""Second byte of an account. Contracts of version 1 are in `former.py`."""
+PLACES_MAX = 8
+SEED_BYTES = 16  # that a seated claim keeps of its slot's hash
+FORMER_DIVISOR, FORMER_CHECK_INS = 3, 24  # for a Config of an earlier release, whose registrations lasted a day
 
-_CONFIG = struct.Struct("<8x32s32s32s32sQ6I")
+_CONFIG = struct.Struct("<3xB4x32s32s32s32sQII4x3I")
 _PURSE = struct.Struct("<8x32s5QQQ8Q")
 _ROLL = struct.Struct("<4xI32s")
 _PLACE = struct.Struct("<32sQQI4x")
-TERMS: Final = struct.Struct("<Q32s32sQQIIIQ")
-_CONTRACT = struct.Struct("<2x6B32s32s32s108sIQQIIQ32s32s224s160s")
+_CONTRACT = struct.Struct("<2x4BH32s32s32s140sI4QIIQ32s16s224s128s")
 CONFIG_BYTES, PURSE_BYTES, CONTRACT_BYTES = _CONFIG.size, _PURSE.size, _CONTRACT.size
 ROLL_HEAD_BYTES, PLACE_BYTES = _ROLL.size, _PLACE.size
 REQUESTER_AT, WORKER_AT, POOL_AT = 40, 72, 112  # of a contract, for memcmp filters
@@ -67,14 +80,16 @@ def contract_address(program: Pubkey, job: bytes) -> Pubkey:
     return _address(program, b"contract", job)
 
 
-def _check(name: str, data: bytes, size: int, tag: int) -> None:
+def check_header(name: str, data: bytes, size: int, tag: int, version: int = LAYOUT_VERSION) -> None:
+    """RemoteError unless an account has this size, tag and version."""
     if len(data) != size:
         raise RemoteError(f"{name} account has {len(data)} bytes, not {size}")
-    if data[0] != tag or data[1] != LAYOUT_VERSION:
-        raise RemoteError(f"{name} account starts with {data[:2].hex()}, not {bytes([tag, LAYOUT_VERSION]).hex()}")
+    if data[0] != tag or data[1] != version:
+        raise RemoteError(f"{name} account starts with {data[:2].hex()}, not {bytes([tag, version]).hex()}")
 
 
-def _keys(data: bytes, count: int) -> tuple[NodeId, ...]:
+def first_keys(data: bytes, count: int) -> tuple[NodeId, ...]:
+    """The used part of an array of keys."""
     return tuple(NodeId(data[32 * at : 32 * at + 32]) for at in range(count))
 
 
@@ -84,14 +99,17 @@ def decode_config(data: bytes) -> Config:
         text = "is the program of release 0.1.0; today's code cannot use it, and an upgrade would strand its funds"
         fix = "deploy with a new --program-key and the same --mint; withdraw from the old program with release 0.1.0"
         raise LocalError(text, field="program", fix=fix)
-    _check("Config", data, CONFIG_BYTES, CONFIG_TAG)
-    genesis, mint, _, treasury, place_stake, *waits = _CONFIG.unpack(data)
-    return Config(mint, NodeId(treasury), genesis, MicroCyx(place_stake), Waits(*waits))
+    check_header("Config", data, CONFIG_BYTES, CONFIG_TAG)
+    divisor, genesis, mint, _, treasury, place_stake, notice, verdict, *slots = _CONFIG.unpack(data)
+    waits = Waits(notice, *slots)
+    if not divisor:
+        divisor, waits = FORMER_DIVISOR, replace(waits, check_in=waits.check_in // FORMER_CHECK_INS)
+    return Config(mint, NodeId(treasury), genesis, MicroCyx(place_stake), waits, divisor, verdict)
 
 
 def decode_purse(data: bytes, config: Config, *, slot: int, lamports: int) -> Purse:
     """Read a purse as it is in `slot`; `lamports` are those beyond its rent. RemoteError when it is not one."""
-    _check("Purse", data, PURSE_BYTES, PURSE_TAG)
+    check_header("Purse", data, PURSE_BYTES, PURSE_TAG)
     owner, balance, stake, at_risk, done, failed, newest, used, *ends = _PURSE.unpack(data)
     held = sum(end > 0 and end + config.waits.place_kept >= slot for end in ends)
     return Purse(
@@ -104,7 +122,7 @@ def decode_purse(data: bytes, config: Config, *, slot: int, lamports: int) -> Pu
 def decode_roll(data: bytes) -> Roll:
     """Read a Roll; RemoteError when it is not one."""
     length = (len(data) - ROLL_HEAD_BYTES) // PLACE_BYTES
-    _check("Roll", data, ROLL_HEAD_BYTES + max(0, length) * PLACE_BYTES, ROLL_TAG)
+    check_header("Roll", data, ROLL_HEAD_BYTES + max(0, length) * PLACE_BYTES, ROLL_TAG)
     said, pool = _ROLL.unpack_from(data)
     if said != length:
         raise RemoteError(f"the juror registry (Roll) account has {length} entries, but declares {said}")
@@ -113,34 +131,30 @@ def decode_roll(data: bytes) -> Roll:
 
 
 def decode_terms(data: bytes) -> Terms:
-    """Read the 108 bytes that an award covers."""
-    number, pool, spec_hash, price, fee, units, memory_mb, slots, last_slot = TERMS.unpack(data)
-    return Terms(number, pool, spec_hash, MicroCyx(price), MicroCyx(fee), units, memory_mb, slots, last_slot)
-
-
-def _votes(bits: int, jurors: int) -> tuple[Vote, ...]:
-    cast = [bits >> 4 * at & 15 for at in range(jurors)]
-    if any(vote > max(Vote) for vote in cast):
-        raise RemoteError("Contract account has an unknown vote")
-    return tuple(map(Vote, cast)) if any(cast) else ()
+    """Read the bytes that an award covers."""
+    return Terms(**{field.name: value for field, value in zip(fields(Terms), TERMS.unpack(data), strict=True)})
 
 
 def decode_contract(data: bytes) -> Contract:
-    """Read a contract; RemoteError when it is not one. Who signed stands in the order of the draw."""
-    _check("Contract", data, CONTRACT_BYTES, CONTRACT_TAG)
-    (state, fault, draw, jurors, carried, decided, job, requester, worker, terms, units, since, noted, length, step,
-     bond, digest, seed, jury, right) = _CONTRACT.unpack(data)  # fmt: skip
-    agreed = decode_terms(terms)
-    if state not in tuple(State) or fault > 1 or jurors > JURORS_MAX or carried > SIGNERS_MAX or decided >> jurors:
+    """Read a contract; RemoteError when it is not one."""
+    check_header("Contract", data, CONTRACT_BYTES, CONTRACT_TAG, CONTRACT_VERSION)
+    (closed, late_claims, jurors, signer_count, roll_length, result, requester, worker, packed, paid_units, spent,
+     started_slot, paid_slot, notice_slot, claims, units, slot, digest, seed, jury,
+     signers) = _CONTRACT.unpack(data)  # fmt: skip
+    terms = decode_terms(packed)
+    if closed > 1 or jurors > JURORS_MAX or signer_count > SIGNERS_MAX or (closed and units) or (jurors and not units):
         raise RemoteError("Contract account is in an unknown state")
-    if not 0 < agreed.units >= units or (state in (State.CLAIMED, State.CARRIED, State.OBJECTED) and not units):
-        raise RemoteError(f"Contract account has {units} of {agreed.units} units")
-    drawn, votes, extended = _keys(jury, jurors), tuple[Vote, ...](), False
-    if draw <= DRAWS:  # until an objection the field holds the votes
-        step, votes, extended = 0, _votes(step, jurors), bool(step >> 4 * JURORS_MAX)
+    if not 0 < terms.units >= paid_units + units or not units <= terms.instalment <= terms.units:
+        raise RemoteError(f"Contract account has {paid_units} paid and {units} claimed of {terms.units} units")
+    if spent > terms.price:
+        raise RemoteError(f"Contract account has spent {spent} of a price of {terms.price}")
+    claim = OpenClaim(
+        number=claims, units=units, digest=digest, slot=slot, roll_length=roll_length, seed=seed if jurors else b"",
+        jury=first_keys(jury, jurors),
+    )  # fmt: skip
     return Contract(
-        job=JobId(job), requester=NodeId(requester), worker=NodeId(worker), terms=agreed, state=State(state),
-        since=since, units=units, fault=bool(fault), digest=digest, draw=draw, noted_slot=noted, roll_length=length,
-        seed=seed, step=step, bond=MicroCyx(bond), jury=drawn, right=_keys(right, carried),
-        decided=tuple(juror for at, juror in enumerate(drawn) if decided >> at & 1), votes=votes, extended=extended,
+        job=job_id(requester, terms.number), requester=NodeId(requester), worker=NodeId(worker), terms=terms,
+        started_slot=started_slot, paid_units=paid_units, spent=MicroCyx(spent), result=result,
+        signers=first_keys(signers, signer_count), paid_slot=paid_slot, claims=claims, claim=claim if units else None,
+        notice_slot=notice_slot, late_claims=late_claims, closed=bool(closed),
     )  # fmt: skip

@@ -215,10 +215,14 @@ async def close_program(rpc: Rpc, authority: Keypair, program: Pubkey, elf: byte
     The address can never be deployed to again, and what the program's accounts hold is locked for ever.
     """
     owner, buffer = authority.pubkey(), buffer_key(authority, program, elf).pubkey()
-    uploaded, installed = await rpc.get_accounts([bytes(buffer), bytes(program_data_address(program))])
-    if uploaded is not None:
-        await send_and_confirm(rpc, [loader.close(buffer, owner)], [authority])
-    if installed is not None:
+    if await rpc.get_account(bytes(buffer)) is not None:
+        try:
+            await send_and_confirm(rpc, [loader.close(buffer, owner)], [authority])
+        except TransactionFault:  # an installation that was under way may have consumed the buffer
+            if await rpc.get_account(bytes(buffer)) is not None:
+                raise
+    if (installed := loader.read_program_data(await rpc.get_account(bytes(program_data_address(program))))) is not None:
+        await wait_for_slot_after(rpc, installed.slot)  # the loader takes one change a slot
         await send_and_confirm(rpc, [loader.close(program_data_address(program), owner, program)], [authority])
 
 

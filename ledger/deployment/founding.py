@@ -5,6 +5,7 @@ On the local chain the faucet's key does so, after it has deployed the program l
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Final
 
 import structlog
@@ -19,16 +20,18 @@ from ..client.rpc import Rpc, TransactionFault
 from ..client.sender import LAMPORTS_PER_SIGNATURE, send_and_confirm
 from ..client.token import CYX_DECIMALS, TOKEN_ACCOUNT_BYTES, read_mint
 from ..client.transaction import instruction_error
-from ..cluster.cluster import LocalCluster
 from ..contracts.errors import ERRORS
 from ..contracts.instructions import initialise
 from ..contracts.layout import CONFIG_BYTES, LOCAL_PROGRAM_ID, PROGRAM_PATH, PURSE_BYTES, config_address, decode_config
+from ..local.chain import LocalChain
 from ..runtime.addresses import LOCAL_MINT, TOKEN_PROGRAM, local_keypair
 from ..server.direct import DirectRpc
+from .conversion import convert_contracts
 from .deploy import buffer_key, deploy_program, program_data, upgrade_program
 from .waits import waits_at
 
 PLACE_STAKE: Final = MicroCyx(100 * MICRO)
+_DIVISOR_AT = 3  # in Config
 _log = structlog.get_logger()
 
 
@@ -78,7 +81,7 @@ async def founding_cost(rpc: Rpc) -> int:
     return sum(rents) + LAMPORTS_PER_SIGNATURE + rpc.policy.priority_fee_max_lamports
 
 
-async def found_local(cluster: LocalCluster, waits: Waits | None) -> None:
+async def found_local(cluster: LocalChain, waits: Waits | None) -> None:
     """Bring the program and its Config onto a local chain, as far as they are not there, and replace the program of
     an earlier release. LocalError when the chain has other `waits` than those asked for."""
     rpc, faucet = DirectRpc(cluster), cluster.faucet
@@ -88,8 +91,12 @@ async def found_local(cluster: LocalCluster, waits: Waits | None) -> None:
         cluster.advance(cluster.unix_s)  # a program can be called from the slot after its deployment on
     else:
         await _upgrade_local(cluster)
-    if waits is None and await rpc.get_account(bytes(config_address(Pubkey.from_bytes(LOCAL_PROGRAM_ID)))) is not None:
-        return
+    if (account := await rpc.get_account(bytes(config_address(Pubkey.from_bytes(LOCAL_PROGRAM_ID))))) is not None:
+        if waits is None:
+            return
+        if not account.data[_DIVISOR_AT]:  # an earlier release had other values for these two, under the same options
+            kept = decode_config(account.data).waits
+            waits = replace(waits, judging=kept.judging, check_in=kept.check_in)
     config = Config(
         mint=LOCAL_MINT, treasury=NodeId(bytes(local_keypair("treasury").pubkey())), genesis=cluster.genesis_hash,
         place_stake=PLACE_STAKE, waits=waits or waits_at(await rpc.slot_ms()),
@@ -97,24 +104,26 @@ async def found_local(cluster: LocalCluster, waits: Waits | None) -> None:
     await found(rpc, faucet, Pubkey.from_bytes(LOCAL_PROGRAM_ID), config)
 
 
-async def _upgrade_local(cluster: LocalCluster) -> None:
-    """Install today's program through the loader, which leaves the program's accounts as they are. The old code stays
-    in place until the last transaction, and an interrupted upload resumes at the next start."""
+async def _upgrade_local(cluster: LocalChain) -> None:
+    """Install today's program through the loader, and convert the old one's contracts. The old code stays in place
+    until the upload is complete, and an interrupted upgrade resumes at the next start."""
     rpc, faucet, program, elf = DirectRpc(cluster), cluster.faucet, Pubkey.from_bytes(LOCAL_PROGRAM_ID), program_elf()
     installed = await program_data(rpc, program)
-    if installed is None or installed.holds(elf):
-        return
-    if installed.authority != bytes(faucet.pubkey()):
-        fix = "run cyxnode chain deploy --upgrade with the key that deployed it"
-        _log.warning("the chain has another version of the Solana program, which it may not replace", fix=fix)
-        return
 
     async def next_slot(rpc: Rpc, slot: int) -> None:
         cluster.advance(cluster.unix_s)
 
-    await upgrade_program(rpc, faucet, program, buffer_key(faucet, program, elf), elf, installed, leave_slot=next_slot)
-    cluster.advance(cluster.unix_s)
-    _log.info("chain.program_upgraded", program=str(program), slot=cluster.slot)
+    if installed is not None and not installed.holds(elf):
+        if installed.authority != bytes(faucet.pubkey()):
+            fix = "run cyxnode chain deploy --upgrade with the key that deployed it"
+            _log.warning("the chain has another version of the Solana program, which it may not replace", fix=fix)
+            return
+        buffer = buffer_key(faucet, program, elf)
+        await upgrade_program(rpc, faucet, program, buffer, elf, installed, leave_slot=next_slot)
+        cluster.advance(cluster.unix_s)
+        _log.info("chain.program_upgraded", program=str(program), slot=cluster.slot)
+    if (config := await read_config(rpc, program)) and (count := await convert_contracts(rpc, faucet, program, config)):
+        _log.info("chain.contracts_converted", contracts=count)
 
 
 def program_elf() -> bytes:

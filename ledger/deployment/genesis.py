@@ -9,13 +9,13 @@ from __future__ import annotations
 from ...protocol.contract.accounts import Waits
 from ..client.sender import send_and_confirm
 from ..client.token import MINT_BYTES, create_mint
-from ..cluster.cluster import LocalCluster
+from ..local.chain import LocalChain
 from ..runtime.addresses import LOCAL_MINT, local_keypair
 from ..server.direct import DirectRpc
 from .founding import found_local
 
 
-async def ensure_genesis(cluster: LocalCluster, *, bare: bool = False, waits: Waits | None = None) -> None:
+async def ensure_genesis(cluster: LocalChain, *, bare: bool = False, waits: Waits | None = None) -> None:
     """Bring a chain to the state in which nodes can stake. May advance the cluster by a few slots.
 
     A `bare` chain gets the mint alone, for who wants to deploy the program as on any other cluster. `waits` are those

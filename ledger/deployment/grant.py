@@ -14,13 +14,21 @@ from ..runtime.parts import create_associated
 
 
 def grant_instructions(
-    authority: Pubkey, mint: Pubkey, receiver: Pubkey, *, micro_cyx: int = 0, lamports: int = 0
+    authority: Pubkey,
+    mint: Pubkey,
+    receiver: Pubkey,
+    *,
+    micro_cyx: int = 0,
+    lamports: int = 0,
+    payer: Pubkey | None = None,
 ) -> list[Instruction]:
-    """One transaction's instructions. A random memo keeps equal grants from being taken for duplicates."""
+    """One transaction's instructions. A random memo keeps equal grants from being taken for duplicates. The SOL
+    comes from `payer`, by default the authority."""
+    payer = payer or authority
     instructions = [Instruction(MEMO_PROGRAM, f"grant {os.urandom(8).hex()}".encode(), [])]
     if lamports:
-        instructions.append(transfer(TransferParams(from_pubkey=authority, to_pubkey=receiver, lamports=lamports)))
+        instructions.append(transfer(TransferParams(from_pubkey=payer, to_pubkey=receiver, lamports=lamports)))
     if micro_cyx:
         account = associated_token_address(receiver, mint)
-        instructions += [create_associated(authority, receiver, mint), mint_to(mint, account, authority, micro_cyx)]
+        instructions += [create_associated(payer, receiver, mint), mint_to(mint, account, authority, micro_cyx)]
     return instructions

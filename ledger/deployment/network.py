@@ -1,4 +1,4 @@
-"""A whole deployment: checks, the program, the mint, Config and the upgrade authority, in that order.
+"""A whole deployment: checks, the program, the mint, Config, old contracts and the upgrade authority, in that order.
 
 Each step first reads what the chain already holds. The same plan therefore resumes after an interruption, and after an
 outage of the RPC server it is simply run again.
@@ -13,9 +13,10 @@ import trio
 from solders.keypair import Keypair
 
 from ...protocol.contract.accounts import Config
-from ...protocol.errors import ChainUnreachable, LocalError, TransactionUnknown
+from ...protocol.errors import ChainUnreachable, LocalError, RpcRefused, TransactionUnknown
 from ...protocol.units import MicroCyx, NodeId, base58
 from ..client.rpc import Rpc, TransactionFault
+from .conversion import convert_contracts
 from .deploy import (
     Cost,
     Told,
@@ -29,7 +30,7 @@ from .deploy import (
 )
 from .founding import found, founding_cost, read_config, require_mint, require_same_terms
 from .mint import ensure_mint, freeze_authority, mint_cost, mint_key
-from .waits import require_same_waits, waits_at
+from .waits import measure_slot_ms, require_same_waits, waits_at
 
 STALLED_MAX_S = 300.0
 RETRY_PAUSE_S = 5.0
@@ -45,6 +46,7 @@ class NetworkTerms:
     supply: MicroCyx = MicroCyx(0)  # noqa: RUF009 - an integer
     waits_s: Mapping[str, int] = field(default_factory=dict)  # by field of Waits, where not the default
     slot_ms: int | None = None  # by which they become slots; None: as measured
+    deposit_divisor: int | None = None  # None: the default, or that of a network that exists
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +63,7 @@ class DeploymentPlan:
 
 @dataclass(frozen=True, slots=True)
 class DeploymentResult:
-    """The state on the chain afterwards. `transactions` counts those of the last attempt's upload and installation."""
+    """The state on the chain afterwards. `transactions` counts the last attempt's uploads and conversions."""
 
     transactions: int
     upgrade_authority: bytes | None
@@ -78,7 +80,7 @@ async def deploy_network(
     An outage is waited out, and raised as ChainUnreachable once no chunk has landed for STALLED_MAX_S.
     """
     before = await read_config(rpc, plan.program.pubkey())
-    config, freezer = await _check(rpc, plan, before)
+    config, freezer = await _check(rpc, plan, before, warn)
     if freezer is not None:
         warn(
             f"the mint has the freeze authority {base58(freezer)}, which can freeze the program's vault and with it "
@@ -94,7 +96,7 @@ async def deploy_network(
 
     while True:
         try:
-            sent, authority = await _apply(rpc, plan, config, note_progress)
+            sent, authority = await _apply(rpc, plan, config, note_progress, warn)
         except ChainUnreachable as error:
             if trio.current_time() - progressed_at > STALLED_MAX_S:
                 raise
@@ -130,19 +132,23 @@ async def _cost_after_upload(rpc: Rpc, plan: DeploymentPlan) -> int:
     return await founding_cost(rpc) + (await mint_cost(rpc) if plan.terms.mint is None else 0)
 
 
-async def _check(rpc: Rpc, plan: DeploymentPlan, existing: Config | None) -> tuple[Config | None, bytes | None]:
+async def _check(
+    rpc: Rpc, plan: DeploymentPlan, existing: Config | None, warn: Callable[[str], None]
+) -> tuple[Config | None, bytes | None]:
     """The Config that the program will have, and its mint's freeze authority."""
     terms, program, config = plan.terms, plan.program.pubkey(), existing
     if terms is not None:
         if terms.mint is not None:
             await require_mint(rpc, terms.mint)
         mint = terms.mint or bytes(mint_key(plan.payer, program).pubkey())
-        slot_ms = terms.slot_ms or await rpc.slot_ms()
+        slot_ms = terms.slot_ms or await measure_slot_ms(rpc, warn)
         waits = waits_at(slot_ms, terms.waits_s)
         config = Config(mint, terms.treasury, await rpc.genesis_hash(), terms.place_stake, waits)
         if existing is not None:
             require_same_waits(existing.waits, slot_ms, terms.waits_s)
-            config = replace(config, waits=existing.waits)
+            config = replace(config, waits=existing.waits, deposit_divisor=existing.deposit_divisor)
+        config = replace(config, deposit_divisor=terms.deposit_divisor or config.deposit_divisor)
+        if existing is not None:
             require_same_terms(program, existing, config)
     elif plan.final and existing is None:
         fix = "add --initialise: only the upgrade authority can initialise, and it is about to be revoked"
@@ -150,7 +156,9 @@ async def _check(rpc: Rpc, plan: DeploymentPlan, existing: Config | None) -> tup
     return config, await freeze_authority(rpc, config.mint) if config else None
 
 
-async def _apply(rpc: Rpc, plan: DeploymentPlan, config: Config | None, progress: Told) -> tuple[int, bytes | None]:
+async def _apply(
+    rpc: Rpc, plan: DeploymentPlan, config: Config | None, progress: Told, warn: Callable[[str], None]
+) -> tuple[int, bytes | None]:
     """One attempt at all steps; returns the number of the program's transactions, and the upgrade authority."""
     payer, address, terms = plan.payer, plan.program.pubkey(), plan.terms
     reserve = await _cost_after_upload(rpc, plan)
@@ -163,6 +171,12 @@ async def _apply(rpc: Rpc, plan: DeploymentPlan, config: Config | None, progress
         if terms.mint is None:
             await ensure_mint(rpc, payer, mint_key(payer, address), terms.supply)
         await found(rpc, payer, address, config)
+    if plan.upgrade and config is not None:
+        try:
+            sent += await convert_contracts(rpc, payer, address, config)
+        except RpcRefused as refusal:
+            fix = "run this again with an --rpc that serves getProgramAccounts"
+            warn(f"contracts of an earlier release cannot be listed, and stay unsettled: {refusal} (fix: {fix})")
     if plan.final and installed.authority is not None:
         await give_up_authority(rpc, payer, address)
         return sent, None

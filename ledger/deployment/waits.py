@@ -3,37 +3,59 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import asdict
+
+import trio
 
 from ...protocol.contract.accounts import Waits
 from ...protocol.errors import LocalError
 from ...protocol.limits.shared import SLOT_MS
+from ..client.rpc import Rpc
+from ..limits import SLOT_TIMING_S
 
 DEFAULT_WAITS_S: Mapping[str, int] = {name: slots * SLOT_MS // 1_000 for name, slots in asdict(Waits()).items()}
 WAIT_MIN_S, WAIT_MAX_S = 10, 365 * 86_400
 SAME_WITHIN = 0.2  # two measurements of the slot time differ
 _UNITS_S = {"d": 86_400, "h": 3_600, "m": 60, "s": 1}
+_RENAMED = {"work_grace": "notice", "redraw": "judging"}
+_REMOVED = ("verdict", "objection")
 
 
-def parse_waits(entries: Iterable[str]) -> dict[str, int]:
-    """Seconds by field of Waits, from entries like `verdict=12h`. LocalError names `wait`."""
+def parse_waits(entries: Iterable[str], warn: Callable[[str], None] = lambda text: None) -> dict[str, int]:
+    """Seconds by field of Waits, from entries like `judging=1h`. The names of releases up to 0.3.0 are accepted too.
+    LocalError names `wait`."""
     chosen: dict[str, int] = {}
     for entry in entries:
         written, _, duration = (part.strip() for part in entry.partition("="))
         name, found = written.replace("-", "_"), re.fullmatch(r"([0-9]{1,9}(?:\.[0-9]{1,3})?) ?([dhms])", duration)
-        if name not in DEFAULT_WAITS_S or name in chosen:
+        name = _RENAMED.get(name, name)
+        if name not in (*DEFAULT_WAITS_S, *_REMOVED) or name in chosen:
             fix = f"give each of these at most once: {', '.join(DEFAULT_WAITS_S).replace('_', '-')}"
             raise LocalError(f"{written!r} is {'repeated' if name in chosen else 'unknown'}", field="wait", fix=fix)
         if found is None or not WAIT_MIN_S <= (seconds := round(float(found[1]) * _UNITS_S[found[2]])) <= WAIT_MAX_S:
             text = f"{duration!r} is not a duration from {format_duration(WAIT_MIN_S)} to {format_duration(WAIT_MAX_S)}"
-            raise LocalError(text, field="wait", fix=f"write {written}={format_duration(DEFAULT_WAITS_S[name])}")
+            fix = "leave it out" if name in _REMOVED else f"write {written}={format_duration(DEFAULT_WAITS_S[name])}"
+            raise LocalError(text, field="wait", fix=fix)
         chosen[name] = seconds
-    both = {**DEFAULT_WAITS_S, **chosen}
-    if both["redraw"] >= min(both["verdict"], both["objection"]):
-        text = f"redraw={format_duration(both['redraw'])} leaves no time to replace absent jurors"
-        raise LocalError(text, field="wait", fix="make redraw shorter than verdict and objection")
+    for name in _REMOVED:
+        if chosen.pop(name, None) is not None:
+            warn(f"--wait {name} has no effect: an approved claim is paid at once, and there are no objections")
     return chosen
+
+
+async def measure_slot_ms(rpc: Rpc, warn: Callable[[str], None]) -> int:
+    """The cluster's slot time. A new cluster has no performance samples, so its slots are timed, which takes
+    SLOT_TIMING_S. If that fails too, `warn` says that the value is assumed."""
+    with trio.move_on_after(3 * SLOT_TIMING_S):
+        await rpc.slot_ms()
+        while not rpc.slot_ms_measured:
+            await trio.sleep(1)
+            await rpc.time()
+    slot_ms = await rpc.slot_ms()
+    if not rpc.slot_ms_measured:
+        warn(f"the slot time could not be measured, so {slot_ms} ms is assumed (fix: give --slot-ms)")
+    return slot_ms
 
 
 def waits_at(slot_ms: int, chosen_s: Mapping[str, int] | None = None) -> Waits:

@@ -21,13 +21,8 @@ from solders.pubkey import Pubkey
 from ...protocol.units import base58
 from ..client.policy import Level
 from ..client.transaction import TransactionRefused
-from ..client.transport import Reply
-from ..cluster.cluster import LocalCluster, parse_submitted
-from ..cluster.history import TransactionRecord
-from ..limits import RPC_BATCH_MAX
-from ..server.http import answer
-from ..server.methods import RpcMethods
-from ..shapes.params import (
+from ..client.transport import HttpResponse
+from ..json_encoding.params import (
     HISTORY_UNAVAILABLE,
     INVALID_PARAMS,
     INVALID_REQUEST,
@@ -36,6 +31,11 @@ from ..shapes.params import (
     RpcFault,
     commitment_of,
 )
+from ..limits import RPC_BATCH_MAX
+from ..local.chain import LocalChain, parse_submitted
+from ..local.history import TransactionRecord
+from ..server.http import answer
+from ..server.methods import RpcMethods
 from .behavior import EndpointBehavior
 from .rate_limit import METHOD_SHARE_PERCENT, WINDOW_S, CallWindow
 from .snapshots import FINALIZED_AFTER_SLOTS, SlotArchive, SlotSnapshot
@@ -73,7 +73,7 @@ class _Request(msgspec.Struct):
 class PublicEndpoint:
     """Serves `cluster` with `behavior`. What the cluster holds now counts as finalized, and a new slot begins."""
 
-    def __init__(self, cluster: LocalCluster, behavior: EndpointBehavior, seed: int | str = 0) -> None:
+    def __init__(self, cluster: LocalChain, behavior: EndpointBehavior, seed: int | str = 0) -> None:
         self.cluster, self.behavior, self.stats = cluster, behavior, EndpointStats()
         cluster.slot_ms = behavior.slot_ms or cluster.slot_ms
         self.archive = SlotArchive(cluster)
@@ -117,7 +117,7 @@ class PublicEndpoint:
         if not self.is_down:
             await self._restarted.wait()
 
-    async def post(self, address: str, body: bytes) -> Reply:
+    async def post(self, address: str, body: bytes) -> HttpResponse:
         """The reply to one HTTP request from a client's address."""
         await trio.sleep(self.behavior.latency / 2_000)
         reply = self._reply(address, body)
@@ -186,19 +186,19 @@ class PublicEndpoint:
 
     # inside
 
-    def _reply(self, address: str, body: bytes) -> Reply:
+    def _reply(self, address: str, body: bytes) -> HttpResponse:
         requests = _requests(body)
         methods = [request.method[:64] for request in requests]
         if all(method in _CONTROL_METHODS for method in methods):
-            return Reply(200, answer(self.call, body))
+            return HttpResponse(200, answer(self.call, body))
         if self.is_down:
-            return Reply(503, b"Service Unavailable", {"content-type": "text/plain"})
+            return HttpResponse(503, b"Service Unavailable", {"content-type": "text/plain"})
         refusal, headers = self._admit(address, methods)
         if refusal is None:
-            return Reply(200, answer(self.call, body), headers)
+            return HttpResponse(200, answer(self.call, body), headers)
         self.stats.rate_limited += 1
         error = {"jsonrpc": "2.0", "error": {"code": 429, "message": refusal}, "id": requests[0].id}
-        return Reply(429, msgspec.json.encode(error), {**headers, "retry-after": str(WINDOW_S)})
+        return HttpResponse(429, msgspec.json.encode(error), {**headers, "retry-after": str(WINDOW_S)})
 
     def _admit(self, address: str, methods: list[str]) -> tuple[str | None, dict[str, str]]:
         """Why the request is over a rate limit, if it is, and the headers that state the limits."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from ..client.transport import Reply
+from ..client.transport import HttpResponse
 from .endpoint import PublicEndpoint
 
 
@@ -15,6 +15,6 @@ class InMemoryTransport:
     endpoint: PublicEndpoint
     address: str = "127.0.0.1"
 
-    async def post(self, body: bytes) -> Reply:
+    async def post(self, body: bytes) -> HttpResponse:
         """One HTTP exchange."""
         return await self.endpoint.post(self.address, body)

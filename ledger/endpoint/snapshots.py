@@ -16,9 +16,9 @@ from solders.transaction_metadata import SimulatedTransactionInfo
 
 from ..client.policy import Level
 from ..client.transaction import TransactionRefused, transaction_addresses
-from ..cluster.cluster import LocalCluster, parse_submitted
-from ..cluster.history import TransactionRecord
 from ..limits import BLOCKHASHES_MAX
+from ..local.chain import LocalChain, parse_submitted
+from ..local.history import TransactionRecord
 from ..runtime.addresses import CLOCK_SYSVAR, SLOT_HASHES_SYSVAR
 
 FINALIZED_AFTER_SLOTS = 32
@@ -42,7 +42,7 @@ class ArchivedSlot:
 class SlotArchive:
     """The last ARCHIVED_SLOTS_MAX slots of a cluster. The owner calls `add_slot` whenever a slot begins."""
 
-    def __init__(self, cluster: LocalCluster) -> None:
+    def __init__(self, cluster: LocalChain) -> None:
         self.cluster = cluster
         self.first = cluster.slot
         self.slots: dict[int, ArchivedSlot] = {}
@@ -121,27 +121,27 @@ class SlotSnapshot:
         self.slot = max(self._archive.first, slot)
 
     def finality(self, slot: int) -> tuple[Level, int | None]:
-        """See LocalCluster."""
+        """See LocalChain."""
         node = self._archive.slots[self.node_slot]
         if slot <= node.finalized:
             return "finalized", None
         return "confirmed" if slot <= node.confirmed else "processed", max(1, self.node_slot - slot)
 
     def latest_blockhash(self) -> tuple[bytes, int]:
-        """See LocalCluster."""
+        """See LocalChain."""
         return self._archive.slots[self.slot].blockhash, self.slot + BLOCKHASHES_MAX - 1
 
     def is_blockhash_valid(self, blockhash: bytes) -> bool:
-        """See LocalCluster. A blockhash from a later slot is not known yet."""
+        """See LocalChain. A blockhash from a later slot is not known yet."""
         since = self._archive.blockhash_slots.get(blockhash)
         return since is not None and since <= self.slot < since + BLOCKHASHES_MAX
 
     def account(self, address: bytes) -> Account | None:
-        """See LocalCluster."""
+        """See LocalChain."""
         return self._archive.account(address, self.slot)
 
     def program_accounts(self, program: bytes) -> list[tuple[Pubkey, Account]]:
-        """See LocalCluster."""
+        """See LocalChain."""
         changed = self._archive.written_after(self.slot)
         found = [entry for entry in self._cluster.program_accounts(program) if bytes(entry[0]) not in changed]
         for address in sorted(changed):
@@ -153,7 +153,7 @@ class SlotSnapshot:
     def simulate(
         self, raw: bytes, *, verify: bool = True, check_blockhash: bool = True
     ) -> SimulatedTransactionInfo | TransactionRefused:
-        """See LocalCluster. A program that was upgraded after the slot runs with its new code."""
+        """See LocalChain. A program that was upgraded after the slot runs with its new code."""
         try:
             transaction = parse_submitted(raw)
         except TransactionRefused as refusal:
@@ -174,12 +174,12 @@ class SlotSnapshot:
         return self._cluster.simulate_on(transaction, older, verify=verify)
 
     def transaction(self, signature: str) -> TransactionRecord | None:
-        """See LocalCluster."""
+        """See LocalChain."""
         record = self._cluster.transaction(signature)
         return record if record is not None and record.slot <= self.slot else None
 
     def transactions_of(self, address: bytes, *, before: str | None = None) -> list[TransactionRecord]:
-        """See LocalCluster."""
+        """See LocalChain."""
         if before is not None and self.transaction(before) is None:
             return []
         return [one for one in self._cluster.transactions_of(address, before=before) if one.slot <= self.slot]

@@ -10,9 +10,9 @@ from typing import Any
 from solders.pubkey import Pubkey
 
 from ..client.policy import LEVELS, Level
-from ..cluster.history import TransactionRecord
+from ..json_encoding.params import commitment_of
+from ..local.history import TransactionRecord
 from ..server.subscriptions import Subscription, Subscriptions, Topic
-from ..shapes.params import commitment_of
 from .endpoint import PublicEndpoint
 from .snapshots import SlotSnapshot
 

@@ -11,13 +11,13 @@ from solders.pubkey import Pubkey
 from solders.system_program import TransferParams, transfer
 from solders.transaction import VersionedTransaction
 
-from ..cluster.cluster import LocalCluster
+from ..local.chain import LocalChain
 
 NAMED_ACCOUNTS_MAX = 16
 _LOADED_BYTES_MAX = 64 * 1024 * 1024
 
 
-def send_version_1(cluster: LocalCluster, addresses: Sequence[bytes], lamports: int = 0) -> str:
+def send_version_1(cluster: LocalChain, addresses: Sequence[bytes], lamports: int = 0) -> str:
     """Transfer `lamports` from the faucet to the first address and name the others; returns the signature."""
     payer = cluster.faucet.pubkey()
     first, *others = (Pubkey.from_bytes(address) for address in addresses[:NAMED_ACCOUNTS_MAX])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import ssl
 import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, closing
@@ -13,12 +14,12 @@ import structlog
 import trio
 from solders.pubkey import Pubkey
 
-from ...http_server import serve_asgi
-from ..cluster.cluster import LocalCluster
-from ..cluster.group_commit import GroupCommit
+from ...common.http_server import serve_asgi
 from ..deployment.deploy import program_data
 from ..deployment.network import DeploymentPlan, deploy_network
 from ..journal import LevelJournal
+from ..local.chain import LocalChain
+from ..local.group_commit import GroupCommit
 from ..local_chain import tick
 from ..server.direct import DirectRpc
 from .endpoint import HTTP_LIMITS, PrivateEndpoint
@@ -31,16 +32,21 @@ _log = structlog.get_logger()
 
 @asynccontextmanager
 async def open_private_chain(
-    folder: Path, plan: DeploymentPlan, limits: MemberLimits, token: str, listeners: Sequence[trio.SocketListener]
-) -> AsyncIterator[LocalCluster]:
+    folder: Path,
+    plan: DeploymentPlan,
+    limits: MemberLimits,
+    token: str,
+    listeners: Sequence[trio.SocketListener],
+    *,
+    tls: ssl.SSLContext | None = None,
+    plain_http: bool = True,
+) -> AsyncIterator[LocalChain]:
     """Create or reopen the chain in `folder`, bring it to the state of `plan`, and serve it while the context is open.
 
     The plan's payer holds all SOL and pays the faucet's grants. A program of an earlier release is upgraded.
     """
     with (
-        closing(
-            LocalCluster(os.urandom, now_unix_s=_now_s(), path=folder / CHAIN_FOLDER, faucet=plan.payer)
-        ) as cluster,
+        closing(LocalChain(os.urandom, now_unix_s=_now_s(), path=folder / CHAIN_FOLDER, faucet=plan.payer)) as cluster,
         closing(LevelJournal(folder / QUOTAS_FOLDER)) as journal,
     ):
         async with trio.open_nursery() as nursery:
@@ -51,12 +57,13 @@ async def open_private_chain(
             await commit.durable()
             quotas = FaucetQuota(journal, limits), JurorQuota(journal, limits.jurors_per_address)
             methods = PrivateMethods(cluster, plan.program.pubkey(), mint, *quotas)
-            nursery.start_soon(serve_asgi, PrivateEndpoint(methods.call, token, commit.durable), listeners, HTTP_LIMITS)
+            endpoint = PrivateEndpoint(methods.call, token, commit.durable, plain_http=plain_http)
+            nursery.start_soon(serve_asgi, endpoint, listeners, HTTP_LIMITS, tls)
             yield cluster
             nursery.cancel_scope.cancel()
 
 
-async def _deploy(cluster: LocalCluster, plan: DeploymentPlan) -> Pubkey:
+async def _deploy(cluster: LocalChain, plan: DeploymentPlan) -> Pubkey:
     """Returns the mint."""
     rpc = DirectRpc(cluster)
     installed = await program_data(rpc, plan.program.pubkey())

@@ -16,14 +16,14 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 import trio
 
-from ...http_server import HttpLimits
+from ...common.http_server import HttpLimits
 from ...protocol.callers import address_group
 from ...protocol.latest import Latest
 from ..client.endpoint import PRIVATE_CHAIN_PATH
 from ..client.rate_limit import CALLS_HEADER, METHOD_CALLS_HEADER
+from ..json_encoding.params import RpcFault
 from ..limits import RATE_WINDOW_S, RPC_KEEPALIVE_S
 from ..server.http import answer
-from ..shapes.params import RpcFault
 
 if TYPE_CHECKING:
     from starlette.types import Receive, Scope, Send
@@ -56,17 +56,24 @@ class TimeBudget:
 
 
 class PrivateEndpoint:
-    """An ASGI application. `durable` returns once every accepted transaction is on disk."""
+    """An ASGI application. `durable` returns once every accepted transaction is on disk.
 
-    def __init__(self, call: Call, token: str, durable: Callable[[], Awaitable[None]]) -> None:
+    Without `plain_http`, other machines must use TLS.
+    """
+
+    def __init__(
+        self, call: Call, token: str, durable: Callable[[], Awaitable[None]], *, plain_http: bool = True
+    ) -> None:
         self._call, self._path, self._durable = call, (PRIVATE_CHAIN_PATH + token).encode(), durable
-        self._budget = TimeBudget()
+        self._budget, self._plain_http = TimeBudget(), plain_http
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http":
             return await send({"type": "websocket.close"})
         if not hmac.compare_digest(scope["raw_path"], self._path):
             return await _refuse(send, 401, "this chain serves only holders of its invite")
+        if not (self._plain_http or scope["scheme"] == "https") and _client_address(scope):
+            return await _refuse(send, 403, "this chain requires TLS: use the whole URL of its invite")
         if scope["method"] != "POST":
             return await _refuse(send, 405, "use POST")
         body, more = b"", True

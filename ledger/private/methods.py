@@ -12,11 +12,11 @@ from ...protocol.errors import Refusal
 from ...protocol.units import NodeId
 from ..client.sender import sign
 from ..client.transaction import TransactionRefused
-from ..cluster.cluster import LocalCluster
 from ..contracts.layout import ROLL_TAG, decode_roll
 from ..deployment.grant import grant_instructions
+from ..json_encoding.params import INVALID_PARAMS, METHOD_NOT_FOUND, Params, RpcFault
+from ..local.chain import LocalChain
 from ..server.methods import RpcMethods
-from ..shapes.params import INVALID_PARAMS, METHOD_NOT_FOUND, Params, RpcFault
 from .quotas import Currency, FaucetQuota, JurorQuota
 
 ACCOUNT_DATA_MAX_BYTES = 2 * 1024**2  # of one getMultipleAccounts, which may name one large account 100 times
@@ -35,7 +35,7 @@ class PrivateMethods:
     """Answers calls on behalf of a client's address group, which is empty for the operator's machine."""
 
     def __init__(
-        self, cluster: LocalCluster, program: Pubkey, mint: Pubkey, faucet: FaucetQuota, jurors: JurorQuota
+        self, cluster: LocalChain, program: Pubkey, mint: Pubkey, faucet: FaucetQuota, jurors: JurorQuota
     ) -> None:
         self._cluster, self._program, self._mint, self._faucet, self._jurors = cluster, program, mint, faucet, jurors
         self._plain = RpcMethods(cluster)
@@ -69,8 +69,10 @@ class PrivateMethods:
         cluster, receiver, amount = self._cluster, params.address(0), params.natural(1)
         if not amount:
             raise Refusal("the amount is zero")
-        amounts = {"lamports" if currency == "SOL" else "micro_cyx": amount}
-        instructions = grant_instructions(cluster.faucet.pubkey(), self._mint, Pubkey.from_bytes(receiver), **amounts)
+        lamports, micro_cyx = (amount, 0) if currency == "SOL" else (0, amount)
+        instructions = grant_instructions(
+            cluster.faucet.pubkey(), self._mint, Pubkey.from_bytes(receiver), micro_cyx=micro_cyx, lamports=lamports
+        )
         self._faucet.take(currency, amount, receiver, address, cluster.unix_s)
         try:
             return cluster.send(sign(instructions, [cluster.faucet], cluster.latest_blockhash()[0]))

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 from collections import Counter
-from collections.abc import Set
+from collections.abc import Iterator, Set
 from typing import Literal
 
 import msgspec
@@ -22,18 +22,50 @@ Currency = Literal["CYX", "SOL"]
 LAMPORTS_PER_MICRO_CYX = 4  # SOL is limited in proportion: 2 SOL go with 500 CYX
 GRANT_COUNTED_MIN = 50 * MICRO
 """A smaller grant counts as this much against address and day, since each one costs a record and an account's rent."""
+ADDRESS_DAY_SHARE = 10  # without a total per address, one address gets this part of a day's limit each day
+ADDRESS_DAY_LEAST, ADDRESS_DAY_GRANTS_MAX = 1_000 * MICRO, 200  # at least enough for a provider and a buyer
+DAY_LAMPORTS_MAX = 200 * 10**9  # in that case, since SOL rents space on the operator's disk
+_FORMER_DEFAULTS = {"faucet_per_key": 500 * MICRO, "faucet_per_address": 1_000 * MICRO, "faucet_per_day": 5_000 * MICRO}
 _DAY_S = 86_400
 _GRANTS, _JURORS = b"grant/", b"juror/"
 
 
 class MemberLimits(msgspec.Struct, frozen=True, kw_only=True):
-    """Amounts are in micro-CYX. Those per key and per address are totals for all time."""
+    """Amounts are in micro-CYX. Those per key and per address are totals for all time; by default there are none,
+    so the faucet refills every day."""
 
     faucet: bool = True
-    faucet_per_key: int = 500 * MICRO
-    faucet_per_address: int = 1_000 * MICRO  # one provider and one buyer
-    faucet_per_day: int = 5_000 * MICRO  # for the whole network, by UTC day
+    faucet_per_key: int | None = None
+    faucet_per_address: int | None = None
+    faucet_per_day: int = 10_000_000 * MICRO  # for the whole network, by UTC day; a GPU earns about 35,000 CYX a day
     jurors_per_address: int = 2
+    migrated: bool = False
+
+    def migrate(self) -> MemberLimits:
+        """Releases before 0.4.0 stored their defaults, which do not pay for half an hour of a GPU. Those become today's
+        defaults, unless the operator has changed one of them."""
+        has_former = all(getattr(self, name) == value for name, value in _FORMER_DEFAULTS.items())
+        if has_former and not self.migrated:
+            return MemberLimits(faucet=self.faucet, jurors_per_address=self.jurors_per_address, migrated=True)
+        return msgspec.structs.replace(self, migrated=True)
+
+    def address_per_day(self, currency: Currency) -> int | None:
+        """What one address gets each day, in micro-CYX or lamports; None where it has a total instead."""
+        if self.faucet_per_address is not None:
+            return None
+        return max(ADDRESS_DAY_LEAST * _scale(currency), self.per_day(currency) // ADDRESS_DAY_SHARE)
+
+    def per_day(self, currency: Currency) -> int:
+        """The same for the whole network."""
+        limit = self.faucet_per_day * _scale(currency)
+        return min(limit, DAY_LAMPORTS_MAX) if currency == "SOL" and self.faucet_per_address is None else limit
+
+    def __str__(self) -> str:
+        per = {
+            "key": self.faucet_per_key, "IP address": self.faucet_per_address,
+            "IP address and day": self.address_per_day("CYX"), "day": self.faucet_per_day,
+        }  # fmt: skip
+        return ", ".join(f"{limit / MICRO:,.10g} CYX per {name}" for name, limit in per.items() if limit is not None)
 
 
 class _Grant(msgspec.Struct, frozen=True):
@@ -56,17 +88,10 @@ class FaucetQuota:
 
     def take(self, currency: Currency, amount: int, key: bytes, address: str, now_unix_s: int) -> None:
         """Record a grant on disk before it is paid, or raise Refusal."""
-        grant, limits = _Grant(currency, amount, key, address, now_unix_s // _DAY_S), self._limits
-        if not limits.faucet:
+        grant = _Grant(currency, amount, key, address, now_unix_s // _DAY_S)
+        if not self._limits.faucet:
             raise Refusal("this network has no faucet")
-        allowed = {
-            key: (limits.faucet_per_key, "per key"),
-            address: (limits.faucet_per_address, "per IP address"),
-            grant.day: (limits.faucet_per_day, "per day"),
-        }
-        for counter, charge in _charges(grant).items():
-            limit, per = allowed[counter]
-            limit *= _scale(currency)
+        for counter, charge, limit, per in self._charges(grant):
             if (used := self._used[currency, counter]) + charge > limit:
                 unit = 10**9 if currency == "SOL" else MICRO
                 left = max(0, limit - used) / unit
@@ -76,17 +101,25 @@ class FaucetQuota:
         self._count(grant)
 
     def _count(self, grant: _Grant) -> None:
-        for counter, charge in _charges(grant).items():
+        for counter, charge, _, _ in self._charges(grant):
             self._used[grant.currency, counter] += charge
+
+    def _charges(self, grant: _Grant) -> Iterator[tuple[object, int, int, str]]:
+        """For each limit that applies: its counter, what the grant adds to it, the limit, and its name."""
+        limits, scale = self._limits, _scale(grant.currency)
+        daily = limits.address_per_day(grant.currency)
+        charge = max(grant.amount, GRANT_COUNTED_MIN * scale, (daily or 0) // ADDRESS_DAY_GRANTS_MAX)
+        if limits.faucet_per_key is not None:
+            yield grant.key, grant.amount, limits.faucet_per_key * scale, "per key"
+        if grant.address and limits.faucet_per_address is not None:
+            yield grant.address, charge, limits.faucet_per_address * scale, "per IP address"
+        if grant.address and daily is not None:
+            yield (grant.address, grant.day), charge, daily, "per IP address and day"
+        yield grant.day, charge, limits.per_day(grant.currency), "per day"
 
 
 def _scale(currency: Currency) -> int:
     return LAMPORTS_PER_MICRO_CYX if currency == "SOL" else 1
-
-
-def _charges(grant: _Grant) -> dict[bytes | str | int, int]:
-    rounded_up = max(grant.amount, GRANT_COUNTED_MIN * _scale(grant.currency))
-    return {grant.key: grant.amount, **({grant.address: rounded_up} if grant.address else {}), grant.day: rounded_up}
 
 
 class JurorQuota:

@@ -23,7 +23,7 @@ from typing import Any
 
 from elftools.elf.elffile import ELFFile
 
-from ...hints import pip_command
+from ...common.hints import pip_command
 
 FOLDER = Path(__file__).parent
 PROGRAM, CHECKSUM = FOLDER / "contracts.so", FOLDER / "contracts.so.sha256"

@@ -1,17 +1,16 @@
-/* The program of cyxnode: purses, Rolls and contracts, and the only judge of who is paid. One translation unit; read in
- * this order, all in contracts/: layout.h (accounts, instructions), errors.h, checks.h, then purse.h and roll.h, and the
- * files of a contract's life: start.h -> claim.h -> verdict.h -> finish.h, with signatures.h, votes.h and
- * inconclusive.h.
- * Underneath: sol.h (runtime), invoke.h (addresses, calls).
+/* The Solana program of cyxnode: purses (escrow accounts), Rolls (juror registries) and contracts. One translation unit.
+ * Read contracts/ in this order: layout.h (accounts, instructions), errors.h, checks.h, purse.h and roll.h; then a
+ * contract's life: start.h, claim.h, seat.h, approve.h and close.h, with money.h and signatures.h. convert.h settles
+ * the contracts of earlier releases. Underneath: sol.h (runtime), invoke.h (addresses, cross-program calls).
  */
+#include "contracts/approve.h"
 #include "contracts/claim.h"
-#include "contracts/finish.h"
-#include "contracts/inconclusive.h"
+#include "contracts/close.h"
+#include "contracts/convert.h"
 #include "contracts/purse.h"
 #include "contracts/roll.h"
+#include "contracts/seat.h"
 #include "contracts/start.h"
-#include "contracts/verdict.h"
-#include "contracts/votes.h"
 
 u64 entrypoint(u8 *input) {
   Input *in = &WORK->input;
@@ -26,15 +25,12 @@ u64 entrypoint(u8 *input) {
     case START: return start(in);
     case CLAIM: return claim(in);
     case SEAT: return seat(in);
-    case REDRAW: return redraw(in);
     case JUDGE: return judge(in);
     case ACCEPT: return accept(in);
-    case OBJECT: return object(in);
-    case FINISH: return finish(in);
-    case JUDGE_INCONCLUSIVE: return judge_inconclusive(in);
-    case VOTE: return vote(in);
-    case WITHDRAW_CLAIM: return withdraw_claim(in);
-    case EVICT: return evict(in);
+    case NOTICE: return notice(in);
+    case CLOSE: return close(in);
+    case RELEASE: return release(in);
+    case CONVERT: return convert(in);
     case CANCEL_AWARDS: return cancel_awards(in);
     default: return E_INSTRUCTION_UNKNOWN;
   }

@@ -55,7 +55,7 @@ typedef struct { /* every byte of scratch memory, in one place */
   u64 statements;   /* signatures in it */
   Clock clock;
   Rent rent;
-  Key hash, context, digest;
+  Key hash, job;
   u8 message[40];
   u8 bump[8];
 } Work;
@@ -82,6 +82,14 @@ INLINE void copy_key(void *to, const void *from) {
   const u64 *s = from;
   u64 *d = to;
   for (int i = 0; i < 4; i++) d[i] = s[i];
+}
+
+/* There is no memcpy and no memset. `length` is a multiple of 4. */
+INLINE void copy_words(void *to, const void *from, u64 length) {
+  for (u64 i = 0; i < length / 4; i++) ((u32 *)to)[i] = ((const u32 *)from)[i];
+}
+NOINLINE void clear_words(void *to, u64 length) {
+  for (u64 i = 0; i < length / 4; i++) ((u32 *)to)[i] = 0;
 }
 
 /* Point `in` at the accounts and the instruction data; returns 1 when there are more accounts than ACCOUNTS_MAX. */

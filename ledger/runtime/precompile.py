@@ -17,7 +17,7 @@ _ENTRY = struct.Struct("<7H")
 
 
 @dataclass(frozen=True, slots=True)
-class Statement:
+class SignedMessage:
     """`signer` (32 bytes) signed `message`."""
 
     signer: bytes
@@ -25,7 +25,7 @@ class Statement:
     message: bytes
 
 
-def ed25519(statements: Sequence[Statement]) -> Instruction:
+def ed25519(statements: Sequence[SignedMessage]) -> Instruction:
     """The precompile instruction that checks all statements, within its own data; a message stands in it once."""
     start = 2 + _ENTRY.size * len(statements)
     body, messages = b"", b""
@@ -46,7 +46,7 @@ def ed25519(statements: Sequence[Statement]) -> Instruction:
     return Instruction(ED25519_PRECOMPILE, head + body + messages, [])
 
 
-def statements_in(data: bytes) -> list[Statement]:
+def statements_in(data: bytes) -> list[SignedMessage]:
     """What a precompile instruction checked within its own data; RemoteError when it is cut short."""
     found = []
     for number in range(data[0] if data else 0):
@@ -64,5 +64,5 @@ def statements_in(data: bytes) -> list[Statement]:
             SIGNATURE_BYTES,
             size,
         ]:
-            found.append(Statement(*parts))
+            found.append(SignedMessage(*parts))
     return found

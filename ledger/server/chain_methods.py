@@ -6,14 +6,14 @@ from collections.abc import Callable
 from typing import Any
 
 from ...protocol.units import base58
-from ..cluster.cluster import FAUCET_LAMPORTS, SLOTS_PER_EPOCH, LocalCluster
-from ..cluster.state import ClusterState
+from ..json_encoding.accounts import decimals_of
+from ..json_encoding.params import BLOCK_CLEANED_UP, BLOCK_NOT_AVAILABLE, INVALID_PARAMS, Params, RpcFault
+from ..json_encoding.transactions import transaction_encoding, transaction_json
+from ..json_encoding.values import Json
 from ..limits import BLOCKS_PAGE_MAX
+from ..local.chain import FAUCET_LAMPORTS, SLOTS_PER_EPOCH, LocalChain
+from ..local.state import ChainState
 from ..runtime.addresses import local_keypair
-from ..shapes.accounts import decimals_of
-from ..shapes.params import BLOCK_CLEANED_UP, BLOCK_NOT_AVAILABLE, INVALID_PARAMS, Params, RpcFault
-from ..shapes.transactions import transaction_encoding, transaction_json
-from ..shapes.values import Json
 
 CORE_VERSION = "4.1.2"
 _DETAILS = ("full", "signatures", "none")
@@ -22,7 +22,7 @@ _DETAILS = ("full", "signatures", "none")
 class ChainMethods:
     """Handlers for `RpcMethods`, in `table`."""
 
-    def __init__(self, cluster: LocalCluster, state: ClusterState) -> None:
+    def __init__(self, cluster: LocalChain, state: ChainState) -> None:
         self._cluster, self._state = cluster, state
         self._node = str(local_keypair("node").pubkey())
         self.table: dict[str, Callable[[Params], Any]] = {

@@ -1,4 +1,4 @@
-"""`Rpc` on a LocalCluster in this process: no socket, no thread, works in virtual time."""
+"""`Rpc` on a LocalChain in this process: no socket, no thread, works in virtual time."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from ...protocol.limits.shared import SLOT_MS, SLOT_MS_MIN
 from ..client.policy import SendPolicy
 from ..client.rpc import AccountData, Blockhash, ChainTime, Simulation, TransactionFault, TransactionStatus
 from ..client.transaction import TransactionRefused
-from ..cluster.cluster import LocalCluster
-from ..cluster.faucet import airdrop, fund_purse, give_tokens
-from ..shapes.accounts import decimals_of
-from ..shapes.transactions import landed_json
+from ..json_encoding.accounts import decimals_of
+from ..json_encoding.transactions import landed_json
+from ..local.chain import LocalChain
+from ..local.faucet import airdrop, fund_purse, give_tokens
 
 
 class DirectRpc:
@@ -26,7 +26,7 @@ class DirectRpc:
     policy = SendPolicy(priority_fee_max_lamports=0, compute_limit=False)
     poll_s = 0.0
 
-    def __init__(self, cluster: LocalCluster) -> None:
+    def __init__(self, cluster: LocalChain) -> None:
         self._cluster = cluster
 
     @property
@@ -77,6 +77,11 @@ class DirectRpc:
     async def finalized_slot(self) -> int:
         """See Rpc."""
         return await self.slot()
+
+    @property
+    def slot_ms_measured(self) -> bool:
+        """See Rpc."""
+        return True
 
     async def slot_ms(self) -> int:
         """See Rpc."""

@@ -19,10 +19,11 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import PlainTextResponse, Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from ...http_server import HttpLimits, serve_asgi
+from ...common.http_server import HttpLimits, serve_asgi
 from ...protocol.callers import is_loopback, why_not
 from ...protocol.errors import LocalError
-from ..client.transport import Reply
+from ..client.transport import HttpResponse
+from ..json_encoding.params import INTERNAL_ERROR, INVALID_REQUEST, PARSE_ERROR, RpcFault
 from ..limits import (
     PORT_PAIR_TRIES_MAX,
     RPC_BATCH_MAX,
@@ -33,7 +34,6 @@ from ..limits import (
     SOCKET_SEND_TIMEOUT_S,
     SUBSCRIBE_REQUEST_MAX_BYTES,
 )
-from ..shapes.params import INTERNAL_ERROR, INVALID_REQUEST, PARSE_ERROR, RpcFault
 
 _log = structlog.get_logger()
 _CORS = {
@@ -45,7 +45,7 @@ Call = Callable[[str, Any], Any]
 Listening = tuple[Sequence[trio.SocketListener], int]  # listeners and the port that they are bound to
 Upgrade = ASGIApp  # takes websockets
 Durable = Callable[[], Awaitable[None]]  # returns once all that was accepted is on disk
-Post = Callable[[str, bytes], Awaitable[Reply]]  # takes the client's IP address and the request's body
+Post = Callable[[str, bytes], Awaitable[HttpResponse]]  # takes the client's IP address and the request's body
 
 
 def answer(call: Call, body: bytes) -> bytes:
@@ -124,8 +124,8 @@ async def serve_rpc(
 ) -> None:
     """`serve_http` for a server that answers every request at once with `call`."""
 
-    async def post(address: str, body: bytes) -> Reply:
-        return Reply(200, answer(call, body))
+    async def post(address: str, body: bytes) -> HttpResponse:
+        return HttpResponse(200, answer(call, body))
 
     await serve_http(post, listeners, upgrade, durable)
 

@@ -18,14 +18,9 @@ from solders.transaction import VersionedTransaction
 from ...protocol.errors import LocalError
 from ...protocol.units import base58
 from ..client.transaction import TransactionRefused
-from ..cluster.cluster import LocalCluster
-from ..cluster.faucet import airdrop, fund_purse, give_tokens
-from ..cluster.state import ClusterState
 from ..contracts.layout import LOCAL_PROGRAM_ID
-from ..limits import SIGNATURE_STATUSES_MAX, SIGNATURES_PAGE_MAX
-from ..runtime.addresses import LOCAL_MINT
-from ..shapes.accounts import AccountFormat, decimals_of
-from ..shapes.params import (
+from ..json_encoding.accounts import AccountFormat, decimals_of
+from ..json_encoding.params import (
     INVALID_PARAMS,
     METHOD_NOT_FOUND,
     PREFLIGHT_FAILURE,
@@ -33,8 +28,13 @@ from ..shapes.params import (
     RpcFault,
     require_context,
 )
-from ..shapes.transactions import landed_json, transaction_encoding
-from ..shapes.values import Json, status_json, token_amount
+from ..json_encoding.transactions import landed_json, transaction_encoding
+from ..json_encoding.values import Json, status_json, token_amount
+from ..limits import SIGNATURE_STATUSES_MAX, SIGNATURES_PAGE_MAX
+from ..local.chain import LocalChain
+from ..local.faucet import airdrop, fund_purse, give_tokens
+from ..local.state import ChainState
+from ..runtime.addresses import LOCAL_MINT
 from .chain_methods import CORE_VERSION, ChainMethods
 from .token_methods import TokenMethods
 
@@ -49,8 +49,8 @@ class RpcMethods:
 
     def __init__(
         self,
-        cluster: LocalCluster,
-        state: ClusterState | None = None,
+        cluster: LocalChain,
+        state: ChainState | None = None,
         submit: Callable[[bytes, bool], str] | None = None,
     ) -> None:
         self._cluster, self._state = cluster, state or cluster
@@ -217,7 +217,7 @@ class RpcMethods:
         }  # fmt: skip
 
 
-def _faucet(give: Callable[..., str], cluster: LocalCluster, params: Params, amounts: int) -> str:
+def _faucet(give: Callable[..., str], cluster: LocalChain, params: Params, amounts: int) -> str:
     address, given = params.address(0), [params.natural(1 + at) for at in range(amounts)]
     try:
         return give(cluster, address, *given)

@@ -18,7 +18,7 @@ from starlette.datastructures import Headers
 from starlette.responses import PlainTextResponse
 from starlette.types import Receive, Scope, Send
 
-from ...http_server import serve_asgi
+from ...common.http_server import serve_asgi
 from ...protocol.callers import why_not
 from ..limits import OUTBOX_MESSAGES_MAX, SOCKETS_MAX
 from .http import Durable, answer, http_limits

@@ -20,13 +20,13 @@ from solders.pubkey import Pubkey
 from solders.transaction import VersionedTransaction
 
 from ..client.transaction import transaction_addresses
-from ..cluster.history import TransactionRecord
-from ..cluster.state import ClusterState
+from ..json_encoding.accounts import AccountFormat, Filters, decimals_of
+from ..json_encoding.params import INVALID_PARAMS, METHOD_NOT_FOUND, Params, RpcFault, address, require_context
+from ..json_encoding.values import Json
 from ..limits import SUBSCRIPTIONS_PER_SOCKET_MAX
+from ..local.history import TransactionRecord
+from ..local.state import ChainState
 from ..runtime.addresses import CLOCK_SYSVAR, SLOT_HASHES_SYSVAR, SYSTEM_PROGRAM
-from ..shapes.accounts import AccountFormat, Filters, decimals_of
-from ..shapes.params import INVALID_PARAMS, METHOD_NOT_FOUND, Params, RpcFault, address, require_context
-from ..shapes.values import Json
 
 Topic = tuple[str, bytes | str]  # kind of event, and the address or signature that it concerns, empty for all
 KINDS = ("signature", "account", "program", "logs", "slot", "root")
@@ -59,7 +59,7 @@ class SubscriptionRegistry(Protocol):
     """What a connection needs of `Subscriptions`, where the methods are documented."""
 
     @property
-    def cluster(self) -> ClusterState: ...
+    def cluster(self) -> ChainState: ...
 
     def add(
         self, topic: Topic, deliver: Callable[[bytes], None], options: dict[str, Any], *, tell_received: bool = False
@@ -71,7 +71,7 @@ class SubscriptionRegistry(Protocol):
 class Subscriptions:
     """All subscriptions of all subscribers, by topic. Hooks itself into `cluster`."""
 
-    def __init__(self, cluster: ClusterState, numbers: Iterator[int] | None = None) -> None:
+    def __init__(self, cluster: ChainState, numbers: Iterator[int] | None = None) -> None:
         self.cluster = cluster
         self._numbers = numbers or count(1)
         self._topics: dict[Topic, dict[int, Subscription]] = {}

@@ -9,18 +9,18 @@ from solders.account import Account
 from solders.pubkey import Pubkey
 
 from ..client.token import TokenAccount, read_mint, read_token_account
-from ..cluster.state import ClusterState
+from ..json_encoding.accounts import AccountFormat, Filters, decimals_of
+from ..json_encoding.params import INVALID_PARAMS, Params, RpcFault, address
+from ..json_encoding.values import Json, token_amount
 from ..limits import LARGEST_ACCOUNTS_MAX
+from ..local.state import ChainState
 from ..runtime.addresses import TOKEN_PROGRAM
-from ..shapes.accounts import AccountFormat, Filters, decimals_of
-from ..shapes.params import INVALID_PARAMS, Params, RpcFault, address
-from ..shapes.values import Json, token_amount
 
 
 class TokenMethods:
     """Handlers for `RpcMethods`."""
 
-    def __init__(self, cluster: ClusterState) -> None:
+    def __init__(self, cluster: ChainState) -> None:
         self._cluster = cluster
         self._decimals = decimals_of(cluster)
 

@@ -45,7 +45,7 @@ async def read_history(
     """At most `limit` entries, newest first, older than the transaction `before`.
 
     Costs three requests, one for each entry, and one for each further transaction of a contract that an entry
-    finishes. Raises RemoteError when the server answers nonsense.
+    pays or closes. Raises RemoteError when the server answers nonsense.
     """
     rpc, mint, program = history.cached, config.mint, history.program
     owner, key = Pubkey.from_bytes(wallet), Pubkey.from_bytes(program)
@@ -58,7 +58,7 @@ async def read_history(
     past = [one for one in found if one is not None]
     view = View(wallet, mint, program, bytes(purse))
     view = replace(view, job_ids=await _job_ids(history, view, past))
-    return [_entry(view, one, await movements(history, one, NodeId(wallet), config.treasury)) for one in past]
+    return [_entry(view, one, await movements(history, one, NodeId(wallet), config)) for one in past]
 
 
 def merged(lists: Sequence[Sequence[tuple[str, int]]]) -> list[str]:

@@ -1,25 +1,28 @@
-"""A receipt held against the chain: that the contract was there, and that the program drew these jurors.
+"""Compares a receipt with the chain: the contract existed, and the program drew and paid these jurors.
 
-The file alone proves who signed. Only the chain knows whom the lot had named.
+The file alone proves who signed. Only the chain knows who was on the jury.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 from solders.pubkey import Pubkey
 
+from ...protocol.contract.statements import terms_bytes
 from ...protocol.errors import LocalError
+from ...protocol.evidence.frozen import protocol3, receipt2, receipt5
 from ...protocol.evidence.receipt import open_receipt
-from ...protocol.units import JobId, base58
+from ...protocol.units import base58
+from ..client import former_history
+from ..client.contract_calls import ContractCalls, ProgramCall
 from ..client.ledger import LedgerClient
-from ..client.past_transaction import PastInstruction, decode_transaction
+from ..client.replay import ReplayedInstruction, replay
 from ..client.rpc import HistoryRpc
-from ..contracts.instructions import FINISH, START
-from ..contracts.layout import contract_address, purse_address
-from ..limits import JOB_TRANSACTIONS_MAX
+from ..contracts.layout import contract_address
 
-JURORS_FROM = 5  # place of the first juror's purse among the accounts of `finish`
+_OPEN = "was started and is open: its worker is paid when it ends"
 
 
 async def check_on_chain(receipt: dict[str, Any], ledger: LedgerClient, rpc: HistoryRpc) -> list[str]:
@@ -31,41 +34,68 @@ async def check_on_chain(receipt: dict[str, Any], ledger: LedgerClient, rpc: His
         raise LocalError(
             "is a different Solana program than --program", field="receipt.network.program", fix="give --program"
         )
-    if (await ledger.config()).genesis != network.genesis:
+    config = await ledger.config()
+    if config.genesis != network.genesis:
         raise LocalError(
             "is a different network than that of --rpc", field="receipt.network.genesis", fix="give its --rpc"
         )
-    contract, program = found.contract, Pubkey.from_bytes(network.program)
-    past = await _instructions(rpc, network.program, bytes(contract_address(program, contract.job)))
-    _one(past, START, "start")
-    if found.evidence.answered and await ledger.contract(JobId(contract.job)) is not None:
-        return [f"chain: contract {receipt['job']} was started and is open: its worker is paid when it ends"]
-    finish = _one(past, FINISH, "finish")
-    paid = finish.accounts[JURORS_FROM:]
-    for juror in contract.right or contract.decided:
-        if bytes(purse_address(program, juror)) not in paid:
-            raise LocalError(f"{base58(juror)} was not paid as a juror on the chain", field="receipt.verified_by")
-    return [
-        f"chain: contract {receipt['job']} was started and finished",
-        f"chain: these {len(contract.right or contract.decided)} jurors were selected and paid",
-    ]
+    if config.treasury != network.treasury:
+        raise _contradicted("network.treasury", "is not the treasury of this network")
+    account = bytes(contract_address(Pubkey.from_bytes(network.program), found.contract.job))
+    calls = await ContractCalls(rpc, network.program, account).all()
+    if isinstance(found, receipt5.Settled):
+        state, jurors = _check_instalments(found, replay(calls, config))
+    else:
+        state, jurors = _check_former(found, calls)
+    selected = [f"chain: these {jurors} jurors were selected and paid"] if jurors else []
+    return [f"chain: contract {base58(found.contract.job)} {state}", *selected]
 
 
-async def _instructions(rpc: HistoryRpc, program: bytes, account: bytes) -> list[PastInstruction]:
-    """All instructions of the program that succeeded for a contract."""
-    found: list[PastInstruction] = []
-    for listed in await rpc.signatures(account, limit=JOB_TRANSACTIONS_MAX):
-        name = str(listed.get("signature", ""))
-        answer = await rpc.transaction(name)
-        past = decode_transaction(name, answer) if answer is not None else None
-        if past is not None and past.error is None:
-            found += [one for one in past.instructions if one.program == program]
-    return found
+def _check_instalments(found: receipt5.Settled, steps: Sequence[ReplayedInstruction]) -> tuple[str, int]:
+    """How the contract stands, and how many jurors approved its claims."""
+    if not steps:
+        raise _forgotten("start")
+    first, last, terms = steps[0].contract, steps[-1].contract, found.contract.terms
+    assert isinstance(terms, protocol3.Terms)
+    if first.worker != found.contract.worker or terms_bytes(first.terms) != terms.packed():
+        raise _contradicted("evidence.award", "is not the award that started this contract on the chain")
+    paid = {(step.contract.claims, step.contract.result): step.contract.signers for step in steps if step.paid}
+    for one in found.instalments:
+        if (signers := paid.get((one.evidence.number, one.digest))) is None:
+            raise _forgotten(f"payment for claim {one.evidence.number}")
+        for juror in set(one.signers) - set(signers):
+            raise _not_paid(juror)
+    if found.instalments and last.paid_units != found.contract.units:
+        text = f"cover {found.contract.units} units, but the chain has paid {last.paid_units}"
+        raise _contradicted("instalments", text)
+    if not found.instalments and not last.closed:
+        return _OPEN, 0
+    state = "was started and finished" if last.closed else "was started, and its claims were paid"
+    return state, len(found.contract.right)
 
 
-def _one(found: list[PastInstruction], tag: int, name: str) -> PastInstruction:
-    for one in found:
-        if one.data[:1] == bytes([tag]):
-            return one
+def _check_former(found: receipt2.Settled, calls: Sequence[ProgramCall]) -> tuple[str, int]:
+    """The same for a contract of releases 0.2.0 and 0.3.0."""
+    if (former := former_history.replay(calls)) is None:
+        raise _forgotten("start")
+    if former.finished_slot is None:
+        if found.evidence.answered:
+            return _OPEN, 0
+        raise _forgotten("finish")
+    jurors = found.contract.right or found.contract.decided
+    for juror in set(jurors) - {*former.approvers, *former.deciders}:
+        raise _not_paid(juror)
+    return "was started and finished", len(jurors)
+
+
+def _not_paid(juror: bytes) -> LocalError:
+    return _contradicted("verified_by", f"{base58(juror)} was not paid as a juror on the chain")
+
+
+def _contradicted(field: str, text: str) -> LocalError:
+    return LocalError(text, field=f"receipt.{field}", fix="do not rely on this receipt; ask its buyer for the original")
+
+
+def _forgotten(what: str) -> LocalError:
     fix = "use an RPC server that keeps older transactions"
-    raise LocalError(f"the RPC server has no {name} of this job", field="receipt.transactions", fix=fix)
+    return LocalError(f"the RPC server has no {what} of this job", field="receipt.transactions", fix=fix)

@@ -12,15 +12,18 @@ from dataclasses import dataclass, field
 
 from solders.compute_budget import ID as COMPUTE_BUDGET_PROGRAM
 
-from ...protocol.contract.accounts import Vote
-from ...protocol.contract.statements import Kind, job_id
+from ...protocol.contract.statements import job_id
 from ...protocol.units import JobId, NodeId, base58, format_cyx, format_sol
+from ..client import first_program, former_history
 from ..client.past_transaction import PastInstruction, PastTransaction
+from ..client.replay import ACCEPT_DATA, CLAIM_DATA, TERMS_AT
 from ..client.token import MINT_TO, TRANSFER, TRANSFER_CHECKED
 from ..client.transaction import error_text, instruction_error
 from ..contracts import instructions as ours
 from ..contracts.errors import ERRORS
-from ..contracts.layout import FIRST_LOCAL_PROGRAM_ID
+from ..contracts.former import FORMER_CONTRACT_AT
+from ..contracts.former import FormerInstruction as Former
+from ..contracts.layout import FIRST_LOCAL_PROGRAM_ID, decode_terms
 from ..runtime.addresses import (
     ASSOCIATED_TOKEN_PROGRAM,
     ED25519_PRECOMPILE,
@@ -28,10 +31,11 @@ from ..runtime.addresses import (
     SYSTEM_PROGRAM,
     TOKEN_PROGRAM,
 )
+from .movements import CONTRACT_AT
 
 _SILENT = {bytes(program) for program in (COMPUTE_BUDGET_PROGRAM, ED25519_PRECOMPILE, MEMO_PROGRAM)}
 _AMOUNT, _SIGNED_AMOUNT = struct.Struct("<B7xQ"), struct.Struct("<B7xq")
-_START, _CHECK_IN, _UNITS = struct.Struct("<B3xQ32s32sQ"), struct.Struct("<B3xII"), struct.Struct("<BBxxI")
+_CHECK_IN = struct.Struct("<B3xII")
 _SYSTEM_TRANSFER, _TRANSFER_LAMPORTS = struct.Struct("<IQ"), 2
 _TOKEN_AMOUNT = struct.Struct("<BQ")
 
@@ -83,7 +87,7 @@ def failure(view: View, past: PastTransaction) -> str:
 
 def job_account(view: View, one: PastInstruction) -> bytes:
     """The contract that an instruction is about; empty when it is about none."""
-    place = ours.CONTRACT_AT.get(one.data[0]) if one.program == view.program and one.data else None
+    place = CONTRACT_AT.get(one.data[0]) if one.program == view.program and one.data else None
     return one.account(place) if place is not None and len(one.accounts) > place else b""
 
 
@@ -92,9 +96,7 @@ def _line(view: View, past: PastTransaction, one: PastInstruction) -> str:
         tell = _OURS.get(one.data[0]) if one.data else None
         return tell(view, past, one) if tell else "called the Solana program with an instruction of a later version"
     if one.program == FIRST_LOCAL_PROGRAM_ID:
-        from ...compat.wallet import instruction_text
-
-        return instruction_text(one.data)
+        return first_program.instruction_text(one.data)
     if one.program in _SILENT:
         return ""
     if one.program == bytes(TOKEN_PROGRAM):
@@ -156,11 +158,13 @@ def _stake(view: View, past: PastTransaction, one: PastInstruction) -> str:
 
 def _check_in(view: View, past: PastTransaction, one: PastInstruction) -> str:
     ready = _CHECK_IN.unpack_from(one.data)[2]
-    return "checked in as a juror for a day" if ready else "left the juror registry"
+    return "checked in as a juror" if ready else "left the juror registry"
 
 
 def _start(view: View, past: PastTransaction, one: PastInstruction) -> str:
-    price, job = format_cyx(_START.unpack_from(one.data)[4]), view.job(one.account(1))
+    is_new = one.data[0] == ours.START
+    price = format_cyx(decode_terms(one.data[TERMS_AT:]).price if is_new else former_history.start_price(one.data))
+    job = view.job(one.account(1))
     if one.account(2) == view.purse:
         return f"a worker started {job} for {price} CYX"
     return f"started {job} for {price} CYX"
@@ -172,50 +176,29 @@ def _cancel_awards(view: View, past: PastTransaction, one: PastInstruction) -> s
 
 
 def _claim(view: View, past: PastTransaction, one: PastInstruction) -> str:
-    units = _UNITS.unpack_from(one.data)[2]
-    return f"claimed {units} units of {view.job(one.account(1))}" if units else f"gave up {view.job(one.account(1))}"
-
-
-def _seat(view: View, past: PastTransaction, one: PastInstruction) -> str:
-    return f"selected the jurors of {view.job(job_account(view, one))}"
-
-
-def _judge(view: View, past: PastTransaction, one: PastInstruction) -> str:
-    said = one.data[1] if len(one.data) > 1 else 0
-    kind = Kind(said).name if said in set(Kind) else f"verdict {said}"
-    return f"jurors found {view.job(one.account(0))} {kind}"
-
-
-def _judge_inconclusive(view: View, past: PastTransaction, one: PastInstruction) -> str:
-    return f"jurors found {view.job(one.account(1))} INCONCLUSIVE: no stake is slashed"
-
-
-def _vote(view: View, past: PastTransaction, one: PastInstruction) -> str:
-    said = one.data[1] if len(one.data) > 1 else 0
-    return f"a juror voted {Vote(said).name if said in set(Vote) else said} on {view.job(one.account(1))}"
-
-
-def _withdraw_claim(view: View, past: PastTransaction, one: PastInstruction) -> str:
-    return f"withdrew the claim of {view.job(one.account(1))}: a penalty is paid, and no stake is slashed"
-
-
-def _evict(view: View, past: PastTransaction, one: PastInstruction) -> str:
-    return f"removed the registration of a juror who was absent from {view.job(one.account(0))}"
+    number, units, _ = CLAIM_DATA.unpack_from(one.data)
+    return f"claimed {units} units of {view.job(one.account(1))} (claim {number})"
 
 
 def _accept(view: View, past: PastTransaction, one: PastInstruction) -> str:
-    return f"the buyer accepted {view.job(one.account(1))}"
+    return f"the buyer accepted the first {ACCEPT_DATA.unpack_from(one.data)[0]} units of {view.job(one.account(1))}"
 
 
-def _object(view: View, past: PastTransaction, one: PastInstruction) -> str:
-    return f"objected to {view.job(one.account(1))}"
+def _former(view: View, past: PastTransaction, one: PastInstruction) -> str:
+    return former_history.describe(one.data, view.job(job_account(view, one)))
 
 
-def _finish(view: View, past: PastTransaction, one: PastInstruction) -> str:
-    return f"finished {view.job(one.account(0))}: all amounts owed were paid"
+_Teller = Callable[[View, PastTransaction, PastInstruction], str]
 
 
-_OURS: dict[int, Callable[[View, PastTransaction, PastInstruction], str]] = {
+def _says(text: str) -> _Teller:
+    return lambda view, past, one: text.format(job=view.job(job_account(view, one)))
+
+
+_OURS: dict[int, _Teller] = {
+    **dict.fromkeys(FORMER_CONTRACT_AT, _former),
+    Former.INITIALISE: _initialise,
+    Former.START: _start,
     ours.INITIALISE: _initialise,
     ours.DEPOSIT: _deposit,
     ours.WITHDRAW: _withdraw,
@@ -224,14 +207,11 @@ _OURS: dict[int, Callable[[View, PastTransaction, PastInstruction], str]] = {
     ours.START: _start,
     ours.CANCEL_AWARDS: _cancel_awards,
     ours.CLAIM: _claim,
-    ours.SEAT: _seat,
-    ours.REDRAW: _seat,
-    ours.JUDGE: _judge,
-    ours.JUDGE_INCONCLUSIVE: _judge_inconclusive,
-    ours.VOTE: _vote,
-    ours.WITHDRAW_CLAIM: _withdraw_claim,
-    ours.EVICT: _evict,
+    ours.SEAT: _says("selected the jurors of {job}"),
+    ours.JUDGE: _says("jurors approved a claim of {job}"),
     ours.ACCEPT: _accept,
-    ours.OBJECT: _object,
-    ours.FINISH: _finish,
+    ours.NOTICE: _says("gave notice on {job}"),
+    ours.CLOSE: _says("closed {job}"),
+    ours.RELEASE: _says("deleted the account of {job}, whose rent returned to the escrow account"),
+    ours.CONVERT: _says("the upgrade of the Solana program closed {job}"),
 }

@@ -2,4 +2,4 @@
 
 from __future__ import annotations
 
-from ..cures import quiet  # noqa: F401 -- before anything of libp2p
+from ..patches import quiet  # noqa: F401 -- before anything of libp2p

@@ -21,6 +21,7 @@ from libp2p.network.stream.net_stream import NetStream
 from libp2p.records.validator import NamespacedValidator
 from libp2p.utils.varint import read_varint_prefixed_bytes_limited
 
+from ...protocol.causes import shortened
 from ...protocol.errors import CyxError, PeerUnreachable
 from ...protocol.units import NodeId, base58
 from ..host.host import node_of
@@ -38,7 +39,7 @@ from ..limits.discovery import (
 )
 from . import questions as requests
 from .dht_host import DhtHost, ProviderStore
-from .gate import Gate, Passed, Refused
+from .gate import DiscoveryRefusal, Gate, Passed
 from .lookup import Lookup, LookupResult
 from .names import dht_protocol
 from .providers import Providers
@@ -100,7 +101,7 @@ class Dht:
         if self._may_serve(peer):
             await self.table.admit(peer)
 
-    def _judge(self, peer: NodeId, raw: bytes) -> Passed | Refused:
+    def _judge(self, peer: NodeId, raw: bytes) -> Passed | DiscoveryRefusal:
         return requests.judge(peer, raw)
 
     def _may_serve(self, node: NodeId) -> bool:
@@ -237,7 +238,7 @@ class Dht:
             return raw
         except Exception as error:
             # Reset, end, garbage: the library has many words for it.
-            raise PeerUnreachable(f"the DHT query to {base58(node)} failed: {error!r}"[:200]) from None
+            raise PeerUnreachable(shortened(f"the DHT query to {base58(node)} failed: {error!r}", 200)) from None
         finally:
             if not whole:
                 with trio.CancelScope(shield=True, deadline=trio.current_time() + 1), suppress(Exception):

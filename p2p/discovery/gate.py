@@ -7,7 +7,7 @@ that was judged to be what an honest peer sends, and its answer is sent after it
 
 from __future__ import annotations
 
-from ..cures import quiet as libp2p_quiet  # noqa: F401 -- before anything of libp2p
+from ..patches import quiet as libp2p_quiet  # noqa: F401 -- before anything of libp2p
 
 # isort: split
 
@@ -27,7 +27,7 @@ from libp2p.utils.varint import read_varint_prefixed_bytes_limited
 
 from ...protocol.limits.shared import PEERS_KNOWN_MAX, SHUTDOWN_TIMEOUT_S
 from ...protocol.units import NodeId, base58
-from ..door.buckets import Buckets
+from ..admission.buckets import Buckets
 from ..limits.discovery import (
     DHT_ANSWER_MAX_BYTES,
     DHT_REQUEST_TIMEOUT_S,
@@ -49,14 +49,14 @@ class Passed:
 
 
 @dataclass(frozen=True, slots=True)
-class Refused:
+class DiscoveryRefusal:
     """Why a request is not served. Nobody sends a `malformed` one by accident."""
 
     cause: str
     malformed: bool = True
 
 
-Judge = Callable[[NodeId, bytes], Passed | Refused]
+Judge = Callable[[NodeId, bytes], Passed | DiscoveryRefusal]
 
 
 class Gate:
@@ -113,7 +113,7 @@ class Gate:
             self._blame(peer, "oversized")
             return False
         judged = self._judge(peer, raw)
-        if isinstance(judged, Refused):
+        if isinstance(judged, DiscoveryRefusal):
             if judged.malformed:
                 self._blame(peer, judged.cause)
             else:

@@ -8,7 +8,7 @@ records than LAN_RECORDS_MAX are held, listening ends for LAN_PAUSE_S.
 
 from __future__ import annotations
 
-from ..cures import quiet as libp2p_quiet  # noqa: F401 -- before anything of libp2p
+from ..patches import quiet as libp2p_quiet  # noqa: F401 -- before anything of libp2p
 
 # isort: split
 
@@ -27,7 +27,7 @@ from ...protocol.errors import LocalError
 from ...protocol.limits.shared import ADDRESS_MAX_CHARS, ADDRESSES_MAX
 from ...protocol.units import NodeId
 from ..addresses import parse_address
-from ..door.buckets import Buckets
+from ..admission.buckets import Buckets
 from ..limits.discovery import LAN_ASK_TIMEOUT_S, LAN_NAMES, LAN_PAUSE_S, LAN_QUEUE_MAX, LAN_RECORDS_MAX
 from ..peer_id import peer_id_text
 

@@ -20,7 +20,7 @@ from ...protocol.units import NodeId
 from ..addresses import parse_address
 from ..limits.discovery import DHT_BUCKET_SIZE, DHT_PROVIDERS_TOLD_MAX
 from ..peer_id import node_of_bytes, peer_id_bytes
-from .gate import Passed, Refused
+from .gate import DiscoveryRefusal, Passed
 from .raw_streams import believed, in_text, with_peer
 
 KINDS = {kind: name.lower() for name, kind in Message.MessageType.items()}
@@ -43,20 +43,20 @@ class DhtAnswer:
     providers: tuple[Contact, ...] = ()
 
 
-def judge(peer: NodeId, raw: bytes) -> Passed | Refused:
+def judge(peer: NodeId, raw: bytes) -> Passed | DiscoveryRefusal:
     """Decide about one request of `peer`."""
     message = Message()
     try:
         message.ParseFromString(raw)
     except DecodeError:
-        return Refused("malformed")
+        return DiscoveryRefusal("malformed")
     if message.type in (Message.GET_VALUE, Message.PUT_VALUE):
-        return Refused("values", malformed=False)  # earlier releases send these, and must not be banned for it
+        return DiscoveryRefusal("values", malformed=False)  # earlier releases send these, and must not be banned for it
     message.DiscardUnknownFields()
     for name in ("senderRecord", "closerPeers", "record"):
         message.ClearField(name)
     cause = _flaw(peer, message)
-    return Refused(cause) if cause else Passed(KINDS[message.type], message.SerializeToString())
+    return DiscoveryRefusal(cause) if cause else Passed(KINDS[message.type], message.SerializeToString())
 
 
 def _flaw(peer: NodeId, message: Message) -> str:

@@ -4,7 +4,7 @@ peer. They go through the same dialling, bans and deny list as everything else.
 
 from __future__ import annotations
 
-from ..cures import quiet as libp2p_quiet  # noqa: F401 -- before anything of libp2p
+from ..patches import quiet as libp2p_quiet  # noqa: F401 -- before anything of libp2p
 
 # isort: split
 
@@ -21,7 +21,7 @@ from multiaddr import Multiaddr
 from ...protocol.limits.shared import ADDRESS_MAX_CHARS, ADDRESSES_MAX
 from ...protocol.units import NodeId
 from ..addresses import PeerAddress, parse_address
-from ..door.doors import host_of, is_own_machine
+from ..admission.connection_limits import host_of, is_own_machine
 from ..host.host import libp2p_id
 from ..host.links import links, remote_of
 from ..peer_id import peer_id_text

@@ -7,7 +7,8 @@ believes 4 MiB of whatever it is told.
 
 from __future__ import annotations
 
-from ..cures import quiet as libp2p_quiet  # noqa: F401 -- before anything of libp2p
+from ...protocol.causes import shortened
+from ..patches import quiet as libp2p_quiet  # noqa: F401 -- before anything of libp2p
 
 # isort: split
 
@@ -43,7 +44,7 @@ from ..limits.discovery import (
     RENDEZVOUS_TTL_S,
 )
 from ..peer_id import peer_id_bytes
-from .gate import Gate, Passed, Refused
+from .gate import DiscoveryRefusal, Gate, Passed
 from .names import namespace_prefix, rendezvous_protocol
 from .providers import subnet_of
 from .raw_streams import RawStreams, believed, in_text
@@ -73,22 +74,22 @@ class RendezvousPoint:
         for name in [name for name, entries in self._spaces.items() if not entries]:
             del self._spaces[name]
 
-    def _judge(self, peer: NodeId, raw: bytes) -> Passed | Refused:
+    def _judge(self, peer: NodeId, raw: bytes) -> Passed | DiscoveryRefusal:
         message = Message()
         try:
             message.ParseFromString(raw)
         except DecodeError:
-            return Refused("malformed")
+            return DiscoveryRefusal("malformed")
         match message.type:
             case Message.REGISTER:
                 refused = self._flaw_of_registration(peer, message.register)
             case Message.UNREGISTER:
                 mine = message.unregister.id == peer_id_bytes(peer)
-                refused = None if mine and self._is_name(message.unregister.ns) else Refused("unregister")
+                refused = None if mine and self._is_name(message.unregister.ns) else DiscoveryRefusal("unregister")
             case Message.DISCOVER:
                 refused = self._flaw_of_question(message.discover)
             case _:
-                refused = Refused("kind")
+                refused = DiscoveryRefusal("kind")
         kind = {_REGISTER: "register", _UNREGISTER: "unregister", _DISCOVER: "discover"}.get(message.type, "")
         return refused or Passed(kind, message.SerializeToString())
 
@@ -96,11 +97,11 @@ class RendezvousPoint:
         digits = name.removeprefix(self._prefix)
         return name.startswith(self._prefix) and len(digits) == 16 and not set(digits) - set("0123456789abcdef")
 
-    def _flaw_of_question(self, question: Message.Discover) -> Refused | None:
+    def _flaw_of_question(self, question: Message.Discover) -> DiscoveryRefusal | None:
         if not self._is_name(question.ns):
-            return Refused("namespace")
+            return DiscoveryRefusal("namespace")
         if len(question.cookie) > 4:
-            return Refused("cookie")
+            return DiscoveryRefusal("cookie")
         self._shuffle(question.ns)
         question.limit = min(question.limit or RENDEZVOUS_TOLD_MAX, RENDEZVOUS_TOLD_MAX)
         return None
@@ -112,21 +113,21 @@ class RendezvousPoint:
             SystemRandom().shuffle(entries)
             self._spaces[name] = dict(entries)
 
-    def _flaw_of_registration(self, peer: NodeId, entry: Message.Register) -> Refused | None:
+    def _flaw_of_registration(self, peer: NodeId, entry: Message.Register) -> DiscoveryRefusal | None:
         """Cuts its addresses to those that can be the peer's."""
         if entry.peer.id != peer_id_bytes(peer):
-            return Refused("peer")
+            return DiscoveryRefusal("peer")
         if not self._is_name(entry.ns):
-            return Refused("namespace")
+            return DiscoveryRefusal("namespace")
         if not RENDEZVOUS_TTL_MIN_S <= entry.ttl <= RENDEZVOUS_TTL_S:
-            return Refused("ttl", malformed=False)
+            return DiscoveryRefusal("ttl", malformed=False)
         told = in_text(entry.peer.addrs)
         fit = believed(told, peer, self._raw.remote_host(peer) or "127.0.0.1")
         del entry.peer.addrs[:]
         entry.peer.addrs.extend(Multiaddr(text).to_bytes() for text in fit)
         if not fit:  # an honest node behind a NAT has only private addresses until it finds a relay
-            return Refused("address", malformed=not believed(told, peer, "127.0.0.1"))
-        return None if self._has_room(libp2p_id(peer), entry.ns) else Refused("full", malformed=False)
+            return DiscoveryRefusal("address", malformed=not believed(told, peer, "127.0.0.1"))
+        return None if self._has_room(libp2p_id(peer), entry.ns) else DiscoveryRefusal("full", malformed=False)
 
     def _has_room(self, peer: ID, name: str) -> bool:
         entries = self._spaces.get(name, {})
@@ -186,7 +187,7 @@ async def _bounded(point: NodeId, attempt: Callable[[], Any]) -> Any:
         except Exception as error:
             # The library raises what it met: refusals, broken streams, addresses that are none.
             cause = error
-    raise PeerUnreachable(f"the request to the rendezvous point {base58(point)} failed: {cause!r}"[:300])
+    raise PeerUnreachable(shortened(f"the request to the rendezvous point {base58(point)} failed: {cause!r}", 300))
 
 
 class _Host:

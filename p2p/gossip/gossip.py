@@ -27,7 +27,7 @@ from ..limits.transport import GOSSIP_DEGREE, GOSSIP_DEGREE_HIGH, GOSSIP_DEGREE_
 from ..peer_id import node_of_bytes
 from .fast import FastPubsub, FastRouter
 from .router import FloodingRouter, QuietPubsub
-from .subscriptions import Misbehaviour, Subscriptions, check_message
+from .subscriptions import Misbehaviour, TopicSubscriptions, check_message
 
 _log = structlog.get_logger()
 
@@ -39,7 +39,7 @@ class Gossip:
     def __init__(self, host: IHost, on_ban: Callable[[NodeId], None], *, fast: bool = False) -> None:
         self._on_ban = on_ban
         self._own = host.get_id()
-        self._subscriptions = Subscriptions()
+        self._subscriptions = TopicSubscriptions()
         self.misbehaviour = Misbehaviour()
         self._router: FloodingRouter
         self._pubsub: QuietPubsub

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from ...protocol.limits.shared import GOSSIP_RECORDS_MAX
 from ...protocol.ports.transport import GossipMessage, GossipVerdict
 from ...protocol.units import NodeId
-from ..door.buckets import Buckets
+from ..admission.buckets import Buckets
 from ..limits.transport import (
     GOSSIP_GROSS,
     GOSSIP_PER_AUTHOR,

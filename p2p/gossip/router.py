@@ -13,7 +13,7 @@ from libp2p.peer.id import ID
 from libp2p.pubsub.gossipsub import GossipSub
 from libp2p.pubsub.pubsub import Pubsub
 
-from ..door.buckets import Buckets
+from ..admission.buckets import Buckets
 from ..limits.transport import (
     GOSSIP_BACKOFFS_MAX,
     GOSSIP_JOINED_AGAIN_S,

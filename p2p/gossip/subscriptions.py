@@ -43,7 +43,7 @@ class Misbehaviour:
         return True
 
 
-class Subscriptions:
+class TopicSubscriptions:
     """The topics that this node has joined, at most one subscription each."""
 
     def __init__(self) -> None:

@@ -28,7 +28,7 @@ from libp2p.stream_muxer.yamux.yamux import Yamux, YamuxStream
 from noise.connection import NoiseConnection
 
 from ...protocol.errors import LocalError
-from ..cures import cures as hardening
+from ..patches import install as hardening
 
 SWITCH = "CYXNODE_FAST_GOSSIP"
 KNOWN_VERSIONS = {"libp2p": "0.8.1", "noiseprotocol": "0.3.1"}

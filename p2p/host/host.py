@@ -6,13 +6,13 @@ shrink when they are hit; all of that is switched off here.
 
 from __future__ import annotations
 
-from ..cures import quiet as libp2p_quiet  # noqa: F401 -- before anything of libp2p
+from ..patches import quiet as libp2p_quiet  # noqa: F401 -- before anything of libp2p
 
 # isort: split
 
 import ipaddress
 import socket
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 import psutil
@@ -46,8 +46,9 @@ from ..limits.transport import PEERS_CONNECTED_MAX, PEERS_REMEMBERED_MAX
 from ..peer_id import node_of_bytes, peer_id_bytes
 from .connection import FastMuxer
 from .peer_table import PeerTable
-from .resources import Resources
+from .resources import HostResources
 
+ALL_INTERFACES = ("0.0.0.0", "::")  # either one means both IPv4 and IPv6
 _CONNECTIONS_MAX = 2 * PEERS_CONNECTED_MAX  # two peers that dial each other at once keep two connections for a while
 
 
@@ -59,7 +60,7 @@ def listen_address(host: str, port: int) -> Multiaddr:
 def build_host(key: KeyPair, announce: Sequence[str], *, fast: bool = False) -> tuple[IHost, Swarm]:
     """A host that is not running yet, and its network: what the library's `new_host` builds, from its modules alone.
     `announce` replaces the listening addresses, if given; `fast` gives it the connections of the fast path."""
-    pair, peer, resources = create_new_key_pair(key.seed), libp2p_id(key.node_id), Resources(_CONNECTIONS_MAX)
+    pair, peer, resources = create_new_key_pair(key.seed), libp2p_id(key.node_id), HostResources(_CONNECTIONS_MAX)
     noise = NoiseTransport(pair, noise_privkey=create_noise_key_pair().private_key)
     upgrader = TransportUpgrader({NOISE_ID: noise}, {TProtocol(YAMUX_ID): Yamux})
     if fast:
@@ -118,17 +119,24 @@ def refuse_peers(network: Swarm, refused: Callable[[NodeId], bool]) -> None:
     network.add_conn = admit  # type: ignore[method-assign]
 
 
-def reachable_addresses(address: str) -> Iterator[str]:
-    """`address`, or, where it names every interface (0.0.0.0 or ::), one for each address of this machine."""
-    network, wild = address.split("/")[1:3]
-    if wild not in ("0.0.0.0", "::"):
-        yield address
-        return
-    family = socket.AF_INET if network == "ip4" else socket.AF_INET6
-    hosts = [one.address for interface in psutil.net_if_addrs().values() for one in interface if one.family == family]
-    usable = [host for host in hosts if "%" not in host and not ipaddress.ip_address(host).is_link_local]
-    for host in sorted(usable, key=lambda host: ipaddress.ip_address(host).is_loopback):
-        yield address.replace(wild, host, 1)
+def reachable_addresses(listening: Iterable[str]) -> list[str]:
+    """The multiaddrs, with those that name every interface replaced by the addresses of this machine. Peers are told
+    only the first few, so public ones come first, and loopback last."""
+    named: list[str] = []
+    found: dict[object, tuple[ipaddress.IPv4Address | ipaddress.IPv6Address, str]] = {}
+    for address in listening:
+        _, network, wild, rest = address.split("/", 3)
+        if wild not in ALL_INTERFACES:
+            named.append(address)
+            continue
+        family = socket.AF_INET if network == "ip4" else socket.AF_INET6
+        for one in (one for interface in psutil.net_if_addrs().values() for one in interface if one.family == family):
+            host = ipaddress.ip_address(one.address)
+            if not host.is_link_local and one.address != "::1":
+                subnet = host if host.version == 4 else host.packed[:8]  # a machine has many temporary ones in its /64
+                found.setdefault(subnet, (host, f"/{network}/{host}/{rest}"))
+    ranked = sorted(found.values(), key=lambda one: (one[0].is_loopback, not one[0].is_global, one[0].version))
+    return [*named, *(address for _, address in ranked)]
 
 
 def libp2p_id(node: NodeId) -> ID:

@@ -9,7 +9,6 @@ library's buffers.
 from __future__ import annotations
 
 import math
-import os
 import struct
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -22,6 +21,7 @@ from libp2p.stream_muxer.exceptions import MuxedStreamError
 from libp2p.stream_muxer.yamux import yamux
 
 from ..limits.transport import CONNECTION_READ_BYTES, WINDOW_WAIT_S
+from .writer import plain_socket
 
 Sink = Callable[[bytes], None]
 HEADER = struct.Struct(yamux.YAMUX_HEADER_FORMAT)
@@ -166,7 +166,7 @@ class FrameReader:
         try:
             with trio.fail_at(self._deadline):
                 await trio.lowlevel.wait_readable(self._socket.fileno())
-            received = os.read(self._socket.fileno(), CONNECTION_READ_BYTES)
+            received = plain_socket(self._socket).recv(CONNECTION_READ_BYTES)
         except BlockingIOError:
             return
         except (OSError, trio.ClosedResourceError) as error:

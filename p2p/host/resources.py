@@ -13,7 +13,7 @@ from libp2p.rcmgr import Direction, ResourceLimits, ResourceManager
 from ..limits.transport import STREAMS_OF_ANY_KIND_MAX, STREAMS_SHARE
 
 
-class Resources(ResourceManager):
+class HostResources(ResourceManager):
     """What the library may use for its connections and streams. Nobody gets a stream beyond its share."""
 
     def __init__(self, connections_max: int) -> None:

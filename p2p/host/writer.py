@@ -8,9 +8,9 @@ few packets as possible. A socket that takes nothing for CONNECTION_WRITE_TIMEOU
 from __future__ import annotations
 
 import math
-import os
 from collections import deque
 from collections.abc import Awaitable, Callable
+from socket import socket as PlainSocket
 
 import structlog
 import trio
@@ -21,6 +21,12 @@ from ..limits.transport import CONNECTION_WRITE_TIMEOUT_S
 
 _log = structlog.get_logger()
 _COALESCED_BYTES = 4 * MAX_PLAINTEXT_LENGTH
+
+
+def plain_socket(socket: trio.socket.SocketType) -> PlainSocket:
+    """The non-blocking socket inside trio's. `os.read` and `os.write` would not take its descriptor on Windows."""
+    inner: PlainSocket = socket._sock  # type: ignore[attr-defined]
+    return inner
 
 
 class FrameWriter:
@@ -75,7 +81,7 @@ class FrameWriter:
     def _send(self, packets: bytes) -> bytes:
         """What the socket did not take."""
         try:
-            return packets[os.write(self._socket.fileno(), packets) :]
+            return packets[plain_socket(self._socket).send(packets) :]
         except BlockingIOError:
             return packets
         except OSError as error:

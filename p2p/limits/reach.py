@@ -24,6 +24,14 @@ REACH_SETTLES_S = 3.0  # without a change, before an operator is told of the las
 REACH_PATIENCE_S = 6.0
 """How long a requester that the world can hardly dial waits for a relay before it tells where it is."""
 NAMED_PEERS_MAX = 64  # peers dialled by an address that a person gave: they are asked first, and may relay
+# port forwarding
+UPNP_ANSWER_MS = 1_000  # for which a search listens
+UPNP_START_S = 2.5  # for which a start waits for the router; a later answer is still used
+UPNP_STOP_S = 1.0  # for removing the mappings
+UPNP_CHECK_S = 30.0  # between two looks at the router's address and mappings
+UPNP_SEARCH_S = 300.0  # between two searches while no router has ever answered
+UPNP_LEASE_S = 1_200
+UPNP_PORTS_TRIED = 8  # from a node's own port upwards: a neighbour may have the same one
 # relaying
 RELAY_MESSAGE_MAX_BYTES = 4 * 1024
 RELAY_MESSAGE_TIMEOUT_S = 5.0  # for one message of a peer that wants something of a relay, or of a relay
@@ -33,8 +41,8 @@ RELAY_RESERVATION_S = 1_800.0
 RELAY_CIRCUITS_MAX = 64  # circuits of all peers that stand or are being made
 RELAY_CIRCUITS_PER_TARGET = 16
 RELAY_CIRCUITS_PER_SOURCE = 8
-RELAY_CIRCUIT_S = 3_600.0
-RELAY_CIRCUIT_MAX_BYTES = 64 * 1024 * 1024  # in both directions together
+RELAY_CIRCUIT_S = 3_600.0  # after which a circuit gives its place up, unless it is in use
+RELAY_IN_USE_BYTES = 1024 * 1024  # begin that time anew: more than an hour of keepalives
 RELAY_BYTES_PER_S = 4 * 1024 * 1024  # of all circuits together, on average over a second
 RELAY_CHUNK_BYTES = 16 * 1024
 RELAY_STALL_S = 60.0  # a circuit whose reader takes nothing for so long is cut

@@ -75,7 +75,7 @@ class Link(Generic[N]):
     def post(self, sender: NodeId, receiver: NodeId, action: Callable[[], None]) -> None:
         """Run `action` at `receiver` after the delay and in order, if the link still stands then."""
         delay_s = self._network.delay_s(sender, receiver) + self._network.stalled_s(sender, receiver)
-        at = max(trio.current_time() + delay_s, self._last_arrival[receiver])
+        at = max(self._network.sent_at(sender) + delay_s, self._last_arrival[receiver])
         self._last_arrival[receiver] = at
         self._network.post(at, lambda: action() if self.alive else None)
 
@@ -87,7 +87,7 @@ class Link(Generic[N]):
             far,
             lambda act: self.post(far, opener, act),
             lambda act: self.post(opener, far, act),
-            lambda sender, receiver, frame: self._network.traffic("stream", sender, receiver, "", frame),
+            self._network.transmit,
         )
         self._streams = [stream for stream in self._streams if not stream.over]
         self._streams.extend(pair)
@@ -115,6 +115,9 @@ class MemoryNetwork(Generic[N]):
     def __init__(self, rng: Random, *, latency: Latency | None = None, loss: float = 0.0, grain_s: float = 0.0) -> None:
         self.loss, self._grain_s = loss, grain_s
         self.traffic: Traffic = _untold
+        self.uplinks: dict[NodeId, int] = {}
+        """Bytes a second that all streams of a node share; other nodes have no limit."""
+        self._sent_at: dict[NodeId, float] = {}
         self._rng, self._latency = rng, latency or constant_latency(0.001)
         self._queue: list[tuple[float, int, Callable[[], None]]] = []
         self._sequence, self._wake = count(), trio.Event()
@@ -168,6 +171,16 @@ class MemoryNetwork(Generic[N]):
             return 0.0
         until = max(self._stalled.get(one, 0.0), self._stalled.get(other, 0.0))
         return max(0.0, until - trio.current_time())
+
+    def transmit(self, sender: NodeId, receiver: NodeId, frame: bytes) -> None:
+        """A frame of a stream queues for its sender's uplink."""
+        self.traffic("stream", sender, receiver, "", frame)
+        if sender in self.uplinks:
+            self._sent_at[sender] = self.sent_at(sender) + len(frame) / self.uplinks[sender]
+
+    def sent_at(self, sender: NodeId) -> float:
+        """When all that has queued will have left `sender`."""
+        return max(trio.current_time(), self._sent_at.get(sender, 0.0))
 
     def reachable(self, one: NodeId, other: NodeId) -> bool:
         """Whether both run and no partition separates them."""

@@ -28,9 +28,9 @@ from ...protocol.ports.transport import (
 )
 from ...protocol.units import NodeId, base58
 from ..addresses import AddressBook, PeerAddress, parse_address
-from ..door.bans import Bans
-from ..door.doors import Doors
-from ..gossip.subscriptions import Misbehaviour, Subscriptions, check_message
+from ..admission.bans import Bans
+from ..admission.connection_limits import ConnectionLimits
+from ..gossip.subscriptions import Misbehaviour, TopicSubscriptions, check_message
 from ..limits.transport import GOSSIP_DEGREE, PEERS_CONNECTED_MAX
 from ..streams import requests
 from ..streams.inbound import Inbound
@@ -58,8 +58,8 @@ class MemoryTransport:
         self._network, self._node_id = network, node_id
         self.address: PeerAddress = network.address_of(node_id)
         self._book, self._inbound = AddressBook(), Inbound()
-        self._subscriptions, self._misbehaviour = Subscriptions(), Misbehaviour()
-        self._doors, self._bans = Doors(), Bans(now_ms=lambda: round(1000 * trio.current_time()))
+        self._subscriptions, self._misbehaviour = TopicSubscriptions(), Misbehaviour()
+        self._doors, self._bans = ConnectionLimits(), Bans(now_ms=lambda: round(1000 * trio.current_time()))
         self._links: dict[NodeId, Link[MemoryTransport]] = {}
         self._picks: dict[str, frozenset[NodeId]] = {}
         self._meshes: dict[str, _Ears] = {}

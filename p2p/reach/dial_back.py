@@ -25,8 +25,8 @@ from ...protocol.envelope import codec
 from ...protocol.errors import PeerUnreachable, Refusal, RemoteError
 from ...protocol.limits.shared import SHUTDOWN_TIMEOUT_S
 from ...protocol.units import NodeId
-from ..door.buckets import Buckets
-from ..door.doors import host_of, is_own_machine
+from ..admission.buckets import Buckets
+from ..admission.connection_limits import host_of, is_own_machine
 from ..host.host import libp2p_id
 from ..host.links import links, remote_of
 from ..limits.reach import (

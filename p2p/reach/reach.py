@@ -34,8 +34,8 @@ from ..relay.wire import HOP
 from .dial_back import DIAL_BACK, Ask, ask_to_call
 from .dialling import Dialler
 from .figures import ReachReport
-from .reachability import Reachability, ReachAnswer, ReachVerdict, heard, is_public
-from .upgrade import Places
+from .reachability import Reachability, ReachAnswer, ReachVerdict, heard, is_public, is_public_ipv4
+from .upgrade import OwnAddresses
 
 _log = structlog.get_logger()
 _CHANCE = SystemRandom()
@@ -92,7 +92,7 @@ class Reach:
         """Whether the connection with `node` must stand for others to reach us."""
         return node in self._relays and self._holds(node)
 
-    def places(self) -> Places:
+    def places(self) -> OwnAddresses:
         """Where a peer that talks to us through a relay may meet us."""
         known, parsed = self._known, self._parsed()
         opened: list[tuple[str, int]] = []
@@ -101,7 +101,9 @@ class Reach:
         opened += [(one.host, one.port) for one in parsed if is_public(one.host)]
         punched = [(one.host, one.port) for one in known.counted() if one.same_source]
         told = known.leaning() is not ReachVerdict.UNKNOWN
-        return Places(tuple(dict.fromkeys(opened)), tuple(dict.fromkeys(punched)), self._dialler.source_port, told)
+        return OwnAddresses(
+            tuple(dict.fromkeys(opened)), tuple(dict.fromkeys(punched)), self._dialler.source_port, told
+        )
 
     async def run(self) -> None:
         """Check, reserve and renew until cancelled."""
@@ -206,17 +208,20 @@ class Reach:
 
     def _needs_relays(self) -> bool:
         """Whether the world cannot dial us, or will not be able to: a call back that no router lets in takes its whole
-        time limit to fail, and until then nobody could reach us."""
+        time limit to fail, and until then nobody could reach us. A call by IPv6 says nothing about IPv4."""
+        if any(map(self._dialler.joins_networks, self._dialler.named)):
+            return True  # being dialled back in one of its networks says nothing about the others
         # One peer's word will do: a place at a relay that was not needed costs little.
         leaning = self._known.leaning()
-        return leaning is ReachVerdict.UNREACHABLE or (leaning is ReachVerdict.UNKNOWN and self._is_inside())
+        is_proven = leaning is ReachVerdict.REACHABLE and not all(":" in host for host in self._known.seen_as())
+        return leaning is ReachVerdict.UNREACHABLE or (not is_proven and self._is_inside())
 
     def _is_inside(self) -> bool:
-        """Whether we have private addresses alone, and yet talk with a well-known node of the internet."""
+        """Whether we have no public IPv4 address, and yet talk with a well-known node of the internet."""
         near = (link for node in self._dialler.named for link in links(self._network, node))
         seen = (remote_of(link) for link in near)
         public = any(remote is not None and is_public(remote[0]) for remote in seen)
-        return public and not any(is_public(one.host) for one in self._parsed())
+        return public and not any(is_public_ipv4(one.host) for one in self._parsed())
 
     async def _reserve(self) -> None:
         """Renew what is due, and look for relays while they are short."""

@@ -2,7 +2,8 @@
 
 Rule 1: the last answer of each peer counts, for REACH_ANSWER_AGE_S; the oldest give way beyond REACH_ANSWERS_MAX.
 Rule 2: once anybody has seen us from outside (at an address of the public internet), only such answers count: a
-neighbour behind the same router can dial what the world cannot.
+neighbour behind the same router can dial what the world cannot. Likewise answers by IPv4 outrank those by IPv6,
+which many peers lack.
 Rule 3: nothing is decided before REACH_ANSWERS_WANTED peers have answered and most of them agree.
 Rule 4: a decision is turned round only after REACH_DOUBTS_MAX rounds in a row have contradicted it.
 """
@@ -59,7 +60,7 @@ class Reachability:
     def counted(self) -> tuple[ReachAnswer, ...]:
         """The answers that say something about the widest network that has seen us."""
         outside = tuple(one for one in self.answers if is_public(one.host))
-        return outside or self.answers
+        return tuple(one for one in outside if is_public_ipv4(one.host)) or outside or self.answers
 
     def leaning(self) -> ReachVerdict:
         """The verdict; without one, what the answers that there are agree upon."""
@@ -107,6 +108,11 @@ def _majority(answers: Sequence[ReachAnswer], wanted: int) -> ReachVerdict:
     if 2 * yes == len(answers):
         return ReachVerdict.UNKNOWN
     return ReachVerdict.REACHABLE if 2 * yes > len(answers) else ReachVerdict.UNREACHABLE
+
+
+def is_public_ipv4(host: str) -> bool:
+    """Whether a host is an address that all of the internet can dial."""
+    return ":" not in host and is_public(host)
 
 
 def is_public(host: str) -> bool:

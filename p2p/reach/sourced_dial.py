@@ -52,7 +52,7 @@ async def dial_from(source_port: int, host: str, port: int, *, initiator: bool =
         sock.close()
         failure = SourceTaken if error.errno in (errno.EADDRINUSE, errno.EADDRNOTAVAIL) else PeerUnreachable
         why = os.strerror(error.errno) if error.errno else str(error)
-        raise failure(f"{host}:{port} from port {source_port}: {why}") from error
+        raise failure(f"{why} at {host}, port {port}") from error
     except BaseException:
         sock.close()
         raise

@@ -61,7 +61,7 @@ class Meet(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True
 
 
 @dataclass(frozen=True, slots=True)
-class Places:
+class OwnAddresses:
     """Our own, as far as we know them. `source_port` is where calls that punch a hole leave from; `known` is whether
     anybody has told us yet how it sees us."""
 
@@ -74,7 +74,9 @@ class Places:
 class Upgrade:
     """The attempts of one node. `places` tells our own places, `busy` how many of our streams are on a connection."""
 
-    def __init__(self, network: Swarm, ask: Ask, places: Callable[[], Places], busy: Callable[[Any], int]) -> None:
+    def __init__(
+        self, network: Swarm, ask: Ask, places: Callable[[], OwnAddresses], busy: Callable[[Any], int]
+    ) -> None:
         self._network, self._ask, self._places, self._busy = network, ask, places, busy
         self._under_way: set[NodeId] = set()
         self._crossing: set[NodeId] = set()
@@ -150,7 +152,7 @@ class Upgrade:
         except CyxError as error:
             _log.info("not_made_direct", peer=base58(peer), cause=str(error))
 
-    async def _tell_now(self, peer: NodeId, mine: Places) -> None:
+    async def _tell_now(self, peer: NodeId, mine: OwnAddresses) -> None:
         try:
             await self._ask(peer, UPGRADE, codec.encode(_meet(mine, now=True)), 2 * UPGRADE_DIAL_S)
         except CyxError as error:
@@ -195,7 +197,7 @@ class Upgrade:
         return [link for link in links(self._network, peer) if is_relayed(link)]
 
 
-def _meet(mine: Places, *, now: bool = False) -> Meet:
+def _meet(mine: OwnAddresses, *, now: bool = False) -> Meet:
     def shown(places: tuple[tuple[str, int], ...]) -> tuple[str, ...]:
         return tuple(f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in places)
 

@@ -110,7 +110,7 @@ class Circuits:
             await write_message(stream, connect_through(target))
             answer = await read_message(stream, HopMessage)
             if answer.type != HopMessage.STATUS or answer.status != Status.OK:
-                raise PeerUnreachable(f"the relay {base58(relay)} refused the connection: {_status(answer.status)}")
+                raise PeerUnreachable(f"the relay refused the connection: {_status(answer.status)}")
             raw = _raw(CircuitStream(stream), relay, target, initiator=True)
             await self._network.upgrade_outbound_raw_conn(raw, libp2p_id(target))
             whole = True

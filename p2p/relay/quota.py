@@ -4,8 +4,8 @@ Rule 1: a reservation lasts RELAY_RESERVATION_S and is renewed in its place; at 
 one host at most RELAY_RESERVATIONS_PER_HOST (loopback counts as any host: a relay for programs of its own machine is a
 test).
 Rule 2: circuits lead to holders of reservations only, so a relay cannot be used to call anybody else.
-Rule 3: circuits are bounded in all, to one target and from one source; no circuit outlives RELAY_CIRCUIT_S or carries
-more than RELAY_CIRCUIT_MAX_BYTES, and all together RELAY_BYTES_PER_S.
+Rule 3: circuits are bounded in all, to one target and from one source; all together carry RELAY_BYTES_PER_S, in
+turn. One circuit has no limit of bytes: that would break honest transfers, and a flooder would just open the next.
 """
 
 from __future__ import annotations

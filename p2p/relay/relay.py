@@ -17,13 +17,13 @@ from libp2p.network.swarm import Swarm
 
 from ...protocol.errors import CyxError, PeerUnreachable, RemoteError
 from ...protocol.units import NodeId, base58
-from ..door.buckets import Buckets
-from ..door.doors import host_of
+from ..admission.buckets import Buckets
+from ..admission.connection_limits import host_of
 from ..host.links import has_direct, links, remote_of
 from ..limits.reach import (
     RELAY_CHUNK_BYTES,
-    RELAY_CIRCUIT_MAX_BYTES,
     RELAY_CIRCUIT_S,
+    RELAY_IN_USE_BYTES,
     RELAY_LINGER_S,
     RELAY_MESSAGE_TIMEOUT_S,
     RELAY_PENDING_MAX,
@@ -113,7 +113,6 @@ class Relay:
         self.granted["reservation"] += 1
         answer = HopMessage(type=HopMessage.STATUS, status=Status.OK)
         answer.reservation.expire = int(time.time() + RELAY_RESERVATION_S)
-        answer.limit.duration, answer.limit.data = int(RELAY_CIRCUIT_S), RELAY_CIRCUIT_MAX_BYTES
         await write_message(stream, answer)
         await stream.close_write()
         with trio.move_on_after(RELAY_LINGER_S):
@@ -133,7 +132,6 @@ class Relay:
             if onward is None:
                 return "circuit_failed", Status.CONNECTION_FAILED
             answer = HopMessage(type=HopMessage.STATUS, status=Status.OK)
-            answer.limit.duration, answer.limit.data = int(RELAY_CIRCUIT_S), RELAY_CIRCUIT_MAX_BYTES
             await write_message(stream, answer)
             self.granted["circuit"] += 1
             self._pending -= 1  # it is no request any more, and counted as a circuit
@@ -154,7 +152,7 @@ class Relay:
         try:
             with trio.fail_after(RELAY_MESSAGE_TIMEOUT_S):
                 onward = await self._open_stop(target)
-                await write_message(onward, called_by(source, int(RELAY_CIRCUIT_S), RELAY_CIRCUIT_MAX_BYTES))
+                await write_message(onward, called_by(source))
                 answer = await read_message(onward, StopMessage)
                 accepted = answer.type == StopMessage.STATUS and answer.status == Status.OK
         except (CyxError, trio.TooSlowError) as error:
@@ -165,13 +163,12 @@ class Relay:
         return onward if accepted else None
 
     async def _carry(self, one: MuxedStream, other: MuxedStream) -> None:
-        """Pass bytes both ways until both sides have ended, one of them breaks, or the circuit has had its share."""
-        left = [RELAY_CIRCUIT_MAX_BYTES]
-        with trio.move_on_after(RELAY_CIRCUIT_S) as life:
+        """Pass bytes both ways until both sides have ended, one of them breaks, or the circuit has long been idle."""
+        with trio.CancelScope() as life, trio.move_on_after(RELAY_CIRCUIT_S) as idle:
 
             async def pass_on(source: MuxedStream, sink: MuxedStream) -> None:
                 try:
-                    await self._pass_on(source, sink, left)
+                    await self._pass_on(source, sink, idle)
                 except PeerUnreachable:
                     life.cancel()
                 else:  # the other direction may finish what it has begun
@@ -181,12 +178,12 @@ class Relay:
                 nursery.start_soon(pass_on, one, other)
                 nursery.start_soon(pass_on, other, one)
 
-    async def _pass_on(self, source: MuxedStream, sink: MuxedStream, left: list[int]) -> None:
+    async def _pass_on(self, source: MuxedStream, sink: MuxedStream, idle: trio.CancelScope) -> None:
+        carried = 0
         while data := await source.read(RELAY_CHUNK_BYTES):
-            left[0] -= len(data)
-            if left[0] < 0:
-                self.refused["circuit_bytes"] += left[0] + len(data) >= 0  # once, whichever side it was
-                raise PeerUnreachable("the circuit has reached its data limit")
+            carried += len(data)
+            if carried >= RELAY_IN_USE_BYTES:
+                carried, idle.deadline = 0, trio.current_time() + RELAY_CIRCUIT_S
             self.bytes += len(data)
             delay_s = self._quota.delay_s(len(data), trio.current_time())
             if delay_s:

@@ -83,9 +83,8 @@ def connect_through(node: NodeId) -> HopMessage:
     return message
 
 
-def called_by(node: NodeId, duration_s: int, data_bytes: int) -> StopMessage:
-    """To a relay's target: `node` calls, for so long and so much."""
+def called_by(node: NodeId) -> StopMessage:
+    """To a relay's target: `node` calls."""
     message = StopMessage(type=StopMessage.CONNECT)
     message.peer.id = peer_id_bytes(node)
-    message.limit.duration, message.limit.data = duration_s, data_bytes
     return message

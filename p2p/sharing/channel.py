@@ -1,11 +1,10 @@
-"""Messages over a Unix socket, and a peer's stream carried over one."""
+"""Messages over a local socket, and a peer's stream carried over one."""
 
 from __future__ import annotations
 
-import os
 import socket
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
@@ -17,13 +16,13 @@ from ...protocol.errors import CyxError, LocalError, PeerUnreachable
 from ...protocol.limits.shared import FRAME_MAX_BYTES
 from ...protocol.ports.transport import Stream
 from ...protocol.units import NodeId
-from .messages import End, Frame, Message
+from .local_sockets import open_listener, open_stream, remove_listener
+from .messages import End, Message, StreamFrame
 
 if TYPE_CHECKING:
     from trio_typing import TaskStatus
 
 M = TypeVar("M")
-SOCKET_PATH_MAX_BYTES = 100
 _LENGTH_BYTES = 4
 _DECODER = msgspec.msgpack.Decoder(Message)
 _LOST = "the connection to another cyxnode process of this identity was lost"
@@ -98,7 +97,7 @@ class ChannelStream:
     async def send(self, frame: bytes) -> None:
         if len(frame) > FRAME_MAX_BYTES:
             raise LocalError(f"{len(frame)} bytes are more than {FRAME_MAX_BYTES}", field="frame", fix="split it")
-        await self._channel.send(Frame(frame))
+        await self._channel.send(StreamFrame(frame))
 
     async def receive(self) -> bytes | None:
         if self._first is not None:
@@ -110,7 +109,7 @@ class ChannelStream:
             except PeerUnreachable:
                 self._channel.close()
                 raise
-            if isinstance(message, Frame):
+            if isinstance(message, StreamFrame):
                 return message.data
             self._received_end = True
             self._close_when_over()
@@ -137,7 +136,7 @@ async def relay(channel: Channel, stream: Stream) -> None:
     async def from_peer(scope: trio.CancelScope) -> None:
         try:
             while (frame := await stream.receive()) is not None:
-                await channel.send(Frame(frame))
+                await channel.send(StreamFrame(frame))
             await channel.send(End())
         except CyxError:
             scope.cancel()
@@ -147,22 +146,16 @@ async def relay(channel: Channel, stream: Stream) -> None:
         with suppress(CyxError):
             while True:
                 message = await channel.receive()
-                await (stream.send(message.data) if isinstance(message, Frame) else stream.close())
+                await (stream.send(message.data) if isinstance(message, StreamFrame) else stream.close())
         nursery.cancel_scope.cancel()
 
 
 async def connect(path: Path) -> Channel:
     """Raises PeerUnreachable when nobody listens there."""
-    connection = trio.socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
-        with _short(path) as address:
-            await connection.connect(address)
-    except BaseException as error:
-        connection.close()
-        if isinstance(error, OSError):
-            raise PeerUnreachable(f"{_LOST}: {error.strerror}") from None
-        raise
-    return Channel(trio.SocketStream(connection))
+        return Channel(await open_stream(path))
+    except OSError as error:
+        raise PeerUnreachable(f"{_LOST}: {error.strerror}") from None
 
 
 async def listen(path: Path, serve: Callable[[Channel], Awaitable[None]], task_status: TaskStatus[None]) -> None:
@@ -171,43 +164,23 @@ async def listen(path: Path, serve: Callable[[Channel], Awaitable[None]], task_s
     async def served(stream: trio.SocketStream) -> None:
         try:
             with Channel(stream) as channel:
-                await serve(channel)
+                if await local.admits(stream):
+                    await serve(channel)
         except CyxError as error:
             _log.info("local_call_ended", cause=str(error))
         except Exception:
             # A handler's defect must cost this call, not the process.
             _log.exception("local_call_raised")
 
-    with trio.socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as server:
-        try:
-            _remove(path)
-            with _short(path) as address:
-                await server.bind(address)
-            server.listen(socket.SOMAXCONN)
-        except OSError as error:
-            # Some file systems have no sockets. A program that runs alone does not need one.
-            _log.warning("other processes of this identity cannot reach this one", path=str(path), cause=str(error))
-            task_status.started()
-            await trio.sleep_forever()
-        try:
-            task_status.started()
-            await trio.serve_listeners(served, [trio.SocketListener(server)])
-        finally:
-            _remove(path)
-
-
-def _remove(path: Path) -> None:
-    path.unlink(missing_ok=True)
-
-
-@contextmanager
-def _short(path: Path) -> Iterator[str]:
-    """A socket's address has about 100 bytes. On Linux a deeper path is reached through its open directory."""
-    if len(os.fsencode(path)) <= SOCKET_PATH_MAX_BYTES:
-        yield str(path)
-        return
-    directory = os.open(path.parent, os.O_RDONLY)
     try:
-        yield f"/proc/self/fd/{directory}/{path.name}"
+        local = await open_listener(path)
+    except OSError as error:  # a program that runs alone does not need one
+        _log.warning("other processes of this identity cannot reach this one", path=str(path), cause=str(error))
+        task_status.started()
+        await trio.sleep_forever()
+    try:
+        task_status.started()
+        await trio.serve_listeners(served, [local.listener])
     finally:
-        os.close(directory)
+        local.listener.socket.close()
+        remove_listener(path)

@@ -17,7 +17,7 @@ from ...protocol.units import NodeId, base58
 from . import messages
 from .channel import Channel, ChannelStream, connect
 from .host import Jobs
-from .messages import Call, Gossip, Operation, Reply
+from .messages import ForwardedGossip, HostCall, HostReply, Operation
 
 REFRESH_S = 1.0
 
@@ -84,7 +84,7 @@ class Guest:
         with (await self._open(messages.Subscribe(topic)))[0] as channel:
             joined.set()
             while True:
-                gossip = await channel.expect(Gossip)
+                gossip = await channel.expect(ForwardedGossip)
                 validator(GossipMessage(topic, gossip.author, gossip.forwarder, gossip.data))
 
     async def _call(self, operation: Operation) -> bytes:
@@ -97,8 +97,8 @@ class Guest:
         try:
             learned = {bytes(node): self.book[node] for node in self._unsent if node in self.book}
             self._unsent = set()
-            await channel.send(Call(self.name, frozenset(self.jobs()), learned, operation))
-            reply = await channel.expect(Reply)
+            await channel.send(HostCall(self.name, frozenset(self.jobs()), learned, operation))
+            reply = await channel.expect(HostReply)
             self._note_status(reply)
             if reply.failure is not None:
                 raise reply.failure.error()
@@ -107,7 +107,7 @@ class Guest:
             raise
         return channel, reply.value
 
-    def _note_status(self, reply: Reply) -> None:
+    def _note_status(self, reply: HostReply) -> None:
         self.own_addresses, self.peers = reply.addresses, frozenset(map(NodeId, reply.connected))
         for node, addresses in reply.connected.items():
             if addresses:

@@ -22,7 +22,7 @@ from ..streams.inbound import stream_over
 from ..transport import Libp2pTransport
 from . import messages
 from .channel import Channel, connect, relay
-from .messages import Call, Failure, Gossip, Incoming, Reply
+from .messages import ForwardedGossip, HostCall, HostFailure, HostReply, Incoming
 from .topics import SharedTopics
 
 GOSSIP_QUEUE_MAX = 1_024  # messages that wait for one guest; a suspended guest loses the rest
@@ -73,7 +73,7 @@ class Host:
         try:
             with await connect(guest) as channel:
                 await channel.send(Incoming(peer, protocol, payload))
-                reply = await channel.expect(Reply)
+                reply = await channel.expect(HostReply)
         finally:
             self._count(-1)
         if reply.failure is not None:
@@ -102,7 +102,7 @@ class Host:
 
     async def answer(self, channel: Channel) -> None:
         """One call of a guest."""
-        call = await channel.expect(Call)
+        call = await channel.expect(HostCall)
         for node, addresses in call.learned.items():
             self.transport.learn(NodeId(node), addresses)
         if isinstance(call.operation, messages.Attach):
@@ -113,15 +113,15 @@ class Host:
         try:
             await self._carry_out(channel, call.operation)
         except CyxError as error:
-            await channel.send(self._reply(failure=Failure.of(error)))
+            await channel.send(self._reply(failure=HostFailure.of(error)))
         finally:
             self._count(-1)
 
-    async def _attach(self, channel: Channel, call: Call, attach: messages.Attach) -> None:
+    async def _attach(self, channel: Channel, call: HostCall, attach: messages.Attach) -> None:
         if attach != messages.Attach(messages.VERSION, self.identity):
             text = f"{self.folder.parent} is in use by a process with another key, network or cyxnode release"
             error = LocalError(text, field="data dir", fix="end that process, or use another identity with --name")
-            return await channel.send(self._reply(failure=Failure.of(error)))
+            return await channel.send(self._reply(failure=HostFailure.of(error)))
         self._guests[call.guest] = call.jobs
         try:
             await channel.send(self._reply(peers=True))
@@ -148,11 +148,11 @@ class Host:
                 await channel.send(self._reply(peers=True))
 
     async def _forward_gossip(self, channel: Channel, topic: str) -> None:
-        sender, receiver = trio.open_memory_channel[Gossip](GOSSIP_QUEUE_MAX)
+        sender, receiver = trio.open_memory_channel[ForwardedGossip](GOSSIP_QUEUE_MAX)
 
         def listener(message: GossipMessage) -> None:
             with suppress(trio.WouldBlock):
-                sender.send_nowait(Gossip(message.author, message.forwarder, message.data))
+                sender.send_nowait(ForwardedGossip(message.author, message.forwarder, message.data))
 
         async def forward() -> None:
             with suppress(PeerUnreachable):
@@ -165,14 +165,14 @@ class Host:
             await channel.wait_closed()
             nursery.cancel_scope.cancel()
 
-    def _reply(self, value: bytes = b"", failure: Failure | None = None, *, peers: bool = False) -> Reply:
+    def _reply(self, value: bytes = b"", failure: HostFailure | None = None, *, peers: bool = False) -> HostReply:
         """With `peers` it also says where the connected peers are, for the guest that becomes the next host."""
         known = self.transport.known_addresses
         connected = {bytes(node): known(node) if peers else () for node in self.transport.connected()}
-        return Reply(value, failure, self.transport.addresses(), connected)
+        return HostReply(value, failure, self.transport.addresses(), connected)
 
 
-async def _relay(channel: Channel, stream: Stream, opening: Reply | None = None) -> None:
+async def _relay(channel: Channel, stream: Stream, opening: HostReply | None = None) -> None:
     try:
         if opening is not None:
             await channel.send(opening)

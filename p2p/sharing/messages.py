@@ -39,7 +39,7 @@ class Publish(_Message, frozen=True):
 
 
 class Subscribe(_Message, frozen=True):
-    """`Gossip` follows the reply until the connection closes."""
+    """`ForwardedGossip` follows the reply until the connection closes."""
 
     topic: str
 
@@ -52,7 +52,7 @@ class Request(_Message, frozen=True):
 
 
 class OpenStream(_Message, frozen=True):
-    """`Frame` and `End` follow the reply, in both directions."""
+    """`StreamFrame` and `End` follow the reply, in both directions."""
 
     node: NodeId
     protocol: str
@@ -61,7 +61,7 @@ class OpenStream(_Message, frozen=True):
 Operation = Attach | Refresh | Connect | Publish | Subscribe | Request | OpenStream
 
 
-class Call(_Message, frozen=True):
+class HostCall(_Message, frozen=True):
     """Every call carries the guest's jobs and new addresses, so the host knows them before any peer can react."""
 
     guest: str  # the name of the guest's own socket
@@ -81,7 +81,7 @@ class Incoming(_Message, frozen=True):
     payload: bytes
 
 
-class Gossip(_Message, frozen=True):
+class ForwardedGossip(_Message, frozen=True):
     author: NodeId
     forwarder: NodeId
     data: bytes
@@ -92,7 +92,7 @@ class Gossip(_Message, frozen=True):
 _ERRORS: tuple[type[CyxError], ...] = (Refusal, RemoteError, PeerUnreachable, TransientError, LocalError)
 
 
-class Failure(msgspec.Struct, frozen=True):
+class HostFailure(msgspec.Struct, frozen=True):
     """An error on its way to the other process."""
 
     kind: int
@@ -100,25 +100,25 @@ class Failure(msgspec.Struct, frozen=True):
     peer: bytes = b""
 
     @staticmethod
-    def of(error: CyxError) -> Failure:
+    def of(error: CyxError) -> HostFailure:
         kind = next((index for index, known in enumerate(_ERRORS) if isinstance(error, known)), len(_ERRORS) - 1)
-        return Failure(kind, str(error), getattr(error, "peer", b""))
+        return HostFailure(kind, str(error), getattr(error, "peer", b""))
 
     def error(self) -> CyxError:
         kind = _ERRORS[self.kind]
         return kind(self.text, peer=self.peer) if issubclass(kind, RemoteError) else kind(self.text)
 
 
-class Reply(_Message, frozen=True):
+class HostReply(_Message, frozen=True):
     """The host adds its status to every reply."""
 
     value: bytes = b""
-    failure: Failure | None = None
+    failure: HostFailure | None = None
     addresses: tuple[str, ...] = ()
     connected: Addresses = {}
 
 
-class Frame(_Message, frozen=True):
+class StreamFrame(_Message, frozen=True):
     data: bytes
 
 
@@ -126,4 +126,4 @@ class End(_Message, frozen=True):
     """The clean end of one direction. A connection that closes without it is a broken stream."""
 
 
-Message = Call | Incoming | Gossip | Reply | Frame | End
+Message = HostCall | Incoming | ForwardedGossip | HostReply | StreamFrame | End

@@ -22,7 +22,7 @@ from ..transport import Libp2pTransport
 from .channel import Channel, ChannelStream, listen
 from .guest import Guest
 from .host import Host, Jobs
-from .messages import Failure, Incoming, Reply
+from .messages import HostFailure, HostReply, Incoming
 from .topics import SharedTopics
 
 if TYPE_CHECKING:
@@ -176,9 +176,9 @@ class SharedTransport:
             await stream.close()
         elif (handler := self._handlers.get(incoming.protocol)) is not None:
             try:
-                reply = Reply(await handler(incoming.peer, incoming.payload))
+                reply = HostReply(await handler(incoming.peer, incoming.payload))
             except CyxError as error:
-                reply = Reply(failure=Failure.of(error))
+                reply = HostReply(failure=HostFailure.of(error))
             await channel.send(reply)
 
     # the port

@@ -26,9 +26,9 @@ from ...protocol.limits.data import STORED_MAX_BYTES
 from ...protocol.limits.shared import MICRO
 from ...protocol.ports.machine import Blob, BlobFile, Clock
 from ..limits.transport import DISK_SPARE_BYTES
-from .held import END, Held, belong, length_of
+from .backends import BlobStorage, FolderStorage, MemoryStorage
 from .intake import Source, chunks_of, chunks_of_stream, size_of
-from .shelves import Folder, Memory, Shelf
+from .stored_blob import END, StoredBlob, belong, length_of
 
 _log = structlog.get_logger()
 _PART, _NEW, _LINK = ".part", ".new", ".link"
@@ -47,9 +47,9 @@ class _NewBlob:
 class BlobStore:
     """The port Store over a shelf. `quota_bytes` bounds everything on it."""
 
-    def __init__(self, shelf: Shelf, quota_bytes: int, clock: Clock) -> None:
+    def __init__(self, shelf: BlobStorage, quota_bytes: int, clock: Clock) -> None:
         self._shelf, self._quota, self._clock = shelf, quota_bytes, clock
-        self._held: dict[str, Held] = {}
+        self._held: dict[str, StoredBlob] = {}
         self._numbers = count()
         self._putting = 0
         """Bytes on the shelf that are of no blob yet."""
@@ -72,7 +72,7 @@ class BlobStore:
         if is_cid(cid) and length >= END.size:
             until_ms, spare_ms, size = END.unpack(self._shelf.read(name, length - END.size, END.size))
             if size <= STORED_MAX_BYTES and length_of(size) == length:
-                self._held[cid] = Held(size, until_ms, spare_ms, looked=not part)
+                self._held[cid] = StoredBlob(size, until_ms, spare_ms, looked=not part)
                 return
         if is_cid(cid) or name.endswith(_NEW):
             _log.info("blob_unfinished", name=name, bytes=length)
@@ -182,7 +182,7 @@ class BlobStore:
 
     def _name(self, name: str, cid: str, size: int, until_ms: int) -> None:
         """What was put is a blob from now on, unless it was one before."""
-        held = self._held.setdefault(cid, Held(size, until_ms, 0, looked=False))
+        held = self._held.setdefault(cid, StoredBlob(size, until_ms, 0, looked=False))
         if not held.whole:
             self._shelf.remove(cid + _PART)
             self._shelf.rename(name, cid)
@@ -265,7 +265,7 @@ class BlobStore:
             self._demote(cid, held)
         return chunk
 
-    def _demote(self, cid: str, held: Held) -> None:
+    def _demote(self, cid: str, held: StoredBlob) -> None:
         """A whole blob is a part from now on, or gone if somebody has removed its file."""
         held.looked = held.sure = False
         try:
@@ -273,7 +273,7 @@ class BlobStore:
         except LocalError:
             del self._held[cid]
 
-    def _chunk(self, name: str, held: Held, index: int) -> bytes | None:
+    def _chunk(self, name: str, held: StoredBlob, index: int) -> bytes | None:
         chunk = self._shelf.read(name, index * CHUNK_BYTES, held.chunk_bytes(index))
         leaf = self._shelf.read(name, held.size + index * LEAF_BYTES, LEAF_BYTES)
         return chunk if leaf_of(chunk) == leaf else None
@@ -298,7 +298,7 @@ class BlobStore:
         if cid not in self._held:
             self._check_room(length_of(size) - size + wanted)
             self._shelf.write(cid + _PART, size, leaves + END.pack(until_ms, 0, size))
-            self._held[cid] = Held(size, until_ms, 0, looked=True, sure=True, missing=set(range(chunks_in(size))))
+            self._held[cid] = StoredBlob(size, until_ms, 0, looked=True, sure=True, missing=set(range(chunks_in(size))))
         held = self._held[cid]
         held.bringing += 1
         held.promised += wanted
@@ -317,7 +317,7 @@ class BlobStore:
             held.bringing -= 1
             held.promised -= wanted
 
-    async def _look(self, cid: str, held: Held) -> None:
+    async def _look(self, cid: str, held: StoredBlob) -> None:
         """Which chunks of a part have to be written."""
         missing = set()
         for index in range(chunks_in(held.size)):
@@ -343,7 +343,7 @@ class BlobStore:
             self._complete(cid, held)
         return True
 
-    def _complete(self, cid: str, held: Held) -> None:
+    def _complete(self, cid: str, held: StoredBlob) -> None:
         if held.whole:
             self._shelf.rename(cid + _PART, cid)
 
@@ -361,7 +361,7 @@ class BlobStore:
             held.spare_ms = until_ms
             self._note(cid, held)
 
-    def _note(self, cid: str, held: Held) -> None:
+    def _note(self, cid: str, held: StoredBlob) -> None:
         end = END.pack(held.until_ms, held.spare_ms, held.size)
         self._shelf.write(self._place(cid, held), held.bytes - END.size, end)
 
@@ -375,7 +375,7 @@ class BlobStore:
                 self._shelf.remove(name + _LINK)
                 del self._links[name]
 
-    def _place(self, cid: str, held: Held) -> str:
+    def _place(self, cid: str, held: StoredBlob) -> str:
         return cid if held.whole else cid + _PART
 
     def _check_room(self, count: int, *, promised: int = 0) -> None:
@@ -399,9 +399,9 @@ class BlobStore:
 
 def file_store(folder: Path, quota_bytes: int, clock: Clock, others: Callable[[], Iterable[Path]] = tuple) -> BlobStore:
     """A store whose blobs are files of a folder that nobody else writes to. It also finds whole blobs in `others`."""
-    return BlobStore(Folder(folder, others), quota_bytes, clock)
+    return BlobStore(FolderStorage(folder, others), quota_bytes, clock)
 
 
 def memory_store(quota_bytes: int, clock: Clock) -> BlobStore:
     """A store for simulated nodes and for tests."""
-    return BlobStore(Memory(), quota_bytes, clock)
+    return BlobStore(MemoryStorage(), quota_bytes, clock)

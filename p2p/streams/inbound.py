@@ -16,7 +16,7 @@ from ...protocol.errors import CyxError, LocalError
 from ...protocol.limits.shared import INBOUND_STREAMS_MAX
 from ...protocol.ports.transport import RequestHandler, Stream, StreamHandler
 from ...protocol.units import NodeId, base58
-from ..door.buckets import Buckets
+from ..admission.buckets import Buckets
 from ..limits.transport import (
     PROTOCOL_MAX_CHARS,
     STREAMS_PER_PEER,

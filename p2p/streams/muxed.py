@@ -8,7 +8,7 @@ from libp2p.network.stream.exceptions import StreamEOF
 from libp2p.network.stream.net_stream import NetStream
 
 from ...protocol.errors import PeerUnreachable
-from ..cures.streams import forget
+from ..patches.streams import forget
 
 
 class MuxedStream:

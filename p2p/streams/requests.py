@@ -12,6 +12,7 @@ from enum import IntEnum
 import structlog
 import trio
 
+from ...protocol.causes import shortened
 from ...protocol.errors import CyxError, LocalError, PeerUnreachable, Refusal
 from ...protocol.limits.shared import FRAME_MAX_BYTES, REQUEST_TIMEOUT_S, RESPONSE_MAX_BYTES, TEXT_MAX_CHARS
 from ...protocol.ports.transport import RequestHandler, Stream
@@ -89,7 +90,7 @@ async def _handle(peer: NodeId, protocol: str, question: bytes, handler: Request
     try:
         reply = await handler(peer, question)
     except Refusal as refusal:
-        return _Status.REFUSED, str(refusal)[:TEXT_MAX_CHARS].encode()
+        return _Status.REFUSED, shortened(str(refusal)).encode()
     except CyxError as error:
         _log.warning("request_failed", peer=base58(peer), protocol=protocol, cause=str(error))
         return _Status.INTERNAL, b""

@@ -1,7 +1,6 @@
 """What can be asked of the program, as plain values. Several may go in one transaction, and then all happen or none.
 
-A deadline ends nothing: it permits anybody to send `Finish`. Sent twice, late, or after the end, each instruction finds
-another state or no account, and changes nothing.
+An instruction about a contract that is sent twice, or late, is refused and changes nothing.
 """
 
 from __future__ import annotations
@@ -9,8 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from ..units import JobId, Lamports, MicroCyx, NodeId
-from .accounts import Terms, Vote
-from .statements import Kind
+from .accounts import Terms
 
 Signatures = tuple[tuple[NodeId, bytes], ...]  # who signed, and the 64 bytes
 
@@ -40,7 +38,7 @@ class Stake:
 
 @dataclass(frozen=True, slots=True)
 class CheckIn:
-    """The signer can judge claims of this pool for the next 24 hours; with no memory, not any more."""
+    """The signer can judge claims of this pool for the next hour. With no memory, it is drawn for no later claim."""
 
     pool: bytes
     memory_mb: int
@@ -64,73 +62,33 @@ class CancelAwards:
 
 @dataclass(frozen=True, slots=True)
 class Claim:
-    """The signer has done `units`; `digest` is the sha256 of its claim's file. No units: it gives up."""
+    """The worker commits to the next `units` and locks a deposit. It replaces any open claim, whose deposit is lost.
+    `number` must be the contract's next, so that a transaction that is sent again cannot replace its own claim."""
 
     job: JobId
+    number: int
     units: int
-    fault: bool
-    digest: bytes
+    digest: bytes  # sha256 of the ClaimFile
 
 
 @dataclass(frozen=True, slots=True)
 class Seat:
-    """Let the program draw the jurors, while SlotHashes still holds the noted slot."""
-
-    job: JobId
-
-
-@dataclass(frozen=True, slots=True)
-class Redraw:
-    """Other jurors, for whoever needs their verdict."""
+    """Let the program draw the open claim's jury, while SlotHashes still holds the claim's slot."""
 
     job: JobId
 
 
 @dataclass(frozen=True, slots=True)
 class Judge:
-    """The verdict of jurors of the present draw."""
+    """The worker submits the approvals of exactly a majority of the jury. They pay the open claim."""
 
     job: JobId
-    kind: Kind
     signatures: Signatures
 
 
 @dataclass(frozen=True, slots=True)
-class JudgeInconclusive:
-    """The signer, who is the worker, shows that jurors found its claim neither right nor false. Together the signatures
-    are as many as RIGHT takes; at least one is `inconclusive`."""
-
-    job: JobId
-    inconclusive: Signatures
-    right: Signatures = ()
-
-
-@dataclass(frozen=True, slots=True)
-class CastVote:
-    """The signer, a juror of an open claim, says where it stands. It replaces the juror's earlier vote."""
-
-    job: JobId
-    vote: Vote
-
-
-@dataclass(frozen=True, slots=True)
-class Evict:
-    """End the registration with this number on the Roll: its owner was drawn for the claim and has not voted."""
-
-    job: JobId
-    place: int
-
-
-@dataclass(frozen=True, slots=True)
-class WithdrawClaim:
-    """The signer cannot show its claim, and pays `money.withdrawal_penalty` from its balance to keep its stake."""
-
-    job: JobId
-
-
-@dataclass(frozen=True, slots=True)
 class Accept:
-    """The signer shows that the buyer accepts `units` of its work."""
+    """The worker submits the buyer's signature, which pays for the contract's first `units`."""
 
     job: JobId
     units: int
@@ -138,23 +96,27 @@ class Accept:
 
 
 @dataclass(frozen=True, slots=True)
-class Object:
-    """The signer, who buys, holds this step of a claim that jurors carried to be false. Before they did, `signatures`
-    are those of jurors who have found it right so far: they answer for that as if they had carried it."""
+class Notice:
+    """The buyer leaves the worker one more claim, and may close the contract afterwards."""
 
     job: JobId
-    step: int
-    signatures: Signatures = ()
 
 
 @dataclass(frozen=True, slots=True)
-class Finish:
-    """Pay, close, return the rent."""
+class Close:
+    """Either party refunds what is not paid. An open claim loses its deposit."""
+
+    job: JobId
+
+
+@dataclass(frozen=True, slots=True)
+class Release:
+    """The buyer deletes the account of a closed contract, and gets the rent back."""
 
     job: JobId
 
 
 Instruction = (
-    Deposit | Withdraw | Stake | CheckIn | Start | Claim | Seat | Redraw | Judge | JudgeInconclusive | Accept | Object
-    | Finish | CastVote | Evict | WithdrawClaim | CancelAwards
+    Deposit | Withdraw | Stake | CheckIn | Start | CancelAwards | Claim | Seat | Judge | Accept | Notice | Close
+    | Release
 )  # fmt: skip

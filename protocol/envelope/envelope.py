@@ -13,7 +13,6 @@ from typing import Annotated, Generic, TypeVar
 import msgspec
 from msgspec import Meta
 
-from .. import stored
 from ..errors import RemoteError, VersionMismatch
 from ..limits.shared import RESPONSE_MAX_BYTES
 from ..messages import conversation, deal, presence, trade
@@ -24,7 +23,6 @@ from .identity import KeyPair, verify
 
 PROTOCOL_VERSION = 3
 """Raised when a signed message differs from the last release's (docs/versions.md)."""
-_OPINION_SINCE_VERSION = 2  # from which on an Opinion has today's fields and meaning
 
 M = TypeVar("M", bound=msgspec.Struct)
 M_co = TypeVar("M_co", bound=msgspec.Struct, covariant=True)
@@ -32,9 +30,8 @@ M_co = TypeVar("M_co", bound=msgspec.Struct, covariant=True)
 KINDS: dict[str, type[Message]] = {kind.__name__: kind for kind in (
     presence.Heartbeat, presence.Capability, presence.PeersRequest, presence.PeersAnswer,
     trade.Announce, trade.NoBid, trade.Bid, trade.Award,
-    deal.OrderRequest, deal.OrderAnswer, deal.Started, deal.Progress, deal.Cancel, deal.Claimed, deal.ClaimRequest,
-    deal.Summons, deal.Looking, deal.Opinion, deal.Accusation, deal.ShowRequest, deal.Shown,
-    deal.AcceptRequest, deal.AcceptAnswer,
+    deal.OrderRequest, deal.OrderAnswer, deal.Started, deal.Progress, deal.Cancel, deal.Update, deal.ClaimRequest,
+    deal.Claimed, deal.Summons, deal.Looking, deal.Opinion, deal.ShowRequest, deal.Shown, deal.AcceptAnswer,
     conversation.Prompt, conversation.Stop, conversation.Piece, conversation.Answered,
 )}  # fmt: skip
 """All that travels in an envelope, by its name there."""
@@ -105,27 +102,9 @@ def _check_signature(envelope: Envelope, genesis: bytes) -> None:
         raise RemoteError(f"{envelope.kind}: the signature is wrong, or for another network", peer=envelope.sender)
 
 
-def seal_again(key: KeyPair, genesis: bytes, stored_envelope: bytes, kind: type[M]) -> bytes:
-    """An envelope of ours from the journal, under today's protocol version. Fields added since take their defaults."""
-    what = f"a stored {kind.__name__}"
-    return seal(key, genesis, stored.decode(stored.decode(stored_envelope, Envelope, what).body, kind, what))
-
-
 def open_as(data: bytes, genesis: bytes, kind: type[M], *, max_bytes: int = RESPONSE_MAX_BYTES) -> Signed[M]:
     """Open an envelope that must hold a `kind`."""
     signed = open_any(data, genesis, max_bytes=max_bytes)
     if not isinstance(signed.message, kind):
         raise RemoteError(f"expected {kind.__name__}, got {type(signed.message).__name__}", peer=signed.sender)
     return Signed(signed.sender, signed.message, data)
-
-
-def open_opinion(data: bytes, genesis: bytes) -> Signed[deal.Opinion]:
-    """Open a juror's opinion, also one that others have stored since before an upgrade: they cannot seal it again."""
-    try:
-        return open_as(data, genesis, deal.Opinion)
-    except VersionMismatch:  # its signature holds
-        envelope = codec.decode(data, Envelope, max_bytes=RESPONSE_MAX_BYTES)
-        if envelope.kind != "Opinion" or not _OPINION_SINCE_VERSION <= envelope.version < PROTOCOL_VERSION:
-            raise
-        message = codec.decode(envelope.body, deal.Opinion, max_bytes=RESPONSE_MAX_BYTES)
-        return Signed(NodeId(envelope.sender), message, data)

@@ -14,20 +14,21 @@ from hashlib import sha256
 from ..contract.accounts import Terms
 from ..contract.footprint import fetch_s
 from ..contract.pools import is_large, precision_of
-from ..contract.statements import FLOAT32, award_message, job_id
+from ..contract.pricing import JobSize, price_with_fees
+from ..contract.statements import award_message, job_id
 from ..envelope.envelope import Signed, open_as
 from ..envelope.identity import verify
 from ..errors import RemoteError
 from ..limits import trade as limits
 from ..limits.data import LOAD_MB_PER_S, LOADED_AT_ONCE_MB
 from ..limits.shared import GOSSIP_MESSAGE_MAX_BYTES, MICRO, SLOT_MS
+from ..messages.fields import COUNT_MAX
 from ..messages.trade import Announce, Award, Bid
 from ..units import JobId, JobKind, MicroCyx, NodeId
 
 TRUST_HALF_MICRO_CYX = 1_000 * MICRO  # of paid work at which a record without a failure counts one half
 MB = 1_000_000
 BF16_TRIAL_FACTOR = 4  # the trial of a bf16 order also computes float32 gradients, which a GPU does far slower
-GRACE_MS = 600_000  # for the work, beyond twice the time that was bid
 
 
 def _lot(job: JobId, node: NodeId) -> int:
@@ -44,7 +45,7 @@ def cost(announce: Announce, bid: Bid) -> int:
     """What a bid costs the buyer in its own eyes, in micro-CYX."""
     whole = bid.done + bid.failed + TRUST_HALF_MICRO_CYX
     seconds_cost = announce.worth_micro_per_s * (bid.starts_in_ms + bid.work_ms) // 1_000
-    return bid.price * (2 * whole - bid.done) // whole + seconds_cost
+    return terms_of(announce, bid, 0).price * (2 * whole - bid.done) // whole + seconds_cost
 
 
 def longest_ms(announce: Announce) -> int:
@@ -56,12 +57,14 @@ def longest_ms(announce: Announce) -> int:
     computing_ms = max(limits.SLOWEST_LEAST_MS, limits.SLOWEST * 1_000 * announce.work_mflop // speed)
     fetch_s = limits.SLOWEST * announce.data_mb // limits.FETCH_MB_PER_S
     upload_s = limits.UPLOAD_S_PER_STATE_MB * max(0, announce.state_mb - 1)
+    upload_s += limits.UPLOAD_S_PER_SAVED_MB * (announce.saved_mb or 0)
     return computing_ms + 1_000 * min(limits.TRANSFERS_MAX_S, fetch_s + upload_s)
 
 
 def counts(announce: Announce, bid: Bid) -> bool:
     """Whether a bid can win at all."""
-    return bid.price <= announce.price_limit and bid.work_ms <= longest_ms(announce)
+    in_time = bid.upload_ms <= bid.work_ms <= longest_ms(announce)
+    return in_time and bid.price <= announce.price_limit and terms_of(announce, bid, 0).price <= announce.cost_limit
 
 
 def rank(job: JobId, announce: Announce, bid: Signed[Bid]) -> tuple[int, int, NodeId]:
@@ -79,12 +82,27 @@ def ranked(job: JobId, announce: Announce, bids: Iterable[Signed[Bid]]) -> list[
 
 
 def fetch_ms(announce: Announce, bid: Bid) -> int:
-    """For how long a worker fetches: at the least speed, but no longer than a minute, than the work is paid for, or
-    than SLOWEST times the download that its price includes."""
+    """For how long a slot waits for the data: at the least speed, but no longer than a minute, than the work is paid
+    for, or than SLOWEST times the download that its price includes."""
     at_least_speed = limits.FETCH_BEGINS_MS + announce.data_mb * MB * 1_000 // limits.DATA_LEAST_BYTES_PER_S
     return min(
         at_least_speed, max(limits.FETCH_LEAST_MS, bid.work_ms, limits.SLOWEST * 1_000 * fetch_s(announce.data_mb))
     )
+
+
+def slow_upload_ms(announce: Announce) -> int:
+    """How much longer than `fetch_ms` a buyer on a slow line may upload. The worker sells its slot meanwhile."""
+    return min(limits.SLOW_UPLOAD_MAX_MS, 1_000 * _uploaded_bytes(announce) // limits.BUYER_LEAST_BYTES_PER_S)
+
+
+def least_upload_bytes_per_s(announce: Announce, bid: Bid) -> int:
+    """The speed below which a worker gives a buyer up, since the data would not arrive in time."""
+    needed = 1_000 * _uploaded_bytes(announce) // (fetch_ms(announce, bid) + slow_upload_ms(announce))
+    return min(limits.DATA_LEAST_BYTES_PER_S, max(limits.BUYER_LEAST_BYTES_PER_S, needed))
+
+
+def _uploaded_bytes(announce: Announce) -> int:
+    return MB * max(0, announce.data_mb - announce.hub_mb)
 
 
 def unit_ms(announce: Announce, bid: Bid) -> int:
@@ -102,33 +120,47 @@ def attempt_ms(announce: Announce, bid: Bid) -> int:
 
 
 def trial_ms(announce: Announce, bid: Bid) -> int:
-    """For how long a buyer waits, from the question for the order to the start on the chain."""
+    """For how long a buyer waits, from the question for the order, or its last upload, to the start on the chain."""
     return fetch_ms(announce, bid) + attempt_ms(announce, bid)
 
 
+def size_of(announce: Announce) -> JobSize:
+    """The sizes from which a job's fee and instalments follow."""
+    return JobSize(
+        kind=announce.kind, pool=announce.pool, units=announce.units, work_mflop=announce.work_mflop,
+        state_mb=announce.state_mb, judged_mb=announce.judged_mb, hub_mb=announce.hub_mb,
+        saved_mb=announce.saved_mb or 0,
+    )  # fmt: skip
+
+
 def terms_of(announce: Announce, bid: Bid, slot: int) -> Terms:
-    """What the buyer signs when it awards `bid` in `slot`. A conversation is sold in the pool of its model, and never
-    judged. Its contract names the largest Roll, whose jurors sign no such claim: a model's own may be empty, and then a
-    worker could fill it with friends who do. Answers are paid by their weighed tokens, like those of a conversation."""
+    """What the buyer signs when it awards `bid` in `slot`. Answers are paid by their weighed tokens. A conversation
+    has no claims, so it has no jurors either."""
+    size, slot_ms = size_of(announce), announce.slot_ms or SLOT_MS
     units = min(max(1, announce.tokens), limits.UNITS_MAX) if announce.kind == "infer" else announce.units
-    slot_ms = announce.slot_ms or SLOT_MS
-    holds_slots = max(limits.AWARD_HOLDS_SLOTS * SLOT_MS, trial_ms(announce, bid)) // slot_ms
+    work_ms = max(0, bid.work_ms - bid.upload_ms)
+    count = size.instalments(work_ms, bid.upload_ms, announce.instalment_s)
+    min_jury = 0 if announce.kind == "converse" else announce.min_jury
+    fee = size.fee(bid.price, count) if min_jury else MicroCyx(0)
+    judging_slots = announce.judging_slots + 2 * size.judging_ms(bid.upload_ms, with_hub=True) // slot_ms
+    holds_slots = max(limits.AWARD_HOLDS_SLOTS * SLOT_MS, trial_ms(announce, bid) + slow_upload_ms(announce)) // slot_ms
     return Terms(
         number=announce.number,
-        pool=FLOAT32 if announce.kind == "converse" else announce.pool,
+        pool=announce.pool,
         spec_hash=announce.spec_hash,
-        price=MicroCyx(bid.price),
-        fee=MicroCyx(announce.fee),
+        price=price_with_fees(bid.price, fee, count),
+        fee=fee,
         units=units,
-        memory_mb=announce.memory_mb,
-        slots=min(limits.SLOTS_MAX, (2 * bid.work_ms + GRACE_MS) // slot_ms),
+        instalment=0 if announce.kind == "converse" else -(-units // count),
+        memory_mb=announce.juror_memory_mb,
+        min_jury=min_jury,
+        judging_slots=min(limits.SLOTS_MAX, judging_slots),
         last_slot=slot + bid.starts_in_ms // slot_ms + holds_slots,
+        work_price=MicroCyx(bid.price),
+        work_slots=min(COUNT_MAX, -(-work_ms // slot_ms)),
+        judged_mflop=size.judged_mflop,
+        fetch_mb=min(COUNT_MAX, size.fetch_mb(count)),
     )
-
-
-def bid_s(terms: Terms, slot_ms: int) -> float:
-    """The time that was bid, as far as a contract's deadline tells."""
-    return max(0, terms.slots * slot_ms - GRACE_MS) / 2_000
 
 
 def units_text(kind: JobKind, units: int, terms: Terms) -> str:

@@ -1,6 +1,6 @@
 """The receipt: one JSON file that verifies offline, years later, without us.
 
-Its readable fields follow from signed evidence: the award with all bids that it counted, the worker's claim, what
+Its readable fields follow from signed evidence: each award with all bids that it counted, the worker's claims, what
 jurors and buyer signed. `verify_receipt` recomputes each from the evidence. What nobody else signs (timeline,
 transactions) is covered by the buyer's signature over a digest per field, so one flipped bit is found and the field
 named. That the jurors were drawn by lot only the chain can tell: `cyxnode receipt verify --rpc` asks it.
@@ -21,13 +21,13 @@ from ..envelope.identity import KeyPair
 from ..errors import CyxError, LocalError
 from ..precision import guarantee
 from ..units import format_cyx
-from .frozen import receipt1, receipt2, receipt3, receipt4, receipt5, receipt6
+from .frozen import receipt1, receipt2, receipt3, receipt4, receipt5
 from .frozen.receipt2 import Evidence, ReceiptFormat, Settled
 
-RECEIPT_MAX_BYTES = 64 * 1024 * 1024  # a stage takes half a megabyte at most
-NEWEST, STAGED = receipt5.ReceiptFormat(), receipt6.ReceiptFormat()  # for one contract, and for a row of them
+RECEIPT_MAX_BYTES = 64 * 1024 * 1024  # a training of a million steps in 1,024 instalments takes about 12 MB
+NEWEST = receipt5.ReceiptFormat()
 _RELEASED = receipt2.ReceiptFormat(), receipt3.ReceiptFormat(), receipt4.ReceiptFormat()
-FORMATS: dict[int, ReceiptFormat] = {one.version: one for one in (*_RELEASED, NEWEST, STAGED)}
+FORMATS: dict[int, ReceiptFormat] = {one.version: one for one in (*_RELEASED, NEWEST)}
 
 
 def format_for(evidence: Evidence) -> ReceiptFormat:
@@ -106,14 +106,20 @@ def open_receipt(receipt: dict[str, Any]) -> Settled:
 
 def contract_receipts(receipt: dict[str, Any]) -> list[dict[str, Any]]:
     """Each contract of a verified receipt, in a form that `open_receipt` takes."""
-    shared = {"version": NEWEST.version, "network": receipt["network"]}
-    return [stage | shared for stage in receipt["stages"]] if "stages" in receipt else [receipt]
+    older = {"version": receipt3.ReceiptFormat.version, "network": receipt["network"]}
+    if receipt["version"] < NEWEST.version:
+        return [stage | older for stage in receipt["stages"]] if "stages" in receipt else [receipt]
+    earlier = [
+        evidence | older if "draw" in evidence else receipt | stage | {"evidence": evidence}
+        for stage, evidence in zip(receipt["stages"], receipt["evidence"]["earlier"], strict=False)
+    ]
+    return [*earlier, receipt]
 
 
 def guarantee_of(found: Settled) -> str:
     """What the verification behind a receipt guarantees. The precision decides that for trainings and predictions."""
     if not found.contract.right:
-        return "No jurors confirmed this result: the receipt proves only who signed it and what it cost."
+        return "This result is not verified: no jurors checked it. The receipt shows only who sold it and what it cost."
     if found.award.announce.kind == "infer":
         return "Jurors checked randomly selected responses against the same model file, which determines the precision."
     return guarantee(found.precision)
@@ -127,7 +133,10 @@ def _findings(receipt: dict[str, Any], found: Settled) -> list[str]:
         f"job id follows from buyer and job number {contract.terms.number}: {receipt['job']}",
         f"award recomputed from {len(award.ranking)} signed bids: {award.fault or _which(award.place)}",
     ]
-    if found.claim is not None:
+    instalments = found.instalments if isinstance(found, receipt5.Settled) else ()
+    if len(instalments) > 1:
+        lines.append(f"each of the {len(instalments)} claims names the hash of the one before it")
+    elif found.claim is not None and (jurors or not instalments):
         lines.append("the claim file matches the signed hash")
     if "compute_time_ms" in receipt["metrics"]:
         lines.append("the worker signed its compute time and other figures; they are its own statement")
@@ -135,13 +144,19 @@ def _findings(receipt: dict[str, Any], found: Settled) -> list[str]:
         lines.append(
             f"the worker signed response {receipt['result']['answer']}, its hash and its tokens; no juror verified it"
         )
-    if jurors:
-        lines.append(f"{len(jurors)} jurors signed {'RIGHT' if contract.right else contract.status}")
-    if contract.status == "PAID":
-        at_most = "at most " if award.announce.kind in ("infer", "converse") else ""
-        lines.append(f"the buyer accepted {contract.units} of {at_most}{contract.terms.units} units")
+    at_most = "at most " if award.announce.kind in ("infer", "converse") else ""
+    units = f"{contract.units} of {at_most}{contract.terms.units} units"
+    if instalments:
+        approved = (
+            f"{len(jurors)} jurors signed their approval" if jurors else "not verified: the job was sold without a jury"
+        )
+        lines.append(f"{approved}; {units} were paid" + f" in {len(instalments)} instalments" * (len(instalments) > 1))
+    else:
+        lines += [f"{len(jurors)} jurors signed {'RIGHT' if contract.right else contract.status}"] if jurors else []
+        lines += [f"the buyer accepted {units}"] if contract.status == "PAID" else []
     lines.append("payments: worker, jurors, treasury and refund add up")
-    return lines + (_stage_findings(receipt) if "stages" in receipt else [])
+    stages = receipt.get("stages", [])
+    return lines + (_stage_findings(receipt) if len(stages) > 1 or not all(one["chained"] for one in stages) else [])
 
 
 def _stage_findings(receipt: dict[str, Any]) -> list[str]:
@@ -150,7 +165,7 @@ def _stage_findings(receipt: dict[str, Any]) -> list[str]:
         units = f"units {stage['first_unit'] + 1} to {stage['first_unit'] + stage['units']['paid']}"
         began = "started from the final checkpoint of the previous stage" if number > 1 else "started the job"
         if not stage["chained"]:
-            began = "only the buyer attests its initial checkpoint: the worker gave no proof"
+            began = "only the buyer attests its initial checkpoint"
         lines.append(f"stage {number}: {units}, award and {len(stage['verified_by'])} jurors' signatures; {began}")
     cost = f"{format_cyx(total['paid_micro_cyx'])} CYX"
     return [*lines, f"{len(lines)} stages: {total['units']['paid']} of {total['units']['all']} units for {cost} in all"]

@@ -39,4 +39,6 @@ SIDES_MAX_BYTES = 64 * 1024**2  # what a worker tells of a step's edges. Those t
 STEPS_MAX = 1_000_000
 LEARNING_RATE_NANO_MAX = 10**10
 ACCUMULATION_MAX = 1_024  # batches of one step
+EVALUATIONS_MAX = 500  # of one training with `eval_steps`; its claims carry their metrics
+SAVED_MAX = 500  # checkpoints of one training with `save_steps`
 GPUS_MAX = 16  # of one job

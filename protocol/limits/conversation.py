@@ -16,7 +16,6 @@ CONVERSATION_IDLE_S = 600.0  # without a prompt for so long, the worker ends the
 PLACE_HELD_S = 15.0
 """For so long a node's place is kept for a buyer that asks nothing. Then whoever pays may have it; until somebody does,
 the buyer may come back."""
-SETTLED_BEFORE_S = 300.0  # before the contract's deadline the worker takes no further prompt, and is paid
 ANSWER_SILENT_S = 150.0  # a buyer that hears nothing for so long gives its worker up
 assert ANSWER_SILENT_S > MODEL_SERVER_BUSY_S + MODEL_SERVER_SILENCE_S, "a worker that waits would be given up"
 MODEL_TRIAL_LOAD_S = 2.0  # a conversation whose model takes longer to load starts without a trial

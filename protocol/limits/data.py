@@ -28,7 +28,9 @@ assert PLACE_WAIT_S < ANSWER_S, "nobody would hear that a source is busy"
 TRIES_MAX = 3  # of one source, without a new chunk between them
 RETRY_S = 0.5
 HUB_TIMEOUT_S = 30.0  # for a model hub's answer, and between two pieces of a file
-HUB_REDIRECTS_MAX = 4
+HUB_REDIRECTS_MAX = 20  # as huggingface_hub
+HUB_PAUSES_S = (1.0, 2.0, 4.0, 8.0, 8.0)  # before each retry that follows no new bytes; as huggingface_hub
+HUB_WAIT_MAX_S = 660.0  # for rate limits during one download: two of Hugging Face's five-minute windows
 ACCESS_SAMPLES, ACCESS_SAMPLE_BYTES = 8, 4_096  # of each gated file, by which a buyer proves that it can read the file
 LOAD_MB_PER_S = 50  # at which a worker is expected to check its data and load a model, before it tries the first step
 LOADED_AT_ONCE_MB = 1_024  # of memory that a worker fills within TRIAL_STARTS_MS

@@ -15,6 +15,8 @@ ALL_HAVE_SPOKEN_S = 12.0  # after its start a node asks NEAR_ASKED peers whether
 assert 1_000 * ALL_HAVE_SPOKEN_S > HEARTBEAT_LATEST_MS, "another one would not have been heard yet"
 NEAR_ASKED = 3
 PEERS_ASKED_MAX = 32  # nodes that one request may ask for by name
+DISPLAY_NAME_MAX_CHARS = 40
+SLOT_GROUPS_MAX = 8  # kinds of devices that one capability record lists
 RECORDS_MAX = 128  # Capability records and heartbeats in one PeersAnswer
 LOCATE_ASKED_MAX = 3  # nodes of its cell that are asked where a node is, besides bootstrap nodes
 LOCATE_AGAIN_S = 10.0  # before the same node is asked for again

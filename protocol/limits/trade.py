@@ -3,7 +3,9 @@
 from .shared import GOSSIP_MESSAGE_MAX_BYTES
 
 UNITS_MAX = 2**32 - 1
-SLOTS_MAX = 6_480_000  # for the work: 30 days
+SLOTS_MAX = 6_480_000  # of a judging time: 30 days
+INSTALMENT_S = 1_800  # of work in one claim, unless the buyer asks for less or judging takes longer
+INSTALMENTS_MAX = 1_024  # of one contract; a longer job has larger ones
 STEPS_CHECKED = 4  # by each juror
 # finding a worker
 ANNOUNCE_INTERVAL_S = 1.0
@@ -28,9 +30,13 @@ SILENT_WINNER_S = 2.0  # in which a winner must ask for spec and data, or say no
 STARTS_IN_MAX_S = 60.0  # who could begin only later does not count: the award would be valid for as long
 AWARD_HOLDS_SLOTS = 150  # after the winner could have begun: one minute, or as long as fetching and trying may take
 ROLL_LEAST = 20  # nodes with enough memory that a pool needs before its nodes bid; test networks set less
-DATA_LEAST_BYTES_PER_S = 1_000_000  # at which spec and data must come
+DATA_LEAST_BYTES_PER_S = 1_000_000  # at which spec and data must come while a slot waits for them
 FETCH_BEGINS_MS = 5_000  # for connecting, and for the order itself
 FETCH_LEAST_MS = 60_000  # what fetching may take, at least; more only where the work is paid for as long
+BUYER_LEAST_BYTES_PER_S = 100_000  # 0.8 Mbit/s: at which a buyer at home must upload
+SLOW_UPLOAD_MAX_MS = 900_000  # for which a worker goes on downloading after it has released the slot
+SLOW_UPLOADS_MAX = 2  # such downloads of one worker at a time
+HINT_MAX_CHARS = 256  # of the reason that a node gives for declining
 TRIAL_STARTS_MS = 10_000  # for the process that tries an order, and for the chain that confirms its start
 TRIAL_UNITS = 5
 """Units of the longest allowed time that a trial may take. The first one is done twice, then eight times while rounding
@@ -53,17 +59,19 @@ LARGE_POOL_MIN_MFLOP_PER_S = 50 * REFERENCE_MFLOP_PER_S  # about 4 TFLOP/s in la
 # transfers, as a bid counts them
 FETCH_MB_PER_S = 100  # at which a job's data is assumed to arrive; the slot is held meanwhile, and that time is paid
 UPLINK_DEFAULT_BYTES_PER_S = 2_500_000  # 20 Mbit/s, for a node that knows nothing better
-UPLOAD_MAX_S = 1_800  # a node that would upload longer for jurors and buyer does not bid
+UPLOAD_MAX_S = 5_400  # a node that would upload longer for one claim does not bid
 TRANSFERS_MAX_S = 2 * UPLOAD_MAX_S  # that a bid's time may include for fetching and uploading
-UPLOAD_S_PER_STATE_MB = 40  # of those: 13 states for each of three jurors and one for the buyer, at 1 MB/s
+UPLOAD_S_PER_STATE_MB = 61  # of those: 15 states for each of four jurors and one for the buyer, at 1 MB/s
+UPLOAD_S_PER_SAVED_MB = 6  # likewise for saved checkpoints: five copies, and writing them
+JUROR_FETCH_MB_PER_S = 5  # at which a judging time assumes that jurors download the data and the frozen weights
 RANKS_START_MS = 15_000  # more for a job on several slots: its processes are started anew, and connect
 FURTHER_RANK_PERCENT = 85  # of its own throughput, that each further slot is expected to add to a job
 GPU_STARTS_IN_MS = 15_000  # for a CUDA context and its kernels
 GPU_SMALL_MFLOP_PER_S, GPU_LAUNCHES_MAX_MS = 10_000, 10
 """A small step waits for kernel launches, so a GPU does it no faster than this, up to so long a step. Estimated."""
 # what judging costs a juror
-JUROR_COST_MICRO = 50_000  # to come at all; and JUROR_COST_MICRO_PER_MB for all that it fetches
-JUROR_COST_MICRO_PER_MB = 2_000
+JUROR_COST_MICRO = 25_000  # to come at all; and JUROR_COST_MICRO_PER_MB for all that it fetches
+JUROR_COST_MICRO_PER_MB = 1_000  # a reference core receives, decrypts and hashes 20 MB a second
 HUB_CHEAPER = 8  # times that a byte from a hub costs less than one from a peer: plain HTTPS, and kept for later jobs
 STATES_JUDGED = 13  # states that a juror fetches, as a rule, where they are too small to be judged on slices
 UNITS_COMPUTED = 8  # a juror's work in units: STEPS_CHECKED, some of them twice, and the claim's two ends
@@ -73,7 +81,8 @@ BF16_JUDGING_CPU, BF16_JUDGING_GPU = 2, 5
 computes it in float32 and in several ways in bf16, and on a GPU float32 takes 6 to 8 times as long as bf16."""
 PREFILL_SAVES = 15  # times that reading an answer is cheaper than writing it
 FEE_PRICE_MAX = 4  # times a reference core's price: no higher price of a job raises its fee further
-FEE_PRICE_SLACK = 5  # a node bids if the fee covers a fifth of its own price per step: it may be dearer than the jurors
+OVERSTATED = 3, 2  # a worker refuses a fee or a juror memory above three halves of its own estimate
+MEMORY_USUAL_MB = 1_024  # a juror memory that every node has, and that therefore is never too much
 JUDGING_LEAST_S = 600.0  # for which a juror computes at least; and JUDGING_PATIENCE times what its fee would pay
 JUDGING_PATIENCE = 10
 IGNORED_S = 600.0  # for which a node ignores a buyer whose order was not as announced, or whose awards came to nothing

@@ -1,4 +1,4 @@
-"""Verification of large training jobs: slices of states, the worker's checkpoints, and how long jurors wait."""
+"""Verification of large training jobs: slices of states, the worker's checkpoints, and transfers."""
 
 from .shared import FRAME_MAX_BYTES
 
@@ -20,20 +20,12 @@ PIECE_BYTES = 8 * 1024**2  # of a state or a result, in memory at a time
 IN_MEMORY_MAX_BYTES = 1024**2  # a larger part of a state is received into a file
 KEEPALIVE_INTERVAL_S = 10.0  # between two empty frames, which say that a state is still being rebuilt
 SHOWS_UNTHROTTLED = 128  # parts that one peer is shown at full speed; four steps take 40, or 80 if all fail
-# a juror's patience, for all states of one claim together
-WAITING_LEAST_S = 600.0
-WAITING_MICRO_PER_S = 200  # of the fee that buys one more second: the fee for a megabyte buys ten
-WAITING_MOST_S = 3 * 3_600.0
+WAITING_MOST_S = 3 * 3_600.0  # for one state that is being rebuilt
 PASSED_ON_FROM_BYTES = 16 * 10**6  # of a result: jurors ask one another for such weights before they ask the worker
 PASSED_ON_S = 600.0  # for which a juror still gives other jurors the states that it has verified
-UPLOAD_LEAST_BYTES_PER_S = 32_000  # from a worker to one juror: at this rate, waiting uses up none of its patience
-# votes on a claim that stays open
-UNASKED_SHARE = 3  # of the time between two draws: then a juror judges unasked, and votes
-POLLS_PER_DRAW = 5  # at least, in the time between two draws
-REGISTRATION_POLLS = 10  # after so many a juror checks that it has not been evicted
-VOTES_READ_S = 15.0  # between a worker's looks at the votes, once it could be slashed
-WITHDRAWAL_MARGIN_SHARE = 48  # of the time for showing: so long before its end a worker may withdraw its claim
-DRAWN_SAVED_AFTER_S = 5.0  # a claim that is approved sooner needs no copy of its drawn states
+UPLOAD_LEAST_BYTES_PER_S = 32_000  # at which a worker's blobs must reach a juror
+DRAWN_SAVED_AFTER_S = 5.0  # a last claim that is approved sooner needs no copy of its drawn states
+
 # work that costs more than its bid
 OVERRUN_TIMES = 4
 OVERRUN_LEAST_S = 60.0  # that it must be behind: more than a busy machine, a checkpoint or a validation explains

@@ -10,12 +10,13 @@ from typing import Annotated, Literal
 
 from msgspec import UNSET, Meta, UnsetType
 
-from ..limits.compute import LEARNING_RATE_NANO_MAX, METRICS_MAX
+from ..limits.compute import EVALUATIONS_MAX, LEARNING_RATE_NANO_MAX, METRICS_MAX, SAVED_MAX
 from ..limits.data import RANGE_CHUNKS, STORED_MAX_BYTES
 from ..limits.deal import CLAIM_MAX_BYTES, LOSSES_MAX, MOMENTS_MAX, PROOF_MAX, WORK_REPORT_MAX_BYTES
 from ..limits.shared import SPEC_MAX_BYTES
 from ..limits.trade import UNITS_MAX
 from ..limits.verification import SLICES_MAX
+from ..probe import PROBE_BYTES
 from ..units import Bytes32, CidText
 from .fields import Count, Evidence, JobMessage, Message, Micro, Millis, Ppm, Sig, Text
 
@@ -23,6 +24,7 @@ Leaf = Annotated[int, Meta(ge=0, le=UNITS_MAX)]  # 0 is the first state; unit n 
 PartName = Literal["w", "m", "v", "b", "g", "s"]
 """`tree.Part`. An answer to a prompt is the part 'w' of its leaf, and the others are empty."""
 Metrics = Annotated[tuple[Micro, ...], Meta(max_length=METRICS_MAX)]
+Evaluation = Annotated[tuple[Micro, ...], Meta(min_length=2, max_length=1 + METRICS_MAX)]  # a step, then its Metrics
 
 
 class OrderRequest(JobMessage, frozen=True):
@@ -50,7 +52,7 @@ class Moment(Message, frozen=True):
     step: Count
     epoch: Count
     batch_micro: Metrics  # of one batch; none of answers
-    validation_micro: Metrics  # held out; only where an epoch ended, or all of the work
+    validation_micro: Metrics  # held out; only where an evaluation was due
     learning_rate_nano: Annotated[int, Meta(ge=0, le=LEARNING_RATE_NANO_MAX)]
     epoch_micro: Metrics | UnsetType = UNSET  # means over the epoch's steps, where an epoch or a training ended
     elapsed_ms: Millis | UnsetType = UNSET  # the worker's training time so far
@@ -66,47 +68,90 @@ class Progress(JobMessage, frozen=True):
 
 
 class Cancel(JobMessage, frozen=True):
-    """The buyer wants no more. The worker claims what it has done, and is paid for that."""
+    """The buyer wants no more. The worker claims what it has done, and closes the contract."""
+
+
+class ByStep(Message, frozen=True):
+    """What an instalment of a training has brought for `save_steps` and `eval_steps`."""
+
+    saved: Annotated[tuple[CidText, ...], Meta(max_length=SAVED_MAX)] = ()
+    """A blob for each of its `TrainOrder.saved_steps`: see `saved_weights.py`."""
+    evaluations: Annotated[tuple[Evaluation, ...], Meta(max_length=EVALUATIONS_MAX)] = ()
+    """For a buyer that was away. No juror checks them."""
 
 
 class ClaimFile(Message, frozen=True):
-    """What the worker has done. Its sha256 is the digest on the chain."""
+    """What the worker has done in one instalment. Its sha256 is the digest on the chain."""
 
     spec_hash: Bytes32
     units: Leaf
-    charged: Leaf  # of the contract, as the chain has it: as many units; for answers, their weighed tokens
+    charged: Leaf  # the units that the chain pays: see `instalments.units_charged`
     root: Bytes32  # Merkle root of all leaves (`tree.Tree`), from the first state to the last unit
     losses: Annotated[bytes, Meta(max_length=4 * LOSSES_MAX)]  # float32, little-endian, at evenly spread leaves
     result: CidText  # weights, outputs, or answers
     result_bytes: Millis
-    ended: Text  # why before the last unit; empty when all is done
+    ended: Text  # why it stopped before the instalment's last unit; else empty
     report: Annotated[bytes, Meta(max_length=WORK_REPORT_MAX_BYTES)] | UnsetType = UNSET  # an encoded WorkReport
     report_signature: Sig | UnsetType = UNSET  # the worker's, over `receipt3.report_statement`
     reference_entries: Millis | UnsetType = UNSET
-    """Of a training, see `dead_steps.py`. Claims of protocol version 2 lack it, and their leaves cover no gradient."""
+    """Of a training, see `dead_steps.py`."""
+    previous: Bytes32 | UnsetType = UNSET  # the digest of the paid claim that it continues
+    state: CidText | UnsetType = UNSET  # of a training that has steps left: the parts of its last state, joined
+    fault: Literal["order"] | UnsetType = UNSET  # the next unit fails or is dead, so the job ends here
+    by_step: ByStep | UnsetType = UNSET  # absent if it would be empty
+    # With a 16th field msgspec would write a longer map header, and receipts would refuse every claim as not canonical.
+
+    @property
+    def saved(self) -> tuple[str, ...]:
+        return (self.by_step or ByStep()).saved
+
+    @property
+    def evaluations(self) -> tuple[tuple[int, ...], ...]:
+        return (self.by_step or ByStep()).evaluations
 
 
-class Claimed(JobMessage, frozen=True):
-    """From the worker to the buyer: it has claimed on the chain.
+class Approval(Message, frozen=True):
+    """A juror's signature over `statements.approval_message`."""
 
-    `opinions` are the envelopes of jurors who found it right, for the receipt of a buyer that was away. `first_proof`
-    leads from the first leaf to the root, where a training goes on from an earlier stage.
-    """
+    juror: Bytes32
+    signature: Sig
+
+
+class ApprovedClaim(Message, frozen=True):
+    """A paid claim with its evidence. A contract's history is a blob with a list of these, the oldest first."""
 
     file: Annotated[bytes, Meta(max_length=CLAIM_MAX_BYTES)]  # an encoded ClaimFile
-    opinions: Annotated[tuple[Evidence, ...], Meta(max_length=7)] = ()
-    first_proof: Annotated[tuple[Bytes32, ...], Meta(max_length=PROOF_MAX)] = ()
+    number: Count
+    approvals: Annotated[tuple[Approval, ...], Meta(max_length=7)]  # none where the work is sold unverified
+
+
+class Update(JobMessage, frozen=True):
+    """The worker tells the buyer that the contract has changed on the chain, or why it is about to close it."""
+
+    reason: Text = ""
+    opinions: Annotated[tuple[Evidence, ...], Meta(max_length=7)] = ()  # the jurors' envelopes, of a failed claim
 
 
 class ClaimRequest(JobMessage, frozen=True):
-    """A buyer that was away asks the worker, or a juror, for the claim. The answer is a Claimed."""
+    """The buyer asks the worker or a signer for a paid claim. The answer is a Claimed."""
+
+    digest: Bytes32
+
+
+class Claimed(JobMessage, frozen=True):
+    """A paid claim, with the approvals that the sender has."""
+
+    claim: ApprovedClaim
+    history: CidText | UnsetType = UNSET  # of the claims before it
+    former_opinions: Annotated[tuple[Evidence, ...], Meta(max_length=7)] = ()  # of a claim from before release 0.4.0
 
 
 class Summons(JobMessage, frozen=True):
-    """From a party to a juror that the program has drawn: here is the claim, come and look. The answer is a stream of
-    Looking, and at last an Opinion."""
+    """The worker asks a juror to verify the open claim. The answer is a stream of Looking, and at last an Opinion."""
 
+    number: Count
     file: Annotated[bytes, Meta(max_length=CLAIM_MAX_BYTES)]
+    history: CidText | UnsetType = UNSET  # of the claims before it
 
 
 class Looking(JobMessage, frozen=True):
@@ -114,25 +159,18 @@ class Looking(JobMessage, frozen=True):
 
 
 class Opinion(JobMessage, frozen=True):
-    """What a juror found. `signature` is over `statements.verdict_message` of the contract as it stood. Without a kind
-    the juror signs nothing, and says why: it was not shown what it asked for."""
+    """What a juror found. Only a valid claim is signed; nothing else counts on the chain. After `unavailable` the
+    juror may be asked again: something did not arrive, or its own machine failed."""
 
-    draw: Annotated[int, Meta(ge=1, le=6)]
-    kind: Literal[0, 2, 3, 4, 5]
-    unit: Leaf  # the false or inconclusive one; 0 when there is none
-    signature: Annotated[bytes, Meta(max_length=64)]
-    reason: Text
-
-
-class Accusation(JobMessage, frozen=True):
-    """From a juror to the buyer and the other jurors: a unit is false. Its states can be had from the accuser, too;
-    leaves and proofs say whether they are the worker's. The buyer alone is told why a juror signs nothing."""
-
-    opinion: Evidence  # the accuser's Opinion envelope
+    number: Count  # of the claim
+    status: Literal["valid", "invalid", "inconclusive", "unavailable"]
+    reason: Text = ""
+    signature: Annotated[bytes, Meta(max_length=64)] = b""  # over `statements.approval_message`
+    probe: Annotated[bytes, Meta(max_length=PROBE_BYTES)] = b""  # see `probe.py`
 
 
 class ShowRequest(JobMessage, frozen=True):
-    """A party or a juror asks for parts of a state."""
+    """A juror asks for parts of a state."""
 
     leaf: Leaf
     parts: Annotated[tuple[PartName, ...], Meta(min_length=1, max_length=5)]
@@ -151,15 +189,8 @@ class Shown(Message, frozen=True):
     loss: Annotated[bytes, Meta(max_length=4)] = b""
 
 
-class AcceptRequest(JobMessage, frozen=True):
-    """The worker asks the buyer to sign, so that it is paid at once. `opinions` are the envelopes of the jurors who
-    carried the claim; none where the work is sold without a jury."""
-
-    opinions: Annotated[tuple[Evidence, ...], Meta(max_length=7)]
-
-
 class AcceptAnswer(JobMessage, frozen=True):
-    """The buyer's signature under RIGHT for these units."""
+    """The buyer's signature over `statements.acceptance_message` for these units."""
 
     units: Count
     signature: Sig

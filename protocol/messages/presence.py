@@ -8,7 +8,7 @@ from typing import Annotated, Literal
 
 from msgspec import Meta
 
-from ..inference import ModelKind, ModelName
+from ..inference import LOCAL_KINDS, ModelKind, ModelName
 from ..limits.compute import (
     CONTEXT_MAX,
     DIMENSIONS_MAX,
@@ -17,7 +17,7 @@ from ..limits.compute import (
     PROMPT_TOKEN_UNITS,
 )
 from ..limits.conversation import TALKS_MAX
-from ..limits.presence import PEERS_ASKED_MAX, RECORDS_MAX
+from ..limits.presence import DISPLAY_NAME_MAX_CHARS, PEERS_ASKED_MAX, RECORDS_MAX, SLOT_GROUPS_MAX
 from ..limits.shared import ID_BYTES
 from ..units import Bytes32, Precision
 from .fields import Addresses, Amount, Count, Evidence, Message, Millis, Word
@@ -65,7 +65,18 @@ class ModelOffer(Message, frozen=True):
     @property
     def judged(self) -> bool:
         """Whether others can judge its answers, which takes logits. Otherwise they are sold in conversations alone."""
-        return self.kind in ("torch", "gguf") and not self.dimensions
+        return self.kind in LOCAL_KINDS and not self.dimensions
+
+
+class SlotGroup(Message, frozen=True):
+    """A node's slots with the same kind of device. It is shown to people, and no rule depends on it."""
+
+    kind: Literal["cpu", "cuda"]
+    model: Word  # of the GPU
+    slots: Count
+    memory_mb: Count  # that one of them has for jobs
+    busy: Count  # slots that run a job
+    paused: Count  # slots that take none
 
 
 class Capability(Message, frozen=True):
@@ -85,6 +96,9 @@ class Capability(Message, frozen=True):
     bf16_mflop_per_s: Count = 0  # as mflop_per_s, which is for float32; 0: it does not compute in bf16
     disk_mb: Count = 0  # free for a job's data and checkpoints
     uplink_kb_per_s: Count = 0
+    display_name: Annotated[str, Meta(max_length=DISPLAY_NAME_MAX_CHARS)] = ""  # chosen by its owner, and not unique
+    hardware: Annotated[tuple[SlotGroup, ...], Meta(max_length=SLOT_GROUPS_MAX)] = ()
+    judge_only: bool = False
 
     def throughput(self, precision: Precision) -> int:
         """MFLOP/s in a precision; 0 if the node does not support it."""

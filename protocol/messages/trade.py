@@ -13,7 +13,15 @@ from msgspec import UNSET, Meta, UnsetType
 
 from ..limits.compute import GPUS_MAX
 from ..limits.shared import SLOT_MS, SLOT_MS_MIN
-from ..limits.trade import ANNOUNCE_MAX_BYTES, BID_MAX_BYTES, BIDS_COUNTED_MAX, UNITS_MAX
+from ..limits.trade import (
+    ANNOUNCE_MAX_BYTES,
+    BID_MAX_BYTES,
+    BIDS_COUNTED_MAX,
+    HINT_MAX_CHARS,
+    INSTALMENT_S,
+    SLOTS_MAX,
+    UNITS_MAX,
+)
 from ..units import Bytes32, JobKind
 from .fields import Addresses, Amount, Count, JobMessage, Message, Millis, Sig, Word
 
@@ -39,8 +47,12 @@ class Announce(Message, frozen=True):
     memory_mb: Count
     region: Word
     device: Literal["", "cpu", "cuda"]  # on which it has to be computed; empty: on any
-    price_limit: Amount
-    fee: Amount  # of one juror
+    price_limit: Amount  # for the work: see `Bid.price`
+    cost_limit: Amount  # for the contract's price, which includes the jurors' fees
+    juror_memory_mb: Annotated[int, Meta(ge=1, le=2**31 - 1)]  # what the order needs; `memory_mb` may ask for more
+    min_jury: Annotated[int, Meta(ge=0, le=7)]  # 0: the work is paid unverified
+    instalment_s: Annotated[int, Meta(ge=1, le=INSTALMENT_S)]
+    judging_slots: Annotated[int, Meta(ge=1, le=SLOTS_MAX)]  # before the estimated transfers and computing are added
     worth_micro_per_s: Amount  # what a second is worth to the buyer: 0 to take the cheapest, however slow
     addresses: Addresses
     tokens: Millis = 0  # weighed, of the longest answers to all prompts, or of a conversation
@@ -49,6 +61,7 @@ class Announce(Message, frozen=True):
     """The slot time that the buyer has measured, by which the award's times become slots. Absent for SLOT_MS."""
     gpus: Annotated[int, Meta(ge=2, le=GPUS_MAX)] | UnsetType = UNSET  # absent for one; `memory_mb` is that of each
     access: Bytes32 | UnsetType = UNSET  # `hub.access_proof`; absent unless the order has gated files
+    saved_mb: Count | UnsetType = UNSET  # of all checkpoints that a training saves on its way; absent for none
 
     @property
     def ranks(self) -> int:
@@ -69,8 +82,8 @@ class Reason(IntEnum):
     MODEL = 7
     DISK = 8
     PURSE = 9  # the buyer's purse does not cover it
-    FEE = 10  # a juror would spend more than it is paid
-    ROLL = 11  # too few nodes could judge it
+    FEE = 10  # the jurors' fee, memory or judging time would put the worker's deposit at risk
+    ROLL = 11  # too few live nodes could judge it
     SLOW = 12  # the node, its uplink or the buyer's data is too slow
     ORDER = 13  # it is not what was announced, or cannot be computed or judged
     CHAIN = 14
@@ -83,17 +96,18 @@ class NoBid(JobMessage, frozen=True):
     """A node that was asked does not bid, and why. For the buyer's eyes: gossiped once for each job."""
 
     reason: Reason
-    hint: Annotated[str, Meta(max_length=120)]
+    hint: Annotated[str, Meta(max_length=HINT_MAX_CHARS)]
 
 
 class Bid(JobMessage, frozen=True):
     """An offer to do the whole job. One for each node and job: the first one counts."""
 
-    price: Amount
+    price: Amount  # for the work; the jurors' fees follow from it and are added (`ranking.terms_of`)
     starts_in_ms: Count  # until it could begin to fetch: 0 when idle
-    work_ms: Millis  # from the start to the claim
+    work_ms: Millis  # for fetching, computing and the last upload
     done: Amount
     failed: Amount  # its record as its purse on the chain says it; the buyer looks that up for whom it awards
+    upload_ms: Millis = 0  # of one claim's states, to jurors and buyer
 
 
 class Award(JobMessage, frozen=True):

@@ -6,20 +6,20 @@ is bounded here.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
+from enum import Enum
 from typing import Annotated, Protocol
 
 from msgspec import Meta
 
-from ..contract.accounts import Contract
-from ..contract.statements import Kind
 from ..inference import Generated, InferenceCheck, InferTask, TokensGenerated
 from ..limits.compute import METRICS_MAX
 from ..limits.deal import LOSSES_MAX
 from ..messages.deal import ClaimFile, Leaf, Metrics
 from ..messages.presence import ModelOffer
+from ..probe import PROBE_BYTES
 from ..slots import DeviceSlot, Placement
 from ..tree import Part, ShownState
 from ..units import Buffer, Bytes32
@@ -32,7 +32,8 @@ FileOffset = Annotated[int, Meta(ge=0, lt=2**56)]
 class Order:
     """What is to be computed: an encoded order (`protocol/order.py`), and the blobs that it names, by CID.
 
-    The checkpoints of work for a `job` outlive its session: the next one goes on from them.
+    The checkpoints of work for a `job` outlive its session: the next one goes on from them. `job` is a contract's id;
+    from its second instalment on, four more bytes follow.
     """
 
     encoded: bytes
@@ -42,7 +43,7 @@ class Order:
 
 
 @dataclass(frozen=True, slots=True)
-class Attempt:
+class TrialResult:
     """What the first unit has shown, before anything binds the worker."""
 
     unit_ms: int
@@ -52,6 +53,7 @@ class Attempt:
     judged_bytes: int = 0  # of the data: what a juror fetches at most
     tokens: int = 0  # weighed, of the longest answers
     memory_bytes: int = 0  # the peak that follows from the order; 0 if it is unknown
+    saved_bytes: int = 0  # of all checkpoints that the order asks for
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +77,7 @@ class BatchDone:
     metrics_micro: Metrics  # in the order of the program's, the loss first
     step_time_us: int
     learning_rate_nano: int
-    validation_micro: Metrics | None = None  # held out, where an epoch or all of the work has ended
+    validation_micro: Metrics | None = None  # held out, where an evaluation was due
     epoch_micro: Metrics = ()  # there too: the means of `metrics_micro` over the epoch
     elapsed_ms: int = 0  # since this training process began its steps
     checkpoint: SavedCheckpoint | None = field(default=None, compare=False)  # the latest one
@@ -90,20 +92,40 @@ class WorkDone:
     losses: Annotated[bytes, Meta(max_length=4 * LOSSES_MAX)]
     result: Buffer  # weights, outputs, or answers
     fault: bool  # the order's: nobody can compute the next unit, or it is a dead step
-    ended: str  # why before the last unit; empty when all is done
+    ended: str  # why before the last unit that was asked for; else empty
     metric_names: Annotated[tuple[str, ...], Meta(max_length=METRICS_MAX)] = ()  # of a training's `metrics_micro`
     reference_entries: Annotated[int, Meta(ge=0, le=2**53)] = 0  # of a training, see `dead_steps.py`
 
 
+class ClaimStatus(Enum):
+    """What a juror can find. The values are those of an `Opinion`."""
+
+    VALID = "valid"
+    INVALID = "invalid"
+    INCONCLUSIVE = "inconclusive"  # no unit is false, but one cannot be judged or lies just beyond its tolerance
+    UNAVAILABLE = "unavailable"  # a state was not provided
+
+
+@dataclass(frozen=True, slots=True)
+class JudgingTask:
+    """A claim to verify, and what the chain has drawn for it."""
+
+    claim: ClaimFile
+    drawn: tuple[int, ...]  # the units to check
+    seed: bytes  # of the draw: all jurors choose the same slices by it
+    probe_key: bytes  # see `probe.py`; the probe is taken in the first drawn unit
+    pool: bytes
+    memory_mb: int
+
+
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """What a juror found: nothing against the claim, a false unit, a unit just beyond its tolerance (INCONCLUSIVE), or
-    that it was not shown what it asked for."""
+    """What a juror found. A valid one has a probe and, of a training, the sizes of a state's four parts."""
 
-    kind: Kind | None  # RIGHT, FALSE, OVERLOOKED or INCONCLUSIVE; None: not shown, so nothing is signed
-    unit: Leaf  # the false or inconclusive one; 0 when there is none
-    reason: str
-    withheld: bool = False  # nothing is signed because of the worker, and not of the order or the juror
+    status: ClaimStatus
+    reason: str = ""
+    probe: Annotated[bytes, Meta(max_length=PROBE_BYTES)] = b""
+    state_sizes: Annotated[tuple[FileOffset, ...], Meta(max_length=4)] = ()
 
 
 class Show(Protocol):
@@ -113,17 +135,24 @@ class Show(Protocol):
 
 
 class WorkSession(Protocol):
-    """One order in one single-use, sandboxed process, which stays until its claim is judged. Raises LocalError when
+    """One order in one single-use, sandboxed process, for one instalment. Raises LocalError when
     the order is invalid, ExecutionFailed when the computation died."""
 
-    async def attempt(self) -> Attempt:
+    async def attempt(self) -> TrialResult:
         """Compute the first unit, and forget it."""
 
-    async def work(self, emit: Callable[[BatchDone], Awaitable[None]]) -> WorkDone:
-        """Compute until the last unit, until one fails, or until `stop`."""
+    async def work(self, emit: Callable[[BatchDone], Awaitable[None]], units: int = 0) -> WorkDone:
+        """Compute the order's first `units` (0: all), or until one fails, or until `stop`."""
 
     async def repeat(self, units: int) -> WorkDone:
         """Compute the first `units` once more, as they were claimed before a crash, so that they can be shown."""
+
+    async def recheck(self, units: Sequence[int]) -> str:
+        """Judge these units of the finished work as a juror would, with other kernels. Returns why jurors may refuse
+        them, or nothing."""
+
+    async def probes(self, unit: int, keys: Sequence[bytes]) -> tuple[bytes, ...]:
+        """The probe of a finished unit for each key (`probe.py`); empty ones where the order has none."""
 
     def stop(self) -> None:
         """End `work` after the unit that it is at; what is done can be claimed."""
@@ -158,9 +187,10 @@ class Compute(Protocol):
         """Delete what sessions have left on disk for the jobs of which this is true."""
 
     def work(self, order: Order) -> AbstractAsyncContextManager[WorkSession]: ...
-    async def judge(self, order: Order, claim: ClaimFile, result: Buffer, contract: Contract, show: Show) -> Finding:
-        """Check the units that the contract's seed has drawn, and `result` against the claim; after an objection, only
-        the unit that it names. Hostile states are a finding, not an error."""
+    async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: Show) -> Finding:
+        """Check the drawn units of an instalment's order, and `result` against the claim. Only the first and the last
+        leaf are asked for, and both ends of the drawn units and of the last one. Hostile states are a finding, not an
+        error."""
 
 
 class InferenceSession(Protocol):

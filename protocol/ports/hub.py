@@ -13,6 +13,10 @@ class HubFailed(TransientError):
     """A file could not be had from a hub. Neither buyer nor node is to blame for that."""
 
 
+class HubBusy(HubFailed):
+    """The hub may serve the file after a pause."""
+
+
 class WeightHub(Protocol):
     """One hub that the node's operator allows."""
 
@@ -20,5 +24,6 @@ class WeightHub(Protocol):
     def has_token(self) -> bool:
         """Whether the operator lets it download gated files."""
 
-    def download(self, file: HubFile) -> AsyncGenerator[bytes, None]:
-        """Exactly `file.size` bytes, in pieces; the caller verifies their hash. Raises HubFailed."""
+    def download(self, file: HubFile, *, wait: bool = True) -> AsyncGenerator[bytes, None]:
+        """Exactly `file.size` bytes, in pieces; the caller verifies their hash. Raises HubFailed. Without `wait`, it
+        raises HubBusy instead of pausing before the first byte."""

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Protocol
 
 from ..contract import instructions
 from ..contract.accounts import Config, Contract, Purse, Roll, Wallet
 from ..units import JobId, NodeId
 from .machine import Journal
+
+Faucet = Callable[[int], Awaitable[str]]
+"""Brings the signer's wallet up to so many micro-CYX of test money, and adds SOL if that is short. Returns why not, if
+it is refused."""
 
 
 class Ledger(Protocol):
@@ -48,23 +52,17 @@ class Ledger(Protocol):
         """Who may be drawn as a juror of `pool`; without places when nobody ever checked in."""
 
     async def contract(self, job: JobId) -> Contract | None:
-        """None before `Start` and after `Finish`."""
+        """None before `Start` and after `Release`."""
 
     async def contracts(self, party: NodeId) -> tuple[Contract, ...]:
-        """All contracts that are open in which `party` works or buys: where to go on after a crash."""
+        """All contracts on the chain in which `party` works or buys, closed ones too."""
 
-    async def ended(self, seen: Contract) -> Contract | None:
-        """A contract that is no longer there, as it stood when it was finished, but for its jury; None when the cluster
-        has forgotten that."""
-
-    async def started(self, job: JobId) -> Contract | None:
-        """A contract as `Start` made it, from the history; None if it never started or the cluster has forgotten."""
+    async def former_contract(self, job: JobId) -> Contract | None:
+        """A contract that the program of an earlier release has finished and deleted, as a closed one of today, from
+        the transaction history. None if there was none, or the cluster has forgotten it."""
 
     async def fee(self, signature: str) -> int | None:
         """What a transaction cost, in lamports; None when the cluster has forgotten it."""
-
-    async def under_review(self, pool: bytes) -> tuple[Contract, ...]:
-        """Contracts of `pool` that wait for jurors or their verdict: CLAIMED or OBJECTED."""
 
     async def slot_hash(self, slot: int) -> bytes | None:
         """The hash of `slot` from SlotHashes; None when it is too old or still to come."""

@@ -5,12 +5,11 @@ from __future__ import annotations
 from typing import NamedTuple, Protocol
 
 
-class Reservation(NamedTuple):
-    """What a program needs in the escrow balance for its open sales and objection bonds."""
+class FundsReservation(NamedTuple):
+    """What a program needs in the escrow balance for its open sales."""
 
     micro_cyx: int = 0
     sales: int = 0
-    bonds: int = 0  # micro-CYX; deposited only if the wallet has them
 
 
 class Programs(Protocol):
@@ -25,7 +24,7 @@ class Programs(Protocol):
         """Ask the program that follows a job to cancel it."""
 
     def cancel_requested(self, number: int) -> bool: ...
-    def reserve(self, needed: Reservation) -> Reservation:
+    def reserve(self, needed: FundsReservation) -> FundsReservation:
         """Replace this program's reservation. Returns the sum over all programs."""
 
 
@@ -47,5 +46,5 @@ class SingleProgram:
     def cancel_requested(self, number: int) -> bool:
         return False
 
-    def reserve(self, needed: Reservation) -> Reservation:
+    def reserve(self, needed: FundsReservation) -> FundsReservation:
         return needed

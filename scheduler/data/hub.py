@@ -17,10 +17,10 @@ import trio
 
 from ...protocol.errors import LocalError
 from ...protocol.hub import HubFile, access_key
-from ...protocol.limits.data import FETCHED_KEPT_S, FROZEN_KEPT_S, HUB_TIMEOUT_S, READS_MAX
+from ...protocol.limits.data import FETCHED_KEPT_S, FROZEN_KEPT_S, HUB_TIMEOUT_S, HUB_WAIT_MAX_S, READS_MAX
 from ...protocol.limits.trade import DATA_LEAST_BYTES_PER_S
 from ...protocol.order import AnyOrder
-from ...protocol.ports.hub import HubFailed, WeightHub
+from ...protocol.ports.hub import HubBusy, HubFailed, WeightHub
 from ...protocol.ports.machine import Blob, Clock, Store
 from .source import Arrival, NotFetched
 
@@ -52,10 +52,16 @@ class HubFetcher:
         raise LocalError(f"{file} is repeatedly corrupted on disk", field="disk", fix="check the disk")
 
     async def _fetch(self, file: HubFile, store: Store, peers: Sequence[Peer]) -> None:
+        """A busy hub is waited for only when no other source has the file."""
         problems = []
-        for fetch in (*(partial(_from_hub, hub) for hub in self.hubs), *(partial(_from_peer, peer) for peer in peers)):
+        sources = [partial(_from_hub, hub, wait=False) for hub in self.hubs]
+        sources += [partial(_from_peer, peer) for peer in peers]
+        while sources:
+            fetch = sources.pop(0)
             try:
                 return await fetch(file, store)
+            except HubBusy:
+                sources.append(partial(fetch, wait=True))
             except (HubFailed, NotFetched) as error:
                 _log.warning("hub_file_not_fetched", file=str(file), cause=str(error))
                 problems.append(str(error))
@@ -73,9 +79,9 @@ async def stored_access_key(order: AnyOrder, store: Store) -> bytes:
     return access_key(samples)
 
 
-async def _from_hub(hub: WeightHub, file: HubFile, store: Store) -> None:
-    with trio.move_on_after(HUB_TIMEOUT_S + file.size / DATA_LEAST_BYTES_PER_S):
-        async with aclosing(hub.download(file)) as pieces:
+async def _from_hub(hub: WeightHub, file: HubFile, store: Store, *, wait: bool) -> None:
+    with trio.move_on_after(HUB_TIMEOUT_S + HUB_WAIT_MAX_S + file.size / DATA_LEAST_BYTES_PER_S):
+        async with aclosing(hub.download(file, wait=wait)) as pieces:
             if not await store.put_verified(pieces, file.size, file.sha256, file.cid):
                 raise HubFailed("the file from the hub does not match its hash")
         return

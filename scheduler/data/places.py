@@ -11,7 +11,7 @@ import trio
 from ...protocol.units import NodeId
 
 
-class Places:
+class PeerLimiter:
     """`each` for one peer, `most` in all."""
 
     def __init__(self, each: int, most: float = float("inf")) -> None:

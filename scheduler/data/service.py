@@ -9,7 +9,6 @@ anything else. Several sources are asked side by side; what one leaves undone, t
 
 from __future__ import annotations
 
-import math
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field, replace
@@ -37,14 +36,18 @@ from ..wire.protocols import JUDGED_ORDER, ORDER
 from ..wire.supervision import plain_nursery
 from ..wire.wire import DATA, Wire, send_frame
 from .hub import HubFetcher
-from .places import Places
-from .source import Arrival, Cause, NotFetched, Source
+from .places import PeerLimiter
+from .source import Arrival, BlobSource, FetchCause, NotFetched
 
 T = TypeVar("T")
 May = Callable[[NodeId], Awaitable[bool]] | Collection[NodeId]
 """Who may have a blob: a question, perhaps to the chain, or the nodes themselves."""
 _REQUEST_BYTES = 512
 _log = structlog.get_logger()
+
+
+Download = Callable[[Callable[[], Awaitable[int]]], Awaitable[object]]
+"""Runs a download that a computation has to wait for."""
 
 
 @dataclass(slots=True)
@@ -54,10 +57,14 @@ class DataService:
     hub: HubFetcher = field(default_factory=HubFetcher)
     by_contract: Callable[[str, JobId, NodeId], Awaitable[bool]] | None = None
     """Whether a contract in the journal entitles a node to a blob. Asked where there is no grant."""
+    on_sent: Callable[[JobId, NodeId], None] = lambda job, node: None
+    """Told of each chunk that a node has taken for a job."""
     _grants: dict[tuple[str, JobId], tuple[May, int]] = field(default_factory=dict)
     """Who may have a blob for a job, and until when (Unix ms)."""
-    _places: Places = field(default_factory=lambda: Places(limits.SERVED_PER_PEER_MAX, limits.SERVED_MAX))
-    _sources: Places = field(default_factory=lambda: Places(limits.SERVED_PER_PEER_MAX))  # of streams on which we fetch
+    _places: PeerLimiter = field(default_factory=lambda: PeerLimiter(limits.SERVED_PER_PEER_MAX, limits.SERVED_MAX))
+    _sources: PeerLimiter = field(
+        default_factory=lambda: PeerLimiter(limits.SERVED_PER_PEER_MAX)
+    )  # of streams on which we fetch
 
     def start(self) -> None:
         self.wire.transport.serve_stream(DATA, self.serve)
@@ -117,6 +124,7 @@ class DataService:
                 if chunk is None or not left:
                     return
                 await send_frame(stream, chunk, limits.CHUNK_TAKEN_S)
+                self.on_sent(JobId(asked.job), stream.peer)
                 left -= 1
         await self._heard(stream, REQUEST_TIMEOUT_S)
 
@@ -148,16 +156,12 @@ class DataService:
             self.store.spare(cid, self.wire.clock.unix_ms() + round(1000 * limits.FROZEN_KEPT_S))
         return blob
 
-    async def lend_part(self, cid: str, sources: Sequence[NodeId], *, job: JobId, patience: trio.CancelScope) -> Blob:
-        """As `lend`, but of a large blob only its beginning is here at first. Who reads it asks for more. Meanwhile its
-        `patience` does not run: a slow line is no long computation, and each source answers for its speed."""
+    async def lend_part(self, cid: str, sources: Sequence[NodeId], *, job: JobId, download: Download) -> Blob:
+        """As `lend`, but of a large blob only its beginning is here at first. Who reads it asks for more, and that is
+        fetched through `download`: a slow line is no long computation."""
 
         async def bring(chunks: Collection[int]) -> None:
-            left_s, patience.deadline = patience.deadline - trio.current_time(), math.inf
-            try:
-                await self.bring(cid, sources, job=job, chunks=chunks)
-            finally:
-                patience.deadline = trio.current_time() + left_s
+            await download(partial(self.bring, cid, sources, job=job, chunks=chunks))
 
         if self.store.size(cid) is None:
             size = await self.bring(cid, sources, job=job, chunks=range(limits.BEGINNING_CHUNKS))
@@ -168,7 +172,7 @@ class DataService:
     async def lend_hub_file(self, file: HubFile, peers: Sequence[NodeId], *, job: JobId) -> Blob:
         """As `lend`, from the store, a hub, or else `peers`. Raises HubFailed instead of NotFetched."""
         others = [node for node in dict.fromkeys(peers) if node != self.wire.me][: limits.SOURCES_MAX]
-        sources = [partial(self._gather, sources=[Source(self.wire, node, job, self._sources)]) for node in others]
+        sources = [partial(self._gather, sources=[BlobSource(self.wire, node, job, self._sources)]) for node in others]
         return await self.hub.lend(file, self.store, self.wire.clock, sources)
 
     async def _whole(
@@ -202,16 +206,16 @@ class DataService:
                 async with AsyncExitStack() as stack:
                     wanted = None if chunks is None else frozenset(chunks)
                     arrival = Arrival(self.store, stack, cid, most_bytes, self._kept_until(), wanted)
-                    asked = [Source(self.wire, node, job, self._sources, least_bytes_per_s) for node in others]
+                    asked = [BlobSource(self.wire, node, job, self._sources, least_bytes_per_s) for node in others]
                     await self._gather(arrival, asked)
                     size = arrival.size
         finally:
             self.store.keep(cid, self._kept_until())
         if size > most_bytes:
-            raise NotFetched(cid, {self.wire.me: (Cause.TOO_LARGE, f"{size} bytes, but {most_bytes} were agreed")})
+            raise NotFetched(cid, {self.wire.me: (FetchCause.TOO_LARGE, f"{size} bytes, but {most_bytes} were agreed")})
         return size
 
-    async def _gather(self, arrival: Arrival, sources: list[Source]) -> None:
+    async def _gather(self, arrival: Arrival, sources: list[BlobSource]) -> None:
         known = self.store.leaves(arrival.cid)
         if known is not None and known[0] <= arrival.most_bytes:
             await arrival.begin(*known)
@@ -219,6 +223,7 @@ class DataService:
             ready = [source for source in sources if not source.given_up]
             if not ready:
                 raise NotFetched(arrival.cid, {one.node: one.trouble for one in sources if one.trouble is not None})
+            ready = [source for source in ready if not source.is_last_resort] or ready
             if any(source.trouble for source in ready):
                 await trio.sleep(limits.RETRY_S)
                 with trio.move_on_after(limits.ANSWER_S):  # some that we ask again may have moved
@@ -263,12 +268,12 @@ async def gather_order(
     nodes: Sequence[NodeId],
     *,
     most: int = 2**53,
-    juror: trio.CancelScope | None = None,
+    juror: Download | None = None,
     holders: Sequence[NodeId] = (),
     on_hub: Callable[[], None] = lambda: None,
 ) -> Order:
-    """An order with its blobs and hub files, which have `most` bytes together. A juror, who computes in a scope of its
-    own, does not need all of them.
+    """An order with its blobs and hub files, which have `most` bytes together. A juror does not need all of them,
+    and passes the function through which it waits for more.
 
     `holders` are asked for hub files that no hub gives. These come last, after `on_hub` was called: they cost the buyer
     nothing, so it has to deliver its own part first.
@@ -282,7 +287,7 @@ async def gather_order(
         nursery.start_soon(_keep_fetched, data, blobs)
         for cid in as_judged(order).blobs if juror else order.blobs:
             if juror is not None and cid in (getattr(order, "train", None), getattr(order, "data", None)):
-                blobs[cid] = await data.lend_part(cid, nodes, job=job, patience=juror)  # only some units' examples
+                blobs[cid] = await data.lend_part(cid, nodes, job=job, download=juror)  # only some units' examples
             else:
                 again = cid == getattr(order, "fixed", None)  # the weights of a model that many fine-tune
                 most_bytes = most - order.hub_bytes - sum(map(len, blobs.values()))

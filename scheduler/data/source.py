@@ -2,14 +2,14 @@
 
 A source is asked on one stream, and given up when it lies or keeps below the least speed. Only waiting counts against
 its speed, and only in small steps: while this process computes, or gets no CPU, at most one step passes. Where several
-streams share our line, each owes its share. What the peer is behind may not grow beyond SLOW_AFTER_S, however fast it
-was before.
+streams share our line, each owes its share. What the peer is behind may not grow beyond SLOW_AFTER_S and two chunks,
+however fast it was before.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Mapping
 from collections.abc import Set as AbstractSet
 from contextlib import AsyncExitStack, asynccontextmanager
 from contextvars import ContextVar
@@ -18,6 +18,8 @@ from enum import Enum
 
 import trio
 
+from ...protocol.causes import ID_SHOWN_CHARS
+from ...protocol.contract.footprint import mbit_text
 from ...protocol.envelope import codec
 from ...protocol.envelope.cid import CHUNK_BYTES, LEAF_BYTES, chunks_in, cid_of_leaves, leaf_of
 from ...protocol.errors import PeerUnreachable, RemoteError, TransientError
@@ -30,22 +32,16 @@ from ...protocol.ports.transport import Stream
 from ...protocol.units import JobId, NodeId, base58
 from ..wire.supervision import plain_nursery
 from ..wire.wire import DATA, Wire
-from .places import Places
+from .places import PeerLimiter
+
+slow_source = ContextVar[NodeId | None]("slow_source", default=None)
+"""The peer that may be much slower than others, in all fetches of one task and its children: a juror's worker."""
+buyer_source = ContextVar[tuple[NodeId, int] | None]("buyer_source", default=None)
+"""Likewise the job's buyer, and the bytes a second that it must upload. It may be on a home line, so it is asked only
+when no other source is left."""
 
 
-@dataclass(frozen=True, slots=True)
-class SlowSource:
-    """A peer that may be much slower than others, because giving up on it would get it slashed: a juror's worker."""
-
-    node: NodeId
-    on_chunk: Callable[[], None]  # told of each new chunk that it gives
-
-
-slow_source = ContextVar[SlowSource | None]("slow_source", default=None)
-"""For all fetches of one task and its children."""
-
-
-class Cause(Enum):
+class FetchCause(Enum):
     UNREACHABLE = "cannot be reached"
     BUSY = "is busy with other uploads"
     ABSENT = "does not have it"
@@ -59,23 +55,24 @@ class NotFetched(TransientError):
     """No source gave a blob. What came of it is kept for a while, and the next fetch goes on from there. (A full disk
     is a LocalError of the field 'disk'.)"""
 
-    def __init__(self, cid: str, troubles: Mapping[NodeId, tuple[Cause, str]]) -> None:
+    def __init__(self, cid: str, troubles: Mapping[NodeId, tuple[FetchCause, str]]) -> None:
+        self.troubles = troubles
         said = "; ".join(
-            f"{base58(node)} {cause.value}{f' ({detail})' if detail else ''}"
+            f"{base58(node)[:ID_SHOWN_CHARS]} {cause.value}{f' ({detail})' if detail else ''}"
             for node, (cause, detail) in troubles.items()
         )
-        super().__init__(f"{cid} could not be fetched: {said or 'no peer is known to have it'}")
+        super().__init__(f"a download failed: {said or 'no peer is known to have it'} (blob {cid})")
 
 
 _ANSWER_BYTES = 128
-_DECLINED = {Given.REFUSED: Cause.REFUSED, Given.ABSENT: Cause.ABSENT, Given.BUSY: Cause.BUSY}
-_AGAIN = {Cause.UNREACHABLE, Cause.BUSY}
+_DECLINED = {Given.REFUSED: FetchCause.REFUSED, Given.ABSENT: FetchCause.ABSENT, Given.BUSY: FetchCause.BUSY}
+_AGAIN = {FetchCause.UNREACHABLE, FetchCause.BUSY}
 
 
 class _Failed(Exception):
     """What was wrong with a source, this time."""
 
-    def __init__(self, cause: Cause, detail: str = "") -> None:
+    def __init__(self, cause: FetchCause, detail: str = "") -> None:
         self.cause, self.detail = cause, detail
         super().__init__(detail)
 
@@ -131,24 +128,24 @@ class Arrival:
 
 
 @dataclass(slots=True, eq=False)
-class Source:
+class BlobSource:
     wire: Wire
     node: NodeId
     job: JobId
-    places: Places  # of all sources from which we fetch
+    places: PeerLimiter  # of all sources from which we fetch
     least_bytes_per_s: int = DATA_LEAST_BYTES_PER_S
-    trouble: tuple[Cause, str] | None = None
+    trouble: tuple[FetchCause, str] | None = None
     _failures: int = 0
     _came: int = 0  # chunks since the last failure
     _waiting: bool = False
     _behind_s: float = 0.0
-    _behind_most_s: float = SLOW_AFTER_S
-    _on_chunk: Callable[[], None] = lambda: None
+    is_last_resort: bool = False
 
     def __post_init__(self) -> None:
-        if (slow := slow_source.get()) is not None and slow.node == self.node:
-            self.least_bytes_per_s, self._on_chunk = UPLOAD_LEAST_BYTES_PER_S, slow.on_chunk
-            self._behind_most_s = SLOW_AFTER_S + 2 * CHUNK_BYTES / UPLOAD_LEAST_BYTES_PER_S
+        if slow_source.get() == self.node:
+            self.least_bytes_per_s = UPLOAD_LEAST_BYTES_PER_S
+        elif (buyer := buyer_source.get()) is not None and buyer[0] == self.node:
+            self.least_bytes_per_s, self.is_last_resort = buyer[1], True
 
     @property
     def given_up(self) -> bool:
@@ -157,7 +154,7 @@ class Source:
     @property
     def lost(self) -> bool:
         """Whether it could not be reached the last time."""
-        return self.trouble is not None and self.trouble[0] is Cause.UNREACHABLE
+        return self.trouble is not None and self.trouble[0] is FetchCause.UNREACHABLE
 
     async def draw(self, arrival: Arrival) -> None:
         """Bring what is still to come, until nobody has to be asked for more of it. Raises nothing but LocalError; what
@@ -182,7 +179,7 @@ class Source:
                 return await self._draw_only_chunk(stream, arrival, size, leaves)
             await arrival.begin(size, leaves)
         elif size != arrival.size:
-            raise _Failed(Cause.WRONG, "it reports a different size")
+            raise _Failed(FetchCause.WRONG, "it reports a different size")
         asked: deque[int] = deque()
         try:
             while True:
@@ -192,10 +189,9 @@ class Source:
                 if not asked:
                     return
                 if not arrival.store.write(arrival.stored, asked[0], await self._frame(stream)):
-                    raise _Failed(Cause.WRONG, f"chunk {asked[0]} does not match its hash")
+                    raise _Failed(FetchCause.WRONG, f"chunk {asked[0]} does not match its hash")
                 asked.popleft()
                 self._came += 1
-                self._on_chunk()
         finally:
             arrival.todo.extendleft(reversed(asked))
 
@@ -204,7 +200,7 @@ class Source:
         await stream.send(codec.encode(DataRange(first=0, count=1)))
         chunk = await self._frame(stream)
         if len(chunk) != size or leaf_of(chunk) != leaves:
-            raise _Failed(Cause.WRONG, "its chunk does not match the hash")
+            raise _Failed(FetchCause.WRONG, "its chunk does not match the hash")
         await arrival.begin(size, leaves)
         arrival.store.write(arrival.stored, 0, chunk)
 
@@ -216,11 +212,11 @@ class Source:
                 stream = await self.wire.transport.open_stream(self.node, DATA)
             yield stream
         except trio.TooSlowError:
-            raise _Failed(Cause.UNREACHABLE, f"timeout: no response within {ANSWER_S:.0f} s") from None
+            raise _Failed(FetchCause.UNREACHABLE, f"timeout: no response within {ANSWER_S:.0f} s") from None
         except PeerUnreachable as error:
-            raise _Failed(Cause.UNREACHABLE, str(error)) from None
+            raise _Failed(FetchCause.UNREACHABLE, str(error)) from None
         except RemoteError as error:
-            raise _Failed(Cause.WRONG, str(error)) from None
+            raise _Failed(FetchCause.WRONG, str(error)) from None
         finally:
             if stream is not None:
                 await stream.reset()
@@ -236,20 +232,20 @@ class Source:
 
     async def _leaves(self, stream: Stream, arrival: Arrival, size: int) -> bytes:
         if size > arrival.most_bytes:
-            raise _Failed(Cause.TOO_LARGE, f"{size} bytes, but {arrival.most_bytes} were agreed")
+            raise _Failed(FetchCause.TOO_LARGE, f"{size} bytes, but {arrival.most_bytes} were agreed")
         leaves, length = bytearray(), LEAF_BYTES * chunks_in(size)
         while len(leaves) < length:
             frame = await self._frame(stream)
             if not 0 < len(frame) <= length - len(leaves):
-                raise _Failed(Cause.WRONG, "its list of chunk hashes has the wrong size")
+                raise _Failed(FetchCause.WRONG, "its list of chunk hashes has the wrong size")
             leaves += frame
         return bytes(leaves)
 
     async def _watch(self) -> None:
-        while self._behind_s <= self._behind_most_s:
+        while self._behind_s <= SLOW_AFTER_S + 2 * CHUNK_BYTES / self.least_bytes_per_s:
             await trio.sleep(SLOW_TICK_S)
             self._behind_s += SLOW_TICK_S * self._waiting
-        raise _Failed(Cause.SLOW, f"less than {self.least_bytes_per_s} bytes/s")
+        raise _Failed(FetchCause.SLOW, f"below {mbit_text(round(self.least_bytes_per_s, -3))}")
 
     async def _frame(self, stream: Stream) -> bytes:
         self._waiting = True
@@ -258,7 +254,7 @@ class Source:
         finally:
             self._waiting = False
         if frame is None:
-            raise _Failed(Cause.UNREACHABLE, "the transfer ended early")
+            raise _Failed(FetchCause.UNREACHABLE, "the transfer ended early")
         due_s = len(frame) * self.places.taken / self.least_bytes_per_s
         self._behind_s = max(0.0, self._behind_s - due_s)
         return frame

@@ -73,8 +73,8 @@ class PeerExchange:
 
     async def ask(
         self, peer: NodeId, about: bytes = b"", within_s: float = REQUEST_TIMEOUT_S, wanted: tuple[NodeId, ...] = ()
-    ) -> None:
-        """Ask `peer` whom it knows, first of the class `about`, and believe what is signed."""
+    ) -> bool:
+        """Ask `peer` whom it knows, first of the class `about`, and believe what is signed. Whether it has answered."""
         wire = self.presence.wire
         # Bootstrap nodes hear no gossip: by `beat` they tell the halves of a split of each other (docs/adr/0015).
         record, beat = self.presence.fresh_record(), self.presence.own_heartbeat
@@ -86,7 +86,7 @@ class PeerExchange:
             log.info("peer exchange failed", peer=base58(peer), cause=str(error))
             if self._may_warn and (theirs := await version_behind(error, wire.transport, wire.key, wire.genesis, peer)):
                 self._report_version(peer, theirs)
-            return
+            return False
         told = self._opened(peer, answer.message)
         for signed, _ in told.pop(wire.me, []):
             if isinstance(signed.message, Heartbeat):
@@ -98,6 +98,7 @@ class PeerExchange:
             self.candidates.pop(peer, None)
         elif self.presence.kept is not None:
             self.presence.kept.met(peer, offer.addresses, offer.execution_class)
+        return True
 
     @property
     def _may_warn(self) -> bool:

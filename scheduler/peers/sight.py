@@ -93,6 +93,9 @@ class Sight:
     own_record: bytes = b""
     own_heartbeat: bytes = b""
     cell: Cell = Cell(b"")  # noqa: RUF009 - frozen. Where we listen and speak
+    activity: Callable[[], object] = lambda: None
+    """When this changes, the next peer that asks gets a new record. Gossip carries it only when it is due anyway."""
+    _record_activity: object = None
     _record_at_ms: int = 0
     _sequence: int = 0
 
@@ -144,6 +147,7 @@ class Sight:
         now_ms = self.wire.clock.unix_ms()
         record = self.offer(self._next_sequence(now_ms), now_ms)
         self.own_record, self._record_at_ms = self.wire.seal(record), self.wire.clock.monotonic_ms()
+        self._record_activity = self.activity()
         return record
 
     def _next_sequence(self, now_ms: int) -> int:
@@ -154,7 +158,8 @@ class Sight:
 
     def fresh_record(self) -> bytes:
         """Our capability record, made anew when it is old; empty when we offer nothing."""
-        if self.offer is not None and self.wire.clock.monotonic_ms() - self._record_at_ms >= CAPABILITY_INTERVAL_MS:
+        is_old = self.wire.clock.monotonic_ms() - self._record_at_ms >= CAPABILITY_INTERVAL_MS
+        if self.offer is not None and (is_old or self.activity() != self._record_activity):
             self._make_record()
         return self.own_record
 

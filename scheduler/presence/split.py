@@ -28,7 +28,7 @@ from ...protocol.units import NodeId
 
 
 @dataclass(slots=True)
-class Opinion:
+class PresenceReport:
     """What a node said last of who is heard. `told`: it came in somebody's answer, not by gossip."""
 
     digest: bytes
@@ -48,7 +48,7 @@ class Split:
     voices: dict[NodeId, int] = field(default_factory=dict)  # who is heard by gossip, and when it was
     views: Latest[bytes, int] = field(default_factory=lambda: Latest(limits.SPLIT_VIEWS_MAX))
     """Our digests, and until when we had them."""
-    opinions: dict[NodeId, Opinion] = field(default_factory=dict)
+    opinions: dict[NodeId, PresenceReport] = field(default_factory=dict)
     fallen: dict[NodeId, int] = field(default_factory=dict)  # who fell silent, and when
     missing: set[NodeId] = field(default_factory=set)  # the loss that the alarm is about
     digest: bytes = field(init=False)
@@ -88,7 +88,7 @@ class Split:
             had_ms = now_ms if digest == self.digest else self.views.get(digest, now_ms - limits.SPLIT_MEMORY_MS)
             since = now_ms if before is None or before.differs_since_ms is None else before.differs_since_ms
             agrees = now_ms - had_ms < limits.SPLIT_MEMORY_MS
-            self.opinions[node] = Opinion(digest, now_ms, None if agrees else since, told)
+            self.opinions[node] = PresenceReport(digest, now_ms, None if agrees else since, told)
 
     def lose(self, nodes: Iterable[NodeId], now_ms: int, *, ours: bool = False) -> None:
         """They are silent. `ours`: we stood still ourselves meanwhile, so that it says nothing about them. That others

@@ -1,24 +1,20 @@
-"""The treasury's operator, who looks who looks: it orders false work from a node of its own, through purses that nobody
-knows.
+"""The treasury's operator, who audits jurors: it orders invalid work from its own node, through unknown purses.
 
-Its node is like any other, and does what others order; only what its owner orders is false.
+That node does honestly what others order.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass
 from random import Random
 
 import trio
 
-from ...executor.inprocess.simulated import Lies, SimulatedCompute, SimulatedWork
-from ...protocol.errors import LocalError
+from ...protocol.errors import CyxError
 from ...protocol.order import encode_order
-from ...protocol.ports.compute import Order
+from ...scheduler.buyer.service import DecoyReport
 from ..plan import WARM_UP_S, machine
-from ..world.desk import simulated_wish
+from ..world.buyers import simulated_request
 from ..world.world import BALANCE, Peer, World, stake_of
 
 TREASURY = "treasury"  # what the operator's node, purses and the treasury itself are called together
@@ -27,28 +23,11 @@ FIRST_ORDER = 1_000_000  # of its orders; those of others are numbered from 0
 
 
 @dataclass
-class TwoFacedCompute(SimulatedCompute):
-    """A machine that works falsely at orders in `ours`."""
-
-    ours: set[bytes] = field(default_factory=set)
-    faces: list[SimulatedCompute] = field(default_factory=list)
-
-    @asynccontextmanager
-    async def work(self, order: Order) -> AsyncIterator[SimulatedWork]:
-        """See the port."""
-        await trio.lowlevel.checkpoint()
-        if order.encoded in self.ours:
-            self.faces.append(replace(self, lies=Lies(false_share=1.0), worked_s=0.0))
-        yield SimulatedWork(self.faces[-1] if order.encoded in self.ours else self, order)
-
-
-@dataclass
 class Treasury:
     """The operator. Its `worker` has its buyers and the treasury's purse as friends."""
 
     world: World
     worker: Peer
-    compute: TwoFacedCompute
 
     async def run(self) -> None:
         """All decoys of the plan, at moments of its first half that follow from the seed, so that no world has to wait
@@ -60,7 +39,6 @@ class Treasury:
             for number in range(decoys(self.world)):
                 at_s = WARM_UP_S + rng.random() * max(1.0, plan.minutes * 30 - WARM_UP_S)
                 nursery.start_soon(self._order, number, at_s)
-        self.compute.worked_s += sum(face.worked_s for face in self.compute.faces)
 
     async def _order(self, number: int, at_s: float) -> None:
         """Through a purse that was never seen before."""
@@ -69,15 +47,15 @@ class Treasury:
         self.worker.friends.append(buyer.node_id)
         await self.world.open_requester(buyer, lambda news: None)
         assert buyer.service is not None
-        wish = simulated_wish(self.world.plan, FIRST_ORDER + number)
-        self.compute.ours.add(encode_order(wish.order))
+        request = simulated_request(self.world.plan, FIRST_ORDER + number)
+        self.worker.compute.decoys.add(encode_order(request.order))
         for _ in range(TRIES):  # its node also works for others, and is busy then
             try:
-                ended = await buyer.service.set_decoy(wish, self.worker.node_id)
-            except LocalError:  # a split network shows it no node
+                ended = await buyer.service.set_decoy(request, self.worker.node_id)
+            except CyxError:  # a split network shows it no node
                 continue
-            if ended is not None:
-                self.world.trace.event("decoy", f"{ended.state.name} {len(ended.right)}")
+            if isinstance(ended, DecoyReport):
+                self.world.trace.event("decoy", f"approved by {len(ended.approved)} of {len(ended.opinions)}")
                 return
 
 
@@ -93,10 +71,6 @@ def add_treasury(world: World) -> Treasury | None:
         return None
     own = machine(world.plan, len(world.peers))
     worker = world.new_peer(TREASURY, own, micro_cyx=stake_of(own))
-    made = worker.compute
-    compute = TwoFacedCompute(
-        unit_s=made.unit_s, judge_s=made.judge_s, memory_mb=made.memory_mb, hardware=made.hardware
-    )
-    worker.compute, worker.cheat = compute, TREASURY
+    worker.cheat = TREASURY
     world.peers.append(worker)
-    return Treasury(world, worker, compute)
+    return Treasury(world, worker)

@@ -6,84 +6,103 @@ A cheater asks what others ask, so that what it earns can be held against honest
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from functools import partial
 from random import Random
-from typing import Any
+from typing import cast
 
 import trio
 
-from ...executor.inprocess.simulated import Lies, always, broken_data
-from ...protocol.contract.accounts import Contract
-from ...protocol.contract.instructions import Claim, Instruction, Seat, WithdrawClaim
-from ...protocol.contract.statements import Kind
+from ...executor.inprocess.simulated import HONEST, Lies, Says, always
+from ...protocol.contract.instructions import Claim, Instruction
 from ...protocol.errors import LocalError
-from ...protocol.ports.compute import Finding
-from ...protocol.ports.transport import GossipMessage
+from ...protocol.ports.compute import ClaimStatus, Finding, JudgingTask
+from ...protocol.ports.ledger import Ledger
+from ...protocol.ports.transport import GossipMessage, Transport
+from ...scheduler.buyer.request import JobRequest
 from ...scheduler.node import Ports
-from ...scheduler.wire.protocols import ACCEPT, SUMMONS
+from ...scheduler.wire.protocols import CANCEL, CLAIM_FILE, PROGRESS, SHOW, SUMMONS, UPDATE
 from ...scheduler.wire.wire import DATA
 from ..plan import TOKEN_CHEATS, Plan
-from ..world.desk import Desk
 from ..world.world import Peer, World
-from .acts import announce_without_money, award_twice, buy_from_oneself, flood_bids, object_to_all
-from .hands import dress
+from . import actions as acts
+from . import orders
 from .overcharging import deliver_unpadded
+from .ports import CheatingTransport, MuteLedger, Obstruction
 
-Act = Callable[[], Awaitable[None]]
+JUMP_DELAY = 20  # right steps before a delayed jump
 
 
-async def look_for_ever(contract: Contract) -> Finding:
+async def look_for_ever(task: JudgingTask) -> Finding:
     """Give signs of life, and never an answer."""
     await trio.sleep_forever()
     raise AssertionError("unreachable")
 
 
+class DelayedJump(Lies):
+    """Some right steps, and only then the jump to a dead state."""
+
+    def next_to(self, weights: bytes, order: bytes, unit: int) -> bytes:
+        return (Lies(jumps=True) if unit > JUMP_DELAY else HONEST).next_to(weights, order, unit)
+
+
 @dataclass(frozen=True, slots=True)
 class Cheat:
-    """One kind. `compute` and `desk` are fields of the machine and of the requester's desk that differ."""
+    """One kind, by what differs from an honest node or buyer."""
 
-    compute: dict[str, Any] = field(default_factory=dict)
-    desk: dict[str, Any] | None = None  # None for a node
-    deaf_to: frozenset[str] = frozenset()
+    lies: Lies = HONEST
+    says: Says | None = None
+    colludes: bool = False  # it approves the claims of its own kind unseen
+    pads: bool = False
+    buys: bool = False
+    order: Callable[[JobRequest], JobRequest] | None = None
+    network: Obstruction = Obstruction()  # noqa: RUF009 - frozen
     mute: tuple[type[Instruction], ...] = ()
+    ports: Callable[[Ports], Ports] = lambda ports: ports
     act: Callable[[World, Peer], Awaitable[None]] | None = None
     ears: Callable[[World, Peer], Callable[[GossipMessage], None]] | None = None
-    pads: bool = False
-    ports: Callable[[Ports], Ports] | None = None
 
 
-NOTHING_SHOWN = Lies(false_share=1.0, costs=0.0, hides=lambda leaf: True)
+INVENTED = Lies(false_share=1.0, costs=0.0)
 CHEATS: dict[str, Cheat] = {
     # workers
-    "faker": Cheat({"lies": Lies(false_share=0.5, costs=0.5)}),
-    "nibbler": Cheat({"lies": Lies(false_share=0.05, costs=0.95)}),
-    "jumper": Cheat({"lies": Lies(jumps=True, costs=0.01)}),
-    "cheap-arithmetic": Cheat({"lies": Lies(false_share=1.0, costs=0.4)}),
-    "rubbish": Cheat({"lies": Lies(false_share=1.0, costs=0.0, other_result=True)}),
-    "hider": Cheat({"lies": Lies(false_share=0.5, costs=0.5, hides=lambda leaf: leaf % 2 == 0)}),
-    "withholder": Cheat({"lies": NOTHING_SHOWN}, mute=(Seat, WithdrawClaim)),
-    "withdrawer": Cheat({"lies": NOTHING_SHOWN}),
+    "faker": Cheat(Lies(false_share=0.5, costs=0.5)),
+    "nibbler": Cheat(Lies(false_share=0.05, costs=0.95)),
+    "jumper": Cheat(Lies(jumps=True, costs=0.01)),
+    "delayed-jumper": Cheat(DelayedJump(costs=0.04)),
+    "cheap-arithmetic": Cheat(Lies(false_share=1.0, costs=0.4)),
+    "rubbish": Cheat(replace(INVENTED, other_result=True)),
+    "hider": Cheat(Lies(false_share=0.5, costs=0.5, hides=lambda leaf: leaf % 2 == 1)),
+    "withholder": Cheat(INVENTED, network=Obstruction(deaf_to=(SHOW,))),
+    "staller": Cheat(INVENTED, network=Obstruction(stalls=(SHOW,))),
+    "colluder": Cheat(INVENTED, colludes=True),
     "overcharger": Cheat(pads=True, ports=deliver_unpadded),
     "padder": Cheat(pads=True),
-    "deserter": Cheat({"lies": Lies(false_share=1.0, costs=0.0, quits=1)}),
+    "deserter": Cheat(replace(INVENTED, quits=1)),
+    "quitter": Cheat(act=acts.close_at_once),
     "absentee": Cheat(mute=(Claim,)),
-    "self-dealer": Cheat(act=buy_from_oneself),
+    "silent-worker": Cheat(network=Obstruction(deaf_to=(CANCEL,), unsent=(PROGRESS, UPDATE))),
+    "hoarder": Cheat(network=Obstruction(withholds=(DATA, CLAIM_FILE))),
+    "self-dealer": Cheat(act=acts.buy_from_oneself),
+    "jury-blocker": Cheat(network=Obstruction(stalls=(SHOW,)), act=acts.occupy_jurors),
     # jurors
-    "blind-juror": Cheat({"says": always(Kind.RIGHT)}),
-    "false-accuser": Cheat({"says": always(Kind.FALSE, 1)}),
-    "silent-juror": Cheat(deaf_to=frozenset((SUMMONS,))),
-    "endless-juror": Cheat({"says": look_for_ever}),
-    # requesters
-    "never-signs": Cheat(desk={}, deaf_to=frozenset((ACCEPT,))),
-    "objector": Cheat(desk={}, deaf_to=frozenset((ACCEPT,)), act=object_to_all),
-    "starver": Cheat(desk={}, deaf_to=frozenset((DATA,))),
-    "understater": Cheat(desk={"understates": 10}),
-    "saboteur": Cheat(desk={"data": broken_data(150)}),
-    "two-faced": Cheat(desk={}, act=award_twice),
-    "penniless": Cheat(desk={}, act=announce_without_money),
+    "blind-juror": Cheat(says=always(ClaimStatus.VALID)),
+    "false-accuser": Cheat(says=always(ClaimStatus.INVALID)),
+    "silent-juror": Cheat(network=Obstruction(deaf_to=(SUMMONS,))),
+    "endless-juror": Cheat(says=look_for_ever),
+    # buyers
+    "trapper": Cheat(buys=True, order=orders.set_trap),
+    "fee-inflater": Cheat(buys=True, order=orders.inflate_fee),
+    "memory-inflater": Cheat(buys=True, order=orders.inflate_memory),
+    "early-closer": Cheat(buys=True, act=acts.close_under_claims),
+    "canceller": Cheat(buys=True, act=acts.cancel_at_once),
+    "starver": Cheat(buys=True, network=Obstruction(deaf_to=(DATA,))),
+    "understater": Cheat(buys=True, order=orders.understate),
+    "saboteur": Cheat(buys=True, order=orders.sabotage),
+    "two-faced": Cheat(buys=True, act=acts.award_twice),
+    "penniless": Cheat(buys=True, act=acts.announce_without_money),
     # anyone
-    "bid-flooder": Cheat(ears=flood_bids),
+    "bid-flooder": Cheat(ears=acts.flood_bids),
 }
 
 
@@ -95,8 +114,8 @@ def check_cheats(names: tuple[str, ...]) -> None:
 
 
 def drawn(plan: Plan, count: int, *, buys: bool) -> dict[int, str]:
-    """Which of `count` nodes or requesters cheat, and how: a pure function of the plan."""
-    names = [name for name in plan.cheats or CHEATS if (CHEATS[name].desk is not None) == buys]
+    """Which of `count` nodes or buyers cheat, and how: a pure function of the plan."""
+    names = [name for name in plan.cheats or CHEATS if CHEATS[name].buys == buys]
     names = [name for name in names if plan.prompt_share or name not in TOKEN_CHEATS]
     if not names:
         return {}
@@ -105,27 +124,29 @@ def drawn(plan: Plan, count: int, *, buys: bool) -> dict[int, str]:
     return {one: names[(first + at) % len(names)] for at, one in enumerate(chosen)}
 
 
-def recruit(world: World) -> tuple[list[Desk], list[Act]]:
-    """Turn the plan's share of nodes and requesters into cheaters, before their first life; returns all desks, and what
-    cheaters do beside."""
-    acts: list[Act] = []
-    nodes, buyers = drawn(world.plan, len(world.peers), buys=False), drawn(world.plan, len(world.requesters), buys=True)
-    for number, name in nodes.items():
-        peer = world.peers[number]
-        peer.compute = replace(peer.compute, **CHEATS[name].compute)
-        _corrupt(world, peer, name, acts)
-    desks = [Desk(world, peer) for peer in world.requesters]
-    for number, name in buyers.items():
-        desks[number] = replace(desks[number], **(CHEATS[name].desk or {}))
-        _corrupt(world, desks[number].peer, name, acts)
-    return desks, acts
+def recruit(world: World) -> None:
+    """Turn the plan's share of nodes and buyers into cheaters."""
+    for peers, buys in ((world.peers, False), (world.requesters, True)):
+        for number, name in drawn(world.plan, len(peers), buys=buys).items():
+            corrupt(world, peers[number], name)
 
 
-def _corrupt(world: World, peer: Peer, name: str, acts: list[Act]) -> None:
-    cheat, peer.cheat = CHEATS[name], name
+def corrupt(world: World, peer: Peer, name: str) -> None:
+    """Before the peer's first life."""
+    cheat, buyers = CHEATS[name], frozenset(one.node_id for one in world.requesters)
     overhear = cheat.ears(world, peer) if cheat.ears is not None else lambda message: None
-    if cheat.deaf_to or cheat.mute or cheat.ears:
-        peer.dress = partial(dress, deaf_to=cheat.deaf_to, mute=cheat.mute, overhear=overhear)
-    peer.pads, peer.dress = cheat.pads, cheat.ports or peer.dress
-    if cheat.act is not None:
-        acts.append(partial(cheat.act, world, peer))
+
+    def dress(ports: Ports) -> Ports:
+        transport = cast(Transport, CheatingTransport(ports.transport, cheat.network, buyers, overhear))
+        ledger = cast(Ledger, MuteLedger(ports.ledger, cheat.mute))
+        return cheat.ports(replace(ports, transport=transport, ledger=ledger))
+
+    peer.cheat, peer.pads, peer.dress, peer.edit_request = name, cheat.pads, dress, cheat.order or peer.edit_request
+    peer.compute.lies, peer.compute.says = cheat.lies, cheat.says
+    peer.compute.is_ally = partial(_is_claimed_by, world, name) if cheat.colludes else None
+    peer.act = partial(cheat.act, world, peer) if cheat.act is not None else None
+
+
+async def _is_claimed_by(world: World, cheat: str, task: JudgingTask) -> bool:
+    runs = (run for peer in world.peers if peer.cheat == cheat and peer.node for run in peer.node.worker.runs.values())
+    return any(run.contract.claim is not None and run.contract.claim.seed == task.seed for run in runs)

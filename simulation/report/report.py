@@ -12,11 +12,11 @@ from collections.abc import Sequence
 from dataclasses import asdict
 from typing import Any
 
-from ...scheduler.chronicle.phases import JobPhase
+from ...scheduler.buyer.log.phases import JobPhase
 from ..cheaters.decoys import TREASURY
 from ..profits import mean
-from ..run import Run
-from ..world.desk import MarketJob
+from ..run import SimulationRun
+from ..world.buyers import MarketJob
 
 EVENTS_MAX = 50_000  # events of the timeline that a report keeps
 CRASHED = 0  # the law that is broken by a world which breaks down
@@ -47,7 +47,7 @@ def gini(amounts: Sequence[float]) -> float:
     return round(2 * weighted / (count * total) - (count + 1) / count, 4)
 
 
-def report_of(run: Run) -> Report:
+def report_of(run: SimulationRun) -> Report:
     """All of a run."""
     jobs = [_job(record) for record in sorted(run.jobs, key=lambda one: one.number)]
     messages, volume = sum(node.messages for node in run.nodes), sum(node.volume for node in run.nodes)
@@ -108,13 +108,13 @@ def _job(record: MarketJob) -> dict[str, Any]:
         "award_ms": record.between_ms("submitted", "awarded"),
         "claim_ms": record.between_ms("submitted", "claimed"),
         "paid_ms": record.between_ms("submitted", "paid"),
-        "price_micro_cyx": int(receipt.get("paid", {}).get("worker", 0)),
+        "price_micro_cyx": int(receipt.get("total", receipt).get("paid", {}).get("worker", 0)),
         "paid": paid,
         "refunded": not paid and "started" in record.stages,
     }
 
 
-def _events(run: Run) -> dict[str, Any]:
+def _events(run: SimulationRun) -> dict[str, Any]:
     told: list[list[Any]] = [
         [round(at_s, 3), kind, detail] for at_s, kind, detail in run.trace.events if kind not in ("transaction", "job")
     ]

@@ -8,7 +8,7 @@ from rich.console import Console
 from rich.markup import escape
 from rich.table import Table
 
-from ..laws import LAWS
+from ..invariants import LAWS
 from .report import Report
 
 _MARKS = ("p50", "p90", "p99")

@@ -16,17 +16,15 @@ import trio
 
 from ...executor.answers.compute import AnswerCompute
 from ...executor.inprocess.simulated import SimulatedCompute
-from ...protocol.contract.accounts import Contract
 from ...protocol.inference import Generated, InferenceCheck, InferTask, TokensGenerated, weighed_most
 from ...protocol.limits.compute import PREDICT_MAX
 from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import PREFILL_SAVES, REFERENCE_MFLOP_PER_S
-from ...protocol.messages.deal import ClaimFile
 from ...protocol.messages.presence import ModelOffer
 from ...protocol.order import AnswerOrder, decode_order
-from ...protocol.ports.compute import Finding, Order, Show, WorkSession
+from ...protocol.ports.compute import Finding, JudgingTask, Order, Show, WorkSession
 from ...protocol.units import Buffer
-from ...scheduler.job.wish import Wish
+from ...scheduler.buyer.request import JobRequest, OrderSize
 
 NAME = "simulated"
 MODEL = sha256(NAME.encode()).digest()
@@ -35,14 +33,16 @@ PIECE_TOKENS = 16  # that are generated in one step of virtual time
 PROMPTS, PROMPT_TOKENS, ANSWER_TOKENS_MAX = 16, 16, 256  # of one job; an answer has a quarter of those on average
 
 
-def prompt_wish(rng: Random) -> Wish:
+def prompt_request(rng: Random) -> JobRequest:
     """A job whose answers take about a minute, and leave most of its price unused."""
     task = InferTask(
         prompts=tuple(rng.randbytes(PROMPT_TOKENS // 2).hex() for _ in range(PROMPTS)), num_predict=ANSWER_TOKENS_MAX
     )
     work_mflop = PROMPTS * ANSWER_TOKENS_MAX * REFERENCE_MFLOP_PER_S // TOKENS_PER_S
     order = AnswerOrder(model=MODEL, task=task, secret=rng.randbytes(32))
-    return Wish(order=order, blobs={}, work_mflop=work_mflop, state_bytes=4 * task.num_predict, memory_mb=1, model=NAME)
+    return JobRequest(
+        order, OrderSize(work_mflop=work_mflop, state_bytes=4 * task.num_predict, memory_mb=1), model=NAME
+    )
 
 
 def _answer(prompt: str) -> tuple[int, ...]:
@@ -126,9 +126,9 @@ class AnsweringCompute:
     def work(self, order: Order) -> AbstractAsyncContextManager[WorkSession]:
         return self._answers.work(order) if _has_prompts(order) else self._machine.work(order)
 
-    async def judge(self, order: Order, claim: ClaimFile, result: Buffer, contract: Contract, show: Show) -> Finding:
+    async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: Show) -> Finding:
         looks = _has_prompts(order) and self._machine.says is None  # a juror that cheats says the same of every claim
-        return await (self._answers if looks else self._machine).judge(order, claim, result, contract, show)
+        return await (self._answers if looks else self._machine).judge(order, task, result, show)
 
 
 def _has_prompts(order: Order) -> bool:

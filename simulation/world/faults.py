@@ -7,15 +7,18 @@ from typing import assert_never
 
 import trio
 
-from ..plan import Happening, JobArrives, JurorVanishes, NetworkSplits, NodeCrashes, NodeLeaves, NodePauses
-from .desk import Desk, MarketJob
-from .world import Peer, World
+from ...protocol.limits.shared import SLOT_MS
+from ..plan import Happening, JobArrives, JurorVanishes, NetworkSplits, NightFalls, NodeCrashes, NodeLeaves, NodePauses
+from .buyers import MarketJob, SimulatedBuyer
+from .world import Peer, World, waits_of
 
 AWAY_S = 180.0
-ABSENT_S = 6 * 3_600.0  # longer than any claim stays open in a simulated world
+NIGHT_JUDGING_TIMES = 4  # a night outlasts every timeout of a contract; more would only cost time
 
 
-async def play(world: World, desks: Sequence[Desk], happenings: Sequence[Happening], jobs: list[MarketJob]) -> None:
+async def play(
+    world: World, desks: Sequence[SimulatedBuyer], happenings: Sequence[Happening], jobs: list[MarketJob]
+) -> None:
     """All happenings in their time; returns when every job has come to its end."""
     async with trio.open_nursery() as nursery:
         for happening in happenings:
@@ -33,6 +36,8 @@ async def play(world: World, desks: Sequence[Desk], happenings: Sequence[Happeni
                     world.nursery.start_soon(_leave, world, world.peers[node])
                 case JurorVanishes(node):
                     world.nursery.start_soon(_vanish, world, world.peers[node])
+                case NightFalls(node, is_clean):
+                    world.nursery.start_soon(switch_off, world, world.peers[node], is_clean)
                 case NetworkSplits(regions, heal_s):
                     world.nursery.start_soon(_split, world, regions, heal_s)
                 case what:
@@ -59,18 +64,30 @@ async def _pause(world: World, peer: Peer, pause_s: float) -> None:
 
 
 async def _leave(world: World, peer: Peer) -> None:
-    """As when its owner stops it, and comes back before it is too late for what it has claimed."""
+    """As when its owner restarts it."""
     if peer.node is not None:
         await peer.node.leave()
         await _crash(world, peer, AWAY_S)
 
 
+def night_s(world: World) -> float:
+    return NIGHT_JUDGING_TIMES * waits_of(world.plan).judging * SLOT_MS / 1_000
+
+
+async def switch_off(world: World, peer: Peer, is_clean: bool) -> None:
+    """For a night, whatever it is doing: by a shutdown, or by a power cut."""
+    world.trace.event("night", peer.name)
+    if is_clean and peer.node is not None:
+        await peer.node.leave()
+    await _crash(world, peer, night_s(world))
+
+
 async def _vanish(world: World, peer: Peer) -> None:
-    """Not with an open contract: to jurors, a worker that stays away is withholding its claim."""
-    while peer.node is None or peer.node.worker.works or peer.node.shop.holders:  # noqa: ASYNC110
+    """Once it has no contract of its own, so that only juries miss it."""
+    while peer.node is None or peer.node.worker.runs or peer.node.bidder.holders:  # noqa: ASYNC110
         await trio.sleep(1)
     world.trace.event("absent", peer.name)
-    await _crash(world, peer, ABSENT_S)
+    await _crash(world, peer, max(night_s(world), 60 * world.plan.minutes))
 
 
 async def _split(world: World, regions: Sequence[str], heal_s: float) -> None:

@@ -10,8 +10,9 @@ import trio
 from ...protocol.hub import HubFile
 from ...protocol.ports.hub import HubFailed, WeightHub
 from ...protocol.ports.machine import Blob, Clock, Store
+from ...scheduler.contract.records import ContractStore
+from ...scheduler.contract.watcher import Tell, log_event
 from ...scheduler.data.hub import HubFetcher, Peer
-from ...scheduler.deal.office import Office, Tell, write_down
 from ...scheduler.node import Ports
 
 
@@ -20,7 +21,7 @@ class _AllowedHub:
 
     has_token = False
 
-    def download(self, file: HubFile) -> AsyncGenerator[bytes, None]:
+    def download(self, file: HubFile, *, wait: bool = True) -> AsyncGenerator[bytes, None]:
         raise HubFailed(f"{file} is simulated, and has no bytes")
 
 
@@ -44,7 +45,7 @@ class SimulatedPorts(Ports):
 
     hub: SimulatedHub
 
-    async def office(self, nursery: trio.Nursery, tell: Tell = write_down) -> Office:
-        office = await Ports.office(self, nursery, tell)
-        office.data.hub = self.hub
-        return office
+    async def open_contracts(self, nursery: trio.Nursery, tell: Tell = log_event) -> ContractStore:
+        records = await Ports.open_contracts(self, nursery, tell)
+        records.data.hub = self.hub
+        return records

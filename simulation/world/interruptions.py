@@ -10,23 +10,23 @@ import trio
 
 from ...protocol.errors import CyxError
 from ...protocol.limits.shared import SLOT_MS
-from ...scheduler.chronicle.chronicle import read_chronicle
-from ...scheduler.job.run import JobPaused, JobRun
-from ...scheduler.job.wish import JobResult, News, Stage, Wish
-from ...scheduler.purchase.result import ResultUnavailable
-from ...scheduler.requester import BuyerService
+from ...scheduler.buyer.job_run import JobPaused, JobRun
+from ...scheduler.buyer.log.job_log import read_job_log
+from ...scheduler.buyer.purchase.checkpoints import ResultUnavailable
+from ...scheduler.buyer.request import JobRequest, JobResult, News, Stage
+from ...scheduler.buyer.service import BuyerService
 from ..plan import Plan
 from .suspension import suspended
 from .world import Peer, World, waits_of
 
 KINDS = ("buyer sleeps", "buyer detaches", "buyer restarts", "worker restarts", "worker sleeps")
-MOMENTS = ("awarded", "started", "started", "claimed", "going on")  # the stages after which it may happen
+MOMENTS = ("awarded", "started", "started", "claimed", "checkpoint")  # the stages after which it may happen
 RESUMES_MAX, RESUME_AFTER_S = 8, 120.0  # a user who is told to try again later does so
 Work = Callable[[BuyerService, JobRun], Awaitable[JobResult]]
 
 
 @dataclass(frozen=True, slots=True)
-class Interruption:
+class PlannedInterruption:
     """It begins `after_s` after the job has reached the stage `moment`, unless the job has ended by then."""
 
     kind: str
@@ -35,18 +35,18 @@ class Interruption:
     lasts_s: float
 
 
-def interruption_of(plan: Plan, number: int) -> Interruption | None:
+def interruption_of(plan: Plan, number: int) -> PlannedInterruption | None:
     """Of job `number`. Half of the buyers stay away until the worker is paid without them."""
     rng = Random(f"{plan.seed}/interruption/{number}")
     if rng.random() >= plan.interruptions:
         return None
     kind, moment, after_s = rng.choice(KINDS), rng.choice(MOMENTS), rng.choice((0.0, rng.uniform(0, 30)))
     if kind.startswith("worker"):
-        return Interruption(
+        return PlannedInterruption(
             kind, "started", rng.uniform(1, 30), rng.uniform(5, 60 if kind == "worker restarts" else 240)
         )
-    paid_s = waits_of(plan).verdict * SLOT_MS / 1_000 if rng.random() < 0.5 else 0.0
-    return Interruption(kind, moment, after_s, paid_s + rng.uniform(5, 300))
+    paid_s = waits_of(plan).judging * SLOT_MS / 1_000 if rng.random() < 0.5 else 0.0
+    return PlannedInterruption(kind, moment, after_s, paid_s + rng.uniform(5, 300))
 
 
 async def _keep_nothing(result: bytes | memoryview) -> None:
@@ -60,19 +60,19 @@ class InterruptedJob:
     world: World
     buyer: Peer
     observe: Callable[[News], None]
-    interruption: Interruption
+    interruption: PlannedInterruption
     _number: int = 0
     _reached: trio.Event = field(default_factory=trio.Event)
 
-    async def run(self, wish: Wish) -> JobResult:
+    async def run(self, request: JobRequest) -> JobResult:
         """To its end. Raises what the last process raised."""
         detach = self.interruption.kind == "buyer detaches"
 
         async def submit(service: BuyerService, run: JobRun) -> JobResult:
-            return await run.run(await service.priced(wish), detach=detach)
+            return await run.run(await service.priced(request), detach=detach)
 
         async def resume(service: BuyerService, run: JobRun) -> JobResult:
-            told = read_chronicle(self.buyer.journal, self._number)
+            told = read_job_log(self.buyer.journal, self._number)
             assert told is not None
             return await run.resume(told)
 
@@ -93,7 +93,7 @@ class InterruptedJob:
         return outcome
 
     def _is_open(self) -> bool:
-        told = read_chronicle(self.buyer.journal, self._number)
+        told = read_job_log(self.buyer.journal, self._number)
         return told is not None and not told.ended
 
     def _hear(self, news: News) -> None:
@@ -101,7 +101,7 @@ class InterruptedJob:
         if isinstance(news, Stage) and news.name == self.interruption.moment:
             self._reached.set()
 
-    async def _lead(self, work: Work, interruption: Interruption | None) -> JobResult | CyxError | None:
+    async def _lead(self, work: Work, interruption: PlannedInterruption | None) -> JobResult | CyxError | None:
         """In the buyer's own process, so that it sleeps and dies with that; None when that is to be killed now."""
         service, done, outcomes = self.buyer.service, trio.Event(), list[JobResult | CyxError]()
         assert service is not None
@@ -113,7 +113,7 @@ class InterruptedJob:
                 outcomes.append(error)
             done.set()
 
-        async def interrupt(run: JobRun, interruption: Interruption) -> None:
+        async def interrupt(run: JobRun, interruption: PlannedInterruption) -> None:
             await self._reached.wait()
             await trio.sleep(interruption.after_s)
             if interruption.kind == "buyer restarts":
@@ -133,7 +133,7 @@ class InterruptedJob:
             self._number = run.record.told.number
         return outcomes[0] if outcomes else None
 
-    async def _befall_worker(self, key: bytes, interruption: Interruption) -> None:
+    async def _befall_worker(self, key: bytes, interruption: PlannedInterruption) -> None:
         worker = next((peer for peer in self.world.peers if peer.node_id == key), None)
         if worker is None or worker.node is None:
             return

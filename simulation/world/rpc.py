@@ -10,13 +10,13 @@ from ...ledger.client.budget_store import BudgetStore
 from ...ledger.client.json_rpc import JsonRpc
 from ...ledger.client.ledger import LedgerClient
 from ...ledger.client.rate_limit import RateLimiter
-from ...ledger.cluster.cluster import LocalCluster
 from ...ledger.contracts.layout import LOCAL_PROGRAM_ID
 from ...ledger.deployment.genesis import ensure_genesis
 from ...ledger.deployment.waits import rescale_waits
 from ...ledger.endpoint.behavior import parse_behavior
 from ...ledger.endpoint.endpoint import PublicEndpoint
 from ...ledger.endpoint.in_memory import InMemoryTransport
+from ...ledger.local.chain import LocalChain
 from ...protocol.contract.accounts import Waits
 from ...protocol.envelope.identity import KeyPair
 from ..plan import IDEAL_ENDPOINT, Plan
@@ -36,7 +36,7 @@ class SimulatedRpc:
         return LedgerClient(rpc, key, LOCAL_PROGRAM_ID)
 
 
-async def found_chain(plan: Plan, cluster: LocalCluster, waits: Waits) -> SimulatedRpc | None:
+async def found_chain(plan: Plan, cluster: LocalChain, waits: Waits) -> SimulatedRpc | None:
     """Deploy the program, with `waits` lasting as long at any slot time; returns the plan's endpoint, if it has one."""
     if plan.endpoint_behavior == IDEAL_ENDPOINT:
         await ensure_genesis(cluster, waits=waits)

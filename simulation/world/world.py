@@ -12,17 +12,16 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from hashlib import sha256
 from random import Random
-from typing import Any
+from typing import Any, cast
 
 import trio
 
 from ...executor.inprocess.costs import Hardware
-from ...executor.inprocess.simulated import SimulatedCompute
 from ...ledger.client.ledger import LedgerClient
-from ...ledger.cluster.cluster import LocalCluster
-from ...ledger.cluster.faucet import airdrop, fund_purse
 from ...ledger.contracts.layout import LOCAL_PROGRAM_ID
 from ...ledger.journal import MemoryJournal
+from ...ledger.local.chain import LocalChain
+from ...ledger.local.faucet import airdrop, fund_purse
 from ...ledger.local_chain import tick
 from ...ledger.server.direct import DirectRpc
 from ...p2p.memory.network import MemoryNetwork
@@ -33,30 +32,31 @@ from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import ChainUnreachable, first_error
 from ...protocol.limits.shared import MICRO
 from ...protocol.ports.compute import Compute
+from ...protocol.ports.transport import Transport
 from ...protocol.units import NodeId
-from ...scheduler.job.wish import News
+from ...scheduler.buyer.request import JobRequest, News
+from ...scheduler.buyer.service import BuyerService, open_requester
 from ...scheduler.node import Node, NodeSettings, Ports, open_node, open_presence
-from ...scheduler.requester import BuyerService, open_requester
 from ...scheduler.wire.wire import Wire
 from ..geography import Geography
 from ..plan import MFLOP_PER_STEP, PROFILES, Machine, Plan, place
 from .answers import AnsweringCompute, SimulatedModel
 from .clock import START_S, SeededRandomness, VirtualClock
+from .compute import WorldCompute
 from .hub import SimulatedHub, SimulatedPorts
 from .opened import OpenedMemo
 from .rpc import SimulatedRpc, found_chain
 from .trace import Trace
+from .uplink import UplinkTransport
 
 LAMPORTS = 10**10
 STAKE, BALANCE = 300 * MICRO, 1_000 * MICRO  # of a node, and of a requester
 GPU_STAKE, REAL_BALANCE = 5_000 * MICRO, 20_000 * MICRO  # the same where jobs cost hundreds of CYX
 JUDGES_LEAST = 3
-WAITS = Waits(work_grace=300, verdict=1_500, objection=3_000, redraw=750)
-"""10 minutes for what takes 12 hours elsewhere: whoever waits costs a simulation as much as whoever works."""
-REAL_WAITS = Waits(work_grace=300, verdict=9_000, objection=18_000, redraw=4_500)
-"""An hour for the same where jobs have real sizes: a worker may upload for half of that."""
+WAITS = Waits(notice=150, judging=450)
+"""1 and 3 minutes instead of 10 and 30: waiting costs a simulation as much as working."""
+REAL_WAITS = Waits(notice=375, judging=1_125)  # a quarter of the real ones, where jobs have real sizes
 START_ATTEMPTS_MAX, START_AGAIN_S = 20, 5.0
-STAGE_S = 90.0  # for the half hour of a real stage, in a world with long jobs
 GRAIN_S = 0.002  # arrivals happen at multiples of it: a tick of virtual time serves all nodes at once
 
 
@@ -70,13 +70,15 @@ class Peer:
     clock: VirtualClock
     store: BlobStore
     settings: NodeSettings
-    compute: SimulatedCompute
+    compute: WorldCompute
     hub: SimulatedHub
     journal: MemoryJournal = field(default_factory=MemoryJournal)
     cheat: str = ""
     pads: bool = False  # its language model counts tokens that a prompt does not have
     dress: Callable[[Ports], Ports] = lambda ports: ports
     """Where a cheater puts its hands on its own ports: identity for the honest."""
+    edit_request: Callable[[JobRequest], JobRequest] = lambda request: request  # of each training that it orders
+    act: Callable[[], Awaitable[None]] | None = None  # what a cheater does beside running its node or client
     friends: list[NodeId] = field(default_factory=list)  # other keys of the same owner
     node: Node | None = None
     service: BuyerService | None = None
@@ -95,13 +97,14 @@ class World:
     plan: Plan
     network: MemoryNetwork[MemoryTransport]
     geography: Geography
-    cluster: LocalCluster
+    cluster: LocalChain
     trace: Trace
     nursery: trio.Nursery
     bootstrap: tuple[str, ...] = ()
     peers: list[Peer] = field(default_factory=list)
     requesters: list[Peer] = field(default_factory=list)
     opened: OpenedMemo = field(default_factory=OpenedMemo)
+    min_jurors: int = JUDGES_LEAST  # the network's setting; 0 on a new private network
     rpc: SimulatedRpc | None = None
     """The endpoint through which peers reach the chain; None where they call the cluster directly."""
 
@@ -120,10 +123,11 @@ class World:
         unit_s = hardware.step_s(MFLOP_PER_STEP)
         settings = NodeSettings(
             bootstrap=self.bootstrap, region=where.region, rate_micro_per_s=made.rate, mflop_per_s=made.mflop_per_s,
-            stake=stake_of(made), judges_least=JUDGES_LEAST,
+            stake=stake_of(made), judges_least=self.min_jurors,
         )  # fmt: skip
         judge_s = (0 if made.gpu else 0.5) + 8 * unit_s  # a GPU juror's process starts on a CPU core
-        compute = SimulatedCompute(unit_s=unit_s, judge_s=judge_s, memory_mb=made.memory_mb, hardware=hardware)
+        compute = WorldCompute(unit_s=unit_s, judge_s=judge_s, memory_mb=made.memory_mb, hardware=hardware)
+        compute.times_uploads = not self.plan.real_jobs
         store, hub = memory_store(made.disk_mb * MICRO, clock), SimulatedHub(bytes_per_s=made.downlink_bytes_per_s)
         return Peer(name, key, where.region, clock, store, settings, compute, hub)
 
@@ -165,15 +169,18 @@ class World:
     async def _live(self, peer: Peer, task_status: Any) -> None:
         peer.lives += 1
         if peer.lives > 1 and (purse := await self.ledger(peer.key).purse(peer.node_id)) is not None:
-            left = min(peer.settings.stake, purse.balance + purse.stake)  # who was slashed has no more to stake
+            left = min(peer.settings.stake, purse.balance + purse.stake)  # a lost deposit is not replaced
             peer.settings = replace(peer.settings, stake=left)
         ports = self.ports(peer)
         assert isinstance(ports.transport, MemoryTransport)
+        transport = cast(Transport, UplinkTransport(ports.transport, peer.compute, lambda: peer.node))
+        timed = ports if peer.compute.times_uploads else replace(ports, transport=transport)
         with trio.CancelScope() as peer.scope:
             async with (
                 ports.transport.run(),
-                open_node(peer.dress(ports), self._compute(peer), peer.settings) as peer.node,
+                open_node(peer.dress(timed), self._compute(peer), peer.settings) as peer.node,
             ):
+                peer.node.worker.is_audit = peer.compute.decoys.__contains__
                 self.trace.event("up", peer.name)
                 task_status.started()
                 await trio.sleep_forever()
@@ -199,8 +206,9 @@ class World:
         ports = self.ports(peer)
         assert isinstance(ports.transport, MemoryTransport)
         with trio.CancelScope() as peer.scope:
-            async with ports.transport.run(), open_requester(peer.dress(ports), self.bootstrap, observe) as service:
-                peer.service, service.buyer.least_stage_s = service, STAGE_S if self.plan.long_jobs else 0.0
+            opened = open_requester(peer.dress(ports), self.bootstrap, observe, self.min_jurors)
+            async with ports.transport.run(), opened as service:
+                peer.service = service
                 task_status.started()
                 await trio.sleep_forever()
 
@@ -239,7 +247,7 @@ def _hardware(machine: Machine) -> Hardware:
 @asynccontextmanager
 async def open_world(plan: Plan) -> AsyncIterator[World]:
     """A chain, a network and a bootstrap node; peers are added by the caller."""
-    cluster = LocalCluster(Random(f"{plan.seed}/world").randbytes, now_unix_s=START_S)
+    cluster = LocalChain(Random(f"{plan.seed}/world").randbytes, now_unix_s=START_S)
     rpc = await found_chain(plan, cluster, waits_of(plan))
     profile, trace = PROFILES[plan.faults], Trace()
     geography = Geography(jitter=profile.jitter)

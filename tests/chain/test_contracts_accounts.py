@@ -14,7 +14,7 @@ from contract_world import CYX, POOL, PROGRAM, Rejected, World, refused, signs
 from cyxnode.ledger.contracts import layout
 from cyxnode.ledger.contracts.instructions import initialise
 from cyxnode.protocol.contract import instructions as ix
-from cyxnode.protocol.contract.statements import Kind, job_id, pool_id
+from cyxnode.protocol.contract.statements import job_id, pool_id
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.units import Lamports, MicroCyx
 
@@ -31,22 +31,13 @@ def _wish(by: str, wish: Callable[[World], ix.Instruction]) -> Callable[[World],
     return prepare
 
 
-def _verdict(kind: Kind) -> Callable[[World], ix.Instruction]:
-    return lambda world: world.verdict(world.seated() if kind is Kind.RIGHT else world.objected(), kind)
+def _seat(world: World) -> ix.Instruction:
+    contract = world.claimed()
+    world.advance()
+    return ix.Seat(contract.job)
 
 
-def _overlooked(world: World) -> ix.Instruction:
-    contract = world.objected()
-    world.submit(world.buyer, world.verdict(contract, Kind.OVERLOOKED))
-    return ix.Finish(contract.job)
-
-
-def _early(world: World) -> ix.Instruction:
-    """One juror has found it right, and no verdict is there."""
-    contract = world.seated()
-    return ix.Object(contract.job, 1, world.verdict(contract, Kind.RIGHT).signatures[:1])
-
-
+DEAL = [0, 220, 121, 161, 161]
 STEPS: dict[str, tuple[Callable[[World], Step], list[int]]] = {
     # for each account of the instruction, the error when an unknown one is put in its place; 0: the signer itself
     "deposit": (_wish("buyer", lambda _: ix.Deposit(MicroCyx(1), Lamports(1))), [0, 160, 121, 140, 128, 106, 107]),
@@ -54,30 +45,14 @@ STEPS: dict[str, tuple[Callable[[World], Step], list[int]]] = {
     "stake": (_wish("buyer", lambda _: ix.Stake(1)), [0, 161, 121]),
     "check_in": (_wish("worker", lambda _: ix.CheckIn(POOL, 1)), [0, 161, 180, 121, 107]),
     "start": (_wish("worker", lambda world: world.award(world.terms())), [0, 208, 161, 161, 121, 260, 107]),
-    "claim": (_wish("worker", lambda world: ix.Claim(world.started().job, 1, False, bytes(32))), [0, 220, 180]),
-    "judge": (_wish("worker", _verdict(Kind.RIGHT)), [220, 121, 260]),
-    "judge again": (_wish("worker", _verdict(Kind.FALSE)), [220, 121, 260]),
-    "judge_inconclusive": (_wish("worker", lambda world: world.inconclusive(world.seated(), 3)), [0, 220, 121, 260]),
-    "accept": (_wish("worker", lambda world: world.acceptance(world.started())), [0, 220, 121, 260]),
-    "object": (_wish("buyer", lambda world: ix.Object(world.carried().job, 1)), [0, 220, 161, 180]),
-    "object early": (_wish("buyer", _early), [0, 220, 161, 180, 121, 260]),
-    "finish": (_wish("buyer", _overlooked), [220, 121, *[161] * 11]),
+    "claim": (_wish("worker", lambda world: world.claim(world.started())), [*DEAL, 180]),
+    "seat": (_wish("buyer", _seat), [220, 180, 241]),
+    "judge": (_wish("worker", lambda world: world.approval(world.seated())), [*DEAL, 260, 161, 161]),
+    "accept": (_wish("worker", lambda world: world.acceptance(world.started())), [*DEAL, 260]),
+    "notice": (_wish("buyer", lambda world: ix.Notice(world.started().job)), [0, 220]),
+    "close": (_wish("worker", lambda world: ix.Close(world.started().job)), [*DEAL, 161]),
+    "release": (_wish("buyer", lambda world: ix.Release(world.closed().job)), [0, 220, 161]),
 }
-
-
-def _seat(world: World) -> Step:
-    contract = world.claimed()
-    world.advance()
-    return world.buyer, world.encode(world.buyer, ix.Seat(contract.job))
-
-
-def _redraw(world: World) -> Step:
-    contract = world.claimed()
-    world.advance(slots=4_500)
-    return world.worker, world.encode(world.worker, ix.Redraw(contract.job))
-
-
-STEPS |= {"seat": (_seat, [220, 180, 241]), "redraw": (_redraw, [0, 220, 180, 121])}
 
 
 def _with(step: Instruction, at: int, account: Pubkey, *, writable: bool = True) -> Instruction:
@@ -90,7 +65,7 @@ def _with(step: Instruction, at: int, account: Pubkey, *, writable: bool = True)
 @pytest.mark.parametrize("name", STEPS)
 def test_an_unknown_account_in_each_place(name: str) -> None:
     prepare, errors = STEPS[name]
-    world = World(14)
+    world = World(3)
     signer, (*before, step) = prepare(world)
     assert len(step.accounts) == len(errors)
     for at, error in enumerate(errors):
@@ -103,7 +78,7 @@ def test_an_unknown_account_in_each_place(name: str) -> None:
 @pytest.mark.parametrize("name", STEPS)
 def test_every_other_account_of_the_instruction_in_each_place(name: str) -> None:
     prepare, _ = STEPS[name]
-    world = World(14)
+    world = World(3)
     signer, (*before, step) = prepare(world)
     for at, old in enumerate(step.accounts):
         for new in {account.pubkey for account in step.accounts} - {old.pubkey}:
@@ -117,7 +92,7 @@ def test_every_other_account_of_the_instruction_in_each_place(name: str) -> None
 def test_what_is_written_must_be_writable(name: str) -> None:
     """The signer pays for the transaction here, which makes it writable in any case."""
     prepare, _ = STEPS[name]
-    world = World(14)
+    world = World(3)
     signer, (*before, step) = prepare(world)
     if name == "withdraw":
         world.send(before, [signs(signer)])
@@ -132,7 +107,7 @@ def test_what_is_written_must_be_writable(name: str) -> None:
 def test_nobody_acts_for_another_key(name: str) -> None:
     """The right key stands in its place, but has not signed."""
     prepare, _ = STEPS[name]
-    world = World(14)
+    world = World(3)
     _, (*before, step) = prepare(world)
     accounts = [AccountMeta(step.accounts[0].pubkey, False, True), *step.accounts[1:]]
     signed = [one for one in before if not one.accounts]  # the precompile, not what creates a token account
@@ -144,36 +119,32 @@ def test_a_forged_config_is_not_believed() -> None:
     """Every byte is right but one, the treasury is a thief's, and the account is not the program's."""
     world = World()
     contract = world.started()
-    world.submit(world.worker, world.acceptance(contract))
     real = world.svm.get_account(layout.config_address(PROGRAM))
     assert real is not None
     forged = Pubkey.new_unique()
     data = bytes(real.data[:104]) + world.worker.node_id + bytes(real.data[136:])
     world.svm.set_account(forged, Account(real.lamports, data, Pubkey.new_unique()))
-    (finish,) = world.encode(world.worker, ix.Finish(contract.job))
-    thief = _with(_with(finish, 1, forged), 4, layout.purse_address(PROGRAM, world.worker.node_id))
+    signed, accept = world.encode(world.worker, world.acceptance(contract))
+    thief = _with(_with(accept, 2, forged), 4, layout.purse_address(PROGRAM, world.worker.node_id))
     with refused(121):
-        world.send([thief], [signs(world.worker)])
+        world.send([signed, thief], [signs(world.worker)])
 
 
 @pytest.mark.parametrize("change", ["tag", "version", "shorter"])
 def test_accounts_of_another_layout_are_not_read(change: str) -> None:
     """Of a later version of the program, say: it owns them, and they lie at the right addresses."""
-    world = World(7)
-    contract = world.seated()
-    world.advance(slots=4_500)
-    made = world.encode(world.worker, ix.Redraw(contract.job))[0]
-    purse = world.encode(world.worker, ix.Stake(1))[0]
-    for step, at, error in ((made, 1, 220), (made, 2, 180), (made, 3, 121), (purse, 1, 161)):
-        address = step.accounts[at].pubkey
+    world = World(3)
+    (made,) = world.encode(world.worker, world.claim(world.started()))
+    for at, error in (1, 237 if change == "version" else 220), (2, 121), (3, 161), (5, 180):
+        address = made.accounts[at].pubkey
         old = world.svm.get_account(address)
         assert old is not None
         data = bytes(old.data)
-        least = layout.ROLL_HEAD_BYTES if at == 2 else len(data)
+        least = layout.ROLL_HEAD_BYTES if at == 5 else len(data)
         changed = {"tag": b"\x01" + data[1:], "version": data[:1] + b"\x09" + data[2:], "shorter": data[: least - 1]}
         world.svm.set_account(address, Account(old.lamports, changed[change], old.owner))
         with refused(error):
-            world.send([step], [signs(world.worker)])
+            world.send([made], [signs(world.worker)])
         world.svm.set_account(address, old)
 
 
@@ -204,19 +175,20 @@ def test_lamports_sent_beforehand_block_nobody() -> None:
     assert len(world.roll(text).places) == 1
     before = world.purse(world.buyer).lamports
     contract = world.started()
-    world.submit(world.worker, world.acceptance(contract), ix.Finish(contract.job))
+    world.submit(world.worker, world.acceptance(contract), ix.Close(contract.job))
+    world.submit(world.buyer, ix.Release(contract.job))
     assert world.purse(world.buyer).lamports == before + 1_000_000 - 60_000, "the gift stays with the buyer"
 
 
 def test_lamports_sent_to_a_contract_that_ends_revive_nothing() -> None:
     world = World()
-    contract = world.started()
+    contract = world.closed()
     address = layout.contract_address(PROGRAM, contract.job)
-    ending = world.encode(world.worker, world.acceptance(contract), ix.Finish(contract.job))
-    revive = transfer(TransferParams(from_pubkey=Pubkey(world.worker.node_id), to_pubkey=address, lamports=10_000_000))
+    (release,) = world.encode(world.buyer, ix.Release(contract.job))
+    revive = transfer(TransferParams(from_pubkey=Pubkey(world.buyer.node_id), to_pubkey=address, lamports=10_000_000))
     with refused(220):
-        world.send([*ending, revive, ending[-1]], [signs(world.worker)])
-    world.send([*ending, revive], [signs(world.worker)])
+        world.send([release, revive, release], [signs(world.buyer)])
+    world.send([release, revive], [signs(world.buyer)])
     left = world.svm.get_account(address)
     assert left is not None and (len(left.data), left.owner) == (0, Pubkey.default())
     with refused(202):

@@ -1,4 +1,4 @@
-"""How the first protocol was robbed, tried on this one as sequences of instructions: each ends where it began."""
+"""Ways to cheat the program, as sequences of instructions. None of them gains anything."""
 
 from __future__ import annotations
 
@@ -6,14 +6,24 @@ import pytest
 from solders.instruction import AccountMeta, Instruction
 from solders.pubkey import Pubkey
 
-from contract_world import CYX, MEMORY_MB, POOL, PROGRAM, World, refused, signs
+from contract_world import CLAIM_DEPOSIT, CYX, MEMORY_MB, POOL, PROGRAM, World, refused, signs
+from cyxnode.ledger.client.compute_budget import set_budget
 from cyxnode.ledger.contracts import layout
 from cyxnode.protocol.contract import instructions as ix
-from cyxnode.protocol.contract.accounts import Contract, State, Vote
+from cyxnode.protocol.contract.accounts import Contract
 from cyxnode.protocol.contract.draw import jury
-from cyxnode.protocol.contract.statements import Kind
+from cyxnode.protocol.contract.statements import job_id
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.units import Lamports, MicroCyx
+
+DEFAULT_COMPUTE_UNITS = 200_000  # of an instruction, without a compute budget
+TRANSACTION_MAX_BYTES = 1_232
+
+
+def _drawn(world: World, contract: Contract) -> list[KeyPair]:
+    """The jury that everybody can compute."""
+    assert contract.claim is not None
+    return [world.by_id[juror] for juror in jury(world.hashes[contract.claim.slot], contract, world.roll())]
 
 
 def _friends(world: World, count: int) -> list[KeyPair]:
@@ -25,14 +35,14 @@ def test_nobody_seats_a_committee_of_its_own() -> None:
     """The sender names no jurors, and keys that come after the claim are in no draw for it."""
     world = World(9)
     contract = world.claimed()
-    friends = _friends(world, 20)  # the hash of the noted slot is known by now
+    friends = _friends(world, 20)
     world.advance()
     world.submit(friends[0], ix.Seat(contract.job))
     seated = world.contract()
-    assert not {friend.node_id for friend in friends} & set(seated.jury)
-    assert seated.jury == jury(world.hashes[contract.noted_slot], contract, world.roll())
+    assert not set(friends) & set(world.jury(seated))
+    assert world.jury(seated) == _drawn(world, contract)
     with refused(266):
-        world.submit(world.worker, world.verdict(seated, Kind.RIGHT, friends[:3]))
+        world.submit(world.worker, world.approval(seated, friends[:4]))
     with refused(240):
         world.submit(friends[0], ix.Seat(contract.job))
 
@@ -49,65 +59,54 @@ def test_a_place_kept_in_reserve_does_not_help() -> None:
     for friend in (lapsed, small):
         world.submit(friend, ix.CheckIn(POOL, MEMORY_MB))
     world.submit(world.worker, ix.Seat(contract.job))
-    assert set(world.contract().jury) == {juror.node_id for juror in world.jurors[2:]}
+    assert set(world.jury(world.contract())) == set(world.jurors[2:])
 
 
-def test_a_worker_cannot_wait_for_better_jurors() -> None:
-    """Other draws are two at most, half an hour apart, need all but two of the jurors, and the steps stay."""
-    world = World(12)
-    contract = world.seated()
-    seeds = {contract.seed}
-    for draw in (2, 3):
-        with refused(244):
-            world.submit(world.worker, ix.Redraw(contract.job))
-        world.advance(slots=4_500)
-        world.submit(world.worker, ix.Redraw(contract.job))
-        world.advance()
-        world.submit(world.worker, ix.Seat(contract.job))
-        again = world.contract()
-        assert again.draw == draw
-        with refused(268):
-            signers = [world.by_id[juror] for juror in again.jury[:3]]
-            world.submit(world.worker, world.verdict(again, Kind.RIGHT, signers))
-        seeds.add(again.seed)
-    world.advance(slots=4_500)
-    with refused(245):
-        world.submit(world.worker, ix.Redraw(contract.job))
-    assert len(seeds) == 1
-
-
-def test_a_buyer_cannot_announce_late_and_choose_the_committee() -> None:
-    """Nothing is drawn before the claim, by its own slot; and where nobody seats in time, nobody loses its stake."""
-    world = World(9)
+def test_a_check_out_does_not_make_a_pending_seat_fail() -> None:
+    world = World(3)
     contract = world.claimed()
-    stake = world.purse(world.worker)
-    with refused(244):
-        world.submit(world.buyer, ix.Redraw(contract.job))
-    world.advance(slots=513)
-    with refused(242):
-        world.submit(world.buyer, ix.Seat(contract.job))
-    world.advance(slots=135_000)
-    world.submit(world.buyer, ix.Finish(contract.job))
-    after = world.purse(world.worker)
-    assert (after.stake, after.at_risk) == (stake.stake, 0)
+    for juror in world.jurors:
+        world.submit(juror, ix.CheckIn(POOL, 0))
+        world.advance()
+    world.submit(world.worker, ix.Seat(contract.job))
+    assert set(world.jury(world.contract())) == set(world.jurors)
 
 
-def test_one_false_accusation_stops_no_payment() -> None:
-    """Of seven jurors one or two may say FALSE, or nothing: three others carry the claim."""
-    world = World(9)
+def test_the_parties_are_never_jurors() -> None:
+    world = World(3)
+    for party in world.buyer, world.worker:
+        world.submit(party, ix.Stake(100 * CYX), ix.CheckIn(POOL, MEMORY_MB))
+    world.advance()
+    assert set(world.jury(world.seated())) == set(world.jurors)
+
+
+def test_a_key_with_two_registrations_has_one_seat() -> None:
+    world = World(8)
+    for juror in world.jurors:
+        (made,) = world.encode(juror, ix.CheckIn(POOL, MEMORY_MB))
+        another = Instruction(PROGRAM, bytes(made.data[:4]) + b"\xff" * 4 + bytes(made.data[8:]), made.accounts)
+        world.send([another], [signs(juror)])
+    world.advance()
+    contract = world.started()
+    for _ in range(8):
+        contract = world.seated(contract)
+        assert world.jury(contract) == _drawn(world, contract)
+
+
+def test_approvals_of_a_replaced_claim_are_void() -> None:
+    """Even for the same units and digest, and with the same jury."""
+    world = World(3)
     contract = world.seated()
-    accusers = [world.by_id[juror] for juror in contract.jury[:2]]
-    with refused(268):
-        world.submit(accusers[0], world.verdict(contract, Kind.FALSE, accusers))
-    others = [world.by_id[juror] for juror in contract.jury[2:5]]
-    world.submit(world.worker, world.verdict(contract, Kind.RIGHT, others))
-    world.advance(slots=108_000)
-    before = world.purse(world.worker).balance
-    world.submit(world.worker, ix.Finish(contract.job))
-    assert world.purse(world.worker).balance == before + 45 * CYX
+    assert contract.claim is not None
+    stale = world.encode(world.worker, world.approval(contract))
+    world.submit(world.worker, ix.Claim(contract.job, 2, contract.claim.units, contract.claim.digest))
+    world.advance()
+    world.submit(world.worker, ix.Seat(contract.job))
+    with refused(264):
+        world.send(stale, [signs(world.worker)])
 
 
-def test_strangers_write_nothing_on_a_record_and_take_no_stake() -> None:
+def test_strangers_write_nothing_on_a_record() -> None:
     """A contract needs the worker's own signature."""
     world = World()
     thief = world.add("thief")
@@ -121,109 +120,19 @@ def test_strangers_write_nothing_on_a_record_and_take_no_stake() -> None:
         )
 
 
-def _five_say(world: World, contract: Contract, kind: Kind) -> None:
-    world.submit(world.buyer, world.verdict(contract, kind))
-
-
-def test_hiding_a_state_does_not_make_fraud_cheaper() -> None:
-    """Jurors who are shown nothing vote so, and that takes the same stake as a false claim."""
-    lost = []
-    for found in (True, False):
-        world = World(9)
-        contract = world.seated()
-        before = world.purse(world.worker)
-        if found:
-            _five_say(world, contract, Kind.FALSE)
-        else:
-            world.advance(slots=108_000)
-            for juror in contract.jury[:5]:
-                world.submit(world.by_id[juror], ix.CastVote(contract.job, Vote.WITHHELD))
-        world.submit(world.buyer, ix.Finish(contract.job))
-        after = world.purse(world.worker)
-        assert (after.failed, after.balance) == (50 * CYX, before.balance)
-        assert world.purse(world.buyer).balance == 1_000 * CYX
-        lost.append(before.stake - after.stake)
-    assert lost == [50_250_000] * 2
-
-
-def test_a_lazy_juror_pays_for_what_it_overlooked() -> None:
-    world = World(14)
-    contract = world.objected()
-    before = {juror: world.purse(world.by_id[juror]) for juror in contract.right}
-    _five_say(world, contract, Kind.OVERLOOKED)
-    world.submit(world.buyer, ix.Finish(contract.job))
-    for juror, old in before.items():
-        new = world.purse(world.by_id[juror])
-        assert (old.stake - new.stake, new.balance) == (200 * 50_000, old.balance)
-
-
-def test_a_lazy_juror_pays_though_nobody_else_is_lazy() -> None:
-    """Two more would have to sign before the claim is carried: the buyer shows the one signature that there is."""
-    world = World(14)
-    contract = world.seated()
-    lazy = world.by_id[contract.jury[4]]
-    before = world.purse(lazy)
-    world.submit(world.buyer, ix.Object(contract.job, 10, world.verdict(contract, Kind.RIGHT, [lazy]).signatures))
-    assert (world.contract().state, world.contract().right) == (State.OBJECTED, (lazy.node_id,))
-    world.advance()
-    world.submit(world.buyer, ix.Seat(contract.job))
-    assert lazy.node_id not in world.contract().jury
-    _five_say(world, world.contract(), Kind.OVERLOOKED)
-    world.submit(world.buyer, ix.Finish(contract.job))
-    assert (before.stake - world.purse(lazy).stake, world.purse(lazy).balance) == (200 * 50_000, before.balance)
-    assert world.purse(world.buyer).balance == 1_000 * CYX
-
-
-def test_objecting_early_costs_an_honest_juror_and_worker_nothing() -> None:
-    world = World(14)
-    contract = world.seated()
-    honest = world.by_id[contract.jury[0]]
-    before = world.purse(honest).balance, world.purse(world.worker).balance
-    world.submit(world.buyer, ix.Object(contract.job, 10, world.verdict(contract, Kind.RIGHT, [honest]).signatures))
-    world.advance()
-    world.submit(world.buyer, ix.Seat(contract.job))
-    _five_say(world, world.contract(), Kind.RIGHT)
-    world.submit(world.buyer, ix.Finish(contract.job))
-    assert world.purse(honest).balance == before[0] + 50_000
-    assert world.purse(world.worker).balance == before[1] + 45 * CYX
-    assert world.purse(world.buyer).balance == 1_000 * CYX - 50 * CYX - 10_250_000, "price and bond"
-
-
-def test_nobody_is_made_to_answer_for_what_it_has_not_signed() -> None:
-    world = World(14)
-    contract = world.seated()
-    jurors = [world.by_id[juror] for juror in contract.jury]
-    false, right = (world.verdict(contract, kind, jurors).signatures for kind in (Kind.FALSE, Kind.RIGHT))
-    stranger = world.verdict(contract, Kind.RIGHT, [world.worker]).signatures
-    for signatures, code in ((false[:1], 2), (stranger, 266), (right[:1] * 2, 267), (right[:6], 268)):
-        with refused(code):
-            world.submit(world.buyer, ix.Object(contract.job, 1, signatures))
-    signed, early = world.encode(world.buyer, ix.Object(contract.job, 1, right[:1]))
-    with refused(268):  # before anybody has found anything
-        world.send([Instruction(signed.program_id, bytes(2), []), early], [signs(world.buyer)])
-    world.submit(world.worker, world.verdict(contract, Kind.RIGHT))
-    with refused(221):  # it is carried already
-        world.submit(world.buyer, ix.Object(contract.job, 1, right[:1]))
-
-
-@pytest.mark.parametrize("end", [State.PAID, State.WORKING, State.GIVEN_UP])
-def test_nobody_keeps_the_rent(end: State) -> None:
+@pytest.mark.parametrize("paid", [True, False])
+def test_nobody_keeps_the_rent(paid: bool) -> None:
     """It comes out of the buyer's purse and returns there; a worker that is paid gets what its transactions cost."""
     world = World()
     before, worker = world.purse(world.buyer).lamports, world.purse(world.worker).lamports
-    contract = world.started()
-    assert world.purse(world.buyer).lamports < before - 5_000_000
-    if end is State.PAID:
-        world.submit(world.worker, world.acceptance(contract))
-    elif end is State.GIVEN_UP:
-        world.submit(world.worker, ix.Claim(contract.job, 0, False, bytes(32)))
-    else:
-        world.advance(slots=9_000 + 1_500)
-    stranger = world.add("stranger")
-    world.submit(stranger, ix.Finish(contract.job))
-    tip = 60_000 if end is State.PAID else 0
-    assert world.purse(world.buyer).lamports == before - tip
-    assert world.purse(world.worker).lamports == worker + tip
+    contract, tip = world.started(), 60_000 * paid
+    if paid:
+        world.submit(world.worker, world.acceptance(contract, 1))
+    world.closed(contract)
+    rent = world.svm.minimum_balance_for_rent_exemption(layout.CONTRACT_BYTES)
+    assert world.purse(world.buyer).lamports == before - rent - tip
+    world.submit(world.buyer, ix.Release(contract.job))
+    assert (world.purse(world.buyer).lamports, world.purse(world.worker).lamports) == (before - tip, worker + tip)
 
 
 def test_an_award_counts_once_for_ever() -> None:
@@ -235,39 +144,54 @@ def test_an_award_counts_once_for_ever() -> None:
     with refused(202):
         world.submit(world.jurors[0], second)
     contract = world.contract()
-    world.submit(world.worker, world.acceptance(contract), ix.Finish(contract.job))
+    world.submit(world.worker, world.acceptance(contract), ix.Close(contract.job))
+    world.submit(world.buyer, ix.Release(contract.job))
     for worker, award in ((world.worker, first), (world.jurors[0], second)):
         with refused(202):
             world.submit(worker, award)
 
 
-def test_everything_sent_again_changes_nothing() -> None:
-    """Late, twice or after the end: each instruction finds another state, or no account."""
-    world = World(14)
-    contract = world.seated()
-    right = world.verdict(contract, Kind.RIGHT)
-    world.submit(world.worker, right)
-    with refused(221):
-        world.submit(world.worker, right)
-    world.submit(world.buyer, ix.Object(contract.job, 10))
-    with refused(221):
-        world.submit(world.buyer, ix.Object(contract.job, 10))
-    world.advance()
-    world.submit(world.buyer, ix.Seat(contract.job))
-    with refused(2):  # the same signatures, over what they would have to mean now
-        world.submit(world.worker, right)
-    again = world.contract()
-    _five_say(world, again, Kind.RIGHT)
-    ending = world.encode(world.buyer, ix.Finish(contract.job))
-    vault = world.vault()
-    world.send(ending, [signs(world.buyer)])
-    with refused(220):
-        world.send(ending, [signs(world.buyer)])
-    assert world.vault() == vault
+def test_nothing_counts_twice() -> None:
+    world = World(3)
+
+    def twice(signer: KeyPair, move: ix.Instruction, code: int) -> None:
+        made = world.encode(signer, move)
+        world.send(made, [signs(signer)])
+        with refused(code):
+            world.send(made, [signs(signer)])
+        world.advance()
+
+    twice(world.worker, world.award(world.terms()), 202)
+    contract = world.contract()
+    twice(world.worker, world.claim(contract), 230)
+    twice(world.worker, ix.Seat(contract.job), 240)
+    twice(world.worker, world.approval(world.contract()), 229)
+    twice(world.worker, world.acceptance(contract, 5), 239)
+    twice(world.buyer, ix.Notice(contract.job), 232)
+    twice(world.worker, ix.Close(contract.job), 228)
+    twice(world.buyer, ix.Release(contract.job), 220)
+
+
+def test_the_last_payment_and_the_close_fit_one_transaction() -> None:
+    """With four signatures, and both instructions of the compute budget."""
+    world = World(7)
+    judged, accepted = world.seated(), world.seated(world.started(number=2))
+    for payment in world.approval(judged), world.acceptance(accepted):
+        made = world.encode(world.worker, payment, ix.Close(payment.job))
+        world.send([*set_budget(10_000, 1), *made], [signs(world.worker)])
+    assert len(world.again(judged).signers) == 4 and world.again(accepted).closed
+    assert world.largest <= TRANSACTION_MAX_BYTES
+
+
+def test_a_whole_unverified_contract_fits_one_transaction() -> None:
+    world = World()
+    job = job_id(world.buyer.node_id, 1)
+    world.submit(world.worker, world.award(world.terms(min_jury=0)), ix.Claim(job, 1, 4, b"d" * 32), ix.Close(job))
+    assert (world.contract().paid_units, world.contract().closed) == (4, True)
 
 
 def test_money_that_is_bound_does_not_leave() -> None:
-    """Neither what a worker has at risk, nor what a place binds, nor what a buyer has laid down."""
+    """Neither a registration's stake, nor a claim's deposit, nor a contract's price."""
     world = World(1)
     juror = world.jurors[0]
     with refused(165):
@@ -277,14 +201,16 @@ def test_money_that_is_bound_does_not_leave() -> None:
         world.submit(juror, ix.Stake(-200 * CYX - 1))
     world.advance(slots=648_001)
     world.submit(juror, ix.Stake(-300 * CYX))
-    world.started()
+    world.claimed()
+    with refused(165):
+        world.submit(world.worker, ix.Stake(CLAIM_DEPOSIT - 1 - 2_000 * CYX))
     with refused(163):
-        world.submit(world.buyer, ix.Withdraw(MicroCyx(950 * CYX), Lamports(0)))
-    world.submit(world.buyer, ix.Withdraw(MicroCyx(949_750_000), Lamports(0)))
+        world.submit(world.buyer, ix.Withdraw(MicroCyx(950 * CYX + 1), Lamports(0)))
+    world.submit(world.buyer, ix.Withdraw(MicroCyx(950 * CYX), Lamports(0)))
 
 
 def test_a_roll_grows_to_its_last_place_and_all_of_it_is_drawn_from() -> None:
-    """Each place is as good as any other, and a long Roll costs no more than a short one."""
+    """Each place is as good as any other, and seating needs no more than the default compute units."""
     world = World(1)
     address, (place,) = layout.roll_address(PROGRAM, POOL), world.roll().places
     data = world.data(address)
@@ -294,7 +220,11 @@ def test_a_roll_grows_to_its_last_place_and_all_of_it_is_drawn_from() -> None:
     result = world.submit(world.worker, ix.CheckIn(POOL, 1))
     assert (len(world.roll().places), world.roll().places[0]) == (4_096, place)
     world.advance()
-    contract = world.seated()
-    assert len(contract.jury) == 7
-    assert contract.jury == jury(contract.seed, contract, world.roll())
     assert result.compute_units_consumed() < 10_000
+    contract = world.claimed()
+    assert contract.claim is not None
+    world.advance()
+    assert world.submit(world.worker, ix.Seat(contract.job)).compute_units_consumed() < DEFAULT_COMPUTE_UNITS
+    seated = world.contract().claim
+    assert seated is not None and len(seated.jury) == 7
+    assert seated.jury == jury(world.hashes[seated.slot], contract, world.roll())

@@ -10,13 +10,13 @@ from solders.instruction import AccountMeta, Instruction
 from solders.pubkey import Pubkey
 from solders.rent import Rent
 
-from contract_world import CYX, HOUR, MEMORY_MB, POOL, PROGRAM, SOL, World, refused, signs
+from contract_world import CLAIM_DEPOSIT, CYX, HOUR, MEMORY_MB, POOL, PROGRAM, SOL, World, refused, signs
 from cyxnode.ledger.contracts import layout
 from cyxnode.ledger.contracts.instructions import initialise
 from cyxnode.ledger.runtime.addresses import LOADER_PROGRAM, program_data_address
 from cyxnode.protocol.contract import instructions as ix
-from cyxnode.protocol.contract.draw import jury
-from cyxnode.protocol.contract.statements import Kind, pool_id
+from cyxnode.protocol.contract.accounts import Waits
+from cyxnode.protocol.contract.statements import pool_id
 from cyxnode.protocol.units import Lamports, MicroCyx
 
 AMOUNT_MAX = 2**63 // 10_000
@@ -35,13 +35,16 @@ def test_founding_checks_every_account() -> None:
         if error:
             with refused(error):
                 world.send([_founding(world, at, Pubkey.new_unique())], [world.admin])
-    made = _founding(world, 0, world.admin.pubkey(), place_stake=AMOUNT_MAX)
+    made = _founding(
+        world, 0, world.admin.pubkey(), place_stake=AMOUNT_MAX, waits=Waits(1, 2, 3, 4), deposit_divisor=255
+    )
     unsigned = [AccountMeta(world.admin.pubkey(), False, True), *made.accounts[1:]]
     with refused(104):
         world.send([Instruction(PROGRAM, bytes(made.data), unsigned)], [world.wallet("stranger")])
     world.send([made], [world.admin])
     config = world.data(layout.config_address(PROGRAM))
-    assert config is not None and layout.decode_config(config).waits == world.config.waits
+    expected = replace(world.config, place_stake=AMOUNT_MAX, waits=Waits(1, 2, 3, 4), deposit_divisor=255)
+    assert config is not None and layout.decode_config(config) == expected
 
 
 def test_the_authority_of_another_program_founds_nothing() -> None:
@@ -125,12 +128,14 @@ def test_a_rise_in_rent_blocks_only_the_withdrawal_of_lamports() -> None:
 
 def test_terms_at_their_bounds() -> None:
     world = World()
-    terms = world.terms(slots=6_480_000, price=MicroCyx(1_000 * CYX), fee=MicroCyx(0), last_slot=world.slot)
+    terms = world.terms(
+        judging_slots=6_480_000, price=1_000 * CYX, fee=AMOUNT_MAX, instalment=10, min_jury=7, last_slot=world.slot
+    )
     needed = world.svm.minimum_balance_for_rent_exemption(layout.CONTRACT_BYTES) + 60_000
     world.submit(world.buyer, ix.Withdraw(MicroCyx(0), Lamports(SOL // 10 - needed)))
     world.submit(world.worker, world.award(terms))
     assert (world.purse(world.buyer).balance, world.purse(world.buyer).lamports) == (0, 0)
-    assert world.contract().since == world.slot + 6_480_000
+    assert world.contract().terms == terms
     with refused(163):  # within the bound of amounts, beyond the balance
         world.submit(world.worker, world.award(world.terms(number=2, price=AMOUNT_MAX, fee=AMOUNT_MAX)))
 
@@ -145,45 +150,50 @@ def test_numbers_in_any_order_each_once() -> None:
     world.started(number=71, price=MicroCyx(1), fee=MicroCyx(0))
 
 
-def test_a_buyer_objects_to_as_many_jurors_as_a_verdict_can_name() -> None:
-    world = World(14)
-    contract = world.seated()
-    early = [world.by_id[juror] for juror in contract.jury[:5]]
-    world.submit(world.buyer, ix.Object(contract.job, 1, world.verdict(contract, Kind.RIGHT, early).signatures))
-    assert world.contract().right == tuple(juror.node_id for juror in early)
-
-
-def test_a_bond_takes_the_last_of_the_balance_and_names_the_step_at_fault() -> None:
-    world = World(14)
-    contract = world.claimed(9, fault=True)
-    world.advance()
-    world.submit(world.buyer, ix.Seat(contract.job))
-    world.submit(world.worker, world.verdict(world.contract(), Kind.RIGHT))
-    left = world.purse(world.buyer).balance - 10_250_000
-    world.submit(world.buyer, ix.Withdraw(MicroCyx(left), Lamports(0)))
-    with refused(226):
-        world.submit(world.buyer, ix.Object(contract.job, 11))
-    world.submit(world.buyer, ix.Object(contract.job, 10))
-    assert (world.purse(world.buyer).balance, world.contract().bond) == (0, 10_250_000)
-
-
-def test_places_are_drawn_from_the_slot_of_their_check_in_to_their_last() -> None:
-    world = World(4)
-    early, late = world.jurors[0], world.jurors[1]
-    world.advance(slots=216_000 - (world.slot - world.roll().places[0].since))
-    for juror in world.jurors[2:]:
-        world.submit(juror, ix.CheckIn(POOL, MEMORY_MB))
-    assert world.roll().places[0].until == world.slot
-    kept = world.roll().places[0].since
-    world.submit(early, ix.CheckIn(POOL, MEMORY_MB))
-    assert world.roll().places[0].since == kept, "renewed in its last slot"
-    world.submit(late, ix.CheckIn(POOL, MEMORY_MB + 1))
+def test_a_claim_may_lock_all_free_stake_and_the_last_units() -> None:
+    world = World(3)
+    world.submit(world.worker, ix.Stake(-2_000 * CYX + CLAIM_DEPOSIT))
     contract = world.claimed()
-    assert world.roll().places[1].since == contract.noted_slot
+    assert world.purse(world.worker).free_stake == 0
+    world.submit(world.worker, world.acceptance(contract, 6))
+    assert world.paid(contract).paid_units == 10
+
+
+def test_the_largest_price_is_shared_out_exactly() -> None:
+    world, units = World(3), 2**32 - 1
+    world.patch(layout.purse_address(PROGRAM, world.buyer.node_id), 40, AMOUNT_MAX.to_bytes(8, "little"))
+    contract = world.started(price=AMOUNT_MAX, units=units, instalment=units, min_jury=0)
+    assert world.claimed(contract, units - 1).spent == AMOUNT_MAX * (units - 1) // units
+    assert world.claimed(contract, 1).spent == AMOUNT_MAX
+
+
+def test_a_registration_counts_from_the_slot_after_it_to_its_last() -> None:
+    world = World(5)
+    expiring, renewed, grown, *others = world.jurors
+    since = world.roll().places[0].since
+    world.advance(slots=since + HOUR - 1 - world.slot)
+    for juror in others:
+        world.submit(juror, ix.CheckIn(POOL, MEMORY_MB))
     world.advance()
-    world.submit(world.buyer, ix.Seat(contract.job))
-    assert set(world.contract().jury) == {juror.node_id for juror in world.jurors}
-    assert world.contract().jury == jury(world.contract().seed, contract, world.roll())
+    world.submit(renewed, ix.CheckIn(POOL, MEMORY_MB))
+    assert world.roll().places[1].since == since, "renewed in its last slot"
+    world.submit(grown, ix.CheckIn(POOL, MEMORY_MB + 1))
+    first = world.seated()
+    assert set(world.jury(first)) == {expiring, renewed, *others}
+    assert set(world.jury(world.seated(first))) == {renewed, grown, *others}
+
+
+def test_a_claim_can_be_seated_for_512_slots_and_then_only_replaced() -> None:
+    world = World(3)
+    late = world.claimed()
+    world.advance()
+    in_time = world.claimed(world.started(number=2))
+    world.advance(slots=512)
+    world.submit(world.worker, ix.Seat(in_time.job))
+    with refused(242):
+        world.submit(world.worker, ix.Seat(late.job))
+    assert world.paid(late).paid_units == 4
+    assert world.purse(world.worker).stake == 2_000 * CYX - CLAIM_DEPOSIT
 
 
 def test_places_of_nobody_keep_no_claim_from_its_jury() -> None:
@@ -194,7 +204,7 @@ def test_places_of_nobody_keep_no_claim_from_its_jury() -> None:
     assert data is not None
     left = b"".join(at.to_bytes(32, "big") + bytes(8) + (1).to_bytes(8, "little") + bytes(8) for at in range(1, 4_092))
     world.set_data(address, data[:4] + (4_096).to_bytes(4, "little") + data[8:] + left)
-    assert set(world.seated().jury) == {place.key for place in places}
+    assert {juror.node_id for juror in world.jury(world.seated())} == {place.key for place in places}
 
 
 def test_a_place_is_free_in_the_slot_after_it_was_kept() -> None:
@@ -216,10 +226,17 @@ def test_a_place_is_free_in_the_slot_after_it_was_kept() -> None:
 
 
 def test_deadlines_to_the_slot() -> None:
-    world = World()
-    contract = world.started()
-    world.advance(slots=HOUR + 1_500)
-    world.submit(world.buyer, ix.Finish(contract.job))
-    contract = world.claimed(number=2)
-    world.advance(slots=4_500)
-    world.submit(world.worker, ix.Redraw(contract.job))
+    """After the notice, after a claim that was paid later, and after an open claim."""
+    world = World(3)
+    idle, paid, claimed = (world.started(number=number) for number in (1, 2, 3))
+    noticed = world.slot
+    world.submit(world.buyer, *(ix.Notice(one.job) for one in (idle, paid, claimed)))
+    world.claimed(claimed)
+    world.advance(slots=99)
+    world.paid(paid)
+    for contract, wait in (idle, 1_500), (paid, 1_600), (claimed, HOUR // 2):
+        world.advance(slots=noticed + wait - 1 - world.slot)
+        with refused(234):
+            world.submit(world.buyer, ix.Close(contract.job))
+        world.advance()
+        world.submit(world.buyer, ix.Close(contract.job))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
@@ -13,13 +14,13 @@ from solders.instruction import Instruction
 from solders.pubkey import Pubkey
 
 from contract_world import POOL, PROGRAM, World
-from cyxnode.ledger.contracts import errors, layout
+from cyxnode.ledger.contracts import errors, instructions, layout
+from cyxnode.ledger.contracts.former import convert
 from cyxnode.ledger.contracts.instructions import initialise
 from cyxnode.ledger.runtime.addresses import program_data_address
 from cyxnode.protocol.contract import instructions as ix
-from cyxnode.protocol.contract.accounts import Vote
-from cyxnode.protocol.contract.statements import Kind
 from cyxnode.protocol.units import Lamports, MicroCyx
+from former_world import FormerWorld
 from node_packages import assert_no_registry, node_with
 
 sys.path.insert(0, str(Path(__file__).parents[2] / "scripts"))
@@ -55,24 +56,25 @@ def test_structs_of_the_idl_have_the_sizes_of_the_layout() -> None:
         layout.CONFIG_BYTES, layout.PURSE_BYTES, layout.ROLL_HEAD_BYTES, layout.CONTRACT_BYTES,
     ]  # fmt: skip
     lengths = [sum(_size(one["type"]) for one in made["arguments"]) for made in program["instructions"]]
-    assert lengths == [104, 56, 24, 16, 44, 112, 40, 1, 1, 2, 8, 8, 1, 1, 2, 1, 8, 16]
+    assert lengths == [96, 56, 24, 16, 44, 144, 48, 1, 1, 8, 1, 1, 1, 16, 1]
 
 
 def _sent(world: World) -> dict[str, Instruction]:
     """Every instruction as the production encoder sends it."""
-    contract = world.carried()
+    contract, former = world.seated(), FormerWorld()
+    for step in former.old_claim, former.old_seat, former.old_judge:
+        step()
     job = contract.job
     wishes: dict[str, ix.Instruction] = {
         "deposit": ix.Deposit(MicroCyx(1), Lamports(1)), "withdraw": ix.Withdraw(MicroCyx(1), Lamports(1)),
         "stake": ix.Stake(1), "check_in": ix.CheckIn(POOL, 1), "start": world.award(world.terms()),
-        "claim": ix.Claim(job, 1, False, bytes(32)), "seat": ix.Seat(job), "redraw": ix.Redraw(job),
-        "judge": world.verdict(contract, Kind.RIGHT), "accept": world.acceptance(contract),
-        "object": ix.Object(job, 1, world.verdict(contract, Kind.RIGHT).signatures),
-        "finish": ix.Finish(job), "judge_inconclusive": world.inconclusive(contract, 3),
-        "vote": ix.CastVote(job, Vote.PRESENT), "withdraw_claim": ix.WithdrawClaim(job), "evict": ix.Evict(job, 0),
+        "claim": world.claim(contract), "seat": ix.Seat(job), "judge": world.approval(contract),
+        "accept": world.acceptance(contract), "notice": ix.Notice(job), "close": ix.Close(job),
+        "release": ix.Release(job),
         "cancel_awards": ix.CancelAwards(1),
     }  # fmt: skip
     sent = {name: world.encode(world.worker, wish)[-1] for name, wish in wishes.items()}
+    sent["convert"] = convert(PROGRAM, world.config, former.raw)
     return {"initialise": initialise(PROGRAM, world.admin.pubkey(), world.config)} | sent
 
 
@@ -86,9 +88,9 @@ def test_the_account_table_is_what_the_encoder_sends() -> None:
         "treasury_purse": layout.purse_address(PROGRAM, world.treasury.node_id),
         **{name: Pubkey.from_string(address) for name, address in program_idl.WELL_KNOWN.items()},
     }  # fmt: skip
-    for tag, (name, entries) in enumerate(program_accounts.ACCOUNTS.items()):
+    for name, entries in program_accounts.ACCOUNTS.items():
         table = [entry.partition(" ")[::2] for entry in entries]
-        assert sent[name].data[0] == tag
+        assert sent[name].data[0] == getattr(instructions, name.upper())
         metas, more = sent[name].accounts[: len(table)], sent[name].accounts[len(table) :]
         assert bool(more) == (name in program_accounts.MORE)
         for meta, (account, flags) in zip(metas, table, strict=True):
@@ -111,8 +113,8 @@ def node() -> str:
 @pytest.mark.long
 def test_a_generated_client_reads_and_writes_the_same(node: str, tmp_path: Path) -> None:
     world = World(7)
-    contract = world.carried()
-    claim = world.encode(world.worker, ix.Claim(contract.job, 7, True, b"d" * 32))[-1]
+    contract = world.paid()
+    claim = world.encode(world.worker, ix.Claim(contract.job, 2, 7, b"d" * 32))[-1]
     start = world.encode(world.worker, world.award(contract.terms))[-1]
     places = {
         "config": layout.config_address(PROGRAM), "purse": layout.purse_address(PROGRAM, world.worker.node_id),
@@ -120,15 +122,14 @@ def test_a_generated_client_reads_and_writes_the_same(node: str, tmp_path: Path)
     }  # fmt: skip
     terms = contract.terms
     said = {
-        "idl": str(program_idl.IDL), "folder": str(tmp_path), "program": str(PROGRAM),
+        "idl": str(program_idl.IDL), "folder": str(tmp_path), "program": str(PROGRAM), "job": contract.job.hex(),
         "accounts": {name: (world.data(place) or b"").hex() for name, place in places.items()},
         "claim": {"accounts": [str(meta.pubkey) for meta in claim.accounts], "digest": (b"d" * 32).hex()},
         "start": {
             "accounts": [str(meta.pubkey) for meta in start.accounts],
             "terms": {
-                "number": str(terms.number), "pool": terms.pool.hex(), "specHash": terms.spec_hash.hex(),
-                "price": str(terms.price), "fee": str(terms.fee), "units": terms.units, "memoryMb": terms.memory_mb,
-                "slots": terms.slots, "lastSlot": str(terms.last_slot),
+                program_idl.camel(name): value.hex() if isinstance(value, bytes) else value
+                for name, value in asdict(terms).items()
             },
         },
     }  # fmt: skip
@@ -143,8 +144,8 @@ def test_a_generated_client_reads_and_writes_the_same(node: str, tmp_path: Path)
     assert (found["purse"]["owner"], found["purse"]["stake"]) == (str(Pubkey(purse.owner)), str(purse.stake))
     assert [place["key"] for place in found["roll"]["places"]] == [str(Pubkey(p.key)) for p in world.roll().places]
     kept = found["contract"]
-    assert kept["right"][:3] == [str(Pubkey(juror)) for juror in contract.right]
-    assert (kept["job"], kept["terms"]["lastSlot"]) == (contract.job.hex(), str(terms.last_slot))
+    assert kept["signers"] == [str(Pubkey(juror)) for juror in contract.signers]
+    assert (kept["result"], kept["terms"]["lastSlot"]) == (contract.result.hex(), str(terms.last_slot))
     assert found["contractPda"] == str(places["contract"])
     for name, made in (("claim", claim), ("start", start)):
         assert found[name]["data"] == bytes(made.data).hex()

@@ -1,139 +1,116 @@
-"""Every way in which a contract ends, played on the program and on the model: all purses and the vault agree to the
-micro-CYX after each step."""
+"""Who gains what in each course of a contract, by figures that were worked out by hand.
+
+The contract has ten units for 50 CYX, instalments of four units, and a fee of 0.05 CYX, unless a test says otherwise.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import replace
 
 import pytest
 
-from contract_model.game import POOLS
-from contract_model.twins import Twins
-from contract_world import CYX, HOUR
+from contract_world import CLAIM_DEPOSIT, CYX, World
+from cyxnode.ledger.contracts import layout
 from cyxnode.protocol.contract import instructions as ix
-from cyxnode.protocol.contract.accounts import Contract, Vote
-from cyxnode.protocol.contract.draw import needed
-from cyxnode.protocol.contract.statements import Kind
-from cyxnode.protocol.units import MicroCyx
-
-FOURTEEN_KEYS = 5  # a seed whose game has so many
+from cyxnode.protocol.contract.accounts import NO_DIGEST
 
 
-class Play(Twins):
-    """One contract between the first two keys."""
-
-    def __init__(self, price: int, fee: int) -> None:
-        super().__init__(FOURTEEN_KEYS)
-        assert len(self.keys) == 14
-        self.buyer, self.worker = self.keys[:2]
-        self.program.now += 1
-        plain = self.world.terms(pool=POOLS[0], memory_mb=1, units=7, price=MicroCyx(price), fee=MicroCyx(fee))
-        terms = replace(plain, last_slot=self.program.now)
-        self.execute(self.worker, [self.world.award(terms, self.worker, self.buyer)])
-
-    @property
-    def contract(self) -> Contract:
-        return next(iter(self.program.contracts.values()))
-
-    def claim(self, units: int = 7, *, fault: bool = False) -> None:
-        self.execute(self.worker, [ix.Claim(self.contract.job, units, fault, b"c" * 32)])
-
-    def seat(self) -> None:
-        self.program.now += 1
-        self.execute(self.buyer, [ix.Seat(self.contract.job)])
-
-    def judge(self, kind: Kind) -> None:
-        """By the last of the jurors, not the first."""
-        contract = self.contract
-        count = needed(len(contract.jury), contract.draw, right=kind is Kind.RIGHT)
-        signers = [self.key_of(juror) for juror in self.world.find(contract.job).jury[-count:]]  # type: ignore[union-attr]
-        self.execute(self.buyer, [self.world.verdict(contract, kind, signers)])
-
-    def inconclusive(self, doubting: int, right: int = 0) -> None:
-        self.world.by_id |= {key.node_id: key for key in self.keys}
-        self.execute(self.worker, [self.world.inconclusive(self.contract, doubting, right)])
-
-    def redraw(self) -> None:
-        self.program.now += 4_500
-        self.execute(self.worker, [ix.Redraw(self.contract.job)])
-        self.seat()
-
-    def vote(self, vote, jurors, after=0):
-        self.program.now += after
-        for juror in self.contract.jury[-jurors:]:
-            self.execute(self.key_of(juror), [ix.CastVote(self.contract.job, vote)])
-
-    def withdraw(self):
-        self.execute(self.worker, [ix.WithdrawClaim(self.contract.job)])
-
-    def object(self) -> None:
-        self.execute(self.buyer, [ix.Object(self.contract.job, self.contract.units + self.contract.fault)])
-
-    def accept(self, units: int) -> None:
-        self.execute(self.worker, [self.world.acceptance(self.contract, units, self.buyer)])
-
-    def finish(self, after: int = 0) -> None:
-        self.program.now += after
-        self.execute(self.keys[5], [ix.Finish(self.contract.job)])
+def gains(world: World) -> tuple[int, int, int, int, int]:
+    """Of the buyer, the worker's balance, the worker's stake, all jurors, and the treasury. Nothing is at risk."""
+    buyer, worker = world.purse(world.buyer), world.purse(world.worker)
+    jurors = sum(world.purse(juror).balance - 1_000 * CYX for juror in world.jurors)
+    assert worker.at_risk == 0 and all(world.purse(juror).stake == 300 * CYX for juror in world.jurors)
+    own = worker.balance - 1_000 * CYX, worker.stake - 2_000 * CYX
+    found = (buyer.balance - 1_000 * CYX, *own, jurors, world.purse(world.treasury).balance)
+    assert sum(found) == 0
+    return found
 
 
-def _carried(play: Play, units: int = 7, *, fault: bool = False) -> None:
-    play.claim(units, fault=fault)
-    play.seat()
-    play.judge(Kind.RIGHT)
+@pytest.mark.parametrize(
+    ("jurors", "fee", "worker", "stake", "fees", "treasury"),
+    [
+        (7, 50_000, 18 * CYX, 0, 200_000, 1_800_000),
+        (3, 50_000, 18 * CYX, 0, 100_000, 1_900_000),
+        (7, 450_000, 18 * CYX, 0, 1_800_000, 200_000),  # all of the 9 %
+        (7, CYX, 15_800_000, 0, 4 * CYX, 200_000),  # the worker pays the shortfall
+        (7, 6 * CYX, 0, -4_200_000, 24 * CYX, 200_000),  # even beyond its pay
+    ],
+)
+def test_an_approved_claim(jurors: int, fee: int, worker: int, stake: int, fees: int, treasury: int) -> None:
+    world = World(jurors)
+    seated = world.seated(world.started(fee=fee))
+    approval = world.approval(seated, world.jury(seated)[::-1][: jurors // 2 + 1])
+    world.submit(world.worker, approval, ix.Close(seated.job))
+    assert gains(world) == (-20 * CYX, worker, stake, fees, treasury)
+    assert seated.claim is not None
+    assert world.contract() == replace(
+        seated, claim=None, closed=True, paid_units=4, spent=20 * CYX, result=seated.claim.digest, paid_slot=world.slot,
+        signers=tuple(juror for juror, _ in approval.signatures),
+    )  # fmt: skip
+    assert (world.purse(world.worker).done, world.purse(world.worker).failed) == (20 * CYX, 0)
 
 
-def _judged_again(kind: Kind) -> Callable[[Play], None]:
-    def steps(play: Play) -> None:
-        _carried(play, 5)
-        play.object()
-        play.seat()
-        play.judge(kind)
-        play.finish()
-
-    return steps
+def test_the_instalments_add_up_to_the_price() -> None:
+    world = World(3)
+    contract = world.started(price=101, fee=0, units=7, instalment=3)
+    assert [world.paid(contract, units).spent for units in (3, 3, 1)] == [43, 86, 101]
+    assert len(world.closed(contract).signers) == 2
+    assert gains(world) == (-101, 39 + 39 + 14, 0, 0, 4 + 4 + 1)
 
 
-def _then(*steps: Callable[[Play], None]) -> Callable[[Play], None]:
-    def all_of_them(play: Play) -> None:
-        for step in steps:
-            step(play)
-
-    return all_of_them
-
-
-ENDS: dict[str, Callable[[Play], None]] = {
-    "the worker is never heard of": lambda play: play.finish(HOUR + 1_500),
-    "given up": _then(lambda play: play.claim(0), Play.finish),
-    "accepted without a claim": _then(lambda play: play.accept(3), Play.finish),
-    "accepted, jurors drawn, none signed": _then(Play.claim, Play.seat, lambda play: play.accept(7), Play.finish),
-    "accepted after a verdict": _then(_carried, lambda play: play.accept(6), Play.finish),
-    "carried, and nobody objects": _then(_carried, lambda play: play.finish(108_000)),
-    "carried in part": _then(lambda play: _carried(play, 4), lambda play: play.finish(108_000)),
-    "carried, the order at fault": _then(lambda play: _carried(play, 4, fault=True), lambda play: play.finish(108_000)),
-    "carried by the second draw": _then(
-        Play.claim, Play.seat, Play.redraw, lambda play: play.judge(Kind.RIGHT), lambda play: play.finish(108_000)
-    ),
-    "objected, and nobody judges": _then(_carried, Play.object, lambda play: play.finish(216_000)),
-    "found false": _then(Play.claim, Play.seat, lambda play: play.judge(Kind.FALSE), Play.finish),
-    "silent jurors": _then(Play.claim, Play.seat, lambda play: play.finish(135_000)),
-    "no jurors": _then(Play.claim, lambda play: play.finish(135_000)),
-    "voted false": _then(Play.claim, Play.seat, lambda play: play.vote(Vote.INVALID, 5), Play.finish),
-    "withheld": _then(Play.claim, Play.seat, lambda play: play.vote(Vote.WITHHELD, 5, after=108_000), Play.finish),
-    "withdrawn": _then(Play.claim, Play.seat, lambda play: play.vote(Vote.WAITING, 7), Play.withdraw, Play.finish),
-    "upheld": _judged_again(Kind.RIGHT),
-    "false after all": _judged_again(Kind.FALSE),
-    "overlooked": _judged_again(Kind.OVERLOOKED),
-    "inconclusive": _then(Play.claim, Play.seat, lambda play: play.inconclusive(1, 2), Play.finish),
-    "objection dismissed": _then(_carried, Play.object, Play.seat, lambda play: play.inconclusive(3, 2), Play.finish),
-}
+def test_each_failed_claim_loses_one_deposit_to_the_treasury() -> None:
+    world = World(3)
+    world.closed(world.seated(world.seated()))
+    assert gains(world) == (0, 0, -2 * CLAIM_DEPOSIT, 0, 2 * CLAIM_DEPOSIT)
+    assert (world.purse(world.worker).done, world.purse(world.worker).failed) == (0, 40 * CYX)
 
 
-@pytest.mark.parametrize("end", ENDS)
-@pytest.mark.parametrize(("price", "fee"), [(50 * CYX + 13, 50_000), (101, 7), (10 * CYX, 2 * CYX)])
-def test_every_end_pays_what_the_model_pays(end: str, price: int, fee: int) -> None:
-    """A fee within the jurors' share, one beyond it, and a fine beyond a juror's stake."""
-    play = Play(price, fee)
-    ENDS[end](play)
-    assert not play.program.contracts
+def test_the_deposit_follows_the_networks_divisor() -> None:
+    world = World()
+    world.patch(layout.config_address(world.program), 3, b"\x05")
+    world.claimed()
+    assert world.purse(world.worker).at_risk == 4_200_000
+
+
+def test_a_claim_without_a_jury_is_paid_at_once() -> None:
+    world = World()
+    world.submit(world.worker, ix.Stake(-2_000 * CYX))
+    contract = world.started(min_jury=0)
+    claim = world.claim(contract)
+    world.submit(world.worker, claim, ix.Stake(2_000 * CYX), ix.Close(contract.job))
+    assert gains(world) == (-20 * CYX, 18 * CYX, 0, 0, 2 * CYX)
+    assert (world.contract().result, world.contract().signers) == (claim.digest, ())
+    assert world.contract().paid_slot == world.slot
+
+
+def test_a_conversation_is_paid_by_signatures_and_without_fees() -> None:
+    world = World()
+    contract = world.started(instalment=0, fee=CYX)
+    for units in 1, 6:
+        world.submit(world.worker, world.acceptance(contract, units))
+    closed = world.closed(contract)
+    assert gains(world) == (-30 * CYX, 27 * CYX, 0, 0, 3 * CYX)
+    assert (closed.result, closed.paid_slot) == (NO_DIGEST, 0)
+
+
+@pytest.mark.parametrize(("seated", "worker"), [(True, 17_800_000), (False, 15_800_000)])
+def test_an_accepted_claim_pays_its_fees_to_the_treasury(seated: bool, worker: int) -> None:
+    """Those of its jury's majority, or four."""
+    world = World(3)
+    contract = (world.seated if seated else world.claimed)(world.started(fee=CYX))
+    world.submit(world.worker, world.acceptance(contract, 4), ix.Close(contract.job))
+    assert gains(world) == (-20 * CYX, worker, 0, 0, 20 * CYX - worker)
+
+
+@pytest.mark.parametrize("units", [8, 9])
+def test_an_acceptance_changes_the_result_only_if_it_ends_with_the_claim(units: int) -> None:
+    world = World(3)
+    before = world.claimed(world.paid())
+    assert before.claim is not None
+    world.advance()
+    world.submit(world.worker, world.acceptance(before, units))
+    after = world.contract()
+    assert (after.paid_units, after.claim, after.paid_slot) == (units, None, world.slot)
+    assert (after.result, after.signers) == (
+        (before.claim.digest, ()) if units == 8 else (before.result, before.signers)
+    )

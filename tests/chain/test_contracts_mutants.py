@@ -38,17 +38,14 @@ def test_excuses_are_for_mutants_that_exist() -> None:
 
 @pytest.mark.long
 def test_mutants_are_killed() -> None:
-    """A missing check of a time and of signatures, money that is not taken, and a counter that stands still."""
-    for name in (
-        "finish.h: no REQUIRE(now() >= due(k, c)", "verdict.h: no REQUIRE(WORK->statements == needed(",
-        "start.h: no buyer->balance -= laid(", "claim.h: no k->draw = draw",
-    ):  # fmt: skip
+    """A missing check of a time, and a deposit that is not taken."""
+    for name in ("close.h: no REQUIRE(now() >= closable_from(", "money.h: no deal->worker->stake -= deposit"):
         done = _run("--only", name)
         assert (done.returncode, "1 mutants, 1 killed" in done.stdout) == (0, True), done.stdout + done.stderr
 
 
 @pytest.mark.long
 def test_a_mutant_that_nobody_notices_is_reported() -> None:
-    """Tests of signatures know nothing of deadlines."""
-    done = _run("--only", "finish.h: no REQUIRE(now() >= due(k, c)", "--tests", "test_contracts_signatures.py")
+    """Tests of awards know nothing of deadlines."""
+    done = _run("--only", "close.h: no REQUIRE(now() >= closable_from(", "--tests", "test_contracts_cancel_awards.py")
     assert (done.returncode, "SURVIVED" in done.stdout) == (1, True), done.stdout + done.stderr

@@ -2,21 +2,21 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from solders.account import Account
 from solders.instruction import Instruction
 from solders.pubkey import Pubkey
 
-from contract_world import CYX, MEMORY_MB, POOL, PROGRAM, World, keys, refused, signs
+from contract_world import CYX, HOUR, POOL, PROGRAM, World, keys, refused, signs
 from cyxnode.ledger.contracts import layout
 from cyxnode.protocol.contract import instructions as ix
-from cyxnode.protocol.contract.draw import jury
-from cyxnode.protocol.contract.statements import Kind
 from cyxnode.protocol.units import Lamports, MicroCyx
 
 
 def _done(world: World, number: int) -> int:
     contract = world.started(number=number)
-    world.submit(world.worker, world.acceptance(contract), ix.Finish(contract.job))
+    world.submit(world.worker, world.acceptance(contract), ix.Close(contract.job))
     return world.purse(world.worker).done
 
 
@@ -33,29 +33,15 @@ def test_a_leap_of_sixty_four_numbers_forgets_those_before() -> None:
         world.started(number=number, price=MicroCyx(1), fee=MicroCyx(0))
 
 
-def test_who_was_drawn_before_may_be_drawn_again() -> None:
-    world = World(3)
-    for number in range(1, 5):
-        contract = world.seated(number=number)
-        world.advance(slots=4_500)
-        world.submit(world.worker, ix.Redraw(contract.job))
-        noted = world.contract(number)
-        world.advance()
-        world.submit(world.worker, ix.Seat(contract.job))
-        drawn = world.contract(number).jury
-        assert drawn == jury(world.hashes[noted.noted_slot], noted, world.roll())
-        assert len(drawn) == 3
-
-
-def test_a_place_in_its_last_slot_is_drawn_from() -> None:
-    world = World(3)
-    place = world.roll().places[0]
-    world.advance(slots=place.until - world.slot)
-    for juror in world.jurors[1:]:
-        world.submit(juror, ix.CheckIn(POOL, MEMORY_MB))
-    contract = world.seated()
-    assert contract.noted_slot == place.until
-    assert place.key in contract.jury
+def test_a_check_out_ends_a_registration_and_never_extends_it() -> None:
+    world = World(2)
+    before = world.roll().places
+    world.submit(world.jurors[0], ix.CheckIn(POOL, 0))
+    left = world.slot
+    world.advance(slots=2 * HOUR)
+    for key in (*world.jurors, world.worker):
+        world.submit(key, ix.CheckIn(POOL, 0))
+    assert world.roll().places == (replace(before[0], until=left), before[1])
 
 
 def test_the_next_number_is_a_new_place() -> None:
@@ -100,15 +86,4 @@ def test_a_number_that_came_late_counts_once() -> None:
         world.started(number=number, price=MicroCyx(1), fee=MicroCyx(0))
     for number in (5, 6):
         with refused(202):
-            world.submit(world.worker, world.award(world.terms(number=number, units=3)))
-
-
-def test_a_fine_leaves_what_a_juror_has_at_risk_elsewhere() -> None:
-    """Else another buyer's security would be spent."""
-    world = World(14)
-    contract = world.objected(fee=MicroCyx(CYX))
-    juror = world.by_id[contract.right[0]]
-    world.submit(juror, world.award(world.terms(number=2, price=MicroCyx(195 * CYX), fee=MicroCyx(CYX)), juror))
-    world.submit(world.buyer, world.verdict(contract, Kind.OVERLOOKED), ix.Finish(contract.job))
-    assert (world.purse(juror).stake, world.purse(juror).at_risk) == (200 * CYX, 200 * CYX)
-    assert world.purse(world.by_id[contract.right[1]]).stake == 100 * CYX
+            world.submit(world.worker, world.award(world.terms(number=number, units=5)))

@@ -9,9 +9,8 @@ from solders.instruction import Instruction
 
 from contract_world import POOL, PROGRAM, Rejected, World, refused
 from cyxnode.ledger.contracts.errors import ERRORS
+from cyxnode.ledger.contracts.former import FormerInstruction
 from cyxnode.protocol.contract import instructions as ix
-from cyxnode.protocol.contract.accounts import Vote
-from cyxnode.protocol.contract.statements import Kind
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.units import Lamports, MicroCyx
 from refusals import TABLE
@@ -19,7 +18,7 @@ from refusals.accounts import initialisation
 from refusals.table import DEPOSIT, Attempt, send
 
 UNREACHABLE = {108: "the runtime always has a clock: the system call cannot fail"}
-VOTED = {246, 247, 280, 281, 282}  # in test_contracts_votes.py
+CONVERSION = {237, 238}  # in test_contracts_convert.py
 SIGNED_ELSEWHERE = {103, 262, 263, 264}
 """Their tests are in this file below, and in test_contracts_signatures.py: one for each instruction or field."""
 
@@ -35,28 +34,26 @@ def test_refused(code: int, jurors: int, attempt: Attempt) -> None:
 
 
 def test_every_code_is_met_or_cannot_be() -> None:
-    assert TABLE.keys() | UNREACHABLE.keys() | SIGNED_ELSEWHERE | VOTED == ERRORS.keys()
+    assert TABLE.keys() | UNREACHABLE.keys() | SIGNED_ELSEWHERE | CONVERSION == ERRORS.keys()
     assert not TABLE.keys() & UNREACHABLE.keys()
 
 
 def _every_instruction(world: World) -> list[tuple[KeyPair, list[Instruction]]]:
-    """One of each kind but `initialise`, as the client makes it; some could not be done now, which is checked later."""
-    contract = world.objected()
+    """One of each kind but `initialise` and `convert`, as the client makes it, whether it could be done now or not."""
+    contract = world.seated()
     wishes: list[ix.Instruction] = [
         DEPOSIT, ix.Withdraw(MicroCyx(1), Lamports(1)), ix.Stake(1), ix.CheckIn(POOL, 1), world.award(world.terms()),
-        ix.Claim(contract.job, 1, False, bytes(32)), ix.Seat(contract.job), ix.Redraw(contract.job),
-        world.verdict(contract, Kind.FALSE), world.acceptance(contract), ix.Object(contract.job, 1),
-        ix.Finish(contract.job), world.inconclusive(contract, 5), ix.CastVote(contract.job, Vote.PRESENT),
-        ix.WithdrawClaim(contract.job), ix.Evict(contract.job, 0), ix.CancelAwards(9),
+        world.claim(contract), ix.Seat(contract.job), world.approval(contract), world.acceptance(contract),
+        ix.Notice(contract.job), ix.Close(contract.job), ix.Release(contract.job), ix.CancelAwards(9),
     ]  # fmt: skip
     return [(world.worker, world.encode(world.worker, wish)) for wish in wishes]
 
 
 def test_wrong_lengths_and_counts_of_every_instruction() -> None:
-    world = World(14)
+    world = World(7)
     tried = _every_instruction(world)
     tried.append((KeyPair(world.admin.secret()), [initialisation(world)]))
-    assert sorted(bytes(made.data)[0] for _, (*_, made) in tried) == list(range(18))
+    assert sorted(bytes(made.data)[0] for _, (*_, made) in tried) == [1, 2, 3, 4, 7, *range(17, 26)]
     for signer, (*before, made) in tried:
         data, accounts = bytes(made.data), made.accounts
         for wrong in (data + b"\0", data[:-1]):
@@ -67,6 +64,13 @@ def test_wrong_lengths_and_counts_of_every_instruction() -> None:
                 send(world, signer, *before, Instruction(PROGRAM, data, fewer))
         with refused(103):
             send(world, signer, *before, Instruction(PROGRAM, data, []))
+
+
+def test_instructions_of_earlier_releases_are_unknown() -> None:
+    world = World()
+    for number in FormerInstruction:
+        with refused(100):
+            send(world, world.buyer, Instruction(PROGRAM, bytes([number]), []))
 
 
 def test_the_texts_name_a_fix() -> None:

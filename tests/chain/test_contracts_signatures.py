@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable
-from dataclasses import replace
+from dataclasses import asdict, replace
 from functools import lru_cache
-from hashlib import sha256
 from pathlib import Path
 
 import pytest
@@ -17,10 +16,10 @@ from solders.pubkey import Pubkey
 from contract_world import CYX, POOL, PROGRAM, World, refused, signs
 from cyxnode.ledger.program.build import compile_object, link
 from cyxnode.ledger.runtime.addresses import ED25519_PRECOMPILE
-from cyxnode.ledger.runtime.precompile import Statement, ed25519
+from cyxnode.ledger.runtime.precompile import SignedMessage, ed25519
 from cyxnode.protocol.contract import instructions as ix
 from cyxnode.protocol.contract.accounts import Contract
-from cyxnode.protocol.contract.statements import Kind, award_message, pool_id, verdict_message
+from cyxnode.protocol.contract.statements import acceptance_message, approval_message, award_message, pool_id
 from cyxnode.protocol.units import JobId, MicroCyx, NodeId
 
 PROXY = Pubkey.from_string("Proxy11111111111111111111111111111111111111")
@@ -28,22 +27,22 @@ PROXY = Pubkey.from_string("Proxy11111111111111111111111111111111111111")
 
 @pytest.fixture
 def world() -> World:
-    return World(9)
+    return World(5)
 
 
 def _signed(world: World, contract: Contract, message: bytes, count: int = 3) -> Instruction:
-    signers = [world.by_id[juror] for juror in contract.jury[:count]]
-    return ed25519([Statement(signer.node_id, signer.sign(message), message) for signer in signers])
+    signers = world.jury(contract)[:count]
+    return ed25519([SignedMessage(signer.node_id, signer.sign(message), message) for signer in signers])
 
 
 def _judge(world: World, contract: Contract, *before: Instruction) -> None:
-    """The jurors' RIGHT, with something else than the precompile that belongs in front of it."""
-    judge = world.encode(world.worker, world.verdict(contract, Kind.RIGHT))[-1]
+    """The jurors' approval, with something else than the precompile that belongs in front of it."""
+    judge = world.encode(world.worker, world.approval(contract))[-1]
     world.send([*before, judge], [signs(world.worker)])
 
 
 def test_one_flipped_bit_of_a_signature(world: World) -> None:
-    wish = world.verdict(world.seated(), Kind.RIGHT)
+    wish = world.approval(world.seated())
     (first, good), *rest = wish.signatures
     with refused(2, index=0):  # the precompile's own InvalidSignature
         world.submit(world.worker, replace(wish, signatures=((first, bytes([good[0] ^ 1]) + good[1:]), *rest)))
@@ -52,10 +51,9 @@ def test_one_flipped_bit_of_a_signature(world: World) -> None:
 CHANGES: dict[str, Callable[[Contract], Contract]] = {
     "another job": lambda contract: replace(contract, job=JobId(b"j" * 32)),
     "another worker": lambda contract: replace(contract, worker=NodeId(b"w" * 32)),
-    "another draw": lambda contract: replace(contract, draw=2),
-    "other units": lambda contract: replace(contract, units=9),
-    "a fault": lambda contract: replace(contract, fault=True),
-    "another claim": lambda contract: replace(contract, digest=bytes(32)),
+    "another number": lambda contract: replace(contract, claim=replace(contract.claim, number=2)),
+    "other units": lambda contract: replace(contract, claim=replace(contract.claim, units=3)),
+    "another digest": lambda contract: replace(contract, claim=replace(contract.claim, digest=bytes(32))),
 }
 
 
@@ -63,35 +61,38 @@ CHANGES: dict[str, Callable[[Contract], Contract]] = {
 def test_what_was_signed_of_something_else(world: World, change: str) -> None:
     contract = world.seated()
     with refused(264):
-        _judge(world, contract, _signed(world, contract, world.message(CHANGES[change](contract), Kind.RIGHT)))
+        _judge(world, contract, _signed(world, contract, world.message(CHANGES[change](contract))))
 
 
 def test_what_was_signed_elsewhere_or_means_something_else(world: World) -> None:
     contract, genesis = world.seated(), world.config.genesis
+    right, said = world.message(contract), (1, 4, contract.claim.digest)
     for message in (
-        verdict_message(bytes(32), bytes(PROGRAM), contract, Kind.RIGHT),
-        verdict_message(genesis, bytes(32), contract, Kind.RIGHT), world.message(contract, Kind.FALSE),
+        approval_message(bytes(32), bytes(PROGRAM), contract, *said), b"CYX2" + right[4:],
+        approval_message(genesis, bytes(32), contract, *said), right[:4] + b"\x03" + right[5:],
     ):  # fmt: skip
         with refused(264):
             _judge(world, contract, _signed(world, contract, message))
 
 
-@pytest.mark.parametrize(
-    "changes",
-    [
-        {"number": 2}, {"pool": pool_id("text")}, {"spec_hash": bytes(32)}, {"price": 1}, {"fee": 1}, {"units": 9},
-        {"memory_mb": 1}, {"slots": 1}, {"last_slot": 9_999},
-    ],
-    ids=lambda changes: next(iter(changes)),
-)  # fmt: skip
-def test_terms_changed_after_the_award(world: World, changes: dict[str, object]) -> None:
+def test_terms_changed_after_the_award(world: World) -> None:
     terms = world.terms()
     award = world.award(terms)
-    *_, start = world.encode(world.worker, replace(award, terms=replace(terms, **changes)))  # type: ignore[arg-type]
     message = award_message(world.config.genesis, bytes(PROGRAM), world.buyer.node_id, world.worker.node_id, terms)
+    signed = ed25519([SignedMessage(world.buyer.node_id, award.award, message)])
+    for name, value in asdict(terms).items():
+        changed = replace(terms, **{name: bytes(32) if isinstance(value, bytes) else value + 1})
+        *_, start = world.encode(world.worker, replace(award, terms=changed))
+        with refused(264):
+            world.send([signed, start], [signs(world.worker)])
+
+
+def test_an_acceptance_pays_only_the_units_that_it_names(world: World) -> None:
+    contract = world.started()
+    signed, _ = world.encode(world.worker, world.acceptance(contract, 1))
+    _, accept = world.encode(world.worker, world.acceptance(contract, 2))
     with refused(264):
-        signed = ed25519([Statement(world.buyer.node_id, award.award, message)])
-        world.send([signed, start], [signs(world.worker)])
+        world.send([signed, accept], [signs(world.worker)])
 
 
 def test_an_award_to_somebody_else(world: World) -> None:
@@ -104,8 +105,8 @@ def test_an_award_to_somebody_else(world: World) -> None:
 
 def test_the_precompile_stands_right_before(world: World) -> None:
     contract = world.seated()
-    signed = _signed(world, contract, world.message(contract, Kind.RIGHT))
-    judge = world.encode(world.worker, world.verdict(contract, Kind.RIGHT))[-1]
+    signed = _signed(world, contract, world.message(contract))
+    judge = world.encode(world.worker, world.approval(contract))[-1]
     for instructions in ([judge, signed], [signed, set_compute_unit_limit(100_000), judge]):
         with refused(261):
             world.send(instructions, [signs(world.worker)])
@@ -116,7 +117,7 @@ def test_the_precompile_stands_right_before(world: World) -> None:
 def test_offsets_into_another_instruction(world: World, field: int) -> None:
     """The precompile would check bytes of instruction 0, while the program reads those of the second."""
     contract = world.seated()
-    honest = _signed(world, contract, world.message(contract, Kind.RIGHT))
+    honest = _signed(world, contract, world.message(contract))
     data = bytearray(honest.data)
     for entry in range(data[0]):
         struct.pack_into("<H", data, 2 + 14 * entry + 2 * field, 0)
@@ -127,7 +128,7 @@ def test_offsets_into_another_instruction(world: World, field: int) -> None:
 @pytest.mark.parametrize("length", [0, 39, 41])
 def test_messages_of_another_length(world: World, length: int) -> None:
     contract = world.seated()
-    message = (world.message(contract, Kind.RIGHT) + b"!")[:length]
+    message = (world.message(contract) + b"!")[:length]
     with refused(262):
         _judge(world, contract, _signed(world, contract, message))
 
@@ -135,18 +136,18 @@ def test_messages_of_another_length(world: World, length: int) -> None:
 def test_the_message_may_stand_anywhere_in_the_precompile(world: World) -> None:
     """One copy for each signature is as good as a shared one: what counts is what was checked."""
     contract = world.seated()
-    message, tail, head = world.message(contract, Kind.RIGHT), b"", b"\x03\x00"
-    for juror in contract.jury[:3]:
+    message, tail, head = world.message(contract), b"", b"\x03\x00"
+    for juror in world.jury(contract)[:3]:
         at = 2 + 3 * 14 + len(tail)
         head += struct.pack("<7H", at, 0xFFFF, at + 104, 0xFFFF, at + 64, 40, 0xFFFF)  # the key ends where the data end
-        tail += world.by_id[juror].sign(message) + message + juror
+        tail += juror.sign(message) + message + juror.node_id
     _judge(world, contract, Instruction(ED25519_PRECOMPILE, head + tail, []))
 
 
 def test_a_precompile_that_was_given_accounts(world: World) -> None:
     """It needs none, and its data stand behind them."""
     contract = world.seated()
-    signed = _signed(world, contract, world.message(contract, Kind.RIGHT))
+    signed = _signed(world, contract, world.message(contract))
     accounts = [AccountMeta(Pubkey.new_unique(), False, False)] * 2
     _judge(world, contract, Instruction(ED25519_PRECOMPILE, bytes(signed.data), accounts))
 
@@ -159,9 +160,9 @@ def test_a_precompile_that_checked_nothing(world: World) -> None:
 
 def test_two_signatures_are_no_acceptance(world: World) -> None:
     contract = world.started()
-    message = world.message(contract, Kind.RIGHT, 10)
+    message = acceptance_message(world.config.genesis, bytes(PROGRAM), contract, 10)
     accept = world.encode(world.worker, world.acceptance(contract))[-1]
-    both = [Statement(key.node_id, key.sign(message), message) for key in (world.buyer, world.worker)]
+    both = [SignedMessage(key.node_id, key.sign(message), message) for key in (world.buyer, world.worker)]
     with refused(268):
         world.send([ed25519(both), accept], [signs(world.worker)])
 
@@ -179,31 +180,19 @@ def _through_proxy(step: Instruction, times: int = 1) -> Instruction:
     return Instruction(PROXY, bytes([times]) + bytes(step.data), accounts)
 
 
-def test_another_program_needs_the_same_signatures_and_gets_one_verdict(world: World) -> None:
+def test_another_program_needs_the_same_signatures_and_is_paid_once(world: World) -> None:
     """The sysvar shows a called program the caller's place in the transaction: so the precompile stands before that."""
     world.svm.add_program(PROXY, _proxy())
     contract = world.seated()
-    signed, judge = world.encode(world.worker, world.verdict(contract, Kind.RIGHT))
+    signed, judge = world.encode(world.worker, world.approval(contract))
     worker = [signs(world.worker)]
     with refused(261):
         world.send([_through_proxy(judge)], worker)
     with refused(261):
         world.send([signed, _through_proxy(judge, times=0), _through_proxy(judge)], worker)
-    with refused(221):
+    with refused(229):
         world.send([signed, _through_proxy(judge, times=2)], worker)
     world.send([signed, _through_proxy(judge)], worker)
-
-
-def test_another_program_cannot_pay_out_twice(world: World) -> None:
-    world.svm.add_program(PROXY, _proxy())
-    contract = world.started()
-    world.submit(world.worker, world.acceptance(contract))
-    (finish,) = world.encode(world.buyer, ix.Finish(contract.job))
-    with refused(220):
-        world.send([_through_proxy(finish, times=2)], [signs(world.buyer)])
-    before = world.purse(world.worker).balance
-    world.send([_through_proxy(finish)], [signs(world.buyer)])
-    assert world.purse(world.worker).balance == before + 45 * CYX
 
 
 def test_every_instruction_through_another_program(world: World) -> None:
@@ -219,12 +208,14 @@ def test_every_instruction_through_another_program(world: World) -> None:
     send("worker", ix.CheckIn(POOL, 1))
     send("worker", world.award(world.terms()))
     job = world.contract().job
-    send("worker", ix.Claim(job, 10, False, sha256(b"claim").digest()))
+    send("worker", world.claim(world.contract()))
     world.advance()
     send("buyer", ix.Seat(job))
-    send("worker", world.verdict(world.contract(), Kind.RIGHT))
+    send("worker", world.approval(world.contract()))
     send("worker", world.acceptance(world.contract()))
-    send("buyer", ix.Finish(job))
+    send("buyer", ix.Notice(job))
+    send("worker", ix.Close(job))
+    send("buyer", ix.Release(job))
     send("worker", ix.Withdraw(MicroCyx(CYX), world.purse(world.worker).lamports))
     assert world.find(job) is None
-    assert len(world.roll().places) == 10
+    assert len(world.roll().places) == 6

@@ -15,16 +15,16 @@ import pytest
 from solders.pubkey import Pubkey
 
 from contract_world import POOL, PROGRAM, World
-from cyxnode.ledger.contracts import errors, instructions, layout
-from cyxnode.protocol.contract import draw, money
-from cyxnode.protocol.contract.accounts import State, Vote, Waits
-from cyxnode.protocol.contract.statements import Kind, terms_bytes
+from cyxnode.ledger.contracts import errors, former, instructions, layout
+from cyxnode.protocol.contract import draw
+from cyxnode.protocol.contract.accounts import Waits
+from cyxnode.protocol.contract.statements import Statement, terms_bytes
 from cyxnode.protocol.errors import RemoteError
 from cyxnode.protocol.limits import shared, trade
 
 FOLDER = layout.PROGRAM_PATH.parent
 OWN = FOLDER / "contracts"
-SIZES = {"u8": 1, "u16": 2, "u32": 4, "u64": 8, "i64": 8, "Key": 32, "Terms": 108}
+SIZES = {"u8": 1, "u16": 2, "u32": 4, "u64": 8, "i64": 8, "Key": 32, "Terms": 140}
 
 
 def _constants(name: str) -> dict[str, int]:
@@ -62,29 +62,25 @@ def test_addresses_are_those_of_their_names() -> None:
 
 def test_numbers_agree_with_the_protocol() -> None:
     c = _constants("layout.h")
-    for name in ("CONFIG_TAG", "PURSE_TAG", "ROLL_TAG", "CONTRACT_TAG", "LAYOUT_VERSION", "PLACES_MAX", "SIGNERS_MAX"):
-        assert c[name] == getattr(layout, name), name
-    assert [c[state.name] for state in State] == list(State)
-    assert [c[f"SAYS_{kind.name}"] for kind in Kind] == list(Kind)
-    assert [c[f"VOTE_{vote.name}"] for vote in Vote] == list(Vote)
-    assert c["JUROR_FEE_MIN"] == trade.JUROR_COST_MICRO
-    for name in ("INITIALISE", "DEPOSIT", "WITHDRAW", "STAKE", "CHECK_IN", "START", "CLAIM", "SEAT", "REDRAW", "JUDGE",
-                 "ACCEPT", "OBJECT", "FINISH", "JUDGE_INCONCLUSIVE", "VOTE", "WITHDRAW_CLAIM", "EVICT",
-                 "CANCEL_AWARDS"):  # fmt: skip
-        assert c[name] == getattr(instructions, name), name
+    assert [c[f"SAYS_{kind.name}"] for kind in Statement] == list(Statement)
     for module, names in (
-        (draw, ("JURORS_MAX", "JURORS_MIN", "VOTING_SHARE", "EXTENDED_TIMES")),
-        (money, ("FEES_LAID", "FINE_FEES", "BOND_SHARE", "WITHDRAWAL_SHARE")),
-        (trade, ("SLOTS_MAX",)),
-    ):  # fmt: skip
-        for name in names:
+        (layout, "CONFIG_TAG PURSE_TAG ROLL_TAG CONTRACT_TAG LAYOUT_VERSION CONTRACT_VERSION PLACES_MAX"),
+        (layout, "FORMER_DIVISOR FORMER_CHECK_INS"),
+        (instructions, "INITIALISE DEPOSIT WITHDRAW STAKE CHECK_IN CANCEL_AWARDS CONVERT"),
+        (instructions, "START CLAIM SEAT JUDGE ACCEPT NOTICE CLOSE RELEASE"),
+        (draw, "JURORS_MAX SIGNERS_MAX"),
+        (trade, "SLOTS_MAX"),
+    ):
+        for name in names.split():
             assert c[name] == getattr(module, name), name
+    for name, value in _constants("convert.h").items():
+        assert not name.startswith("WAS_") or former.FormerState[name[4:]] == value
     assert "#define AMOUNT_MAX ((1UL << 63) / 10000)" in (OWN / "layout.h").read_text()
     assert shared.AMOUNT_MAX == (1 << 63) // 10_000
 
 
 def test_waits_stand_in_the_same_order() -> None:
-    found = re.findall(r"u32 (work_grace[^;]+);", (OWN / "layout.h").read_text())
+    found = re.findall(r"u32 (notice[^;]+);", (OWN / "layout.h").read_text().replace("unused[2], ", ""))
     assert found == [", ".join(field.name for field in fields(Waits))] * 2
 
 
@@ -92,7 +88,7 @@ def test_offsets_in_comments_are_true() -> None:
     """Field by field: /* offset */ type names; against the sizes of the types."""
     text = (OWN / "layout.h").read_text()
     blocks = re.findall(r"typedef struct \{[^\n]*\n(.*?)\}[^;]* (\w+); /\* (\d+)", text, re.S)
-    assert len(blocks) == 19
+    assert len(blocks) == 15
     constants = _constants("layout.h")
     for block, name, end in blocks:
         at = 0
@@ -134,8 +130,8 @@ def test_decoders_refuse_foreign_bytes(kind: str) -> None:
             decode(wrong)
     spoilt = {
         "roll": [(4, 6), (4, 8)],
-        # state, fault, jurors, how many carried, who decided, units of the terms, units
-        "contract": [(2, 0), (2, 14), (3, 2), (5, 8), (6, 6), (7, 0x80), (192, 0), (212, 0), (212, 11), (236, 7)],
+        # closed with an open claim, jurors, signers, the terms' units and instalment, paid units, spent, claimed units
+        "contract": [(2, 1), (2, 2), (4, 8), (5, 5), (192, 0), (196, 11), (244, 7), (255, 1), (284, 0), (284, 5)],
     }
     for at, value in spoilt.get(kind, []):
         with pytest.raises(RemoteError):
@@ -161,16 +157,16 @@ def test_the_committed_program_is_what_its_sources_give() -> None:
 
 @pytest.mark.slow
 def test_check_notices_a_changed_source(tmp_path: Path) -> None:
-    for name in ("__init__.py", "ledger/__init__.py"):
+    for name in ("__init__.py", "common/__init__.py", "ledger/__init__.py"):
         (tmp_path / "cyxnode" / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / "cyxnode" / name).touch()
-    for name in ("hints.py", "install.py"):
-        shutil.copy(FOLDER.parents[1] / name, tmp_path / "cyxnode")
+    for name in ("common/hints.py", "install.py"):
+        shutil.copy(FOLDER.parents[1] / name, tmp_path / "cyxnode" / name)
     copy = tmp_path / "cyxnode" / "ledger" / "program"
     shutil.copytree(FOLDER, copy, ignore=shutil.ignore_patterns("__pycache__"))
     assert _build(tmp_path, "--check").returncode == 0, "the bytes do not depend on the folder"
     header = copy / "contracts" / "layout.h"
-    header.write_text(header.read_text().replace("FINE_FEES 200", "FINE_FEES 2"))
+    header.write_text(header.read_text().replace("WORKER_LAMPORTS 60000", "WORKER_LAMPORTS 6"))
     done = _build(tmp_path, "--check")
     assert done.returncode == 1
     assert "contracts.so is not what its sources give" in done.stderr

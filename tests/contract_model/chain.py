@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 import trio
 
-from cyxnode.protocol.contract.accounts import Config, Contract, Purse, Roll, State, Waits, Wallet
+from cyxnode.protocol.contract.accounts import Config, Contract, Purse, Roll, Waits, Wallet
 from cyxnode.protocol.contract.instructions import CheckIn, Deposit, Instruction, Stake
 from cyxnode.protocol.errors import ChainRejected
 from cyxnode.protocol.units import JobId, Lamports, MicroCyx, NodeId
@@ -26,6 +26,7 @@ class ModelChain:
 
     program: Program = field(default_factory=lambda: Program(CONFIG))
     sent: list[tuple[NodeId, Instruction]] = field(default_factory=list)  # everything that was accepted
+    former: dict[JobId, Contract] = field(default_factory=dict)  # that an earlier release's program has deleted
     changed: trio.Event = field(default_factory=trio.Event)
 
     def now(self) -> int:
@@ -33,10 +34,11 @@ class ModelChain:
         return self.program.now
 
     def fund(self, key: NodeId, *, balance: int = 1_000 * CYX, stake: int = 0, pools: tuple[bytes, ...] = ()) -> None:
-        """Give a key a purse, and places on Rolls."""
-        self.now()
+        """Give a key a purse, and registrations that count from the present slot on, for an hour."""
+        self.program.now = self.now() - 1
         wished: list[Instruction] = [Deposit(MicroCyx(balance + stake), Lamports(10**8)), Stake(stake)]
         self.program.execute(key, [*wished, *(CheckIn(pool, 64_000) for pool in pools)])
+        self.now()
 
 
 @dataclass
@@ -74,7 +76,7 @@ class ModelLedger:
 
     async def roll(self, pool: bytes) -> Roll:
         await self.slot()
-        return Roll(pool, tuple(self.chain.program.rolls[pool]))
+        return self.chain.program.roll(pool)
 
     async def contract(self, job: JobId) -> Contract | None:
         await self.slot()
@@ -84,21 +86,12 @@ class ModelLedger:
         await self.slot()
         return tuple(one for one in self.chain.program.contracts.values() if party in (one.worker, one.requester))
 
-    async def ended(self, seen: Contract) -> Contract | None:
+    async def former_contract(self, job: JobId) -> Contract | None:
         await self.slot()
-        return self.chain.program.ended.get(seen.job)
-
-    async def started(self, job: JobId) -> Contract | None:
-        return self.chain.program.contracts.get(job) or self.chain.program.ended.get(job)
+        return self.chain.former.get(job)
 
     async def fee(self, signature: str) -> int | None:
         return 5_000
-
-    async def under_review(self, pool: bytes) -> tuple[Contract, ...]:
-        await self.slot()
-        waiting = (State.CLAIMED, State.OBJECTED)
-        found = self.chain.program.contracts.values()
-        return tuple(one for one in found if one.state in waiting and one.terms.pool == pool)
 
     async def slot_hash(self, slot: int) -> bytes | None:
         now = await self.slot()

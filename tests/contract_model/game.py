@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import random
+from collections import Counter
 from collections.abc import Sequence
 
 from cyxnode.protocol.contract import instructions as ix
-from cyxnode.protocol.contract.accounts import Contract, Terms, Vote
-from cyxnode.protocol.contract.draw import needed
-from cyxnode.protocol.contract.statements import Kind, award_message, pool_id, verdict_message
+from cyxnode.protocol.contract import money
+from cyxnode.protocol.contract.accounts import Contract, Terms
+from cyxnode.protocol.contract.draw import can_seat, majority
+from cyxnode.protocol.contract.statements import acceptance_message, approval_message, award_message, pool_id
 from cyxnode.protocol.envelope.identity import KeyPair
-from cyxnode.protocol.units import Lamports, MicroCyx
+from cyxnode.protocol.units import Lamports, MicroCyx, NodeId
 
 from .chain import CONFIG, CYX
 from .program import Program, Refused, money_is_sound
@@ -24,114 +26,160 @@ class Game:
 
     def __init__(self, seed: int, program: Program | None = None) -> None:
         self.dice, self.program = random.Random(seed), program or Program(CONFIG)
-        self.keys = [KeyPair(bytes([seed % 256, at]) * 16) for at in range(self.dice.choice((6, 9, 14)))]
-        self.awards: list[tuple[KeyPair, ix.Start]] = []
+        self.keys = [KeyPair(bytes([seed % 256, at]) * 16) for at in range((11, 6, 4)[seed % 3])]
+        self.network = self.program.config.genesis, self.program.program
+        self.sent: list[tuple[KeyPair, ix.Instruction]] = []  # whatever became of it
         self.vault = 900 * CYX * len(self.keys)
-        self.once: list[object] = []
-        self.juries_split = seed % 2 == 0  # in the other games more claims live to be carried and objected to
-        self.jurors_vote = seed % 3 == 1
+        self.once: list[ix.Instruction] = []  # that must not be accepted twice
         for key in self.keys:
-            checks = [ix.CheckIn(pool, 1) for pool in POOLS]
-            self.execute(key, [ix.Deposit(MicroCyx(900 * CYX), Lamports(0)), ix.Stake(300 * CYX), *checks])
+            checks = [ix.CheckIn(pool, 2) for pool in POOLS]
+            self.execute(key, [ix.Deposit(MicroCyx(900 * CYX), Lamports(0)), ix.Stake(230 * CYX), *checks])
 
     def execute(self, sender: KeyPair, moves: Sequence[ix.Instruction]) -> None:
         """One transaction. Raises Refused."""
         self.program.execute(sender.node_id, moves)
 
-    def award(self) -> None:
-        buyer, worker, dice = *self.dice.choices(self.keys, k=2), self.dice
-        price, fee = dice.choice((0, 7, dice.randrange(90 * CYX))), dice.choice((0, 76_000, 700_000))
-        terms = Terms(
-            number=dice.randrange(1, 90),
-            pool=dice.choice(POOLS),
-            spec_hash=b"s" * 32,
-            price=MicroCyx(price),
-            fee=MicroCyx(fee),
-            units=dice.choice((1, 7, 1000)),
-            memory_mb=1,
-            slots=dice.randrange(1, 20 * HOUR),
-            last_slot=self.program.now + 99,
-        )
-        signed = buyer.sign(
-            award_message(self.program.config.genesis, self.program.program, buyer.node_id, worker.node_id, terms)
-        )
-        self.awards.append((worker, ix.Start(buyer.node_id, terms, signed)))
-
     def key_of(self, node: bytes) -> KeyPair:
         return next(key for key in self.keys if key.node_id == node)
 
+    def start(self) -> tuple[KeyPair, ix.Instruction]:
+        buyer, worker, dice = *self.dice.choices(self.keys, k=2), self.dice
+        units, price = dice.choice((1, 7, 7, 1000)), dice.choice((0, 7, *dice.choices(range(190 * CYX), k=4)))
+        terms = Terms(
+            number=max(1, self.program.purses[buyer.node_id].newest + dice.choice((1, 1, 1, 2, 70, 0, -1, -64))),
+            pool=dice.choice(POOLS), spec_hash=b"s" * 32, price=MicroCyx(price),
+            fee=MicroCyx(dice.choice((0, 76_000, 2_700_000))), units=units,
+            instalment=dice.choice((0, units, units + 1, *[-(-units // 4)] * 7)), memory_mb=dice.choice((1, 1, 2)),
+            min_jury=dice.choice((0, 1, 1, 2, 3, 3, 3, 7, 8)), judging_slots=dice.choice((1, 30, HOUR // 2)),
+            last_slot=self.program.now + dice.choice((99, 99, 99, 0, -1)), work_price=MicroCyx(price // 2),
+            work_slots=dice.getrandbits(32), judged_mflop=dice.getrandbits(64), fetch_mb=dice.getrandbits(32),
+        )  # fmt: skip
+        award = buyer.sign(award_message(*self.network, buyer.node_id, worker.node_id, terms))
+        return worker, ix.Start(buyer.node_id, terms, award)
+
     def about(self, contract: Contract) -> tuple[KeyPair, ix.Instruction]:
-        """A move of somebody's in a contract that runs."""
-        dice, job, program = self.dice, contract.job, self.program
-        sender = self.key_of(dice.choice((contract.worker, contract.requester)))
-        units = dice.choice((contract.terms.units, dice.randrange(contract.terms.units + 1)))
-        kind = dice.choice((Kind.RIGHT, Kind.RIGHT, Kind.FALSE, Kind.OVERLOOKED))
-        message = verdict_message(self.program.config.genesis, program.program, contract, kind)
-        jurors = [self.key_of(juror) for juror in contract.jury[: dice.choice((2, 3, 3, 3, 4, 5, 5, 5, 7))]]
-        accepted = verdict_message(self.program.config.genesis, program.program, contract, Kind.RIGHT, units=1)
-        judged = ix.Judge(job, kind, tuple((juror.node_id, juror.sign(message)) for juror in jurors))
-        moves: list[ix.Instruction] = [ix.Claim(job, units, dice.random() < 0.1, b"f" * 32), ix.Seat(job), judged] * 3
-        few = tuple((juror.node_id, juror.sign(message)) for juror in jurors[: dice.choice((1, 2, 6))])
-        moves += [ix.Object(job, 1)] * 3 + [ix.Object(job, 1, few), ix.Redraw(job), ix.Finish(job)]
-        moves += [ix.Accept(job, dice.choice((1, units)), self.key_of(contract.requester).sign(accepted))]
-        if self.juries_split:
-            moves += [self.split(contract)] * 4
-        if self.jurors_vote and contract.jury and dice.random() < 0.7:
-            return self.voted(contract)
-        return sender, dice.choice(moves)
+        """A move in a contract: mostly one that fits its state, by the party whose move it is."""
+        dice, job, claim = self.dice, contract.job, contract.claim
+        likely = "release" if contract.closed else "claim" if claim is None else "judge" if claim.jury else "seat"
+        kinds = ("claim", "claim", "seat", "judge", "accept", "notice", "close", "leave", "leave", "release")
+        kind = dice.choice((*kinds, *[likely] * 9))
+        sender = contract.requester if kind in ("notice", "leave", "release") else contract.worker
+        most = min(contract.terms.instalment, contract.terms.units - contract.paid_units)
+        units = dice.choice((most, most, most, most + 1, 1, dice.randrange(most + 1)))
+        move: ix.Instruction
+        match kind:
+            case "claim":
+                move = ix.Claim(job, contract.claims + dice.choice((*[1] * 12, 0, 2)), units, dice.randbytes(32))
+            case "judge":
+                move = self.approval(contract)
+            case "accept":
+                end = contract.paid_units + dice.choice((units, claim.units if claim else 1))
+                signer = self.key_of(dice.choice((*[contract.requester] * 9, contract.worker)))
+                move = ix.Accept(job, end, signer.sign(acceptance_message(*self.network, contract, end)))
+            case _:
+                move = {"seat": ix.Seat, "notice": ix.Notice, "release": ix.Release}.get(kind, ix.Close)(job)
+        return self.key_of(sender) if dice.random() < 0.92 else dice.choice(self.keys), move
 
-    def voted(self, contract):
-        """Mostly a juror's vote, else what parties do about votes."""
-        dice, job = self.dice, contract.job
-        if dice.random() < 0.8:
-            vote = dice.choice((*Vote, Vote.WITHHELD, Vote.WITHHELD, Vote.INVALID, Vote.INVALID, Vote.INVALID))
-            return self.key_of(dice.choice((*contract.jury, contract.worker))), ix.CastVote(job, vote)
-        evict = ix.Evict(job, dice.randrange(len(self.keys) + 1))
-        sender = self.key_of(dice.choice((contract.worker, contract.requester)))
-        return sender, dice.choice((evict, evict, evict, ix.Redraw(job), ix.Redraw(job), ix.WithdrawClaim(job)))
+    def approval(self, contract: Contract) -> ix.Judge:
+        """Mostly a majority of the jury; else one more, one less, one twice, or a stranger."""
+        dice, claim = self.dice, contract.claim
+        jury = [self.key_of(juror) for juror in claim.jury] if claim and claim.jury else self.keys[:1]
+        count = min(len(jury), majority(len(jury)) + dice.choice((0, 0, 0, 0, 0, 0, 1, -1)))
+        signers = dice.sample(jury, count)
+        if signers and dice.random() < 0.15:
+            signers[0] = dice.choice(self.keys)
+        said = (claim.number, claim.units, claim.digest) if claim else (contract.claims, 1, contract.result)
+        message = approval_message(*self.network, contract, *said)
+        return ix.Judge(contract.job, tuple((signer.node_id, signer.sign(message)) for signer in signers))
 
-    def split(self, contract: Contract) -> ix.JudgeInconclusive:
-        """Some jurors sign INCONCLUSIVE, or none, and others RIGHT; mostly as many together as it takes."""
-        count = needed(len(contract.jury), contract.draw, right=True) + self.dice.choice((0, 0, 0, 0, 0, 0, 1, -1))
-        jurors = [self.key_of(juror) for juror in contract.jury[:count]]
-        doubting, network = self.dice.randrange(len(jurors) + 1), (self.program.config.genesis, self.program.program)
-        signed = [
-            tuple((juror.node_id, juror.sign(verdict_message(*network, contract, kind))) for juror in some)
-            for kind, some in ((Kind.INCONCLUSIVE, jurors[:doubting]), (Kind.RIGHT, jurors[doubting:]))
-        ]
-        return ix.JudgeInconclusive(contract.job, *signed)
+    def move(self) -> tuple[KeyPair, ix.Instruction]:
+        dice, contracts = self.dice, list(self.program.contracts.values())
+        sender, chance = dice.choice(self.keys), dice.random()
+        if chance < 0.06 and self.sent:
+            return dice.choice(self.sent[-12:])
+        if chance < 0.09:
+            return sender, ix.Stake(dice.randrange(-40, 90) * CYX)
+        if chance < 0.16:
+            return sender, ix.CheckIn(dice.choice(POOLS), dice.choice((0, 1, 2, 2, 3)))
+        return self.about(dice.choice(contracts)) if len(contracts) > dice.randrange(3) else self.start()
+
+    def wait(self) -> None:
+        """Mostly a few slots; now and then up to a deadline, or to the slot beside it."""
+        dice, program = self.dice, self.program
+        step = dice.choice((0, 1, 1, 2, 30))
+        if dice.random() < 0.06 and program.contracts:
+            contract = dice.choice(list(program.contracts.values()))
+            forgotten = contract.claim.slot + 512 if contract.claim else 0
+            deadline = money.closable_from(contract, program.config.waits) or forgotten
+            step = max(0, deadline - program.now + dice.choice((-1, 0, 1)))
+        program.now += step
+        expired = [(one.key, pool) for pool in POOLS for one in program.rolls[pool] if one.until < program.now]
+        for key, pool in expired:
+            if dice.random() < 0.3:
+                self.execute(self.key_of(key), [ix.CheckIn(pool, 2)])
 
     def turn(self) -> str:
         """One move; returns what it was, or nothing if it was refused."""
-        dice, program = self.dice, self.program
-        program.now += dice.choice((0, 1, 1, 2, 30)) if dice.random() < 0.99 else dice.choice((600, 4_500, 13 * HOUR))
-        self.award()
-        contract = dice.choice([*program.contracts.values(), None])
-        sender, move = dice.choice(self.awards[-3:])
-        if contract is not None and dice.random() < 0.96:
-            sender, move = self.about(contract)
-        elif dice.random() < 0.5:
-            sender = dice.choice(self.keys)
-            move = dice.choice(
-                (ix.Stake(dice.randrange(-90, 90) * CYX), ix.CheckIn(dice.choice(POOLS), dice.randrange(3)))
-            )
-        before = repr(program)
+        self.wait()
+        program, (sender, move) = self.program, self.move()
+        self.sent.append((sender, move))
+        before = program.contracts.get(move.job) if hasattr(move, "job") else None
+        wealth = self.wealth()
         try:
             self.execute(sender, [move])
-        except Refused:
-            assert repr(program) == before
+        except Refused as refusal:
+            assert self.wealth() == wealth
+            assert before is None or not self.is_foreseen(before, sender, move, refusal=str(refusal))
             return ""
         money_is_sound(program, self.vault)
-        if isinstance(move, ix.Start):
-            self.once.append((move.requester, move.terms.number))
-        if isinstance(move, ix.Judge) and contract is not None:
-            self.once.append((contract.job, contract.draw, move.kind))
+        if before is not None:
+            assert self.is_foreseen(before, sender, move)
+            assert self.wealth() == self.expected(before, move, wealth)
+        if not isinstance(move, ix.Stake | ix.CheckIn | ix.Seat):
+            self.once.append(move)
         return type(move).__name__
 
+    def wealth(self) -> Counter[NodeId]:
+        return Counter({key: own.balance + own.stake for key, own in self.program.purses.items()})
+
+    def is_foreseen(self, contract: Contract, sender: KeyPair, move: ix.Instruction, refusal: str = "") -> bool:
+        """Whether the functions by which nodes plan their moves expect this one to be accepted."""
+        if isinstance(move, ix.Close) and sender.node_id == contract.requester and not contract.closed:
+            first = money.closable_from(contract, self.program.config.waits)
+            return first is not None and self.program.now >= first
+        if isinstance(move, ix.Claim) and refusal in ("", "last claim"):
+            return money.may_claim(contract)
+        if isinstance(move, ix.Seat) and contract.claim is not None and refusal != "jurors":
+            return can_seat(contract.claim, self.program.now)
+        return not refusal
+
+    def expected(self, before: Contract, move: ix.Instruction, wealth: Counter[NodeId]) -> Counter[NodeId]:
+        """What everybody owns after a move, according to `protocol/contract/money.py`."""
+        config, terms, claim = self.program.config, before.terms, before.claim
+        after = self.program.contracts.get(before.job, before)
+        if claim is not None and isinstance(move, ix.Claim | ix.Close):
+            lost = money.deposit(terms, money.claim_price(terms, before.paid_units, claim.units), config)
+            wealth.update({before.worker: -lost, config.treasury: lost})
+        if isinstance(move, ix.Close):
+            wealth[before.requester] += terms.price - money.earned(terms, before.paid_units)
+        price = money.claim_price(terms, before.paid_units, after.paid_units - before.paid_units)
+        if isinstance(move, ix.Accept) and claim is not None:
+            pay = money.worker_pay(price, majority(len(claim.jury) or 7) * terms.fee)
+            wealth.update({before.worker: pay, config.treasury: price - pay})
+        else:
+            signers = after.signers if isinstance(move, ix.Judge) else ()
+            wealth.update(money.payments(price, terms.fee, before.worker, signers, config.treasury))
+        return wealth
+
     def end(self) -> None:
-        """Long after, anybody can finish every contract."""
-        self.program.now += 99 * 24 * HOUR
-        for job in list(self.program.contracts):
-            self.execute(self.keys[0], [ix.Finish(job)])
+        """Every buyer gets its money and its rent back without anybody's help."""
+        for contract in list(self.program.contracts.values()):
+            buyer, job = self.key_of(contract.requester), contract.job
+            if not contract.closed:
+                if not contract.notice_slot:
+                    self.execute(buyer, [ix.Notice(job)])
+                self.program.now += HOUR // 2
+                self.execute(buyer, [ix.Close(job)])
+            self.execute(buyer, [ix.Release(job)])
         money_is_sound(self.program, self.vault)
-        assert len(set(self.once)) == len(self.once), "an award or a verdict counted twice"
+        assert len(set(self.once)) == len(self.once), "an instruction counted twice"

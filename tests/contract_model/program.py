@@ -1,27 +1,27 @@
-"""Money and states of the second program. Each method is an instruction; its `need` lines are what it asks.
+"""A model of the Solana program. Each method is an instruction, and its `need` lines are the rules.
 
-Lamports are left out. A refused instruction raises `Refused` and has changed nothing.
+It shares no arithmetic with the program or with `protocol/contract/money.py`. Lamports are left out. A refused
+transaction raises `Refused` and has changed nothing.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Sequence
-from copy import deepcopy
+from collections.abc import Callable, Sequence
+from copy import copy
 from dataclasses import dataclass, field, replace
 from hashlib import sha256
 
 from cyxnode.protocol.contract import instructions as ix
-from cyxnode.protocol.contract.accounts import Config, Contract, Place, Purse, Roll, State, Terms, Vote
-from cyxnode.protocol.contract.draw import jury, needed
-from cyxnode.protocol.contract.money import BOND_SHARE, FEES_LAID, FINE_FEES, PAYING, laid, payments
-from cyxnode.protocol.contract.statements import NO_DIGEST, Kind, award_message, job_id, verdict_message
+from cyxnode.protocol.contract.accounts import Config, Contract, OpenClaim, Place, Purse, Roll
+from cyxnode.protocol.contract.draw import jury
+from cyxnode.protocol.contract.statements import acceptance_message, approval_message, award_message, job_id
 from cyxnode.protocol.envelope.identity import verify
-from cyxnode.protocol.limits.trade import SLOTS_MAX
 from cyxnode.protocol.units import JobId, MicroCyx, NodeId
 
-SLOT_HASHES = 512
-PLACES_MAX, ROLL_MAX, SIGNERS_MAX = 8, 4_096, 5
+SLOT_HASHES, SEED_BYTES = 512, 16
+PLACES_MAX, ROLL_MAX, JURORS_MAX, SIGNERS_MAX = 8, 4_096, 7, 4
+SLOTS_MAX, AMOUNT_MAX = 6_480_000, 2**63 // 10_000
 
 
 class Refused(Exception):
@@ -47,7 +47,7 @@ class Owned:
     done: int = 0
     failed: int = 0
     newest: int = 0
-    used: int = 1
+    used: int = 0
 
 
 @dataclass
@@ -60,17 +60,23 @@ class Program:
     purses: defaultdict[NodeId, Owned] = field(default_factory=lambda: defaultdict(Owned))
     rolls: defaultdict[bytes, list[Place]] = field(default_factory=lambda: defaultdict(list))
     contracts: dict[JobId, Contract] = field(default_factory=dict)
-    ended: dict[JobId, Contract] = field(default_factory=dict)  # as they stood when they were finished
+    released: dict[JobId, Contract] = field(default_factory=dict)  # as they stood when their accounts were deleted
+    verify: Callable[[NodeId, bytes, bytes], bool] = field(default=verify, repr=False)
 
     def execute(self, signer: NodeId, wished: Sequence[ix.Instruction]) -> None:
         """One transaction: all or nothing."""
-        before = deepcopy((self.purses, self.rolls, self.contracts)) if len(wished) > 1 else None
+        purses = {key: copy(own) for key, own in self.purses.items()}
+        rolls = {pool: list(roll) for pool, roll in self.rolls.items()}
+        contracts, released = dict(self.contracts), dict(self.released)
         try:
             for one in wished:
                 self._one(signer, one)
         except Refused:
-            if before is not None:
-                self.purses, self.rolls, self.contracts = before
+            for key in self.purses.keys() - purses.keys():
+                del self.purses[key]
+            for key, own in purses.items():
+                vars(self.purses[key]).update(vars(own))
+            self.rolls, self.contracts, self.released = defaultdict(list, rolls), contracts, released
             raise
 
     def _one(self, signer: NodeId, one: ix.Instruction) -> None:
@@ -93,24 +99,16 @@ class Program:
                 self.claim(signer, one)
             case ix.Seat():
                 self.seat(one.job)
-            case ix.Redraw():
-                self.redraw(signer, one.job)
             case ix.Judge():
-                self.judge(one)
-            case ix.JudgeInconclusive():
-                self.judge_inconclusive(signer, one)
+                self.judge(signer, one)
             case ix.Accept():
                 self.accept(signer, one)
-            case ix.Object():
-                self.object(signer, one)
-            case ix.Finish():
-                self.finish(one.job)
-            case ix.CastVote():
-                self.vote(signer, one)
-            case ix.Evict():
-                self.evict(one)
-            case ix.WithdrawClaim():
-                self.withdraw_claim(signer, one.job)
+            case ix.Notice():
+                self.notice(signer, one.job)
+            case ix.Close():
+                self.close(signer, one.job)
+            case ix.Release():
+                self.release(signer, one.job)
 
     # purses and places ----------------------------------------------------------------------------------------------
 
@@ -141,244 +139,196 @@ class Program:
         at = own if own is not None else free if free is not None else len(roll)
         renews = own is not None and roll[own] in held
         need(signer != self.config.treasury, "treasury")
+        if not one.memory_mb:
+            if own is not None:
+                roll[own] = replace(roll[own], until=min(roll[own].until, self.now))
+            return
         if renews:
             need(self.free_stake(signer) >= 0, "stake")
         else:
-            need(
-                self.free_stake(signer) >= self.config.place_stake and len(held) < PLACES_MAX and at < ROLL_MAX, "stake"
-            )
+            need(self.free_stake(signer) >= self.config.place_stake, "stake")
+            need(len(held) < PLACES_MAX and at < ROLL_MAX, "places")
         old = roll[at] if at < len(roll) else None
         in_time = old is not None and old.key == signer and old.until >= self.now and one.memory_mb <= old.memory_mb
         since = old.since if old is not None and in_time else self.now
-        place = Place(signer, since, self.now + (self.config.waits.check_in if one.memory_mb else 0), one.memory_mb)
-        roll[at : at + 1] = [place]
+        roll[at : at + 1] = [Place(signer, since, self.now + self.config.waits.check_in, one.memory_mb)]
 
     # contracts ------------------------------------------------------------------------------------------------------
 
     def start(self, signer: NodeId, one: ix.Start) -> None:
-        terms, buyer, worker = one.terms, self.purses[one.requester], self.purses[signer]
-        message = award_message(self.config.genesis, self.program, one.requester, signer, terms)
-        need(verify(one.requester, message, one.award), "award")
-        need(self.now <= terms.last_slot and 0 < terms.slots <= SLOTS_MAX, "time")
+        need(signer in self.purses and one.requester in self.purses, "no purse")
+        terms, buyer = one.terms, self.purses[one.requester]
         need(signer != one.requester and self.config.treasury not in (signer, one.requester), "parties")
+        need(self.now <= terms.last_slot and 0 < terms.judging_slots <= SLOTS_MAX, "time")
         need(terms.units > 0 and terms.memory_mb > 0 and terms.number > 0, "terms")
-        both = laid(terms)
-        need(buyer.balance >= both and self.free_stake(signer) >= both, "money")
+        need(terms.instalment <= terms.units and terms.min_jury <= JURORS_MAX, "terms")
+        need(max(terms.price, terms.fee) <= AMOUNT_MAX and terms.price <= buyer.balance, "money")
+        message = award_message(self.config.genesis, self.program, one.requester, signer, terms)
+        need(self.verify(one.requester, message, one.award), "award")
         self._use(buyer, terms.number)
-        buyer.balance -= both
-        worker.at_risk += both
+        buyer.balance -= terms.price
         job = job_id(one.requester, terms.number)
         self.contracts[job] = Contract(
-            job=job, requester=one.requester, worker=signer, terms=terms, state=State.WORKING,
-            since=self.now + terms.slots, units=0, fault=False, digest=NO_DIGEST, draw=0, noted_slot=0, roll_length=0,
-            seed=NO_DIGEST, step=0, bond=MicroCyx(0), jury=(), right=(), decided=(),
-        )  # fmt: skip
+            job=job, requester=one.requester, worker=signer, terms=terms, started_slot=self.now
+        )
 
-    def _use(self, buyer, number):
+    def _use(self, buyer: Owned, number: int) -> None:
         age = buyer.newest - number
         need(age < 0 or (age < 64 and not buyer.used >> age & 1), "number")
         if age < 0:
-            buyer.newest, buyer.used, age = number, (buyer.used << -age) % 2**64, 0
+            buyer.newest, buyer.used, age = number, (buyer.used << min(-age, 64)) % 2**64, 0
         buyer.used |= 1 << age
 
-    def _contract(self, job: JobId, *states: State) -> Contract:
-        contract = self.contracts.get(job)
-        need(contract is not None and contract.state in states, "state")
-        assert contract is not None
-        return contract
+    def _open(self, job: JobId) -> Contract:
+        need(job in self.contracts and not self.contracts[job].closed, "closed")
+        return self.contracts[job]
 
-    def _note(self, contract: Contract, draw: int) -> Contract:
-        length = len(self.rolls[contract.terms.pool])
-        return replace(contract, draw=draw, noted_slot=self.now, roll_length=length, jury=(), votes=(), extended=False)
+    def _claimed(self, job: JobId) -> tuple[Contract, OpenClaim]:
+        contract = self._open(job)
+        if contract.claim is None:
+            raise Refused("no claim")
+        return contract, contract.claim
 
     def claim(self, signer: NodeId, one: ix.Claim) -> None:
-        contract = self._contract(one.job, State.WORKING)
-        need(signer == contract.worker and 0 <= one.units <= contract.terms.units - one.fault, "claim")
-        state = State.CLAIMED if one.units else State.GIVEN_UP
-        claimed = replace(contract, state=state, units=one.units, fault=one.fault, digest=one.digest, since=self.now)
-        self.contracts[one.job] = self._note(claimed, 1)
-
-    def seat(self, job: JobId) -> None:
-        contract = self._contract(job, State.CLAIMED, State.OBJECTED)
-        need(not contract.jury and contract.noted_slot < self.now <= contract.noted_slot + SLOT_HASHES, "too late")
-        seed = slot_hash(contract.noted_slot)
-        drawn = jury(seed, contract, Roll(contract.terms.pool, tuple(self.rolls[contract.terms.pool])))
-        need(drawn, "jurors")
-        first = seed if contract.seed == NO_DIGEST else contract.seed
-        self.contracts[job] = replace(contract, jury=drawn, seed=first)
-
-    def redraw(self, signer: NodeId, job: JobId) -> None:
-        contract = self._contract(job, State.CLAIMED, State.OBJECTED)
-        needs = contract.worker if contract.state is State.CLAIMED else contract.requester
-        need(self._overdue(contract) and contract.draw % 3, "redraw")
-        need(signer == needs or (contract.state is State.CLAIMED and not contract.jury), "redraw")
-        if contract.state is State.CLAIMED:
-            verdict = self.config.waits.verdict
-            need(self.now - contract.since <= verdict - verdict // 4, "too late")
-            busy = [vote for vote in contract.votes if vote not in (Vote.NONE, Vote.PRESENT, Vote.INCONCLUSIVE)]
-            need(len(busy) < needed(len(contract.jury), contract.draw, right=False), "the jury is there")
-        self.contracts[job] = self._note(contract, contract.draw + 1)
-
-    def judge(self, one: ix.Judge) -> None:
-        contract = self._contract(one.job, State.CLAIMED, State.OBJECTED)
-        need(one.kind in (Kind.RIGHT, Kind.FALSE, Kind.OVERLOOKED), "kind")
-        need(contract.state is State.OBJECTED or one.kind is not Kind.OVERLOOKED, "kind")
-        signers = tuple(signer for signer, _ in one.signatures)
-        need(len(set(signers)) == len(signers) and set(signers) <= set(contract.jury), "jurors")
-        enough = {needed(len(contract.jury), contract.draw, right=one.kind is Kind.RIGHT)}
-        unopposed = set(contract.votes) <= {Vote.NONE, Vote.PRESENT} and self._overdue(contract)
-        if one.kind is Kind.RIGHT and contract.state is State.CLAIMED and unopposed:
-            enough.add(len(contract.jury) // 2 + 1)
-        need(len(signers) in enough, "number")
-        message = verdict_message(self.config.genesis, self.program, contract, one.kind)
-        need(all(verify(signer, message, signature) for signer, signature in one.signatures), "signature")
-        if one.kind is Kind.RIGHT and contract.state is State.CLAIMED:
-            self.contracts[one.job] = replace(contract, state=State.CARRIED, right=signers, since=self.now)
+        contract = self._open(one.job)
+        terms, late = contract.terms, contract.late_claims
+        need(signer == contract.worker, "worker")
+        need(one.number == contract.claims + 1, "claim number")
+        need(1 <= one.units <= terms.instalment and contract.paid_units + one.units <= terms.units, "units")
+        need(late == 0 or (late == 1 and contract.claim is not None), "last claim")
+        contract = replace(self._forfeit(contract), claims=one.number, late_claims=late + (contract.notice_slot > 0))
+        if terms.min_jury == 0:
+            contract = replace(self._pay(contract, one.units, ()), result=one.digest, signers=(), paid_slot=self.now)
         else:
-            ends = {Kind.RIGHT: State.UPHELD, Kind.FALSE: State.FALSE, Kind.OVERLOOKED: State.OVERLOOKED}
-            self.contracts[one.job] = replace(contract, state=ends[one.kind], decided=signers)
-
-    def judge_inconclusive(self, signer: NodeId, one: ix.JudgeInconclusive) -> None:
-        contract = self._contract(one.job, State.CLAIMED, State.OBJECTED)
-        need(signer == contract.worker and one.inconclusive, "inconclusive")
-        signers = tuple(juror for juror, _ in (*one.inconclusive, *one.right))
-        need(len(set(signers)) == len(signers) and set(signers) <= set(contract.jury), "jurors")
-        need(len(signers) == needed(len(contract.jury), contract.draw, right=True), "number")
-        for kind, signatures in (Kind.INCONCLUSIVE, one.inconclusive), (Kind.RIGHT, one.right):
-            message = verdict_message(self.config.genesis, self.program, contract, kind)
-            need(all(verify(juror, message, signature) for juror, signature in signatures), "signature")
-        state = State.INCONCLUSIVE if contract.state is State.CLAIMED else State.DISMISSED
-        self.contracts[one.job] = replace(contract, state=state, decided=signers)
-
-    def _overdue(self, contract):
-        return self.now >= contract.noted_slot + self.config.waits.redraw
-
-    def vote(self, signer, one):
-        contract = self._contract(one.job, State.CLAIMED)
-        late = self.now >= contract.since + self.config.waits.verdict
-        need(signer in contract.jury and one.vote is not Vote.NONE, "vote")
-        need(late or one.vote is not Vote.WITHHELD, "too early")
-        votes = {juror: contract.vote_of(juror) for juror in contract.jury} | {signer: one.vote}
-        extended = contract.extended or (late and one.vote is Vote.JUDGING)
-        contract = replace(contract, votes=tuple(votes.values()), extended=extended)
-        against = tuple(juror for juror, vote in votes.items() if vote in (Vote.WITHHELD, Vote.INVALID))
-        if len(against) == needed(len(contract.jury), contract.draw, right=False):
-            state = State.WITHHELD if Vote.WITHHELD in contract.votes else State.FALSE
-            contract = replace(contract, state=state, decided=against)
+            length = len(self.roll(terms.pool).places)
+            made = OpenClaim(number=one.number, units=one.units, digest=one.digest, slot=self.now, roll_length=length)
+            contract = replace(contract, claim=made)
+            need(self.free_stake(signer) >= self.deposit(contract), "stake")
+            self.purses[signer].at_risk += self.deposit(contract)
         self.contracts[one.job] = contract
 
-    def evict(self, one):
-        contract = self._contract(one.job, State.CLAIMED)
-        need(self._overdue(contract) and contract.terms.fee >= 50_000 and one.place < contract.roll_length, "evict")
-        roll = self.rolls[contract.terms.pool]
-        place = roll[one.place]
-        need(place.key in contract.jury and contract.vote_of(place.key) is Vote.NONE, "not absent")
-        need(place.memory_mb and place.since <= contract.noted_slot, "evicted, or back")
-        roll[one.place] = replace(place, memory_mb=0)
+    def seat(self, job: JobId) -> None:
+        contract, claim = self._claimed(job)
+        need(not claim.jury, "seated")
+        need(claim.slot < self.now <= claim.slot + SLOT_HASHES, "no slot hash")
+        drawn = jury(slot_hash(claim.slot), contract, self.roll(contract.terms.pool))
+        need(drawn, "jurors")
+        seated = replace(claim, jury=drawn, seed=slot_hash(claim.slot)[:SEED_BYTES])
+        self.contracts[job] = replace(contract, claim=seated)
 
-    def withdraw_claim(self, signer, job):
-        contract = self._contract(job, State.CLAIMED)
-        penalty = contract.terms.price // 2 + FEES_LAID * contract.terms.fee
-        need(signer == contract.worker and self.purses[signer].balance >= penalty, "penalty")
-        self.purses[signer].balance -= penalty
-        voters = tuple(juror for juror in contract.jury if contract.vote_of(juror))[:SIGNERS_MAX]
-        self.contracts[job] = replace(contract, state=State.WITHDRAWN, bond=MicroCyx(penalty), decided=voters)
+    def judge(self, signer: NodeId, one: ix.Judge) -> None:
+        contract, claim = self._claimed(one.job)
+        signers = tuple(juror for juror, _ in one.signatures)
+        need(signer == contract.worker, "worker")
+        need(len(set(signers)) == len(signers) and set(signers) <= set(claim.jury), "jurors")
+        need(len(signers) == len(claim.jury) // 2 + 1, "majority")
+        message = approval_message(self.config.genesis, self.program, contract, claim.number, claim.units, claim.digest)
+        need(all(self.verify(juror, message, signature) for juror, signature in one.signatures), "signature")
+        paid = self._pay(contract, claim.units, signers)
+        self.contracts[one.job] = replace(paid, result=claim.digest, signers=signers, paid_slot=self.now)
 
     def accept(self, signer: NodeId, one: ix.Accept) -> None:
-        contract = self._contract(one.job, State.WORKING, State.CLAIMED, State.CARRIED)
-        message = verdict_message(self.config.genesis, self.program, contract, Kind.RIGHT, units=one.units)
-        need(signer == contract.worker and one.units <= contract.terms.units, "units")
-        need(verify(contract.requester, message, one.signature), "signature")
-        self.contracts[one.job] = replace(contract, state=State.PAID, units=one.units)
+        contract = self._open(one.job)
+        claim, units = contract.claim, one.units - contract.paid_units
+        need(signer == contract.worker, "worker")
+        need(units >= (claim.units if claim else 1) and one.units <= contract.terms.units, "units")
+        message = acceptance_message(self.config.genesis, self.program, contract, one.units)
+        need(self.verify(contract.requester, message, one.signature), "signature")
+        fees = 0 if claim is None else len(claim.jury) // 2 + 1 if claim.jury else SIGNERS_MAX
+        paid = self._pay(contract, units, (self.config.treasury,) * fees)
+        if claim is not None:
+            paid = replace(paid, paid_slot=self.now)
+            if units == claim.units:
+                paid = replace(paid, result=claim.digest, signers=())
+        self.contracts[one.job] = paid
 
-    def object(self, signer: NodeId, one: ix.Object) -> None:
-        contract = self._contract(one.job, State.CLAIMED if one.signatures else State.CARRIED)
-        if one.signatures:
-            contract = self._carried_in_part(contract, one)
-        bond = contract.terms.price // BOND_SHARE + FEES_LAID * contract.terms.fee
-        need(signer == contract.requester and 1 <= one.step <= contract.units + contract.fault, "step")
-        need(self.purses[signer].balance >= bond, "bond")
-        self.purses[signer].balance -= bond
-        objected = replace(contract, state=State.OBJECTED, since=self.now, step=one.step, bond=MicroCyx(bond))
-        self.contracts[one.job] = self._note(objected, 4)
+    def notice(self, signer: NodeId, job: JobId) -> None:
+        contract = self._open(job)
+        need(signer == contract.requester and not contract.notice_slot, "notice")
+        self.contracts[job] = replace(contract, notice_slot=self.now)
 
-    def _carried_in_part(self, contract: Contract, one: ix.Object) -> Contract:
-        signers = tuple(signer for signer, _ in one.signatures)
-        message = verdict_message(self.config.genesis, self.program, contract, Kind.RIGHT)
-        need(len(set(signers)) == len(signers) <= SIGNERS_MAX and set(signers) <= set(contract.jury), "jurors")
-        need(all(verify(signer, message, signature) for signer, signature in one.signatures), "signature")
-        return replace(contract, right=signers)
+    def close(self, signer: NodeId, job: JobId) -> None:
+        contract = self._open(job)
+        if signer != contract.worker:
+            need(signer == contract.requester and contract.notice_slot, "no notice")
+            if contract.claim is not None:
+                need(self.now - contract.claim.slot >= contract.terms.judging_slots, "too early")
+            else:
+                need(self.now - contract.notice_slot >= self.config.waits.notice, "too early")
+                need(self.now - contract.paid_slot >= self.config.waits.notice, "too early")
+        self.purses[contract.requester].balance += contract.terms.price - contract.spent
+        self.contracts[job] = replace(self._forfeit(contract), closed=True)
 
-    # the end --------------------------------------------------------------------------------------------------------
+    def release(self, signer: NodeId, job: JobId) -> None:
+        need(job in self.contracts and self.contracts[job].closed, "not closed")
+        need(signer == self.contracts[job].requester, "buyer")
+        self.released[job] = self.contracts.pop(job)
 
-    def due(self, contract: Contract) -> int:
-        """First slot in which anybody may finish it."""
-        waits = self.config.waits
-        wait = {State.WORKING: waits.work_grace, State.OBJECTED: waits.objection}
-        wait[State.CLAIMED] = 8 * waits.verdict if contract.extended else waits.verdict + waits.verdict // 4
-        return contract.since + wait.get(contract.state, waits.verdict) if contract.state <= State.OBJECTED else 0
+    # money ----------------------------------------------------------------------------------------------------------
 
-    def finish(self, job: JobId) -> None:
-        contract = self._contract(job, *State)
-        need(self.now >= self.due(contract), "too early")
-        terms, both = contract.terms, laid(contract.terms)
-        worker, left = self.purses[contract.worker], both + contract.bond
-        worker.at_risk -= both
-        paid = payments(contract, self.config.treasury)
-        if contract.state in PAYING:
-            earned = terms.price * contract.units // terms.units
-            worker.done += earned
-            worker.failed += 0 if contract.state is State.PAID or contract.fault else terms.price - earned
-        else:
-            worker.failed += terms.price
-            slashed = contract.state in (State.FALSE, State.OVERLOOKED, State.WITHHELD)
-            if slashed or contract.state is State.WITHDRAWN:
-                taken = self._take(contract, both) if slashed else contract.bond
-                left += taken if slashed else 0
-                for juror in contract.decided:
-                    paid[juror] += terms.fee
-                paid[self.config.treasury] += taken - terms.fee * len(contract.decided)
-        for key, amount in [*paid.items(), (contract.requester, left - sum(paid.values()))]:
-            assert amount >= 0
-            self.purses[key].balance += amount
-        self.ended[job] = self.contracts.pop(job)
+    def deposit(self, contract: Contract) -> int:
+        """What the open claim locks; nothing without one."""
+        if contract.claim is None:
+            return 0
+        return SIGNERS_MAX * contract.terms.fee + _price(contract, contract.claim.units) // self.config.deposit_divisor
 
-    def _take(self, contract: Contract, both: int) -> int:
-        """The worker's stake at risk, and the fines of those who overlooked a false step."""
-        worker, taken = self.purses[contract.worker], both
-        worker.stake -= both
-        for juror in contract.right if contract.state is State.OVERLOOKED else ():
-            fined = min(FINE_FEES * contract.terms.fee, self.purses[juror].stake - self.purses[juror].at_risk)
-            self.purses[juror].stake -= fined
-            taken += fined
-        return taken
+    def _forfeit(self, contract: Contract) -> Contract:
+        if contract.claim is None:
+            return contract
+        worker, lost = self.purses[contract.worker], self.deposit(contract)
+        worker.at_risk -= lost
+        worker.stake -= lost
+        worker.failed += _price(contract, contract.claim.units)
+        self.purses[self.config.treasury].balance += lost
+        return replace(contract, claim=None)
+
+    def _pay(self, contract: Contract, units: int, fees_to: Sequence[NodeId]) -> Contract:
+        worker, price, fee = self.purses[contract.worker], _price(contract, units), contract.terms.fee
+        worker.at_risk -= self.deposit(contract)
+        treasury = max(price // 100, price // 10 - fee * len(fees_to))
+        self.purses[self.config.treasury].balance += treasury
+        for key in fees_to:
+            self.purses[key].balance += fee
+        left = price - treasury - fee * len(fees_to)
+        worker.balance += max(left, 0)
+        worker.stake += min(left, 0)
+        worker.done += price
+        spent = MicroCyx(contract.spent + price)
+        return replace(contract, claim=None, paid_units=contract.paid_units + units, spent=spent)
+
+    # as the port shows them -----------------------------------------------------------------------------------------
+
+    def roll(self, pool: bytes) -> Roll:
+        return Roll(pool, tuple(self.rolls.get(pool, ())))
 
     def purse(self, owner: NodeId) -> Purse | None:
-        """As the port shows it."""
         if owner not in self.purses:
             return None
         own = self.purses[owner]
         return Purse(
             owner=owner, balance=MicroCyx(own.balance), stake=MicroCyx(own.stake), at_risk=MicroCyx(own.at_risk),
             free_stake=MicroCyx(self.free_stake(owner)), done=MicroCyx(own.done), failed=MicroCyx(own.failed),
-            newest_number=own.newest, lamports=10**9,
+            newest_number=own.newest, lamports=10**9, used=own.used,
         )  # fmt: skip
 
     def total(self) -> int:
         """What must lie in the vault."""
         purses = sum(own.balance + own.stake for own in self.purses.values())
-        return purses + sum(laid(one.terms) + one.bond for one in self.contracts.values())
+        return purses + sum(one.terms.price - one.spent for one in self.contracts.values() if not one.closed)
+
+
+def _price(contract: Contract, units: int) -> int:
+    """Of the next `units`."""
+    price, paid, whole = contract.terms.price, contract.paid_units, contract.terms.units
+    return price * (paid + units) // whole - price * paid // whole
 
 
 def money_is_sound(program: Program, vault: int) -> None:
-    """No token lost or made, nothing negative, and as much at risk as open contracts bind."""
+    """No token is lost or made, nothing is negative, and as much is at risk as open claims lock."""
     risk: defaultdict[NodeId, int] = defaultdict(int)
     for contract in program.contracts.values():
-        risk[contract.worker] += laid(contract.terms)
+        risk[contract.worker] += program.deposit(contract)
     assert program.total() == vault
     for key, own in program.purses.items():
         assert own.balance >= 0
         assert 0 <= own.at_risk == risk[key] <= own.stake
-
-
-__all__ = ["Owned", "Program", "Refused", "Terms", "money_is_sound", "slot_hash"]

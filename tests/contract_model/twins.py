@@ -8,7 +8,6 @@ from dataclasses import replace
 
 from contract_world import PROGRAM, Rejected, World
 from cyxnode.protocol.contract import instructions as ix
-from cyxnode.protocol.contract.accounts import Contract
 from cyxnode.protocol.envelope.identity import KeyPair
 
 from .game import POOLS, Game
@@ -28,6 +27,9 @@ class Twins(Game):
         """Refused by both, or by none."""
         self.world.advance(slots=self.program.now - self.world.slot)
         first = moves[0]
+        if hasattr(first, "job") and first.job in self.program.released:
+            assert self.world.find(first.job) is None
+            raise Refused("released")
         try:
             if isinstance(first, ix.Deposit):
                 self.world.fund(sender, first.amount)
@@ -49,18 +51,12 @@ class Twins(Game):
             expected = self.program.purse(key.node_id)
             if expected is not None:
                 found = self.world.purse(key)
-                assert found == replace(expected, lamports=found.lamports)
+                assert found == replace(expected, lamports=found.lamports) and found.used == expected.used
         for pool in POOLS:
             assert self.world.roll(pool).places == tuple(self.program.rolls[pool])
         for job, contract in self.program.contracts.items():
-            kept = self.world.find(job)
-            assert kept is not None and _sorted(kept) == _sorted(contract) and kept.votes == contract.votes
+            assert self.world.find(job) == contract
         assert self.world.vault() == self.elsewhere + self.program.total()
-
-
-def _sorted(contract: Contract) -> Contract:
-    """The program keeps who signed in the order of the draw."""
-    return replace(contract, right=tuple(sorted(contract.right)), decided=tuple(sorted(contract.decided)))
 
 
 def play(seed: int, turns: int) -> Twins:

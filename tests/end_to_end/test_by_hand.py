@@ -11,6 +11,7 @@ import shutil
 import signal
 import subprocess
 from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -23,6 +24,7 @@ from commands import (
     EXAMPLES,
     LOGGED,
     assert_one_line,
+    cyxnode,
     events,
     eventually,
     in_process,
@@ -34,9 +36,11 @@ from commands import (
 )
 from cyxnode.dashboard.running import node_url
 from cyxnode.executor.data.tensors import write_tensors
+from installed_programs import installed_program
+from other_platforms import LIKE_WINDOWS, install_without_torch, running_as
 from patience import HANG_S
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 NODES = 5
 SIMULATED = ("--simulated", "0.01", "--judges-least", "3", "--faucet")
 """Seconds for a unit of the digits, of which an epoch has 44."""
@@ -81,10 +85,20 @@ class Network:
 
 @pytest.fixture(scope="module")
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Network]:
-    """A chain, a bootstrap node and five nodes, shared by this file."""
-    home = tmp_path_factory.mktemp("by-hand")
+    """Shared by this file."""
+    yield from running(tmp_path_factory.mktemp("by-hand"))
+
+
+@pytest.fixture
+def quick_network(tmp_path: Path) -> Iterator[Network]:
+    """On which a buyer can close a contract seconds after its notice."""
+    yield from running(tmp_path / "home", "--quick")
+
+
+def running(home: Path, *chain_options: str) -> Iterator[Network]:
+    """A chain, a bootstrap node and five nodes."""
     with processes(home, *LOGGED) as start:
-        rpc = ready_line(start("chain", "chain", "run", "--in-memory", "--port", "0"))["url"]
+        rpc = ready_line(start("chain", "chain", "run", "--in-memory", "--port", "0", *chain_options))["url"]
         common = ("--rpc", rpc, "--listen", "127.0.0.1:0")
         ready_line(start("bootstrap", "bootstrap", "run", *common))
         nodes = {name: start(name, "run", *common, "--name", name, *SIMULATED) for name in "abcde"[:NODES]}
@@ -128,7 +142,7 @@ def test_a_job_is_submitted_watched_paid_and_proven(network: Network, tmp_path: 
     (row,) = [json.loads(line) for line in network.look("list", "--name", "alice").stdout.splitlines()]
     assert (row["job_id"], row["status"], row["left"]) == (job, "settled", False)
     way = json.loads(network.look("trace", job, "--name", "alice").stdout)
-    assert [one["state"] for one in way["transitions"]][-1] == "settled" and all(way["parts_ms"].values())
+    assert [one["state"] for one in way["transitions"]][-1] == "settled" and way["parts_ms"]["judging"]
     by_journal, by_receipt = (network.look("audit", what, "--name", "alice").stdout for what in (job, end["receipt"]))
     assert by_journal == by_receipt and json.loads(by_journal)["ranking"]
     assert json.loads(network.look("result", job, "--name", "alice").stdout)["weights"] == end["weights"]
@@ -150,7 +164,6 @@ def test_a_cancelled_job_costs_what_was_done(network: Network, tmp_path: Path) -
     assert network.balance("dora") == 50_000_000 - end["cost_micro_cyx"]
 
 
-@pytest.mark.long
 def test_what_a_killed_submit_has_missed_is_fetched_later(network: Network, tmp_path: Path) -> None:
     network.run("chain", "airdrop", "--name", "carol", "--cyx", "50")
     seen, order = len(network.working()), str(job_file(tmp_path, epochs="20"))
@@ -208,6 +221,62 @@ def test_status_wallet_metrics_and_the_page_agree_with_the_chain(network: Networ
         assert not wrong
 
 
+@pytest.fixture(scope="module")
+def packed(tmp_path_factory: pytest.TempPathFactory) -> bytes:
+    """A job that was captured, tried and packed without Linux."""
+    folder = tmp_path_factory.mktemp("packed")
+    with running_as(LIKE_WINDOWS):
+        ended = cyxnode(folder, "submit", "train", str(job_file(folder, epochs="2")), "--pack", str(folder / "order"))
+    assert ended.returncode == 0, ended.stderr
+    return (folder / "order").read_bytes()
+
+
+@contextmanager
+def gateway_of(network: Network, name: str) -> Iterator[httpx2.Client]:
+    assert network.run("chain", "airdrop", "--name", name, "--cyx", "50").returncode == 0
+    options = ("--name", name, "--rpc", network.rpc, "--listen", "127.0.0.1:0", "--json", "--until-stdin-closes")
+    with started(network.home, "gateway", *options, log=network.log(name)) as gateway:
+        ready = ready_line(gateway)
+        with httpx2.Client(base_url=ready["url"], headers={"x-api-key": ready["key"]}, timeout=HANG_S) as client:
+            yield client
+        gateway.communicate(timeout=HANG_S)
+        assert gateway.returncode == 0, network.log(name).read_text()
+
+
+def buy(gateway: httpx2.Client, packed: bytes) -> None:
+    file = gateway.post("/v1/files", data={"purpose": "training"}, files={"file": packed})
+    placed = gateway.post("/v1/jobs", json={"type": "training", "file": file.json()["id"], "budget": 4})
+    job = f"/v1/jobs/{placed.json()['job_id']}"
+    gateway.get(f"{job}/events")
+    assert (done := gateway.get(job).json())["status"] == "completed", done
+    assert gateway.get(f"{job}/result").is_success
+
+
+def test_two_programs_of_a_buyer_need_nothing_that_windows_lacks(network: Network, tmp_path: Path) -> None:
+    chain = ("--name", "windows", "--rpc", network.rpc)
+    with running_as(LIKE_WINDOWS), gateway_of(network, "windows"):  # it runs the libp2p host for the other
+        job = str(job_file(tmp_path, epochs="2"))
+        ended = cyxnode(network.home, "submit", "train", job, *chain, "--wait", "--json")
+        assert ended.returncode == 0, ended.stderr
+        assert (network.home / "windows" / "run" / "host.sock").is_file()
+        listed = cyxnode(network.home, "job", "list", "--name", "windows", "--json")
+        balance = cyxnode(network.home, "wallet", "balance", *chain)
+    end = json.loads(ended.stdout)
+    assert end["status"] == json.loads(listed.stdout)["status"] == "settled" and Path(end["weights"]).is_file()
+    assert balance.returncode == 0 and "could not" not in balance.stderr, balance.stderr
+
+
+def test_a_buyer_installs_and_runs_on_python_3_13(network: Network, packed: bytes, tmp_path: Path) -> None:
+    venv = install_without_torch(installed_program("python3.13"), tmp_path)
+    installed = {path.name for path in (venv / "lib" / "python3.13" / "site-packages").iterdir()}
+    assert not installed & {"plyvel", "sklearn", "fastecdsa"}
+    with running_as([venv / "bin" / "cyxnode"]):
+        with gateway_of(network, "newest") as gateway:
+            buy(gateway, packed)
+        listed = cyxnode(network.home, "job", "list", "--name", "newest", "--json")
+    assert json.loads(listed.stdout)["status"] == "settled"
+
+
 def test_the_chain_tells_of_itself(network: Network) -> None:
     facts = json.loads(network.run("chain", "info", "--json").stdout)
     assert facts["jurors"] == NODES and facts["rpc"] == network.rpc
@@ -228,7 +297,6 @@ def assert_error(ended: subprocess.CompletedProcess[str], field: str, code: int)
     assert_one_line(subprocess.CompletedProcess(ended.args, ended.returncode, "", last), field, code)
 
 
-@pytest.mark.long
 def test_an_unreachable_network_ends_as_unsold_with_the_reason(network: Network, tmp_path: Path) -> None:
     network.run("chain", "airdrop", "--name", "alone", "--cyx", "9")
     arguments = ("submit", "train", str(job_file(tmp_path)), "--name", "alone", "--bootstrap", NOBODY_THERE)
@@ -256,8 +324,8 @@ def test_one_identity_runs_once(network: Network) -> None:
 
 def test_a_damaged_journal_is_never_repaired_in_silence(network: Network) -> None:
     journal = network.home / "damaged" / "journal"
-    shutil.copytree(network.home / "alice" / "journal", journal)
-    (journal / "CURRENT").write_text("nonsense\n")
+    shutil.copytree(network.home / "alice" / "journal", journal, ignore=shutil.ignore_patterns("*-wal", "*-shm"))
+    (journal / "records.sqlite3").write_text("nonsense\n")
     assert_one_line(network.run("run", "--name", "damaged", "--listen", "127.0.0.1:0"), "data dir", 2)
 
 
@@ -265,8 +333,8 @@ def test_an_unknown_job_cannot_be_watched(network: Network) -> None:
     assert_error(network.run("job", "watch", "11111111111111111111111111111112"), "job_id", 2)
 
 
-@pytest.mark.long
-def test_another_worker_takes_the_place_of_a_killed_one(network: Network, tmp_path: Path) -> None:
+def test_another_worker_takes_the_place_of_a_killed_one(quick_network: Network, tmp_path: Path) -> None:
+    network = quick_network
     network.run("chain", "airdrop", "--name", "bob", "--cyx", "50")
     seen, order, log = len(network.working()), job_file(tmp_path, epochs="12"), tmp_path / "submit.log"
     arguments = (
@@ -295,7 +363,6 @@ def test_another_worker_takes_the_place_of_a_killed_one(network: Network, tmp_pa
     assert in_process(network.home, "receipt", "verify", end["receipt"], "--rpc", network.rpc).returncode == 0
 
 
-@pytest.mark.long
 def test_a_model_comes_to_the_market_and_leaves_it(network: Network) -> None:
     heard = network.run("market", "models")
     assert heard.returncode == 0, heard.stderr

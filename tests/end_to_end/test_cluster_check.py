@@ -38,8 +38,9 @@ def test_without_a_url_it_says_what_to_pass(tmp_path):
     assert not (tmp_path / "out").exists()
 
 
+@pytest.mark.soak
 @pytest.mark.long
-def test_it_deploys_trains_converses_slashes_and_returns_the_sol(tmp_path):
+def test_it_deploys_trains_converses_rejects_a_cheat_and_returns_the_sol(tmp_path):
     with processes(tmp_path) as start:
         behavior = ("--endpoint", "public,small-airdrops")
         url = ready_line(start("chain", "chain", "run", "--in-memory", "--bare", "--port", "0", *behavior))["url"]
@@ -47,7 +48,7 @@ def test_it_deploys_trains_converses_slashes_and_returns_the_sol(tmp_path):
         assert ended.returncode == 0, ended.stderr
         stats = call(url, "cyx_endpointStats")
         report = (tmp_path / "out" / "report.md").read_text()
-        for step in ("Deployment", "Paid training", "Conversation", "Rejected cheat", "SOL returned"):
+        for step in ("Deployment", "Paid training", "Conversation", "Rejected cheat", "Notice", "SOL returned"):
             assert f"| {step} | passed |" in report
         assert "SECRET" not in report + ended.stderr
         assert [method for method in stats["calls"] if method.startswith("cyx_") or method == "unknown"] == []

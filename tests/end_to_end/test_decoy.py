@@ -1,4 +1,4 @@
-"""Story: the treasury's operator orders false work from its own node, and real jurors find out."""
+"""Story: the treasury's operator orders invalid work from its own node, and real jurors find out."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ pytestmark = pytest.mark.long
 NODES = "abcde"
 
 
-def test_whoever_looks_is_paid_and_the_decoy_costs_its_own_node_the_stake(tmp_path: Path) -> None:
+def test_honest_jurors_find_the_decoy_invalid_which_costs_its_own_node_the_deposit(tmp_path: Path) -> None:
     with processes(tmp_path, *LOGGED) as start:
         rpc = ready_line(start("chain", "chain", "run", "--in-memory", "--port", "0"))["url"]
         common = ("--rpc", rpc, "--listen", "127.0.0.1:0")
         ready_line(start("bootstrap", "bootstrap", "run", *common))
         options = ("--judges-least", "3", "--faucet", "--no-models", "--sandbox", "none")
-        decoys = {"a": ("--decoys", "--rate", "0.03")}  # it is not the cheapest, and wins
+        decoys = {"a": ("--decoys", "--rate", "1")}  # far above the others, which makes its fee differ from theirs
         nodes = [start(name, "run", *common, "--name", name, *options, *decoys.get(name, ())) for name in NODES]
         for node in nodes:
             ready_line(node)
@@ -32,13 +32,25 @@ def test_whoever_looks_is_paid_and_the_decoy_costs_its_own_node_the_stake(tmp_pa
 
         before = {name: held(name) for name in NODES}
         order = str(job_file(tmp_path, epochs="2"))
-        arguments = ("treasury", "decoy", order, "--worker", "a", "--name", "nobody", "--faucet", "--rpc", rpc)
+        arguments = (
+            "treasury",
+            "decoy",
+            order,
+            "--worker",
+            "a",
+            "--name",
+            "nobody",
+            "--budget",
+            "40",
+            "--faucet",
+            "--rpc",
+            rpc,
+        )
         ended = in_process(tmp_path, *arguments)
-        assert (ended.returncode, ended.stdout) == (
-            0,
-            "no juror was slashed: all jurors who responded had verified it\n",
-        ), ended.stderr
+        assert ended.returncode == 0, ended.stdout + ended.stderr
+        finding, *verdicts = ended.stdout.splitlines()
+        assert finding == f"none of the {len(verdicts)} jurors who answered approved the invalid result"
+        assert all(line.endswith("found it invalid") for line in verdicts)
         after = {name: held(name) for name in NODES}
         assert after["a"][0] < before["a"][0]
-        paid = [name for name in NODES if after[name][1] > before[name][1]]
-        assert len(paid) == 3 and all(after[name][0] == before[name][0] for name in NODES[1:])
+        assert all(after[name] == before[name] for name in NODES[1:])

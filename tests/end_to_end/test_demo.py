@@ -28,7 +28,7 @@ KEYS = {
     "balances_before",
     "balances_after",
 }
-STAGES = ("submitted", "deposited", "announced", "awarded", "started", "claimed", "signed", "paid", "completed")
+STAGES = ("submitted", "deposited", "announced", "awarded", "started", "claimed", "carried", "paid", "completed")
 
 
 @pytest.fixture(scope="module")
@@ -40,6 +40,7 @@ def demo(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Path, dict[
     yield home, json.loads(ended.stdout)
 
 
+@pytest.mark.long
 def test_the_demo_prints_one_object_with_everything(demo: tuple[Path, dict[str, Any]]) -> None:
     _, end = demo
     assert end.keys() >= KEYS

@@ -17,7 +17,7 @@ import torch
 
 from commands import environment, in_process
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.soak]
 EXAMPLES = Path(__file__).parents[2] / "examples"
 WITHIN_S = 1_500.0  # for a hang; not a measure of speed
 SMOLLM2 = "HuggingFaceTB/SmolLM2-135M-Instruct"
@@ -26,7 +26,7 @@ SMOLLM2 = "HuggingFaceTB/SmolLM2-135M-Instruct"
 def run_example(name: str, repository: str, home: Path) -> str:
     """What the script prints. Skips the test where there is no hub."""
     pytest.importorskip("peft", reason="NO PEFT HERE: python -m cyxnode.install --extras finetune")
-    from cyxnode.client.jobs.hub_index import read_index
+    from cyxnode.frontend.jobs.hub_index import read_index
     from cyxnode.protocol.errors import TransientError
 
     try:
@@ -47,7 +47,7 @@ def run_example(name: str, repository: str, home: Path) -> str:
 def check_receipt(path: Path, precision: str) -> None:
     receipt = json.loads(path.read_text())
     assert receipt["precision"] == precision
-    assert len(receipt["verified_by"]) == 3
+    assert len(receipt["verified_by"]) >= 2
     assert receipt["paid"]["worker"] > 0 and receipt["paid"]["jurors"] > 0
     assert in_process(path.parent, "receipt", "verify", str(path)).returncode == 0
 
@@ -74,8 +74,8 @@ def test_a_lora_of_smollm2_is_trained_in_bf16_on_weights_from_the_hub(tmp_path: 
     from peft import PeftModel
     from transformers import AutoModelForCausalLM, AutoTokenizer
 
-    from cyxnode.client.jobs.fitting import tensors_of
-    from cyxnode.client.jobs.job import load_named
+    from cyxnode.frontend.jobs.fitting import tensors_of
+    from cyxnode.frontend.jobs.job import load_named
 
     batch = tensors_of(
         load_named(EXAMPLES / "lora.jsonl", tokenizer=AutoTokenizer.from_pretrained(SMOLLM2)), slice(None)

@@ -7,7 +7,7 @@ import pytest
 import torch
 
 import cyxnode
-from commands import EXAMPLES, in_process
+from commands import EXAMPLES, HANG_S, in_process, job_file, started
 from cyxnode.protocol.errors import TransientError
 from cyxnode.protocol.evidence.receipt import verify_receipt
 from tiny_model import conversations, save_tiny_model
@@ -23,11 +23,12 @@ def network():
         yield started
 
 
+@pytest.mark.soak
 def test_smollm2_learns_in_nf4_and_has_the_reported_loss_in_peft(network, tmp_path):
     from transformers import AutoModelForCausalLM, AutoTokenizer, BitsAndBytesConfig
 
-    from cyxnode.client.jobs.hub_index import read_index
-    from cyxnode.client.jobs.job import load_named
+    from cyxnode.frontend.jobs.hub_index import read_index
+    from cyxnode.frontend.jobs.job import load_named
 
     try:
         read_index(SMOLLM2)
@@ -40,7 +41,7 @@ def test_smollm2_learns_in_nf4_and_has_the_reported_loss_in_peft(network, tmp_pa
     ended = in_process(network.home, "finetune", SMOLLM2, str(data), *options.split())
     assert ended.returncode == 0, ended.stderr
     job = json.loads(ended.stdout)
-    assert (job["status"], job["adapter"], len(job["verified_by"])) == ("settled", str(adapter), 3)
+    assert (job["status"], job["adapter"], len(job["verified_by"])) == ("settled", str(adapter), 2)
     assert job["paid"]["worker"] > 0 and verify_receipt(json.loads(Path(job["receipt"]).read_text()))
 
     columns = load_named(data, tokenizer=AutoTokenizer.from_pretrained(SMOLLM2))
@@ -54,16 +55,64 @@ def test_smollm2_learns_in_nf4_and_has_the_reported_loss_in_peft(network, tmp_pa
 
 
 def test_a_folder_is_fine_tuned_from_python(network, tmp_path):
+    from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
     from transformers import AutoModelForCausalLM
 
     folder, chats = save_tiny_model(tmp_path / "tiny"), list(map(json.loads, conversations(10).splitlines()))
-    run = cyxnode.finetune(folder, chats, validation=0.2, num_train_epochs=2, learning_rate=0.01, dropout=0.1)
+    settings = {"validation": 0.2, "num_train_epochs": 2, "learning_rate": 0.01, "dropout": 0.1}
+    estimate = cyxnode.estimate(folder, chats, **settings)
+    run = cyxnode.finetune(folder, chats, report_to="tensorboard", tensorboard=tmp_path / "curves", **settings)
+    assert 0 < estimate.price_low_micro_cyx <= run.cost_micro_cyx and estimate.duration_low_s
+    curve = EventAccumulator(str(tmp_path / "curves")).Reload().Scalars("eval/loss")
+    assert (curve[-1].step, curve[-1].value) == (4, pytest.approx(run.metrics[-1]["validation_loss"]))
     assert run.status == "settled" and run.metrics[-1]["step"] == 4 and "validation_loss" in run.metrics[-1]
     tokens, base = torch.arange(8)[None], AutoModelForCausalLM.from_pretrained(folder)
     before = base(tokens).logits
     after = peft.PeftModel.from_pretrained(base, run.adapter)(tokens).logits
     with run.trained() as model:
         assert torch.equal(after, model.eval()(tokens).logits) and not torch.allclose(after, before, atol=1e-3)
+
+
+@pytest.mark.parametrize("detach", [False, True])
+def test_the_best_checkpoint_is_the_adapter_and_has_the_reported_loss(network, tmp_path, detach):
+    from transformers import AutoModelForCausalLM
+
+    from cyxnode.frontend.jobs.job import load_named
+
+    folder, data, adapter = save_tiny_model(tmp_path / "tiny"), tmp_path / "chats.jsonl", tmp_path / "adapter"
+    data.write_bytes(conversations(4))
+    (held_out := tmp_path / "held_out.jsonl").write_text('{"prompt": "Say 1", "completion": "2 or QRS"}')
+    options = f"--rank 2 --lr 0.05 --max-steps 7 --validation {held_out} --eval-steps 1 --save-steps 2 --best"
+    options += f" --rpc {network.rpc} --faucet --json --output {adapter}" + " --detach" * detach
+    ended = in_process(network.home, "finetune", str(folder), str(data), *options.split())
+    assert ended.returncode == 0, ended.stderr
+    ordered = json.loads(ended.stdout)
+    again = in_process(network.home, "job", "result", ordered["job_id"], "--rpc", network.rpc, "--json")
+    job = json.loads(again.stdout)
+    assert all(f"step {step}: validation loss" in (again if detach else ended).stderr for step in range(1, 8))
+    assert job["adapter"] == str(adapter) and "warning" not in again.stderr
+    batch = {name: torch.tensor(column) for name, column in load_named(held_out, tokenizer=str(folder)).items()}
+
+    def loss_of(path):
+        return peft.PeftModel.from_pretrained(AutoModelForCausalLM.from_pretrained(folder), path)(**batch).loss.item()
+
+    losses = {step: loss_of(adapter / f"checkpoint-{step}") for step in (2, 4, 6, 7)}
+    assert job["best_step"] == min(losses, key=losses.get) != 7 and loss_of(adapter) == min(losses.values())
+    assert detach or ordered["training_metrics"]["final_loss"] == pytest.approx(min(losses.values()), abs=1e-5)
+
+
+def test_a_module_comes_back_from_python_with_its_best_weights(network):
+    from safetensors.torch import load_file
+
+    x = torch.randn(32, 4, generator=torch.Generator().manual_seed(1))
+    model, held_out = torch.nn.Linear(4, 2), (x, (x[:, 0] < 0).long())  # it only gets worse there
+    run = cyxnode.train(
+        model, (x, (x[:, 0] > 0).long()), validation=held_out, batch_size=8, epochs=2, lr=0.1, eval_steps=3, best=True
+    )
+    assert [row["step"] for row in run.metrics if "validation_loss" in row] == list(run.checkpoints) == [3, 6, 8]
+    assert torch.equal(run.load_into(model).weight, load_file(run.checkpoints[3])["weight"])
+    loss = torch.nn.functional.cross_entropy(model(x), held_out[1]).item()
+    assert (run.final_metrics["best_step"], run.final_metrics["final_loss"]) == (3, pytest.approx(loss, abs=1e-5))
 
 
 def test_job_result_writes_the_adapter_from_the_journal(network, tmp_path):
@@ -80,3 +129,33 @@ def test_job_result_writes_the_adapter_from_the_journal(network, tmp_path):
     tokens, base = torch.arange(8)[None], AutoModelForCausalLM.from_pretrained(folder)
     before, model = base(tokens).logits, peft.PeftModel.from_pretrained(base, adapter)
     assert model.peft_config["default"].r == 3 and not torch.allclose(model(tokens).logits, before, atol=1e-3)
+
+
+def test_commands_estimate_report_curves_watch_and_cancel(network, tmp_path, monkeypatch):
+    from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
+
+    def run(*command):
+        done = in_process(network.home, *command, "--rpc", network.rpc)
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+    def curve(folder, name):
+        return EventAccumulator(str(folder)).Reload().Scalars(name)
+
+    train = ("submit", "train", str(job_file(tmp_path, epochs="2")), "--faucet", "--json")
+    estimate = json.loads(run(*train, "--estimate"))
+    ended = json.loads(run(*train, "--report-to", "tensorboard", "--output", str(tmp_path / "out")))
+    assert 0 < estimate["price_low_micro_cyx"] <= ended["cost_micro_cyx"] and estimate["duration_low_s"]
+    (folder,) = (tmp_path / "out/runs").iterdir()
+    assert curve(folder, "eval/loss")[-1].value == pytest.approx(ended["training_metrics"]["final_loss"])
+
+    train = ("submit", "train", str(job_file(tmp_path, epochs="1000", budget="100")), "--faucet", "--json", "--detach")
+    job = json.loads(run(*train))["job_id"]
+    watch = ("job", "watch", job, "--rpc", network.rpc, "--report-to", "tensorboard")
+    monkeypatch.chdir(tmp_path)
+    with started(network.home, *watch, log=tmp_path / "watch.log") as watching:
+        assert any(b"loss" in line for line in watching.stdout)
+        assert f"{job} is cancelled" in run("job", "cancel", job)
+        watching.communicate(timeout=HANG_S)
+    assert watching.returncode == 0
+    assert curve(*(tmp_path / "runs").iterdir(), "train/loss")

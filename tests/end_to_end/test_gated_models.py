@@ -47,7 +47,8 @@ def test_nodes_with_access_download_it(hub, monkeypatch, capsys):
     monkeypatch.setenv("CYXNODE_GATED_MODELS", "1")
     with cyxnode.local_network(nodes=4):
         assert train().status == "settled"
-    assert downloads(hub) == 4 and not list((hub.folder / "cache").rglob("*.safetensors"))
+    assert downloads(hub) in (3, 4), "by the worker and at least a majority of its three jurors"
+    assert not list((hub.folder / "cache").rglob("*.safetensors"))
     assert "to upload them" not in capsys.readouterr().err
 
 

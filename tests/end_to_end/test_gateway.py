@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib.util
 import json
+import math
 import signal
 from collections.abc import Iterator
 from io import BytesIO
@@ -22,7 +23,7 @@ from cyxnode.protocol.evidence.receipt import verify_receipt
 from patience import HANG_S
 from small_model import EMBEDDER, small_gguf
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 PICTURES = Path(__file__).parents[2] / "build" / "dashboard"
 FRANCE = "What is the capital of France?"
 
@@ -51,7 +52,7 @@ def gateway(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]
             assert process.wait(timeout=HANG_S) == 0, log.read_text()
         # on a busy machine nodes may decline a conversation as too slow, and the gateway asks again
         unsold = [
-            line for line in log.read_text().splitlines() if "no inference session" in line and "SLOW" not in line
+            line for line in log.read_text().splitlines() if "no inference session" in line and "too slow" not in line
         ]
         assert not unsold, "a worker heard no goodbye"
     until(lambda: not left_over(home), "all ended")
@@ -143,32 +144,79 @@ def test_a_dialogue_that_is_too_long_is_refused(gateway: dict[str, Any]) -> None
 
 
 @pytest.mark.skipif(importlib.util.find_spec("peft") is None, reason="needs the extra finetune")
-@pytest.mark.filterwarnings("ignore:deprecated:DeprecationWarning")
-@pytest.mark.parametrize("precision", ["float32", "bf16"])
-def test_a_model_is_fine_tuned_by_openais_client(gateway: dict[str, Any], tmp_path: Path, precision: str) -> None:
+@pytest.mark.filterwarnings("ignore:deprecated:DeprecationWarning", "ignore:.torch.jit.script_method")
+def test_a_model_is_fine_tuned_and_improved_by_dpo_by_openais_client(gateway: dict[str, Any], tmp_path: Path) -> None:
+    import torch
     from openai import OpenAI
+    from openai.types.fine_tuning.jobs import FineTuningJobCheckpoint
+    from peft import PeftModel
+    from safetensors.torch import load_file
+    from transformers import AutoModelForCausalLM
 
+    from cyxnode.frontend.jobs.job import load_named
     from tiny_model import conversations, save_tiny_model
 
-    model = str(save_tiny_model(tmp_path / "tiny"))
+    base, asked = str(save_tiny_model(tmp_path / "tiny")), [{"role": "user", "content": "Say 3"}]
+    held_out = {"prompt": "Say 1", "completion": 20 * "x"}  # its loss is lowest after step 4
+    batch = {name: torch.tensor(one) for name, one in load_named([held_out], tokenizer=base).items()}
+    answers = {"preferred_output": "3", "non_preferred_output": "none"}
+    pair = {"input": {"messages": asked}} | {k: [{"role": "assistant", "content": v}] for k, v in answers.items()}
     with OpenAI(base_url=f"{gateway['url']}/v1", api_key=gateway["key"], timeout=HANG_S) as client:
-        file = client.files.create(file=("chats.jsonl", conversations(8)), purpose="fine-tune")
-        jobs, rounds = client.fine_tuning.jobs, {"n_epochs": 2, "batch_size": "auto" if precision == "float32" else 4}
-        method: Any = {"type": "supervised", "supervised": {"hyperparameters": rounds}}
-        more = {} if precision == "float32" else {"precision": precision}
-        job = jobs.create(model=model, training_file=file.id, method=method, extra_body=more)
-        until(lambda: jobs.retrieve(job.id).status in ("succeeded", "failed"), "trained")
-        done = jobs.retrieve(job.id)
-        assert done.status == "succeeded", done.error
-        receipt = client.get(f"/jobs/{done.to_dict()['contract']}/receipt", cast_to=object)
-        assert receipt["precision"] == done.to_dict()["precision"] == precision
-        with ZipFile(BytesIO(client.files.content(done.result_files[0]).read())) as adapter:
-            assert set(adapter.namelist()) == {"adapter_config.json", "adapter_model.safetensors"}
-        told = jobs.list_events(job.id).data
-        assert any(event.type == "metrics" for event in told)
-        assert done.fine_tuned_model, [event.message for event in told]
-        asked: Any = [{"role": "user", "content": "Say 3"}]
-        said = client.chat.completions.create(model=done.fine_tuned_model, messages=asked, max_tokens=4)
+        jobs = client.fine_tuning.jobs
+
+        def upload(content: bytes) -> str:
+            return client.files.create(file=("data.jsonl", content), purpose="fine-tune").id
+
+        def tuned(precision: str, **request: Any) -> Any:
+            job = jobs.create(**request)
+            until(lambda: jobs.retrieve(job.id).status in ("succeeded", "failed"), "trained")
+            done, told = jobs.retrieve(job.id), jobs.list_events(job.id, limit=100).data
+            assert done.status == "succeeded", done.error
+            receipt: Any = client.get(f"/jobs/{done.to_dict()['contract']}/receipt", cast_to=object)
+            assert receipt["precision"] == done.to_dict()["precision"] == precision
+            assert any(event.type == "metrics" for event in told)
+            assert done.fine_tuned_model, [event.message for event in told]
+            return done
+
+        def loss_of(file: str) -> float:
+            with ZipFile(BytesIO(client.files.content(file).read())) as adapter:
+                assert set(adapter.namelist()) == {"adapter_config.json", "adapter_model.safetensors"}
+                adapter.extractall(tmp_path / file)
+            model = PeftModel.from_pretrained(AutoModelForCausalLM.from_pretrained(base), tmp_path / file)
+            return float(model(**batch).loss.item())
+
+        settings = {"n_epochs": 7, "batch_size": "auto", "learning_rate_multiplier": 250}
+        first = tuned(
+            "float32",
+            model=base,
+            seed=0,
+            training_file=upload(conversations(4)),
+            validation_file=upload(json.dumps(held_out).encode()),
+            method={"type": "supervised", "supervised": {"hyperparameters": settings}},
+            extra_body={"eval_steps": 1, "save_steps": 2, "best": True, "run_name": "first"},
+        )
+        saved = {one.step_number: one for one in jobs.checkpoints.list(first.id, limit=3)}
+        assert list(saved) == [7, 6, 4, 2] and all(FineTuningJobCheckpoint(**one.to_dict()) for one in saved.values())
+        losses = {step: loss_of(one.to_dict()["result_file"]) for step, one in saved.items()}
+        assert {step: one.metrics.full_valid_loss for step, one in saved.items()} == pytest.approx(losses, abs=1e-4)
+        assert first.best_step == min(losses, key=losses.__getitem__) != 7
+        assert loss_of(first.result_files[0]) == losses[first.best_step]
+
+        second = tuned(
+            "bf16",
+            model=saved[6].fine_tuned_model_checkpoint,
+            training_file=upload(json.dumps(pair).encode()),
+            method={"type": "dpo", "dpo": {"hyperparameters": {"n_epochs": 2, "batch_size": 1}}},
+            extra_body={"precision": "bf16"},
+        )
+        (last,) = jobs.checkpoints.list(second.id)
+        assert last.step_number == 2 and last.metrics.train_loss == pytest.approx(math.log(2), abs=0.05)
+        assert loss_of(second.result_files[0]) != losses[6]
+        files = saved[6].to_dict()["result_file"], second.result_files[0]
+        start, end = (load_file(tmp_path / file / "adapter_model.safetensors") for file in files)
+        torch.testing.assert_close(end, start, atol=1e-4, rtol=0)  # two steps at DPO's default rate
+        assert second.fine_tuned_model.startswith("ft:tiny:cyxnode:")
+        said = client.chat.completions.create(model=second.fine_tuned_model, messages=asked, max_tokens=4)
         assert said.usage is not None and said.usage.completion_tokens > 0
 
 
@@ -184,7 +232,7 @@ def test_any_module_is_trained_by_the_jobs_api(gateway: dict[str, Any], tmp_path
         assert (done["status"], done["budget_micro_cyx"]) == ("completed", 4_000_000)
         assert done["metrics"]["validation"]["accuracy"] > 0.5
         receipt = client.get(f"{job}/receipt").json()
-        assert "3 jurors signed RIGHT" in verify_receipt(receipt)
+        assert any("jurors signed their approval" in line for line in verify_receipt(receipt))
         assert receipt["result"]["uri"] == f"ipfs://{cid_of(client.get(f'{job}/result').content)}"
 
 
@@ -240,7 +288,6 @@ def test_the_dashboard_can_be_read(gateway: dict[str, Any], browser: Any, scheme
     page.screenshot(path=PICTURES / f"{scheme}-{width}.png", full_page=True)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("fate", [signal.SIGKILL, signal.SIGSTOP], ids=["dies", "stands still"])
 def test_an_answer_goes_on_when_its_worker(gateway: dict[str, Any], fate: signal.Signals) -> None:
     """The last test of this file: it leaves a network with fewer nodes."""

@@ -16,7 +16,7 @@ from cyxnode.protocol.evidence.receipt import load_receipt, verify_receipt
 from patience import HANG_S
 from small_model import small_gguf
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 PROMPT = "A harbour at "
 
 
@@ -114,7 +114,7 @@ def test_a_conversation_is_one_contract_and_outlives_ctrl_c(network: Network, tm
     assert "2 responses for 0." in log.read_text() and log.read_text().count("  started ") == 1
 
 
-@pytest.mark.long
+@pytest.mark.soak  # the notice takes ten minutes
 def test_another_node_answers_when_the_worker_is_killed(network: Network, tmp_path: Path) -> None:
     """The last test of this file: it leaves a network with one node less."""
     from psutil import Process

@@ -89,6 +89,7 @@ def test_a_wheel_runs_the_demo_and_the_fixes_of_the_doctor_work(machine):
     assert machine.run(machine.python, "-c", check).stdout.strip() == ""
 
 
+@pytest.mark.soak
 def test_a_git_url_runs_the_demo(machine):
     repository = machine.folder / "repository"
     left_out = shutil.ignore_patterns(".git", ".venv", ".*_cache", ".hypothesis", "__pycache__", "node_modules")

@@ -3,18 +3,26 @@
 from __future__ import annotations
 
 import json
+import math
 import os
 import signal
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
 from commands import LOGGED, environment, events, in_process, job_file, processes, ready_line, started, until
+from cyxnode.client.requester.book import open_book
 from cyxnode.client.requester.client import Client
+from cyxnode.executor.data.tensors import read_tensors
 from patience import HANG_S
 
 pytestmark = pytest.mark.long
 STEPS_PER_EPOCH = 44
+RATE, WORK_S = (
+    20_000,
+    5,
+)  # micro-CYX that a node asks for a second by default; seconds to be bid for a job of instalments
 
 
 @pytest.fixture(scope="module")
@@ -41,34 +49,50 @@ def logged(network, event):
     return [(name, record) for name in network.nodes for record in events(network.home / f"{name}.log", event)]
 
 
-def wait_until_carried(network, job):
-    def is_carried():
-        return any((one["job"], one["state"]) == (job, "CARRIED") for _, one in logged(network, "contract changed"))
+def reached(network, job, stage):
+    """The name of the worker, once for each time that it has logged this stage of a job."""
+    return [name for name, one in logged(network, "contract") if (one["job"], one["stage"]) == (job, stage)]
 
-    until(is_carried, "jurors have carried the claim")
+
+def paid_claims(network, job):
+    return reached(network, job, "claim paid")
+
+
+def assert_trains_on_while_jurors_are_frozen(network, job):
+    """On a machine so slow that the jurors are missed before the claim, the worker waits with it instead."""
+    worker = until(lambda: [name for name, one in logged(network, "started") if one["job"] == job], "the start")[0]
+    jurors = [process for name, process in network.nodes.items() if name != worker]
+    for process in jurors:
+        process.send_signal(signal.SIGSTOP)
+    try:
+        until(
+            lambda: (
+                len(reached(network, job, "worked")) == len(paid_claims(network, job)) + 2
+                or reached(network, job, "waiting to claim")
+            ),
+            "the next instalment is computed while a claim is open",
+        )
+    finally:
+        for process in jurors:
+            process.send_signal(signal.SIGCONT)
+
+
+def run(network, *arguments):
+    ended = in_process(network.home, *arguments, *network.buyer, "--json")
+    assert ended.returncode == 0, ended.stderr
+    return json.loads(ended.stdout)
 
 
 def assert_bought_once(network, end, epochs):
+    """Returns the receipt."""
     assert (end["status"], end["reason"]) == ("settled", ""), end
-    with open(end["receipt"]) as file:
-        receipt = json.load(file)
+    receipt = json.loads(Path(end["receipt"]).read_text())
     assert receipt["units"] == {"paid": epochs * STEPS_PER_EPOCH, "all": epochs * STEPS_PER_EPOCH}
-    assert len(receipt["verified_by"]) == 3 and os.path.getsize(end["weights"]) == receipt["result"]["bytes"]
+    assert len(receipt["verified_by"]) >= 2 and os.path.getsize(end["weights"]) == receipt["result"]["bytes"]
     assert end["cost_micro_cyx"] == sum(receipt["paid"].values()) - receipt["paid"]["returned"]
     verified = in_process(network.home, "receipt", "verify", end["receipt"], "--rpc", network.rpc)
     assert verified.returncode == 0, verified.stderr
-
-
-def test_a_detached_job_is_judged_without_its_buyer_and_fetched_later(network, tmp_path):
-    order = str(job_file(tmp_path, epochs="2"))
-    detached = in_process(network.home, "submit", "train", order, *network.buyer, "--detach", "--json")
-    assert detached.returncode == 0, detached.stderr
-    said = json.loads(detached.stdout)
-    assert said["status"] == "running" and not said["weights"]
-    wait_until_carried(network, said["job_id"])
-    fetched = in_process(network.home, "job", "result", said["job_id"], *network.buyer, "--json")
-    assert fetched.returncode == 0, fetched.stderr
-    assert_bought_once(network, json.loads(fetched.stdout), 2)
+    return receipt
 
 
 def test_a_program_may_end_after_submit_and_a_later_one_cancels(network, tmp_path, monkeypatch):
@@ -85,35 +109,52 @@ def test_a_program_may_end_after_submit_and_a_later_one_cancels(network, tmp_pat
     assert 0 < result.receipt["units"]["paid"] < 1000 * STEPS_PER_EPOCH
 
 
-def test_a_stopped_buyer_does_not_buy_again(network, tmp_path):
+def test_a_job_of_instalments_without_its_buyer_and_with_a_killed_worker_gives_the_same_weights(network, tmp_path):
+    quote = run(network, "submit", "train", str(job_file(tmp_path, epochs="200")), "--estimate")
+    epochs = math.ceil(200 * WORK_S * RATE / quote["price_low_micro_cyx"])  # so on a machine of any speed
+    order = job_file(tmp_path, epochs=str(epochs), budget="10")
+    order.write_text(f"import torch\ntorch.manual_seed(0)\n{order.read_text()}")
+
+    job = run(network, "submit", "train", str(order), "--instalment", "1s", "--detach")["job_id"]
+    assert_trains_on_while_jurors_are_frozen(network, job)
+    worker = until(lambda: paid_claims(network, job), "the first instalment is paid")[0]
+    os.killpg(network.nodes[worker].pid, signal.SIGKILL)
+    network.nodes[worker].wait()
+
+    saved = run(network, "job", "checkpoint", job, "--output", str(tmp_path / "early.safetensors"))  # from a juror
+    assert 0 < saved["units"] < saved["units_total"] == epochs * STEPS_PER_EPOCH
+
+    network.nodes[worker] = network.node(worker)  # on another port, and with a new log
+    while "its contract is closed" not in run(network, "job", "explain", job)["why"]:
+        so_far = len(logged(network, "contract"))
+        until(lambda so_far=so_far: len(logged(network, "contract")) > so_far, "the job goes on")
+    assert events(network.home / f"{worker}.log", "first progress")[0]["step"] > saved["units"]
+
+    end = run(network, "job", "result", job)
+    receipt = assert_bought_once(network, end, epochs)
+    assert len(receipt["instalments"]) >= 3
+    assert (end["job_id"], len(receipt["stages"])) == (job, 1), "one contract"
+    with open_book(network.home, "requester") as book:
+        curve = book.find(job).worked[1].metrics.curve
+    assert (curve[0][0], curve[-1][0]) == (1, epochs * STEPS_PER_EPOCH) and curve[-1][1] < curve[0][1]
+    early = weights_of({"weights": saved["output"]})
+    assert early.keys() == weights_of(end).keys() and early != weights_of(end)
+    assert set(run(network, "job", "status", job)["verified_by"]) == set(receipt["verified_by"])
+
+    # The undisturbed run is one instalment. Its buyer sleeps through it, and does not buy again when it wakes.
     seen, log = len(logged(network, "started")), tmp_path / "submit.log"
-    arguments = ("submit", "train", str(job_file(tmp_path, epochs="20", budget="10")), *network.buyer, "--json")
-    with started(network.home, *arguments, log=log) as submit:
+    with started(network.home, "submit", "train", str(order), *network.buyer, "--json", log=log) as submit:
         until(lambda: "  started " in log.read_text(), "a worker is bound")
         submit.send_signal(signal.SIGSTOP)
         job = json.loads(in_process(network.home, "job", "list", "--json").stdout.splitlines()[0])["job_id"]
-        wait_until_carried(network, job)
+        until(lambda: paid_claims(network, job), "the claim is paid")
         submit.send_signal(signal.SIGCONT)
-        assert_bought_once(network, json.loads(submit.communicate(timeout=HANG_S)[0]), 20)
+        undisturbed = json.loads(submit.communicate(timeout=HANG_S)[0])
+    assert len(assert_bought_once(network, undisturbed, epochs)["instalments"]) == 1
     assert len(logged(network, "started")) == seen + 1
+    assert weights_of(end) == weights_of(undisturbed)
+    assert end["final_metrics"] == undisturbed["final_metrics"]
 
 
-def test_a_killed_worker_goes_on_from_its_checkpoint_at_another_address(network, tmp_path):
-    log = tmp_path / "submit.log"
-    arguments = ("submit", "train", str(job_file(tmp_path, epochs="60", budget="10")), *network.buyer, "--json")
-
-    def has_checkpoints():
-        files = network.home.glob("*/scratch/*.checkpoints")
-        return [path.parents[1].name for path in files if path.stat().st_size > 2_000_000 and path not in before]
-
-    before = set(network.home.glob("*/scratch/*.checkpoints"))
-    with started(network.home, *arguments, log=log) as submit:
-        (worker,) = until(has_checkpoints, "the worker has written checkpoints")
-        os.killpg(network.nodes[worker].pid, signal.SIGKILL)
-        network.nodes[worker].wait()
-        network.nodes[worker] = network.node(worker)  # on another port, and with a new log
-        end = json.loads(submit.communicate(timeout=HANG_S)[0])
-    assert_bought_once(network, end, 60)
-    assert "  resuming " not in log.read_text()
-    (resumed,) = events(network.home / f"{worker}.log", "first progress")
-    assert resumed["job"] == end["job_id"] and resumed["step"] > 1
+def weights_of(end):
+    return {name: one.tobytes() for name, one in read_tensors(Path(end["weights"]).read_bytes()).items()}

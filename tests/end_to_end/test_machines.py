@@ -29,9 +29,10 @@ def has(flag: str) -> bool:
 
 
 @pytest.mark.long
+@pytest.mark.soak
 def test_machines_of_different_arithmetic_judge_one_another(tmp_path: Path) -> None:
     machines = dict(MACHINES) if has("avx512f") else MACHINES | {"new": ("--threads", "4")}
-    home, judged = tmp_path / "home", 0
+    home = tmp_path / "home"
     with processes(home, *LOGGED) as start:
         rpc = ready_line(start("chain", "chain", "run", "--in-memory", "--port", "0"))["url"]
         common = ("--rpc", rpc, "--listen", "127.0.0.1:0", "--faucet")
@@ -52,9 +53,8 @@ def test_machines_of_different_arithmetic_judge_one_another(tmp_path: Path) -> N
             (worked,) = events(home / f"{name}.log", "started")
             assert worked["job"] == end["job_id"]
         found = [one for name in machines for one in events(home / f"{name}.log", "claim judged")]
-        judged = len(found)
-        assert {one["signed"] for one in found} == {"RIGHT"}, found
+        statuses = [one["status"] for one in found if one["status"] != "unavailable"]  # a slow one was replaced
+        assert set(statuses) == {"valid"} and len(statuses) >= 3 * len(machines), found
         for process in nodes.values():
             process.terminate()
         until(lambda: all(process.poll() is not None for process in nodes.values()), "all nodes have left")
-    assert judged >= 3 * len(machines)

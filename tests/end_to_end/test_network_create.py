@@ -11,6 +11,7 @@ from commands import in_process, ready_line, started, until
 from cyxnode.client.account import find_account
 from cyxnode.client.network.invite import read_invite
 from cyxnode.client.profile import make_key
+from cyxnode.ledger.client.routes import token_of
 from cyxnode.ledger.endpoint.behavior import parse_behavior
 from cyxnode.ledger.local_chain import serve_chain
 from cyxnode.ledger.runtime.addresses import TOKEN_PROGRAM
@@ -41,10 +42,11 @@ def stopped(process):
     return errors.decode()
 
 
+@pytest.mark.long
 def test_a_private_network_from_creation_to_a_revoked_invite(tmp_path):
     operator, buyer, old = tmp_path / "operator", tmp_path / "buyer", tmp_path / "old.invite"
     operator.mkdir()
-    create = ("network", "create", "--name", "Our lab", "--json")
+    create = ("network", "create", "--name", "Our lab", "--faucet-per-key", "500", "--json")
     with started(operator, *create, *LOOPBACK, "--rpc-port", "0") as network:
         first = ready_line(network)
         path = Path(first["invite"])
@@ -54,7 +56,9 @@ def test_a_private_network_from_creation_to_a_revoked_invite(tmp_path):
         assert "already running" in fails(operator, "network", "run")
         assert first["fingerprint"] in succeeds(buyer, "network", "join", str(path))
         assert json.loads(succeeds(buyer, "network", "show", "--json"))["verified"]
-        assert read_invite(path).rpc.rpartition("/")[2] not in json.dumps(first) + succeeds(operator, "network", "show")
+        assert first["rpc"].startswith("https://")
+        assert find_account(home=operator).profile.rpc == read_invite(path).rpc, "its own home has joined"
+        assert token_of(read_invite(path).rpc) not in json.dumps(first) + succeeds(operator, "network", "show")
         succeeds(buyer, "chain", "airdrop", "--cyx", "500")
         address = base58(find_account(home=buyer).profile.identity()[0].node_id)
         succeeds(operator, "network", "grant", address, "--cyx", "7", "--sol", "0.5")
@@ -98,6 +102,7 @@ def test_a_private_network_from_creation_to_a_revoked_invite(tmp_path):
         (("create", "--rpc", "devnet"), "rpc: "),
         (("create", "--payer", "key.json"), "payer: applies only to a network on a cluster"),
         (("create", "--rpc", "http://127.0.0.1:1", "--faucet"), "faucet: applies only"),
+        (("create", "--rpc", "http://127.0.0.1:1", "--min-jurors", "0"), "on a cluster needs at least 3"),
         (("create", "--faucet-per-day", "10"), "faucet-per-day: 10 CYX is less"),
         (("create", "--rpc-port", "4001"), "also the chain's port"),
         (("create", "--out", __file__), "is not this network's invite"),
@@ -121,16 +126,20 @@ def test_on_a_public_endpoint_it_names_the_cost_and_resumes_with_one_mint(tmp_pa
         succeeds(operator, "chain", "airdrop", "--rpc", url, "--to", address, "--sol", "2", "--cyx", "0")
         refused = fails(operator, *create)
         assert "Deploying costs at most 0." in refused
-        assert "add --yes" in refused
+        assert "to fund 10 members" in refused and "add --yes" in refused
         with started(operator, *create, "--yes", log=log):
-            until(lambda: "program: 9 of" in log.read_text(), "the upload has begun")
+            until(lambda: log.read_text().count("uploading the program") > 1, "the upload has begun")
         with started(operator, *create, "--yes", "--json", log=log) as network:
             ready = ready_line(network)
             assert "program: 0 of" not in log.read_text()
             assert not ready["faucet"]
             succeeds(tmp_path / "buyer", "network", "join", ready["invite"])
-            succeeds(operator, "network", "grant", address, "--sol", "0")
-            assert "500.000000 CYX" in succeeds(tmp_path / "buyer", "wallet", "balance", address)
+            member = base58(make_key(tmp_path / "member.json").node_id)
+            succeeds(operator, "network", "grant", member, "--yes")
+            assert "500.000000 CYX, 0.050000000 SOL" in succeeds(tmp_path / "buyer", "wallet", "balance", member)
+            large = ("network", "grant", member, "--sol", "0.9", "--yes")
+            assert "give --payer" in fails(operator, *large)
+            succeeds(operator, *large, "--payer", str(payer))
             network.terminate()
             assert network.wait(HANG_S) == 0
         (operator / "network" / "authority.json").rename(tmp_path / "offline.json")

@@ -47,7 +47,7 @@ def test_a_host_behind_a_nat_works_and_is_judged_and_paid(world, tmp_path):
             return errors if code else out.decode()
 
         created = ready_line(start("creator", "network", "create", "--json"))
-        assert (created["rpc"], created["ports"]) == ("http://11.0.0.1:8899/[redacted]", [8899, 4001])
+        assert (created["rpc"], created["ports"]) == ("https://11.0.0.1:8899/[redacted]", [8899, 4001])
         shutil.copy(created["invite"], invite)
 
         up = ("up", invite, "--yes", "--json")
@@ -59,12 +59,12 @@ def test_a_host_behind_a_nat_works_and_is_judged_and_paid(world, tmp_path):
         end = json.loads(run("buyer", "submit", "train", order, "--invite", invite, "--wait", "--json"))
         assert end["status"] == "settled", end
         verified = run("buyer", "receipt", "verify", end["receipt"], "--on-chain")
-        assert "these 3 jurors were selected and paid" in verified
+        assert "these 2 jurors were selected and paid" in verified
         purse = json.loads(run("buyer", "wallet", "balance", nodes["worker"], "--json"))["purse"]
         assert purse["done_micro_cyx"] > 0
 
-        run("buyer", "chain", "airdrop", "--name", "second", "--cyx", "500")
-        assert "per IP address" in run("buyer", "chain", "airdrop", "--name", "third", "--cyx", "500", code=5)
+        run("buyer", "chain", "airdrop", "--name", "second", "--cyx", "900000")
+        assert "per IP address" in run("buyer", "chain", "airdrop", "--name", "third", "--cyx", "100000", code=5)
         assert not events(tmp_path / "creator" / "network.log", "discovery_request_refused")
         for process in providers.values():
             process.terminate()

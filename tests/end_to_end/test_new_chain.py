@@ -10,7 +10,7 @@ import pytest
 from commands import processes, ready_line
 from patience import HANG_S
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 
 def test_nodes_say_that_their_chain_is_gone(tmp_path: Path) -> None:

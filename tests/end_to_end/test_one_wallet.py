@@ -13,7 +13,7 @@ from commands import environment, in_process, job_file, processes, ready_line, s
 from cyxnode.client.requester.client import Client
 from patience import HANG_S
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 SIMULATED = ("--simulated", "0.01", "--judges-least", "3", "--faucet")
 FUNDS_CYX = 500
 

@@ -13,7 +13,7 @@ import pytest
 from commands import assert_one_line, in_process, processes, ready_line, until
 from patience import HANG_S
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 
 def read(url: str) -> tuple[int, str]:

@@ -17,7 +17,7 @@ from commands import environment, left_over, until
 from cyxnode.client.account import surrounding
 from cyxnode.protocol.evidence.receipt import verify_receipt
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 PAGE = Path(__file__).parents[2] / "docs" / "python.md"
 
 

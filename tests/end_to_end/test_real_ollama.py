@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
-import socket
-import subprocess
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -15,14 +12,14 @@ import httpx
 import pytest
 
 from commands import left_over, ready_line, started, until
-from cyxnode.executor.models.adding import draft_ollama, draft_server
+from cyxnode.executor.models.kinds.ollama import OllamaSource, draft_ollama
+from cyxnode.executor.models.kinds.server import ServerSource, draft_server
 from cyxnode.executor.models.record import write_record
-from cyxnode.executor.models.shelf import ModelShelf, open_shelf
-from cyxnode.executor.models.sources import OllamaSource, ServerSource
+from cyxnode.executor.models.registry import ModelRegistry, open_registry
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import Generated, InferTask, Penalties, Turn
 from inference_models import Heard
-from installed_programs import installed_program
+from ollama_server import ollama_server, run_ollama
 from patience import HANG_S
 from small_model import EMBEDDER, small_gguf
 
@@ -31,83 +28,54 @@ CONTEXT = 64
 FRANCE = "Capital of France?"
 
 
-def environment(home: Path, url: str) -> dict[str, str]:
-    return {"PATH": os.environ["PATH"], "HOME": str(home), "OLLAMA_HOST": url, "OLLAMA_NO_CLOUD": "1"}
-
-
-def run_ollama(home: Path, url: str, *arguments: str) -> str:
-    command, how = [installed_program("ollama"), *arguments], {"env": environment(home, url), "timeout": HANG_S}
-    done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False, **how)
-    assert done.returncode == 0, done.stderr
-    return done.stdout
-
-
-def is_up(url: str) -> bool:
-    try:
-        return httpx.get(url, trust_env=False).is_success
-    except httpx.TransportError:
-        return False
-
-
 @pytest.fixture(scope="module")
 def ollama(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """The URL of a server that has `smol:latest` and `mini:latest`, made from local files."""
-    program, home = installed_program("ollama"), tmp_path_factory.mktemp("ollama")
-    files = {"smol": small_gguf(), "mini": small_gguf("F16", EMBEDDER)}
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        url = f"http://127.0.0.1:{free.getsockname()[1]}"
+    home, files = tmp_path_factory.mktemp("ollama"), {"smol": small_gguf(), "mini": small_gguf("F16", EMBEDDER)}
     # Ollama sometimes loses a slot when a client closes a stream early, and by default it has only one.
-    settings = environment(home, url) | {"OLLAMA_CONTEXT_LENGTH": str(CONTEXT), "OLLAMA_NUM_PARALLEL": "4"}
-    with (
-        (home / "log").open("w") as log,
-        subprocess.Popen([program, "serve"], env=settings, stdout=log, stderr=log) as server,
-    ):
-        try:
-            until(lambda: is_up(url), "Ollama answers")
-            for name, file in files.items():
-                (home / "Modelfile").write_text(f"FROM {file}\nPARAMETER num_thread 1\n")
-                run_ollama(home, url, "create", name, "-f", str(home / "Modelfile"))
-            yield url
-        finally:
-            server.terminate()
+    with ollama_server(home, OLLAMA_CONTEXT_LENGTH=str(CONTEXT), OLLAMA_NUM_PARALLEL="4") as url:
+        for name, file in files.items():
+            (home / "Modelfile").write_text(f"FROM {file}\nPARAMETER num_thread 1\n")
+            run_ollama(home, url, "create", name, "-f", str(home / "Modelfile"))
+        yield url
 
 
 @asynccontextmanager
-async def shelf_with(folder: Path, url: str, way: str, model: str = "smol:latest") -> AsyncIterator[ModelShelf]:
+async def registry_with(folder: Path, url: str, way: str, model: str = "smol:latest") -> AsyncIterator[ModelRegistry]:
     """As after `models add --ollama URL`, or `--from URL/v1`."""
     if way == "native":
         draft = await draft_ollama(model, url, model, context=CONTEXT)
     else:
         draft = await draft_server(model, f"{url}/v1")
     write_record(folder, draft.record)
-    async with open_shelf([folder], {"ollama": OllamaSource(), "server": ServerSource()}, budget=1) as shelf:
-        yield shelf
+    async with open_registry([folder], {"ollama": OllamaSource(), "server": ServerSource()}, budget=1) as registry:
+        yield registry
 
 
-async def answer(shelf: ModelShelf, prompt: str, heard: Heard | None = None, **fields: Any) -> Generated:
+async def answer(registry: ModelRegistry, prompt: str, heard: Heard | None = None, **fields: Any) -> Generated:
     task = InferTask(prompts=(prompt,), **({"num_predict": 4} | fields))
-    async with shelf.session(shelf.offers()[0].model, task) as session:
+    async with registry.session(registry.offers()[0].model, task) as session:
         (generated,) = await session.generate(heard or Heard())
     return generated
 
 
 @pytest.mark.parametrize("way", ["native", "v1"])
 async def test_a_request_is_carried_through(ollama: str, way: str, tmp_path: Path) -> None:
-    async with shelf_with(tmp_path, ollama, way) as shelf:
-        greedy = await answer(shelf, FRANCE, heard := Heard(), logprobs=1)
+    async with registry_with(tmp_path, ollama, way) as registry:
+        greedy = await answer(registry, FRANCE, heard := Heard(), logprobs=1)
         assert greedy.text == "The capital of France"
         assert b"".join(odds[0][0] for event in heard.events for odds in event.logprobs) == greedy.text.encode()
         for only_the_likeliest in ({"top_k": 1}, {"min_p_ppm": 1_000_000}, {"top_p_ppm": 1}):
-            hot = await answer(shelf, FRANCE, temperature_micro=2_000_000, seed=2, **only_the_likeliest)
+            hot = await answer(registry, FRANCE, temperature_micro=2_000_000, seed=2, **only_the_likeliest)
             assert hot.text == greedy.text
-        begun = await answer(shelf, FRANCE, begun="The capital of", num_predict=3, thinking=False)
+        begun = await answer(registry, FRANCE, begun="The capital of", num_predict=3, thinking=False)
         assert (begun.text, begun.prompt_tokens) == (" France is Paris", greedy.prompt_tokens + 3)
-        plain = await answer(shelf, "one, two, three,", plain=True)
+        plain = await answer(registry, "one, two, three,", plain=True)
         assert plain.text.startswith(" four") and plain.prompt_tokens == 6
-        repeated = await answer(shelf, "1 1 1 1 1", plain=True)
-        varied = await answer(shelf, "1 1 1 1 1", plain=True, penalties=Penalties(frequency_micro=2_000_000))
+        repeated = await answer(registry, "1 1 1 1 1", plain=True)
+        varied = await answer(registry, "1 1 1 1 1", plain=True, penalties=Penalties(frequency_micro=2_000_000))
         assert repeated.text == " 1 1" != varied.text
-        formed = await answer(shelf, FRANCE, form='{"enum": ["Paris", "Rome"]}', num_predict=8)
+        formed = await answer(registry, FRANCE, form='{"enum": ["Paris", "Rome"]}', num_predict=8)
         assert json.loads(formed.text) in ("Paris", "Rome")
 
 
@@ -115,21 +83,21 @@ async def test_a_request_is_carried_through(ollama: str, way: str, tmp_path: Pat
 async def test_nothing_is_cut_to_fit_the_context(ollama: str, way: str, tmp_path: Path) -> None:
     long = " word" * 2 * CONTEXT
     history = (Turn("user", long), Turn("assistant", "Fine."))
-    async with shelf_with(tmp_path, ollama, way) as shelf:
+    async with registry_with(tmp_path, ollama, way) as registry:
         for prompt, fields in ((long, {}), (long, {"plain": True}), ("Hi", {"turns": history}), (long, {"begun": "A"})):
             with pytest.raises(LocalError, match="context length"):
-                await answer(shelf, prompt, **fields)
-        full = await answer(shelf, " ".join(map(str, range(10, 30))), plain=True, num_predict=20)
+                await answer(registry, prompt, **fields)
+        full = await answer(registry, " ".join(map(str, range(10, 30))), plain=True, num_predict=20)
         assert full.stop_reason == "context" and full.prompt_tokens + full.generated_tokens <= CONTEXT + 1
 
 
 async def test_a_text_is_cut_for_an_embedding_only_on_request(ollama: str, tmp_path: Path) -> None:
-    async with shelf_with(tmp_path, ollama, "v1", "mini:latest") as shelf:
+    async with registry_with(tmp_path, ollama, "v1", "mini:latest") as registry:
         httpx.post(f"{ollama}/api/embed", json={"model": "mini", "keep_alive": 0}, trust_env=False, timeout=HANG_S)  # noqa: ASYNC210
-        assert (await answer(shelf, "A ship.", dimensions=384, cut=True)).stop_reason == "end"
-        assert (await answer(shelf, " word" * 600, dimensions=384, cut=True)).stop_reason == "context"
+        assert (await answer(registry, "A ship.", dimensions=384, cut=True)).stop_reason == "end"
+        assert (await answer(registry, " word" * 600, dimensions=384, cut=True)).stop_reason == "context"
         with pytest.raises(LocalError, match="context length"):
-            await answer(shelf, " word" * 600, dimensions=384)
+            await answer(registry, " word" * 600, dimensions=384)
 
 
 def test_ollamas_command_uses_a_gateway_whose_nodes_use_ollama(ollama: str, tmp_path: Path) -> None:

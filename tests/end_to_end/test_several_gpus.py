@@ -1,6 +1,7 @@
 """`--gpus 2` on a node with two CPU slots: from the order to the payment."""
 
 import json
+from pathlib import Path
 
 import pytest
 
@@ -21,7 +22,9 @@ def test_a_job_on_two_slots_is_judged_and_paid(tmp_path):
     with processes(home) as start:
         slots = ready_line(start("node", "up", "--local", "--slots", "2"))["slots"]
         assert len(slots) == 2
-        ended = in_process(home, "submit", "train", str(job), "--gpus", "2", "--json")
+        ended = in_process(home, "submit", "train", str(job), "--gpus", "2", "--save-steps", "30", "--best", "--json")
         assert ended.returncode == 0, ended.stderr
         result = json.loads(ended.stdout)
         assert result["status"] == "settled" and result["cost_micro_cyx"] > 0
+        best = Path(result["checkpoints"], f"checkpoint-{result['best_step']}.safetensors")
+        assert best.read_bytes() == Path(result["weights"]).read_bytes() and len(list(best.parent.iterdir())) == 4

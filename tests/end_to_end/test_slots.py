@@ -21,9 +21,11 @@ def test_two_jobs_run_at_once_and_a_pause_hands_a_job_over(tmp_path):
         common, buyer = ("--rpc", rpc, "--listen", "127.0.0.1:0"), ("--name", "requester", "--rpc", rpc)
         ready_line(start("bootstrap", "bootstrap", "run", *common))
         run = ("run", *common, "--min-jurors", "3", "--no-models", "--faucet")
-        owned = (*run, "--slots", "2", "--threads", "1", "--rate", "0.002", "--max-memory", "5G", "--max-disk", "2G")
+        owned = (*run, "--slots", "2", "--threads", "1", "--rate", "0.05", "--max-memory", "5G", "--max-disk", "2G")
         node = start("node", *owned)
-        others = [start(name, *run, "--name", name, *(("--judge-only",) * (name != "a"))) for name in "abc"]
+        # A worker stops only once its pay covers the jurors' fees, which takes long at a low rate.
+        roles = {"a": ("--rate", "0.5"), "b": ("--judge-only",), "c": ("--judge-only",)}
+        others = [start(name, *run, "--name", name, *role) for name, role in roles.items()]
         ready, spare = ready_line(node), ready_line(others[0])
         assert [slot["name"] for slot in ready["slots"]] == ["cpu0", "cpu1"] and all(map(ready_line, others[1:]))
         assert in_process(home, "chain", "airdrop", "--cyx", "500", *buyer).returncode == 0
@@ -33,7 +35,7 @@ def test_two_jobs_run_at_once_and_a_pause_hands_a_job_over(tmp_path):
             return events(home / "node.log", event)
 
         def detached(epochs):
-            order = str(job_file(tmp_path, epochs=str(epochs), budget="50"))
+            order = str(job_file(tmp_path, epochs=str(epochs), budget="100"))
             return json.loads(in_process(home, "submit", "train", order, *buyer, "--detach", "--json").stdout)["job_id"]
 
         def receipt(output):
@@ -42,20 +44,21 @@ def test_two_jobs_run_at_once_and_a_pause_hands_a_job_over(tmp_path):
         jobs = [detached(1_000), detached(1_000)]
         assert len(logged("started")) == 2, logged("no bid")
         until(lambda: {one["job"] for one in logged("first progress")} == {*jobs}, "both train")
-        assert {one["state"] for one in logged("contract changed")} <= {"WORKING"}
+        assert "worked" not in {one["stage"] for one in logged("contract")}
         for job in jobs:
             in_process(home, "job", "cancel", job, *buyer)
         for job in jobs:
             paid = receipt(in_process(home, "job", "result", job, *buyer, "--json").stdout)
             assert paid["worker"] == ready["node"] and paid["paid"]["worker"] > 0
 
-        order = str(job_file(tmp_path, epochs="25", budget="50"))
+        order = str(job_file(tmp_path, epochs="50", budget="100"))
         with started(home, "submit", "train", order, *buyer, "--json", log=tmp_path / "submit.log") as submit:
             until(lambda: len(logged("first progress")) == 3, "the third job trains")
             assert in_process(home, "pause").returncode == 0
             whole = receipt(submit.communicate(timeout=2 * HANG_S)[0])
-        assert whole["total"]["units"] == {"paid": 25 * 44, "all": 25 * 44} and whole["worker"] == spare["node"]
-        assert whole["stages"][0]["worker"] == ready["node"]
+        assert whole["total"]["units"] == {"paid": 50 * 44, "all": 50 * 44} and whole["worker"] == spare["node"]
+        # Whether its few steps are claimed depends on the machine's speed: they may not pay the jurors.
+        assert "owner paused it" in [one for one in logged("contract") if one["stage"] == "worked"][-1]["detail"]
 
         node.terminate()
         assert node.wait(timeout=HANG_S) == 0

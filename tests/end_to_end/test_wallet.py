@@ -154,7 +154,7 @@ def test_a_purse_is_filled_staked_from_and_emptied(chain: Chain) -> None:
         "deposited 30.000000 CYX into the escrow balance",
         "deposited 270.000000 CYX into the escrow balance",
         "staked 300.000000 CYX",
-        "checked in as a juror for a day",
+        "checked in as a juror",
         "unstaked 200.000000 CYX",
         "withdrew 200.000000 CYX from the escrow balance",
     ]

@@ -63,7 +63,7 @@ def test_history_says_what_the_endpoint_lacks(run):
 def test_info_shows_the_slot_time_and_no_key(run):
     facts = json.loads(run("chain", "info", "--json").stdout)
     assert facts["rpc"].endswith("/[redacted]")
-    assert facts["slot_ms"] == 50 and "verdict=12h" in facts["waits"]
+    assert facts["slot_ms"] == 50 and "judging=30m" in facts["waits"]
 
 
 def test_help_shows_no_key_from_the_configuration(tmp_path):

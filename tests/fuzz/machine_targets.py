@@ -5,8 +5,7 @@ The machines are the real ones; only the socket below them is a script. See targ
 
 from __future__ import annotations
 
-from cyxnode.p2p.cures import quiet as libp2p_quiet  # noqa: F401 -- before anything of libp2p
-from cyxnode.protocol.limits import shared
+from cyxnode.p2p.patches import quiet as libp2p_quiet  # noqa: F401 -- before anything of libp2p
 
 # isort: split
 
@@ -25,8 +24,7 @@ from libp2p.stream_muxer.yamux import yamux
 from trio.testing import MockClock
 
 from cyxnode.ledger.client.json_rpc import JsonRpc
-from cyxnode.ledger.client.transport import Reply
-from cyxnode.p2p.cures.gossip import _bounded
+from cyxnode.ledger.client.transport import HttpResponse
 from cyxnode.p2p.gossip import fast as fast_pubsub
 from cyxnode.p2p.gossip.gossip import Gossip
 from cyxnode.p2p.gossip.rpc_stream import RpcStream
@@ -38,8 +36,10 @@ from cyxnode.p2p.limits.transport import (
     GOSSIP_CONTROL_ENTRIES_MAX,
     GOSSIP_CONTROL_IDS_MAX,
     GOSSIP_SEEN_IDS_MAX,
+    REQUEST_MAX_BYTES,
     TOPIC_MAX_CHARS,
 )
+from cyxnode.p2p.patches.gossip import _bounded
 from cyxnode.p2p.store.store import memory_store
 from cyxnode.p2p.streams import requests
 from cyxnode.p2p.streams.frame_cutter import Signal, framed
@@ -111,11 +111,14 @@ def answer(data: bytes) -> None:
 def question(data: bytes) -> None:
     """Whatever a peer asks: the handler gets a bounded question, or the stream breaks."""
 
+    sizes = []  # an assertion in the handler would count as its failure, and only break the stream
+
     async def handler(_peer: Any, payload: bytes) -> bytes:
-        assert len(payload) <= shared.REQUEST_MAX_BYTES
+        sizes.append(len(payload))
         return payload
 
     _run(lambda: requests.answer(_stream(data), "/p", handler), CyxError)
+    assert all(size <= REQUEST_MAX_BYTES for size in sizes)
 
 
 BLOB, JOB, HONEST = b"four" * 3, JobId(bytes([7]) * 32), key(6).node_id
@@ -261,9 +264,9 @@ _ANSWER: dict[str, bytes] = {"body": b"", "first": b""}
 
 
 class _Answering:
-    async def post(self, body: bytes) -> Reply:
+    async def post(self, body: bytes) -> HttpResponse:
         genesis = b'{"result": "11111111111111111111111111111111"}'
-        return Reply(200, genesis if b"getGenesisHash" in body and _ANSWER["first"] else _ANSWER["body"])
+        return HttpResponse(200, genesis if b"getGenesisHash" in body and _ANSWER["first"] else _ANSWER["body"])
 
 
 _ASKED: tuple[Callable[[JsonRpc], Awaitable[Any]], ...] = (

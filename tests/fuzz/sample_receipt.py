@@ -1,67 +1,101 @@
-"""An honest receipt of a job of ten units that three jurors found right and the buyer accepted, by fixed keys."""
+"""Honest contracts and receipts, signed by fixed keys with the live code. Each claim has three jurors' approvals."""
 
 from __future__ import annotations
 
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from hashlib import sha256
 from typing import Any
 
-from msgspec import structs
+from msgspec import UNSET, structs
 
-from cyxnode.protocol.contract.statements import Kind, award_message, job_id, verdict_message
+from cyxnode.protocol.contract.accounts import Contract
+from cyxnode.protocol.contract.pools import is_large
+from cyxnode.protocol.contract.statements import FLOAT32, approval_message, award_message, job_id
 from cyxnode.protocol.envelope import codec
-from cyxnode.protocol.envelope.envelope import open_as, seal
+from cyxnode.protocol.envelope.envelope import seal
 from cyxnode.protocol.envelope.identity import KeyPair
-from cyxnode.protocol.evidence.frozen.receipt2 import Evidence, Network
+from cyxnode.protocol.evidence.frozen.receipt2 import Network
+from cyxnode.protocol.evidence.frozen.receipt4 import ProvenStage
+from cyxnode.protocol.evidence.frozen.receipt5 import ClaimEvidence, prove_claims
 from cyxnode.protocol.evidence.ranking import terms_of
 from cyxnode.protocol.evidence.receipt import NEWEST, sign_receipt
-from cyxnode.protocol.messages.deal import AcceptAnswer, ClaimFile, Opinion
+from cyxnode.protocol.messages.deal import Approval, ApprovedClaim, ClaimFile
 from cyxnode.protocol.messages.trade import Announce, Award, Bid
+from cyxnode.protocol.order import AnyOrder, TrainOrder, encode_order, order_hash
 from cyxnode.protocol.units import NodeId
-from sample_messages import CLAIM_FILE, GENESIS, KEY, MESSAGES
+from sample_messages import CID, CLAIM_FILE, GENESIS, KEY, MESSAGES
 
 WORKER, *JURORS = (KeyPair(bytes([number]) * 32) for number in range(1, 5))
 NETWORK = Network(GENESIS, b"P" * 32, NodeId(b"T" * 32))
 WHERE = (NETWORK.genesis, NETWORK.program)
+ORDER = TrainOrder(
+    program=CID, train=CID, optimizer="sgd", learning_rate_nano=1, epochs=1, steps=1_000, first_state=CID, seed=0,
+    secret=bytes(32),
+)  # fmt: skip
 
 
-def _award(pool: bytes | None) -> bytes:
-    announce = next(one for one in MESSAGES if isinstance(one, Announce))
-    announce = structs.replace(announce, pool=pool or announce.pool)
-    job = job_id(KEY.node_id, announce.number)
-    offer = next(one for one in MESSAGES if isinstance(one, Bid))
-    bid = seal(WORKER, GENESIS, structs.replace(offer, job=job, price=1_000_000, work_ms=1_000, done=0))
-    terms = terms_of(announce, open_as(bid, GENESIS, Bid).message, 500)
+@dataclass(frozen=True)
+class SampleContract:
+    """A contract as the chain has it, with its evidence."""
+
+    contract: Contract
+    award: bytes
+    order: bytes
+    claims: tuple[ApprovedClaim, ...] = ()
+
+    def paid(self, claim: ClaimFile = CLAIM_FILE, jurors: list[KeyPair] = JURORS, **changes: Any) -> SampleContract:
+        """After one more paid claim, of a whole instalment unless `changes` say otherwise."""
+        contract, terms = self.contract, self.contract.terms
+        units, previous = min(terms.instalment, terms.units - contract.paid_units), contract.result
+        fields = {"spec_hash": terms.spec_hash, "units": units, "charged": units}
+        claim = structs.replace(claim, **fields | {"previous": previous if self.claims else UNSET} | changes)
+        file, number = codec.encode(claim), contract.claims + 1
+        message = approval_message(*WHERE, contract, number, claim.charged, sha256(file).digest())
+        approvals = tuple(Approval(juror=key.node_id, signature=key.sign(message)) for key in jurors)
+        contract = replace(
+            contract, paid_units=contract.paid_units + claim.charged, result=sha256(file).digest(), claims=number,
+            signers=tuple(key.node_id for key in jurors),
+        )  # fmt: skip
+        approved = ApprovedClaim(file=file, number=number, approvals=approvals)
+        return replace(self, contract=contract, claims=(*self.claims, approved))
+
+    def stage(self) -> ProvenStage:
+        """Raises RemoteError unless the evidence holds."""
+        claims = [
+            ClaimEvidence(one.file, one.number, tuple((vote.juror, vote.signature) for vote in one.approvals))
+            for one in self.claims
+        ]
+        return ProvenStage(prove_claims(NETWORK, self.award, self.order, claims), self.order)
+
+
+def awarded(
+    order: AnyOrder = ORDER, instalments: int = 1, price: int = 1_000_000, key: KeyPair = KEY, **announced: Any
+) -> SampleContract:
+    """A contract that has just started."""
+    encoded, (announce, bid) = encode_order(order), (one for one in MESSAGES if isinstance(one, Announce | Bid))
+    fields = {"kind": order.kind, "pool": FLOAT32, "spec_hash": order_hash(encoded), "cost_limit": 10**12}
+    fields |= {"units": getattr(order, "units", 1_000), "work_mflop": 10**6 * instalments}
+    fields["work_mflop"] *= 50 if is_large(announced.get("pool", FLOAT32)) else 1  # or the bid would be too slow
+    announce = structs.replace(announce, **fields | announced)
+    job = job_id(key.node_id, announce.number)
+    bid = structs.replace(bid, job=job, price=price, work_ms=1_800_000 * instalments, done=0)
+    terms = terms_of(announce, bid, 500)
     award = Award(
-        job=job, announce=seal(KEY, GENESIS, announce), worker=WORKER.node_id, turn=0,
-        last_slot=terms.last_slot, bids=(bid,),
-        signature=KEY.sign(award_message(*WHERE, KEY.node_id, WORKER.node_id, terms)),
+        job=job, announce=seal(key, GENESIS, announce), worker=WORKER.node_id, turn=0, last_slot=terms.last_slot,
+        bids=(seal(WORKER, GENESIS, bid),),
+        signature=key.sign(award_message(*WHERE, key.node_id, WORKER.node_id, terms)),
     )  # fmt: skip
-    return seal(KEY, GENESIS, award)
+    contract = Contract(job=job, requester=key.node_id, worker=WORKER.node_id, terms=terms, started_slot=500)
+    return SampleContract(contract, seal(key, GENESIS, award), encoded)
 
 
-def evidence(claim: ClaimFile, pool: bytes | None = None) -> Evidence:
-    """What the parties signed."""
-    claimed = Evidence(_award(pool), codec.encode(claim))
-    contract = NEWEST.settle(NETWORK, claimed, draw=1, fault=False).contract
-    assert contract.digest == sha256(claimed.file).digest()
-    message = verdict_message(*WHERE, contract, Kind.RIGHT)
-    opinions = tuple(
-        seal(key, GENESIS, Opinion(job=contract.job, draw=1, kind=2, unit=0, signature=key.sign(message), reason=""))
-        for key in JURORS
-    )
-    accepted = AcceptAnswer(job=contract.job, units=claim.units, signature=KEY.sign(message))
-    return replace(claimed, opinions=opinions, acceptance=seal(KEY, GENESIS, accepted))
-
-
-def receipt(claim: ClaimFile = CLAIM_FILE, pool: bytes | None = None, **changes: Any) -> dict[str, Any]:
-    """As the buyer signs it, or one in which the buyer lies."""
-    proofs = evidence(claim, pool)
+def receipt(*contracts: SampleContract, **changes: Any) -> dict[str, Any]:
+    """As the buyer signs it, or one in which the buyer lies. By default of one contract in two instalments."""
     honest = {
         "version": NEWEST.version,
         "transactions": {"started": "5" * 88},
         "timeline_ms": {"submitted": 0, "completed": 9_000},
         "completed_in_ms": 9_000,
-        **NEWEST.derive(NEWEST.settle(NETWORK, proofs, draw=1, fault=False)),
+        **NEWEST.derive_job([one.stage() for one in contracts or [awarded(instalments=2).paid(state=CID).paid()]]),
     }
     return sign_receipt({**honest, **changes}, KEY)

@@ -8,7 +8,7 @@ the committed inputs, `atheris_run.py` looks for new ones.
 
 from __future__ import annotations
 
-from cyxnode.p2p.cures import quiet as libp2p_quiet  # noqa: F401 -- before anything of libp2p
+from cyxnode.p2p.patches import quiet as libp2p_quiet  # noqa: F401 -- before anything of libp2p
 
 # isort: split
 
@@ -36,7 +36,7 @@ from cyxnode.protocol.messages.deal import DataAnswer, DataRange, DataRequest, G
 from cyxnode.protocol.order import AnswerOrder, ConversationOrder, TrainOrder, encode_order
 from cyxnode.protocol.tree import Tree
 from fuzz import byte_targets, machine_targets
-from fuzz.sample_receipt import receipt
+from fuzz.sample_receipt import awarded, receipt
 from gossip_world import TOPIC, frame, key, publishing, signed
 from sample_messages import ADDRESS, CID, CLAIM_FILE, GENESIS, INNER, KEY, MESSAGES
 from small_programs import line_document, packed, ruled_document
@@ -157,7 +157,7 @@ def _proofs() -> Iterable[bytes]:
 def _receipts() -> Iterable[bytes]:
     """Honest ones, also of a training that went astray, and one of a buyer that names a draw which cannot be."""
     astray = msgspec.structs.replace(CLAIM_FILE, losses=struct.pack("<2f", 1.5, float("nan")))
-    for one in (receipt(), receipt(astray), receipt(draw={"draw": 2**40, "fault": False})):
+    for one in (receipt(), receipt(awarded().paid(astray)), receipt(draw={"draw": 2**40, "fault": False})):
         yield b"\0" + json.dumps(one).encode()
     yield b"\1" + json.dumps(receipt()).encode()
 

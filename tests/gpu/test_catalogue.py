@@ -14,19 +14,21 @@ import torch
 from torch import nn
 
 import mock_cuda
-from cyxnode.client.hardware.comparison import judge_steps
-from cyxnode.client.jobs.order import Recipe, order_of
-from cyxnode.executor.capture.capture import capture
 from cyxnode.executor.data.columns import Columns
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.layout import array_of
 from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.training.trial import try_training
+from cyxnode.frontend.capture.capture import capture
+from cyxnode.frontend.jobs.order import Recipe, order_of
+from cyxnode.node.hardware.comparison import judge_steps
+from cyxnode.protocol.errors import LocalError
 from training_orders import CPU, result_of
 
 pytestmark = [pytest.mark.gpu, pytest.mark.filterwarnings("ignore")]
 SOURCES = ("attention", "language", "layers", "losses", "oddities", "sounds", "vision")
-NOT_CAPTURED = {"longformer_classifier", "segformer", "dense_prediction"}
+REFUSED = {"longformer_classifier": "has data-dependent control flow"}
+"""Longformer branches on its attention mask, and sizes tensors by the number of tokens with global attention."""
 UNSTABLE = {"funnel_classifier", "layoutlm_classifier", "spatial_transformer", "mobilenet_v2"}
 """With these weights and batches, rounding may decide their gradient on any device."""
 
@@ -56,10 +58,14 @@ def objection(checked, device):
     return result_of(try_training(Computation(checked, device), device, deadline=0.0)).objection
 
 
-@pytest.mark.parametrize("name", [name for name in MODELS if name not in NOT_CAPTURED])
+@pytest.mark.parametrize("name", MODELS)
 def test_a_gpu_takes_and_judges_what_a_cpu_takes(device, name):
     torch.manual_seed(7)
     module, loss, batch = MODELS[name]()
+    if name in REFUSED:
+        with pytest.raises(LocalError, match=REFUSED[name]):
+            order_for(module, loss, batch, "float32")
+        return
     checked = order_for(module, loss, batch, "bf16" if name == "autocast" else "float32")
     with mock_cuda.without_cudnn() if any(isinstance(one, nn.RNNBase) for one in module.modules()) else nullcontext():
         if declined := objection(checked, device):

@@ -12,10 +12,6 @@ from torch import nn
 from torch.utils.data import DataLoader
 
 import mock_cuda
-from cyxnode.client.finetuning.lora import lora_job
-from cyxnode.client.finetuning.settings import FinetuneSettings
-from cyxnode.client.hardware import graphs as hardware_graphs
-from cyxnode.client.jobs.job import prepare
 from cyxnode.executor.program.calls import Calls
 from cyxnode.executor.program.interruption import INTERRUPTION, REASON
 from cyxnode.executor.program.recompute import _Segment
@@ -25,6 +21,10 @@ from cyxnode.executor.steps.model import Model
 from cyxnode.executor.steps.order import activation_budget, check_order
 from cyxnode.executor.steps.packing import copy_into
 from cyxnode.executor.steps.trainer import Trainer
+from cyxnode.frontend.finetuning.lora import lora_job
+from cyxnode.frontend.finetuning.settings import FinetuneSettings
+from cyxnode.frontend.jobs.job import prepare
+from cyxnode.node.hardware import graphs as hardware_graphs
 from cyxnode.protocol.tree import Part
 from data_jobs import prepared
 from hub_server import serving, use_hub
@@ -98,10 +98,16 @@ def test_graphs_give_the_bits_of_eager_launches(device, opened, name):
 
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:the model was captured from its shapes")
+@pytest.mark.parametrize(("attention_dropout", "dpo"), [(0.0, False), (0.2, False), (0.0, True)])
 def test_a_packed_qlora_that_recomputes_is_replayed_with_the_bits_of_an_eager_one_that_does_not(
-    device, opened, tmp_path, monkeypatch
+    device, opened, tmp_path, monkeypatch, attention_dropout, dpo
 ):
     folder, chats = save_tiny_model(tmp_path / "me/tiny"), list(map(json.loads, conversations(16).splitlines()))
+    if dpo:
+        wrong = {"role": "assistant", "content": "No."}
+        chats = [{"chosen": one["messages"], "rejected": [one["messages"][0], wrong]} for one in chats]
+    config = folder / "config.json"
+    config.write_text(json.dumps(json.loads(config.read_text()) | {"attention_dropout": attention_dropout}))
     with serving(tmp_path) as server:
         use_hub(server, monkeypatch)
         training = {"precision": "bf16", "epochs": 1, "validation": 0}
@@ -213,6 +219,15 @@ def test_frequent_evaluations_end_the_capturing(device, opened):
     checked = small_order(batch=64, epochs=14)
     assert root(checked, device) == eager_root(checked, device)
     assert opened[0].captures < 14 and "evaluations" in opened[0].fallback_reason
+
+
+@pytest.mark.parametrize("optimizer", ["adamw", "adam", "sgd"])
+def test_evaluating_and_saving_between_replays_changes_no_bit(device, opened, optimizer):
+    trainer, _, outcome = finished(small_order(optimizer=optimizer, eval_steps=10, save_steps=5), device=device)
+    assert opened[-1].replays and outcome.root == eager_root(small_order(optimizer=optimizer), device)[0]
+    for step in 5, 10, 15, 20:
+        result_of(trainer.show(step, (Part.WEIGHTS, Part.BUFFERS))).check(outcome.root, 25, step)
+    assert not trainer.replay.replayed
 
 
 def test_the_host_never_queues_seconds_of_replays(device):

@@ -11,14 +11,14 @@ import pytest
 import torch
 
 import mock_cuda
-from cyxnode.client.hardware.comparison import judge_steps
-from cyxnode.client.jobs.job import prepare
-from cyxnode.client.jobs.job_file import read_job
 from cyxnode.executor.data.tensors import write_tensors
 from cyxnode.executor.predicting.work import PredictionWork
 from cyxnode.executor.steps.layout import array_of
 from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.training.work import TrainingWork
+from cyxnode.frontend.jobs.job import prepare
+from cyxnode.frontend.jobs.job_file import read_job
+from cyxnode.node.hardware.comparison import judge_steps
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import Order
 from predict_orders import asked, assert_outputs, posted

@@ -22,7 +22,8 @@ def assert_paid(network, output, *command):
     job = json.loads(ended.stdout)
     assert job["status"] == "settled" and job["paid"]["worker"] > 0
     assert verify_receipt(json.loads(Path(job["receipt"]).read_text()))
-    assert set(job["verified_by"]) == {node for name, node in network.nodes.items() if name != WORKER}
+    jurors = {node for name, node in network.nodes.items() if name != WORKER}
+    assert set(job["verified_by"]) <= jurors and 2 * len(job["verified_by"]) > len(jurors)
 
 
 def assert_qlora_paid(network, model, folder, options):
@@ -45,7 +46,7 @@ def test_a_gpu_worker_is_paid_for_a_cnn_and_for_a_qlora_in_bf16(gpu_processes, t
 @pytest.mark.long
 def test_a_qlora_of_smollm2_is_paid(tmp_path):
     """It needs an idle machine: the mock computes on the CPU, and the buyer waits only so long for a trial."""
-    from cyxnode.client.jobs.hub_index import read_index
+    from cyxnode.frontend.jobs.hub_index import read_index
 
     try:
         read_index(SMOLLM2)

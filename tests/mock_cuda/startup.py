@@ -62,7 +62,7 @@ _HOOKS = {
     "cyxnode.executor.device.availability": _find_device_files,
     "cyxnode.executor.worker.sandbox": _pass_settings_on,
     "cyxnode.executor.kernels.selftest": _skip_test_of_numbers,
-    "cyxnode.client.hardware.throughput": _measure_small_layers,
+    "cyxnode.node.hardware.throughput": _measure_small_layers,
 }
 """All that the mock changes in other modules. It imports none of them: a node's own process must stay without torch."""
 

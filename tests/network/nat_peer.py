@@ -6,6 +6,7 @@ from __future__ import annotations
 import json
 import sys
 import warnings
+from contextlib import AsyncExitStack
 from typing import Any
 
 import structlog
@@ -13,6 +14,8 @@ import trio
 
 with warnings.catch_warnings():
     warnings.simplefilter("ignore")
+    from cyxnode.node.reachability import forward_port
+    from cyxnode.p2p import upnp
     from cyxnode.p2p.host.links import is_relayed, links
     from cyxnode.p2p.reach import dialling
     from cyxnode.p2p.transport import Libp2pTransport
@@ -39,7 +42,7 @@ class Peer:
     """What can be asked."""
 
     def __init__(self, transport: Libp2pTransport) -> None:
-        self.transport, self.heard = transport, 0
+        self.transport, self.heard, self.stack = transport, 0, AsyncExitStack()
 
     async def addresses(self) -> list[str]:
         return list(self.transport.addresses())
@@ -50,6 +53,15 @@ class Peer:
 
     async def learn(self, number: int, addresses: list[str]) -> bool:
         self.transport.learn(node(number), addresses)
+        return True
+
+    async def forward(self) -> str:
+        """Search this namespace for a router, and have it forward our port."""
+        upnp.limits.UPNP_START_S, upnp.limits.UPNP_STOP_S, upnp.limits.UPNP_CHECK_S = HANG_S, HANG_S, 0.5
+        return str(await self.stack.enter_async_context(forward_port(self.transport, "0.0.0.0", True, str)))
+
+    async def stop_forwarding(self) -> bool:
+        await self.stack.aclose()
         return True
 
     async def wait_for_ever(self) -> bool:

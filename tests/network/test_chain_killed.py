@@ -96,6 +96,7 @@ async def audit(url: str, load: Load) -> None:
         assert await balance(rpc) == paid
 
 
+@pytest.mark.long
 def test_no_acknowledged_transfer_is_lost_and_no_old_one_lands(tmp_path: Path) -> None:
     with started(tmp_path, "chain", "run", "--port", "0", "--json", log=tmp_path / "first.log") as process:
         load = trio.run(under_load, ready_line(process)["url"], process.pid)

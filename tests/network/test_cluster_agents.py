@@ -12,21 +12,20 @@ from dataclasses import replace
 import pytest
 import trio
 
-from cyxnode.cli.node.ray_agent import agent_arguments
-from cyxnode.executor.cluster.agent import MachineAgent
-from cyxnode.executor.cluster.blob_cache import BlobCache
-from cyxnode.executor.cluster.cluster_slots import ClusterSlots
-from cyxnode.executor.cluster.machine_link import MachineLink
 from cyxnode.executor.local_slots import SlotPlan, open_local_slots
-from cyxnode.protocol.contract.statements import Kind
+from cyxnode.executor.ray_cluster.agent import MachineAgent
+from cyxnode.executor.ray_cluster.blob_cache import BlobCache
+from cyxnode.executor.ray_cluster.cluster_slots import ClusterSlots
+from cyxnode.executor.ray_cluster.machine_link import MachineLink
+from cyxnode.node.ray_agent import agent_arguments
 from cyxnode.protocol.envelope.cid import CHUNK_BYTES
 from cyxnode.protocol.errors import RemoteError, SlotLost
 from cyxnode.protocol.order import as_judged, decode_order
-from cyxnode.protocol.ports.compute import Order
+from cyxnode.protocol.ports.compute import ClaimStatus, Order
 from cyxnode.protocol.ports.machine import BlobFile
 from cyxnode.protocol.slots import Placement
 from patience import HANG_S
-from process_claims import claimed, shown_by
+from process_claims import shown_by, task_of
 from training_orders import examples, posted
 
 JOB = b"j" * 32
@@ -85,7 +84,7 @@ def partial_data(order, path):
 
 @pytest.mark.slow
 async def test_a_job_moves_with_its_checkpoints_and_is_shown_without_any_machine(tmp_path, monkeypatch):
-    monkeypatch.setattr("cyxnode.executor.cluster.mirror.MIRROR_PAUSE_MIN_S", 0)
+    monkeypatch.setattr("cyxnode.executor.ray_cluster.mirror.MIRROR_PAUSE_MIN_S", 0)
     order, steps = replace(posted(train=examples(40_000, 5), epochs=1), job=JOB), []
 
     def on(slot):
@@ -107,11 +106,13 @@ async def test_a_job_moves_with_its_checkpoints_and_is_shown_without_any_machine
                 assert not (await work.attempt()).objection
                 first = await work.work(stop_at_a_checkpoint)
                 await until(lambda: work._mirror._steps and max(work._mirror._steps) == first.units)
-                claim, contract = claimed(order, first)
+                task = task_of(order, first)
                 for juror, has_data in (("a/cpu0", True), ("b/cpu0", False)):
                     seen, brought = partial_data(order, tmp_path / "part")
-                    finding = await slots.runners[juror].judge(seen, claim, first.result, contract, shown_by(work))
-                    assert (finding.kind, not brought) == (Kind.RIGHT, has_data)
+                    finding = await slots.runners[juror].judge(seen, task, first.result, shown_by(work))
+                    assert (finding.status, not brought) == (ClaimStatus.VALID, has_data)
+                assert await work.recheck(task.drawn[:1]) == ""
+                assert finding.probe and (finding.probe,) == await work.probes(task.drawn[0], [task.probe_key])
                 actors["a"].close()
                 await work.repeat(first.units)
         assert list(slots.runners) == ["b/cpu0"]

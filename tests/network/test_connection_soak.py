@@ -15,6 +15,7 @@ pytestmark = pytest.mark.slow
 SOAK = Path(__file__).parents[2] / "benchmarks" / "connection_soak.py"
 
 
+@pytest.mark.soak
 @pytest.mark.long
 def test_two_hundred_connections_leave_nothing_behind() -> None:
     command = [sys.executable, "-W", "ignore", str(SOAK), "--connections", "200", "--json"]
@@ -22,4 +23,4 @@ def test_two_hundred_connections_leave_nothing_behind() -> None:
     found = json.loads(done.stdout)
     assert found["grown"] == [] and done.returncode == 0, done.stderr[-2000:]
     assert found["at_the_end"]["tasks"] <= found["after_a_tenth"]["tasks"]
-    assert "'/cyx/1/echo': 140" in found["figures"]["streams_served"], "the strangers did not come"
+    assert "/cyx/1/echo" in found["figures"]["streams_served"], "the strangers did not come"

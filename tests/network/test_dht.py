@@ -27,6 +27,7 @@ def nearest(hosts: list[Host], key: bytes) -> list[Host]:
     return sorted(hosts, key=lambda host: distance(host.node, sha256(key).digest()))
 
 
+@pytest.mark.soak
 @pytest.mark.long
 async def test_a_crowd_of_which_nobody_knows_all_finds_everything() -> None:
     """With buckets of 4 and 44 hosts; nothing would be found if a look-up ended at the peers that its asker knows."""

@@ -14,7 +14,7 @@ import pytest
 import trio
 
 from cyxnode.cli.doctor.checkup import Level
-from cyxnode.cli.node.metrics import METRICS, of_discovery
+from cyxnode.node.metrics import METRICS, of_discovery
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.messages.presence import Capability
 from cyxnode.protocol.units import NodeId
@@ -28,7 +28,7 @@ from patience import until
 with warnings.catch_warnings():
     warnings.simplefilter("ignore")
     from cyxnode.bootstrap import discovery as service
-    from cyxnode.bootstrap.discovery import Discovery, Ways, open_discovery
+    from cyxnode.bootstrap.discovery import Discovery, DiscoveryModes, open_discovery
     from cyxnode.cli.doctor.discovery import DhtCheck, judged
     from cyxnode.client.world import SystemClock, SystemRandomness
     from cyxnode.p2p.discovery import dht as dht_node
@@ -82,7 +82,7 @@ async def peer(number: int, execution_class: bytes, *bootstrap: str, **ways: boo
             offer=offer if execution_class else None,
         )
         await nursery.start(presence.run)
-        async with open_discovery(transport, presence, Ways(**ways), execution_class) as discovery:
+        async with open_discovery(transport, presence, DiscoveryModes(**ways), execution_class) as discovery:
             yield Peer(transport, presence, discovery)
         nursery.cancel_scope.cancel()
 
@@ -96,6 +96,7 @@ def unless(quiet: set[NodeId], ask: Any) -> Any:
     return asked
 
 
+@pytest.mark.long
 async def test_a_class_is_found_through_strangers_after_the_bootstrap_node_died(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cyxnode.p2p.cures import quiet as libp2p_quiet  # noqa: F401 -- before anything of libp2p
+from cyxnode.p2p.patches import quiet as libp2p_quiet  # noqa: F401 -- before anything of libp2p
 
 # isort: split
 
@@ -164,6 +164,7 @@ async def test_a_connection_that_does_not_read_is_bounded_and_later_closed(monke
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.long
 async def test_a_flood_of_valid_messages_is_delivered_and_others_are_served() -> None:
     async with village() as place:
         victim, friend, stranger = await three(place)

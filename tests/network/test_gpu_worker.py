@@ -6,7 +6,6 @@ import resource
 import runpy
 import subprocess
 import sys
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -15,21 +14,21 @@ import torch
 import mock_cuda
 from cyxnode.cli.doctor import gpu as doctor
 from cyxnode.cli.doctor.checkup import Level
-from cyxnode.cli.node.decoys import spoiled
-from cyxnode.cli.node.hardware import slot_lines
-from cyxnode.client.hardware.models import fixed_order
 from cyxnode.executor.device import startup
 from cyxnode.executor.kernels.registry import kernels_for
 from cyxnode.executor.kernels.selftest import self_test
 from cyxnode.executor.worker import landlock, launch
-from cyxnode.protocol.contract.statements import Kind
+from cyxnode.node.decoys import spoiled
+from cyxnode.node.hardware.models import fixed_order
+from cyxnode.node.qualification import slot_lines
 from cyxnode.protocol.errors import DeviceFailed, LocalError
 from cyxnode.protocol.order import encode_order
-from cyxnode.protocol.ports.compute import Order
+from cyxnode.protocol.ports.compute import ClaimStatus, Order
+from cyxnode.protocol.probe import probe_matches
 from patience import HANG_S
 from predict_orders import asked
 from predict_orders import posted as posted_predictions
-from process_claims import claimed, shown_by
+from process_claims import shown_by, task_of
 from training_orders import posted
 from worker_processes import ignore, only_worker, runner_without_leaks
 
@@ -38,9 +37,8 @@ CHECK_GPU = Path(__file__).parents[2] / "scripts" / "check_gpu.py"
 
 
 async def judged(juror, order, work, done, **terms):
-    claim, contract = claimed(order, done)
-    contract = replace(contract, terms=replace(contract.terms, **terms))
-    return (await juror.judge(order, claim, done.result, contract, shown_by(work))).kind
+    task = task_of(order, done, **terms)
+    return (await juror.judge(order, task, done.result, shown_by(work))).status
 
 
 @pytest.mark.gpu
@@ -57,10 +55,14 @@ async def test_a_gpu_worker_keeps_its_walls_and_its_lease_and_a_cpu_juror_accept
             soft, hard = worker.rlimit(resource.RLIMIT_DATA)
             assert 0 < soft == hard <= 2 * 10**9 + worker.memory_info().data
             done = await work.work(ignore)
-            assert free_mb - 200 < gpu.slot.vram_mb < free_mb and gpu.slot.ram_mb < 1_950
+            assert 0 < gpu.slot.reserved_vram_mb < 200 and gpu.slot.ram_mb < 1_950
             async with runner_without_leaks() as cpu:
-                assert await judged(cpu, order, work, done) is Kind.RIGHT
-        assert gpu.slot.vram_mb == free_mb
+                task = task_of(order, done)
+                assert await work.recheck(task.drawn[:1]) == ""
+                found = await cpu.judge(order, task, done.result, shown_by(work))
+                (probe,) = await work.probes(task.drawn[0], [task.probe_key])
+                assert found.status is ClaimStatus.VALID and probe and probe_matches(probe, found.probe)
+        assert gpu.slot.reserved_vram_mb == 0
 
 
 @pytest.mark.gpu
@@ -82,9 +84,9 @@ async def test_a_gpu_juror_accepts_an_honest_cpu_worker_and_rejects_a_cheat(monk
         assert "hashed on the CPU, which is slower: CUDA error" in slot_lines([gpu.slot], gpu.description)[2]
         monkeypatch.setattr(launch, "start_worker", lambda path: started.append(path.device) or start(path))
         async with cpu.work(order) as work:
-            assert (await judged(gpu, order, work, await work.work(ignore)), started) == (Kind.RIGHT, [])
+            assert (await judged(gpu, order, work, await work.work(ignore)), started) == (ClaimStatus.VALID, [])
         async with cpu.work(spoiled(order)) as work:
-            assert (await judged(gpu, order, work, await work.work(ignore)), started) == (Kind.FALSE, ["cpu"])
+            assert (await judged(gpu, order, work, await work.work(ignore)), started) == (ClaimStatus.INVALID, ["cpu"])
 
 
 @pytest.mark.gpu
@@ -92,7 +94,7 @@ async def test_a_gpu_judges_predictions(gpu_processes):
     gpu_processes(rounding=1e-7)
     order = posted_predictions(asked()[0])
     async with runner_without_leaks() as cpu, runner_without_leaks(device="cuda") as gpu, cpu.work(order) as work:
-        assert await judged(gpu, order, work, await work.work(ignore), memory_mb=10**6) is Kind.RIGHT
+        assert await judged(gpu, order, work, await work.work(ignore), memory_mb=10**6) is ClaimStatus.VALID
 
 
 def launches_of_a_start(device):
@@ -109,7 +111,7 @@ async def test_a_gpu_that_fails_or_miscomputes_rejects_nobody_and_blames_no_orde
     order, _ = posted(epochs=1), kernels_for(device)
     async with runner_without_leaks() as cpu, runner_without_leaks(device="cuda") as gpu, cpu.work(order) as work:
         done = await work.work(ignore)
-        assert await judged(gpu, order, work, done) is Kind.RIGHT, "the CPU does not confirm it"
+        assert await judged(gpu, order, work, done) is ClaimStatus.VALID, "the CPU does not confirm it"
         gpu_processes(failure=mock_cuda.LAUNCH_FAILURE, failure_after=launches_of_a_start(device) + 30)
         with pytest.raises(DeviceFailed, match="launch failure"):
             await judged(gpu, order, work, done, memory_mb=10**6)  # too large for its CPU
@@ -188,7 +190,7 @@ def test_make_gpu_says_so_where_there_is_none(monkeypatch, capsys):
 
 @pytest.mark.gpu
 def test_make_gpu_writes_a_report(device, monkeypatch, gpu_processes, tmp_path):
-    from cyxnode.client.hardware import models
+    from cyxnode.node.hardware import models
 
     gpu_processes(card="t4", loads_modules=False)  # without bf16
     for name in models.MODELS.keys() - {"attention pooling"}:

@@ -16,7 +16,7 @@ import trio
 
 with warnings.catch_warnings():
     warnings.simplefilter("ignore")
-    from cyxnode.p2p.cures import cures as hardening
+    from cyxnode.p2p.patches import install as hardening
 
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import LocalError
@@ -70,6 +70,7 @@ def test_every_weakness_is_cured(path: str) -> None:
     assert played(path, "all") == dict.fromkeys(CASES)
 
 
+@pytest.mark.soak
 @pytest.mark.long
 @pytest.mark.parametrize("path", ["fast", "library"])
 @pytest.mark.parametrize(("scenario", "cure"), CASES.items())

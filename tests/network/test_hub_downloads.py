@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import hashlib
+import io
+from types import SimpleNamespace
 
 import pytest
 import trio
 from msgspec.structs import replace
 
-from cyxnode.client.hub import allowed_hubs
-from cyxnode.p2p.store.shelves import Folder
+from cyxnode.node.hub import allowed_hubs
+from cyxnode.p2p.store.backends import FolderStorage
 from cyxnode.p2p.store.store import BlobStore
 from cyxnode.protocol.errors import LocalError, RemoteError
 from cyxnode.protocol.hub import HubFile, HubTensor
+from cyxnode.protocol.limits.data import HUB_PAUSES_S
 from cyxnode.protocol.order import PredictOrder, decode_order, encode_order
 from cyxnode.protocol.ports.hub import HubFailed
 from cyxnode.scheduler.data.hub import HubFetcher
@@ -28,7 +31,8 @@ FILE = HubFile(
 
 
 @pytest.fixture
-def hub(tmp_path):
+def hub(tmp_path, monkeypatch):
+    monkeypatch.setattr("cyxnode.node.hub.HUB_PAUSES_S", (0.001,) * 5)
     (tmp_path / "me/model").mkdir(parents=True)
     (tmp_path / "me/model/model.safetensors").write_bytes(DATA)
     with serving(tmp_path) as server:
@@ -44,11 +48,11 @@ async def node_with(world, number, *urls, **more):
 async def test_a_file_is_downloaded_once_without_a_token_and_outlasts_a_restart(hub, tmp_path, monkeypatch) -> None:
     monkeypatch.setenv("HF_TOKEN", "the operator's")
     async with data_world() as world:
-        node = await node_with(world, 1, hub.url, shelf=Folder(tmp_path / "store"))
+        node = await node_with(world, 1, hub.url, shelf=FolderStorage(tmp_path / "store"))
         async with trio.open_nursery() as nursery:
             for _ in range(2):
                 nursery.start_soon(lambda: node.lend_hub_file(FILE, (), job=JOB))
-        node.store = BlobStore(Folder(tmp_path / "store"), 64 * MIB, world.clock)
+        node.store = BlobStore(FolderStorage(tmp_path / "store"), 64 * MIB, world.clock)
         lent = await node.lend_hub_file(FILE, (), job=JOB)
     assert lent.path.read_bytes()[: lent.size] == DATA
     assert len(hub.requests) == 1 and "authorization" not in hub.requests[0]
@@ -94,7 +98,7 @@ async def test_a_redirect_is_followed_only_to_an_allowed_host(hub, tmp_path) -> 
     with serving(tmp_path) as front:
         front.redirect = hub.url
         async with data_world() as world:
-            with pytest.raises(HubFailed, match="--hub does not allow"):
+            with pytest.raises(HubFailed, match=f"--hub does not allow: add --hub {hub.url}"):
                 await (await node_with(world, 1, front.url)).lend_hub_file(FILE, (), job=JOB)
             assert not hub.requests
             both = await node_with(world, 2, front.url, hub.url)
@@ -107,6 +111,8 @@ def test_which_hosts_belong_to_hugging_face(monkeypatch) -> None:
     monkeypatch.delenv("HF_ENDPOINT", raising=False)
     (hub,) = allowed_hubs(())
     assert hub.allows("https://cas-bridge.xethub.hf.co/a?b") and hub.allows("https://cdn-lfs.huggingface.co/a")
+    (mirror,) = allowed_hubs(["https://mirror.example.org"])
+    assert mirror.allows("https://cas-bridge.xethub.hf.co/a") and mirror.allows("https://huggingface.co/a")
     for url in ("http://cdn.hf.co/a", "https://nothf.co/", "https://hf.co.example/", "https://huggingface.co@example/"):
         assert not hub.allows(url)
     for urls in (["huggingface.co"], ["https://me:secret@example"], ["none", "https://example"]):
@@ -136,7 +142,7 @@ async def test_when_the_hub_fails_a_peer_that_lies_is_passed_over_for_an_honest_
         await worker.lend_hub_file(FILE, (), job=JOB)
         liar.store._link(FILE.cid, await liar.store.put(noise(len(DATA), seed=2), until_ms=LATER_MS))
         hub.status = 503
-        with pytest.raises(HubFailed, match=r"HTTP 503.*denied access"):
+        with pytest.raises(HubFailed, match=r"denied access.*HTTP 503"):
             await juror.lend_hub_file(FILE, [worker.wire.me], job=JOB)
         for peer in worker, liar:
             peer.grant(FILE.cid, {juror.wire.me}, job=JOB, until_ms=LATER_MS)
@@ -214,3 +220,78 @@ def test_an_operator_is_told_what_gated_models_need(tmp_path, monkeypatch) -> No
     assert allowed_hubs((), gated=True)[0].has_token and not allowed_hubs(())[0].has_token
     with pytest.raises(LocalError, match="not among the allowed ones"):
         allowed_hubs(["none"], gated=True)
+
+
+@pytest.fixture
+def pauses(monkeypatch):
+    """The seconds that each side has waited, without waiting."""
+    taken = {"ours": [], "reference": []}
+
+    async def sleep(seconds):
+        taken["ours"].append(seconds)
+
+    monkeypatch.setattr("cyxnode.node.hub.trio", SimpleNamespace(sleep=sleep))
+    monkeypatch.setattr("cyxnode.node.hub.HUB_PAUSES_S", HUB_PAUSES_S)
+    for module in "huggingface_hub.utils._http", "huggingface_hub.file_download":
+        monkeypatch.setattr(f"{module}.time", SimpleNamespace(sleep=taken["reference"].append))
+    return taken
+
+
+FAULTS = ["408", "429", "500", "502", "503", "504", "drop", "cut", "whole", "unsized", "moved"]
+SCRIPTS = [[one] for one in FAULTS] + [["cut", one] for one in FAULTS] + [["cut"] * 5, ["moved"] * 12, ["502"] * 5]
+
+
+async def test_a_download_survives_what_huggingface_hub_survives(hub, pauses) -> None:
+    """Its two ways of downloading retry on different faults; either counts."""
+    hf = pytest.importorskip("huggingface_hub")
+    url = f"{hub.url}/me/model/resolve/{COMMIT}/model.safetensors"
+    for script in SCRIPTS:
+        pauses["ours"].clear(), pauses["reference"].clear()
+        hub.faults, file = list(script), io.BytesIO()
+        if "cut" in script and set(script).isdisjoint({"500", "502", "503", "504"}):
+            hf.file_download.http_get(url, file, expected_size=len(DATA))
+        else:
+            hub.faults = [fault for fault in script if fault != "cut"]
+            file.write(hf.utils.http_backoff("GET", url).content)
+        assert file.getvalue() == DATA
+        hub.faults = list(script)
+        assert b"".join([piece async for piece in allowed_hubs([hub.url])[0].download(FILE)]) == DATA, script
+        if "cut" not in script:
+            assert pauses["ours"] == pauses["reference"], script
+
+
+@pytest.mark.parametrize(("faults", "said"), [(["502"] * 6, "HTTP 502"), (["429"] * 6, "HTTP 429"), (["403"], "403")])
+async def test_retries_end(hub, pauses, faults, said) -> None:
+    hub.faults = list(faults)
+    with pytest.raises(HubFailed, match=said):
+        await anext(allowed_hubs([hub.url])[0].download(FILE))
+    assert len(pauses["ours"]) == len(faults) - 1
+
+
+async def test_a_busy_hub_is_waited_for_only_if_no_peer_has_the_file(hub, pauses) -> None:
+    async with data_world() as world:
+        juror, worker = await node_with(world, 1, hub.url), await node_with(world, 2, hub.url)
+        hub.faults = ["429"] * 2
+        assert await worker.lend_hub_file(FILE, (), job=JOB) == DATA
+        worker.grant(FILE.cid, {juror.wire.me}, job=JOB, until_ms=LATER_MS)
+        hub.faults = ["429"] * 2
+        assert await juror.lend_hub_file(FILE, [worker.wire.me], job=JOB) == DATA
+    assert pauses["ours"] == [41]
+
+
+def test_a_buyer_reads_headers_and_tensors_through_the_same_faults(hub, pauses, tmp_path, monkeypatch) -> None:
+    hf = pytest.importorskip("huggingface_hub")
+    from cyxnode.frontend.jobs import hub_index
+
+    header = b'{"w":{"dtype":"U8","shape":[999],"data_offsets":[0,999]}}'
+    (tmp_path / "me/model/model.safetensors").write_bytes(len(header).to_bytes(8, "little") + header + DATA[:999])
+    monkeypatch.setattr(hf.constants, "ENDPOINT", hub.url)
+    monkeypatch.setattr(
+        hf.constants, "HUGGINGFACE_CO_URL_TEMPLATE", hub.url + "/{repo_id}/resolve/{revision}/{filename}"
+    )
+    monkeypatch.setattr(hub_index, "HUB_PAUSES_S", (0,) * 5)
+    hub.faulty_methods, hub.faults = ("HEAD", "GET"), ["429", "503", "drop"]
+    tensor = hub_index.read_index("me/model")["w"]
+    for script in SCRIPTS:
+        hub.faults = list(script)
+        assert tensor.download() == DATA[:999], script

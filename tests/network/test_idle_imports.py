@@ -16,9 +16,9 @@ NODE = """
 import json, sys, trio
 import cyxnode.cli.main
 import cyxnode.cli.node.run, cyxnode.client.compose, cyxnode.scheduler.node, cyxnode.executor.worker.runner
-import cyxnode.bootstrap.discovery, cyxnode.cli.models.shelf
-from cyxnode.p2p.cures.quiet import MODULES
-from cyxnode.postponed import is_loaded
+import cyxnode.bootstrap.discovery, cyxnode.cli.models.text
+from cyxnode.p2p.patches.quiet import MODULES
+from cyxnode.common.postponed import is_loaded
 from cyxnode.p2p.transport import Libp2pTransport
 from cyxnode.protocol.envelope.identity import KeyPair
 

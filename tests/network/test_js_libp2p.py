@@ -56,6 +56,7 @@ def prepared() -> Path:
 
 
 @pytest.mark.parametrize("fast", [True, False])
+@pytest.mark.long
 async def test_js_libp2p_takes_part(prepared: Path, fast: bool) -> None:
     node = Libp2pTransport(key(1), fast_gossip=fast)
     heard: list[GossipMessage] = []

@@ -1,12 +1,10 @@
-"""Jurors in real worker processes: they see only what they need, and condemn nobody for another make of machine."""
+"""Jurors in real worker processes: they see only what they need, and reject nobody for another make of machine."""
 
 from __future__ import annotations
 
 import os
 from collections.abc import Collection
-from dataclasses import replace
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 import torch
@@ -16,15 +14,13 @@ from cyxnode.executor.data.columns import Columns
 from cyxnode.executor.device.determinism import Arithmetic
 from cyxnode.ledger.journal import MemoryJournal
 from cyxnode.p2p.store.store import memory_store
-from cyxnode.protocol.contract.accounts import State
-from cyxnode.protocol.contract.statements import Kind
 from cyxnode.protocol.envelope.cid import CHUNK_BYTES, chunks_in
 from cyxnode.protocol.order import as_judged, encode_order
-from cyxnode.protocol.ports.compute import BatchDone, Order, WorkDone
+from cyxnode.protocol.ports.compute import BatchDone, ClaimStatus, Order, WorkDone
 from cyxnode.protocol.ports.machine import Blob, BlobFile
-from cyxnode.scheduler.workshop.drawn_states import DrawnStates
+from cyxnode.scheduler.worker.drawn_states import DrawnStates, discard_drawn_states, drawn_parts
 from cyxnode.simulation.world.clock import VirtualClock
-from process_claims import claimed, shown_by
+from process_claims import shown_by, task_of
 from training_orders import TRAIN, examples, make_order, posted
 from worker_processes import ignore, runner_without_leaks
 
@@ -40,8 +36,11 @@ async def test_one_process_stops_half_way_and_another_judges_it() -> None:
 
         done = await work.work(stop)
         assert 0 < done.units < 8_000 and done.ended == "stopped"
-        claim, contract = claimed(order, done)
-        assert (await runner.judge(order, claim, done.result, contract, shown_by(work))).kind is Kind.RIGHT
+        task = task_of(order, done)
+        assert await work.recheck(task.drawn) == ""
+        found = await runner.judge(order, task, done.result, shown_by(work))
+        assert found.status is ClaimStatus.VALID and found.probe
+        assert (found.probe,) == await work.probes(task.drawn[0], [task.probe_key])
 
 
 async def test_a_state_above_64_mb_crosses_the_pipes_in_pieces_and_is_judged_on_slices(tmp_path: Path) -> None:
@@ -61,8 +60,8 @@ async def test_a_state_above_64_mb_crosses_the_pipes_in_pieces_and_is_judged_on_
 
         done = await work.work(ignore)
         assert isinstance(done.result, memoryview), "a view of a file, not bytes in the node's memory"
-        claim, contract = claimed(order, done)
-        assert (await runner.judge(order, claim, done.result, contract, show)).kind is Kind.RIGHT
+        task = task_of(order, done)
+        assert (await runner.judge(order, task, done.result, show)).status is ClaimStatus.VALID
     state_bytes = 3 * len(done.result)
     assert state_bytes > 64e6 and state_bytes < sum(fetched) < 1.7 * state_bytes
     assert not list((tmp_path / "scratch").iterdir())
@@ -80,24 +79,20 @@ async def test_a_juror_needs_nothing_but_the_stored_copies_of_the_drawn_states(t
     asked, blobs = make_order(large, train=examples(16, 5), epochs=1, learning_rate=1e-4)
     order, clock, sliced = Order(encode_order(asked), blobs), VirtualClock(), []
     store = memory_store(10**9, clock)
-    office = SimpleNamespace(
-        party=SimpleNamespace(journal=MemoryJournal()), data=SimpleNamespace(store=store),
-        kept_until_ms=lambda: clock.unix_ms() + 10**9,
-    )  # fmt: skip
+    journal, job = MemoryJournal(), bytes(32)
     async with runner_without_leaks(scratch=tmp_path / "scratch") as runner:
         async with runner.work(order) as work:
             done = await work.work(ignore)
-            claim, contract = claimed(order, done)
-            copies, room = DrawnStates(office, contract.job), store.room()
-            await copies.save(contract, work.copy)
+            task = task_of(order, done)
+            copies, room = DrawnStates(journal, store, job, bytes(32)), store.room()
+            await copies.save(drawn_parts(task.drawn, done.units), work.copy, clock.unix_ms() + 10**9)
 
         async def show(leaf, parts, slices=b""):
             sliced.append(bool(slices))
             return await shown_by(copies)(leaf, parts, slices)
 
-        assert not copies.missing(contract)
-        assert (await runner.judge(order, claim, done.result, contract, show)).kind is Kind.RIGHT and any(sliced)
-    copies.discard()
+        assert (await runner.judge(order, task, done.result, show)).status is ClaimStatus.VALID and any(sliced)
+    discard_drawn_states(journal, store, job)
     assert store.room() == room
 
 
@@ -122,8 +117,8 @@ async def test_a_juror_has_only_those_examples_brought_that_it_needs(tmp_path: P
     seen = Order(whole.encoded, {**needed, order.train: BlobFile(place, len(data), bring)})
     async with runner_without_leaks() as runner, runner.work(whole) as work:
         done = await work.repeat(2)
-        claim, contract = claimed(whole, done)
-        assert (await runner.judge(seen, claim, done.result, contract, shown_by(work))).kind is Kind.RIGHT
+        task = task_of(whole, done)
+        assert (await runner.judge(seen, task, done.result, shown_by(work))).status is ClaimStatus.VALID
     assert 0 < len(here) < chunks_in(len(data))
 
 
@@ -147,18 +142,17 @@ def trapped() -> Order:
     return posted(make=Overflowing, train=Columns({"x": x, "y": TRAIN["y"]}, as_tuple=True), validation=held_out)
 
 
-async def test_what_machines_compute_differently_condemns_nobody() -> None:
+async def test_what_machines_compute_differently_is_not_rejected() -> None:
     order, ours = trapped(), Arithmetic()
 
     async def judged(arithmetic: Arithmetic, unit: int) -> WorkDone:
-        """Work, and have one that computes otherwise judge it, after an objection to this unit or the last one."""
+        """Work, and have one that computes otherwise judge it, in this unit or the last one."""
         async with runner_without_leaks(arithmetic=arithmetic) as worker, worker.work(order) as work:
             done = await work.work(ignore)
-            claim, contract = claimed(order, done)
-            contract = replace(contract, state=State.OBJECTED, step=unit or done.units)
+            task = task_of(order, done, drawn=(unit or done.units,))
             async with runner_without_leaks(arithmetic=arithmetic.other) as juror:
-                found = await juror.judge(order, claim, done.result, contract, shown_by(work))
-            assert found.kind is Kind.RIGHT, found.reason
+                found = await juror.judge(order, task, done.result, shown_by(work))
+            assert found.status is ClaimStatus.VALID, found.reason
             return done
 
     failing = await judged(ours, 0)

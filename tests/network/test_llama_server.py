@@ -16,9 +16,10 @@ import pytest
 import trio
 
 from cyxnode.executor.backends.server import open_server
-from cyxnode.executor.models.adding import draft_gguf, draft_server, try_draft
+from cyxnode.executor.models.adding import try_draft
+from cyxnode.executor.models.kinds.llama import LlamaSource, draft_gguf
+from cyxnode.executor.models.kinds.server import ServerSource, draft_server
 from cyxnode.executor.models.record import write_record
-from cyxnode.executor.models.sources import LlamaSource, ServerSource
 from cyxnode.executor.text.model import ModelFiles
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import InferTask
@@ -68,6 +69,7 @@ async def answers_at(url: str) -> None:
                 await trio.sleep(0.2)
 
 
+@pytest.mark.long
 async def test_a_server_that_speaks_openais_api_is_served() -> None:
     port = free_port()
     url = f"http://127.0.0.1:{port}/v1"

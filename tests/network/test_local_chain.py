@@ -125,7 +125,7 @@ async def test_a_chain_whose_disk_fails_ends_with_one_local_error(
 
     class BreakDisk:
         def started(self, value: str | None = None) -> None:
-            monkeypatch.setattr("cyxnode.ledger.cluster.store.ClusterStore.put_slot", full)
+            monkeypatch.setattr("cyxnode.ledger.local.store.ChainStore.put_slot", full)
 
     with trio.fail_after(HANG_S), pytest.raises(LocalError, match="data dir: disk full"):
         await serve_chain("127.0.0.1", 0, tmp_path, task_status=BreakDisk())

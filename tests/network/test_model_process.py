@@ -25,7 +25,7 @@ from patience import HANG_S, until
 from small_model import small_model
 from worker_processes import descendants, gone, only_worker, running
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 SHORT, LONG = ask("What is the capital of France?", num_predict=8), ask("Tell me a long story.", num_predict=200)
 
 

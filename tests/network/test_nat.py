@@ -8,7 +8,7 @@ import pytest
 
 from nat_world import NatWorld, peers, why_not
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 RELAY, OTHER_RELAY, PUBLIC, HOME, FAR_HOME = 1, 2, 3, 4, 5
 RELAYS = {
     "relay": ("relay", "11.0.0.1", RELAY, True),
@@ -118,3 +118,19 @@ async def test_a_forwarded_port_is_noticed(world: NatWorld) -> None:
         await join(found, "home")
         await found["home"].until("verdict", "reachable")
         await found["home"].until("relays", lambda count: count == 0)
+
+
+async def test_all_interfaces_means_ipv6_too_where_the_machine_has_it(world: NatWorld) -> None:
+    for name, address in ("relay", "2a00::1"), ("relay", "2a00::11"), ("public", "2a00::3"), ("other", None):
+        world.ipv6(name, address)
+    both, caller = ("relay", "0.0.0.0", RELAY, True), ("public", "::", PUBLIC, False)
+    async with peers(world, both=both, caller=caller, old=("other", "0.0.0.0", OTHER_RELAY, False)) as found:
+        told = {name: await peer("addresses") for name, peer in found.items()}
+        hosts = {name: [one.split("/")[2] for one in addresses] for name, addresses in told.items()}
+        assert hosts["caller"] == ["11.0.0.3", "2a00::3", "127.0.0.1"]
+        assert hosts["old"] == ["11.0.0.2", "127.0.0.1"]
+        assert len(hosts["both"]) == 3, "one address of a /64 is enough"
+        await found["caller"]("learn", RELAY, [told["both"][1]])
+        assert told["both"][1].startswith("/ip6/") and await found["caller"]("ask", RELAY)
+        await found["old"]("learn", PUBLIC, told["caller"][1::-1])
+        assert await found["old"]("ask", PUBLIC)

@@ -19,8 +19,9 @@ with warnings.catch_warnings():
     warnings.simplefilter("ignore")
     from libp2p.host.ping import ID as PING_ID
 
-    from cyxnode.p2p.door import bans, doors
-    from cyxnode.p2p.door.doors import host_of, is_own_machine
+    from cyxnode.p2p.admission import bans
+    from cyxnode.p2p.admission import connection_limits as doors
+    from cyxnode.p2p.admission.connection_limits import host_of, is_own_machine
     from cyxnode.p2p.host import host, resources
     from cyxnode.p2p.streams import inbound
     from cyxnode.p2p.transport import Libp2pTransport

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from cyxnode.p2p.door.deny_list import DenyList
+from cyxnode.p2p.admission.deny_list import DenyList
 from cyxnode.p2p.transport import Libp2pTransport
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import PeerUnreachable

@@ -7,7 +7,7 @@ import pytest
 from cyxnode.p2p.peer_id import peer_id_text
 from cyxnode.protocol.errors import LocalError, PeerUnreachable
 from patience import HANG_S, until
-from transport_world import ECHO, World, echo, key, pair
+from transport_world import ECHO, World, echo, key, libp2p_world, pair
 
 
 async def test_unknown_peers_and_protocols_are_unreachable(world: World) -> None:
@@ -108,3 +108,14 @@ async def test_a_transport_runs_once(world: World) -> None:
     with pytest.raises(LocalError, match="already"):
         async with transport.run():
             pass
+
+
+async def test_a_bootstrap_node_with_several_addresses_is_reached_at_the_one_that_answers() -> None:
+    async with libp2p_world(fast=True) as world:
+        near, far, stranger = [await world.start(number) for number in (1, 2, 3)]
+        stale = stranger.addresses()[0].rsplit("/", 1)[0] + "/" + peer_id_text(far.node_id)
+        with pytest.raises(PeerUnreachable):
+            await near.connect(stale)
+        await near.connect(far.addresses()[0])
+        await near.disconnect(far.node_id)
+        assert await near.connect(stale) == far.node_id and far.node_id in near.connected()

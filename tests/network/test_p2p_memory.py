@@ -11,7 +11,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from cyxnode.p2p.door import doors
+from cyxnode.p2p.admission import connection_limits as doors
 from cyxnode.p2p.limits.transport import BAN_FIRST_MS, GOSSIP_REJECTS_MAX
 from cyxnode.p2p.memory.network import MemoryNetwork, constant_latency
 from cyxnode.p2p.memory.transport import MemoryTransport

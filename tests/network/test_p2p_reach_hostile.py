@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 import trio
 
+from cyxnode.p2p.addresses import parse_address
 from cyxnode.p2p.limits.reach import (
     DIAL_BACK_MAX_BYTES,
     DIAL_BACK_PORTS_MAX,
@@ -18,8 +19,10 @@ from cyxnode.p2p.limits.reach import (
     RELAY_STREAMS,
 )
 from cyxnode.p2p.limits.transport import STREAM_WINDOW_MAX_BYTES, STREAMS_PER_PEER
+from cyxnode.p2p.peer_id import peer_id_text
 from cyxnode.p2p.reach.reachability import ReachVerdict
 from cyxnode.protocol.envelope import codec
+from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import CyxError, PeerUnreachable, Refusal, RemoteError
 from patience import HANG_S, until
 from reach_world import ECHO, kinds, reach_world, through
@@ -31,7 +34,7 @@ with warnings.catch_warnings():
     from multiaddr import Multiaddr
 
     from cyxnode.p2p.host.host import libp2p_id
-    from cyxnode.p2p.reach import dial_back, upgrade
+    from cyxnode.p2p.reach import dial_back, sourced_dial, upgrade
     from cyxnode.p2p.reach.dial_back import DIAL_BACK, Called, CallMe
     from cyxnode.p2p.relay import quota as relay_quota
     from cyxnode.p2p.relay import relay
@@ -262,19 +265,24 @@ async def test_a_target_that_does_not_answer_costs_the_caller_seconds_and_the_re
         await until(lambda: server.figures().reach.circuits == 0)
 
 
-async def test_a_circuit_carries_its_share_and_is_cut(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_circuit_that_is_in_use_goes_on(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(upgrade, "UPGRADE_TRIES_MAX", 0)
-    monkeypatch.setattr(relay, "RELAY_CIRCUIT_MAX_BYTES", 300_000)
+    monkeypatch.setattr(relay, "RELAY_IN_USE_BYTES", 100_000)
     async with reach_world(relays=1, public=1, hidden=1) as ((server,), (one,), (hidden,)):
         one.learn(hidden.node_id, through(hidden))
-        assert await one.request(hidden.node_id, ECHO, bytes(50_000), timeout_s=HANG_S) == bytes(50_000)
-        with pytest.raises(PeerUnreachable):
-            await one.request(hidden.node_id, ECHO, bytes(400_000), timeout_s=HANG_S)
+        assert await one.request(hidden.node_id, ECHO, b"", timeout_s=HANG_S) == b""
+        monkeypatch.setattr(relay, "RELAY_CIRCUIT_S", 2)  # so it ends soon only if its use begins the time anew
+        assert await one.request(hidden.node_id, ECHO, bytes(150_000), timeout_s=HANG_S) == bytes(150_000)
         await until(lambda: server.figures().reach.circuits == 0)
-        assert server.figures().reach.relayed_bytes <= 300_000
-        assert server.figures().reach.relay_refused == {"circuit_bytes": 1}
-        await until(lambda: not kinds(one, hidden) and not kinds(hidden, one))
-        assert await one.request(hidden.node_id, ECHO, b"again", timeout_s=HANG_S) == b"again"
+
+
+async def test_a_relay_that_refuses_is_named_as_the_cause() -> None:
+    async with reach_world(relays=1, public=1, hidden=0) as ((server,), (one,), _):
+        absent = KeyPair.generate().node_id
+        relayed = parse_address(server.addresses()[0]).through(absent)
+        one.learn(absent, [str(relayed), f"/ip4/127.0.0.1/tcp/{sourced_dial.free_port()}/p2p/{peer_id_text(absent)}"])
+        with pytest.raises(PeerUnreachable, match="reached: the relay refused the connection: no reservation; Conn"):
+            await one.request(absent, ECHO, b"", timeout_s=HANG_S)
 
 
 async def test_a_circuit_ends_in_time(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -335,7 +343,7 @@ async def test_calls_come_from_relays_that_we_chose_only() -> None:
         await hidden.connect(stranger.addresses()[0])
         stream = await raw(stranger, hidden, STOP)
         with pytest.raises((PeerUnreachable, RemoteError)):
-            await write_message(stream, called_by(stranger.node_id, 1, 1))
+            await write_message(stream, called_by(stranger.node_id))
             await read_message(stream, StopMessage)
         assert hidden._reaching.circuits._inbound == 0
 
@@ -346,7 +354,7 @@ async def test_a_relay_that_lies_about_the_caller_deceives_nobody() -> None:
 
         async def called(_source: Any, target: Any) -> MuxedStream:
             onward = await books._open_stop(target)
-            await write_message(onward, called_by(framed.node_id, 1, 1))
+            await write_message(onward, called_by(framed.node_id))
             await read_message(onward, StopMessage)
             return onward
 

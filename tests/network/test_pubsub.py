@@ -16,8 +16,6 @@ from websockets.trio.client import ClientConnection, connect
 
 from cyxnode.ledger.client.sender import signature_of
 from cyxnode.ledger.client.transaction import TransactionRefused
-from cyxnode.ledger.cluster.cluster import LocalCluster
-from cyxnode.ledger.cluster.faucet import airdrop, give_tokens
 from cyxnode.ledger.deployment.genesis import ensure_genesis
 from cyxnode.ledger.limits import (
     OUTBOX_MESSAGES_MAX,
@@ -25,6 +23,8 @@ from cyxnode.ledger.limits import (
     SUBSCRIBE_REQUEST_MAX_BYTES,
     SUBSCRIPTIONS_PER_SOCKET_MAX,
 )
+from cyxnode.ledger.local.chain import LocalChain
+from cyxnode.ledger.local.faucet import airdrop, give_tokens
 from cyxnode.ledger.runtime.addresses import CLOCK_SYSVAR, LOCAL_MINT, SLOT_HASHES_SYSVAR, TOKEN_PROGRAM
 from cyxnode.ledger.server.http import open_rpc_listeners, serve_rpc
 from cyxnode.ledger.server.methods import RpcMethods
@@ -39,7 +39,7 @@ BOB = wallet("bob").pubkey()
 class Chain:
     """A cluster whose slots the test ticks, its subscriptions, and the URLs of both ports."""
 
-    def __init__(self, cluster: LocalCluster, subscriptions: Subscriptions, url: str, rpc_url: str) -> None:
+    def __init__(self, cluster: LocalChain, subscriptions: Subscriptions, url: str, rpc_url: str) -> None:
         self.cluster, self.subscriptions, self.url, self.rpc_url = cluster, subscriptions, url, rpc_url
 
     async def forgotten(self) -> None:

@@ -9,16 +9,15 @@ from contextlib import asynccontextmanager
 import pytest
 from torch import nn
 
-from cyxnode.client.jobs.order import Recipe, order_of
 from cyxnode.executor.data.columns import Columns
 from cyxnode.executor.data.shuffle import permutation
 from cyxnode.executor.program import interruption
-from cyxnode.protocol.contract.statements import Kind
+from cyxnode.frontend.jobs.order import Recipe, order_of
 from cyxnode.protocol.errors import DeviceFailed
 from cyxnode.protocol.order import encode_order
-from cyxnode.protocol.ports.compute import Order
+from cyxnode.protocol.ports.compute import ClaimStatus, Order
 from cyxnode.protocol.tree import Part
-from process_claims import claimed, shown_by
+from process_claims import shown_by, task_of
 from training_orders import HELD_OUT, TRAIN, captured, examples, posted, small_module
 from worker_processes import descendants, gone, ignore, runner_without_leaks
 
@@ -62,8 +61,11 @@ async def test_three_ranks_compute_the_bits_of_one_device_and_a_juror_approves()
             assert done == expected and done.units == 12
             assert metrics == pytest.approx(validation, abs=1) and len(metrics) == 14
             assert await work.show(5, Part.SIDES) == masks
-            claim, contract = claimed(order, done)
-            assert (await runner.judge(order, claim, done.result, contract, shown_by(work))).kind is Kind.RIGHT
+            task = task_of(order, done)
+            assert await work.recheck(task.drawn[:1]) == ""
+            found = await runner.judge(order, task, done.result, shown_by(work))
+            assert found.status is ClaimStatus.VALID
+            assert (found.probe,) == await work.probes(task.drawn[0], [task.probe_key])
 
 
 class FailsOnLargeInputs(nn.Linear):
@@ -84,8 +86,8 @@ async def test_a_batch_that_fails_on_another_rank_is_the_orders_fault_and_a_paus
             assert os.readlink(f"/proc/{ranks[1].pid}/ns/net") != os.readlink("/proc/self/ns/net")
             done = await work.work(ignore)
             assert (done.units, done.fault) == (2, True) and "out of bounds" in done.ended
-            claim, contract = claimed(faulty, done)
-            assert (await runner.judge(faulty, claim, done.result, contract, shown_by(work))).kind is Kind.RIGHT
+            task = task_of(faulty, done)
+            assert (await runner.judge(faulty, task, done.result, shown_by(work))).status is ClaimStatus.VALID
         async with on_slots(runner, posted(gpus=2, epochs=10_000), 2) as (work, _):
 
             async def pause(_):

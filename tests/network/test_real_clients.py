@@ -77,6 +77,7 @@ def test_web3_js(chain: dict[str, Any], node: str) -> None:
 
 
 @pytest.mark.parametrize("beside", [0, 1], ids=["the RPC port itself", "the next port"])
+@pytest.mark.long
 def test_kit(chain: dict[str, Any], node: str, beside: int) -> None:
     found = flow(node, str(FLOWS / "kit.mjs"), chain["url"], websocket(chain, beside), chain["mint"])
     assert found["slot"]["slot"] - 1 == found["slot"]["parent"] and found["root"] > 0

@@ -1,4 +1,4 @@
-"""Models on a real shelf: torch in worker processes, a GGUF file in llama.cpp, and a scripted model server."""
+"""Models on a real registry: torch in worker processes, a GGUF file in llama.cpp, and a scripted model server."""
 
 from __future__ import annotations
 
@@ -12,11 +12,14 @@ import pytest
 import trio
 
 from cyxnode.executor.limits import MODEL_CONTEXT_DEFAULT, MODEL_IDLE_MAX_S
-from cyxnode.executor.models.adding import Draft, draft_gguf, draft_ollama, draft_torch, try_draft
+from cyxnode.executor.models.adding import Draft, try_draft
 from cyxnode.executor.models.gguf import read_gguf_header
-from cyxnode.executor.models.record import Shelved, write_record
-from cyxnode.executor.models.shelf import ModelShelf, open_shelf
-from cyxnode.executor.models.sources import LlamaSource, OllamaSource, Source, TorchSource
+from cyxnode.executor.models.kinds.captured import TorchSource, draft_torch
+from cyxnode.executor.models.kinds.llama import LlamaSource, draft_gguf
+from cyxnode.executor.models.kinds.ollama import OllamaSource, draft_ollama
+from cyxnode.executor.models.record import RegisteredModel, write_record
+from cyxnode.executor.models.registry import ModelRegistry, open_registry
+from cyxnode.executor.models.sources import ModelSource
 from cyxnode.executor.worker.runner import open_runner
 from cyxnode.protocol.errors import ExecutionFailed, LocalError, TransientError
 from cyxnode.protocol.inference import Generated, InferTask, ModelKind, TokensGenerated
@@ -30,18 +33,18 @@ PRICE = 2_000
 GIB = 1024**3
 
 
-def stored(folder: Path, draft: Draft) -> Shelved:
+def stored(folder: Path, draft: Draft) -> RegisteredModel:
     return write_record(folder, draft.record, program=draft.program, weights=draft.weights)
 
 
-async def answer(shelf: ModelShelf, task: InferTask) -> Generated:
-    async with shelf.session(shelf.offers()[0].model, task) as session:
+async def answer(registry: ModelRegistry, task: InferTask) -> Generated:
+    async with registry.session(registry.offers()[0].model, task) as session:
         (claim,) = await session.generate(Heard())
     return claim
 
 
-def opened(folder: Path, sources: Mapping[ModelKind, Source], budget: int = GIB):  # type: ignore[no-untyped-def]
-    return open_shelf([folder], sources, budget=budget)
+def opened(folder: Path, sources: Mapping[ModelKind, ModelSource], budget: int = GIB):  # type: ignore[no-untyped-def]
+    return open_registry([folder], sources, budget=budget)
 
 
 # torch
@@ -56,30 +59,30 @@ async def test_weights_of_a_job_are_served_as_they_are(tmp_path: Path) -> None:
         tried = await try_draft(draft, source, said.append)
         assert tried.record.tokens_per_s_micro > 0
         assert "".join(said)
-        shelved = stored(tmp_path / "models", tried)
-        async with opened(tmp_path / "models", {"torch": source}) as shelf:
-            (offer,) = shelf.offers()
+        registered = stored(tmp_path / "models", tried)
+        async with opened(tmp_path / "models", {"torch": source}) as registry:
+            (offer,) = registry.offers()
             assert (offer.name, offer.backend, offer.warm) == ("tiny-lm", runner.execution_class, False)
-            shelf.prepare(offer.model)
+            registry.prepare(offer.model)
             task = ask("A harbour at night", num_predict=12)
-            claim = await answer(shelf, task)
+            claim = await answer(registry, task)
             assert ("A harbour at night" + claim.text) in (EXAMPLES / "tiny_lm.txt").read_text()
-            assert shelf.offers()[0].warm
-            async with shelf.session(shelf.offers()[0].model, task) as session:
+            assert registry.offers()[0].warm
+            async with registry.session(registry.offers()[0].model, task) as session:
                 check = await session.check(replace(claim, trace=b""))
             assert (check.ok, check.trace) == (True, claim.trace)
             with pytest.raises(LocalError, match=r"task\.prompts"):
-                await answer(shelf, ask("x" * 64))
+                await answer(registry, ask("x" * 64))
             # what is loaded is served on, and what the file has become is found out when it is loaded again
-            shelved.weights_path.write_bytes(random_model().weights)
-            await shelf.look()
+            registered.weights_path.write_bytes(random_model().weights)
+            await registry.look()
             with pytest.raises(ExecutionFailed, match="add the model again"):
-                await shelf.unload_idle()
-                await answer(shelf, task)
-            assert shelf.offers() == ()
-            shelved.weights_path.unlink()
-            await shelf.look()
-            assert "No such file" in shelf.why_not(shelf.served[0])
+                await registry.unload_idle()
+                await answer(registry, task)
+            assert registry.offers() == ()
+            registered.weights_path.unlink()
+            await registry.look()
+            assert "No such file" in registry.why_not(registry.served[0])
 
 
 @pytest.mark.slow
@@ -109,34 +112,36 @@ def gguf() -> Path:
 async def test_a_gguf_file_stays_loaded_between_sessions(gguf: Path, tmp_path: Path) -> None:
     draft, source = draft_gguf("smollm2", gguf, PRICE, context=256), LlamaSource()
     assert draft.record.manifest.quantisation == "Q8_0"
-    shelved = stored(tmp_path, draft)
-    size = (await source.look(shelved)).size
+    registered = stored(tmp_path, draft)
+    size = (await source.look(registered)).size
     assert size - 256 * 23_040 == (await trio.Path(gguf).stat()).st_size
-    async with opened(tmp_path, {"gguf": source}, size) as shelf:
+    async with opened(tmp_path, {"gguf": source}, size) as registry:
         task = ask("What is the capital of France?", num_predict=6)
-        first = await answer(shelf, task)
-        loaded = shelf.served[0].loaded
+        first = await answer(registry, task)
+        loaded = registry.served[0].loaded
         assert loaded is not None
         with trio.CancelScope() as scope:
 
             async def emit(_: TokensGenerated) -> None:
                 scope.cancel()
 
-            async with shelf.session(shelf.offers()[0].model, ask("Tell me a long story.", num_predict=100)) as session:
+            async with registry.session(
+                registry.offers()[0].model, ask("Tell me a long story.", num_predict=100)
+            ) as session:
                 await session.generate(emit)
         assert scope.cancelled_caught
-        second = await answer(shelf, task)
+        second = await answer(registry, task)
         assert (second.tokens, second.trace) == (first.tokens, first.trace)
         # sessions of one model take turns
         async with trio.open_nursery() as nursery:
             for _ in range(2):
-                nursery.start_soon(answer, shelf, task)
-        assert shelf.served[0].loaded is loaded
-        assert shelf.offers()[0].tokens_per_s_micro > 0
-    assert shelf.served[0].loaded is None
-    async with opened(tmp_path, {"gguf": source}, size - 1) as shelf:
-        assert shelf.offers() == ()
-        assert "MiB" in shelf.why_not(shelf.served[0])
+                nursery.start_soon(answer, registry, task)
+        assert registry.served[0].loaded is loaded
+        assert registry.offers()[0].tokens_per_s_micro > 0
+    assert registry.served[0].loaded is None
+    async with opened(tmp_path, {"gguf": source}, size - 1) as registry:
+        assert registry.offers() == ()
+        assert "MiB" in registry.why_not(registry.served[0])
 
 
 def test_a_gguf_file_says_what_it_is(gguf: Path, tmp_path: Path) -> None:
@@ -214,66 +219,66 @@ async def test_a_model_server_may_come_and_go(tmp_path: Path) -> None:
         assert (manifest.digest, manifest.quantisation, manifest.context_length) == (DIGEST, "Q4_K_M", 512)
         stored(tmp_path, draft)
         server.loaded = False
-        async with opened(tmp_path, {"ollama": OllamaSource()}) as shelf:
-            (offer,) = shelf.offers()
+        async with opened(tmp_path, {"ollama": OllamaSource()}) as registry:
+            (offer,) = registry.offers()
             assert (offer.name, offer.kind, offer.warm) == ("mine", "ollama", False)
-            assert (await answer(shelf, task)).text == "Good day."
-            assert shelf.offers()[0].warm
+            assert (await answer(registry, task)).text == "Good day."
+            assert registry.offers()[0].warm
             asked = server.requests[-1]
             assert (asked["model"], asked["keep_alive"]) == ("tiny", MODEL_IDLE_MAX_S)
             loading = [one for one in server.requests if not one["prompt"]]
             assert loading[-1]["options"]["num_ctx"] == asked["options"]["num_ctx"] == 512
             # another version is another class: what is loaded in its name is not served in that of the new one
-            before, server.version = shelf.offers()[0], "1.0"
+            before, server.version = registry.offers()[0], "1.0"
             with pytest.raises(TransientError, match="has changed"):
-                await answer(shelf, task)
-            await shelf.look()
-            await shelf.unload_idle()
-            assert shelf.offers()[0].backend != before.backend
-            assert (await answer(shelf, task)).text == "Good day."
+                await answer(registry, task)
+            await registry.look()
+            await registry.unload_idle()
+            assert registry.offers()[0].backend != before.backend
+            assert (await answer(registry, task)).text == "Good day."
             server.models[0]["digest"] = bytes(32).hex()
-            await shelf.look()
-            assert "now a different model" in shelf.why_not(shelf.served[0])
+            await registry.look()
+            assert "now a different model" in registry.why_not(registry.served[0])
             server.models[0]["digest"] = DIGEST.hex()
-            await shelf.look()
+            await registry.look()
             server.tells = False
-            await shelf.look()
-            assert shelf.offers()[0].warm
-            model = shelf.offers()[0].model
+            await registry.look()
+            assert registry.offers()[0].warm
+            model = registry.offers()[0].model
             server.models = []
-            await shelf.look()
-            assert "ollama pull tiny" in shelf.why_not(shelf.served[0])
-    async with opened(tmp_path, {"ollama": OllamaSource()}) as shelf:
-        assert shelf.offers() == ()
-        assert "ollama serve" in shelf.why_not(shelf.served[0])
+            await registry.look()
+            assert "ollama pull tiny" in registry.why_not(registry.served[0])
+    async with opened(tmp_path, {"ollama": OllamaSource()}) as registry:
+        assert registry.offers() == ()
+        assert "ollama serve" in registry.why_not(registry.served[0])
         with pytest.raises(ExecutionFailed, match="currently unavailable"):
-            async with shelf.session(model, task):
+            async with registry.session(model, task):
                 pass
         server.models = [{"model": "tiny:latest", "name": "tiny:latest", "digest": DIGEST.hex()}]
         async with server.listening(int(url.rpartition(":")[2])):
-            await shelf.look()
-            assert (await answer(shelf, task)).text == "Good day."
+            await registry.look()
+            assert (await answer(registry, task)).text == "Good day."
 
 
 async def test_an_unloaded_model_is_loaded_once_and_is_cold_until_then(tmp_path: Path) -> None:
     server, task = Server(), ask("Hello")
     async with server.listening() as url:
         stored(tmp_path, await draft_ollama("mine", url, "tiny", PRICE))
-        async with opened(tmp_path, {"ollama": OllamaSource()}) as shelf:
-            await answer(shelf, task)
+        async with opened(tmp_path, {"ollama": OllamaSource()}) as registry:
+            await answer(registry, task)
             server.loaded, server.requests = False, []
             async with server.disk:
                 with trio.fail_after(HANG_S):
                     async with trio.open_nursery() as impatient:
-                        impatient.start_soon(answer, shelf, task)
+                        impatient.start_soon(answer, registry, task)
                         while not server.requests:  # noqa: ASYNC110
                             await trio.sleep(0.01)
                         impatient.cancel_scope.cancel()
-                await shelf.look()
-                assert server.loaded and not shelf.offers()[0].warm
-            assert (await answer(shelf, task)).text == "Good day."
+                await registry.look()
+                assert server.loaded and not registry.offers()[0].warm
+            assert (await answer(registry, task)).text == "Good day."
             assert [one["prompt"] for one in server.requests] == ["", "Hello"]
-            assert shelf.offers()[0].warm
+            assert registry.offers()[0].warm
 
 
 async def test_a_server_that_cannot_repeat_itself_is_not_for_sale() -> None:

@@ -16,7 +16,7 @@ from cyxnode.executor.device import graphics
 from cyxnode.executor.local_slots import SlotPlan, open_local_slots
 from cyxnode.executor.worker import launch, pool, sandbox
 from cyxnode.executor.worker.budget import HostBudget
-from cyxnode.executor.worker.wire import Lease
+from cyxnode.executor.worker.wire import MemoryLease
 from cyxnode.protocol.errors import ExecutionFailed, LocalError
 from cyxnode.protocol.slots import Placement
 from cyxnode.protocol.tree import Part
@@ -154,7 +154,7 @@ def test_a_sandbox_has_the_device_file_of_its_own_gpu_only(monkeypatch):
 
 def test_slots_share_what_is_free_and_never_more_disk_than_the_limit(tmp_path):
     budget = HostBudget(4 * GB, 2, tmp_path, scratch_bytes=1_000)
-    budget.sessions.append(SimpleNamespace(alive=True, lease=Lease(GB)))
+    budget.sessions.append(SimpleNamespace(alive=True, lease=MemoryLease(GB)))
     assert (budget.share_bytes(9 * GB), budget.share_bytes(GB)) == (2 * GB, GB)
     with budget.scratch_quota("cpu0", tmp_path / "a") as first:
         with budget.scratch_quota("cpu1", tmp_path / "b") as second:

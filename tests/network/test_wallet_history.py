@@ -15,9 +15,9 @@ from cyxnode.ledger.client.http import open_http_rpc
 from cyxnode.ledger.client.json_rpc import JsonRpc
 from cyxnode.ledger.client.ledger import LedgerClient
 from cyxnode.ledger.client.sender import sign
-from cyxnode.ledger.cluster.cluster import LocalCluster
-from cyxnode.ledger.contracts.instructions import Encoder
+from cyxnode.ledger.contracts.instructions import InstructionEncoder
 from cyxnode.ledger.contracts.layout import LOCAL_PROGRAM_ID
+from cyxnode.ledger.local.chain import LocalChain
 from cyxnode.ledger.runtime.addresses import LOCAL_MINT
 from cyxnode.ledger.server.http import open_rpc_listeners, serve_rpc
 from cyxnode.ledger.server.methods import RpcMethods
@@ -25,22 +25,18 @@ from cyxnode.ledger.wallet.faucet import request_tokens, transfer_tokens
 from cyxnode.ledger.wallet.history import Entry, read_history
 from cyxnode.ledger.wallet.movements import ContractHistory
 from cyxnode.protocol.contract import instructions as ix
-from cyxnode.protocol.contract.accounts import Contract, Terms
-from cyxnode.protocol.contract.statements import Kind, award_message, job_id, pool_id, verdict_message
+from cyxnode.protocol.contract.accounts import Contract
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.units import Lamports, MicroCyx, base58
+from ledger_town import BUYER, WORKER
+from ledger_town import Town as Parties
 from ledger_world import CYX, SOL, founded, open_ledger
-
-POOL = pool_id("float32")
-KEYS = [KeyPair(bytes([number]) * 32) for number in range(1, 10)]
-BUYER, WORKER = KEYS[:2]
-BY_ID = {key.node_id: key for key in KEYS}
 
 
 class Town:
     """A chain, and who reads of it over HTTP."""
 
-    def __init__(self, cluster: LocalCluster, rpc: JsonRpc) -> None:
+    def __init__(self, cluster: LocalChain, rpc: JsonRpc) -> None:
         self.cluster, self.rpc = cluster, rpc
         self.reader = LedgerClient(rpc, BUYER, LOCAL_PROGRAM_ID)
 
@@ -48,26 +44,25 @@ class Town:
         config = await LedgerClient(self.rpc, KeyPair.generate(), LOCAL_PROGRAM_ID).config()
         return await read_history(ContractHistory(self.rpc, LOCAL_PROGRAM_ID), address, config, **{"limit": 50, **page})
 
-    async def ended_job(self, kind: Kind = Kind.RIGHT) -> Contract:
-        """A job that seven jurors were drawn for, and that ended with this verdict of three of them."""
-        ledgers = [await open_ledger(self.rpc, key, stake=300 * CYX, pools=(POOL,)) for key in KEYS]
-        buyer, worker, *_ = ledgers
-        terms = Terms(
-            1, POOL, b"s" * 32, MicroCyx(50 * CYX), MicroCyx(50_000), 10, 8_000, 1_000, self.cluster.slot + 99
-        )
-        genesis = (await buyer.config()).genesis
-        award = BUYER.sign(award_message(genesis, LOCAL_PROGRAM_ID, BUYER.node_id, WORKER.node_id, terms))
-        job = job_id(BUYER.node_id, 1)
-        await worker.submit(ix.Start(BUYER.node_id, terms, award))
-        await worker.submit(ix.Claim(job, 10, False, b"d" * 32))
-        await worker.submit(ix.Seat(job))
-        contract = await buyer.contract(job)
-        assert contract is not None
-        message = verdict_message(genesis, LOCAL_PROGRAM_ID, contract, kind)
-        signed = tuple((juror, BY_ID[juror].sign(message)) for juror in contract.jury[:3])
-        paid = ix.Judge(job, kind, signed), ix.Accept(job, 10, BUYER.sign(message))
-        await worker.submit(*(paid if kind is Kind.RIGHT else [ix.JudgeInconclusive(job, signed)]), ix.Finish(job))
-        return contract
+    async def ended_job(self) -> Contract:
+        """A job with a replaced claim, a paid one, and one that is open when the worker closes."""
+        parties = await Parties.open(self.cluster, self.rpc)
+        job = (await parties.start()).job
+        await parties.claim(job, seat=False)
+        await parties.judge(await parties.claim(job))
+        await parties.buyer.submit(ix.Notice(job))
+        await parties.claim(job, 1, seat=False)
+        await parties.worker.submit(ix.Close(job))
+        closed = await parties.buyer.contract(job)
+        await parties.buyer.submit(ix.Release(job))
+        return closed
+
+    async def check_sums(self, *owners: bytes) -> None:
+        for owner in (*owners, (await self.reader.config()).treasury):
+            purse, entries = await self.reader.purse(owner), await self.history(owner)
+            moved = [one for entry in entries for one in entry.moved]
+            assert (sum(one.purse for one in moved), sum(one.stake for one in moved)) == (purse.balance, purse.stake)
+            assert sum(entry.lamports for entry in entries) == (await self.reader.wallet(owner)).lamports
 
 
 @pytest.fixture
@@ -94,40 +89,41 @@ def told(entries: list[Entry]) -> list[str]:
     return [line for entry in reversed(entries) for line in entry.what]
 
 
+async def amounts(town: Town, owner: bytes) -> list[str]:
+    return [one.text for entry in reversed(await town.history(owner)) for one in entry.moved if one.text]
+
+
 async def test_each_party_reads_what_became_of_a_job(town: Town) -> None:
     contract = await town.ended_job()
-    name = f"job {base58(contract.job)}"
-    end = [
-        f"jurors found {name} RIGHT",
-        f"the buyer accepted {name}",
-        f"finished {name}: all amounts owed were paid",
+    assert told(await town.history(contract.signers[0]))[-1] == f"jurors approved a claim of job {base58(contract.job)}"
+    assert await amounts(town, contract.signers[0]) == ["earned 0.050000 CYX as a juror"]
+    assert await amounts(town, BUYER.node_id) == [
+        "locked 50.000000 CYX for the price and jurors' fees",
+        "paid 20.000000 CYX, and 30.000000 CYX were refunded",
     ]
-    bought, worked, judged = [await town.history(key) for key in (BUYER.node_id, WORKER.node_id, contract.jury[0])]
-    assert told(bought)[-4:] == [f"a worker started {name} for 50.000000 CYX", *end]
-    assert told(worked)[-6:] == [
-        f"started {name} for 50.000000 CYX",
-        f"claimed 10 units of {name}",
-        f"selected the jurors of {name}",
-        *end,
+    locked = "locked {} CYX of the stake as a deposit".format
+    lost = "lost the deposit of {} CYX for a claim that was not approved".format
+    assert await amounts(town, WORKER.node_id) == [
+        locked("6.866666"),
+        f"{lost('6.866666')}, and {locked('6.866666')}",
+        "earned 18.000000 CYX as the worker",
+        locked("1.866666"),
+        lost("1.866666"),
     ]
-    assert told(judged)[-5:] == ["staked 300.000000 CYX", "checked in as a juror for a day", *end]
-    for entries, key in ((bought, BUYER.node_id), (worked, WORKER.node_id)):
-        assert all(not entry.error and entry.unix_s for entry in entries)
-        assert sum(entry.lamports for entry in entries) == (await town.reader.wallet(key)).lamports
-    assert bought[0].fee == 0 < worked[0].fee
-    assert [entries[0].moved[0].text for entries in (bought, worked, judged)] == [
-        "paid 50.000000 CYX, and 0.250000 CYX were refunded",
-        "earned 45.000000 CYX as the worker",
-        "earned 0.050000 CYX as a juror",
-    ]
-    for entries, key in ((bought, BUYER.node_id), (worked, WORKER.node_id), (judged, contract.jury[0])):
-        purse, moved = await town.reader.purse(key), [one for entry in entries for one in entry.moved]
-        assert (sum(one.purse for one in moved), sum(one.stake for one in moved)) == (purse.balance, purse.stake)
+    await town.check_sums(BUYER.node_id, WORKER.node_id, contract.signers[0])
 
 
-async def test_an_inconclusive_verdict_is_named(town: Town) -> None:
-    name = f"job {base58((await town.ended_job(Kind.INCONCLUSIVE)).job)}"
-    assert told(await town.history(WORKER.node_id))[-2] == f"jurors found {name} INCONCLUSIVE: no stake is slashed"
+async def test_acceptances_unverified_claims_and_shortfalls_add_up(town: Town) -> None:
+    parties = await Parties.open(town.cluster, town.rpc)
+    cheap, unverified = await parties.start(price=300_000), await parties.start(2, min_jury=0)
+    await parties.judge(await parties.claim(cheap.job, 1))
+    await parties.accept(await parties.claim(cheap.job, seat=False), 6)
+    await parties.accept(cheap, 7)
+    await parties.claim(unverified.job, seat=False)
+    assert "because the jurors' fees exceeded the price" in (await amounts(town, WORKER.node_id))[1]
+    await town.check_sums(WORKER.node_id)
+    await parties.accept(await parties.claim(cheap.job, 3), 10)
+    assert "depends on the size of the jury" in (await amounts(town, WORKER.node_id))[-1]
 
 
 async def test_purse_and_wallet_are_told_apart(town: Town) -> None:
@@ -157,7 +153,7 @@ async def test_money_that_others_send_is_found_although_they_do_not_name_the_wal
 
 async def test_pages_join_without_gap_or_repetition(town: Town) -> None:
     contract = await town.ended_job()
-    for address in (contract.requester, contract.jury[0]):
+    for address in (contract.requester, contract.signers[0]):
         whole = [entry.signature for entry in await town.history(address)]
         pages: list[str] = []
         while page := await town.history(address, limit=2, before=pages[-1] if pages else None):
@@ -169,7 +165,7 @@ async def test_pages_join_without_gap_or_repetition(town: Town) -> None:
 async def test_a_failed_transaction_says_why(town: Town) -> None:
     await open_ledger(town.rpc, BUYER)
     signer, program = Keypair.from_seed(BUYER.seed), Pubkey.from_bytes(LOCAL_PROGRAM_ID)
-    encoder = Encoder(program, BUYER.node_id, await town.reader.config())
+    encoder = InstructionEncoder(program, BUYER.node_id, await town.reader.config())
     gift = transfer(TransferParams(from_pubkey=signer.pubkey(), to_pubkey=program, lamports=99 * SOL))
     for instructions in (encoder.encode([ix.Stake(-CYX)]), [gift]):
         town.cluster.advance(town.cluster.unix_s + 1)

@@ -246,6 +246,7 @@ trio.run(main)
         pytest.param("none", signal.SIGINT, marks=pytest.mark.long),
     ],
 )
+@pytest.mark.long
 async def test_workers_die_with_their_parent(sandbox: Sandbox, number: signal.Signals) -> None:
     script = PARENT.format(tests=os.path.dirname(os.path.dirname(__file__)), sandbox=sandbox)
     parent = subprocess.Popen(  # noqa: ASYNC220
@@ -329,7 +330,7 @@ for path in ("/usr/x", "/app/cyxnode/executor/x", sys.prefix + "/x", "/x"):
     except OSError:
         continue
     sys.exit(path)
-assert sorted(os.listdir("/app/cyxnode")) == "__init__.py constraints.txt executor hints.py install.py protocol".split()
+assert sorted(os.listdir("/app/cyxnode")) == "__init__.py common constraints.txt executor install.py protocol".split()
 assert os.getuid() == 65534
 assert len([name for name in os.listdir("/proc") if name.isdigit()]) <= 2
 print(sorted(os.environ))

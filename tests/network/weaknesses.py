@@ -8,8 +8,8 @@ from typing import Any
 
 import trio
 
-from cyxnode.p2p.cures import cures as hardening
 from cyxnode.p2p.host.host import libp2p_id
+from cyxnode.p2p.patches import install as hardening
 from cyxnode.p2p.transport import Libp2pTransport
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.units import NodeId

@@ -17,8 +17,8 @@ from trio.testing import MockClock
 from cyxnode.ledger.client.rpc import Blockhash, TransactionFault, TransactionStatus
 from cyxnode.ledger.client.sender import send_and_confirm, signature_of
 from cyxnode.ledger.client.transaction import TransactionRefused
-from cyxnode.ledger.cluster.cluster import LocalCluster
 from cyxnode.ledger.limits import BLOCKHASHES_MAX
+from cyxnode.ledger.local.chain import LocalChain
 from cyxnode.ledger.server.direct import DirectRpc
 from cyxnode.protocol.errors import ChainUnreachable
 from ledger_world import SOL, START_S, lamports_of, make_cluster, wallet
@@ -34,7 +34,7 @@ OUTAGE_MAX_S = 12.0
 class FaultyLine(DirectRpc):
     """Two servers behind one URL, reached over a line that `draw` makes lose, delay and repeat."""
 
-    def __init__(self, cluster: LocalCluster, nursery: trio.Nursery, draw: random.Random) -> None:
+    def __init__(self, cluster: LocalChain, nursery: trio.Nursery, draw: random.Random) -> None:
         super().__init__(cluster)
         self.cluster, self._nursery, self._draw = cluster, nursery, draw
         self._loss = draw.choice([0.0, 0.1, 0.4])
@@ -83,7 +83,7 @@ class FaultyLine(DirectRpc):
         return found if found is not None and found.slot <= seen else None
 
 
-async def fast_slots(cluster: LocalCluster) -> None:
+async def fast_slots(cluster: LocalChain) -> None:
     while True:
         await trio.sleep(FAST_SLOT_S)
         cluster.advance(START_S)

@@ -13,17 +13,17 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from contract_model.chain import CYX
-from cyxnode.protocol.contract.accounts import Contract, Purse, State
-from cyxnode.protocol.contract.money import laid
+from contract_model.chain import CONFIG, CYX
+from cyxnode.protocol.contract.accounts import Contract, Purse
+from cyxnode.protocol.contract.money import largest_deposit
 from cyxnode.protocol.contract.statements import job_id
 from cyxnode.protocol.envelope.envelope import Signed
 from cyxnode.protocol.evidence.ranking import ranked, terms_of
 from cyxnode.protocol.limits.trade import AWARDS_AT_ONCE_MAX, PURSES_READ_AT_ONCE, VOID_SLOTS
 from cyxnode.protocol.messages.trade import Bid, NoBid, Reason
 from cyxnode.protocol.units import MicroCyx, NodeId
-from cyxnode.scheduler.sale.bidders import Bidders
-from cyxnode.scheduler.sale.buyer import Buyer, Effect, PublishAward, ReadPurse, Unsold
+from cyxnode.scheduler.buyer.auction.auction import Auction, Effect, PublishAward, ReadPurse, Unsold
+from cyxnode.scheduler.buyer.auction.bids import BidBook
 from sale_world import announce
 
 ME = NodeId(b"B" * 32)
@@ -42,7 +42,7 @@ class SaleMachine(RuleBasedStateMachine):
         self.awards: list[PublishAward] = []
         self.reading: list[NodeId] = []
         self.purses: dict[NodeId, Purse | None] = {}
-        self.state = Buyer(Bidders(JOB, announce()), 1_000, 0)
+        self.state = Auction(BidBook(JOB, announce(), CONFIG), 1_000, 0)
         self.tell()
 
     @property
@@ -58,7 +58,7 @@ class SaleMachine(RuleBasedStateMachine):
             assert self.state.outcome is before and not effects
         self.follow(effects)
         outcome = self.state.outcome
-        if before is None and isinstance(outcome, Unsold) and "used up" not in outcome.why:
+        if before is None and isinstance(outcome, Unsold):
             assert all(self.state.slot > award.terms.last_slot + VOID_SLOTS for award in self.awards)
 
     def follow(self, effects: list[Effect]) -> None:
@@ -77,7 +77,7 @@ class SaleMachine(RuleBasedStateMachine):
         assert tuple(order) == award.bids and order[award.turn].sender == award.worker
         bid, purse = order[award.turn].message, self.purses[award.worker]
         assert purse is not None and purse.done >= bid.done
-        assert purse.free_stake >= laid(award.terms)
+        assert purse.free_stake >= largest_deposit(award.terms, CONFIG)
         assert award.terms == terms_of(announce(), bid, self.state.slot)
 
     @rule(node=NODES, price=st.integers(1, 12), done=st.sampled_from([0, 5_000 * CYX]))
@@ -89,7 +89,7 @@ class SaleMachine(RuleBasedStateMachine):
     def declines(self, node: NodeId) -> None:
         self.tell(self.state.hear_no_bid, node, NoBid(job=JOB, reason=Reason.BUSY, hint=""))
 
-    @rule(data=st.data(), done=st.sampled_from([0, 5_000 * CYX]), stake=st.integers(0, 20), shows=st.booleans())
+    @rule(data=st.data(), done=st.sampled_from([0, 5_000 * CYX]), stake=st.integers(0, 8), shows=st.booleans())
     def answers(self, data: st.DataObject, done: int, stake: int, shows: bool) -> None:
         if self.reading:
             node = data.draw(st.sampled_from(self.reading))
@@ -111,11 +111,7 @@ class SaleMachine(RuleBasedStateMachine):
         valid = [award for award in self.awards if self.slot <= award.terms.last_slot]
         if valid and data.draw(st.integers(0, 4)) == 0:
             award = data.draw(st.sampled_from(valid))
-            nothing = bytes(32)
-            contract = Contract(
-                JOB, ME, award.worker, award.terms, State.WORKING, 0, 0, False, nothing, 0, 0, 0, nothing, 0,
-                MicroCyx(0), (), (), (),
-            )  # fmt: skip
+            contract = Contract(job=JOB, requester=ME, worker=award.worker, terms=award.terms, started_slot=self.slot)
             self.tell(self.state.see_chain, self.slot, contract, 1)
 
     @rule(behind=st.integers(0, 5))

@@ -1,6 +1,6 @@
 """Ways to meet each precondition of the program, by its code."""
 
-from . import accounts, contracts, purses, verdicts
+from . import accounts, contracts, juries, purses
 from .table import TABLE
 
-__all__ = ["TABLE", "accounts", "contracts", "purses", "verdicts"]
+__all__ = ["TABLE", "accounts", "contracts", "juries", "purses"]

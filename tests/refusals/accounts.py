@@ -22,7 +22,7 @@ from refusals.table import DEPOSIT, Attempt, other, own, refuses, send
 
 @refuses(100)
 def _(world: World) -> None:
-    send(world, world.buyer, Instruction(PROGRAM, b"\x12", []))
+    send(world, world.buyer, Instruction(PROGRAM, b"\x1b", []))
 
 
 @refuses(101)
@@ -32,7 +32,7 @@ def _(world: World) -> None:
 
 @refuses(102)
 def _(world: World) -> None:
-    send(world, world.buyer, Instruction(PROGRAM, b"\x0c", [AccountMeta(Pubkey.new_unique(), False, False)] * 21))
+    send(world, world.buyer, Instruction(PROGRAM, b"\x15", [AccountMeta(Pubkey.new_unique(), False, False)] * 21))
 
 
 @refuses(104)
@@ -141,6 +141,11 @@ def _(world: World) -> None:
 @refuses(123, -1)
 def _(world: World) -> None:
     world.send([initialisation(world, place_stake=2**63 // 10_000 + 1)], [world.admin])
+
+
+@refuses(129, -1)
+def _(world: World) -> None:
+    world.send([initialisation(world, deposit_divisor=0)], [world.admin])
 
 
 @refuses(124, -1)

@@ -1,17 +1,16 @@
-"""What is refused of contracts: starts, claims, objections, ends."""
+"""What is refused of contracts: starts, claims, acceptances, notices, ends."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
-from solders.instruction import Instruction
 from solders.pubkey import Pubkey
 
 from contract_world import HOUR, PROGRAM, SOL, World
 from cyxnode.ledger.contracts import layout
 from cyxnode.protocol.contract import instructions as ix
-from cyxnode.protocol.contract.statements import Kind
-from cyxnode.protocol.units import JobId, Lamports, MicroCyx
+from cyxnode.protocol.contract.accounts import Contract
+from cyxnode.protocol.units import Lamports, MicroCyx
 from refusals.table import JOB, Attempt, other, own, refuses, send
 
 # start
@@ -29,8 +28,10 @@ def _terms(**changes: object) -> Attempt:
 refuses(201)(_terms(number=0))
 refuses(203)(_terms(units=0))
 refuses(204)(_terms(memory_mb=0))
-refuses(205)(_terms(slots=0))
-refuses(205)(_terms(slots=6_480_001))
+refuses(210)(_terms(judging_slots=0))
+refuses(210)(_terms(judging_slots=6_480_001))
+refuses(211)(_terms(instalment=11))
+refuses(212)(_terms(min_jury=8))
 refuses(207)(_terms(price=2**63 // 10_000 + 1))
 refuses(207)(_terms(fee=2**63 // 10_000 + 1))
 
@@ -72,116 +73,95 @@ def _(world: World) -> None:
 # contracts
 
 
+Move = Callable[[World, Contract], ix.Instruction]
+
+
+def _by(who: str, prepare: str, move: Move) -> Attempt:
+    return lambda world: world.submit(getattr(world, who), move(world, getattr(world, prepare)()))
+
+
+def _claim(units: int, number: int = 1) -> Move:
+    return lambda _, contract: ix.Claim(contract.job, number, units, bytes(32))
+
+
+def _plain(kind: type[ix.Seat | ix.Notice | ix.Close | ix.Release]) -> Move:
+    return lambda _, contract: kind(contract.job)
+
+
+def _accept(units: int) -> Move:
+    return lambda world, contract: world.acceptance(contract, units)
+
+
+for _move in (_claim(1), _accept(1)):
+    refuses(222)(_by("buyer", "started", _move))
+refuses(222, 3)(_by("buyer", "seated", World.approval))
+refuses(223)(_by("worker", "started", _plain(ix.Notice)))
+refuses(223)(_by("worker", "closed", _plain(ix.Release)))
+for _move in (_claim(0), _claim(5), _accept(11)):
+    refuses(224)(_by("worker", "started", _move))
+for _move in (_claim(1), _accept(1), _plain(ix.Close)):
+    refuses(228)(_by("worker", "closed", _move))
+refuses(228)(_by("buyer", "closed", _plain(ix.Notice)))
+refuses(229)(_by("worker", "started", _plain(ix.Seat)))
+refuses(229, 3)(_by("worker", "paid", lambda _, contract: ix.Judge(contract.job, ())))
+refuses(230)(_by("worker", "claimed", _claim(1, number=1)))
+refuses(230)(_by("worker", "claimed", _claim(1, number=3)))
+refuses(233)(_by("buyer", "started", _plain(ix.Close)))
+refuses(235)(_by("buyer", "started", _plain(ix.Release)))
+refuses(236)(_by("treasury", "started", _plain(ix.Close)))
+refuses(239)(_by("worker", "started", _accept(0)))
+refuses(239)(_by("worker", "claimed", _accept(3)))
+refuses(239, 3)(_by("worker", "paid", _accept(4)))
+
+
 @refuses(220)
 def _(world: World) -> None:
-    made = own(world, ix.Finish(world.started().job))
-    send(world, world.buyer, other(made, 0, Pubkey.new_unique()))
-
-
-@refuses(221)
-def _(world: World) -> None:
-    contract = world.claimed()
-    world.submit(world.worker, ix.Claim(contract.job, 1, False, bytes(32)))
-
-
-@refuses(221)
-def _(world: World) -> None:
-    world.submit(world.worker, ix.Redraw(world.started().job))
-
-
-@refuses(221, 7)
-def _(world: World) -> None:
-    contract = world.seated()
-    world.submit(world.buyer, ix.Object(contract.job, 1))
-
-
-@refuses(221, 7)
-def _(world: World) -> None:
-    contract = world.carried()
-    world.submit(world.worker, world.verdict(contract, Kind.RIGHT))
-
-
-@refuses(221, 14)
-def _(world: World) -> None:
-    contract = world.objected()
-    world.submit(world.worker, world.acceptance(contract))
-
-
-@refuses(221, 3)
-def _(world: World) -> None:
-    world.submit(world.worker, ix.Seat(world.started().job))
-
-
-def _as_buyer(wish: Callable[[World, JobId], ix.Instruction], prepare: str) -> Attempt:
-    return lambda world: world.submit(world.buyer, wish(world, getattr(world, prepare)().job))
-
-
-refuses(222)(_as_buyer(lambda _, job: ix.Claim(job, 1, False, bytes(32)), "started"))
-refuses(222)(_as_buyer(lambda world, _: world.acceptance(world.contract()), "started"))
-refuses(222, 7)(_as_buyer(lambda _, job: ix.Redraw(job), "seated"))
-
-
-@refuses(223, 7)
-def _(world: World) -> None:
-    contract = world.carried()
-    made = own(world, ix.Object(contract.job, 1))
-    worker = other(made, 0, Pubkey(world.worker.node_id))
-    send(world, world.worker, worker)
-
-
-@refuses(223, 14)
-def _(world: World) -> None:
-    world.submit(world.worker, ix.Redraw(world.objected().job))
+    send(world, world.buyer, other(own(world, ix.Notice(world.started().job)), 1, Pubkey.new_unique()))
 
 
 @refuses(224)
 def _(world: World) -> None:
-    world.submit(world.worker, ix.Claim(world.started().job, 11, False, bytes(32)))
+    """A conversation has no claims."""
+    world.claimed(world.started(instalment=0), 1)
 
 
 @refuses(224)
 def _(world: World) -> None:
-    world.submit(world.worker, ix.Claim(world.started().job, 10, True, bytes(32)))
-
-
-@refuses(224)
-def _(world: World) -> None:
-    world.submit(world.worker, world.acceptance(world.started(), 11))
-
-
-@refuses(225)
-def _(world: World) -> None:
-    made = own(world, ix.Claim(world.started().job, 1, False, bytes(32)), world.worker)
-    send(world, world.worker, Instruction(PROGRAM, b"\x06\x02" + bytes(made.data[2:]), made.accounts))
-
-
-@refuses(226, 7)
-def _(world: World) -> None:
-    world.submit(world.buyer, ix.Object(world.carried().job, 0))
-
-
-@refuses(226, 7)
-def _(world: World) -> None:
-    world.submit(world.buyer, ix.Object(world.carried().job, 11))
-
-
-@refuses(227)
-def _(world: World) -> None:
+    """Within an instalment, but beyond the units that are left."""
     contract = world.started()
-    world.advance(slots=HOUR + 1_500 - 1)
-    world.submit(world.buyer, ix.Finish(contract.job))
+    world.submit(world.worker, world.acceptance(contract, 7))
+    world.claimed(contract, 4)
 
 
-@refuses(227, 7)
+def _noticed(world: World, contract: Contract) -> Contract:
+    world.submit(world.buyer, ix.Notice(contract.job))
+    return contract
+
+
+@refuses(231, 3)
 def _(world: World) -> None:
-    contract = world.carried()
-    world.advance(slots=108_000 - 1)
-    world.submit(world.worker, ix.Finish(contract.job))
+    world.claimed(world.paid(_noticed(world, world.started())))
 
 
-@refuses(227, 14)
+@refuses(231)
 def _(world: World) -> None:
-    contract = world.carried()
-    world.submit(world.buyer, ix.Object(contract.job, 1))
-    world.advance(slots=216_000 - 1)
-    world.submit(world.worker, ix.Finish(contract.job))
+    world.claimed(world.claimed(world.claimed(_noticed(world, world.started()))))
+
+
+@refuses(232)
+def _(world: World) -> None:
+    _noticed(world, _noticed(world, world.started()))
+
+
+@refuses(234)
+def _(world: World) -> None:
+    contract = _noticed(world, world.started())
+    world.advance(slots=1_500 - 1)
+    world.submit(world.buyer, ix.Close(contract.job))
+
+
+@refuses(234)
+def _(world: World) -> None:
+    contract = _noticed(world, world.claimed())
+    world.advance(slots=HOUR // 2 - 1)
+    world.submit(world.buyer, ix.Close(contract.job))

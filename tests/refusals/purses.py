@@ -5,7 +5,7 @@ from __future__ import annotations
 from solders.instruction import Instruction
 from solders.pubkey import Pubkey
 
-from contract_world import CYX, MEMORY_MB, POOL, PROGRAM, SOL, World, keys
+from contract_world import CLAIM_DEPOSIT, CYX, MEMORY_MB, POOL, PROGRAM, SOL, World, keys
 from cyxnode.ledger.contracts import layout
 from cyxnode.ledger.contracts.instructions import deposit
 from cyxnode.protocol.contract import instructions as ix
@@ -88,14 +88,7 @@ def _(world: World) -> None:
 
 @refuses(163)
 def _(world: World) -> None:
-    world.submit(world.worker, world.award(world.terms(price=MicroCyx(1_000 * CYX - 250_000 + 1))))
-
-
-@refuses(163, 7)
-def _(world: World) -> None:
-    contract = world.carried()
-    world.submit(world.buyer, ix.Withdraw(MicroCyx(world.purse(world.buyer).balance - 10_250_000 + 1), Lamports(0)))
-    world.submit(world.buyer, ix.Object(contract.job, 1))
+    world.submit(world.worker, world.award(world.terms(price=MicroCyx(1_000 * CYX + 1))))
 
 
 @refuses(164)
@@ -105,8 +98,8 @@ def _(world: World) -> None:
 
 @refuses(165)
 def _(world: World) -> None:
-    world.started()
-    world.submit(world.worker, ix.Stake(-2_000 * CYX + 50_250_000 - 1))
+    world.claimed()
+    world.submit(world.worker, ix.Stake(-2_000 * CYX + CLAIM_DEPOSIT - 1))
 
 
 @refuses(165)
@@ -117,13 +110,13 @@ def _(world: World) -> None:
 
 @refuses(165)
 def _(world: World) -> None:
-    poor = world.add("poor", stake=50_250_000 - 1)
-    world.submit(poor, world.award(world.terms(), poor))
+    world.submit(world.worker, ix.Stake(-2_000 * CYX + CLAIM_DEPOSIT - 1))
+    world.claimed()
 
 
 @refuses(165, 3)
 def _(world: World) -> None:
-    """Its places bind more than the fine has left of its stake."""
+    """Its places bind more than a fine of an earlier release has left of its stake."""
     juror = world.jurors[0]
     world.patch(layout.purse_address(PROGRAM, juror.node_id), 48, (100 * CYX - 1).to_bytes(8, "little"))
     world.submit(juror, ix.CheckIn(POOL, MEMORY_MB))
@@ -163,8 +156,8 @@ def _(world: World) -> None:
 def _(world: World) -> None:
     """As if nobody had ever checked in, so that no jurors could be drawn."""
     contract = world.started()
-    made = own(world, ix.Claim(contract.job, 10, False, bytes(32)), world.worker)
-    send(world, world.worker, other(made, 2, Pubkey.new_unique()))
+    made = own(world, world.claim(contract), world.worker)
+    send(world, world.worker, other(made, 5, Pubkey.new_unique()))
 
 
 @refuses(181, 1)

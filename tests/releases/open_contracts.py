@@ -16,9 +16,10 @@ from unittest.mock import patch
 import trio
 from trio.testing import MockClock
 
-from cyxnode.ledger.cluster.cluster import LocalCluster
+from cyxnode.ledger.deployment.genesis import ensure_genesis
 from cyxnode.ledger.journal import LevelJournal
-from cyxnode.p2p.store.shelves import Memory
+from cyxnode.ledger.local.chain import LocalChain
+from cyxnode.p2p.store.backends import MemoryStorage
 from cyxnode.p2p.store.store import BlobStore
 from cyxnode.simulation.world import world as world_module
 from cyxnode.simulation.world.world import BALANCE, STAKE, open_world
@@ -34,13 +35,17 @@ MOMENTS = {"working": "started", "claimed": "claimed", "judging": "juror "}
 @asynccontextmanager
 async def stored_world(folder, *, fund):
     """A running world on the chain, journals and blobs in `folder`, and its buyer, who is not started yet."""
-    with patch.object(world_module, "LocalCluster", partial(LocalCluster, path=folder / "chain")), ExitStack() as stack:
+    with patch.object(world_module, "LocalChain", partial(LocalChain, path=folder / "chain")), ExitStack() as stack:
+        if not fund:  # a stored chain keeps its own timeouts
+            stack.enter_context(
+                patch.object(world_module, "found_chain", lambda _, cluster, __: ensure_genesis(cluster))
+            )
         async with open_world(PLAN) as world:
             stack.callback(world.cluster.close)
             peers = [world.new_peer(name, MACHINE, micro_cyx=STAKE * fund) for name in NODES]
             buyer, shelves = world.new_peer("buyer", micro_cyx=BALANCE * fund), {}
             for peer in (*peers, buyer):
-                shelf = shelves[peer.name] = Memory()
+                shelf = shelves[peer.name] = MemoryStorage()
                 for path in (folder / peer.name / "blobs").glob("*"):
                     shelf.write(path.name, 0, path.read_bytes())
                 peer.store = BlobStore(shelf, STORE_BYTES, peer.clock)

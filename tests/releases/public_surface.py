@@ -18,11 +18,11 @@ import trio
 
 import cyxnode
 from cyxnode.cli.main import cli
-from cyxnode.cli.node.metrics import METRICS
-from cyxnode.client.jobs.aliases import SYNONYMS
 from cyxnode.dashboard.status import Status
 from cyxnode.dashboard.web import dashboard_routes
+from cyxnode.frontend.jobs.aliases import SYNONYMS
 from cyxnode.gateway.app import gateway
+from cyxnode.node.metrics import METRICS
 
 Parameter = inspect.Parameter
 PUBLIC_DUNDERS = {f"__{name}__" for name in ("enter", "exit", "aenter", "aexit", "iter", "aiter", "call", "getitem")}
@@ -34,7 +34,7 @@ class Surface(dict):
 
     def __init__(self):
         self._add_command("command cyxnode", cli)
-        exported = {name: getattr(cyxnode, name) for name in cyxnode.__all__}
+        exported = {name: getattr(cyxnode, name) for name in cyxnode.__all__ if name not in cyxnode._RETURNED}
         self._described = set()
         for name, one in exported.items():
             self._add_callable(f"python cyxnode.{name}", one)
@@ -47,7 +47,7 @@ class Surface(dict):
                     "exit code": getattr(one, "exit_code", None),
                 }
                 self[f"python cyxnode.{name} > is caught as"] = caught
-        for name in cyxnode._HOMES.keys() - exported:  # importable for annotations
+        for name in cyxnode._RETURNED:
             self[f"import cyxnode.{name}"] = {}
             self._add_result(getattr(cyxnode, name))
         self.update({f"job setting {alias}": {"stands for": setting} for alias, setting in SYNONYMS.items()})

@@ -5,8 +5,8 @@ import sys
 from hashlib import sha256
 from pathlib import Path
 
-from cyxnode.ledger.cluster.store import CHAIN_FORMAT
 from cyxnode.ledger.deployment.founding import program_elf
+from cyxnode.ledger.local.store import CHAIN_FORMAT
 from cyxnode.protocol.envelope.envelope import PROTOCOL_VERSION
 from protocol_vectors import message_types_digest, vectors_path
 from releases import open_contracts, public_surface, stored_home

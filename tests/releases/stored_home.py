@@ -8,6 +8,9 @@ own output, apart from the keys in `without`. From the day in `until` on, the ri
 Checks with `opened_at` resume a whole network with an open contract. Its signed invite names ports and its nodes forget
 a result after seven days, so they run in a network namespace of their own, with the clock set to that Unix time.
 
+`checks.json` never changes. Where an upgrade has to change an output, `upgrade.json` says why, and has the new `values`
+by their path or the `newest` entry of a history.
+
 `stored.tar.gz` holds `home/` and the files that the checks name. The release wrote it with CYXNODE_HOME set to
 /proc/self/cwd/home. All keys in it were made for these tests and hold play money only.
 """
@@ -22,7 +25,9 @@ import tempfile
 import time
 from contextlib import ExitStack, chdir, closing
 from datetime import date
+from functools import reduce
 from hashlib import sha256
+from operator import getitem
 from pathlib import Path
 from unittest.mock import patch
 
@@ -30,7 +35,8 @@ import httpx
 import pytest
 
 import commands
-from cyxnode.ledger.journal import LevelJournal
+from archives import DATA_ONLY
+from cyxnode.ledger.identity_journal import open_node_journal
 from cyxnode.protocol import stored
 from cyxnode.scheduler.peers.known import PREFIX, KnownPeer
 from patience import HANG_S
@@ -103,7 +109,7 @@ class StoredHome:
         if "bootstrap" in self.urls:
             return
         for path in self.home.glob("*/journal"):
-            with closing(LevelJournal(path)) as journal:
+            with closing(open_node_journal(path)) as journal:
                 for key, value in list(journal.items(PREFIX)):
                     assert PREFIX + stored.decode(value, KnownPeer, "a known peer").node == key
                     journal.put(key, b"")
@@ -137,7 +143,7 @@ def _digest(data):
 
 def unpack(release, folder):
     with tarfile.open(release / "stored.tar.gz") as archive:
-        archive.extractall(folder, filter="data")
+        archive.extractall(folder, **DATA_ONLY)
 
 
 def outcomes(release, checks, folder):
@@ -158,6 +164,19 @@ def _outcomes_here(release, checks, folder):
     with chdir(folder), ExitStack() as stack:
         home = StoredHome(folder, checks.get("gateway_key", ""), stack, isolated="opened_at" in checks)
         return [(check, home.outcome(check)) for stage in checks["stages"] for check in stage]
+
+
+def expected_outputs(release):
+    """By check: what the release gave, with the changes that its `upgrade.json` lists."""
+    stages, upgrade = json.loads((release / "checks.json").read_text())["stages"], release / "upgrade.json"
+    expected = {check["what"]: check["gives"] for stage in stages for check in stage}
+    for what, change in (json.loads(upgrade.read_text()) if upgrade.exists() else {}).items():
+        if "newest" in change:
+            expected[what] = [change["newest"], *expected[what][:-1]]
+        for path, value in change.get("values", {}).items():
+            *parents, key = (int(part) if part.isdigit() else part for part in path.split("."))
+            reduce(getitem, parents, expected[what])[key] = value
+    return expected
 
 
 def without_new_keys(now, recorded):

@@ -1,8 +1,9 @@
-"""`chain deploy --upgrade` on a release's network: stakes and open contracts survive it, and the contracts finish."""
+"""An upgrade keeps balances and stakes, pays a release's approved contracts, and refunds its other open ones."""
 
 import json
 import os
 import tarfile
+from collections import Counter
 from contextlib import closing
 from functools import partial
 from pathlib import Path
@@ -10,86 +11,180 @@ from pathlib import Path
 import pytest
 import trio
 from solders.pubkey import Pubkey
-from trio.testing import MockClock
 
+from archives import DATA_ONLY
 from commands import in_process
-from cyxnode.ledger.cluster.cluster import LocalCluster
-from cyxnode.ledger.contracts.layout import CONTRACT_BYTES, LOCAL_PROGRAM_ID
-from cyxnode.ledger.deployment.deploy import program_data
+from cyxnode.cli.chain.chain import QUICK
+from cyxnode.cli.network.deploying import deployment_plan
+from cyxnode.cli.network.state import NetworkFolder
+from cyxnode.ledger.client.ledger import LedgerClient
+from cyxnode.ledger.contracts.former import is_former
+from cyxnode.ledger.contracts.layout import CONTRACT_TAG, LOCAL_PROGRAM_ID, PURSE_TAG, purse_address
 from cyxnode.ledger.deployment.founding import program_elf
+from cyxnode.ledger.deployment.genesis import ensure_genesis
 from cyxnode.ledger.deployment.network import DeploymentPlan, deploy_network
-from cyxnode.ledger.runtime.addresses import TOKEN_PROGRAM, local_keypair
+from cyxnode.ledger.local.chain import LocalChain
+from cyxnode.ledger.private.chain import open_private_chain
+from cyxnode.ledger.private.quotas import MemberLimits
+from cyxnode.ledger.runtime.addresses import local_keypair
 from cyxnode.ledger.server.direct import DirectRpc
 from cyxnode.ledger.server.http import open_rpc_listeners, serve_http
-from cyxnode.protocol.evidence.receipt import open_receipt, verify_receipt
-from cyxnode.scheduler.chronicle.phases import JobPhase
+from cyxnode.ledger.wallet.history import read_history
+from cyxnode.ledger.wallet.movements import ContractHistory
+from cyxnode.protocol.contract.accounts import Waits
+from cyxnode.protocol.contract.instructions import Release
+from cyxnode.protocol.contract.statements import job_id
+from cyxnode.protocol.errors import LocalError
+from cyxnode.protocol.limits.job import WORKER_LAMPORTS
 from endpoint_world import connect, public_chain
-from releases.open_contracts import ARCHIVE, MOMENTS
-from releases.test_open_contracts import resume
+from ledger_town import BUYER, WORKER
 
 pytestmark = pytest.mark.slow
-PROGRAM = Pubkey.from_bytes(LOCAL_PROGRAM_ID)
-ARCHIVES = pytest.mark.parametrize("archive", [Path(__file__).parent / "156f1690" / ARCHIVE], ids=["156f1690"])
-"""Of the releases whose Solana program is not today's."""
+HERE, PROGRAM = Path(__file__).parent, Pubkey.from_bytes(LOCAL_PROGRAM_ID)
+APPROVED = 969_006  # nine of ten units, and three fees
+CONVERTED_COSTS = {
+    "accept": 400_002,
+    **dict.fromkeys(["claim accept", "claim RIGHT", "claim RIGHT accept", "claim RIGHT object"], APPROVED),
+    **dict.fromkeys(["claim RIGHT object RIGHT", "claim RIGHT object INCONCLUSIVE"], APPROVED),
+}
 
 
-def money(cluster):
-    accounts = cluster.program_accounts(LOCAL_PROGRAM_ID) + cluster.program_accounts(bytes(TOKEN_PROGRAM))
-    return {address: (one.lamports, bytes(one.data)) for address, one in accounts}
-
-
-async def upgrade(folder, behavior, deploy):
-    """The stored chain is opened without its own upgrade at start-up, so `deploy` has to do it."""
-    with closing(LocalCluster(os.urandom, now_unix_s=0, path=folder / "chain")) as cluster:
-        before = money(cluster)
-        assert any(len(data) == CONTRACT_BYTES for _, data in before.values())
-        assert not (await program_data(DirectRpc(cluster), PROGRAM)).holds(program_elf())
-        async with public_chain(behavior, cluster) as endpoint:
-            await deploy(endpoint)
-        assert (await program_data(DirectRpc(cluster), PROGRAM)).holds(program_elf())
-        assert money(cluster) == before
+class Killed(Exception):
+    pass
 
 
 def unpack(archive, folder):
-    with tarfile.open(archive) as opened:
-        opened.extractall(folder, filter="data")
+    with tarfile.open(HERE / archive) as opened:
+        opened.extractall(folder, **DATA_ONLY)
 
 
-@pytest.mark.parametrize("moment", MOMENTS)
-@ARCHIVES
-def test_an_open_contract_ends_after_an_upgrade_through_a_public_endpoint(archive, moment, tmp_path):
-    async def deploy(endpoint):
-        plan = DeploymentPlan(endpoint.cluster.faucet, local_keypair("contracts"), program_elf(), upgrade=True)
-        await deploy_network(connect(endpoint), plan, warn=print)
-
-    unpack(archive, tmp_path)
-    folder, clock = tmp_path / moment, MockClock(autojump_threshold=0)
-    trio.run(upgrade, folder, "public,slot-ms=400", deploy, clock=MockClock(autojump_threshold=0))
-    clock.jump(float((folder / "time_s").read_text()) + 120)
-    result, gains = trio.run(resume, folder, clock=clock)
-
-    if moment == "claimed":  # in a format that no juror can judge any more
-        assert (result.phase, set(gains.values())) == (JobPhase.FAILED, {0}), "refunded, and nobody is slashed"
-        return
-    expected = json.loads((tmp_path / "expected.json").read_text())
-    assert (result.phase, result.result.hex()) == (JobPhase.SETTLED, expected["result"])
-    assert verify_receipt(result.receipt) and result.receipt["job"] == expected["receipt"]["job"]
-    contract = open_receipt(result.receipt).contract
-    assert gains[contract.worker] == expected["receipt"]["paid"]["worker"]
-    assert min(gain for node, gain in gains.items() if node != contract.requester) == 0, "nobody is slashed"
+def open_chain(folder):
+    """Without the upgrade at start-up."""
+    return closing(LocalChain(os.urandom, now_unix_s=0, path=folder / "chain"))
 
 
-@ARCHIVES
-async def test_the_command_upgrades_only_when_asked_to(archive, tmp_path):
+def former_count(cluster, program=LOCAL_PROGRAM_ID):
+    return sum(is_former(one.data) for _, one in cluster.program_accounts(program))
+
+
+async def purses(cluster, program=LOCAL_PROGRAM_ID):
+    ledger = LedgerClient(DirectRpc(cluster), BUYER, program)
+    owners = [one.data[8:40] for _, one in cluster.program_accounts(program) if one.data[0] == PURSE_TAG]
+    return {owner: await ledger.purse(owner) for owner in owners}
+
+
+@pytest.fixture
+def endings(tmp_path):
+    """What each finished contract of `85a2388e/record_endings.py` has cost."""
+    unpack("85a2388e/endings.tar.xz", tmp_path)
+    return json.loads((tmp_path / "finished.json").read_text())
+
+
+async def check_converted(cluster, endings, before):
+    buyer, after = LedgerClient(DirectRpc(cluster), BUYER, LOCAL_PROGRAM_ID), await purses(cluster)
+    contracts = sorted(await buyer.contracts(BUYER.node_id), key=lambda one: one.terms.number)
+    assert all(one.closed for one in contracts)
+    assert {name: one.spent for name, one in zip(endings, contracts, strict=True) if one.spent} == CONVERTED_COSTS
+    assert {key: (one.stake, 0) for key, one in before.items()} == {
+        key: (one.stake, one.at_risk) for key, one in after.items()
+    }
+    assert after[BUYER.node_id].balance == 10**9 - sum(endings.values()) - sum(CONVERTED_COSTS.values())
+
+
+async def test_a_local_chain_that_is_killed_among_its_conversions_finishes_them(endings, tmp_path):
+    def kill_halfway(record):
+        if former_count(cluster) == len(endings) // 2:
+            raise Killed
+
+    with open_chain(tmp_path) as cluster:
+        before, cluster.after_transaction = await purses(cluster), kill_halfway
+        with pytest.raises(Killed):
+            await ensure_genesis(cluster)
+    with open_chain(tmp_path) as cluster:
+        with pytest.raises(LocalError, match="chain deploy --upgrade"):
+            await LedgerClient(DirectRpc(cluster), BUYER, LOCAL_PROGRAM_ID).contracts(BUYER.node_id)
+        await ensure_genesis(cluster)
+        await check_converted(cluster, endings, before)
+        count = cluster.transaction_count
+        await ensure_genesis(cluster, waits=Waits(judging=QUICK.judging))  # an old Config keeps its own
+        assert cluster.transaction_count == count
+
+
+async def test_releasing_converted_contracts_costs_their_buyer_no_sol(endings, tmp_path):
+    def lamports():
+        """The buyer's wallet and purse, and what it has lent to contracts."""
+        own = (BUYER.node_id, bytes(purse_address(Pubkey(LOCAL_PROGRAM_ID), BUYER.node_id)))
+        lent = [one for _, one in cluster.program_accounts(LOCAL_PROGRAM_ID) if one.data[0] == CONTRACT_TAG]
+        return sum(one.lamports for one in (*map(cluster.account, own), *lent))
+
+    with open_chain(tmp_path) as cluster:
+        before, buyer = lamports(), LedgerClient(DirectRpc(cluster), BUYER, LOCAL_PROGRAM_ID)
+        await ensure_genesis(cluster)
+        for contract in await buyer.contracts(BUYER.node_id):
+            await buyer.submit(Release(contract.job))
+        assert before - lamports() == len(CONVERTED_COSTS) * WORKER_LAMPORTS
+
+
+async def test_every_ending_is_rebuilt_and_explained_from_the_history(endings, tmp_path):
+    with open_chain(tmp_path) as cluster:
+        await ensure_genesis(cluster)
+        rpc = DirectRpc(cluster)
+        buyer, history = LedgerClient(rpc, BUYER, LOCAL_PROGRAM_ID), ContractHistory(rpc, LOCAL_PROGRAM_ID)
+        jobs = {name: job_id(BUYER.node_id, number) for number, name in enumerate(endings, 1)}
+        former = {name: await buyer.former_contract(job) for name, job in jobs.items()}
+        assert {name: one.spent for name, one in former.items()} == endings
+        paid, refunded = former["claim RIGHT"], former["claim FALSE"]
+        assert (paid.closed, paid.paid_units, paid.result, len(paid.signers)) == (True, 9, b"d" * 32, 3)
+        assert (paid.terms.price, paid.terms.work_price, paid.worker) == (1_250_007, 1_000_007, WORKER.node_id)
+        assert (refunded.paid_units, refunded.result, refunded.signers) == (0, bytes(32), ())
+        assert await buyer.former_contract(job_id(BUYER.node_id, 99)) is None
+        for owner, purse in (await purses(cluster)).items():
+            entries, total = await read_history(history, owner, await buyer.config(), limit=500), Counter()
+            for moved in (one for entry in entries for one in entry.moved):
+                total.update(purse=moved.purse, stake=moved.stake, locked=moved.locked, unknown=not moved.known)
+            assert total == Counter(purse=purse.balance, stake=purse.stake)
+            assert not any("later version" in line or "too little" in line for one in entries for line in one.what)
+
+
+async def test_an_endpoint_that_lists_nothing_is_named_and_another_finishes_the_job(endings, tmp_path, autojump_clock):
+    with open_chain(tmp_path) as cluster:
+        before, warnings = await purses(cluster), []
+        plan = DeploymentPlan(cluster.faucet, local_keypair("contracts"), program_elf(), upgrade=True)
+        async with public_chain("commitment,no-program-accounts", cluster) as endpoint:
+            await deploy_network(connect(endpoint), plan, warn=warnings.append)
+        assert "getProgramAccounts" in warnings[0] and former_count(cluster) == len(endings)
+        async with public_chain("public,slot-ms=400", cluster) as endpoint:
+            await deploy_network(connect(endpoint), plan, warn=print)
+        await check_converted(cluster, endings, before)
+
+
+async def test_a_private_chain_pays_its_approved_contract_when_it_restarts(tmp_path, autojump_clock):
+    unpack("85a2388e/stored.tar.gz", tmp_path)
+    folder = NetworkFolder.of(tmp_path / "home")
+    plan, program = deployment_plan(folder), folder.key("program").node_id
+    with open_chain(folder.path) as cluster:
+        before = await purses(cluster, program)
+        assert former_count(cluster, program) == 1
+    listeners, _ = await open_rpc_listeners("127.0.0.1", 0)
+    async with open_private_chain(folder.path, plan, MemberLimits(), "token", listeners) as cluster:
+        after = await purses(cluster, program)
+        assert former_count(cluster, program) == 0
+    [worker] = [key for key, one in before.items() if one.at_risk]
+    assert after[worker].balance > before[worker].balance and after[worker].stake == before[worker].stake
+    assert sum(after[key].balance - one.balance for key, one in before.items()) == before[worker].at_risk
+
+
+async def test_the_command_upgrades_only_when_asked_to(tmp_path):
     for name in ("faucet", "contracts"):
         (tmp_path / f"{name}.json").write_text(local_keypair(name).to_json())
         (tmp_path / f"{name}.json").chmod(0o600)
-
-    async def deploy(endpoint):
-        listeners, port = await open_rpc_listeners("127.0.0.1", 0)
-        keys = ("--payer", str(tmp_path / "faucet.json"), "--program-key", str(tmp_path / "contracts.json"))
-        command = partial(in_process, tmp_path, "chain", "deploy", "--rpc", f"http://127.0.0.1:{port}", *keys, "--json")
-        async with trio.open_nursery() as nursery:
+    unpack("156f1690/open-contracts.tar.xz", tmp_path)
+    listeners, port = await open_rpc_listeners("127.0.0.1", 0)
+    keys = ("--payer", str(tmp_path / "faucet.json"), "--program-key", str(tmp_path / "contracts.json"))
+    command = partial(in_process, tmp_path, "chain", "deploy", "--rpc", f"http://127.0.0.1:{port}", *keys, "--json")
+    with open_chain(tmp_path / "claimed") as cluster:
+        assert former_count(cluster) == 1
+        async with public_chain("commitment,slot-ms=50", cluster) as endpoint, trio.open_nursery() as nursery:
             nursery.start_soon(serve_http, endpoint.post, listeners, None, trio.lowlevel.checkpoint)
             refused = await trio.to_thread.run_sync(command)
             upgraded = await trio.to_thread.run_sync(command, "--upgrade")
@@ -97,6 +192,4 @@ async def test_the_command_upgrades_only_when_asked_to(archive, tmp_path):
         assert (refused.returncode, upgraded.returncode) == (2, 0), upgraded.stderr
         assert "add --upgrade" in refused.stderr
         assert json.loads(upgraded.stdout)["initialised"] == "before"
-
-    unpack(archive, tmp_path)
-    await upgrade(tmp_path / "claimed", "commitment,slot-ms=50", deploy)
+        assert former_count(cluster) == 0

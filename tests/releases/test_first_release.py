@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import tarfile
 from base64 import b64decode, b64encode
 from contextlib import closing
@@ -13,30 +14,33 @@ import pytest
 import trio
 
 import commands
+from archives import DATA_ONLY
 from cyxnode.client.profile import load_key
 from cyxnode.client.requester.book import open_book
 from cyxnode.client.requester.summary import summarise
-from cyxnode.compat import journal as journal_migration
-from cyxnode.compat.chain import migrate_chain
-from cyxnode.compat.escrow import LOCAL_PROGRAM
-from cyxnode.executor.models.record import read_shelf, remove_record
+from cyxnode.compat.models import read_migrated
+from cyxnode.executor.models.record import NOT_CONVERTED, read_registry, remove_record
+from cyxnode.ledger import journal_migration
+from cyxnode.ledger.client.first_program import LOCAL_PROGRAM
 from cyxnode.ledger.client.ledger import LedgerClient
 from cyxnode.ledger.client.token import read_token_account
-from cyxnode.ledger.cluster.cluster import LocalCluster
 from cyxnode.ledger.contracts.layout import LOCAL_PROGRAM_ID
+from cyxnode.ledger.deployment.first_release import migrate_chain
 from cyxnode.ledger.deployment.founding import program_elf
 from cyxnode.ledger.deployment.genesis import ensure_genesis
 from cyxnode.ledger.deployment.network import DeploymentPlan, deploy_network
 from cyxnode.ledger.journal import LevelJournal
+from cyxnode.ledger.local.chain import LocalChain
 from cyxnode.ledger.runtime.addresses import LOCAL_MINT, TOKEN_PROGRAM, local_keypair
 from cyxnode.ledger.server.direct import DirectRpc
+from cyxnode.node.models import open_models
 from cyxnode.protocol import stored
 from cyxnode.protocol.contract.instructions import Deposit, Stake, Withdraw
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.evidence.frozen import receipt1
 from cyxnode.protocol.evidence.receipt import load_receipt, verify_receipt
 from cyxnode.protocol.units import base58
-from cyxnode.scheduler.chronicle import facts
+from cyxnode.scheduler.contract import events as facts
 from cyxnode.scheduler.peers.known import PREFIX, KnownPeer
 from releases.stored_home import unpack
 
@@ -46,13 +50,23 @@ RELEASE = Path(__file__).parent / "145b2eb"
 @pytest.fixture
 def home(tmp_path):
     with tarfile.open(RELEASE / "interrupted.tar.xz") as archive:
-        archive.extractall(tmp_path, filter="data")
+        archive.extractall(tmp_path, **DATA_ONLY)
     return tmp_path / "home"
 
 
 @pytest.fixture
 def expected(home):
     return json.loads((home.parent / "expected.json").read_text())
+
+
+def listed_in_a_copy(home):
+    """Listing would move the LevelDB to SQLite."""
+    copy = home.parent / "copy"
+    shutil.copytree(home / "requester" / "journal", copy / "requester" / "journal")
+    for path in (home / "requester").iterdir():
+        if path.name != "journal":
+            (copy / "requester" / path.name).symlink_to(path)
+    return json.loads(json.dumps(listed(copy)).replace(str(copy), str(home)))
 
 
 def listed(home, name="requester"):
@@ -66,7 +80,7 @@ def raw_records(path):
 
 
 def open_chain(home):
-    return closing(LocalCluster(os.urandom, now_unix_s=0, path=home / "chain"))
+    return closing(LocalChain(os.urandom, now_unix_s=0, path=home / "chain"))
 
 
 def test_every_job_is_listed_as_that_release_listed_it(home, expected):
@@ -80,7 +94,7 @@ def test_every_job_is_listed_as_that_release_listed_it(home, expected):
 
 @pytest.mark.parametrize("stamp", [None, b"2"])
 def test_a_journal_that_a_later_release_has_added_to_keeps_the_jobs_of_both(home, stamp):
-    before, path = listed(home), home / "requester" / "journal"
+    before, path = listed_in_a_copy(home), home / "requester" / "journal"
     placed = facts.Placed(kind="train", what="work_seconds", price_limit=7, results="")
     with closing(plyvel.DB(str(path))) as database:
         database.put(journal_migration.record_key(9, 1), stored.encode(facts.Record(1, placed)))
@@ -95,7 +109,7 @@ def test_a_journal_that_a_later_release_has_added_to_keeps_the_jobs_of_both(home
 
 def test_a_migration_that_is_killed_loses_no_record_and_runs_again(home, monkeypatch):
     path = home / "requester" / "journal"
-    jobs, before = listed(home), raw_records(path)
+    jobs, before = listed_in_a_copy(home), raw_records(path)
     with monkeypatch.context() as patch:
         patch.setattr(journal_migration, "archived_record", lambda job: 1 / 0)
         with pytest.raises(ZeroDivisionError):
@@ -152,8 +166,9 @@ def test_gguf_and_ollama_models_keep_their_ids_and_a_moved_file_is_found(home):
     ids = {path.stem for path in (home / "models").iterdir()}
     (home / "files").mkdir()
     (home / "files" / "smol.gguf").touch()
+    assert {fault.reason for fault in read_registry([home / "models"])[1]} == {NOT_CONVERTED}
     for _ in ("migrated", "read again"):
-        (served, smol), faults = read_shelf([home / "models"])
+        (served, smol), faults = read_migrated([home / "models"])
         assert ({served.short_id, smol.short_id}, faults) == (ids, ())
         assert (smol.record.price, smol.files) == (3000, (home.resolve() / "files" / "smol.gguf",))
         assert (served.record.price, served.record.server_model) == (1, "smollm2:135m")
@@ -161,12 +176,23 @@ def test_gguf_and_ollama_models_keep_their_ids_and_a_moved_file_is_found(home):
     assert not list((home / "models").iterdir())
 
 
+def test_a_starting_node_converts_the_old_models(home):
+    folder = home / "models"
+    next(path for path in folder.glob("*.json") if b'"ollama"' in path.read_bytes()).unlink()  # it would be contacted
+
+    async def start():
+        async with open_models(object(), [folder], budget=1) as registry:  # no torch model needs the runner
+            return [one.registered.record.price for one in registry.served], registry.faults
+
+    assert trio.run(start) == ([3000], ())
+
+
 def test_a_model_that_cannot_be_converted_says_why_and_stays_untouched(tmp_path):
     unpack(RELEASE, tmp_path)
     folder = tmp_path / "home" / "models"
     next(folder.glob("*.graph")).write_text("{}")
     before = {path: path.read_bytes() for path in folder.iterdir()}
-    models, (fault,) = read_shelf([folder])
+    models, (fault,) = read_migrated([folder])
     assert not models and ".graph or " in fault.reason
     assert {path: path.read_bytes() for path in folder.iterdir()} == before
 

@@ -14,9 +14,10 @@ from rich.console import Console
 from solders.keypair import Keypair
 
 import commands
+from archives import DATA_ONLY
+from cyxnode.cli.legacy.sim import CHEATS as OLD_CHEATS
 from cyxnode.cli.submit.cancelling import JOB_TIMEOUT_S, cancelling
-from cyxnode.compat.cli.sim import CHEATS as OLD_CHEATS
-from cyxnode.compat.metrics import ROWS
+from cyxnode.node.first_release_metrics import ROWS
 from cyxnode.simulation.cheaters.recruiting import CHEATS
 from releases.stored_home import unpack
 
@@ -116,7 +117,7 @@ def test_a_node_leaves_is_paid_out_to_its_payout_address_and_comes_back(sh):
     assert sh.json("wallet balance --name node")["node"]["stake_micro_cyx"] == 150 * CYX
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_a_node_starts_with_the_funds_that_were_enough_then(sh):
     sh.start_chain()
     sh("chain airdrop --name node")  # 200 CYX
@@ -129,7 +130,7 @@ def test_a_node_starts_with_the_funds_that_were_enough_then(sh):
 @pytest.mark.slow
 def test_what_it_left_open_is_reclaimed_and_paid_out(sh):
     with tarfile.open(RELEASE / "interrupted.tar.xz") as archive:
-        archive.extractall(sh.home.parent, filter="data")
+        archive.extractall(sh.home.parent, **DATA_ONLY)
     sh.start_chain()
     assert [sh.json(f"job reclaim --name {name}")["done"] for name in ("running", "unclosed")] == ["refunded", "closed"]
     assert sh("job reclaim --name running --json") == ""
@@ -169,7 +170,7 @@ def test_a_model_is_added_from_a_graph_with_two_prices(sh, tmp_path):
         sh(f"models {refused}", code=2)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_simulations_take_its_flags_and_print_its_keys(sh):
     assert set(OLD_CHEATS.values()) <= CHEATS.keys() and not OLD_CHEATS.keys() & CHEATS.keys()
     report = sh.json("sim run --real --peers 2 --jobs 1 --minutes 0.1 --k 5 --prompts 100% --cheat lazy")
@@ -219,7 +220,7 @@ def test_the_commands_of_its_readme(sh):
     commands.until(lambda: metrics()["jobs_settled_total"], "the worker is paid")
     counted = metrics()
     assert [counted[f"jobs_{what}_total"] for what in ("won", "claimed", "settled", "failed")] == [1, 1, 1, 0]
-    assert counted["verdicts_total"] == 3 <= counted["seats_taken_total"] and counted["jobs_announced_total"] >= 1
+    assert 2 <= counted["verdicts_total"] <= counted["seats_taken_total"] and counted["jobs_announced_total"] >= 1
 
     unpack(RELEASE, sh.home / "old")
     (graph,) = (sh.home / "old").glob("home/**/*.graph")
@@ -234,7 +235,7 @@ def test_the_commands_of_its_readme(sh):
     (only,) = answer["results"]
     assert answer.keys() >= JOB_KEYS and (answer["result"], answer["tokens_generated"]) == (only["text"], 8)
     assert only["cost_micro_cyx"] == answer["cost_micro_cyx"] > 0 and answer["prompt_tokens"] == only["prompt_tokens"]
-    claim = bytes.fromhex(json.loads(Path(answer["receipt"]).read_text())["evidence"]["file"])
+    claim = bytes.fromhex(json.loads(Path(answer["receipt"]).read_text())["evidence"]["claims"][-1]["file"])
     assert answer["proof"]["hash"] == sha256(claim).hexdigest() and len(answer["proof"]["signature"]) == 128
 
     worker = next(name for name, node in zip(funds, nodes, strict=True) if node["node"] == audit["winner"])

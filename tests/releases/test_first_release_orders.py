@@ -6,7 +6,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from cyxnode.client.requester.orders import read_order
+from cyxnode.frontend.request import prepare_request
 from releases.stored_home import unpack
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::UserWarning")]
@@ -20,8 +20,8 @@ job = {budget_cyx = 1.5, device = "any", region = 5, unsandboxed_ok = true, wait
 
 def test_a_text_is_cut_into_the_same_number_of_windows(tmp_path):
     unpack(Path(__file__).parent / "145b2eb", tmp_path)
-    wish, _ = read_order(tmp_path / "orders" / "letters.toml", None, None)
-    assert (wish.what, wish.budget) == ("training of 27 steps", 5_000_000)
+    wish = prepare_request(tmp_path / "orders" / "letters.toml")
+    assert (wish.what, wish.terms.budget) == ("training of 27 steps", 5_000_000)
 
 
 @pytest.mark.parametrize("dtype", ["uint8", "bool"])
@@ -32,5 +32,5 @@ def test_tokens_may_have_any_integer_type_and_settings_any_form(dtype, tmp_path)
     tokens = np.arange(90).reshape(30, 3) % 2
     np.savez(tmp_path / "data.npz", x=tokens.astype(dtype), y=tokens.astype("int32"))
     (tmp_path / "order.toml").write_text(ORDER)
-    wish, _ = read_order(tmp_path / "order.toml", None, None)
-    assert (wish.what, wish.budget) == ("training of 12 steps", 1_500_000)
+    wish = prepare_request(tmp_path / "order.toml")
+    assert (wish.what, wish.terms.budget) == ("training of 12 steps", 1_500_000)

@@ -7,7 +7,7 @@ import pytest
 
 from cyxnode.client.requester.book import open_book
 from cyxnode.client.requester.locations import resolve_location, stored_location
-from cyxnode.executor.models.record import Record, read_shelf, write_record
+from cyxnode.executor.models.record import ModelRecord, read_registry, write_record
 from cyxnode.executor.text.model import ModelManifest
 from releases.stored_home import unpack
 
@@ -45,14 +45,14 @@ def test_an_unfinished_job_of_an_earlier_release_saves_its_result_in_the_new_hom
     assert found == tmp_path / "new" / "me" / "results"
 
 
-@pytest.mark.parametrize("shelf", ["models", "node/models"])
-def test_a_model_file_inside_the_home_moves_with_it(shelf, tmp_path):
+@pytest.mark.parametrize("registry", ["models", "node/models"])
+def test_a_model_file_inside_the_home_moves_with_it(registry, tmp_path):
     home = tmp_path.resolve() / "home"
     (home / "gguf").mkdir(parents=True)
     manifest = ModelManifest(
         name="m", kind="gguf", digest=bytes(32), tokenizer="model", quantisation="F16", context_length=8
     )
-    write_record(home / shelf, Record(manifest=manifest, path=str(home / "gguf" / "m.gguf")))
+    write_record(home / registry, ModelRecord(manifest=manifest, path=str(home / "gguf" / "m.gguf")))
     moved = home.rename(home.with_name("moved"))
-    assert str(home) not in next((moved / shelf).glob("*.json")).read_text()
-    assert read_shelf([moved / shelf])[0][0].files == (moved / "gguf" / "m.gguf",)
+    assert str(home) not in next((moved / registry).glob("*.json")).read_text()
+    assert read_registry([moved / registry])[0][0].files == (moved / "gguf" / "m.gguf",)

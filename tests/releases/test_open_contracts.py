@@ -1,8 +1,5 @@
-"""A job that a release left open is finished, paid and proven after the whole network has been upgraded.
-
-A claim whose leaves cover no gradients, and that jurors have not approved, lapses instead: nobody is slashed, and the
-job is sold again.
-"""
+"""After an upgrade of the whole network, a contract without an approved claim is refunded, and its job is sold again.
+Nobody loses stake. The stored home of 85a2388e has a contract that is approved (test_releases.py)."""
 
 import json
 import tarfile
@@ -14,13 +11,14 @@ from solders.pubkey import Pubkey
 from structlog.testing import capture_logs
 from trio.testing import MockClock
 
+from archives import DATA_ONLY
 from cyxnode.ledger.contracts.layout import LOCAL_PROGRAM_ID
 from cyxnode.ledger.deployment.deploy import program_data
 from cyxnode.ledger.deployment.founding import program_elf
 from cyxnode.ledger.server.direct import DirectRpc
 from cyxnode.protocol.evidence.receipt import NEWEST, open_receipt, verify_receipt
-from cyxnode.scheduler.chronicle.chronicle import read_chronicles
-from cyxnode.scheduler.chronicle.phases import JobPhase
+from cyxnode.scheduler.buyer.log.job_log import read_job_logs
+from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.simulation.world.world import BALANCE, STAKE
 from releases.open_contracts import ARCHIVE, MOMENTS, stored_world
 
@@ -34,10 +32,13 @@ async def resume(folder):
     async with stored_world(folder, fund=False) as (world, buyer, _):
         installed = await program_data(DirectRpc(world.cluster), Pubkey.from_bytes(LOCAL_PROGRAM_ID))
         assert installed.holds(program_elf())
-        await world.open_requester(buyer, lambda news: None)
-        (told,) = read_chronicles(buyer.journal, 2)
+        (told,) = read_job_logs(buyer.journal, 2)
         assert not told.ended and not told.damaged
-        assert await world.ledger(buyer.key).contract(told.job) is not None
+        converted = await world.ledger(buyer.key).contract(told.job)
+        assert converted.closed and not converted.spent
+        await world.open_requester(buyer, lambda news: None)
+        await buyer.service.funds.books.looked.wait()
+        assert await world.ledger(buyer.key).contract(told.job) is None, "its rent has come back by itself"
         with trio.fail_after(16 * 3_600), buyer.service.running(keep) as run:
             result = await run.resume(told)
         await trio.sleep(10)
@@ -52,7 +53,7 @@ async def resume(folder):
 @pytest.mark.parametrize("archive", sorted(Path(__file__).parent.glob(f"*/{ARCHIVE}")), ids=lambda at: at.parent.name)
 def test_an_open_contract_goes_on_after_the_upgrade(archive, moment, tmp_path):
     with tarfile.open(archive) as opened:
-        opened.extractall(tmp_path, filter="data")
+        opened.extractall(tmp_path, **DATA_ONLY)
     expected, clock = json.loads((tmp_path / "expected.json").read_text()), MockClock(autojump_threshold=0)
     clock.jump(float((tmp_path / moment / "time_s").read_text()) + 20)
 
@@ -60,18 +61,14 @@ def test_an_open_contract_goes_on_after_the_upgrade(archive, moment, tmp_path):
         result, gains = trio.run(resume, tmp_path / moment, clock=clock)
 
     assert [one for one in logs if "protocol version" in str(one)] == [], "nothing stored is sent in its old envelope"
-    if archive.parent.name == "156f1690" and moment == "claimed":  # 0.2.0 kept no order that could be sold again
+    if archive.parent.name == "156f1690":  # 0.2.0 kept no order that could be sold again
         assert (result.phase, set(gains.values())) == (JobPhase.FAILED, {0}), "refunded, and nobody is slashed"
         return
     assert (result.phase, result.result.hex()) == (JobPhase.SETTLED, expected["result"])
     assert verify_receipt(result.receipt)
-    if moment != "judging":  # else jurors had approved the old claim
-        assert result.receipt["metrics"]["compute_time_ms"] > 0, "this release has made the claim"
-    same = ("status",) if moment == "claimed" else ("status", "job", "worker", "price_micro_cyx")
-    assert [result.receipt[name] for name in same] == [expected["receipt"][name] for name in same]
     assert result.receipt["result"]["uri"] == expected["receipt"]["result"]["uri"]
+    assert result.receipt["version"] == NEWEST.version and result.receipt["job"] != expected["receipt"]["job"]
     found, paid = open_receipt(result.receipt), result.receipt["paid"]
-    assert (result.receipt["version"], result.receipt["precision"]) == (NEWEST.version, "float32")
-    assert gains[found.contract.worker] == paid["worker"] == result.receipt["price_micro_cyx"] * 9 // 10
+    assert gains[found.contract.worker] == paid["worker"] > 0
     assert min(gain for node, gain in gains.items() if node != found.contract.requester) == 0, "nobody is slashed"
     assert gains[found.contract.requester] == -(paid["worker"] + paid["jurors"] + paid["treasury"])

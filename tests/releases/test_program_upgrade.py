@@ -11,11 +11,11 @@ from solders.instruction import Instruction
 from solders.pubkey import Pubkey
 from solders.transaction import Transaction
 
-from cyxnode.ledger.cluster.cluster import LocalCluster
 from cyxnode.ledger.contracts.layout import LOCAL_PROGRAM_ID
 from cyxnode.ledger.deployment import founding
 from cyxnode.ledger.deployment.deploy import program_data
 from cyxnode.ledger.deployment.genesis import ensure_genesis
+from cyxnode.ledger.local.chain import LocalChain
 from cyxnode.ledger.runtime.addresses import TOKEN_PROGRAM
 from cyxnode.ledger.server.direct import DirectRpc
 from releases.stored_home import unpack
@@ -30,7 +30,7 @@ class Killed(Exception):
 @pytest.fixture
 def open_chain(tmp_path):
     unpack(Path(__file__).parent / "156f1690", tmp_path)
-    return lambda: closing(LocalCluster(os.urandom, now_unix_s=0, path=tmp_path / "home" / "chain"))
+    return lambda: closing(LocalChain(os.urandom, now_unix_s=0, path=tmp_path / "home" / "chain"))
 
 
 def money(cluster):
@@ -54,7 +54,7 @@ def installed(cluster):
 
 
 def test_the_upgraded_chain_runs_todays_code_at_once_and_keeps_its_money(open_chain):
-    fresh = LocalCluster(os.urandom, now_unix_s=0)
+    fresh = LocalChain(os.urandom, now_unix_s=0)
     trio.run(ensure_genesis, fresh)
     with open_chain() as cluster:
         before = money(cluster)
@@ -73,7 +73,7 @@ def test_an_upgrade_that_is_killed_after_every_transaction_still_completes(open_
 
     elf = founding.program_elf() + bytes(12_000) + b"\1"  # too large for the stored account, which has to be extended
     monkeypatch.setattr(founding, "program_elf", lambda: elf)
-    monkeypatch.setattr("cyxnode.ledger.cluster.store.ClusterStore.transactions", lambda store: [])  # loads quickly
+    monkeypatch.setattr("cyxnode.ledger.local.store.ChainStore.transactions", lambda store: [])  # loads quickly
     with open_chain() as cluster:
         before, old = money(cluster), installed(cluster).code
     for _ in range(200):

@@ -12,12 +12,12 @@ from click.testing import CliRunner
 
 import cyxnode
 from cyxnode.cli.main import cli
-from cyxnode.ledger.cluster.store import CHAIN_FORMAT
 from cyxnode.ledger.deployment.founding import program_elf
+from cyxnode.ledger.local.store import CHAIN_FORMAT
 from cyxnode.protocol.envelope.envelope import PROTOCOL_VERSION
 from protocol_vectors import message_types_digest
 from releases.public_surface import Surface, breaking_changes
-from releases.stored_home import outcomes, without_new_keys
+from releases.stored_home import expected_outputs, outcomes, without_new_keys
 
 RELEASES = Path(__file__).parent
 DEFAULTS_THAT_0_2_0_CHANGED = (
@@ -39,11 +39,13 @@ each_release = each_release_with("release.json")  # 0.1.0 has none: its protocol
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*verification.k")  # settings of an old order file that no longer apply
 @each_release_with("checks.json")
+@pytest.mark.long
 def test_what_a_release_stored_opens_whole(release, tmp_path):
     found = outcomes(release, json.loads((release / "checks.json").read_text()), tmp_path.resolve())
-    today = {check["what"]: without_new_keys(now, check["gives"]) for check, now in found}
+    expected = expected_outputs(release)
+    today = {check["what"]: without_new_keys(now, expected[check["what"]]) for check, now in found}
     assert len(today) == len(found) > 0
-    assert today == {check["what"]: check["gives"] for check, _ in found}
+    assert today == expected
 
 
 @pytest.mark.slow
@@ -69,6 +71,11 @@ def test_the_version_is_new_and_heads_the_changelog():
     assert {f"commit {path.parent.name}" for path in RELEASES.glob("*/checks.json")} == {what for _, what in released}
     assert cyxnode.__version__ == newest[0] and newest[0] not in dict(released)
     assert CliRunner().invoke(cli, ["--version"]).output == f"cyxnode, version {newest[0]}\n"
+
+
+def test_every_returned_type_is_exported():
+    returned = {name.split()[1] for name in Surface() if name.startswith("python ")}
+    assert {name.removeprefix("cyxnode.") for name in returned} == set(cyxnode.__all__)
 
 
 def test_type_checkers_see_the_public_names():

@@ -11,36 +11,38 @@ from commands import assert_one_line, in_process
 from cyxnode.client.requester.packed import read_packed
 from cyxnode.client.requester.result import read_result
 from cyxnode.client.requester.summary import summarise
-from cyxnode.executor.data.manifest import decode_manifest
-from cyxnode.gateway.door.budgets import Budgets
-from cyxnode.gateway.door.keys import Keys
+from cyxnode.frontend.datasets.manifest import decode_manifest
+from cyxnode.gateway.auth.budgets import Budgets
+from cyxnode.gateway.auth.keys import Keys
 from cyxnode.gateway.refusals import status_of
 from cyxnode.ledger.journal import MemoryJournal
 from cyxnode.protocol import stored
 from cyxnode.protocol.errors import DamagedRecord, LocalError
-from cyxnode.scheduler.chronicle.chronicle import RECORDS, read_chronicle
-from cyxnode.scheduler.deal.cases import Case
+from cyxnode.scheduler.buyer.log.job_log import RECORDS, read_job_log
+from cyxnode.scheduler.contract.records import StoredContract
 from releases.stored_home import unpack
 
 
 def test_a_record_may_lack_fields_with_defaults_and_have_unknown_ones():
     known = {"requester": b"r", "worker": b"w", "until_ms": 5}
-    assert stored.decode(msgspec.msgpack.encode(known | {"added_later": [1]}), Case, "a case") == Case(**known)
+    assert stored.decode(
+        msgspec.msgpack.encode(known | {"added_later": [1]}), StoredContract, "a case"
+    ) == StoredContract(**known)
 
 
 @pytest.mark.parametrize("data", [b"", b"\xc1", msgspec.msgpack.encode({"requester": b"r", "worker": b"w"})])
 def test_an_unreadable_record_is_named(data):
     with pytest.raises(DamagedRecord, match="the case of job 7 cannot be read"):
-        stored.decode(data, Case, "the case of job 7")
+        stored.decode(data, StoredContract, "the case of job 7")
 
 
 def test_a_job_whose_payment_is_unreadable_does_not_cost_zero():
     journal = MemoryJournal()
     number = write(journal, SETTLED)
-    assert read_chronicle(journal, number).cost > 0
+    assert read_job_log(journal, number).cost > 0
     (key,) = (key for key, value in journal.items(RECORDS) if b"ending" in value)
     journal.put(key, b"\xc1")
-    told = read_chronicle(journal, number)
+    told = read_job_log(journal, number)
     assert summarise(told, running=False).cost_micro_cyx is None
     with pytest.raises(DamagedRecord, match="the cost of job"):
         read_result(told, {})

@@ -15,7 +15,7 @@ from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.envelope.gossip import trade_topic
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.simulation.plan import Plan, machine
-from cyxnode.simulation.world.desk import Desk, MarketJob
+from cyxnode.simulation.world.buyers import MarketJob, SimulatedBuyer
 from cyxnode.simulation.world.world import BALANCE, STAKE, open_world
 from flooders import FLOODS, Flooder, flood
 
@@ -36,7 +36,7 @@ async def test_ten_flooders_at_once_do_not_stop_a_job(autojump_clock: MockClock)
         for number in range(PEERS):
             world.peers.append(world.new_peer(f"peer{number}", machine(world.plan, number), micro_cyx=STAKE))
             await world.start(world.peers[-1])
-        desk = Desk(world, world.new_peer("requester", micro_cyx=BALANCE))
+        desk = SimulatedBuyer(world, world.new_peer("requester", micro_cyx=BALANCE))
         await desk.open()
         await trio.sleep(20)
         transports = [peer.node.party.wire.transport for peer in world.peers if peer.node is not None]

@@ -22,6 +22,7 @@ def endpoints(monkeypatch):
     return made
 
 
+@pytest.mark.long
 def test_every_job_is_paid_behind_an_endpoint_with_every_fault(endpoints):
     run = run_plan(Plan(seed=1, peers=8, minutes=1.0, jobs=3, requesters=2, endpoint="all,restarts=60,version-1=0.5"))
     assert not run.violations

@@ -16,6 +16,7 @@ import pytest
 from click.testing import CliRunner
 
 from commands import until
+from cyxnode.cli import main
 from cyxnode.cli.sim.sim import sim
 from cyxnode.protocol.errors import LocalError
 from cyxnode.simulation.plan import Plan
@@ -24,14 +25,14 @@ from cyxnode.simulation.sweep import process
 from cyxnode.simulation.sweep.process import Worlds
 from patience import HANG_S
 
-TINY = ["--peers", "6", "--minutes", "0.5", "--jobs", "1", "--requesters", "1"]
+TINY = ["--peers", "4", "--minutes", "0.5", "--jobs", "1", "--requesters", "1"]
 
 
 def asked(*arguments: str) -> Any:
     return CliRunner().invoke(sim, arguments, standalone_mode=False)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_one_world_as_json_and_as_a_page(tmp_path: Path) -> None:
     page = tmp_path / "report.html"
     end = asked("run", "--seed", "7", *TINY, "--json", "--html", str(page))
@@ -59,7 +60,7 @@ class Played(Worlds):
         Plan(seed=0),
         Plan(seed=12, peers=9, minutes=2.25, jobs=0, requesters=1, faults="harsh", haste=2.5, drop=(0, 9)),
         Plan(seed=1, cheaters=0.07, cheats=("faker", "jumper")),
-        Plan(seed=2, faults="harsh", endpoint="none"),
+        Plan(seed=2, faults="harsh", endpoint="none", nights=0.25),
         Plan(seed=2, endpoint="public,drops=0.5"),
     ],
 )
@@ -70,6 +71,14 @@ def test_the_printed_command_plays_the_same_plan(plan: Plan, monkeypatch: pytest
     assert Played.plans == [plan]
 
 
+def test_a_cheat_whose_mechanism_is_gone_is_replaced_with_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
+    Played.plans = []
+    monkeypatch.setattr(process, "Worlds", Played)
+    end = CliRunner().invoke(main.cli, ["sim", "run", "--cheat", "objector", "--cheat", "withdrawer"])
+    assert [plan.cheats for plan in Played.plans] == [("early-closer", "withholder")]
+    assert end.stderr.count("no longer allow the cheat") == 2
+
+
 def test_an_unknown_cheat_is_answered_with_the_known() -> None:
     end = asked("run", "--cheat", "nonsense")
     assert isinstance(end.exception, LocalError) and "jumper" in end.exception.fix
@@ -77,11 +86,11 @@ def test_an_unknown_cheat_is_answered_with_the_known() -> None:
 
 @pytest.mark.long
 def test_a_bug_is_found_made_small_and_replayed(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The planted bug breaks a law wherever a node crashes: one crash is all that must be left."""
+    """The planted bug breaks a law wherever a node crashes: the shrunk command still shows it."""
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parent.parent))
     monkeypatch.setattr(process, "Worlds", functools.partial(Worlds, module="planted_world"))
-    trouble = ["--faults", "harsh", "--haste", "10"]
-    end = asked("sweep", "--seeds", "30", "--shrink", "30", *TINY, *trouble, "--json")
+    trouble = ["--faults", "harsh", "--haste", "40", "--endpoint", "none"]
+    end = asked("sweep", "--max-concurrency", "1", "--seeds", "30", "--shrink", "6", *TINY, *trouble, "--json")
     found = json.loads(end.stdout)
     assert end.return_value == 8
     assert found["invariants_violated"][0]["number"] == found["shrunk_violations"][0]["number"] == 5

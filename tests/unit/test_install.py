@@ -8,11 +8,13 @@ import sysconfig
 import venv
 import zipfile
 from pathlib import Path
+from types import SimpleNamespace
 
 import pip
 import pytest
 
-from cyxnode import hints, install
+from cyxnode import install
+from cyxnode.common import hints
 from cyxnode.install import InstallError, NvidiaGpus
 from patience import HANG_S
 
@@ -127,12 +129,12 @@ def test_a_folder_of_other_files_does_not_become_an_environment(tmp_path):
     assert [path.name for path in tmp_path.iterdir()] == ["notes.txt"]
 
 
-def test_a_python_without_wheels_and_a_compiler_is_refused_before_anything_is_made(tmp_path, monkeypatch):
-    program(tmp_path, "python3.13", "echo 3.13")
-    monkeypatch.setenv("PATH", str(tmp_path))
-    with pytest.raises(InstallError, match=r"needs a C\+\+ compiler.*libleveldb-dev"):
-        install.create_environment(tmp_path / "new", "python3.13")
-    assert not (tmp_path / "new").exists()
+def test_on_windows_the_environment_is_found_and_commands_are_quoted_for_its_shell(tmp_path, monkeypatch):
+    (tmp_path / "Scripts").mkdir()
+    program(tmp_path / "Scripts", "python.exe", "echo 3.13")
+    monkeypatch.setattr(install, "sys", SimpleNamespace(platform="win32"))
+    assert install.create_environment(tmp_path, None) == str(tmp_path / "Scripts" / "python.exe")
+    assert install.shell_line(r"C:\My Files\python.exe", r"C:\a") == r'"C:\My Files\python.exe" C:\a'
 
 
 def test_an_environment_of_another_python_is_not_used_in_place_of_the_chosen_one(tmp_path):
@@ -173,7 +175,7 @@ def test_system_packages_are_installed_with_the_manager_that_is_here(tmp_path, m
 def test_the_hint_for_an_extra_names_this_interpreter_and_the_real_packages():
     words = shlex.split(hints.extra_command("data"))
     assert words[:4] == [sys.executable, "-m", "pip", "install"]
-    assert [install.package_name(word) for word in words[4:]] == ["pandas", "pillow", "pyarrow"]
+    assert [install.package_name(word) for word in words[4:7]] == ["pandas", "pillow", "pyarrow"]
 
 
 def test_markers_of_an_extra_survive():

@@ -5,7 +5,7 @@ what becomes of its outputs.
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, ClassVar, Literal
 
 import msgspec
 from gguf import GGUFWriter, PoolingType
@@ -18,10 +18,13 @@ from .folder import Count, Shape, read_text
 POOLING = {"pooling_mode_cls_token": PoolingType.CLS, "pooling_mode_mean_tokens": PoolingType.MEAN}
 """How one vector is made of those of all tokens, and llama.cpp's name of that."""
 PLACE = "1_Pooling"  # where a folder says that
+POSITIONS, TYPES = "position_embd.weight", "token_types.weight"
 
 
-class Encoder(Shape, frozen=True):
+class EncoderShape(Shape, frozen=True):
     """A model's shape."""
+
+    NAME: ClassVar[str] = "bert"  # in llama.cpp
 
     max_position_embeddings: Count
     type_vocab_size: Count = 2
@@ -40,18 +43,12 @@ class Encoder(Shape, frozen=True):
         """Tokens of the longest text."""
         return self.max_position_embeddings - self.unused_positions
 
-    @property
-    def head(self) -> int:
-        """Numbers of one head."""
-        return self.hidden_size // self.num_attention_heads
-
-    @property
-    def heads(self) -> dict[str, int]:
-        """Of queries and of keys."""
-        return {"q_proj": self.num_attention_heads, "k_proj": self.num_attention_heads}
-
-    def rope_factors(self) -> None:
-        """None: positions are learnt."""
+    def required_shapes(self) -> dict[str, tuple[int, ...]]:
+        """Tensors that prove the sizes in config.json, by llama.cpp's names."""
+        width = self.hidden_size
+        square = [f"blk.{block}.attn_{kind}.weight" for block in range(self.num_hidden_layers) for kind in "qk"]
+        embeddings: dict[str, tuple[int, ...]] = {POSITIONS: (self.context, width)}
+        return embeddings | {TYPES: (self.type_vocab_size, width)} | dict.fromkeys(square, (width, width))
 
     def describe(self, writer: GGUFWriter) -> None:
         """Write it down as llama.cpp reads it."""
@@ -78,9 +75,9 @@ class Module(msgspec.Struct, frozen=True):
     type: str
 
 
-def read_encoder(folder: Path) -> Encoder:
+def read_encoder(folder: Path) -> EncoderShape:
     """Of the model in a folder, with no more positions than it was made for. Raises LocalError, field 'from'."""
-    found = read_text(folder, "config.json", Encoder)
+    found = read_text(folder, "config.json", EncoderShape)
     if not (folder / "modules.json").exists():
         fix = "use a sentence-transformers model, as written by its save()"
         raise LocalError("it has no pooling configuration for embeddings", field="from", fix=fix)

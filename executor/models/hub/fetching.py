@@ -18,8 +18,8 @@ from huggingface_hub.errors import (
 )
 from huggingface_hub.utils.tqdm import disable_progress_bars
 
+from ....common.proxies import route_hugging_face
 from ....protocol.errors import LocalError, TransientError
-from ....proxies import route_hugging_face
 from ...limits import MODEL_FILE_MAX_BYTES
 
 MIB = 1024**2

@@ -6,12 +6,12 @@ import re
 from collections.abc import Callable
 from pathlib import Path
 
-from ....hints import extra_command
+from ....common.hints import extra_command
 from ....protocol.errors import LocalError
 
-QUANTISATIONS = ("Q8_0", "Q4_0", "F16", "F32")
+QUANTISATIONS = ("Q8_0", "Q5_1", "Q5_0", "Q4_1", "Q4_0", "BF16", "F16", "F32")
 """How weights may be written: the first unless another is wanted. The smaller, the faster and the less exact."""
-FILES = "gguf"  # folder of --home for the files that are written here of a hub's models, for every node and every shelf
+FILES = "gguf"  # folder of --home for converted models, which all nodes of the home share
 _REPOSITORY = re.compile(r"([\w-][\w.-]*/[\w-][\w.-]*)(?:/([\w./-]+\.gguf))?", re.ASCII)
 _PART = re.compile(r"-\d{5}-of-\d{5}\.gguf$")
 
@@ -35,9 +35,9 @@ def gguf_file(place: str, kept: Path, say: Callable[[str], None], quantisation: 
         fix = "give a GGUF file, a folder, or a Hugging Face repository as OWNER/NAME"
         raise LocalError(f"{place[:200]} does not exist", field="from", fix=fix)
     try:
-        from .architecture import read_architecture
         from .fetching import fetched
-        from .writing import TEXTS, WEIGHTS, written_gguf
+        from .weights import WEIGHTS
+        from .writing import TEXTS, check_convertible, written_gguf
     except ImportError as error:
         raise LocalError(f"needs {error.name}", field="from", fix=extra_command("llama")) from None
     if here.is_dir():
@@ -46,7 +46,7 @@ def gguf_file(place: str, kept: Path, say: Callable[[str], None], quantisation: 
     repository, file = named.groups()
     if file is None:
         # a model that cannot be served is refused before its weights are downloaded
-        read_architecture(fetched(repository, TEXTS, say))
+        check_convertible(fetched(repository, TEXTS, say))
         folder = fetched(repository, [*TEXTS, WEIGHTS], say)
         return written_gguf(folder, repository.partition("/")[2], kept, quantisation)
     if _PART.search(file):

@@ -25,7 +25,7 @@ from ...device.determinism import Arithmetic
 from ...device.failures import failures_named
 from ...device.graphics import nvml_refuses_a_gpu
 from ...program.interruption import INTERRUPTION
-from ..__main__ import Worker, end_with_input, read_arguments
+from ..__main__ import WorkerService, end_with_input, read_arguments
 from ..namespaces import die_with_parent
 from ..parent import REPORTS
 from ..sandbox import limit_self
@@ -43,14 +43,14 @@ def main(arguments: list[str]) -> None:
     arithmetic, memory_bytes, gpu, options = read_arguments(arguments[1:])
     limit_self(memory_bytes=None, gpu=gpu)
     end_with_input(True)
-    Worker.keep_output()
+    WorkerService.keep_output()
     try:
         isolate_network(in_bubblewrap=PRIVATE_TMP in options)
     except ExecutionFailed as error:
         _exit_with(str(error))
     if gpu and nvml_refuses_a_gpu():
         _exit_with(GPU_REFUSED)
-    Worker.load_torch(arithmetic)
+    WorkerService.load_torch(arithmetic)
     rank, links = _fork_ranks(size)
     if gpu:
         _put_own_gpu_first(rank, size)
@@ -99,7 +99,7 @@ def _exit_with(cause: str) -> NoReturn:
     os._exit(1)
 
 
-class RankProcess(Worker):
+class RankProcess(WorkerService):
     """What all ranks have in common."""
 
     def __init__(self, arithmetic: Arithmetic, memory_bytes: int, gpu: bool, rank: int, size: int) -> None:

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import TypeVar
 
 from ....protocol.errors import DeviceFailed
-from ..wire import HEADER, Alive, Failure, LoadOrder, Ready, decode_frame, encode_frame, frame_length
+from ..wire import HEADER, Alive, LoadOrder, Ready, WorkerFailure, decode_frame, encode_frame, frame_length
 
 T = TypeVar("T")
 GPU_REFUSED = "NVML cannot open every GPU of this machine, as NCCL requires"
@@ -49,7 +49,7 @@ class ValidationDone:
 
 
 COMMANDS = {kind.__name__: kind for kind in (LoadOrder, RunStep, RunValidation)}
-_REPLIES = {kind.__name__: kind for kind in (Ready, Alive, Failure, StepLaunched, ValidationDone)}
+_REPLIES = {kind.__name__: kind for kind in (Ready, Alive, WorkerFailure, StepLaunched, ValidationDone)}
 
 
 class RankLink:
@@ -73,7 +73,7 @@ class RankLink:
         """The next reply of this kind. Others belong to commands whose reply nobody waited for."""
         while True:
             reply = decode_frame(self._read(frame_length(self._read(HEADER.size))), _REPLIES)
-            if isinstance(reply, Failure):
+            if isinstance(reply, WorkerFailure):
                 raise DeviceFailed(f"rank {self.rank} failed: {reply.message}")
             if isinstance(reply, kind):
                 return reply

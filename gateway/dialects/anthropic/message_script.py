@@ -11,7 +11,7 @@ import msgspec
 
 from ....protocol.errors import CyxError
 from ....protocol.inference import Odds
-from ...lines.spoken import Call, Said
+from ...routing.response_stream import CompletedResponse, ResponseToolCall
 from ..reply import event
 from .errors import error_body
 
@@ -25,7 +25,7 @@ class MessageScript:
     media_type: str = "text/event-stream"
     _speaks: bool = False  # the block of text has begun
 
-    def whole(self, said: Said) -> object:
+    def whole(self, said: CompletedResponse) -> object:
         """The object itself."""
         blocks: list[object] = [{"type": "text", "text": said.text}] if said.text or not said.calls else []
         blocks += [_use(call, call.arguments) for call in said.calls]
@@ -42,7 +42,7 @@ class MessageScript:
         self._speaks = True
         return begun + _event("content_block_delta", index=0, delta={"type": "text_delta", "text": text})
 
-    def end(self, said: Said) -> bytes:
+    def end(self, said: CompletedResponse) -> bytes:
         """A block for each call, why it ends, and what it has cost."""
         last = b"" if self._speaks or said.calls else self.piece("")
         last += _event("content_block_stop", index=0) if self._speaks else b""
@@ -59,12 +59,12 @@ class MessageScript:
         return {**head, "content": content, "usage": usage, **ending}
 
 
-def usage_of(said: Said) -> dict[str, int]:
+def usage_of(said: CompletedResponse) -> dict[str, int]:
     """Tokens that were paid for."""
     return {"input_tokens": said.prompt_tokens, "output_tokens": said.generated_tokens}
 
 
-def _ending(said: Said) -> dict[str, str | None]:
+def _ending(said: CompletedResponse) -> dict[str, str | None]:
     if said.calls:
         return {"stop_reason": "tool_use", "stop_sequence": None}
     reason = {"end": "end_turn", "length": "max_tokens", "stop": "stop_sequence"}[said.ended]
@@ -75,11 +75,11 @@ def _text(text: str) -> object:
     return {"type": "text", "text": text}
 
 
-def _use(call: Call, arguments: dict[str, Any]) -> object:
+def _use(call: ResponseToolCall, arguments: dict[str, Any]) -> object:
     return {"type": "tool_use", "id": call.id, "name": call.name, "input": arguments}
 
 
-def _called(call: Call, index: int) -> bytes:
+def _called(call: ResponseToolCall, index: int) -> bytes:
     """A block of its own."""
     written = {"type": "input_json_delta", "partial_json": msgspec.json.encode(call.arguments).decode()}
     return (

@@ -9,26 +9,33 @@ from msgspec import Meta
 from starlette.requests import Request
 from starlette.responses import Response
 
+from ....protocol.errors import LocalError
 from ....protocol.inference import InferTask, Turn
-from ...lines.market import Market
-from ...lines.spoken import Asked
+from ...routing.market import Market
+from ...routing.response_stream import InferenceRequest
 from ..fields import Body
-from ..law import Law, LawFields, Share, Temperature
-from ..reply import Answer, Reply, Voice, written
+from ..reply import Answer, ReplyApp, Voice, written
+from ..sampling import SamplingFields, SamplingOptions, Share, Temperature
 from ..tasks import Content, Message, Messages, form_of, stop_words, task_of, text_of, turn_of
 from ..thinking import Switch, thinking_of
-from ..tools import Tool, Tools, call_text, result_text, tools_of
+from ..tools import Tool, Tools, call_text, result_text, tools_of, unsupported_tool
 from .message_script import MessageScript
 
 NEUTRAL: dict[str, tuple[Any, ...]] = {
+    "compaction": (),
     "container": (),
     "mcp_servers": ([],),
+    "thread": (),
 }
 HARMLESS = frozenset(
     [
+        "betas",
+        "billing_policy",
         "cache_control",
         "context_management",
         "diagnostics",
+        "fallback_credit_token",
+        "fallbacks",
         "inference_geo",
         "metadata",
         "service_tier",
@@ -38,7 +45,13 @@ HARMLESS = frozenset(
     ]
 )
 """They steer how Anthropic runs its service."""
-_THOUGHTS = ("thinking", "redacted_thinking")  # blocks of earlier answers, which no model reads again
+_DEPTH_MAX = 3  # of blocks within blocks: a message, a tool's result, a document
+_SERVER_TOOLS = ("advisor", "code_execution", "tool_search", "web_fetch", "web_search")  # how their types begin
+_IGNORED_BLOCKS = (
+    "thinking", "redacted_thinking", "server_tool_use", "mcp_tool_listing",
+    *(f"{tool}_tool_result" for tool in (*_SERVER_TOOLS, "bash_code_execution", "text_editor_code_execution")),
+)  # fmt: skip
+"""Of earlier answers: their reasoning, and what server tools have done for them."""
 
 
 class OutputConfig(msgspec.Struct, frozen=True):
@@ -49,12 +62,20 @@ class OutputConfig(msgspec.Struct, frozen=True):
 
 
 class InputTool(msgspec.Struct):
-    """A client-side tool. Anthropic's server-side tools are not supported."""
+    """A client-side tool. Anthropic's server-side tools are ignored, and its built-in client tools are refused."""
 
-    name: str
-    input_schema: dict[str, Any]
+    name: str = ""
+    input_schema: dict[str, Any] | None = None
     description: str = ""
-    type: Literal["custom"] = "custom"
+    type: str = "custom"
+
+    def function(self, where: str) -> Tool:
+        """Raises LocalError."""
+        if self.type != "custom":
+            raise unsupported_tool(self.type, where)
+        if not self.name or self.input_schema is None:
+            raise LocalError("is not a valid tool", field=where, fix="give its name and input_schema")
+        return Tool(name=self.name, description=self.description, parameters=self.input_schema)
 
 
 class Choice(msgspec.Struct, frozen=True):
@@ -81,14 +102,18 @@ class Dialogue(msgspec.Struct, kw_only=True):
         """The tools, and the form of an answer without them."""
         choice = self.tool_choice
         return tools_of(
-            [Tool(name=tool.name, description=tool.description, parameters=tool.input_schema) for tool in self.tools],
+            [
+                one.function(f"tools[{at}]")
+                for at, one in enumerate(self.tools)
+                if not one.type.startswith(_SERVER_TOOLS)
+            ],
             "required" if choice.type == "tool" else choice.type,
             choice.name,
             single=choice.disable_parallel_tool_use,
             answer=form_of(self.output_config.format, "output_config.format"),
         )
 
-    def task(self, tokens: int, law: Law) -> InferTask:
+    def task(self, tokens: int, law: SamplingOptions) -> InferTask:
         """Of the longest answer."""
         system = text_of(self.system, "system")
         said = [Turn("system", system)] if system else []
@@ -111,20 +136,20 @@ COUNTED = Body(Dialogue, NEUTRAL, HARMLESS)
 MESSAGE = Body(MessageFields, NEUTRAL, HARMLESS)
 
 
-async def message(answer: Answer, request: Request) -> Reply:
+async def message(answer: Answer, request: Request) -> ReplyApp:
     """Create a message (Anthropic API)."""
     asked = await MESSAGE.read(request)
-    law = LawFields(temperature=asked.temperature, top_p=asked.top_p, top_k=asked.top_k).law
+    law = SamplingFields(temperature=asked.temperature, top_p=asked.top_p, top_k=asked.top_k).law
     task = asked.task(asked.max_tokens, law)
-    prompt = Asked(asked.model, task, stop_words(asked.stop_sequences, "stop_sequences"))
-    return Reply(answer, [Voice(prompt, MessageScript(asked.model))], asked.stream, asked.offered)
+    prompt = InferenceRequest(asked.model, task, stop_words(asked.stop_sequences, "stop_sequences"))
+    return ReplyApp(answer, [Voice(prompt, MessageScript(asked.model))], asked.stream, asked.offered)
 
 
 async def count_tokens(market: Market, request: Request) -> Response:
     """Estimate the number of input tokens from earlier requests, since only nodes have the tokenizer."""
     asked = await COUNTED.read(request)
     served = await market.find(asked.model)
-    return written({"input_tokens": market.yardstick.measure(served.model, asked.task(1, LawFields().law))})
+    return written({"input_tokens": market.yardstick.measure(served.model, asked.task(1, SamplingFields().law))})
 
 
 def _turn(message: Message, where: str) -> Turn:
@@ -133,19 +158,38 @@ def _turn(message: Message, where: str) -> Turn:
         blocks = [
             _block(block, f"{where}.content[{index}]")
             for index, block in enumerate(message.content)
-            if block.get("type") not in _THOUGHTS
+            if block.get("type") not in _IGNORED_BLOCKS
         ]
         return turn_of(msgspec.structs.replace(message, content="\n".join(blocks)), where)
     return turn_of(message, where)
 
 
-def _block(block: dict[str, Any], where: str) -> str:
+def _block(block: object, where: str) -> str:
     match block:
-        case {"type": "tool_use", "name": str() as name, "input": dict() as arguments}:
+        case {"type": "tool_use" | "mcp_tool_use", "name": str() as name, "input": dict() as arguments}:
             return call_text(name, arguments)
-        case {"type": "tool_result"}:
-            failed = "error: " if block.get("is_error") is True else ""
-            return result_text(failed + text_of(block.get("content"), f"{where}.content"))
-        case {"type": "document", "source": {"type": "text", "data": str() as text}}:
-            return text
+        case {"type": "tool_result" | "mcp_tool_result", **rest}:
+            failed = "error: " if rest.get("is_error") is True or rest.get("status") == "failed" else ""
+            return result_text(failed + _blocks(rest.get("content"), f"{where}.content"))
+        case {
+            "type": "document",
+            "source": {"type": "text", "data": text} | {"type": "content", "content": text},
+            **rest,
+        }:
+            return _lines(rest.get("title"), rest.get("context"), _blocks(text, f"{where}.source"))
+        case {"type": "search_result", "content": text, **rest}:
+            return _lines(rest.get("title"), rest.get("source"), _blocks(text, f"{where}.content"))
+        case {"type": "tool_reference", "tool_name": str() as text} | {"type": "compaction", "content": str() as text}:
+            return str(text)
     return text_of([block], where)
+
+
+def _blocks(content: object, where: str) -> str:
+    """Within another block."""
+    if not isinstance(content, list) or where.count(".") > _DEPTH_MAX:
+        return text_of(content, where)
+    return "\n".join(_block(block, f"{where}[{index}]") for index, block in enumerate(content))
+
+
+def _lines(*texts: object) -> str:
+    return "\n".join(str(text) for text in texts if text)

@@ -15,12 +15,12 @@ from starlette.types import ASGIApp
 
 from ....protocol.errors import CyxError
 from ....protocol.inference import InferTask, Odds
-from ...lines.market import Market
-from ...lines.spoken import Asked, Said
+from ...routing.market import Market
+from ...routing.response_stream import CompletedResponse, InferenceRequest
 from ..fields import Body
-from ..law import LawFields
 from ..logprobs import beside, entries, wanted
-from ..reply import Answer, Reply, Voice, written
+from ..reply import Answer, ReplyApp, Voice, written
+from ..sampling import SamplingFields
 from ..tasks import Message, checked, form_of, stop_words, task_of, tokens_of, turn_of
 from ..thinking import Switch, thinking_of
 from ..tools import Tool, tools_of
@@ -28,9 +28,12 @@ from .errors import error_body
 
 NEUTRAL: dict[str, tuple[Any, ...]] = {
     "context": ([],),
+    "height": (0,),
     "images": ([],),
+    "steps": (0,),
     "suffix": ("",),
     "template": ("",),
+    "width": (0,),
 }
 HARMLESS = frozenset({"keep_alive", "shift", "truncate"})
 """How long a model stays loaded is a matter of the nodes; and a dialogue that is too long is refused, never cut."""
@@ -41,6 +44,9 @@ _OPTIONS_NEUTRAL: dict[str, tuple[Any, ...]] = {
 }
 _OPTIONS_HARMLESS = frozenset(
     [
+        "embedding_only",
+        "f16_kv",
+        "logits_all",
         "low_vram",
         "main_gpu",
         "mirostat_eta",
@@ -99,7 +105,7 @@ class GenerateFields(msgspec.Struct, kw_only=True):
     think: Switch = None
 
 
-class Options(LawFields, kw_only=True):
+class Options(SamplingFields, kw_only=True):
     """The supported Ollama model options."""
 
     repeat_last_n: int = 64
@@ -130,7 +136,7 @@ async def chat(market: Market, answer: Answer, request: Request) -> ASGIApp:
     odds = wanted(asked.logprobs, asked.top_logprobs)
     thinking = thinking_of(asked.think)
     task = task_of(turns, tokens=options.tokens, tools=tools, law=options.law, logprobs=odds, thinking=thinking)
-    return Reply(answer, [_voice(asked.model, task, options, script)], asked.stream, tools)
+    return ReplyApp(answer, [_voice(asked.model, task, options, script)], asked.stream, tools)
 
 
 async def generate(market: Market, answer: Answer, request: Request) -> ASGIApp:
@@ -151,11 +157,11 @@ async def generate(market: Market, answer: Answer, request: Request) -> ASGIApp:
         thinking=thinking_of(asked.think),
         **options.law,
     )
-    return Reply(answer, [_voice(asked.model, checked(task), options, script)], asked.stream)
+    return ReplyApp(answer, [_voice(asked.model, checked(task), options, script)], asked.stream)
 
 
 def _voice(model: str, task: InferTask, options: Options, script: LineScript) -> Voice:
-    return Voice(Asked(model, task, stop_words(options.stop, "options.stop")), script)
+    return Voice(InferenceRequest(model, task, stop_words(options.stop, "options.stop")), script)
 
 
 def _form(wished: str | dict[str, Any]) -> str:
@@ -176,13 +182,16 @@ class LineScript:
     began_ns: int = field(default_factory=time.monotonic_ns)
     media_type: str = "application/x-ndjson"
 
-    def whole(self, said: Said) -> object:
+    def whole(self, said: CompletedResponse) -> object:
         """The last line, with all of the text."""
         took_ns = time.monotonic_ns() - self.began_ns
         counts = {"prompt_eval_count": said.prompt_tokens, "eval_count": said.generated_tokens}
         reason = "length" if said.ended == "length" else "stop"
         odds = _weighed(beside(said))
-        times = {"total_duration": took_ns, "eval_duration": took_ns}
+        # finding a worker, and its loading of the model, cannot be told from reading the prompt
+        prompt_ns = max(0, said.first_text_ns - self.began_ns)
+        times = {"total_duration": took_ns, "load_duration": 0, "prompt_eval_duration": max(1, prompt_ns)}
+        times["eval_duration"] = max(1, took_ns - prompt_ns)
         line = self._line(said.text, done_reason=reason, **times, **counts, **odds)
         return self._with_call(line, said)
 
@@ -194,7 +203,7 @@ class LineScript:
         """More text."""
         return msgspec.json.encode(self._line(text) | _weighed(logprobs)) + b"\n"
 
-    def end(self, said: Said) -> bytes:
+    def end(self, said: CompletedResponse) -> bytes:
         """Why it ends, and what it has cost."""
         whole = self.whole(said)
         assert isinstance(whole, dict)
@@ -209,7 +218,7 @@ class LineScript:
         """For a client that asks nothing, so that the model is loaded. Nodes see to that by themselves."""
         return written(self._line("", done_reason="load"))
 
-    def _with_call(self, line: dict[str, Any], said: Said) -> dict[str, Any]:
+    def _with_call(self, line: dict[str, Any], said: CompletedResponse) -> dict[str, Any]:
         if said.calls:
             functions = [{"name": call.name, "arguments": call.arguments} for call in said.calls]
             line["message"]["tool_calls"] = [{"function": function} for function in functions]

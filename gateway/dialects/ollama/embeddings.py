@@ -9,10 +9,10 @@ from collections.abc import Sequence
 import msgspec
 from starlette.requests import Request
 
-from ...lines.market import Market
+from ...routing.market import Market
 from ..fields import Body
 from ..reply import Answer
-from ..vectors import OneOrMore, Vectors, fits, texts_of
+from ..vectors import EmbeddingsApp, OneOrMore, fits, texts_of
 
 HARMLESS = frozenset({"keep_alive", "options"})  # they steer the machine that computes, or how words are chosen
 
@@ -37,7 +37,7 @@ EMBED = Body(EmbedFields, harmless=HARMLESS)
 EMBED_ONE = Body(EmbeddingsFields, harmless=HARMLESS)
 
 
-async def embed(market: Market, answer: Answer, request: Request) -> Vectors:
+async def embed(market: Market, answer: Answer, request: Request) -> EmbeddingsApp:
     """Create embeddings (Ollama API)."""
     asked, began_ns = await EMBED.read(request), time.monotonic_ns()
     texts, model = texts_of(asked.input, "input", cut=asked.truncate), await market.find(asked.model, vectors=True)
@@ -46,16 +46,17 @@ async def embed(market: Market, answer: Answer, request: Request) -> Vectors:
     def write(vectors: Sequence[bytes], tokens: int) -> object:
         took_ns = time.monotonic_ns() - began_ns
         numbers = [_numbers(vector) for vector in vectors]
-        return {"model": asked.model, "embeddings": numbers, "total_duration": took_ns, "prompt_eval_count": tokens}
+        times = {"total_duration": took_ns, "load_duration": 0}
+        return {"model": asked.model, "embeddings": numbers, **times, "prompt_eval_count": tokens}
 
-    return Vectors(answer, asked.model, model, texts, write)
+    return EmbeddingsApp(answer, asked.model, model, texts, write)
 
 
-async def embed_one(market: Market, answer: Answer, request: Request) -> Vectors:
+async def embed_one(market: Market, answer: Answer, request: Request) -> EmbeddingsApp:
     """Create the embedding of one text (legacy Ollama API)."""
     asked = await EMBED_ONE.read(request)
     texts, model = texts_of(asked.prompt, "prompt"), await market.find(asked.model, vectors=True)
-    return Vectors(answer, asked.model, model, texts, lambda vectors, _: {"embedding": _numbers(*vectors)})
+    return EmbeddingsApp(answer, asked.model, model, texts, lambda vectors, _: {"embedding": _numbers(*vectors)})
 
 
 def _numbers(vector: bytes) -> tuple[float, ...]:

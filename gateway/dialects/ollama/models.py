@@ -11,7 +11,7 @@ from starlette.responses import Response
 from ....client.asking import Served
 from ....executor.limits import MODEL_IDLE_MAX_S
 from ....protocol.errors import LocalError
-from ...lines.market import Market
+from ...routing.market import Market
 from ..fields import Body
 from ..reply import written
 

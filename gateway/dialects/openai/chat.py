@@ -7,22 +7,22 @@ import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Any, Literal
+from typing import Any
 
 import msgspec
 from starlette.requests import Request
 
-from ....protocol.errors import CyxError
+from ....protocol.errors import CyxError, LocalError
 from ....protocol.inference import Odds
-from ...lines.spoken import Asked, Call, Said
+from ...routing.response_stream import CompletedResponse, InferenceRequest, ResponseToolCall
 from ..fields import Body
-from ..law import LawFields
 from ..logprobs import beside, entries, wanted
-from ..reply import Answer, Reply, Voice, event, origin
+from ..reply import Answer, ReplyApp, Voice, event, origin
+from ..sampling import SamplingFields
 from ..tasks import Messages, form_of, stop_words, task_of, turn_of
 from ..thinking import Switch, thinking_of
-from ..tools import Tool, tools_of
-from .choices import Stream, finish_reason, joined, several, usage_of
+from ..tools import Tool, Tools, allowed_tools, tools_of, unsupported_tool
+from .choices import ChoiceStream, finish_reason, joined, several, usage_of
 from .errors import error_body
 
 NEUTRAL: dict[str, tuple[Any, ...]] = {
@@ -32,6 +32,7 @@ NEUTRAL: dict[str, tuple[Any, ...]] = {
     "functions": ([],),
     "logit_bias": ({},),
     "modalities": (["text"],),
+    "moderation": (),
     "web_search_options": (),
 }
 """Also those that are no fields of OpenAI's own, but of many servers that speak its dialect."""
@@ -67,8 +68,8 @@ class StreamOptions(msgspec.Struct, frozen=True):
 class FunctionTool(msgspec.Struct):
     """A function tool, the only supported type of tool."""
 
-    function: Tool
-    type: Literal["function"] = "function"
+    function: Tool | None = None
+    type: str = "function"
 
 
 class Chosen(msgspec.Struct):
@@ -78,12 +79,21 @@ class Chosen(msgspec.Struct):
 
 
 class ChosenTool(msgspec.Struct):
-    """The tool that the model must call."""
+    """The tool that the model must call, or the tools that it may call."""
 
-    function: Chosen
+    type: str = "function"
+    function: Chosen | None = None
+    allowed_tools: AllowedTools | None = None
 
 
-class ChatFields(LawFields, kw_only=True):
+class AllowedTools(msgspec.Struct):
+    """A subset of the request's tools."""
+
+    mode: str = "auto"
+    tools: list[dict[str, Any]] = []
+
+
+class ChatFields(SamplingFields, kw_only=True):
     """A chat completion request."""
 
     model: str
@@ -111,31 +121,42 @@ class ChatFields(LawFields, kw_only=True):
 CHAT = Body(ChatFields, NEUTRAL, HARMLESS)
 
 
-async def chat(answer: Answer, request: Request) -> Reply:
+async def chat(answer: Answer, request: Request) -> ReplyApp:
     """Create a chat completion (OpenAI API)."""
     asked = await CHAT.read(request)
     turns = [turn_of(message, f"messages[{index}]") for index, message in enumerate(asked.messages)]
-    match asked.tool_choice:
-        case ChosenTool(function=chosen):
-            choice, only = "required", chosen.name
-        case str() as choice:
-            only = ""
-    tools = tools_of(
-        [tool.function for tool in asked.tools or ()],
-        choice,
-        only,
-        single=not asked.parallel_tool_calls,
-        answer=form_of(asked.response_format, "response_format"),
-    )
+    tools = _tools(asked)
     tokens = asked.max_tokens if asked.max_completion_tokens is None else asked.max_completion_tokens
     odds = wanted(asked.logprobs, asked.top_logprobs)
     switches = asked.enable_thinking, asked.think, asked.thinking, asked.reasoning, asked.reasoning_effort
     thinking = thinking_of(*switches, template_arguments=asked.chat_template_kwargs)
     task = task_of(turns, tokens=tokens, tools=tools, law=asked.law, logprobs=odds, thinking=thinking)
-    prompt = Asked(asked.model, task, stop_words(asked.stop))
-    first = ChatScript(asked.model, Stream(asked.n, asked.stream_options.include_usage))
+    prompt = InferenceRequest(asked.model, task, stop_words(asked.stop))
+    first = ChatScript(asked.model, ChoiceStream(asked.n, asked.stream_options.include_usage))
     voices = [Voice(one, replace(first, index=index)) for index, one in enumerate(several(prompt, asked.n))]
-    return Reply(answer, voices, asked.stream, tools, joined)
+    return ReplyApp(answer, voices, asked.stream, tools, joined)
+
+
+def _tools(asked: ChatFields) -> Tools:
+    functions, only = list[Tool](), ""
+    for index, tool in enumerate(asked.tools or ()):
+        if tool.type != "function":
+            raise unsupported_tool(tool.type, f"tools[{index}]")
+        if tool.function is None:
+            raise LocalError("is missing", field=f"tools[{index}].function", fix="give its name and parameters")
+        functions.append(tool.function)
+    match asked.tool_choice:
+        case str() as choice:
+            pass
+        case ChosenTool(function=Chosen(name=only)):
+            choice = "required"
+        case ChosenTool(allowed_tools=AllowedTools(mode=choice, tools=allowed)):
+            names = [one["function"].get("name") for one in allowed if isinstance(one.get("function"), dict)]
+            functions = allowed_tools(functions, names)
+        case other:
+            raise unsupported_tool(other.type, "tool_choice")
+    form = form_of(asked.response_format, "response_format")
+    return tools_of(functions, choice, only, single=not asked.parallel_tool_calls, answer=form)
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,13 +164,13 @@ class ChatScript:
     """One choice. See `reply.Script`."""
 
     model: str
-    stream: Stream
+    stream: ChoiceStream
     index: int = 0
     name: str = field(default_factory=lambda: f"chatcmpl-{secrets.token_hex(12)}")
     created: int = field(default_factory=lambda: int(time.time()))
     media_type: str = "text/event-stream"
 
-    def whole(self, said: Said) -> object:
+    def whole(self, said: CompletedResponse) -> object:
         """The object itself."""
         message: dict[str, Any] = {"role": "assistant", "content": said.text, "refusal": None}
         if said.calls:
@@ -166,7 +187,7 @@ class ChatScript:
         """More text."""
         return self._chunk({"content": text}, logprobs=logprobs)
 
-    def end(self, said: Said) -> bytes:
+    def end(self, said: CompletedResponse) -> bytes:
         """The calls, why it ends, and what it has cost if that was asked."""
         calls = [{"index": index, **_call(call)} for index, call in enumerate(said.calls)]
         called = b"".join(self._chunk({"tool_calls": [call]}) for call in calls)
@@ -193,6 +214,6 @@ def _weighed(logprobs: Sequence[Odds]) -> object:
     return {"content": entries(logprobs), "refusal": None} if logprobs else None
 
 
-def _call(call: Call) -> dict[str, Any]:
+def _call(call: ResponseToolCall) -> dict[str, Any]:
     arguments = msgspec.json.encode(call.arguments).decode()
     return {"id": call.id, "type": "function", "function": {"name": call.name, "arguments": arguments}}

@@ -10,18 +10,18 @@ import msgspec
 
 from ....protocol.errors import LocalError
 from ...limits import CHOICES_MAX
-from ...lines.spoken import Asked, Said
+from ...routing.response_stream import CompletedResponse, InferenceRequest
 from ..reply import event
 
 DONE = b"data: [DONE]\n\n"
 
 
-def several(asked: Asked, count: int) -> list[Asked]:
+def several(asked: InferenceRequest, count: int) -> list[InferenceRequest]:
     """One prompt so many times, each with the next seed."""
     if not 1 <= count <= CHOICES_MAX:
         raise LocalError(f"is {count}", field="n", fix=f"from 1 to {CHOICES_MAX}")
     seeds = ((asked.task.seed + index) % 2**53 for index in range(count))
-    return [Asked(asked.model, msgspec.structs.replace(asked.task, seed=seed), asked.stop) for seed in seeds]
+    return [InferenceRequest(asked.model, msgspec.structs.replace(asked.task, seed=seed), asked.stop) for seed in seeds]
 
 
 def joined(whole: Sequence[Any]) -> object:
@@ -32,14 +32,14 @@ def joined(whole: Sequence[Any]) -> object:
 
 
 @dataclass(slots=True)
-class Stream:
+class ChoiceStream:
     """Of `count` choices. With `usage` a last chunk of its own tells what all have cost."""
 
     count: int
     usage: bool
-    _ended: list[Said] = field(default_factory=list)
+    _ended: list[CompletedResponse] = field(default_factory=list)
 
-    def close(self, said: Said, frame: Callable[..., dict[str, object]]) -> bytes:
+    def close(self, said: CompletedResponse, frame: Callable[..., dict[str, object]]) -> bytes:
         """What follows the end of a choice: nothing but after the last."""
         self._ended.append(said)
         if len(self._ended) < self.count:
@@ -47,14 +47,14 @@ class Stream:
         return (event(frame([], usage=usage_of(*self._ended))) if self.usage else b"") + DONE
 
 
-def finish_reason(said: Said) -> str:
+def finish_reason(said: CompletedResponse) -> str:
     """Why an answer ends."""
     if said.calls:
         return "tool_calls"
     return "length" if said.ended == "length" else "stop"
 
 
-def usage_of(*answers: Said) -> dict[str, int]:
+def usage_of(*answers: CompletedResponse) -> dict[str, int]:
     """Tokens that were paid for."""
     read, wrote = sum(said.prompt_tokens for said in answers), sum(said.generated_tokens for said in answers)
     return {"prompt_tokens": read, "completion_tokens": wrote, "total_tokens": read + wrote}

@@ -13,14 +13,14 @@ from starlette.requests import Request
 from ....protocol.errors import CyxError, LocalError
 from ....protocol.inference import InferTask, Odds
 from ...limits import CHOICES_MAX
-from ...lines.spoken import Asked, Said
+from ...routing.response_stream import CompletedResponse, InferenceRequest
 from ..fields import Body
-from ..law import LawFields
 from ..logprobs import beside, entries, wanted
-from ..reply import Answer, Reply, Voice, event
+from ..reply import Answer, ReplyApp, Voice, event
+from ..sampling import SamplingFields
 from ..tasks import Text, checked, stop_words, tokens_of
 from .chat import StreamOptions
-from .choices import Stream, finish_reason, joined, several, usage_of
+from .choices import ChoiceStream, finish_reason, joined, several, usage_of
 from .errors import error_body
 
 NEUTRAL: dict[str, tuple[Any, ...]] = {
@@ -30,7 +30,7 @@ NEUTRAL: dict[str, tuple[Any, ...]] = {
 }
 
 
-class CompletionFields(LawFields, kw_only=True):
+class CompletionFields(SamplingFields, kw_only=True):
     """A text completion request. `echo` prepends the prompt to the completion, and `logprobs` is the number of most
     likely tokens returned at each position."""
 
@@ -48,7 +48,7 @@ class CompletionFields(LawFields, kw_only=True):
 COMPLETION = Body(CompletionFields, NEUTRAL, harmless={"user"})
 
 
-async def complete(answer: Answer, request: Request) -> Reply:
+async def complete(answer: Answer, request: Request) -> ReplyApp:
     """Create a text completion, without a chat template (OpenAI API)."""
     asked = await COMPLETION.read(request)
     prompts = [asked.prompt] if isinstance(asked.prompt, str) else asked.prompt
@@ -62,14 +62,14 @@ async def complete(answer: Answer, request: Request) -> Reply:
         )
     law, odds = asked.law, wanted(asked.logprobs is not None, asked.logprobs)
     tokens, stop = tokens_of(asked.max_tokens), stop_words(asked.stop)
-    first = CompletionScript(asked.model, Stream(count, asked.stream_options.include_usage))
+    first = CompletionScript(asked.model, ChoiceStream(count, asked.stream_options.include_usage))
     voices = list[Voice]()
     for prompt in prompts:
         task = checked(InferTask(prompts=(prompt,), plain=True, num_predict=tokens, logprobs=odds, **law), "prompt")
-        for one in several(Asked(asked.model, task, stop), asked.n):
+        for one in several(InferenceRequest(asked.model, task, stop), asked.n):
             script = replace(first, index=len(voices), echo=prompt if asked.echo else "")
             voices.append(Voice(one, script))
-    return Reply(answer, voices, asked.stream, join=joined)
+    return ReplyApp(answer, voices, asked.stream, join=joined)
 
 
 @dataclass(slots=True)
@@ -77,7 +77,7 @@ class CompletionScript:
     """One choice, which begins with `echo`. See `reply.Script`."""
 
     model: str
-    stream: Stream
+    stream: ChoiceStream
     index: int = 0
     echo: str = ""
     name: str = field(default_factory=lambda: f"cmpl-{secrets.token_hex(12)}")
@@ -85,7 +85,7 @@ class CompletionScript:
     media_type: str = "text/event-stream"
     _size: int = 0  # of the text until now
 
-    def whole(self, said: Said) -> object:
+    def whole(self, said: CompletedResponse) -> object:
         """The object itself."""
         choice = self._choice(self.echo + said.text, finish_reason(said), beside(said))
         return self._frame([choice], usage=usage_of(said))
@@ -98,7 +98,7 @@ class CompletionScript:
         """More text."""
         return event(self._frame([self._choice(text, logprobs=logprobs)]))
 
-    def end(self, said: Said) -> bytes:
+    def end(self, said: CompletedResponse) -> bytes:
         """Why it ends, and what it has cost if that was asked."""
         return event(self._frame([self._choice("", finish_reason(said))])) + self.stream.close(said, self._frame)
 

@@ -11,10 +11,10 @@ from typing import Literal
 import msgspec
 from starlette.requests import Request
 
-from ...lines.market import Market
+from ...routing.market import Market
 from ..fields import Body
 from ..reply import Answer
-from ..vectors import OneOrMore, Vectors, fits, texts_of
+from ..vectors import EmbeddingsApp, OneOrMore, fits, texts_of
 
 
 class EmbeddingFields(msgspec.Struct, kw_only=True):
@@ -29,12 +29,12 @@ class EmbeddingFields(msgspec.Struct, kw_only=True):
 EMBEDDING = Body(EmbeddingFields, harmless={"user"})
 
 
-async def embed(market: Market, answer: Answer, request: Request) -> Vectors:
+async def embed(market: Market, answer: Answer, request: Request) -> EmbeddingsApp:
     """Create embeddings (OpenAI API)."""
     asked = await EMBEDDING.read(request)
     texts, model = texts_of(asked.input, "input"), await market.find(asked.model, vectors=True)
     fits(model, asked.dimensions)
-    return Vectors(answer, asked.model, model, texts, partial(_written, asked))
+    return EmbeddingsApp(answer, asked.model, model, texts, partial(_written, asked))
 
 
 def _written(asked: EmbeddingFields, vectors: Sequence[bytes], tokens: int) -> object:

@@ -10,7 +10,7 @@ from starlette.responses import Response
 from ....client.asking import Served
 from ....protocol.limits.compute import GENERATED_TOKEN_UNITS, PROMPT_TOKEN_UNITS
 from ....protocol.limits.shared import MICRO
-from ...lines.market import Market
+from ...routing.market import Market
 from ..reply import written
 
 

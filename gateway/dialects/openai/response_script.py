@@ -9,14 +9,19 @@ from dataclasses import dataclass, field
 from itertools import count
 from typing import Any
 
-import msgspec
-
 from ....protocol.errors import CyxError
 from ....protocol.inference import Odds
-from ...lines.spoken import Call, Said
+from ...routing.response_stream import CompletedResponse, ResponseToolCall
 from ..logprobs import beside, entries
 from ..reply import event
 from .errors import error_body
+from .response_tools import ResponseTools
+
+_GROWING = {
+    "function_call": ("arguments", "function_call_arguments"),
+    "custom_tool_call": ("input", "custom_tool_call_input"),
+}
+"""By the type of a call: its field that is streamed, and the name of those events."""
 
 
 @dataclass(slots=True)
@@ -24,6 +29,7 @@ class ResponseScript:
     """One response. `told` are fields of the request that come back with it. See `reply.Script`."""
 
     told: dict[str, object]
+    tools: ResponseTools
     name: str = field(default_factory=lambda: f"resp_{secrets.token_hex(16)}")
     message: str = field(default_factory=lambda: f"msg_{secrets.token_hex(16)}")
     created: int = field(default_factory=lambda: int(time.time()))
@@ -32,7 +38,7 @@ class ResponseScript:
     _speaks: bool = False  # the message has begun
     _odds: list[dict[str, Any]] = field(default_factory=list)  # of the tokens until now
 
-    def whole(self, said: Said) -> object:
+    def whole(self, said: CompletedResponse) -> object:
         """The object itself."""
         cut = said.ended == "length"
         read, wrote = said.prompt_tokens, said.generated_tokens
@@ -45,7 +51,7 @@ class ResponseScript:
         }
         self._odds = entries(beside(said))
         output = [self._item(said.text)] if said.text or not said.calls else []
-        output += [_called(call) for call in said.calls]
+        output += [self.tools.item_of(call) for call in said.calls]
         reason = {"reason": "max_output_tokens"} if cut else None
         status = "incomplete" if cut else "completed"
         return self._response(status, output=output, usage=usage, incomplete_details=reason)
@@ -67,7 +73,7 @@ class ResponseScript:
         odds = entries(logprobs)
         return begun + self._event("response.output_text.delta", **self._place(), delta=text, logprobs=odds)
 
-    def end(self, said: Said) -> bytes:
+    def end(self, said: CompletedResponse) -> bytes:
         """All of it again, from the innermost on."""
         last = b"" if self._speaks or said.calls else self.piece("")
         self._odds = entries(beside(said))
@@ -84,15 +90,15 @@ class ResponseScript:
         """An error that clients raise."""
         return event(error_body(error), "error")
 
-    def _call(self, call: Call, index: int) -> bytes:
-        item, place = _called(call), {"output_index": index}
-        said = {"item_id": item["id"], **place}
-        return (
-            self._event("response.output_item.added", **place, item=item | {"arguments": "", "status": "in_progress"})
-            + self._event("response.function_call_arguments.delta", **said, delta=item["arguments"])
-            + self._event("response.function_call_arguments.done", **said, arguments=item["arguments"], name=call.name)
-            + self._event("response.output_item.done", **place, item=item)
-        )
+    def _call(self, call: ResponseToolCall, index: int) -> bytes:
+        item, place = self.tools.item_of(call), {"output_index": index}
+        said, begun, growing = {"item_id": item["id"], **place}, item | {"status": "in_progress"}, b""
+        key, kind = _GROWING.get(item["type"], ("", ""))
+        added = self._event("response.output_item.added", **place, item=begun | ({key: ""} if key else {}))
+        if key:
+            growing = self._event(f"response.{kind}.delta", **said, delta=item[key])
+            growing += self._event(f"response.{kind}.done", **said, **{key: item[key]}, name=item["name"])
+        return added + growing + self._event("response.output_item.done", **place, item=item)
 
     def _event(self, kind: str, **fields: object) -> bytes:
         return event({"type": kind, "sequence_number": next(self._numbers), **fields}, kind)
@@ -121,12 +127,6 @@ class ResponseScript:
             **self.told,
             **more,
         }
-
-
-def _called(call: Call) -> dict[str, Any]:
-    arguments = msgspec.json.encode(call.arguments).decode()
-    head = {"id": f"fc_{call.id}", "type": "function_call", "status": "completed"}
-    return {**head, "call_id": call.id, "name": call.name, "arguments": arguments}
 
 
 def _text(text: str, logprobs: list[dict[str, Any]]) -> dict[str, Any]:

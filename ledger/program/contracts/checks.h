@@ -28,8 +28,11 @@ NOINLINE u64 check_payer(const Account *a) {
 }
 
 /* Whether `a` is one of our accounts, of at least `length` bytes. */
+INLINE int has_tag(const Account *a, const Input *in, u8 tag, u64 length) {
+  return same(a->owner, in->program) && a->length >= length && a->data[0] == tag;
+}
 INLINE int is_ours(const Account *a, const Input *in, u8 tag, u64 length) {
-  return same(a->owner, in->program) && a->length >= length && a->data[0] == tag && a->data[1] == LAYOUT_VERSION;
+  return has_tag(a, in, tag, length) && a->data[1] == LAYOUT_VERSION;
 }
 
 NOINLINE u64 load_config(const Account *a, const Input *in, Config **out) {
@@ -49,10 +52,19 @@ NOINLINE u64 load_purse(const Account *a, const Input *in, const Key *owner, Pur
 
 /* A contract, whichever it is, to be changed. */
 NOINLINE u64 load_contract(const Account *a, const Input *in, Contract **out) {
-  REQUIRE(is_ours(a, in, CONTRACT_TAG, sizeof(Contract)), E_CONTRACT_MISSING);
+  REQUIRE(has_tag(a, in, CONTRACT_TAG, sizeof(Contract)), E_CONTRACT_MISSING);
+  REQUIRE(a->data[1] == CONTRACT_VERSION, E_FORMER);
   REQUIRE(a->is_writable, E_NOT_WRITABLE);
   *out = (Contract *)a->data;
   return 0;
+}
+
+/* The second account as a contract that is not closed, in an instruction that the first account signs. */
+NOINLINE u64 load_signed(const Input *in, Contract **out) {
+  REQUIRE(in->accounts[0].is_signer, E_SIGNER_MISSING);
+  TRY(load_contract(&in->accounts[1], in, out));
+  REQUIRE(!(*out)->closed, E_CLOSED);
+  return read_clock();
 }
 
 NOINLINE u64 load_roll(const Account *a, const Input *in, const Key *pool, Roll **out) {
@@ -84,11 +96,18 @@ NOINLINE u64 check_vault(const Account *vault, const Account *token, const Confi
 /* A place binds stake until some days after its last check-in ran out: so long nobody else may take it. */
 INLINE int is_kept(u64 until, const Config *c) { return until && until + c->place_kept >= now(); }
 
-/* Whether `amount` of the stake is bound by neither contracts nor places. */
+/* Whether `amount` of the stake is bound by neither deposits nor places. */
 NOINLINE int has_free_stake(const Purse *p, const Config *c, u64 amount) {
   u64 bound = p->at_risk;
   for (int i = 0; i < PLACES_MAX; i++) bound += is_kept(p->ends[i], c) ? c->place_stake : 0;
   return amount <= p->stake && p->stake - amount >= bound;
 }
 
-INLINE u64 laid(const Terms *t) { return t->price + FEES_LAID * t->fee; }
+/* The id of a job, known before its contract exists: sha256("cyx/contract" | requester | number). */
+NOINLINE const Key *hash_job(const Key *requester, const Terms *t) {
+  WORK->slices[0] = (Slice){"cyx/contract", 12};
+  WORK->slices[1] = (Slice){requester, sizeof(Key)};
+  WORK->slices[2] = (Slice){&t->number, 8};
+  sol_sha256(WORK->slices, 3, &WORK->job);
+  return &WORK->job;
+}

@@ -7,58 +7,43 @@
 #pragma once
 #include "../sol.h"
 
-enum { CONFIG_TAG = 0xD1, PURSE_TAG = 0xD2, ROLL_TAG = 0xD3, CONTRACT_TAG = 0xD4, LAYOUT_VERSION = 1 };
-enum {
-  INITIALISE = 0, DEPOSIT = 1, WITHDRAW = 2, STAKE = 3, CHECK_IN = 4, START = 5, CLAIM = 6, SEAT = 7, REDRAW = 8,
-  JUDGE = 9, ACCEPT = 10, OBJECT = 11, FINISH = 12, JUDGE_INCONCLUSIVE = 13, VOTE = 14, WITHDRAW_CLAIM = 15, EVICT = 16,
-  CANCEL_AWARDS = 17,
+enum { CONFIG_TAG = 0xD1, PURSE_TAG = 0xD2, ROLL_TAG = 0xD3, CONTRACT_TAG = 0xD4 };
+enum { LAYOUT_VERSION = 1, CONTRACT_VERSION = 2 }; /* contracts of version 1: see convert.h */
+enum { /* 0, 5, 6 and 8 to 16 were instructions of earlier releases: never reuse a number */
+  DEPOSIT = 1, WITHDRAW = 2, STAKE = 3, CHECK_IN = 4, SEAT = 7, CANCEL_AWARDS = 17, INITIALISE = 18, START = 19,
+  CLAIM = 20, JUDGE = 21, ACCEPT = 22, NOTICE = 23, CLOSE = 24, RELEASE = 25, CONVERT = 26,
 };
-enum {
-  WORKING = 1, CLAIMED = 2, CARRIED = 3, OBJECTED = 4, /* from PAID on the contract has ended */
-  PAID = 5, UPHELD = 6, FALSE = 7, OVERLOOKED = 8, GIVEN_UP = 9, INCONCLUSIVE = 10, DISMISSED = 11, WITHHELD = 12,
-  WITHDRAWN = 13,
-};
-enum { SAYS_AWARD = 1, SAYS_RIGHT = 2, SAYS_FALSE = 3, SAYS_OVERLOOKED = 4, SAYS_INCONCLUSIVE = 5 };
-enum { /* the order counts: rules ask for ranges of them */
-  VOTE_NONE = 0, VOTE_PRESENT = 1, VOTE_INCONCLUSIVE = 2, VOTE_JUDGING = 3, VOTE_WAITING = 4, VOTE_WITHHELD = 5,
-  VOTE_INVALID = 6,
-};
+enum { SAYS_AWARD = 1, SAYS_APPROVAL = 2, SAYS_ACCEPTANCE = 3 };
 
 #define PLACES_MAX 8
 #define ROLL_MAX 4096
 #define JURORS_MAX 7
-#define JURORS_MIN 3
-#define SIGNERS_MAX 5 /* that a verdict takes: all of seven but two */
-#define REDRAWS 3     /* draws for a claim, and again for an objection */
-#define FEES_LAID 5   /* beside the price, by each side */
-#define FINE_FEES 200
-#define BOND_SHARE 5
-#define WITHDRAWAL_SHARE 2     /* of the price, which a worker pays for taking its claim back */
-#define JUROR_FEE_MIN 50000    /* for which a juror has to come */
-#define VOTING_SHARE 4         /* of the wait for a verdict: what jurors get before and after the time for showing ends */
-#define EXTENDED_TIMES 8       /* that wait, for a claim whose states are still being uploaded */
-#define SLOTS_MAX 6480000      /* for the work: 30 days */
-#define WORKER_LAMPORTS 60000  /* to a worker that is paid, for its transactions */
+#define SIGNERS_MAX 4          /* the majority of a full jury */
+#define SLOTS_MAX 6480000      /* of a judging time: 30 days */
+#define WORKER_LAMPORTS 60000  /* to a worker that was paid, for its transactions */
+#define FORMER_DIVISOR 3       /* of deposits, under a Config that an earlier release made */
+#define FORMER_CHECK_INS 24    /* its `check_in` is a day, and a registration lasts an hour */
 #define AMOUNT_MAX ((1UL << 63) / 10000) /* no sum or product here overflows 64 bits */
 #define CYX_DECIMALS 6
 #define TOKEN_ACCOUNT_BYTES 165
 #define MINT_BYTES 82
 
 typedef struct {
-  /*   0 */ u8 tag, version, bump, pad[5];
+  /*   0 */ u8 tag, version, bump;
+  /*   3 */ u8 deposit_divisor, pad[4]; /* 0: an earlier release made this Config */
   /*   8 */ Key genesis; /* names the cluster, which no program can ask for */
   /*  40 */ Key mint;
   /*  72 */ Key vault;    /* all tokens of all purses and contracts */
   /* 104 */ Key treasury; /* whose purse buys, sells and judges nothing */
   /* 136 */ u64 place_stake;
-  /* 144 */ u32 work_grace, verdict, objection, redraw, check_in, place_kept; /* slots */
+  /* 144 */ u32 notice, unused[2], judging, check_in, place_kept; /* slots */
 } Config; /* 168 bytes, PDA ["config"] */
 
 typedef struct {
   /*   0 */ u8 tag, version, pad[6];
   /*   8 */ Key owner;
   /*  40 */ u64 balance, stake;
-  /*  56 */ u64 at_risk; /* part of the stake that open contracts bind */
+  /*  56 */ u64 at_risk; /* the part of the stake that is the deposit of open claims */
   /*  64 */ u64 done, failed;
   /*  80 */ u64 newest, used; /* job number, and a bit for each of the last 64, the newest first */
   /*  96 */ u64 ends[PLACES_MAX]; /* of its places on Rolls: the last slot of the last check-in; 0: none */
@@ -81,41 +66,46 @@ typedef struct { /* in this order and form they are hashed into the award */
   /*   0 */ u64 number;
   /*   8 */ Key pool, spec_hash;
   /*  72 */ u64 price, fee;
-  /*  88 */ u32 units, memory_mb, slots;
-  /* 100 */ u64 last_slot;
-} __attribute__((packed, aligned(4))) Terms; /* 108 bytes */
+  /*  88 */ u32 units, instalment, memory_mb, min_jury, judging_slots;
+  /* 108 */ u64 last_slot;
+  /* 116 */ u64 work_price; /* the program only stores the fields from here on */
+  /* 124 */ u32 work_slots;
+  /* 128 */ u64 judged_mflop;
+  /* 136 */ u32 fetch_mb;
+} __attribute__((packed, aligned(4))) Terms; /* 140 bytes */
 
 typedef struct {
-  /*   0 */ u8 tag, version, state, fault, draw;
-  /*   5 */ u8 jurors;  /* drawn */
-  /*   6 */ u8 carried; /* how many carried the claim */
-  /*   7 */ u8 decided; /* a bit for each juror who signed the verdict that ended it */
-  /*   8 */ Key job;
+  /*   0 */ u8 tag, version, closed;
+  /*   3 */ u8 late_claims; /* made after the notice */
+  /*   4 */ u8 jurors;      /* seated for the open claim */
+  /*   5 */ u8 signer_count;
+  /*   6 */ u16 roll_length; /* at the open claim */
+  /*   8 */ Key result;      /* the digest of the last paid claim */
   /*  40 */ Key requester;
   /*  72 */ Key worker;
   /* 104 */ Terms terms;
-  /* 212 */ u32 units; /* claimed, or paid */
-  /* 216 */ u64 since; /* the deadline; later the slot of claim, verdict, objection */
-  /* 224 */ u64 noted; /* slot whose hash draws the jurors */
-  /* 232 */ u32 roll_length;
-  /* 236 */ u32 step; /* that the buyer objects to; before an objection, the jurors' votes */
-  /* 240 */ u64 bond; /* the buyer's, for an objection; the worker's penalty, for a withdrawn claim */
-  /* 248 */ Key digest;
-  /* 280 */ Key seed; /* of the first jury; zero before */
-  /* 312 */ Key jury[JURORS_MAX];
-  /* 536 */ Key right[SIGNERS_MAX]; /* who carried the claim */
-} Contract; /* 696 bytes, PDA ["contract", job] */
+  /* 244 */ u32 paid_units;
+  /* 248 */ u64 spent; /* the contract holds the rest of its price until it is closed */
+  /* 256 */ u64 started_slot, paid_slot, notice_slot;
+  /* 280 */ u32 claims;      /* made so far; the last one's number */
+  /* 284 */ u32 claim_units; /* 0: no claim is open */
+  /* 288 */ u64 claim_slot;
+  /* 296 */ Key digest;
+  /* 328 */ u64 seed[2]; /* the first half of the hash of `claim_slot`, once seated */
+  /* 344 */ Key jury[JURORS_MAX];
+  /* 568 */ Key signers[SIGNERS_MAX]; /* who approved `result` */
+} Contract; /* 696 bytes, PDA ["contract", job]; the job's id follows from requester and number */
 
 _Static_assert(sizeof(Config) == 168 && sizeof(Purse) == 160 && sizeof(Contract) == 696, "layout");
-_Static_assert(sizeof(Place) == 56 && sizeof(Roll) == 40 && sizeof(Terms) == 108, "layout");
+_Static_assert(sizeof(Place) == 56 && sizeof(Roll) == 40 && sizeof(Terms) == 140, "layout");
 
 /* Instructions. The first byte is the instruction's number; those without a struct have no more than that. */
 typedef struct {
-  /*   0 */ u8 tag, pad[7];
+  /*   0 */ u8 tag, deposit_divisor, pad[6];
   /*   8 */ Key genesis, treasury;
   /*  72 */ u64 place_stake;
-  /*  80 */ u32 work_grace, verdict, objection, redraw, check_in, place_kept;
-} InitialiseData; /* 104 */
+  /*  80 */ u32 notice, judging, check_in, place_kept;
+} InitialiseData; /* 96 */
 
 typedef struct {
   /*   0 */ u8 tag, pad[7];
@@ -143,17 +133,13 @@ typedef struct {
 typedef struct {
   /*   0 */ u8 tag, pad[3];
   /*   4 */ Terms terms;
-} StartData; /* 112 */
+} StartData; /* 144 */
 
 typedef struct {
-  /*   0 */ u8 tag, fault, pad[2];
-  /*   4 */ u32 units;
-  /*   8 */ Key digest;
-} ClaimData; /* 40 */
-
-typedef struct {
-  /*   0 */ u8 tag, kind;
-} JudgeData; /* 2 */
+  /*   0 */ u8 tag, pad[7];
+  /*   8 */ u32 number, units;
+  /*  16 */ Key digest;
+} ClaimData; /* 48 */
 
 typedef struct {
   /*   0 */ u8 tag, pad[3];
@@ -161,26 +147,10 @@ typedef struct {
 } AcceptData; /* 8 */
 
 typedef struct {
-  /*   0 */ u8 tag, pad[3];
-  /*   4 */ u32 step;
-} ObjectData; /* 8 */
-
-typedef struct {
-  /*   0 */ u8 tag, vote;
-} VoteData; /* 2 */
-
-typedef struct {
-  /*   0 */ u8 tag, pad[3];
-  /*   4 */ u32 place; /* its number on the Roll */
-} EvictData; /* 8 */
-
-typedef struct {
   /*   0 */ u8 tag, pad[7];
   /*   8 */ u64 number;
 } CancelAwardsData; /* 16 */
 
-_Static_assert(sizeof(InitialiseData) == 104 && sizeof(DepositData) == 56 && sizeof(WithdrawData) == 24, "layout");
-_Static_assert(sizeof(StakeData) == 16 && sizeof(CheckInData) == 44 && sizeof(StartData) == 112, "layout");
-_Static_assert(sizeof(ClaimData) == 40 && sizeof(JudgeData) == 2 && sizeof(AcceptData) == 8, "layout");
-_Static_assert(sizeof(ObjectData) == 8 && sizeof(VoteData) == 2 && sizeof(EvictData) == 8, "layout");
-_Static_assert(sizeof(CancelAwardsData) == 16, "layout");
+_Static_assert(sizeof(InitialiseData) == 96 && sizeof(DepositData) == 56 && sizeof(WithdrawData) == 24, "layout");
+_Static_assert(sizeof(StakeData) == 16 && sizeof(CheckInData) == 44 && sizeof(StartData) == 144, "layout");
+_Static_assert(sizeof(ClaimData) == 48 && sizeof(AcceptData) == 8 && sizeof(CancelAwardsData) == 16, "layout");

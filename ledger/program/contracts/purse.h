@@ -45,6 +45,7 @@ NOINLINE u64 initialise(const Input *in) {
   REQUIRE(same(in->accounts[6].key, &SYSTEM_PROGRAM), E_SYSTEM_PROGRAM);
   TRY(check_mint(mint));
   REQUIRE(d->place_stake <= AMOUNT_MAX, E_PLACE_STAKE);
+  REQUIRE(d->deposit_divisor, E_DIVISOR);
   REQUIRE(!is_zero(&d->treasury), E_TREASURY_ZERO);
   REQUIRE(!is_zero(&d->genesis), E_GENESIS_ZERO);
   TRY(check_authority(&in->accounts[7], in, authority->key));
@@ -64,10 +65,9 @@ NOINLINE u64 initialise(const Input *in) {
   copy_key(&c->vault, vault->key);
   copy_key(&c->treasury, &d->treasury);
   c->place_stake = d->place_stake;
-  c->work_grace = d->work_grace;
-  c->verdict = d->verdict;
-  c->objection = d->objection;
-  c->redraw = d->redraw;
+  c->deposit_divisor = d->deposit_divisor;
+  c->notice = d->notice;
+  c->judging = d->judging;
   c->check_in = d->check_in;
   c->place_kept = d->place_kept;
   return 0;

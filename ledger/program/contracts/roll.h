@@ -41,6 +41,12 @@ NOINLINE u64 find_end(const Purse *p, const Config *c, u8 *out) {
   return 0;
 }
 
+/* A check-out only ends the registration, so a claim that was made before it still seats the same jury. */
+INLINE u64 check_out(Purse *p, Place *place) {
+  if (place->until > now()) p->ends[place->end] = place->until = now();
+  return 0;
+}
+
 /* Accounts: owner (signer, pays), purse, Roll, config, system program. */
 NOINLINE u64 check_in(const Input *in) {
   const CheckInData *d = (const CheckInData *)in->data;
@@ -59,6 +65,7 @@ NOINLINE u64 check_in(const Input *in) {
   int is_new = d->place >= r->length;
   Place *place = places(r) + (is_new ? r->length : d->place);
   int is_mine = !is_new && same(&place->key, owner->key);
+  if (!d->memory_mb) return is_mine ? check_out(p, place) : 0;
   if (is_mine && is_kept(place->until, c)) {
     REQUIRE(has_free_stake(p, c, 0), E_FREE_STAKE);
   } else {
@@ -71,7 +78,7 @@ NOINLINE u64 check_in(const Input *in) {
   if (!is_mine || place->until < now() || d->memory_mb > place->memory_mb) place->since = now();
   copy_key(&place->key, owner->key);
   place->memory_mb = d->memory_mb;
-  place->until = d->memory_mb ? now() + c->check_in : now();
+  place->until = now() + (c->deposit_divisor ? c->check_in : c->check_in / FORMER_CHECK_INS);
   p->ends[place->end] = place->until;
   return 0;
 }

@@ -1,5 +1,5 @@
 /* Signatures over 40 bytes that the program makes itself, from what the contract says now: so an award is void for any
- * other worker or terms, and a verdict in any other draw, after another claim, on another chain.
+ * other worker or terms, and an approval for any other claim or chain.
  *
  * The Ed25519 precompile, right before our instruction, has verified them. It may be told to read keys, signatures and
  * messages from any instruction of the transaction, so only data within itself count: what we read is what it checked.
@@ -15,30 +15,36 @@ typedef struct {
   u16 signature_at, signature_instruction, key_at, key_instruction, message_at, message_length, message_instruction;
 } PrecompileEntry; /* 14 bytes */
 
-/* WORK->message becomes "CYX2", kind, draw, 00 00, sha256(genesis | program | job | worker | the other `more`). */
-NOINLINE void build_message(const Config *c, const Input *in, const Key *job, const Key *worker, u64 more) {
+/* WORK->message becomes "CYX3", u32 kind, sha256(genesis | program | WORK->job | worker | the `more` slices that the
+ * caller has set from the fifth on). */
+NOINLINE void build_message(const Config *c, const Input *in, u64 kind, const Key *worker, u64 more) {
   WORK->slices[0] = (Slice){&c->genesis, sizeof(Key)};
   WORK->slices[1] = (Slice){in->program, sizeof(Key)};
-  WORK->slices[2] = (Slice){job, sizeof(Key)};
+  WORK->slices[2] = (Slice){&WORK->job, sizeof(Key)};
   WORK->slices[3] = (Slice){worker, sizeof(Key)};
   sol_sha256(WORK->slices, 4 + more, WORK->message + 8);
+  write_u64(WORK->message, 0x33585943 | kind << 32);
 }
 
-INLINE void name_message(u8 kind, u8 draw) { write_u64(WORK->message, 0x32585943 | (u64)kind << 32 | (u64)draw << 40); }
-
-NOINLINE void build_award(const Config *c, const Input *in, const Key *job, const Key *worker, const Terms *t) {
+INLINE void build_award(const Config *c, const Input *in, const Key *requester, const Key *worker, const Terms *t) {
+  hash_job(requester, t);
   WORK->slices[4] = (Slice){t, sizeof(Terms)};
-  build_message(c, in, job, worker, 1);
-  name_message(SAYS_AWARD, 0);
+  build_message(c, in, SAYS_AWARD, worker, 1);
 }
 
-/* What jurors sign of a claim, and the buyer, under RIGHT, for as many `units` as it accepts. */
-NOINLINE void build_verdict(const Config *c, const Input *in, const Contract *k, u8 kind, const u32 *units) {
-  WORK->slices[4] = (Slice){units, 4};
-  WORK->slices[5] = (Slice){&k->fault, 1};
+/* Of the open claim. */
+INLINE void build_approval(const Config *c, const Input *in, const Contract *k) {
+  hash_job(&k->requester, &k->terms);
+  WORK->slices[4] = (Slice){&k->claims, 4};
+  WORK->slices[5] = (Slice){&k->claim_units, 4};
   WORK->slices[6] = (Slice){&k->digest, sizeof(Key)};
-  build_message(c, in, &k->job, &k->worker, 3);
-  name_message(kind, k->draw);
+  build_message(c, in, SAYS_APPROVAL, &k->worker, 3);
+}
+
+INLINE void build_acceptance(const Config *c, const Input *in, const Contract *k, const u32 *units) {
+  hash_job(&k->requester, &k->terms);
+  WORK->slices[4] = (Slice){units, 4};
+  build_message(c, in, SAYS_ACCEPTANCE, &k->worker, 1);
 }
 
 INLINE int same_message(const u8 *p) {

@@ -1,22 +1,16 @@
-/* start: a worker binds itself and the buyer whose award it holds. What the buyer lays down goes from its balance into
- * the contract, what the worker lays down stays in its stake, at risk. The contract's rent is lent by the buyer's purse.
+/* start: a worker opens the contract whose award it holds. The price goes from the buyer's balance into the contract,
+ * and the buyer's purse lends the rent. The worker locks nothing before it claims.
  */
 #pragma once
 #include "signatures.h"
-
-/* Name of a contract, known before it exists: sha256("cyx/contract" | requester | number). */
-INLINE void hash_job(const Key *requester, const Terms *t, Key *out) {
-  WORK->slices[0] = (Slice){"cyx/contract", 12};
-  WORK->slices[1] = (Slice){requester, sizeof(Key)};
-  WORK->slices[2] = (Slice){&t->number, 8};
-  sol_sha256(WORK->slices, 3, out);
-}
 
 NOINLINE u64 check_terms(const Terms *t) {
   REQUIRE(t->number, E_NUMBER_ZERO);
   REQUIRE(t->units, E_UNITS_ZERO);
   REQUIRE(t->memory_mb, E_MEMORY_ZERO);
-  REQUIRE(t->slots && t->slots <= SLOTS_MAX, E_SLOTS);
+  REQUIRE(t->instalment <= t->units, E_INSTALMENT);
+  REQUIRE(t->min_jury <= JURORS_MAX, E_MIN_JURY);
+  REQUIRE(t->judging_slots && t->judging_slots <= SLOTS_MAX, E_JUDGING_SLOTS);
   REQUIRE(t->price <= AMOUNT_MAX && t->fee <= AMOUNT_MAX, E_AMOUNT);
   REQUIRE(now() <= t->last_slot, E_LAST_SLOT);
   return 0;
@@ -78,23 +72,18 @@ NOINLINE u64 start(const Input *in) {
   TRY(check_terms(&d->terms));
   REQUIRE(!same(&buyer->owner, &own->owner), E_PARTIES);
   REQUIRE(!same(&buyer->owner, &c->treasury) && !same(&own->owner, &c->treasury), E_TREASURY);
-  hash_job(&buyer->owner, &d->terms, &WORK->context);
-  build_award(c, in, &WORK->context, &own->owner, &d->terms);
+  build_award(c, in, &buyer->owner, &own->owner, &d->terms);
   TRY(check_signature(&in->accounts[5], &buyer->owner));
   TRY(use_number(buyer, d->terms.number));
-  REQUIRE(buyer->balance >= laid(&d->terms), E_BALANCE);
-  REQUIRE(has_free_stake(own, c, laid(&d->terms)), E_FREE_STAKE);
-  TRY(create_contract(contract, purse, in, &WORK->context));
-  buyer->balance -= laid(&d->terms);
-  own->at_risk += laid(&d->terms);
+  REQUIRE(buyer->balance >= d->terms.price, E_BALANCE);
+  TRY(create_contract(contract, purse, in, &WORK->job));
+  buyer->balance -= d->terms.price;
   Contract *k = (Contract *)contract->data;
   k->tag = CONTRACT_TAG;
-  k->version = LAYOUT_VERSION;
-  k->state = WORKING;
-  copy_key(&k->job, &WORK->context);
+  k->version = CONTRACT_VERSION;
   copy_key(&k->requester, &buyer->owner);
   copy_key(&k->worker, &own->owner);
-  k->terms = d->terms;
-  k->since = now() + d->terms.slots;
+  copy_words(&k->terms, &d->terms, sizeof(Terms));
+  k->started_slot = now();
   return 0;
 }

@@ -20,9 +20,12 @@ const bytes = (hex) => new Uint8Array(Buffer.from(hex, 'hex'));
 const { config, purse, roll, contract } = input.accounts;
 const program = { programAddress: address(input.program) };
 const sent = ({ programAddress, data, accounts }) => ({ program: programAddress, data, accounts: accounts.map((a) => [a.address, a.role]) });
-const [worker, claimed, claimedRoll] = input.claim.accounts.map((key) => address(key));
+const [worker, claimed, claimConfig, ownPurse, treasuryPurse, claimedRoll] = input.claim.accounts.map((key) => address(key));
 const claim = client.getClaimInstruction(
-  { worker: createNoopSigner(worker), contract: claimed, roll: claimedRoll, fault: 1, units: 7, digest: bytes(input.claim.digest) },
+  {
+    worker: createNoopSigner(worker), contract: claimed, config: claimConfig, workerPurse: ownPurse, treasuryPurse,
+    roll: claimedRoll, number: 2, units: 7, digest: bytes(input.claim.digest),
+  },
   program,
 );
 const [, started, requesterPurse, workerPurse, startConfig] = input.start.accounts.map((key) => address(key));
@@ -30,15 +33,12 @@ const { terms } = input.start;
 const start = client.getStartInstruction(
   {
     worker: createNoopSigner(worker), contract: started, requesterPurse, workerPurse, config: startConfig,
-    terms: {
-      ...terms, pool: bytes(terms.pool), specHash: bytes(terms.specHash),
-      ...Object.fromEntries(['number', 'price', 'fee', 'lastSlot'].map((name) => [name, BigInt(terms[name])])),
-    },
+    terms: { ...terms, pool: bytes(terms.pool), specHash: bytes(terms.specHash) },
   },
   program,
 );
 const kept = client.getContractDecoder().decode(bytes(contract));
-const [contractPda] = await client.findContractPda({ job: kept.job }, program);
+const [contractPda] = await client.findContractPda({ job: bytes(input.job) }, program);
 const found = {
   config: client.getConfigDecoder().decode(bytes(config)),
   purse: client.getPurseDecoder().decode(bytes(purse)),

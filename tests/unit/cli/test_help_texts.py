@@ -7,9 +7,9 @@ import pytest
 
 from command_line import refused
 from cyxnode.cli.main import COMMANDS, cli
-from cyxnode.client.jobs.job_file import terms_of
 from cyxnode.client.json_keys import with_standard_keys
 from cyxnode.protocol.errors import LocalError
+from cyxnode.scheduler.buyer.terms import terms_of
 
 HOME_MADE = re.compile(
     r"\b(haste|purses?|Rolls?|shelf|shelves|graphics cards?|processors?|pictures?|held[- ]out|vectors|pace|at once|"

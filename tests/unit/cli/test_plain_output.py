@@ -8,8 +8,8 @@ from xml.dom import minidom
 import pytest
 
 from cyxnode.cli.submit.picture import draw
-from cyxnode.client.text import tolerate_encoding
 from cyxnode.client.training.chart import panels, svg
+from cyxnode.common.text import tolerate_encoding
 from cyxnode.executor.program.outline import Layer
 
 HOSTILE = "a\x00\x1b[2J\ud800\uffff<b>"

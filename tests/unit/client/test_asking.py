@@ -7,14 +7,15 @@ from typing import Any
 import msgspec
 import pytest
 
-from cyxnode.client.asking import NAMES_SHOWN_MAX, Offers, fitting, named, served_instead, wish_for
+from cyxnode.client.asking import NAMES_SHOWN_MAX, Offers, fitting, inference_request, named, served_instead
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.limits.compute import TOKENS_PER_S_ASSUMED
 from cyxnode.protocol.limits.shared import MICRO
 from cyxnode.protocol.limits.trade import REFERENCE_MFLOP_PER_S
 from cyxnode.protocol.messages.presence import Capability, ModelOffer
-from cyxnode.protocol.units import MicroCyx, NodeId
+from cyxnode.protocol.units import NodeId
+from cyxnode.scheduler.buyer.terms import JobTerms
 from sample_messages import MESSAGES
 
 CAPABILITY = next(message for message in MESSAGES if isinstance(message, Capability))
@@ -86,9 +87,9 @@ def test_the_slowest_node_decides_how_much_work_it_is() -> None:
     for alive in ((fast,), (fast, slow), (fast, slow, unmeasured)):
         served = named("tiny", nodes(*alive))
         assert served is not None
-        wish = wish_for(served, TASK, MicroCyx(0))
+        wish = inference_request(served, TASK, JobTerms())
         assert all(wish.fits(one) for one in alive) and not wish.fits(node(offer(model=2)))
-        work.append(wish.work_mflop)
+        work.append(wish.size.work_mflop)
     assert work == sorted(set(work))
     seconds = 2 * (1 + (100 + 5 / 4) / TOKENS_PER_S_ASSUMED)
     assert work[-1] == seconds * REFERENCE_MFLOP_PER_S

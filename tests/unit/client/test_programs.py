@@ -5,7 +5,7 @@ from __future__ import annotations
 from cyxnode.client.programs import ProgramFiles
 from cyxnode.client.world import SystemClock
 from cyxnode.p2p.store.store import file_store
-from cyxnode.protocol.ports.programs import Reservation
+from cyxnode.protocol.ports.programs import FundsReservation
 
 FOREVER_MS = 2**62
 
@@ -28,13 +28,14 @@ def test_one_program_at_a_time_follows_a_job(tmp_path):
 
 def test_reservations_add_up_and_end_with_their_program(tmp_path):
     with ProgramFiles(tmp_path).joined() as first:
-        assert first.reserve(Reservation(100, 1, 7)) == (100, 1, 7)
+        assert first.reserve(FundsReservation(100, 1)) == (100, 1)
         with ProgramFiles(tmp_path).joined() as second:
-            assert second.reserve(Reservation(30, 2, 1)) == (130, 3, 8)
-            assert first.reserve(Reservation(5, 0)) == (35, 2, 1)
-        assert first.reserve(Reservation(5, 0)) == (5, 0, 0)
+            assert second.reserve(FundsReservation(30, 2)) == (130, 3)
+            (second.folder / "program-2.reserved").write_text("40 2 7")  # release 0.3.0 added its bonds
+            assert first.reserve(FundsReservation(5, 0)) == (45, 2)
+        assert first.reserve(FundsReservation(5, 0)) == (5, 0)
         with ProgramFiles(tmp_path).joined():
-            assert first.reserve(Reservation(5, 0)) == (5, 0, 0)
+            assert first.reserve(FundsReservation(5, 0)) == (5, 0)
 
 
 async def test_a_program_finds_the_data_of_a_job_that_another_has_placed(tmp_path):

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from cyxnode.dashboard.diagnosis import DECLINE_FIXES, NodeFacts, diagnose
+from cyxnode.dashboard.diagnosis import NodeFacts, OtherJurors, diagnose
 from cyxnode.dashboard.status import Balances
 from cyxnode.protocol.messages.trade import Reason
-from cyxnode.scheduler.sale.bid_log import BidOutcome
+from cyxnode.scheduler.worker.bid_log import BidOutcome
 
 NOW, BUYER = 10**12, bytes(32)
 OUTBID = BidOutcome(NOW, BUYER, "outbid", price=400_000, winning_price=300_000)
@@ -37,7 +37,11 @@ def findings(**facts):
         ({"balances": Balances(wallet_lamports=10**9, stake_micro_cyx=10**8)}, "stake", "100.000000", "--name node"),
         ({"outcomes": [OUTBID, WON, OUTBID, OUTBID]}, "outbid", "2 jobs. This node last bid 0.4", "--rate 0.015000"),
         ({"outcomes": [BidOutcome(NOW, BUYER, "outbid", 1, 2)]}, "outbid", "winner 0.000002", "speed"),
-        ({"outcomes": [declined(Reason.ROLL, "2 jurors")]}, "declined_roll", "1 job: 2 jurors", "--min-jurors"),
+        ({"outcomes": [declined(Reason.ROLL, "2 jurors")]}, "declined_roll", "1 job: 2 jurors", "network status"),
+        ({"min_jurors": 3, "jurors": OtherJurors(2, 2)}, "jurors", "1 is missing", "--judge-only"),
+        ({"min_jurors": 3, "jurors": OtherJurors(7, 2)}, "jurors", "2 are missing", "network status"),
+        ({"min_jurors": 0, "jurors": OtherJurors(0, 0)}, "no_announcements", "No job was", "waits for buyers"),
+        ({"unaffordable_pools": ["bf16"], "working": True}, "juror_stake", "bf16", "--stake"),
         ({"outcomes": [declined(Reason.STAKE, "0 free")]}, "declined_stake", "0 free", "wallet stake"),
         ({"outcomes": [BidOutcome(NOW - 120_000, BUYER, "bid")]}, "no_award", "nobody was awarded", "cancelled"),
     ],
@@ -51,5 +55,7 @@ def test_a_node_that_wins_or_is_full_has_nothing_to_explain():
     assert findings(outcomes=[OUTBID, WON]) == findings(outcomes=[OUTBID], has_free_slot=False) == ()
 
 
-def test_every_reason_to_decline_has_a_fix():
-    assert DECLINE_FIXES.keys() == set(Reason)
+@pytest.mark.parametrize("facts", [{"outcomes": [declined(Reason.ROLL, "2 jurors")]}, {"jurors": OtherJurors(0, 0)}])
+def test_min_jurors_is_to_be_lowered_only_where_that_helps(facts):
+    assert "lower --min-jurors from 20 to 3" in findings(min_jurors=20, **facts)[0].fix
+    assert "--min-jurors" not in findings(min_jurors=3, **facts)[0].fix

@@ -12,86 +12,57 @@ import trio
 from cyxnode.dashboard.earnings import EarningsSync
 from cyxnode.dashboard.record import Booking, EarningsRecord
 from cyxnode.dashboard.status import JobRow
-from cyxnode.ledger.cluster.history import History
-from cyxnode.ledger.contracts.layout import LOCAL_PROGRAM_ID
+from cyxnode.ledger.local.history import TransactionHistory
 from cyxnode.ledger.server.direct import DirectRpc
 from cyxnode.protocol.contract import instructions as ix
-from cyxnode.protocol.contract.accounts import Terms
-from cyxnode.protocol.contract.draw import needed
-from cyxnode.protocol.contract.statements import Kind, award_message, job_id, model_pool, pool_id, verdict_message
-from cyxnode.protocol.envelope.identity import KeyPair
+from cyxnode.protocol.contract.statements import FLOAT32, model_pool
 from cyxnode.protocol.errors import LocalError
-from ledger_world import CYX, founded, open_ledger
+from cyxnode.protocol.units import base58
+from ledger_town import BUYER, KEYS, TERMS, WORKER, Town
+from ledger_world import CYX, founded
 
-TRAINING, MODEL = pool_id("float32"), model_pool(b"m" * 32)
-KEYS = [KeyPair(bytes([number]) * 32) for number in range(1, 13)]
-BUYER, WORKER, *JURORS = KEYS
-BY_ID = {key.node_id: key for key in KEYS}
-PRICE, FEE = 10 * CYX, 50_000
+JURORS, PRICE, FEE = KEYS[2:], 10 * CYX, TERMS.fee
 
 
 class Market:
-    """A local chain with a buyer, a worker and ten jurors, each with a record."""
+    """A local chain with a buyer, a worker and seven jurors, each with a record."""
 
     async def open(self, folder, history=None):
         self.cluster, self.folder, self.number = await founded(), folder, 0
         if history:
-            self.cluster._history = History(history)
+            self.cluster._history = TransactionHistory(history)
         self.rpc = DirectRpc(self.cluster)
-        self.ledgers = {
-            key.node_id: await open_ledger(self.rpc, key, stake=400 * CYX, pools=(TRAINING, MODEL)) for key in KEYS
-        }
-        self.genesis = (await self.ledgers[BUYER.node_id].config()).genesis
+        self.town = await Town.open(self.cluster, self.rpc)
+        self.ledgers = dict(zip(KEYS, self.town.ledgers, strict=True))
         return self
 
-    async def send(self, key, *instructions):
-        self.cluster.advance(self.cluster.unix_s + 1)
-        await self.ledgers[key.node_id].submit(*instructions)
-
-    async def seated(self, job):
-        await self.send(WORKER, ix.Seat(job))
-        return await self.ledgers[WORKER.node_id].contract(job)
-
-    def verdict(self, contract, kind):
-        message = verdict_message(self.genesis, LOCAL_PROGRAM_ID, contract, kind)
-        jury = contract.jury[: needed(len(contract.jury), contract.draw, right=kind is Kind.RIGHT)]
-        return ix.Judge(contract.job, kind, tuple((juror, BY_ID[juror].sign(message)) for juror in jury))
-
-    async def job(self, ending="paid", pool=TRAINING):
+    async def start(self, **terms):
+        """Ten units of 1 CYX each."""
         self.number += 1
-        terms = Terms(self.number, pool, b"s" * 32, PRICE, FEE, 10, 8_000, 1_000, self.cluster.slot + 99)
-        award = BUYER.sign(award_message(self.genesis, LOCAL_PROGRAM_ID, BUYER.node_id, WORKER.node_id, terms))
-        job = job_id(BUYER.node_id, self.number)
-        await self.send(WORKER, ix.Start(BUYER.node_id, terms, award))
-        if ending == "conversation":
-            contract = await self.ledgers[WORKER.node_id].contract(job)
-            signed = BUYER.sign(verdict_message(self.genesis, LOCAL_PROGRAM_ID, contract, Kind.RIGHT, units=4))
-            return await self.send(WORKER, ix.Accept(job, 4, signed), ix.Finish(job))
-        await self.send(WORKER, ix.Claim(job, 10, False, b"d" * 32))
-        contract = await self.seated(job)
-        if ending == "withdrawn":
-            await self.send(WORKER, ix.WithdrawClaim(job))
-        else:
-            await self.send(WORKER, self.verdict(contract, Kind.FALSE if ending == "false" else Kind.RIGHT))
-        if ending == "paid":
-            accepted = BUYER.sign(verdict_message(self.genesis, LOCAL_PROGRAM_ID, contract, Kind.RIGHT))
-            await self.send(WORKER, ix.Accept(job, 10, accepted))
-        if ending == "overlooked":
-            await self.send(BUYER, ix.Object(job, 3))
-            await self.send(BUYER, self.verdict(await self.seated(job), Kind.OVERLOOKED))
-        await self.send(BUYER, ix.Finish(job))
+        self.cluster.advance(self.cluster.unix_s + 1)
+        return await self.town.start(self.number, **{"price": PRICE, "work_price": PRICE, "instalment": 10, **terms})
+
+    async def job(self, **terms):
+        """Paid by one unverified claim."""
+        job = (await self.start(min_jury=0, fee=0, **terms)).job
+        await self.town.worker.submit(ix.Claim(job, 1, 10, b"d" * 32), ix.Close(job))
 
     def sync(self, key):
         """As a process that has just started."""
         (folder := self.folder / key.node_id.hex()).mkdir(exist_ok=True)
-        return EarningsSync(EarningsRecord(folder), self.ledgers[key.node_id], self.rpc, key.node_id)
+        return EarningsSync(EarningsRecord(folder), self.ledgers[key], self.rpc, key.node_id)
 
     async def earnings(self, key):
         await (sync := self.sync(key)).update()
         return sync.record.earnings(await sync.account(), date.fromtimestamp(self.cluster.unix_s))
 
+    async def row(self, key, job):
+        await (sync := self.sync(key)).update()
+        rows = sync.record.jobs(await sync.account(), "worked" if key is WORKER else "judged", 10)
+        return next(one for one in rows if one.job_id == base58(job))
+
     async def held(self, key):
-        purse = await self.ledgers[key.node_id].purse(key.node_id)
+        purse = await self.ledgers[key].purse(key.node_id)
         return purse.balance + purse.stake
 
 
@@ -100,41 +71,67 @@ def _no_lag(monkeypatch):
     monkeypatch.setattr("cyxnode.dashboard.earnings.HISTORY_LAG_S", -(10**9))  # the chain's clock is not this one's
 
 
-@pytest.mark.slow
-async def test_earnings_less_slashing_equal_the_change_on_the_chain_for_every_ending(tmp_path):
+async def test_earnings_less_losses_equal_the_change_on_the_chain(tmp_path):
     market = await Market().open(tmp_path)
-    before = {key: await market.held(key) for key in KEYS}
-    lamports = (await market.ledgers[WORKER.node_id].wallet(WORKER.node_id)).lamports
+    town, before = market.town, {key: await market.held(key) for key in KEYS}
+    lamports = (await town.worker.wallet(WORKER.node_id)).lamports
     fees = (await market.earnings(WORKER)).lifetime.fee_lamports
-    await market.job()
-    await market.earnings(JURORS[0])  # all the others are down meanwhile
-    await market.job(pool=MODEL)
-    for ending in ("false", "withdrawn", "overlooked"):
-        await market.job(ending)
-    found = {key: await market.earnings(key) for key in (WORKER, *JURORS)}
+    job, deposit = (await market.start(instalment=3)).job, 4 * FEE + CYX
+    signers = await town.judge(await town.claim(job, 3))
+    row = await market.row(WORKER, job)
+    assert (row.status, row.paid_units, row.units, row.earned_micro_cyx) == ("running", 3, 10, 2_700_000)
+    await town.claim(job, 3)  # which the next one replaces
+    signers += await town.judge(await town.claim(job, 3))
+    await town.claim(job, 3)
+    await town.worker.submit(ix.Close(job))
+    row = await market.row(WORKER, job)
+    assert (row.status, row.paid_units, row.lost_micro_cyx) == ("paid", 6, 2 * deposit)
+    assert row.earned_micro_cyx == 5_400_000 - 2 * deposit
+
+    small = (await market.start(price=FEE, work_price=FEE)).job  # its worker pays the jurors
+    await town.judge(await town.claim(small, 10))
+    unpaid = (await market.start()).job
+    await town.worker.submit(ix.Close(unpaid))
+    assert (await market.row(WORKER, unpaid)).status == "not paid"
+
+    found = {key: await market.earnings(key) for key in (WORKER, *JURORS)}  # the jurors were down meanwhile
     for key, earnings in found.items():
         sums = earnings.lifetime
-        assert sums.earned_micro_cyx - sums.slashed_micro_cyx == await market.held(key) - before[key]
+        assert sums.earned_micro_cyx - sums.lost_micro_cyx == await market.held(key) - before[key]
         assert earnings.complete and not earnings.caveat
     worker = found[WORKER].lifetime
-    assert (worker.work_micro_cyx, worker.inference_micro_cyx, worker.judging_micro_cyx) == (9 * CYX, 9 * CYX, 0)
-    assert worker.shares_micro_cyx == 2 * CYX
-    assert worker.slashed_micro_cyx == 2 * (PRICE + 5 * FEE) + PRICE // 2 + 5 * FEE
-    left = (await market.ledgers[WORKER.node_id].wallet(WORKER.node_id)).lamports
+    assert (worker.work_micro_cyx, worker.shares_micro_cyx) == (5_400_000, 600_000 + FEE)
+    assert worker.lost_micro_cyx == worker.slashed_micro_cyx == 2 * deposit + 3 * FEE + FEE // 100
+    left = (await town.worker.wallet(WORKER.node_id)).lamports
     assert worker.fee_lamports - fees == lamports - left > 0 and worker.refund_lamports > 0
-    assert sum(found[key].lifetime.slashed_micro_cyx for key in JURORS) == 3 * 200 * FEE, "three jurors were fined"
-    assert sum(found[key].lifetime.judging_micro_cyx for key in JURORS) == (3 + 3 + 5 + 5) * FEE
+    assert sum(found[key].lifetime.judging_micro_cyx for key in JURORS) == 3 * 4 * FEE
+    twice = next(key for key in JURORS if signers.count(key.node_id) == 2)
+    assert (await market.row(twice, job)).earned_micro_cyx == 2 * FEE
     assert (await market.earnings(BUYER)).lifetime.earned_micro_cyx == 0
-    sync = market.sync(WORKER)
-    ended = [job.status for job in sync.record.jobs(await sync.account(), "worked", 10)]
-    assert ended == ["slashed", "withdrawn", "slashed", "paid", "paid"]
 
 
-async def test_a_conversation_counts_as_inference_although_its_contract_names_the_training_pool(tmp_path):
+async def test_conversations_and_completions_count_as_inference(tmp_path):
     market = await Market().open(tmp_path)
-    await market.job("conversation")
-    sums = (await market.earnings(WORKER)).lifetime
-    assert (sums.work_micro_cyx, sums.inference_micro_cyx) == (0, 3_600_000)
+    contract = await market.start(instalment=0, pool=FLOAT32)
+    for units in (2, 4):
+        await market.town.accept(contract, units)
+    await market.job(pool=model_pool(b"m" * 32))
+    sums, row = (await market.earnings(WORKER)).lifetime, await market.row(WORKER, contract.job)
+    assert (sums.work_micro_cyx, sums.inference_micro_cyx) == (0, 3_600_000 + 9 * CYX)
+    assert (row.status, row.earned_micro_cyx) == ("paid", 3_600_000)
+
+
+def test_a_restarted_node_keeps_what_the_chain_has_said_of_its_job(tmp_path):
+    record = EarningsRecord(tmp_path)
+    account = record.account((b"genesis", b"program"), b"owner")
+    record.queue(account, b"address", [("first", 1, 1), ("last", 2, 2)])
+    heard = JobRow(job_id="job", role="worked", status="running", progress=0.5)
+    for name, status, paid_units in (("last", "paid", 8), ("first", "running", 4)):
+        booked = JobRow(job_id="job", role="worked", status=status, earned_micro_cyx=7, paid_units=paid_units)
+        record.book(account, [Booking(name, 1, {}, [booked])])
+        record.put_jobs(account, [heard])
+    (row,) = record.jobs(account, "worked", 9)
+    assert (row.status, row.earned_micro_cyx, row.paid_units, row.progress) == ("paid", 14, 8, 0.5)
 
 
 async def test_a_payment_counts_once_on_its_day_whoever_reads_it_and_deposits_do_not_count(tmp_path):
@@ -142,7 +139,7 @@ async def test_a_payment_counts_once_on_its_day_whoever_reads_it_and_deposits_do
     await market.job()
     market.cluster.advance(market.cluster.unix_s + 2 * 86_400)
     await market.job()
-    await market.send(WORKER, ix.Withdraw(5 * CYX, 0), ix.Stake(-CYX), ix.Deposit(2 * CYX, 0))
+    await market.town.worker.submit(ix.Withdraw(5 * CYX, 0), ix.Stake(-CYX), ix.Deposit(2 * CYX, 0))
     async with trio.open_nursery() as nursery:
         for _ in range(3):
             nursery.start_soon(market.sync(WORKER).update)
@@ -153,7 +150,7 @@ async def test_a_payment_counts_once_on_its_day_whoever_reads_it_and_deposits_do
 
 
 async def test_what_the_chain_has_forgotten_stays_recorded_or_is_recovered_without_a_date(tmp_path):
-    market = await Market().open(tmp_path, history=7)
+    market = await Market().open(tmp_path, history=3)
     await market.job()
     await market.earnings(WORKER)
     for _ in range(3):

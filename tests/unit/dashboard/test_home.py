@@ -16,10 +16,10 @@ from cyxnode.dashboard.slots import gpus_by_id, slot_rows
 from cyxnode.dashboard.status import Balances, JobRow
 from cyxnode.dashboard.web import FILES, STATIC, dashboard_routes, loopback_app
 from cyxnode.executor.device.graphics import Card
-from cyxnode.ledger.journal import LevelJournal
+from cyxnode.ledger.identity_journal import open_buyer_journal
 from cyxnode.protocol.slots import SlotStatus
-from cyxnode.scheduler.chronicle.chronicle import begin_chronicle
-from cyxnode.scheduler.chronicle.facts import Placed
+from cyxnode.scheduler.buyer.log.job_log import begin_job_log
+from cyxnode.scheduler.contract.events import Placed
 
 HOSTILE = "\x1b[2J\x9b<img src=x>[red]"
 
@@ -34,10 +34,10 @@ def home(tmp_path):
     record.queue(account, b"address", [("tx", 1, 1)])
     record.book(account, [Booking("tx", 1_700_000_000, {"work": 900_000, "judging": 50_000})])
     record.put_jobs(account, [JobRow(job_id="killed", role="worked", status="running", what=HOSTILE)])
-    journal = LevelJournal(identity(tmp_path, "requester", None)[1] / "journal")
+    journal = open_buyer_journal(identity(tmp_path, "requester", None)[1] / "journal")
     for number in range(30):
         placed = Placed(kind="train", what="training", price_limit=1, results="", name=f"{number}{HOSTILE}")
-        begin_chronicle(journal).write(1_700_000_000_000 + number, placed)
+        begin_job_log(journal).write(1_700_000_000_000 + number, placed)
     journal.close()
     identity(tmp_path, "bootstrap", None)
     return tmp_path

@@ -68,7 +68,7 @@ def test_every_required_package_has_a_tested_version():
 
 
 def test_nothing_tells_users_to_download_cyxnode_by_name():
-    """It is not on PyPI. `cyxnode.hints.extra_command` names the packages of an extra."""
+    """It is not on PyPI. `cyxnode.common.hints.extra_command` names the packages of an extra."""
     by_name = re.compile(r"""cyxnode\[[a-z,]+\]|pipx? install (-\S+ )*['"]?cyxnode(?![-\w./])""")
     shipped = [Path(file.path) for file in WheelBuilder(str(ROOT)).recurse_included_files()]
     others = [path for folder in ("docs", "packaging", "benchmarks", "scripts") for path in (ROOT / folder).rglob("*")]

@@ -20,7 +20,7 @@ ROOT = Path(__file__).resolve().parents[3]
 SCRIPTS = ROOT / "scripts"
 DOCUMENTS = [ROOT / "README.md", ROOT / "CHANGELOG.md", *sorted((ROOT / "docs").rglob("*.md"))]
 FOLDERS = (
-    "protocol|scheduler|p2p|executor|ledger|bootstrap|client|gateway|cli|simulation|dashboard|compat|"
+    "common|frontend|node|protocol|scheduler|p2p|executor|ledger|bootstrap|client|gateway|cli|simulation|dashboard|compat|"
     "scripts|benchmarks|examples|tests|docs"
 )
 
@@ -48,6 +48,23 @@ def test_generated_parts_are_in_step_with_the_code(writer: ModuleType, path: Pat
 def test_every_generated_part_stands_in_a_document(writer: ModuleType) -> None:
     text = "".join(path.read_text() for path in DOCUMENTS)
     assert set(re.findall(r"<!-- generated: ([a-z ]+) -->", text)) == set(writer.WRITERS)
+
+
+@pytest.mark.slow
+def test_the_python_reference_has_every_default_and_describes_every_parameter(writer: ModuleType) -> None:
+    from cyxnode.client.training.train import More
+    from cyxnode.frontend.jobs.aliases import TrainerNames
+    from cyxnode.scheduler.buyer.terms import TERMS
+
+    reference = importlib.import_module("api_reference").api_reference()
+    signatures = re.findall(r"^(?:- )?`\w+\((.*?)\)`", reference.partition("### Returned types")[0], re.MULTILINE)
+    assert not [one for one in signatures if "..." in one or "<" in one]
+    names = {name for one in signatures for name in re.findall(r"(?:^|, )([a-z_]+)(?=[,=]|$)", one)}
+    names |= More.__annotations__.keys() - TrainerNames.__annotations__.keys() - {one.former for one in TERMS.values()}
+    pages = "".join((ROOT / "docs" / f"{page}.md").read_text() for page in ("python", "training", "data"))
+    described = re.findall(r"`(\w+)`", "".join(re.findall(r"^\| (`[^|]*) \|", pages, re.MULTILINE)))
+    assert {"rank", "after", "gpus"} <= names
+    assert not sorted(names - set(described))
 
 
 def _slug(heading: str) -> str:
@@ -154,7 +171,7 @@ def test_every_command_has_a_row_in_the_reference() -> None:
     reference = (ROOT / "docs" / "cli.md").read_text()
     for path, command in cli_reference.commands():
         assert f"### {path}\n" in reference
-        for line in cli_reference.option_lines(command, path).values():
+        for line in cli_reference.option_lines(command).values():
             assert line in reference
 
 

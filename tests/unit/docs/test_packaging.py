@@ -6,6 +6,7 @@ import json
 import re
 import shlex
 from pathlib import Path
+from string import Template
 
 import click
 
@@ -44,6 +45,21 @@ def test_the_image_starts_a_bootstrap_node_and_asks_the_port_that_it_serves() ->
     parses(words)
     assert words[words.index("--metrics") + 1] in re.findall(r"http://([\d.:]+)/health", image)
     assert re.search(r"^STOPSIGNAL SIGTERM$", image, re.MULTILINE)
+
+
+def test_the_provider_image_joins_with_the_mounted_invite_and_keeps_its_home_in_the_volume() -> None:
+    image = (PACKAGING / "Dockerfile.provider").read_text()
+    defaults = dict(re.findall(r"^ARG (\w+)=(.*)$", image, re.MULTILINE))
+    (arguments,) = re.findall(r"python install.py (.+)", image)
+    options = parse_arguments(shlex.split(Template(arguments).substitute(defaults)))
+    assert options.torch.startswith("cu") and f"COPY --from=built {options.venv} {options.venv}" in image
+    (command,) = re.findall(r"^CMD (\[.+\])$", image, re.MULTILINE)
+    words = json.loads(command)
+    parses(words)
+    (home,) = re.findall(r"CYXNODE_HOME=(\S+)", image)
+    assert f"VOLUME {home}" in image and f":{home} " in image and f":{words[1]}:ro" in image
+    assert re.search(f"apt-get install .* {words[words.index('--sandbox') + 1]} ", image)
+    assert int(re.findall(r"--stop-timeout (\d+)", image)[0]) > STOP_TIMEOUT_S
 
 
 def test_the_image_leaves_out_pytorch_and_nothing_else() -> None:

@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 from PIL import Image
 
-from cyxnode.client.jobs.job import prepare
-from cyxnode.client.jobs.job_file import read_job
 from cyxnode.client.training.measuring import measured_whole
 from cyxnode.executor.data.tensors import write_tensors
 from cyxnode.executor.steps.layout import array_of
 from cyxnode.executor.steps.order import check_order
+from cyxnode.frontend.jobs.job import prepare
+from cyxnode.frontend.jobs.job_file import read_job
 from training_orders import finished
 
 EXAMPLES = Path(__file__).parents[3] / "examples"
@@ -29,7 +29,7 @@ PROMISED = {
     "tumours": {"accuracy": (0.95, 1), "f1": (0.95, 1), "auc": (0.98, 1)},
 }
 """Of each job file: held-out metrics, lowest and highest."""
-SCRIPTS = {"distilbert", "lora", "lora_from_hub", "predict_pictures"}
+SCRIPTS = {"distilbert", "lora_from_hub", "predict_pictures"}
 
 
 @pytest.fixture(autouse=True)

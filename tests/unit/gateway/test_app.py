@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from trio.testing import MockClock
 
-from cyxnode.gateway.lines.spoken import Asked, Said, Spoken
+from cyxnode.gateway.routing.response_stream import CompletedResponse, InferenceRequest, ResponseStream
 from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.units import JobId, MicroCyx, NodeId
 from gateway_world import opened
@@ -20,9 +20,9 @@ class Board:
     def __init__(self) -> None:
         self.salts = list[str]()
 
-    async def answer(self, asked: Asked, spoken: Spoken) -> Said:
+    async def answer(self, asked: InferenceRequest, spoken: ResponseStream) -> CompletedResponse:
         self.salts.append(asked.task.salt)
-        return Said("", 1, 1, "end", "", MicroCyx(0), JobId(b""), NodeId(b""))
+        return CompletedResponse("", 1, 1, "end", "", MicroCyx(0), JobId(b""), NodeId(b""))
 
 
 @pytest.mark.slow
@@ -33,7 +33,7 @@ async def test_no_key_can_find_out_by_the_clock_what_others_have_asked(
         office = replace(here.office, board=(board := Board()))  # type: ignore[arg-type]
         office.keys.add("laptop")
         for key in office.keys.all() * 2:
-            await office.answer(key, Asked("sim", InferTask(prompts=("Hello",))), Spoken((), print))
+            await office.answer(key, InferenceRequest("sim", InferTask(prompts=("Hello",))), ResponseStream((), print))
     laptop, phone, *again = board.salts
     assert again == [laptop, phone] and laptop != phone
 

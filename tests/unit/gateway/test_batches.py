@@ -16,8 +16,8 @@ from trio.testing import MockClock
 from conversation_world import EMBEDDER
 from cyxnode.gateway.batches.batch import Batch as Stored
 from cyxnode.gateway.batches.batch import new_batch
-from cyxnode.gateway.files.cabinet import Cabinet
 from cyxnode.gateway.files.files import Files
+from cyxnode.gateway.files.record_store import RecordStore
 from cyxnode.protocol.errors import LocalError
 from gateway_world import Gateway, opened
 
@@ -116,7 +116,7 @@ async def test_a_batch_is_cancelled(tmp_path: Path, autojump_clock: MockClock) -
 async def test_a_batch_goes_on_in_the_next_life_of_the_gateway(tmp_path: Path, autojump_clock: MockClock) -> None:
     files = Files(tmp_path / "keys" / "own")
     file = files.add("in.jsonl", "batch", BytesIO(requests(*[chat(f"Well {number}") for number in range(3)])))
-    cabinet = Cabinet(files.folder / "batches", Stored, "batch_id")
+    cabinet = RecordStore(files.folder / "batches", Stored, "batch_id")
     batch = cabinet.add(new_batch(files, file, "/v1/chat/completions", None))
     done = {"custom_id": "r1", "response": {"body": "as before"}}
     (cabinet.folder / f"{batch.id}.answers").write_text(f'{json.dumps(done)}\n{{"custom_id": "r2", "resp')

@@ -12,11 +12,11 @@ from msgspec.structs import replace
 from trio.testing import MockClock
 
 from conversation_world import MODEL
-from cyxnode.executor.models.record import Shelved
-from cyxnode.executor.models.shelf import open_shelf
+from cyxnode.executor.models.record import RegisteredModel
+from cyxnode.executor.models.registry import open_registry
 from cyxnode.executor.text.model import model_id
 from gateway_lines import board, say
-from model_shelves import CountingSource, shelf_of
+from model_registries import CountingSource, register_models
 
 pytestmark = pytest.mark.slow
 
@@ -28,16 +28,16 @@ class SlowDisk(CountingSource):
         super().__init__(cold=5)
         self.load_s = load_s
 
-    async def load(self, shelved: Shelved) -> Any:
+    async def load(self, registered: RegisteredModel) -> Any:
         await trio.sleep(self.load_s)
-        return await super().load(shelved)
+        return await super().load(registered)
 
 
 @pytest.mark.parametrize("load_s", [20, 200, 400])
 async def test_a_cold_model_may_take_minutes_to_load(load_s: int, tmp_path: Path, autojump_clock: MockClock) -> None:
-    shelf_of(tmp_path, ["cold"])
-    async with open_shelf([tmp_path], {"gguf": SlowDisk(load_s)}, budget=10) as shelf, AsyncExitStack() as stack:
-        here, _ = await stack.enter_async_context(board(serve=lambda _: shelf))
+    register_models(tmp_path, ["cold"])
+    async with open_registry([tmp_path], {"gguf": SlowDisk(load_s)}, budget=10) as registry, AsyncExitStack() as stack:
+        here, _ = await stack.enter_async_context(board(serve=lambda _: registry))
         begun = trio.current_time()
         said = await say(here, "Hello", tokens=3, to="cold")
         assert said.generated_tokens == 3

@@ -1,24 +1,27 @@
-"""One suite for both journals, and what only a disk can do."""
+"""One suite for all journals, and what only a disk can do."""
 
 from __future__ import annotations
 
 import resource
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
+from typing import Any
 
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from cyxnode.ledger.identity_journal import open_buyer_journal
 from cyxnode.ledger.journal import LevelJournal, MemoryJournal
+from cyxnode.ledger.store_format import FORMAT_KEY
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.ports.machine import Journal
 
 
-@pytest.fixture(params=["level", "memory"])
+@pytest.fixture(params=[LevelJournal, open_buyer_journal, lambda _: MemoryJournal()], ids=["level", "sqlite", "memory"])
 def journal(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Journal]:
-    opened: Journal = LevelJournal(tmp_path / "journal") if request.param == "level" else MemoryJournal()
+    opened: Journal = request.param(tmp_path / "journal")
     yield opened
     opened.close()
 
@@ -60,8 +63,9 @@ def full_disk(most_bytes: int) -> Iterator[None]:
         resource.setrlimit(resource.RLIMIT_FSIZE, limits)
 
 
-def test_what_is_written_after_a_full_disk_outlives_the_process(tmp_path: Path) -> None:
-    journal = LevelJournal(tmp_path / "journal")
+@pytest.mark.parametrize("open_journal", [LevelJournal, open_buyer_journal])
+def test_what_is_written_after_a_full_disk_outlives_the_process(tmp_path: Path, open_journal: Any) -> None:
+    journal = open_journal(tmp_path / "journal")
     journal.put(b"before", b"1")
     with full_disk(20_000):
         for _ in range(2):
@@ -70,7 +74,7 @@ def test_what_is_written_after_a_full_disk_outlives_the_process(tmp_path: Path) 
         assert journal.get(b"before") == b"1"
     journal.put(b"after", b"2")
     journal.close()
-    again = LevelJournal(tmp_path / "journal")
+    again = open_journal(tmp_path / "journal")
     assert list(again.items(b"")) == [(b"after", b"2"), (b"before", b"1")]
     again.close()
 
@@ -79,17 +83,20 @@ def test_closing_twice_is_harmless(journal: Journal) -> None:
     journal.close()
 
 
-@given(st.lists(st.tuples(st.binary(max_size=6), st.binary(max_size=6)), max_size=20), st.binary(max_size=2))
+KEYS = st.binary(max_size=6).filter(lambda key: key != FORMAT_KEY)  # the store's own
+
+
+@given(st.lists(st.tuples(KEYS, st.binary(max_size=6)), max_size=20), st.binary(max_size=2))
 @settings(max_examples=40, suppress_health_check=[HealthCheck.function_scoped_fixture])
-def test_both_journals_agree(
+def test_all_journals_agree(
     tmp_path_factory: pytest.TempPathFactory, puts: list[tuple[bytes, bytes]], prefix: bytes
 ) -> None:
-    disk, memory = LevelJournal(tmp_path_factory.mktemp("journal")), MemoryJournal()
-    for key, value in puts:
-        disk.put(key, value)
-        memory.put(key, value)
-    assert list(disk.items(prefix)) == list(memory.items(prefix))
-    disk.close()
+    folder, memory = tmp_path_factory.mktemp("journals"), MemoryJournal()
+    with closing(LevelJournal(folder / "level")) as level, closing(open_buyer_journal(folder / "sqlite")) as sqlite:
+        for key, value in puts:
+            for journal in level, sqlite, memory:
+                journal.note(key, value)
+        assert list(level.items(prefix)) == list(sqlite.items(prefix)) == list(memory.items(prefix))
 
 
 def test_records_survive_a_restart(tmp_path: Path) -> None:

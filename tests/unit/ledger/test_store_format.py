@@ -5,16 +5,16 @@ from contextlib import closing
 import plyvel
 import pytest
 
-from cyxnode.gateway.door.keys import Keys
-from cyxnode.ledger.cluster.store import ClusterStore
+from cyxnode.gateway.auth.keys import Keys
 from cyxnode.ledger.journal import LevelJournal, open_database
 from cyxnode.ledger.journal_copy import open_copy
+from cyxnode.ledger.local.store import ChainStore
 from cyxnode.ledger.store_format import StoreFormat
 from cyxnode.protocol.errors import DamagedRecord, LocalError
 
 STORES = {
     "journal": lambda path: LevelJournal(path).close(),
-    "local chain": lambda path: ClusterStore(path).close(),
+    "local chain": lambda path: ChainStore(path).close(),
     "gateway store": lambda path: Keys(path).add("laptop"),
 }
 

@@ -13,8 +13,8 @@ from trio.testing import MockClock
 
 from command_line import Command
 from cyxnode.cli.chat.chat import ChatOptions, _Chat
-from cyxnode.cli.chat.history import History
-from cyxnode.cli.chat.terminal import Lines
+from cyxnode.cli.chat.history import ChatHistory
+from cyxnode.cli.chat.terminal import InputLines
 from cyxnode.client.asking import CONVERSATION_S, Served, conversation_with, find_model
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import Turn
@@ -34,7 +34,7 @@ OFFER = ModelOffer(
 
 
 def test_earlier_turns_stand_before_a_prompt_as_long_as_they_fit() -> None:
-    history = History("Be kind.", context=300 + FRAMING_TOKENS_MAX, answer=100)
+    history = ChatHistory("Be kind.", context=300 + FRAMING_TOKENS_MAX, answer=100)
     assert history.before("Hello") == ()
     history.add("Hello", " Good day!\n")
     assert history.before("Who?") == (Turn("user", "Hello"), Turn("assistant", "Good day!"))
@@ -45,13 +45,13 @@ def test_earlier_turns_stand_before_a_prompt_as_long_as_they_fit() -> None:
 
 
 @pytest.fixture
-def pipe() -> Iterator[tuple[Lines, int]]:
+def pipe() -> Iterator[tuple[InputLines, int]]:
     reading, writing = os.pipe()
-    yield Lines(reading), writing
+    yield InputLines(reading), writing
     os.close(reading)
 
 
-async def test_each_line_that_says_something_is_a_prompt(pipe: tuple[Lines, int]) -> None:
+async def test_each_line_that_says_something_is_a_prompt(pipe: tuple[InputLines, int]) -> None:
     lines, writing = pipe
     os.write(writing, "\n  \nHello\r\nWie geht’s?\nthe end".encode())
     os.close(writing)
@@ -60,7 +60,7 @@ async def test_each_line_that_says_something_is_a_prompt(pipe: tuple[Lines, int]
 
 @pytest.mark.parametrize("line", [b"\xff\n", b"x" * (PROMPT_MAX_BYTES + 1)])
 async def test_a_line_that_is_no_prompt_is_refused(line: bytes) -> None:
-    lines = Lines(-1, _read=line)
+    lines = InputLines(-1, _read=line)
     with pytest.raises(LocalError, match="prompt"):
         await lines.next()
 
@@ -74,12 +74,15 @@ def served(*prices: int) -> Served:
 def test_a_budget_limits_the_whole_conversation() -> None:
     honest = served(MICRO)
     whole = conversation_with(honest, MicroCyx(0))
-    assert whole.work_mflop == CONVERSATION_S * 5_000 and whole.weighed_tokens == CONVERSATION_S * 20 * 4
+    assert whole.size.work_mflop == CONVERSATION_S * 5_000 and whole.size.weighed_tokens == CONVERSATION_S * 20 * 4
     part = conversation_with(honest, MicroCyx(MICRO))
-    assert part.price_at(msgspec.structs.replace(CAPABILITY, models=(honest.offer,))) <= MICRO == part.budget
-    assert part.weighed_tokens == 1_000 * 4
+    assert part.price_at(msgspec.structs.replace(CAPABILITY, models=(honest.offer,))) <= MICRO == part.terms.budget
+    assert part.size.weighed_tokens == 1_000 * 4
     for liar in (0, 2**40):
-        assert conversation_with(served(MICRO, MICRO, liar), MicroCyx(MICRO)).weighed_tokens == part.weighed_tokens
+        assert (
+            conversation_with(served(MICRO, MICRO, liar), MicroCyx(MICRO)).size.weighed_tokens
+            == part.size.weighed_tokens
+        )
 
 
 @pytest.mark.parametrize(
@@ -114,17 +117,17 @@ async def test_a_chat_goes_on_with_another_worker_when_its_place_was_taken(
 
         def somebody_pays() -> None:
             worker = next(node for node in here.nodes.values() if node.party.me == chat.talks[0].contract.worker)
-            assert worker.shop.take(JobId(b"of somebody else"), "train", b"")
+            assert worker.bidder.take(JobId(b"of somebody else"), "train", b"")
 
         law = {"node": frozenset(), "system": "", "temperature": "0", "top_k": 40, "num_predict": 20, "seed": 0}
         options = ChatOptions(model="sim", profile=None, bootstrap=None, budget=None, faucet=False, **law)  # type: ignore[arg-type]
         chat = _Chat(options, MicroCyx(0), Hesitant(somebody_pays))  # type: ignore[arg-type]
         served = await find_model(here.service, "sim", nodes=5)
-        history = History("", served.context, 20)
+        history = ChatHistory("", served.context, 20)
         while not await chat._under_one_contract(here.service, served, history):
             pass
         first, second = (talk.contract.worker for talk in chat.talks)
-        assert first != second and [talk.tab.number for talk in chat.talks] == [1, 1] and len(history.turns) == 4
+        assert first != second and [talk.usage.number for talk in chat.talks] == [1, 1] and len(history.turns) == 4
 
 
 @pytest.mark.slow

@@ -8,19 +8,17 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from rich.console import Console
 
 from chat_tokenizers import assistant, tokenizer_of, user
 from command_line import refused
 from cyxnode.cli.submit.placing import conclude
 from cyxnode.cli.submit.render import JobView
-from cyxnode.client.requester.pinning import pin_saved
-from cyxnode.executor.data.sources import ipfs
-from cyxnode.executor.data.sources.load import load
+from cyxnode.client.requester.finishing import finish
+from cyxnode.client.requester.result import Result
+from cyxnode.frontend.readers import ipfs
+from cyxnode.frontend.readers.load import load
 from cyxnode.protocol.envelope.cid import CHUNK_BYTES, cid_of
 from cyxnode.protocol.errors import LocalError
-from cyxnode.scheduler.chronicle.phases import JobPhase
-from cyxnode.scheduler.job.wish import JobResult
 from kubo_daemon import running_kubo
 
 pytestmark = pytest.mark.long
@@ -104,21 +102,21 @@ def test_what_cannot_be_read_is_refused_by_its_uri(kubo, tmp_path, command):
 @pytest.mark.parametrize("size", [10, 175 * CHUNK_BYTES])
 def test_a_result_is_pinned_under_the_cid_of_its_receipt(kubo, tmp_path, size):
     content = b"\r\n--" + bytes(size)
-    (tmp_path / "weights").write_bytes(content)
-    assert pin_saved("job", {"weights": str(tmp_path / "weights")}) == f"ipfs://{cid_of(content)}"
+    result = Result("job", "settled", "", 0, content, (), None)
+    assert finish(result, pin=True).files["pinned"] == f"ipfs://{cid_of(content)}"
     assert cid_of(content).encode() in kubo.run("pin", "ls", "--type=recursive")
     assert kubo.run("cat", cid_of(content)) == content
 
 
 def test_submit_pins_its_result_and_keeps_it_when_kubo_is_gone(kubo, tmp_path, monkeypatch, capsys):
-    result, view = JobResult("job", "train", JobPhase.SETTLED, "", b"weights"), JobView(Console(stderr=True))
-    assert conclude(result, tmp_path, view, as_json=True, pin=True) == 0
+    result, view = Result("job", "settled", "", 0, b"weights", (), None, files={"weights": "saved"}), JobView()
+    assert conclude(finish(result, pin=True), view, as_json=True) == 0
     assert json.loads(capsys.readouterr().out)["pinned"] == f"ipfs://{cid_of(b'weights')}"
     assert kubo.run("cat", cid_of(b"weights")) == b"weights"
     monkeypatch.setenv("IPFS_PATH", str(tmp_path))
     with pytest.raises(LocalError, match="cyxnode job result job --pin"):
-        conclude(result, tmp_path / "later", view, as_json=True, pin=True)
-    assert Path(json.loads(capsys.readouterr().out)["weights"]).read_bytes() == b"weights"
+        conclude(finish(result, pin=True), view, as_json=True)
+    assert json.loads(capsys.readouterr().out)["weights"] == "saved"
 
 
 @pytest.mark.parametrize("name", ["chats.jsonl", "chats.json", "arrays.npz"])

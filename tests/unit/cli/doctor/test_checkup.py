@@ -6,18 +6,18 @@ from collections.abc import Sequence
 
 import trio
 
-from cyxnode.cli.doctor.checkup import Check, Finding, Level, examine, fine, in_turn
+from cyxnode.cli.doctor.checkup import Check, CheckResult, Level, examine, fine, in_turn
 
 
 async def test_of_two_in_turn_the_second_waits_even_for_a_first_that_fails(autojump_clock: object) -> None:
     over: list[str] = []
 
-    async def fails() -> Sequence[Finding]:
+    async def fails() -> Sequence[CheckResult]:
         await trio.sleep(1)
         over.append("first")
         raise ValueError
 
-    async def works() -> Sequence[Finding]:
+    async def works() -> Sequence[CheckResult]:
         over.append("second")
         return [fine("here")]
 

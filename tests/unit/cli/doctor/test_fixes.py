@@ -9,13 +9,20 @@ import click
 import pytest
 
 from commands import environment, in_process
-from cyxnode import hints
 from cyxnode.cli import main
 from cyxnode.cli.doctor import machine
 from cyxnode.cli.doctor.checkup import Level
 from cyxnode.cli.doctor.doctor import doctor
 from cyxnode.cli.doctor.fixes import given_options, runnable
+from cyxnode.cli.main import cli
+from cyxnode.common import hints
 from patience import HANG_S
+
+
+@pytest.fixture(autouse=True)
+def inside_a_command():
+    with click.Context(cli):
+        yield
 
 
 @pytest.mark.slow

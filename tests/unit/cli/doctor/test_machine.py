@@ -14,7 +14,7 @@ import pytest
 import trio
 
 from cyxnode.cli.doctor import machine
-from cyxnode.cli.doctor.checkup import Check, Finding, Level, aside, examine, fine
+from cyxnode.cli.doctor.checkup import Check, CheckResult, Level, aside, examine, fine
 from cyxnode.cli.limits import DISK_FREE_MIN_BYTES, DISK_FREE_WANTED_BYTES
 from cyxnode.client.profile import save_key
 from cyxnode.ledger.journal import LevelJournal
@@ -24,7 +24,7 @@ from cyxnode.protocol.errors import ChainUnreachable, LocalError
 OK, WARNING, FAILURE = Level.OK, Level.WARNING, Level.FAILURE
 
 
-def levels(found: Sequence[Finding]) -> list[Level]:
+def levels(found: Sequence[CheckResult]) -> list[Level]:
     """How bad; whatever is not OK has a fix of one line."""
     for one in found:
         assert bool(one.fix) == (one.level is not OK)
@@ -36,21 +36,21 @@ def levels(found: Sequence[Finding]) -> list[Level]:
 
 
 async def test_no_check_hides_another(autojump_clock: object) -> None:
-    async def lingers() -> list[Finding]:
+    async def lingers() -> list[CheckResult]:
         await trio.sleep_forever()
 
-    async def refuses() -> list[Finding]:
+    async def refuses() -> list[CheckResult]:
         raise LocalError("is broken", field="thing", fix="mend it")
 
-    async def unreachable() -> list[Finding]:
+    async def unreachable() -> list[CheckResult]:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_raise, ChainUnreachable("nobody answers"))
         return []
 
-    async def surprised() -> list[Finding]:
+    async def surprised() -> list[CheckResult]:
         raise KeyError("a defect")
 
-    async def well() -> list[Finding]:
+    async def well() -> list[CheckResult]:
         return [fine("a"), fine("b")]
 
     asked = {"lingers": lingers, "refuses": refuses, "away": unreachable, "surprised": surprised, "well": well}
@@ -58,7 +58,7 @@ async def test_no_check_hides_another(autojump_clock: object) -> None:
     assert [name for name, _ in found] == ["lingers", "refuses", "away", "surprised", "well", "well"]
     assert levels([one for _, one in found]) == [FAILURE] * 4 + [OK] * 2
     assert "timed out after 60 s" in found[0][1].text
-    assert found[1][1] == Finding(FAILURE, "thing: is broken", "mend it")
+    assert found[1][1] == CheckResult(FAILURE, "thing: is broken", "mend it")
     assert found[2][1].text == "nobody answers"
 
 
@@ -67,11 +67,11 @@ async def _raise(error: Exception) -> None:
 
 
 async def test_a_check_that_blocks_is_left_behind() -> None:
-    def blocks() -> list[Finding]:
+    def blocks() -> list[CheckResult]:
         time.sleep(0.3)
         return [fine("too late")]
 
-    async def well() -> list[Finding]:
+    async def well() -> list[CheckResult]:
         return [fine("quick")]
 
     found = await examine([Check("blocks", aside(blocks), 0.05), Check("well", well)])
@@ -93,7 +93,7 @@ def installed(name: str) -> str:
     return versions[name]
 
 
-def packages(*required: str, pins: str = "", folder: Path) -> Sequence[Finding]:
+def packages(*required: str, pins: str = "", folder: Path) -> Sequence[CheckResult]:
     (folder / "constraints.txt").write_text(pins)
     return machine.check_packages(required, installed, folder / "constraints.txt")
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 import trio
 
-from cyxnode.cli.doctor.checkup import Check, Finding, Level, examine
+from cyxnode.cli.doctor.checkup import Check, CheckResult, Level, examine
 from cyxnode.cli.doctor.network import ChainChecks, PeerChecks
 from cyxnode.cli.limits import RPC_SLOW_S
 from cyxnode.ledger.contracts.layout import LOCAL_PROGRAM_ID
@@ -23,7 +23,7 @@ from cyxnode.protocol.errors import ChainUnreachable
 from cyxnode.protocol.limits.shared import CLOCK_SKEW_MS, MICRO
 from cyxnode.protocol.ports.transport import Transport
 from cyxnode.protocol.units import Lamports, MicroCyx, NodeId
-from cyxnode.scheduler import node as scheduler_node
+from cyxnode.scheduler.worker import offers
 from cyxnode.simulation.world.clock import VirtualClock
 from cyxnode.simulation.world.world import World, open_world
 from ledger_world import SOL
@@ -55,7 +55,7 @@ def chain_checks(world: World, node: NodeId | None = None, *, skew_ms: int = 0, 
     return ChainChecks(open_rpc, LOCAL_PROGRAM_ID, VirtualClock(skew_ms), node)
 
 
-def levels(found: Sequence[Finding]) -> list[Level]:
+def levels(found: Sequence[CheckResult]) -> list[Level]:
     for one in found:
         assert bool(one.fix) == (one.level is not OK) and "\n" not in one.text + one.fix
     return [one.level for one in found]
@@ -164,7 +164,7 @@ async def test_a_clock_beside_the_peers(autojump_clock: object, skew_ms: int, le
 
 
 async def test_a_peer_of_another_version(autojump_clock: object, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(scheduler_node, "__version__", "0.0.9")
+    monkeypatch.setattr(offers, "__version__", "0.0.9")
     async with open_world(PLAN) as world:
         (node,) = await add_nodes(world, 1)
         found = await peer_checks(world, *node.party.wire.transport.addresses()).peers()

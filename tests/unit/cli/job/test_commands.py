@@ -14,10 +14,11 @@ import pytest
 from chronicles import JOB, PLACED, QUEUED, SETTLED, STATES, WORKER, tell, write
 from cyxnode.cli.main import main
 from cyxnode.client.programs import ProgramFiles
-from cyxnode.ledger.journal import LevelJournal
+from cyxnode.ledger.identity_journal import open_buyer_journal
+from cyxnode.ledger.sqlite_journal import DATABASE_FILE, SqliteJournal
 from cyxnode.protocol.units import base58
-from cyxnode.scheduler.chronicle.chronicle import BY_ID, RECORDS, begin_chronicle
-from cyxnode.scheduler.chronicle.facts import Declined, Reached
+from cyxnode.scheduler.buyer.log.job_log import BY_ID, RECORDS, begin_job_log
+from cyxnode.scheduler.contract.events import Declined, Reached
 
 CHAIN_DOWN = ("--rpc", "http://127.0.0.1:1")
 NAME = base58(JOB)
@@ -56,9 +57,9 @@ def job(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureF
 
 
 @pytest.fixture
-def journal(tmp_path: Path) -> Iterator[LevelJournal]:
+def journal(tmp_path: Path) -> Iterator[SqliteJournal]:
     """The requester's journal, open as a running `submit` has it."""
-    opened = LevelJournal(tmp_path / "requester" / "journal")
+    opened = open_buyer_journal(tmp_path / "requester" / "journal")
     yield opened
     opened.close()
 
@@ -85,7 +86,7 @@ def test_who_never_placed_a_job_is_told_so_and_nothing_is_made(job: Command, tmp
     assert list(tmp_path.iterdir()) == []
 
 
-def test_all_jobs_are_listed_newest_first(job: Command, journal: LevelJournal) -> None:
+def test_all_jobs_are_listed_newest_first(job: Command, journal: SqliteJournal) -> None:
     for state in ("cancelled", "settled", "draft"):
         write(journal, STATES[state])
     rows = [json.loads(line) for line in job("list", "--json").out.splitlines()]
@@ -105,7 +106,7 @@ def test_all_jobs_are_listed_newest_first(job: Command, journal: LevelJournal) -
 @pytest.mark.parametrize("command", ["status", "explain", "trace"])
 @pytest.mark.parametrize("state", STATES)
 def test_every_state_is_told_while_submit_is_up(
-    job: Command, journal: LevelJournal, submit_is_up: None, command: str, state: str
+    job: Command, journal: SqliteJournal, submit_is_up: None, command: str, state: str
 ) -> None:
     write(journal, STATES[state])
     name = "draft-1"
@@ -118,7 +119,7 @@ def test_every_state_is_told_while_submit_is_up(
         assert facts["waits_for"] or facts["advice"]
 
 
-def test_a_job_is_named_by_its_beginning_and_ambiguity_is_refused(job: Command, journal: LevelJournal) -> None:
+def test_a_job_is_named_by_its_beginning_and_ambiguity_is_refused(job: Command, journal: SqliteJournal) -> None:
     write(journal, SETTLED)
     assert job("status", NAME[:5], "--json").json["job_id"] == NAME
     other = (JOB[:-1] + bytes([JOB[-1] ^ 1]), JOB[:-1] + bytes([JOB[-1] ^ 2]))
@@ -131,7 +132,7 @@ def test_a_job_is_named_by_its_beginning_and_ambiguity_is_refused(job: Command, 
     refused(job("explain", ""), "job_id", "no job of this buyer")
 
 
-def test_the_six_lines_stand_in_the_status(job: Command, journal: LevelJournal, tmp_path: Path) -> None:
+def test_the_six_lines_stand_in_the_status(job: Command, journal: SqliteJournal, tmp_path: Path) -> None:
     number = write(journal, SETTLED)
     results = tmp_path / "requester" / "results"
     results.mkdir()
@@ -145,21 +146,21 @@ def test_the_six_lines_stand_in_the_status(job: Command, journal: LevelJournal, 
     assert job("status", NAME, "--json").json["receipt"].endswith(".receipt.json")
 
 
-def test_a_running_job_says_what_it_has_cost_at_most(job: Command, journal: LevelJournal, submit_is_up: None) -> None:
+def test_a_running_job_says_what_it_has_cost_at_most(job: Command, journal: SqliteJournal, submit_is_up: None) -> None:
     write(journal, STATES["running"])
     out = job("status", NAME).out
     assert "at most 5.000000 CYX" in out and base58(WORKER) in out
 
 
-def test_declines_are_counted_with_hints(job: Command, journal: LevelJournal, submit_is_up: None) -> None:
+def test_declines_are_counted_with_hints(job: Command, journal: SqliteJournal, submit_is_up: None) -> None:
     write(journal, QUEUED)
     assert job("explain", NAME, "--json").json["nodes"][0] == {
-        "count": 2, "reason": "PRICE", "said": "from 0.03 CYX here", "advice": "raise the budget",
+        "count": 2, "reason": "PRICE", "said": "from 0.03 CYX here", "advice": "raise --budget",
     }  # fmt: skip
-    assert "2 PRICE (for example: from 0.03 CYX here): raise the budget" in job("explain", NAME).out
+    assert "2 nodes too expensive: from 0.03 CYX here" in job("explain", NAME).out
 
 
-def test_a_job_that_submit_left_asks_the_chain_and_lives_without_it(job: Command, journal: LevelJournal) -> None:
+def test_a_job_that_submit_left_asks_the_chain_and_lives_without_it(job: Command, journal: SqliteJournal) -> None:
     write(journal, STATES["running"])
     assert "`submit` exited" in job("status", NAME).out
     ended = job("explain", NAME, *CHAIN_DOWN)
@@ -168,7 +169,7 @@ def test_a_job_that_submit_left_asks_the_chain_and_lives_without_it(job: Command
     refused(job("explain", NAME, "--rpc", "nonsense"), "rpc", "URL")
 
 
-def test_a_trace_adds_up(job: Command, journal: LevelJournal) -> None:
+def test_a_trace_adds_up(job: Command, journal: SqliteJournal) -> None:
     write(journal, SETTLED)
     facts = job("trace", NAME, "--json").json
     assert list(facts["parts_ms"]) == ["purse", "sale", "work", "judging", "payment"]
@@ -178,12 +179,12 @@ def test_a_trace_adds_up(job: Command, journal: LevelJournal) -> None:
     assert job("trace", NAME).out.count("█") > len(facts["transitions"])
 
 
-def test_where_there_is_no_award_there_is_nothing_to_recompute(job: Command, journal: LevelJournal) -> None:
+def test_where_there_is_no_award_there_is_nothing_to_recompute(job: Command, journal: SqliteJournal) -> None:
     write(journal, STATES["unsold"])
     refused(job("audit", NAME), "job_id", f"cyxnode job explain {NAME}")
 
 
-def test_words_of_strangers_cannot_move_the_cursor(job: Command, journal: LevelJournal, submit_is_up: None) -> None:
+def test_words_of_strangers_cannot_move_the_cursor(job: Command, journal: SqliteJournal, submit_is_up: None) -> None:
     nasty = "\x1b[2J[red]\x07"
     facts = (*QUEUED, Declined(node=b"9" * 32, reason="BUSY", hint=nasty), Reached("failed", nasty))
     write(journal, facts)
@@ -194,7 +195,7 @@ def test_words_of_strangers_cannot_move_the_cursor(job: Command, journal: LevelJ
 
 
 @pytest.mark.parametrize("command", ["list", "status", "explain", "trace", "audit"])
-def test_damaged_records_are_told_and_cost_no_other(job: Command, journal: LevelJournal, command: str) -> None:
+def test_damaged_records_are_told_and_cost_no_other(job: Command, journal: SqliteJournal, command: str) -> None:
     number = write(journal, SETTLED)
     for place in (1, 5, 12):
         journal.put(RECORDS + number.to_bytes(8, "big") + place.to_bytes(4, "big"), b"\xff nonsense")
@@ -205,31 +206,31 @@ def test_damaged_records_are_told_and_cost_no_other(job: Command, journal: Level
         assert ended.code == 0 and ("3 records" in ended.out + ended.err or command == "list")
 
 
-def test_a_damaged_journal_is_named(job: Command, journal: LevelJournal, tmp_path: Path) -> None:
+def test_a_damaged_journal_is_named(job: Command, journal: SqliteJournal, tmp_path: Path) -> None:
     write(journal, SETTLED)
     journal.close()
-    (tmp_path / "requester" / "journal" / "CURRENT").write_text("nonsense\n")
+    (tmp_path / "requester" / "journal" / DATABASE_FILE).write_text("nonsense\n")
     refused(job("explain", NAME), "data dir", str(tmp_path / "requester" / "journal"))
 
 
-def test_all_jobs_of_a_process_that_is_up_are_running(job: Command, journal: LevelJournal, submit_is_up: None) -> None:
+def test_all_jobs_of_a_process_that_is_up_are_running(job: Command, journal: SqliteJournal, submit_is_up: None) -> None:
     """A gateway has many at a time."""
     write(journal, STATES["running"])
-    tell(begin_chronicle(journal), 1, PLACED)
+    tell(begin_job_log(journal), 1, PLACED)
     for name in (NAME, "draft-2"):
         assert "`submit` process exited" not in job("explain", name, *CHAIN_DOWN).out
 
 
 def test_a_program_that_follows_other_jobs_is_not_the_submit_of_a_job(
-    job: Command, journal: LevelJournal, submit_is_up: None
+    job: Command, journal: SqliteJournal, submit_is_up: None
 ) -> None:
     for _ in range(2):
-        tell(begin_chronicle(journal), 1, PLACED)
+        tell(begin_job_log(journal), 1, PLACED)
     write(journal, STATES["running"])
     assert "`submit` process exited" in job("explain", NAME, *CHAIN_DOWN).out
 
 
-def test_a_result_that_is_here_is_named(job: Command, journal: LevelJournal, tmp_path: Path) -> None:
+def test_a_result_that_is_here_is_named(job: Command, journal: SqliteJournal, tmp_path: Path) -> None:
     write(journal, SETTLED)
     folder = tmp_path / "requester" / "results"
     folder.mkdir()
@@ -251,7 +252,7 @@ def test_a_result_that_is_here_is_named(job: Command, journal: LevelJournal, tmp
     assert str(folder) in job("result", NAME).out
 
 
-def test_results_are_looked_for_where_submit_put_them(job: Command, journal: LevelJournal, tmp_path: Path) -> None:
+def test_results_are_looked_for_where_submit_put_them(job: Command, journal: SqliteJournal, tmp_path: Path) -> None:
     placed = msgspec.structs.replace(PLACED, results=str(tmp_path / "elsewhere"))
     write(journal, tuple(placed if one is PLACED else one for one in SETTLED))
     (tmp_path / "elsewhere").mkdir()
@@ -270,7 +271,7 @@ def test_results_are_looked_for_where_submit_put_them(job: Command, journal: Lev
     ],
 )
 def test_where_there_can_be_no_result_the_reason_is_told(
-    job: Command, journal: LevelJournal, state: str, text: str
+    job: Command, journal: SqliteJournal, state: str, text: str
 ) -> None:
     write(journal, STATES[state])
     ended = job("result", "draft-1")
@@ -279,14 +280,14 @@ def test_where_there_can_be_no_result_the_reason_is_told(
 
 
 def test_a_result_is_not_fetched_while_its_submit_is_at_work(
-    job: Command, journal: LevelJournal, submit_is_up: None
+    job: Command, journal: SqliteJournal, submit_is_up: None
 ) -> None:
     write(journal, STATES["running"])
     ended = job("result", NAME)
     assert ended.code == 7 and "`submit` is still running" in ended.out
 
 
-def test_a_result_cannot_be_fetched_from_nobody(job: Command, journal: LevelJournal) -> None:
+def test_a_result_cannot_be_fetched_from_nobody(job: Command, journal: SqliteJournal) -> None:
     write(journal, STATES["running"])
     journal.close()
     refused(job("result", NAME, *CHAIN_DOWN), "bootstrap", "cyxnode demo --keep")

@@ -12,7 +12,7 @@ from commands import in_process
 from cyxnode.protocol.contract.statements import pool_id
 from cyxnode.protocol.evidence.receipt import NEWEST
 from cyxnode.protocol.precision import guarantee
-from fuzz.sample_receipt import receipt
+from fuzz.sample_receipt import awarded, receipt
 
 FORGED: dict[str, Any] = {
     **dict.fromkeys((*NEWEST.fields, "digests", "signature"), ""),
@@ -46,13 +46,31 @@ def test_what_is_no_receipt_is_one_line(tmp_path: Path, change: dict[str, Any]) 
 @pytest.mark.parametrize("pool", ["float32-large", "bf16", "bf16-large"])
 def test_verify_states_the_precision_and_its_guarantee(tmp_path, pool):
     path, precision = tmp_path / "receipt.json", pool.removesuffix("-large")
-    path.write_text(json.dumps(receipt(pool=pool_id(pool))))
+    path.write_text(json.dumps(receipt(awarded(pool=pool_id(pool)).paid())))
     told = json.loads(in_process(tmp_path, "receipt", "verify", str(path), "--json").stdout)
     assert (told["valid"], told["precision"], told["guarantee"]) == (True, precision, guarantee(precision))
     printed = in_process(tmp_path, "receipt", "verify", str(path)).stdout
     assert f"precision {precision}: {guarantee(precision)}" in printed
-    path.write_text(json.dumps(receipt(pool=pool_id(pool), precision="bf16" if precision == "float32" else "float32")))
+    path.write_text(
+        json.dumps(
+            receipt(awarded(pool=pool_id(pool)).paid(), precision="bf16" if precision == "float32" else "float32")
+        )
+    )
     assert "receipt.precision: does not follow" in in_process(tmp_path, "receipt", "verify", str(path)).stderr
+
+
+def test_show_lists_instalments_and_says_what_is_not_verified(tmp_path):
+    unverified = awarded(instalments=2, min_jury=0).paid(jurors=[]).paid(jurors=[])
+    code, out = show(tmp_path, json.dumps(receipt(unverified)))
+    assert code == 0 and "verification     not verified" in out and "stage" not in out
+    assert "instalment 2     500 units for 0.500000 CYX, 0 approvals" in out
+
+
+def test_audit_recomputes_the_auction_of_a_receipt(tmp_path):
+    (path := tmp_path / "receipt.json").write_text(json.dumps(written := receipt()))
+    told = json.loads(in_process(tmp_path, "job", "audit", str(path), "--json").stdout)
+    assert (told["winner"], told["fault"]) == (written["worker"], "")
+    assert told["ranking"][0]["price_micro_cyx"] == 1_000_000 < told["price_micro_cyx"] == written["price_micro_cyx"]
 
 
 def test_a_field_has_one_meaning(tmp_path: Path) -> None:

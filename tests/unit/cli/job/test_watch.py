@@ -10,12 +10,14 @@ import pytest
 
 from chronicles import CONTRACT, JOB, WORKER
 from cyxnode.cli.job.watch import contract_json, contract_text, follow_contract
-from cyxnode.protocol.contract.accounts import Contract, State
+from cyxnode.protocol.contract.accounts import Contract, OpenClaim
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.ports.ledger import Ledger
 from cyxnode.protocol.units import JobId, base58
 
-CLAIMED = replace(CONTRACT, state=State.CLAIMED, units=64)
+CLAIM = OpenClaim(number=2, units=16, digest=bytes(32), slot=9_100, roll_length=7)
+CLAIMED = replace(CONTRACT, paid_units=32, spent=600_000, claims=2, claim=CLAIM)
+CLOSED = replace(CLAIMED, claim=None, closed=True)
 
 
 @dataclass
@@ -35,6 +37,7 @@ async def seen(*contracts: Contract | None) -> list[Contract | None]:
 
 async def test_each_change_is_told_once_until_the_contract_has_ended(autojump_clock: object) -> None:
     assert await seen(CONTRACT, CONTRACT, CLAIMED, CLAIMED, None) == [CONTRACT, CLAIMED, None]
+    assert await seen(CLAIMED, CLOSED) == [CLAIMED, CLOSED]
 
 
 async def test_a_job_that_was_never_there_is_refused(autojump_clock: object) -> None:
@@ -44,7 +47,13 @@ async def test_a_job_that_was_never_there_is_refused(autojump_clock: object) -> 
 
 
 def test_a_contract_in_words_and_for_programs() -> None:
-    assert contract_text(CLAIMED).startswith("claimed  64 of 64 units for 1.200000 CYX")
+    said = contract_text(replace(CLAIMED, notice_slot=9_200))
+    assert said.startswith("claimed  32 of 64 units paid, 0.600000 of 1.200000 CYX  an instalment of 16 awaits")
+    assert "has given notice" in said
+    assert [(one["state"], one["units"]) for one in map(contract_json, (CLAIMED, CLOSED))] == [
+        ("claimed", 48),
+        ("ended", 32),
+    ]
     told = contract_json(CONTRACT)
     assert (told["state"], told["worker"], told["units_total"]) == ("working", base58(WORKER), 64)
     assert contract_text(None) and contract_json(None) == {"state": "ended"}

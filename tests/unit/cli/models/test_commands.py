@@ -1,4 +1,4 @@
-"""`cyxnode models` and `cyxnode market models`: what is put on a shelf, what a shelf shows, what the market shows."""
+"""`cyxnode models` and `cyxnode market models`: adding and showing models, and what the market shows."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from trio.testing import MockClock
 from command_line import Command, refused
 from cyxnode.cli.models.market import NOBODY, QUIET_S, heard, node_facts, node_lines, rows, words
 from cyxnode.executor.data.tensors import write_tensors
-from cyxnode.executor.models.record import read_shelf, write_record
+from cyxnode.executor.models.record import read_registry, write_record
 from cyxnode.protocol.messages.presence import Capability, ModelOffer
 from cyxnode.protocol.units import NodeId, base58
 from cyxnode.scheduler.peers.service import PresenceService
-from model_shelves import gguf_record
+from model_registries import gguf_record
 
 EXAMPLES = Path(__file__).parents[4] / "examples"
 PRICES = ("--price", "0.002")
@@ -31,7 +31,7 @@ def torch_files(tmp_path: Path) -> tuple[str, str]:
     return str(EXAMPLES / "tiny_lm.py"), str(tmp_path / "w.safetensors")
 
 
-# the shelf
+# the registry
 
 
 def test_from_adding_to_removing(command: Command, home: Path, torch_files: tuple[str, str]) -> None:
@@ -121,7 +121,7 @@ def test_broken_records_and_missing_files_are_shown(command: Command, home: Path
     assert "\x1b" not in out
     lines = [json.loads(line) for line in command("models", "list", "--json").out.splitlines()]
     assert [sorted(line)[:1] for line in lines] == [["at_once"], ["fault"]]
-    assert len(read_shelf([home / "models"])[1]) == 1
+    assert len(read_registry([home / "models"])[1]) == 1
 
 
 def test_a_node_needs_a_memory_that_can_be(command: Command) -> None:

@@ -2,6 +2,7 @@
 
 import json
 from functools import partial
+from types import SimpleNamespace
 
 import click
 import pytest
@@ -13,11 +14,15 @@ from cyxnode.cli.provider import staking
 from cyxnode.client.network.funding import top_up
 from cyxnode.client.profile import identity
 from cyxnode.ledger.local_chain import serve_chain
+from cyxnode.ledger.server.direct import DirectRpc
+from cyxnode.node.process import NodeProcess
 from cyxnode.protocol.contract.instructions import CheckIn
 from cyxnode.protocol.contract.pools import ProgramPool
 from cyxnode.protocol.units import base58
-from cyxnode.scheduler.job.purse import fill_purse
-from invite_world import invite_to, served, write_invite
+from cyxnode.scheduler.contract.funding import fill_purse
+from invite_world import SAMPLE, invite_to, served, write_invite
+from ledger_town import TERMS, Town
+from ledger_world import founded
 
 
 @pytest.fixture(scope="module")
@@ -57,6 +62,7 @@ def test_without_a_terminal_it_explains_the_risk_and_stakes_nothing(up, url, hom
     ended = up("--json")
     assert (ended.code, ended.out) == (2, "")
     assert "will stake 300 CYX" in ended.err and "You can lose stake" in ended.err and "3 days" in ended.err
+    assert "4 juror fees and 1/3 of" in ended.err
     assert ended.err.splitlines()[-1].startswith("error: yes: ") and is_untouched(url, home)
 
 
@@ -87,7 +93,7 @@ def test_it_needs_a_network_and_down_needs_nothing(command, home):
     assert list(home.iterdir()) == []
 
 
-def test_down_deregisters_a_crashed_node_and_returns_what_is_free(up, command, url, home):
+def test_down_returns_what_is_free(up, command, url, home):
     async def stake_and_crash(wallet):
         await top_up(wallet.rpc, wallet.ledger, wallet.key.node_id)
         await fill_purse(wallet.ledger, "stake", "", stake=300_000_000)
@@ -102,7 +108,30 @@ def test_down_deregisters_a_crashed_node_and_returns_what_is_free(up, command, u
     assert on_chain(url, home, lambda wallet: wallet.ledger.wallet(wallet.address)).micro_cyx == 400_000_000
 
 
+async def test_down_deregisters_a_crashed_node_unless_a_jury_needs_it():
+    cluster = await founded()
+    town = await Town.open(cluster, DirectRpc(cluster))
+    job = (await town.start()).job
+    await town.claim(job)
+    report = await staking.report_stake(town.worker, set(), 0)
+    assert (report.open_contracts, report.undecided_claims, report.in_contracts) == (1, 1, 6_866_666)
+    for ledger in town.ledgers:
+        await staking.leave_registries(ledger, set())
+    roll = await town.worker.roll(TERMS.pool)
+    assert sum(one.until > cluster.slot for one in roll.places) == 4, "a worker and three jurors"
+
+
 def test_the_stake_of_a_local_network_is_not_proposed_on_a_joined_one(up, home):
     (home / "node").mkdir()
     (home / "node/up.toml").write_text('[chosen]\nlocal = true\n[proposed]\nstake = "500"\n')
     assert "will stake 300 CYX" in up().err
+
+
+def test_a_new_invite_at_a_running_node_says_what_applies(up, monkeypatch):
+    record = SimpleNamespace(pid=1, phase="ready", facts={"node": "n", "rate_micro_per_s": 1})
+    monkeypatch.setattr(NodeProcess, "find", lambda _: record)
+    assert "stays on the network on which it started" in up().err
+    assert up().err == ""
+    moved = up(issued_at_s=SAMPLE.issued_at_s + 1, sequence=1).err
+    assert "takes up the new invite's addresses" in moved and "not applied" not in moved
+    assert "not applied: the invite's new number" in up(issued_at_s=SAMPLE.issued_at_s + 2, min_jurors=5).err

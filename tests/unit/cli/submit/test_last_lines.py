@@ -5,19 +5,20 @@ from __future__ import annotations
 from dataclasses import replace
 
 from cyxnode.cli.submit.render import last_lines
-from cyxnode.scheduler.chronicle.account import Money
-from cyxnode.scheduler.chronicle.phases import JobPhase
-from cyxnode.scheduler.job.wish import JobResult
+from cyxnode.client.requester.result import Result
+from cyxnode.scheduler.buyer.log.account import Money
+from cyxnode.scheduler.buyer.log.phases import JobPhase
 
 
-def ended(phase: JobPhase, reason: str, receipt: dict[str, object] | None) -> JobResult:
-    return JobResult("4gwY", "train", phase, reason, receipt=receipt)
+def ended(phase: JobPhase, reason: str, receipt: dict[str, object] | None) -> Result:
+    return Result("4gwY", phase.value, reason, 0, None, (), receipt)
 
 
 def test_files_figures_and_cost() -> None:
     result = ended(JobPhase.SETTLED, "", {"completed_in_ms": 1_500, "paid": {"worker": 2_000_000, "returned": 9}})
     result = replace(result, money=Money(5_000_000, 4_900_000, 100_000, locked_micro_cyx=3_000_000, lamports=65_000))
-    lines = last_lines(result, {"weights": "w.safetensors", "receipt": "r.json"}, {"loss": 0.25, "accuracy": 0.5})
+    files = {"weights": "w.safetensors", "receipt": "r.json"}
+    lines = last_lines(replace(result, files=files, validation_metrics={"loss": 0.25, "accuracy": 0.5}))
     assert [line[14:] for line in lines[1:]] == [
         "settled", "w.safetensors", "loss 0.25  accuracy 0.5", "r.json", "1.50 s", "5.000000 CYX",
         "prices 4.900000, jurors' fees 0.100000", "3.000000 CYX; the unspent part is refunded", "0.000065000 SOL",
@@ -25,6 +26,6 @@ def test_files_figures_and_cost() -> None:
 
 
 def test_of_a_job_that_nobody_took_there_is_only_the_reason() -> None:
-    lines = last_lines(ended(JobPhase.UNSOLD, "nobody bid", None), {}, {})
+    lines = last_lines(ended(JobPhase.UNSOLD, "nobody bid", None))
     assert lines[1].endswith("unsold: nobody bid") and lines[2].endswith(f"cyxnode job explain {lines[0][14:]}")
     assert len(lines) == 3

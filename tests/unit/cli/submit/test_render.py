@@ -9,7 +9,7 @@ import trio.testing
 from rich.console import Console
 
 from cyxnode.cli.submit.render import REMIND_S, JobView, waterfall
-from cyxnode.scheduler.job.wish import Stage
+from cyxnode.scheduler.buyer.request import Stage
 
 
 async def test_silence_is_explained_and_news_is_not_repeated(autojump_clock: trio.testing.MockClock) -> None:
@@ -29,8 +29,18 @@ async def test_silence_is_explained_and_news_is_not_repeated(autojump_clock: tri
     assert "(19 s so far)" in lines[0]
 
 
+def test_unverified_work_lasts_until_it_is_paid() -> None:
+    assert waterfall({"started": 5, "carried": 30, "completed": 32}) == [("work", 5, 25), ("download and close", 30, 2)]
+
+
 def test_a_waterfall_has_only_stages_that_happened() -> None:
     assert waterfall({"submitted": 0, "deposited": 40, "announced": 41, "awarded": 60}) == [
         ("deposit", 0, 40),
         ("find a worker", 0, 60),
     ]
+
+
+def test_later_instalments_are_one_bar() -> None:
+    first = {"started": 0, "claimed": 30, "carried": 35}
+    assert waterfall(first | {"completed": 37})[1:] == [("verify", 30, 5), ("download and close", 35, 2)]
+    assert waterfall(first | {"checkpoint": 36, "completed": 99})[2:] == [("more instalments", 36, 63)]

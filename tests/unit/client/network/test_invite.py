@@ -3,6 +3,7 @@
 from hashlib import sha256
 
 import pytest
+from msgspec.structs import replace
 
 from cyxnode.client.network.invite import parse_invite, read_invite, sign_invite
 from cyxnode.protocol.errors import LocalError
@@ -38,10 +39,10 @@ def test_an_invite_survives_editors_and_mail(raw):
         ("8899", "8898", "was changed after it was signed"),
         ("min_jurors = 3", "min_jurors = 4", "was changed after it was signed"),
         ("faucet = true", "faucet = false", "was changed after it was signed"),
-        ("min_jurors = 3", "min_jurors = 1", "is damaged.*min_jurors"),
+        ("min_jurors = 3", "min_jurors = -1", "is damaged.*min_jurors"),
         ("min_jurors = 3", "min_jurors = 3\nsandbox = 'none'", "unknown field `sandbox`"),
         ("min_jurors = 3", "min_jurors = 3\nmin_jurors = 9", "incomplete or damaged"),
-        ("version = 1", "version = 2\nfuture = 1", "format version 2.*upgrade cyxnode"),
+        ("version = 1", "version = 3\nfuture = 1", "format version 3.*upgrade cyxnode"),
         ("version = 1", "version = true", "its version is True"),
         ("cyxnode invite", "cyxnode receipt", "is not a cyxnode invite"),
         ("Zoë", "\\u001b[2J", "not a valid network name"),
@@ -51,6 +52,32 @@ def test_an_invite_survives_editors_and_mail(raw):
 def test_a_changed_invite_is_refused(old, new, said):
     with pytest.raises(LocalError, match=said):
         parse_invite(TEXT.replace(old, new).encode(), "file")
+
+
+@pytest.mark.parametrize("changes", [{"sequence": 7}, {"min_jurors": 0}])
+def test_what_release_3_cannot_read_is_version_2(changes):
+    raw = sign_invite(invite := replace(SAMPLE, **changes), AUTHORITY)
+    assert b"version = 2" in raw and parse_invite(raw, "file") == invite
+    with pytest.raises(LocalError, match="was changed after it was signed"):
+        parse_invite(raw.replace(b"sequence = 7", b"").replace(b"jurors = 0", b"jurors = 1"), "file")
+
+
+@pytest.mark.parametrize(
+    ("content", "said"),
+    [
+        ("a" + ".a" * 3_000 + " = 1", "dotted name of more than 16 parts"),
+        ("[a" + ' . "a"' * 3_000 + "]", "dotted name of more than 16 parts"),
+        ("a = {a" + ".'a'" * 3_000 + " = 1}", "dotted name of more than 16 parts"),
+        ("a = " + "[" * 30_000, "nested too deeply"),
+        (f"[{'a' * 30_000}]\n" * 2, "Cannot declare"),
+        ("version = 0x" + "f" * 60_000 + "\nsignature = ''", "is damaged"),
+    ],
+    ids=range(6),
+)
+def test_a_costly_file_is_refused_in_one_short_line(content, said):
+    with pytest.raises(LocalError, match=said) as raised:
+        parse_invite(f'kind = "cyxnode invite"\n{content}'.encode(), "file")
+    assert len(str(raised.value)) < 400
 
 
 def test_every_truncation_is_refused():

@@ -8,12 +8,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from chronicles import AT_MS, BOUND, CONTRACT, ENDED, NAMED, PLACED, QUEUED, STATES, TROUBLED, WORKED, told
-from cyxnode.client.requester.explanation import ADVICE, Explanation, OnChain, explain
+from chronicles import AT_MS, CONTRACT, ENDED, NAMED, PLACED, QUEUED, STATES, TROUBLED, WORKED, told
+from cyxnode.client.requester.explanation import Explanation, OnChain, explain
 from cyxnode.protocol.limits.job import CHRONICLE_NOTES_MAX
-from cyxnode.protocol.messages.trade import Reason
-from cyxnode.scheduler.chronicle.facts import Reached
-from cyxnode.scheduler.chronicle.phases import FINAL
+from cyxnode.scheduler.buyer.log.phases import FINAL
+from cyxnode.scheduler.contract.events import Reached
 
 NOW_MS = AT_MS + 30_000
 LATE_MS = AT_MS + 3_600_000
@@ -21,6 +20,8 @@ CHAINS = {
     "not asked": None,
     "away": OnChain(fault="the RPC server did not answer"),
     "working": OnChain(CONTRACT),
+    "under notice": OnChain(replace(CONTRACT, paid_units=32, notice_slot=9_100)),
+    "closed": OnChain(replace(CONTRACT, paid_units=64, closed=True)),
     "ended": OnChain(),
 }
 
@@ -79,16 +80,23 @@ def test_a_job_that_nobody_answers_sends_its_buyer_to_the_doctor() -> None:
 def test_declines_are_counted_with_a_hint_and_what_to_do() -> None:
     price, busy = explain(told(QUEUED), NOW_MS, running=True).causes
     assert (price.count, price.reason, price.said) == (2, "PRICE", "from 0.03 CYX here")
-    assert (busy.count, busy.advice) == (1, ADVICE["BUSY"])
+    assert (busy.count, busy.label) == (1, "busy") and "cyxnode network status" in busy.advice
 
 
-def test_every_reason_of_a_decline_has_advice() -> None:
-    assert set(ADVICE) == {reason.name for reason in Reason}
-
-
-def test_work_is_told_with_how_far_it_is_and_its_deadline() -> None:
+def test_work_is_told_with_how_far_it_is() -> None:
     one = explain(replace(told(STATES["running"]), worked=(NOW_MS - 2_000, WORKED)), NOW_MS, running=True)
-    assert "43.0 %, 2 s ago" in one.why and one.until_ms == BOUND.deadline_ms
+    assert "43.0 %, 2 s ago" in one.why and one.until_ms is None
+
+
+def test_paid_instalments_and_a_notice_are_told() -> None:
+    paid = (*STATES["carried"], Reached("checkpoint", "32 of 64 units"))
+    one = explain(told(paid), NOW_MS, running=True)
+    assert "paid so far: 32 of 64 units" in one.why and any("job checkpoint" in text for text in one.advice)
+    one = explain(told((*paid, Reached("notice", "the worker is late"))), NOW_MS, running=True)
+    sound(one)
+    assert "given notice: the worker is late" in one.why and "closed" in one.then
+    away = explain(told(STATES["running"]), NOW_MS, running=False, chain=CHAINS["under notice"])
+    assert "given notice; 32 of 64 units are paid" in away.why
 
 
 def test_the_latest_trouble_and_a_shortened_chronicle_are_noted() -> None:

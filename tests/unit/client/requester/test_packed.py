@@ -6,31 +6,47 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from msgspec import structs
 
 from cyxnode.client.requester.packed import read_packed, write_packed
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.order import ConversationOrder, TrainOrder
 from cyxnode.protocol.units import MicroCyx
-from cyxnode.scheduler.job.wish import Wish
+from cyxnode.scheduler.buyer.request import JobRequest
 
 ORDER = TrainOrder(
     program=cid_of(b"program"), train=cid_of(b"data"), first_state=cid_of(b"state"), optimizer="sgd",
     learning_rate_nano=1, epochs=1, steps=9, seed=0, secret=bytes(32),
 )  # fmt: skip
-WISH = Wish(
-    order=ORDER, blobs={cid_of(blob): blob for blob in (b"state", b"program", b"data")}, work_mflop=1, state_bytes=2,
+WISH = JobRequest.of_flat(
+    ORDER, {cid_of(blob): blob for blob in (b"state", b"program", b"data")}, work_mflop=1, state_bytes=2,
     judged_bytes=3, budget=MicroCyx(4), memory_mb=5, region="eu", device="cuda", worth_micro_per_s=6,
     metrics=("loss", "accuracy"), patience=7,
 )  # fmt: skip
 
 
-@pytest.mark.parametrize("wish", [WISH, replace(WISH, patience=None)])
-def test_it_comes_back_and_outlives_its_file(wish: Wish, tmp_path: Path) -> None:
+@pytest.mark.parametrize("wish", [WISH, WISH.with_terms(patience=None)])
+def test_it_comes_back_and_outlives_its_file(wish: JobRequest, tmp_path: Path) -> None:
     write_packed(wish, path := tmp_path / "order")
     found = read_packed(path)
     path.unlink()
     assert found == wish
+
+
+@pytest.mark.parametrize(
+    ("wish", "version"),
+    [
+        (WISH.with_terms(max_cost=9), 1),
+        (replace(WISH, order=structs.replace(ORDER, mixed_precision="bf16", gpus=2, accumulation=2)), 1),
+        (replace(WISH, order=structs.replace(ORDER, eval_steps=3)), 2),
+        (WISH.with_terms(instalment_s=60), 2),
+        (WISH.with_size(checkpoint_bytes=1), 2),
+    ],
+)
+def test_its_version_is_the_lowest_that_has_its_fields(wish: JobRequest, version: int, tmp_path: Path) -> None:
+    write_packed(wish, path := tmp_path / "order")
+    assert path.read_bytes().startswith(b"cyx/order/%d\n" % version) and read_packed(path) == wish
 
 
 def test_what_is_cut_short_or_damaged_is_refused(tmp_path: Path) -> None:
@@ -46,12 +62,12 @@ def test_what_is_cut_short_or_damaged_is_refused(tmp_path: Path) -> None:
     "wish",
     [
         replace(WISH, order=ConversationOrder(model=bytes(32), secret=bytes(32))),
-        replace(WISH, budget=MicroCyx(-1)),
-        replace(WISH, work_mflop=-1),
-        replace(WISH, region=65 * "a"),
+        WISH.with_terms(budget=MicroCyx(-1)),
+        WISH.with_size(work_mflop=-1),
+        WISH.with_terms(region=65 * "a"),
     ],
 )
-def test_so_is_what_no_announce_of_a_training_could_say(wish: Wish, tmp_path: Path) -> None:
+def test_so_is_what_no_announce_of_a_training_could_say(wish: JobRequest, tmp_path: Path) -> None:
     write_packed(wish, path := tmp_path / "order")
     with pytest.raises(LocalError, match="is not a packed training"):
         read_packed(path)

@@ -18,9 +18,9 @@ from cyxnode.protocol.envelope.codec import encode
 from cyxnode.protocol.errors import LocalError, Refusal
 from cyxnode.protocol.evidence.replies import Replies, Reply
 from cyxnode.protocol.units import base58
-from cyxnode.scheduler.chronicle.facts import Reached
-from cyxnode.scheduler.chronicle.phases import JobPhase
-from cyxnode.scheduler.job.wish import JobResult
+from cyxnode.scheduler.buyer.log.phases import JobPhase
+from cyxnode.scheduler.buyer.request import JobResult
+from cyxnode.scheduler.contract.events import Reached
 
 WEIGHTS = bytes(range(256)) * 100
 
@@ -70,7 +70,8 @@ def test_what_is_paid_for_is_not_lost_for_its_letters(tmp_path: Path) -> None:
     (tmp_path / "answers").write_bytes(encode(Replies(replies=(said,))))
     script = (
         "from pathlib import Path; from cyxnode.client.requester.results import save_result;"
-        "from cyxnode.scheduler.job.wish import JobResult; from cyxnode.scheduler.chronicle.phases import JobPhase;"
+        "from cyxnode.scheduler.buyer.request import JobResult;"
+        "from cyxnode.scheduler.buyer.log.phases import JobPhase;"
         "save_result(JobResult('a', 'infer', JobPhase.SETTLED, '', Path('answers').read_bytes(), {}), Path('results'))"
     )
     environment = {**os.environ, "LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}

@@ -9,6 +9,7 @@ import pytest
 from chronicles import AT_MS, BOUND, ENDED, JOB, JURORS, SETTLED, STATES, WORKED, WORKER, told
 from cyxnode.client.requester.summary import PARTS, parts, stays, summarise
 from cyxnode.protocol.units import base58
+from cyxnode.scheduler.contract.events import Reached
 from sample_messages import CLAIM_FILE
 
 NOW_MS = AT_MS + 60_000
@@ -47,6 +48,13 @@ def test_a_way_has_parts_without_gaps() -> None:
     assert way[0].began_ms == AT_MS
     assert all(one.began_ms + one.lasted_ms == later.began_ms for one, later in pairwise(way))
     assert sum(one.lasted_ms for one in way) == read.stages["completed"] - AT_MS
+
+
+def test_the_work_lasts_until_the_last_instalment_is_claimed() -> None:
+    working = (*STATES["running"], *map(Reached, ("claimed", "carried", "checkpoint")))
+    assert parts(told(working), NOW_MS)[-1].name == "work"
+    way = parts(told((*working, *map(Reached, ("claimed", "carried", "completed")))), NOW_MS)
+    assert [(one.name, one.lasted_ms) for one in way[2:]] == [("work", 4_000), ("judging", 1_000), ("payment", 1_000)]
 
 
 def test_an_unfinished_way_lasts_until_now() -> None:

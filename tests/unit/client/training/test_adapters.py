@@ -9,11 +9,11 @@ import numpy as np
 import pytest
 import torch
 
-from cyxnode.client.jobs.job import Job, prepare
-from cyxnode.client.jobs.order import Recipe
 from cyxnode.client.requester.result import Result
 from cyxnode.client.training.run import Run
 from cyxnode.executor.training.work import TrainingWork
+from cyxnode.frontend.jobs.job import Job, prepare
+from cyxnode.frontend.jobs.order import Recipe
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import Order
 from training_orders import CPU, result_of

@@ -13,19 +13,19 @@ from PIL import Image
 from torch import Tensor, nn
 
 from cyxnode import predict
-from cyxnode.client.jobs.job import Job, load_named, prepare
-from cyxnode.client.jobs.predictions import PredictJob
 from cyxnode.client.requester.client import Client
-from cyxnode.client.requester.orders import wish_for
 from cyxnode.client.requester.result import Result
 from cyxnode.client.training.measuring import measured_whole
 from cyxnode.client.training.run import Run
 from cyxnode.executor.data.tensors import write_tensors
 from cyxnode.executor.predicting.work import PredictionWork
+from cyxnode.frontend.jobs.job import Job, load_named, prepare
+from cyxnode.frontend.jobs.predictions import PredictJob
+from cyxnode.frontend.request import prepare_request
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import Order
-from cyxnode.scheduler.job.wish import News, Wish
+from cyxnode.scheduler.buyer.request import JobRequest, News
 from training_orders import CPU, result_of
 
 TOWNS = "town,area,price\nUlm,2.5,1\nBonn,3.5,2\nUlm,1.5,3\n"
@@ -88,7 +88,7 @@ class Worker:
     def __init__(self, batches: int | None = None) -> None:
         self.batches = batches
 
-    def submit(self, wish: Wish, wait: bool = True) -> str:
+    def submit(self, wish: JobRequest, wait: bool = True) -> str:
         work = PredictionWork(Order(encode_order(wish.order), wish.blobs), CPU)
         self.wish, done = wish, result_of(work.repeat(self.batches or wish.units))
         self.outputs: bytes = done.result
@@ -105,12 +105,12 @@ def test_with_a_budget_the_network_gives_the_same(tmp_path: Path) -> None:
     x, worker = torch.arange(200.0).reshape(100, 2), Worker()
     bought = predict(Mean(), x, budget="1.5 CYX", client=cast(Client, worker), batch_size=8)
     assert torch.equal(bought.outputs, predict(Mean(), x)) and "100 x 1" in repr(bought)
-    assert (worker.wish.budget, worker.wish.units, worker.wish.kind) == (1_500_000, 13, "predict")
+    assert (worker.wish.terms.budget, worker.wish.units, worker.wish.kind) == (1_500_000, 13, "predict")
     (tmp_path / "old.csv").write_text(TOWNS)
     run = run_of(Mean(), load_named(tmp_path / "old.csv", "price"), weight=[2.0])
     bought = run.predict(tmp_path / "old.csv", budget=1, client=cast(Client, worker))
     assert torch.equal(bought.outputs, run.predict(tmp_path / "old.csv"))
-    assert wish_for(PredictJob(model=Mean(), data=x), "2 CYX").units == 4
+    assert prepare_request(PredictJob(model=Mean(), data=x), budget="2 CYX").units == 4
 
 
 def test_outputs_that_are_missing_are_not_passed_over() -> None:

@@ -5,19 +5,21 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from contextlib import nullcontext
+from types import SimpleNamespace
 from typing import Any, cast
 
 import numpy as np
 import pytest
 import torch
+import trio
 from torch import nn
 from torch.nn import functional
+from trio.testing import MockClock
 
 import commands
-from cyxnode.client.jobs.job import Job, prepare
-from cyxnode.client.jobs.job_file import terms_of
-from cyxnode.client.jobs.order import Recipe
+import cyxnode
 from cyxnode.client.requester.client import Client
+from cyxnode.client.requester.estimate import estimate_of
 from cyxnode.client.requester.result import Result
 from cyxnode.client.training.following import Diary
 from cyxnode.client.training.outer_step import OuterOptimizer, mean_of
@@ -26,10 +28,16 @@ from cyxnode.executor.data.tensors import read_tensors
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.training.work import TrainingWork
+from cyxnode.frontend.jobs.job import Job, prepare
+from cyxnode.frontend.jobs.order import Recipe
 from cyxnode.protocol.errors import ExecutionFailed, LocalError
 from cyxnode.protocol.order import TrainOrder, encode_order
 from cyxnode.protocol.ports.compute import Order, WorkDone
-from cyxnode.scheduler.job.wish import Measured, News, Stage, Wish
+from cyxnode.scheduler.buyer.quote import Quote
+from cyxnode.scheduler.buyer.request import JobRequest, Measured, News, Stage
+from cyxnode.scheduler.buyer.terms import terms_of
+from cyxnode.simulation.world.world import BALANCE, open_world
+from node_world import PLAN, add_nodes
 from training_orders import result_of
 
 NODES, EPOCHS = 3, 4
@@ -40,9 +48,9 @@ class Market:
 
     def __init__(self, lost: range = range(0), interrupted: int = -1) -> None:
         self.lost, self.interrupted = lost, interrupted
-        self.wishes, self.cancelled = list[Wish](), list[str]()
+        self.wishes, self.cancelled = list[JobRequest](), list[str]()
 
-    def submit(self, wish: Wish, wait: bool = True) -> str:
+    def submit(self, wish: JobRequest, wait: bool = True) -> str:
         self.wishes.append(wish)
         return str(len(self.wishes) - 1)
 
@@ -61,22 +69,25 @@ class Market:
         return Result(job, "settled" if weights else "failed", "" if weights else "lost", 7, weights, (), {"of": job})
 
 
-def _trained(wish: Wish) -> bytes:
+def _trained(wish: JobRequest) -> bytes:
     done: WorkDone = result_of(TrainingWork(Order(encode_order(wish.order), wish.blobs), torch.device("cpu")).work())
     return done.result
 
 
-def team_of(nodes: int = NODES, rounds: int | None = None, **terms: Any) -> Team:
+def job_of() -> Job:
     torch.manual_seed(3)
     x = torch.randn(400, 4)
-    job = Job(
+    return Job(
         model=nn.Sequential(nn.Linear(4, 8), nn.BatchNorm1d(8), nn.Linear(8, 1)),
         data=(x, x @ torch.tensor([[1.0], [-1.0], [2.0], [0.5]])),
         loss=functional.mse_loss,
         batch_size=10,
         recipe=Recipe(epochs=EPOCHS, learning_rate=0.02, schedule="linear", warmup=3),
     )
-    return Team(prepare(job), terms_of(terms), nodes, rounds)
+
+
+def team_of(nodes: int = NODES, rounds: int | None = None, **terms: Any) -> Team:
+    return Team(prepare(job_of()), terms_of({**terms, "nodes": nodes, "rounds": rounds}))
 
 
 def run(team: Team, market: Market) -> tuple[Result, list[Result], Diary, list[float]]:
@@ -85,7 +96,7 @@ def run(team: Team, market: Market) -> tuple[Result, list[Result], Diary, list[f
     return *team.run(cast(Client, market), diary), diary, bar
 
 
-def rates_of(wish: Wish) -> list[float]:
+def rates_of(wish: JobRequest) -> list[float]:
     compute = Computation(check_order(cast(TrainOrder, wish.order), wish.blobs), torch.device("cpu"))
     return [compute.optimizer(step).rate for step in range(wish.units)]
 
@@ -95,7 +106,7 @@ def test_a_scheduler_by_epochs_and_max_steps_hold_for_every_node() -> None:
     scheduler = torch.optim.lr_scheduler.StepLR(torch.optim.SGD(model.parameters(), 0.5), 1, 0.5)
     recipe = Recipe(scheduler=scheduler, scheduler_interval="epoch", max_steps=30)
     prepared = prepare(Job(model=model, data=(x, x[:, :1]), validation=0, batch_size=10, recipe=recipe))
-    run(Team(prepared, terms_of({}), NODES), market)
+    run(Team(prepared, terms_of({"nodes": NODES})), market)
     assert list(map(rates_of, market.wishes[::NODES])) == [[0.5] * 4, [0.25] * 4, [0.125] * 2]
 
 
@@ -113,7 +124,7 @@ def test_a_module_learns_from_all_shares() -> None:
     rates = [rate for wish in market.wishes[::NODES] for rate in rates_of(wish)]
     assert rates[0] == pytest.approx(0.02 / 3) and rates[1:] == sorted(set(rates[1:]), reverse=True)
     assert rates[-1] < 0.001, "they follow the schedule of the whole"
-    assert {wish.budget for wish in market.wishes} == {1_000_000}
+    assert {wish.terms.budget for wish in market.wishes} == {1_000_000}
     losses = [row["validation_loss"] for row in diary.rows if "validation_loss" in row]
     assert len(losses) == EPOCHS and losses[-1] < losses[0] / 2
     assert [row["epoch"] for row in diary.rows] == list(range(EPOCHS))
@@ -135,6 +146,22 @@ def test_an_interruption_brings_what_is_done() -> None:
     result, jobs, _, _ = run(team_of(), market)
     assert market.cancelled == ["3", "4", "5"] and len(jobs) == 2 * NODES
     assert (result.status, result.reason) == ("cancelled", "cancelled") and result.weights is not None
+
+
+async def test_the_estimate_is_that_of_the_jobs_that_are_then_ordered(autojump_clock: MockClock) -> None:
+    job, market = job_of(), Market()
+    settings = {"loss": job.loss, "batch_size": job.batch_size, "recipe": job.recipe, "budget": 60}
+    run(team_of(rounds=2, budget=60), market)
+    async with open_world(PLAN) as world:
+        await add_nodes(world, 4)
+        await world.open_requester(buyer := world.new_peer("buyer", micro_cyx=BALANCE), print)
+        await trio.sleep(6)
+        client: Any = SimpleNamespace(estimate=lambda request: estimate_of(buyer.service, Quote.of(request)))
+        whole = cyxnode.estimate(job.model, job.data, nodes=NODES, rounds=2, client=client, **settings)
+        each = [client.estimate(one) for one in market.wishes]
+    assert (whole.jobs, whole.budget_micro_cyx, whole.reason) == (len(each), 60_000_000, "")
+    assert whole.cost_high_micro_cyx == pytest.approx(sum(one.cost_high_micro_cyx for one in each), rel=0.01)
+    assert whole.duration_high_s == sum(one.duration_high_s for one in each[::NODES]) > 0
 
 
 def test_patience_ends_it() -> None:
@@ -170,7 +197,7 @@ def test_nodes_share_the_batches_of_a_loader() -> None:
     loader = torch.utils.data.DataLoader(list(zip(x, x / 20, strict=True)), batch_size=4)
     job = Job(model=nn.Linear(1, 1), data=loader, validation=0, recipe=Recipe(epochs=2))
     market = Market()
-    run(Team(prepare(job), terms_of({}), 2), market)
+    run(Team(prepare(job), terms_of({"nodes": 2})), market)
     seen = []
     for wish in market.wishes:
         batches = Computation(check_order(wish.order, wish.blobs), torch.device("cpu")).batches
@@ -182,7 +209,7 @@ def test_each_node_splits_its_batches_among_its_gpus() -> None:
     x = torch.arange(16.0)[:, None]
     loader = torch.utils.data.DataLoader(list(zip(x, x / 20, strict=True)), batch_size=4)
     job = Job(model=nn.Linear(1, 1), data=loader, validation=0, recipe=Recipe(gpus=2))
-    run(Team(prepare(job), terms_of({}), 2), market := Market())
+    run(Team(prepare(job), terms_of({"nodes": 2})), market := Market())
     assert [(wish.order.ranks, wish.units) for wish in market.wishes] == [(2, 2)] * 2
     batches = Computation(check_order(market.wishes[1].order, market.wishes[1].blobs), torch.device("cpu")).batches
     assert [batches.get(number)["x"].flatten().tolist() for number in range(4)] == [[4, 5], [6, 7], [12, 13], [14, 15]]
@@ -198,14 +225,14 @@ def test_rounds_of_one_node_reach_the_weights_of_an_unbroken_training(settings):
     loader = torch.utils.data.DataLoader(list(zip(x, x[:, :1], strict=True)), batch_size=8)
     recipe = Recipe(epochs=3, learning_rate=0.05, **settings)
     prepared = prepare(Job(model=nn.Linear(4, 1), data=loader, validation=0, recipe=recipe))
-    results = [run(Team(prepared, terms_of({}), 1, rounds), Market())[0].weights for rounds in (1, 3)]
+    results = [run(Team(prepared, terms_of({"nodes": 1, "rounds": rounds})), Market())[0].weights for rounds in (1, 3)]
     assert bytes(results[0]) == bytes(results[1])
 
 
 def test_validation_metrics_are_only_those_that_the_user_knows():
     x = torch.randn(100, 4)
     prepared = prepare(Job(model=nn.Linear(4, 2), data=(x, (x[:, 0] > 0).long()), batch_size=8))
-    row = run(Team(prepared, terms_of({}), 2), Market())[2].rows[-1]
+    row = run(Team(prepared, terms_of({"nodes": 2})), Market())[2].rows[-1]
     assert {name for name in row if name.startswith("validation_")} == {"validation_loss", "validation_accuracy"}
 
 
@@ -237,7 +264,7 @@ def test_a_sample_that_the_model_cannot_evaluate_is_reported_and_the_mean_is_kep
     prepared = prepare(Job(model=nn.Linear(4, 1), data=(x, x[:, :1]), loss=loss, validation=0, batch_size=8))
     market = Market()
     with pytest.warns(UserWarning, match="only averaged"):
-        result = run(Team(prepared, terms_of({}), 2), market)[0]
+        result = run(Team(prepared, terms_of({"nodes": 2})), market)[0]
     mean = mean_of([read_tensors(_trained(wish)) for wish in market.wishes])
     assert np.array_equal(read_tensors(result.weights)["weight"], mean["weight"])
 
@@ -257,7 +284,7 @@ def test_a_result_that_could_not_hold_the_optimizer_state_is_refused_before_it_i
     model.add_module("n" * 240, nn.Linear(4, 1))
     prepared = prepare(Job(model=model, data=(x, x[:, :1]), validation=0, batch_size=10, recipe=Recipe(epochs=2)))
     with pytest.raises(LocalError, match="optimizer state"):
-        Team(prepared, terms_of({}), 2)
+        Team(prepared, terms_of({"nodes": 2}))
 
 
 def test_the_command_prints_the_combined_result_as_json(tmp_path, monkeypatch):
@@ -265,7 +292,7 @@ def test_the_command_prints_the_combined_result_as_json(tmp_path, monkeypatch):
         enter_result = None
 
     monkeypatch.setattr("cyxnode.cli.submit.team.Client", lambda home: MarketClient())
-    monkeypatch.setattr("cyxnode.cli.submit.options.SubmitOptions.client", lambda _: (None, tmp_path))
+    monkeypatch.setattr("cyxnode.cli.submit.options.SubmitOptions.results_folder", lambda _: tmp_path)
     (tmp_path / "job.py").write_text(
         "import torch\n"
         "model, data = torch.nn.Linear(4, 1), (torch.randn(80, 4), torch.randn(80, 1))\n"

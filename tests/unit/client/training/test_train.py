@@ -10,7 +10,7 @@ import pytest
 from cyxnode.client.requester.client import Client
 from cyxnode.client.requester.result import Result
 from cyxnode.client.training.following import Diary, follow
-from cyxnode.scheduler.job.wish import Measured, News, Stage
+from cyxnode.scheduler.buyer.request import Measured, News, Stage
 
 NEWS: list[News] = [
     Stage("submitted", 0, ""),

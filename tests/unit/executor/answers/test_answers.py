@@ -12,20 +12,20 @@ import msgspec
 import pytest
 import trio
 
-from answer_models import TorchModels, answer_order, claim_of, claimed
+from answer_models import TorchModels, answer_order
 from cyxnode.executor.answers.compute import AnswerCompute
 from cyxnode.executor.answers.work import ConversationTry
 from cyxnode.executor.text.model import ModelFiles, model_id
-from cyxnode.protocol.contract.accounts import State
-from cyxnode.protocol.contract.statements import Kind, model_pool
+from cyxnode.protocol.contract.statements import model_pool
 from cyxnode.protocol.envelope.codec import encode
 from cyxnode.protocol.errors import ExecutionFailed, LocalError, RemoteError
 from cyxnode.protocol.evidence.replies import Replies, Reply, charged, read_replies, tree_of
 from cyxnode.protocol.inference import InferTask, weighed_most
 from cyxnode.protocol.order import ConversationOrder, decode_order, encode_order
-from cyxnode.protocol.ports.compute import BatchDone, Finding, Models, Order, WorkDone
-from cyxnode.protocol.tree import Part, PartHashes, ShownState
+from cyxnode.protocol.ports.compute import BatchDone, ClaimStatus, Finding, Models, Order, WorkDone
+from cyxnode.protocol.tree import Part, ShownState
 from inference_models import Heard, ask, random_model
+from process_claims import task_of
 from simulated_models import SimulatedModels
 
 TASK = ask("Hello", "Good day", "Is it é?", num_predict=20, temperature_micro=800_000, seed=3)
@@ -61,8 +61,7 @@ async def worked(models: Models, order: Order | None = None) -> WorkDone:
 
 async def judged(models: Models, done: WorkDone, order: Order | None = None) -> Finding:
     order = order or our_order()
-    claim = claim_of(order, done)
-    return await AnswerCompute(models).judge(order, claim, done.result, claimed(order, claim), nothing_shown)
+    return await AnswerCompute(models).judge(order, task_of(order, done), done.result, nothing_shown)
 
 
 async def test_an_honest_worker_is_found_right_and_can_do_it_again(
@@ -86,7 +85,7 @@ async def test_an_honest_worker_is_found_right_and_can_do_it_again(
         assert (await session.show(2, Part.MOMENTS)).parts == {Part.MOMENTS: b""}
         with pytest.raises(LocalError):
             await session.show(4, Part.WEIGHTS)
-    assert await judged(models, done) == Finding(Kind.RIGHT, 0, "")
+    assert await judged(models, done) == Finding(ClaimStatus.VALID)
     async with AnswerCompute(models).work(our_order()) as session:
         again = await session.repeat(2)
     assert (again.units, again.root) == (2, tree_of(replies[:2]).root)
@@ -117,7 +116,7 @@ async def test_a_shortened_or_invented_answer_is_false(
     models: Models, lie: Callable[[Reply], Reply], autojump_clock: trio.testing.MockClock
 ) -> None:
     found = await judged(models, forged(await worked(models), lie))
-    assert (found.kind, found.unit, bool(found.reason)) == (Kind.FALSE, 2, True)
+    assert found.status is ClaimStatus.INVALID and found.reason.startswith("response 2: ")
 
 
 async def test_one_answer_of_many_that_charges_for_all_is_found(autojump_clock: trio.testing.MockClock) -> None:
@@ -129,7 +128,7 @@ async def test_one_answer_of_many_that_charges_for_all_is_found(autojump_clock: 
         replies[index] = msgspec.structs.replace(replies[index], prompt_tokens=7_000)
         done = WorkDone(64, tree_of(replies).root, b"", encode(Replies(replies=tuple(replies))), False, "")
         found = await judged(models, done, order)
-        assert (found.kind, found.unit) == (Kind.FALSE, index + 1)
+        assert found.status is ClaimStatus.INVALID and found.reason.startswith(f"response {index + 1}: ")
 
 
 def test_no_more_is_charged_than_a_contract_has_room_for() -> None:
@@ -138,22 +137,31 @@ def test_no_more_is_charged_than_a_contract_has_room_for() -> None:
     assert charged(decode_order(our_order().encoded), 1, result) == weighed_most(TASK)
 
 
-@pytest.mark.parametrize(("answers", "fault"), [(3, True), (3, False), (2, True), (2, False)])
-async def test_the_rest_of_the_price_is_excused_when_all_is_answered_and_only_then(answers: int, fault: bool) -> None:
-    compute = AnswerCompute(TorchModels(our_model()))
-    async with compute.work(our_order()) as session:
-        done = await session.repeat(answers)
-    claim = claim_of(our_order(), done)
-    contract = claimed(our_order(), claim)
-    contract = replace(contract, fault=fault, terms=replace(contract.terms, units=weighed_most(TASK)))
-    found = await compute.judge(our_order(), claim, done.result, contract, nothing_shown)
-    assert found.kind is (Kind.RIGHT if fault == (answers == 3) else Kind.FALSE)
+async def test_the_order_is_at_fault_only_when_all_is_answered() -> None:
+    models = TorchModels(our_model())
+    async with AnswerCompute(models).work(our_order()) as session:
+        for answers, status in (3, ClaimStatus.VALID), (2, ClaimStatus.INVALID):
+            assert (await judged(models, replace(await session.repeat(answers), fault=True))).status is status
+
+
+async def test_a_later_session_has_the_answers_until_they_are_discarded(monkeypatch: pytest.MonkeyPatch) -> None:
+    models, order = TorchModels(our_model()), replace(our_order(), job=b"j" * 32)
+    compute = AnswerCompute(models)
+    async with compute.work(order) as session:
+        done = await session.work(Heard())
+    monkeypatch.setattr(models, "offers", tuple)
+    async with compute.work(order) as session:
+        assert await session.repeat(3) == done
+    compute.discard_checkpoints(lambda job: True)
+    async with compute.work(order) as session:
+        with pytest.raises(ExecutionFailed, match="not served"):
+            await session.repeat(3)
 
 
 async def test_another_model_under_the_same_name_is_found() -> None:
     done = await worked(TorchModels(our_model(), really=random_model(context=64, seed=2)))
     found = await judged(TorchModels(our_model()), done)
-    assert found.kind is Kind.FALSE
+    assert found.status is ClaimStatus.INVALID
 
 
 async def test_other_answers_than_those_that_were_claimed_are_false() -> None:
@@ -162,7 +170,7 @@ async def test_other_answers_than_those_that_were_claimed_are_false() -> None:
     short = read_replies(done.result, done.root, 3)[:2]
     for result in (b"", done.result[:-1], encode(Replies(replies=short))):
         found = await judged(models, WorkDone(3, done.root, b"", result, False, ""))
-        assert (found.kind, found.unit) == (Kind.FALSE, 3)
+        assert found.status is ClaimStatus.INVALID
     with pytest.raises(RemoteError, match="do not match the claim"):
         read_replies(done.result, bytes(32), 3)
 
@@ -178,31 +186,7 @@ async def test_a_worker_that_is_told_to_stop_claims_what_it_has() -> None:
 
         done = await session.work(emit)
     assert (done.units, done.ended) == (2, "stopped")
-    assert (await judged(models, done)).kind is Kind.RIGHT
-
-
-async def test_after_an_objection_the_named_answer_decides() -> None:
-    models = TorchModels(our_model())
-    honest = await worked(models)
-    lied = forged(honest, invented)
-
-    async def look(done: WorkDone, data: bytes | None, step: int) -> Finding:
-        async def show(leaf: int, parts: Collection[Part]) -> ShownState | None:
-            await trio.lowlevel.checkpoint()
-            assert (leaf, parts) == (step, (Part.WEIGHTS,))
-            return None if data is None else ShownState({Part.WEIGHTS: data}, PartHashes(b"", b"", b"", b""), ())
-
-        claim = claim_of(our_order(), done)
-        contract = claimed(our_order(), claim, state=State.OBJECTED, step=step)
-        return await AnswerCompute(models).judge(our_order(), claim, b"", contract, show)
-
-    right = read_replies(honest.result, honest.root, 3)[1]
-    false = read_replies(lied.result, lied.root, 3)[1]
-    assert (await look(honest, encode(right), 2)).kind is Kind.RIGHT
-    assert (await look(lied, None, 2)).kind is None
-    # of three answers all are drawn, so the first jury had to see it
-    assert (await look(lied, encode(false), 2)).kind is Kind.OVERLOOKED
-    assert (await look(lied, b"rubbish", 2)).kind is Kind.OVERLOOKED
+    assert (await judged(models, done)).status is ClaimStatus.VALID
 
 
 async def test_what_nobody_could_judge_is_not_sold_as_a_job() -> None:
@@ -237,9 +221,9 @@ async def test_a_conversation_is_tried_before_anything_binds(models: Models) -> 
         assert not tried.objection and tried.unit_ms < 1_000
     async with compute.work(order(bytes(32))) as session:
         assert "not served here" in (await session.attempt()).objection
-    claim = claim_of(our_order(), await worked(models))
+    task = task_of(our_order(), await worked(models))
     with pytest.raises(LocalError):
-        await compute.judge(order(our_id()), claim, b"", claimed(our_order(), claim), nothing_shown)
+        await compute.judge(order(our_id()), task, b"", nothing_shown)
 
 
 class Dying:

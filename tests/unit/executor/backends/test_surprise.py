@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 from numpy.typing import NDArray
 
-from cyxnode.executor.backends.surprise import excess
+from cyxnode.executor.backends.likelihood import excess
 
 VOCABULARY, TOLD = 400, 20
 Odds = NDArray[np.float64]

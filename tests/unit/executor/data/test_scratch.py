@@ -10,11 +10,12 @@ import numpy as np
 import pytest
 
 from cyxnode.executor.data import columns as columns_module
-from cyxnode.executor.data import joining, scratch
+from cyxnode.executor.data import scratch
 from cyxnode.executor.data.columns import blob, split
-from cyxnode.executor.data.sources import npz
-from cyxnode.executor.data.sources.load import load
 from cyxnode.executor.data.tensors import write_tensors
+from cyxnode.frontend.datasets import joining
+from cyxnode.frontend.readers import npz
+from cyxnode.frontend.readers.load import load
 from cyxnode.protocol.errors import LocalError
 
 

@@ -8,10 +8,14 @@ import sys
 import trio
 from trio.testing import MockClock
 
-from cyxnode.executor.inprocess.simulated import SimulatedCompute, broken_data, simulated_order
-from cyxnode.protocol.order import encode_order
-from cyxnode.protocol.ports.compute import BatchDone, Order
+from cyxnode.executor.inprocess.simulated import Lies, SimulatedCompute, broken_data, simulated_order
+from cyxnode.protocol.envelope.cid import cid_of
+from cyxnode.protocol.order import continued, decode_order, encode_order
+from cyxnode.protocol.ports.compute import BatchDone, ClaimStatus, Order
+from cyxnode.protocol.tree import STATE
 from patience import HANG_S
+from process_claims import KEY, shown_by, task_of
+from worker_processes import ignore
 
 
 def order(units: int, batches: int = 1, data: bytes = b"") -> Order:
@@ -39,6 +43,30 @@ async def test_data_may_break_the_order_on_the_way(autojump_clock: MockClock) ->
     async with SimulatedCompute().work(order(20, data=broken_data(7))) as session:
         done = await session.work(emit)
     assert done.units == 6 and done.fault
+
+
+async def test_instalments_give_the_uncut_result_and_jurors_have_the_workers_probe(autojump_clock: MockClock) -> None:
+    compute, rest = SimulatedCompute(), order(20)
+    async with compute.work(rest) as session:
+        whole = await session.work(ignore)
+    for units in 8, 0:
+        async with compute.work(rest) as session:
+            done = await session.work(ignore, units)
+            task = task_of(rest, done)
+            found = await compute.judge(rest, task, done.result, shown_by(session))
+            assert found.status is ClaimStatus.VALID and (found.probe,) == await session.probes(task.drawn[0], [KEY])
+            state = b"".join([(await session.copy(done.units, part)).parts[part] for part in STATE])
+        if units:
+            spec = continued(decode_order(rest.encoded), units, cid_of(state))
+            rest = Order(encode_order(spec), {**rest.blobs, cid_of(state): state})
+    assert (done.result, len(state)) == (whole.result, sum(found.state_sizes))
+
+
+async def test_a_recheck_finds_faulty_hardware_and_no_lie(autojump_clock: MockClock) -> None:
+    for faulty in False, True:
+        async with SimulatedCompute(lies=Lies(frozenset({3}), faulty_hardware=faulty)).work(order(5)) as session:
+            await session.work(ignore)
+            assert (await session.recheck([2, 4]), bool(await session.recheck([3]))) == ("", faulty)
 
 
 def test_it_imports_no_torch() -> None:

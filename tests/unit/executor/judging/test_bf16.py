@@ -13,21 +13,21 @@ import torch
 from msgspec.structs import replace
 from torch import nn
 
-from cyxnode.client.jobs.job import Job, prepare
-from cyxnode.client.jobs.job_file import Terms
-from cyxnode.client.jobs.order import Recipe, order_of
-from cyxnode.client.jobs.predictions import PredictJob
-from cyxnode.executor.capture.capture import capture
 from cyxnode.executor.data.columns import Columns
 from cyxnode.executor.judging.bf16_tolerance import unfused_attention
 from cyxnode.executor.judging.outputs import judge_batch
+from cyxnode.executor.judging.perturbation import Dithered, failures
 from cyxnode.executor.judging.rule import attempt_gradient, can_be_judged, judge_step
-from cyxnode.executor.judging.shaking import Dithered, failures
 from cyxnode.executor.program.precision import product_types
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
-from cyxnode.executor.steps.predictions import Predictions, check_predictions
+from cyxnode.executor.steps.predictions import BatchPredictor, check_predictions
 from cyxnode.executor.training.trial import try_training
+from cyxnode.frontend.capture.capture import capture
+from cyxnode.frontend.jobs.job import Job, prepare
+from cyxnode.frontend.jobs.order import Recipe, order_of
+from cyxnode.frontend.jobs.predictions import PredictJob
+from cyxnode.frontend.request import prepare_request
 from cyxnode.protocol.errors import LocalError, OrderAtFault
 from cyxnode.protocol.order import mixed_precision_of
 from training_orders import CPU, TRAIN, classified, result_of, small_module
@@ -59,6 +59,7 @@ def compute():
 
 
 @pytest.mark.parametrize("family", ["GPT", "ResNet"])
+@pytest.mark.long
 def test_a_subset_of_the_calibration(family):
     job = jobs.Job(jobs.Plan(family, 16, Recipe(learning_rate=0.01, seed=3), (20,), 1))
     judge, before = job.step_judge(20), job.states[20]
@@ -163,7 +164,7 @@ def test_buyer_and_worker_decline_an_order_in_which_half_a_batch_would_pass():
     compute = Computation(check_order(*order_for(module, data=alike)), CPU)
     assert "use float32" in result_of(try_training(compute, CPU, math.inf)).objection
     with pytest.raises(LocalError, match="cannot be verified in bf16"):
-        PredictJob(model=module, data=torch.ones(16, 1, 4, 4), precision="bf16").wish(Terms())
+        prepare_request(PredictJob(model=module, data=torch.ones(16, 1, 4, 4), precision="bf16"))
 
 
 def test_a_node_widens_a_bf16_graph_in_a_float32_order():
@@ -182,8 +183,8 @@ class Scores(nn.Module):
 
 
 def predictions_of(module, device=CPU):
-    wish = PredictJob(model=module, data=torch.randn(64, 6), batch_size=64, precision="bf16").wish(Terms())
-    return Predictions(check_predictions(wish.order, wish.blobs), device)
+    wish = prepare_request(PredictJob(model=module, data=torch.randn(64, 6), batch_size=64, precision="bf16"))
+    return BatchPredictor(check_predictions(wish.order, wish.blobs), device)
 
 
 def test_outputs_are_judged_as_a_whole_and_one_by_one():

@@ -8,16 +8,16 @@ from msgspec.structs import replace
 from torch import nn
 
 import mock_cuda
-from cyxnode.client.jobs.order import Recipe, order_of
-from cyxnode.executor.capture.capture import capture
 from cyxnode.executor.device.gradients import DeviceEntryCounter, count_active, flatten, gradients_of
 from cyxnode.executor.judging import juror
 from cyxnode.executor.judging.juror import Judgement, Verdict, judge_claim
-from cyxnode.executor.judging.shaking import Noise, Shaken
-from cyxnode.executor.steps.computation import Attempt, Computation
+from cyxnode.executor.judging.perturbation import Noise, Shaken
+from cyxnode.executor.steps.computation import Computation, StepGradient
 from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.steps.trainer import Trainer
 from cyxnode.executor.training.trial import try_training
+from cyxnode.frontend.capture.capture import capture
+from cyxnode.frontend.jobs.order import Recipe, order_of
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.limits.shared import TEXT_MAX_CHARS
 from cyxnode.protocol.tree import STATE
@@ -35,7 +35,7 @@ def each_size(request, monkeypatch):
 def judged(worker, drawn=(3, 1, 2, 4), *, stops=True, units=None, judge=Computation, **changes):
     trainer, outcome = train(worker, stops=stops) if units is None else trained_for(worker, units)
     claim = dataclasses.replace(claim_of(worker, outcome), **changes)
-    return drive(judge_claim(judge(worker.checked, CPU), claim, drawn, count=4, seed=1), shown_by(trainer))
+    return drive(judge_claim(judge(worker.checked, CPU), claim, drawn, seed=1), shown_by(trainer))
 
 
 def trained_for(worker, units):
@@ -127,7 +127,7 @@ class Padding(Cheating):
         weights = padded["g.1.weight"]
         padded["g.1.weight"] = weights.clone()
         padded["g.1.weight"][-24:] += 1.05e-3 * weights.square().mean().sqrt()
-        return Attempt(found.metrics, padded if step > 20 else found.tensors)
+        return StepGradient(found.metrics, padded if step > 20 else found.tensors)
 
 
 def test_noise_does_not_revive_a_dead_step(monkeypatch):
@@ -216,6 +216,6 @@ def test_one_drawn_step_that_cannot_be_judged_is_not_replaced():
                 return super().gradient(state, step)
 
     runs, worker = [], Computation(judged_order("spectrum", steps=16), CPU)
-    assert judged(worker, (1, 2, 3, 4, 9), judge=Unstable) == Judgement(Verdict.RIGHT)
-    found = judged(worker, (1, 9, 3, 4, 5, 6), judge=Unstable)
+    assert judged(worker, (1, 2, 3, 4), judge=Unstable) == Judgement(Verdict.RIGHT)
+    found = judged(worker, (1, 9, 3, 4), judge=Unstable)
     assert (found.verdict, found.unit) == (Verdict.UNCLEAR, 9)

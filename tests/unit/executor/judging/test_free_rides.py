@@ -13,7 +13,7 @@ import torch
 from cyxnode.executor.judging.juror import Verdict, judge_claim
 from cyxnode.executor.judging.port import State
 from cyxnode.executor.program.edges import Edges, Sides
-from cyxnode.executor.steps.computation import Attempt, Computation
+from cyxnode.executor.steps.computation import Computation, StepGradient
 from cyxnode.executor.steps.order import CheckedOrder
 from judged_orders import claim_of, drive, judged_order, shown_by, train
 from training_orders import CPU
@@ -26,7 +26,7 @@ MUTED = msgspec.msgpack.encode([(np.arange(2_048, dtype="<u4").tobytes(), bytes(
 class Muting(Computation):
     """One unit of each layer falls so low that all others look as if they were near their edge."""
 
-    def attempt(self, state: Any, step: int, edges: Edges | None = None) -> Attempt:
+    def attempt(self, state: Any, step: int, edges: Edges | None = None) -> StepGradient:
         return super().attempt(state, step, Sides(MUTED).settled() if step > JUMP else edges)
 
     def sides(self, state: State, step: int, *, cautious: bool = False) -> bytes:
@@ -43,7 +43,7 @@ class Muting(Computation):
 class Hiding(Computation):
     """Its moments are so long that no gradient shows in them, so it shows the same one for every step."""
 
-    def attempt(self, state: Any, step: int, edges: Edges | None = None) -> Attempt:
+    def attempt(self, state: Any, step: int, edges: Edges | None = None) -> StepGradient:
         return super().attempt(state, step, edges) if step <= JUMP else super().attempt(self.first, JUMP)
 
     def update(self, state: Any, gradient: Any, step: int, *, spend: bool = False) -> State:
@@ -60,5 +60,5 @@ def test_a_state_from_which_any_gradient_passes_is_of_no_use(
     checked = judged_order("mlp", "adamw", 64)
     worker = make(checked, CPU)
     trainer, outcome = train(worker, stops=False)
-    juror = judge_claim(Computation(checked, CPU), claim_of(worker, outcome), drawn, count=4, seed=1)
+    juror = judge_claim(Computation(checked, CPU), claim_of(worker, outcome), drawn, seed=1)
     assert drive(juror, shown_by(trainer)).verdict is Verdict.FALSE

@@ -11,10 +11,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from torch import nn
 
-from cyxnode.executor.judging import shaking
-from cyxnode.executor.judging.juror import Ask, Claimed, Judgement, Verdict, judge_claim, judge_unit
+from cyxnode.executor.judging import perturbation as shaking
+from cyxnode.executor.judging.juror import Ask, ClaimedSteps, Judgement, Verdict, judge_claim
+from cyxnode.executor.judging.perturbation import Noise, Shaken
 from cyxnode.executor.judging.port import State
-from cyxnode.executor.judging.shaking import Noise, Shaken
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import CheckedOrder
 from cyxnode.protocol.errors import RemoteError
@@ -26,7 +26,7 @@ from training_orders import CPU, TRAIN, small_order
 def judge(
     checked: CheckedOrder,
     worker: Computation | None = None,
-    drawn: tuple[int, ...] = (3, 17, 9, 12, 5),
+    drawn: tuple[int, ...] = (3, 17, 9, 12),
     *,
     seed: int = 1,
     **claimed: Any,
@@ -35,7 +35,7 @@ def judge(
     worker = worker or Computation(checked, CPU)
     trainer, outcome = train(worker)
     claim = dataclasses.replace(claim_of(worker, outcome), **claimed)
-    juror = judge_claim(Computation(checked, CPU), claim, drawn, count=4, seed=seed)
+    juror = judge_claim(Computation(checked, CPU), claim, drawn, seed=seed)
     return drive(juror, shown_by(trainer))
 
 
@@ -45,7 +45,7 @@ def test_an_honest_claim_is_right(optimizer: str) -> None:
     assert judge(checked) == Judgement(Verdict.RIGHT)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_numbers_near_an_edge_fall_as_they_did_for_the_worker(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shaking, "MOVED", 1e-6)  # so coarse that some of them fall otherwise here, in most steps
     checked = judged_order("deep", "sgd", 16)
@@ -55,7 +55,7 @@ def test_numbers_near_an_edge_fall_as_they_did_for_the_worker(monkeypatch: pytes
 
     def judged(answer: Callable[[Ask], ShownState | None]) -> Judgement:
         asked.clear()
-        drawn = judge_claim(Computation(checked, CPU), claim_of(worker, outcome), (3, 6, 9, 12), count=4, seed=1)
+        drawn = judge_claim(Computation(checked, CPU), claim_of(worker, outcome), (3, 6, 9, 12), seed=1)
         return drive(drawn, lambda ask: asked.append(ask) or answer(ask))  # type: ignore[func-returns-value]
 
     assert judged(show) == Judgement(Verdict.RIGHT)
@@ -79,7 +79,7 @@ def test_a_false_step_is_named() -> None:
     checked = small_order()
     lazy = Cheating(checked, lambda step, before, after: {**before} if step == 9 else after)
     found = judge(checked, lazy, (1, 10, 5, 6))
-    assert (found.verdict, found.unit, found.grave) == (Verdict.FALSE, 10, True)
+    assert (found.verdict, found.unit) == (Verdict.FALSE, 10)
     assert "step 9" in found.reason
     assert judge(checked, lazy, (1, 9, 11, 5)).verdict is Verdict.RIGHT
 
@@ -103,7 +103,7 @@ def test_an_order_built_to_deceive_cannot_be_judged() -> None:
     checked = judged_order("trapped", steps=16)
     trainer, outcome = train(Computation(checked, CPU))
     claimed = claim_of(trainer._computation, outcome)
-    work = judge_claim(OtherMachine(checked, CPU), claimed, (2, 5), count=2, seed=1)
+    work = judge_claim(OtherMachine(checked, CPU), claimed, (2, 5), seed=1)
     assert drive(work, shown_by(trainer)).verdict is Verdict.UNCLEAR
 
 
@@ -116,10 +116,10 @@ def test_the_order_is_at_fault_only_where_the_next_step_fails() -> None:
     trainer, outcome = train(worker)
     assert outcome.fault
     claimed = claim_of(worker, outcome)
-    drawn = range(1, outcome.units + 1)
-    honest = judge_claim(Computation(broken, CPU), claimed, drawn, count=4, seed=1)
+    drawn = range(1, outcome.units + 1)[:4]
+    honest = judge_claim(Computation(broken, CPU), claimed, drawn, seed=1)
     assert drive(honest, shown_by(trainer)) == Judgement(Verdict.RIGHT)
-    liar = judge_claim(Computation(checked, CPU), claimed, drawn, count=4, seed=1)
+    liar = judge_claim(Computation(checked, CPU), claimed, drawn, seed=1)
     found = drive(liar, shown_by(trainer))
     assert (found.verdict, found.unit) == (Verdict.FALSE, outcome.units)
     assert "not at fault" in found.reason
@@ -128,27 +128,25 @@ def test_the_order_is_at_fault_only_where_the_next_step_fails() -> None:
 
 
 @pytest.fixture(scope="module")
-def claim() -> tuple[CheckedOrder, Claimed, Callable[[Ask], ShownState | None]]:
+def claim() -> tuple[CheckedOrder, ClaimedSteps, Callable[[Ask], ShownState | None]]:
     checked = small_order(epochs=1)
     worker = Computation(checked, CPU)
     trainer, outcome = train(worker)
     return checked, claim_of(worker, outcome), shown_by(trainer)
 
 
-def test_an_objection_is_about_one_unit(claim: Any) -> None:
+def test_only_the_ends_of_the_claim_and_of_the_drawn_units_are_asked_for(claim: Any) -> None:
     checked, claimed, show = claim
-    for unit in (1, 5, 8):
-        asked: list[int] = []
-        work = judge_unit(Computation(checked, CPU), claimed, unit, seed=1)
-        found = drive(work, lambda ask, asked=asked: asked.append(ask.step) or show(ask))  # type: ignore[misc]
-        assert found == Judgement(Verdict.RIGHT)
-        assert {unit} <= set(asked) <= {unit - 1, unit, 0, 8}
+    asked = list[Ask]()
+    work = judge_claim(Computation(checked, CPU), claimed, (5, 1), seed=1, probe_key=b"key")
+    assert drive(work, lambda ask: asked.append(ask) or show(ask)).verdict is Verdict.RIGHT
+    assert sorted(ask.step for ask in asked) == [0, 1, 4, 5, 8] and asked[0] == Ask(0, ())
 
 
 def test_what_is_not_shown_is_not_signed(claim: Any) -> None:
     checked, claimed, show = claim
     for hidden in (0, 4, 8):
-        work = judge_claim(Computation(checked, CPU), claimed, (4, 6), count=2, seed=1)
+        work = judge_claim(Computation(checked, CPU), claimed, (4, 6), seed=1)
         found = drive(work, lambda ask, hidden=hidden: None if ask.step == hidden else show(ask))  # type: ignore[misc]
         assert (found.verdict, str(hidden) in found.reason) == (Verdict.NOT_SHOWN, True)
 
@@ -174,5 +172,5 @@ def test_strange_bytes_are_never_used(claim: Any, data: st.DataObject) -> None:
             return dataclasses.replace(shown, hashes=hashes)
         return dataclasses.replace(shown, proof=tuple(data.draw(st.lists(st.binary(max_size=33), max_size=5))))
 
-    work = judge_claim(Computation(checked, CPU), claimed, (4, 6), count=2, seed=1)
+    work = judge_claim(Computation(checked, CPU), claimed, (4, 6), seed=1)
     assert drive(work, spoiled).verdict is Verdict.NOT_SHOWN

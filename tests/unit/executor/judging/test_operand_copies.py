@@ -11,7 +11,7 @@ from torch.nn import functional
 
 from cyxnode.executor.judging import operand_copies
 from cyxnode.executor.judging.operand_copies import changed_copy
-from cyxnode.executor.judging.shaking import Dithered, Noise, Shaken
+from cyxnode.executor.judging.perturbation import Dithered, Noise, Shaken
 
 PERTURBATIONS = [(torch.float32, lambda: Shaken(Noise(0))), (torch.bfloat16, partial(Dithered, 0, coarse=True))]
 LAYOUTS = {

@@ -10,17 +10,19 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from cyxnode.client.jobs.order import Recipe, order_of
-from cyxnode.executor.capture.capture import capture
 from cyxnode.executor.data.tensors import write_tensors
 from cyxnode.executor.judging import juror
 from cyxnode.executor.judging.juror import Verdict, judge_claim
 from cyxnode.executor.judging.update import check_update
+from cyxnode.executor.optimizers.adamw import AdamW
+from cyxnode.executor.optimizers.base import GroupStep
+from cyxnode.executor.optimizers.registry import OPTIMIZERS
 from cyxnode.executor.steps import optimizer_table
 from cyxnode.executor.steps.computation import Computation
-from cyxnode.executor.steps.optimizer import GroupStep
-from cyxnode.executor.steps.optimizer_table import RANGES, RATE_MIN, OptimizerTable, read_table
+from cyxnode.executor.steps.optimizer_table import RATE_MIN, OptimizerTable, read_table
 from cyxnode.executor.steps.order import check_order, judged_bytes, work_mflop
+from cyxnode.frontend.capture.capture import capture
+from cyxnode.frontend.jobs.order import Recipe, order_of
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.order import decode_order, encode_order
@@ -64,7 +66,7 @@ def table_order(optimizer, precision="float32", **changes):
 
 def verdict(worker, checked):
     trainer, outcome = train(worker)
-    work = judge_claim(Computation(checked, CPU), claim_of(worker, outcome), (3, 16, 1, 12), count=4, seed=1)
+    work = judge_claim(Computation(checked, CPU), claim_of(worker, outcome), (3, 16, 1, 12), seed=1)
     return drive(work, shown_by(trainer)).verdict
 
 
@@ -76,6 +78,7 @@ def precision(request, monkeypatch):
 
 
 @pytest.mark.parametrize("optimizer", TABLES)
+@pytest.mark.long
 def test_an_honest_claim_is_right(optimizer, precision):
     checked = table_order(optimizer, precision)
     assert verdict(Computation(checked, CPU), checked) is Verdict.RIGHT
@@ -97,6 +100,7 @@ def test_an_honest_claim_is_right(optimizer, precision):
         ("sgd", {"beta1": [[0.9, 0.5, 0.8]]}),
     ],
 )
+@pytest.mark.long
 def test_another_setting_in_one_group_is_false(optimizer, other, precision):
     worker = Computation(table_order(optimizer, precision, **other), CPU)
     assert verdict(worker, table_order(optimizer, precision)) is Verdict.FALSE
@@ -123,7 +127,7 @@ def test_no_setting_hides_half_a_batch(optimizer, extreme):
 
 
 def extremes(name, *usual):
-    return st.sampled_from([*RANGES[name], *usual])
+    return st.sampled_from([*next(kind.ranges[name] for kind in OPTIMIZERS.values() if name in kind.ranges), *usual])
 
 
 @st.composite
@@ -132,10 +136,10 @@ def groups(draw):
     beta1, step = draw(extremes("beta1", 0.3, 0.5, 0.9)), draw(st.sampled_from([0, 1, 10**5]))
     if draw(st.booleans()):
         beta2, eps = draw(extremes("beta2", 0.999)), draw(extremes("eps", 1e-8))
-        return GroupStep(step, rate, decay, beta1, beta2, draw(st.booleans()), eps)
+        return OPTIMIZERS[draw(st.sampled_from(["adam", "adamw"]))](step, rate, decay, beta1, beta2, eps)
     nesterov = bool(beta1) and draw(st.booleans())
     dampening = draw(extremes("dampening", 0.1, 0.7)) if beta1 and not nesterov else 0.0
-    return GroupStep(step, rate, decay, beta1, 0.0, True, dampening=dampening, nesterov=nesterov)
+    return OPTIMIZERS["sgd"](step, rate, decay, beta1, dampening, nesterov)
 
 
 @dataclasses.dataclass
@@ -146,17 +150,21 @@ class OneGroup:
         return self.group
 
 
+def own_update(group, *tensors):
+    group.update(*tensors)
+
+
 def cuda_update(group, weights, moments, squares, gradient):
     """As torch's `ATen/native/cuda/fused_adam_utils.cuh`, which rounds every setting to float32 first."""
 
     def fma(a, b, c):
         return (a.double() * b.double() + c.double()).float()
 
-    if not group.beta2:
+    if "v" not in group.slots:
         return group.update(weights, moments, squares, gradient)
     (w,), (m,), (v,), (g,) = weights, moments, squares, gradient
     rate, beta1, beta2, decay, eps = torch.tensor([group.rate, group.beta1, group.beta2, group.decay, group.epsilon])
-    if group.coupled:
+    if not group.decoupled:
         g = g + w * decay
     else:
         w -= rate * decay * w
@@ -166,10 +174,10 @@ def cuda_update(group, weights, moments, squares, gradient):
     w -= rate / (1 - beta1**count) * m / (v.sqrt() / (1 - beta2**count).sqrt() + eps)
 
 
-@pytest.mark.parametrize("update", [GroupStep.update, cuda_update])
+@pytest.mark.parametrize("update", [own_update, cuda_update])
 @pytest.mark.parametrize("step", [0, 1, 1_000])
 def test_a_rate_that_is_a_thousandth_off_is_false(update, step):
-    group, gradient = GroupStep(step, 1e-3, 0.01, 0.9, 0.999, False), torch.linspace(-1, 1, 100)
+    group, gradient = AdamW(step, 1e-3, 0.01, 0.9, 0.999, 1e-8), torch.linspace(-1, 1, 100)
     before = dict.fromkeys(("w.a", "m.a", "v.a"), torch.zeros(100))
     for rate, false in (1e-3, False), (1.001e-3, True):
         after = {name: value.clone() for name, value in before.items()}
@@ -178,7 +186,7 @@ def test_a_rate_that_is_a_thousandth_off_is_false(update, step):
 
 
 @settings(max_examples=400, derandomize=True)
-@given(groups(), st.integers(0, 2**32), st.sampled_from([GroupStep.update, cuda_update]))
+@given(groups(), st.integers(0, 2**32), st.sampled_from([own_update, cuda_update]))
 def test_the_formula_holds_for_numbers_of_any_size(group, seed, update):
     source = torch.Generator().manual_seed(seed)
 
@@ -190,7 +198,7 @@ def test_the_formula_holds_for_numbers_of_any_size(group, seed, update):
     before, gradient = {"w.a": numbers(2), "m.a": numbers(2), "v.a": numbers(4).abs()}, numbers(2)
     after = {name: value.clone() for name, value in before.items()}
     kept = gradient.clone()
-    update(group, [after["w.a"]], [after["m.a"]], [after["v.a"]] if group.beta2 else [], [gradient])
+    update(group, [after["w.a"]], [after["m.a"]], [after["v.a"]] if "v" in group.slots else [], [gradient])
     assert torch.equal(gradient, kept)
     assert check_update(OneGroup(group), before, after | {"g.a": gradient}).excess <= 0.6
 

@@ -7,8 +7,8 @@ import torch
 from torch import Tensor, nn
 
 from cyxnode.executor.judging.outputs import judge_outputs, outputs_can_be_judged
-from cyxnode.executor.judging.rule import Finding
-from cyxnode.executor.judging.shaking import Noise, Shaken
+from cyxnode.executor.judging.perturbation import Noise, Shaken
+from cyxnode.executor.judging.rule import StepFinding
 from judged_orders import MODULES, Arithmetic, trapped
 from training_orders import result_of
 
@@ -24,8 +24,8 @@ class Batch:
         found: Tensor = self.module(self.x)
         return found
 
-    def judge(self, shown: Tensor) -> Finding:
-        finding: Finding = result_of(judge_outputs(self, shown, self(), 7))
+    def judge(self, shown: Tensor) -> StepFinding:
+        finding: StepFinding = result_of(judge_outputs(self, shown, self(), 7))
         return finding
 
 

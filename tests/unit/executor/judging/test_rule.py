@@ -16,9 +16,9 @@ from torch import nn
 
 import judged_orders
 from cyxnode.executor.judging.arithmetic import ulp
+from cyxnode.executor.judging.perturbation import Noise, Shaken, rounding
 from cyxnode.executor.judging.port import State
-from cyxnode.executor.judging.rule import Finding, attempt_gradient, can_be_judged, judge_step
-from cyxnode.executor.judging.shaking import Noise, Shaken, rounding
+from cyxnode.executor.judging.rule import StepFinding, attempt_gradient, can_be_judged, judge_step
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.optimizer import OptimizerSchedule
 from cyxnode.executor.steps.order import check_order
@@ -35,14 +35,14 @@ MACHINES = {
 }
 
 
-def judge(compute: Computation, step: int, before: State, after: State, sides: bytes | None = None) -> Finding:
+def judge(compute: Computation, step: int, before: State, after: State, sides: bytes | None = None) -> StepFinding:
     def elsewhere() -> Generator[None, None, Computation]:
         """Without `sides` they fell there as they do here."""
         yield
         return compute.taking(compute.sides(before, step) if sides is None else sides)
 
     gradient = attempt_gradient(compute, before, step)
-    finding: Finding = result_of(judge_step(compute, step, before, after, gradient, 5, elsewhere))
+    finding: StepFinding = result_of(judge_step(compute, step, before, after, gradient, 5, elsewhere))
     return finding
 
 
@@ -55,7 +55,7 @@ def states_from(machine: str, folder: Path, steps: int, kept: list[int], kinds: 
     subprocess.run(command, env=os.environ | settings | MACHINES[machine], check=True)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_an_honest_step_passes_on_another_machine(tmp_path: Path) -> None:
     states_from("no vector unit", tmp_path, 16, [0, 1, 12], ["gpt"])
     compute, differ = Computation(judged_order("gpt", "adamw", 16), CPU), 0
@@ -67,6 +67,7 @@ def test_an_honest_step_passes_on_another_machine(tmp_path: Path) -> None:
     assert differ, "both machines computed the same bits, and nothing was shown"
 
 
+@pytest.mark.soak
 @pytest.mark.long
 @pytest.mark.parametrize("machine", MACHINES)
 def test_honest_steps_pass_on_all_machines(machine: str, tmp_path: Path) -> None:
@@ -133,6 +134,7 @@ def test_cheaper_steps_are_found() -> None:
     check_cheats("mlp", "adamw", 16)
 
 
+@pytest.mark.soak
 @pytest.mark.long
 @pytest.mark.parametrize("optimizer", RATES)
 @pytest.mark.parametrize("kind", MODULES)

@@ -5,8 +5,9 @@ import dataclasses
 import pytest
 import torch
 
-from cyxnode.executor.judging import juror, shaking
-from cyxnode.executor.judging.juror import Judgement, Verdict, judge_claim, judge_unit
+from cyxnode.executor.judging import juror
+from cyxnode.executor.judging import perturbation as shaking
+from cyxnode.executor.judging.juror import Judgement, Verdict, judge_claim
 from cyxnode.executor.judging.sampling import draw_slices
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.protocol.limits.verification import SLICES_MAX
@@ -33,13 +34,14 @@ def judged(worker, drawn=DRAWN, spoil=lambda ask, shown: shown):
         sizes.extend(map(len, shown.parts.values()))
         return spoil(ask, shown)
 
-    work = judge_claim(Computation(worker.checked, CPU), claim_of(worker, outcome), drawn, count=4, seed=1)
+    work = judge_claim(Computation(worker.checked, CPU), claim_of(worker, outcome), drawn, seed=1)
     return drive(work, answer), asked, sum(sizes)
 
 
 @pytest.mark.parametrize(
     ("kind", "optimizer"), [("wide", "adamw"), ("wide", "sgd"), ("resnet", "adam"), ("gpt", "adamw")]
 )
+@pytest.mark.long
 def test_an_honest_claim_is_right_without_a_whole_state(kind, optimizer):
     worker = Computation(judged_order(kind, optimizer, 16), CPU)
     found, asked, size = judged(worker)
@@ -49,6 +51,7 @@ def test_an_honest_claim_is_right_without_a_whole_state(kind, optimizer):
         assert size < 3 * worker.layout.state_bytes
 
 
+@pytest.mark.long
 def test_activation_masks_serve_a_sample_too(monkeypatch):
     monkeypatch.setattr(shaking, "MOVED", 1e-6)
     found, asked, _ = judged(Coarse(judged_order("deep", "sgd", 16), CPU), (3, 6, 9, 12))
@@ -69,6 +72,7 @@ def test_cheaper_arithmetic_is_rejected_and_on_whole_states_only():
 
 
 @pytest.mark.parametrize("name", ["w.4.weight", "m.1.weight", "v.6.weight", "w.1.bias"])
+@pytest.mark.long
 def test_every_tensor_of_every_part_is_sampled(name):
     def spoil(step, before, after):
         return {**after, name: before[name]} if step == 8 else after
@@ -84,12 +88,11 @@ def pushed(step, before, after):
     return {**after, "w.4.weight": weight}
 
 
-def test_a_push_on_one_weight_escapes_the_sample_but_not_an_objection():
+def test_a_push_on_one_weight_escapes_the_sample_but_not_a_whole_check(monkeypatch):
     worker = Cheating(judged_order("wide", steps=16), pushed)
     assert judged(worker)[0].verdict is Verdict.RIGHT
-    trainer, outcome = train(worker)
-    work = judge_unit(Computation(worker.checked, CPU), claim_of(worker, outcome), 9, seed=1)
-    assert drive(work, shown_by(trainer)).verdict is Verdict.FALSE
+    monkeypatch.setattr(juror, "SLICED_FROM_BYTES", 1 << 60)
+    assert judged(worker)[0].verdict is Verdict.FALSE
 
 
 @pytest.mark.parametrize("part", [Part.MOMENTS, Part.GRADIENT])

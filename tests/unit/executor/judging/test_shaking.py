@@ -7,7 +7,7 @@ import torch
 from torch import Tensor
 from torch.nn.functional import gelu
 
-from cyxnode.executor.judging.shaking import rounding
+from cyxnode.executor.judging.perturbation import rounding
 from training_orders import result_of
 
 

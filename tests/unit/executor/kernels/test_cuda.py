@@ -3,7 +3,6 @@
 import ctypes
 import functools
 import io
-import os
 import re
 import subprocess
 import sys
@@ -34,7 +33,7 @@ def compiled(architecture):
 @pytest.fixture(scope="module")
 def driver(tmp_path_factory):
     library, source = tmp_path_factory.mktemp("driver") / "libcuda.so.1", Path(__file__).with_name("fake_driver.cpp")
-    command = [os.environ.get("CXX", "c++"), "-std=c++17", "-shared", "-fPIC", "-I/usr/local/cuda/include"]
+    command = [*host.compiler(), "-std=c++17", "-shared", "-fPIC", "-I/usr/local/cuda/include"]
     subprocess.run([*command, source, host.build(), "-o", library], check=True)
     return str(library)
 

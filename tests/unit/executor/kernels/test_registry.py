@@ -4,7 +4,7 @@ import pytest
 import torch
 
 import mock_cuda
-from cyxnode.executor.judging.shaking import Noise, Shaken
+from cyxnode.executor.judging.perturbation import Noise, Shaken
 from cyxnode.executor.kernels import registry
 from cyxnode.executor.kernels.host import HostLauncher
 from cyxnode.executor.kernels.launcher import KernelError

@@ -1,4 +1,4 @@
-"""Records of a shelf on the disk: what is none, and how a model is found."""
+"""Records of a registry on the disk: what is none, and how a model is found."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ import msgspec
 import pytest
 
 from cyxnode.executor.limits import MODEL_RECORD_MAX_BYTES
-from cyxnode.executor.models.record import find, read_shelf, remove_record, short_id, write_record
+from cyxnode.executor.models.record import find, read_registry, remove_record, short_id, write_record
 from cyxnode.executor.text.model import model_id
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.limits.shared import MICRO
-from model_shelves import gguf_record, shelf_of
+from model_registries import gguf_record, register_models
 
 
 def written(folder: Path, **changes: Any) -> Path:
     """A record that was changed by hand, in JSON."""
-    shelved = write_record(folder, gguf_record("a"))
-    path = folder / f"{shelved.short_id}.json"
+    registered = write_record(folder, gguf_record("a"))
+    path = folder / f"{registered.short_id}.json"
     document = json.loads(path.read_text())
     for key, value in changes.items():
         place, _, inner = key.partition("__")
@@ -57,9 +57,9 @@ def written(folder: Path, **changes: Any) -> Path:
 )
 def test_a_record_that_is_none_is_told_and_hides_no_other(tmp_path: Path, changes: dict[str, Any], text: str) -> None:
     path = written(tmp_path, **changes)
-    shelf_of(tmp_path, "b")
-    shelved, faults = read_shelf([tmp_path])
-    assert [one.record.manifest.name for one in shelved] == ["b"]
+    register_models(tmp_path, "b")
+    registered, faults = read_registry([tmp_path])
+    assert [one.record.manifest.name for one in registered] == ["b"]
     assert [fault.path for fault in faults] == [path]
     assert text in faults[0].reason
     assert "\n" not in faults[0].reason
@@ -71,25 +71,25 @@ def test_files_that_are_no_records(tmp_path: Path) -> None:
     (tmp_path / "folder.json").mkdir()
     os.mkfifo(tmp_path / "pipe.json")
     (tmp_path / "ignored.txt").write_text("")
-    shelved, faults = read_shelf([tmp_path, tmp_path / "none"])
-    assert shelved == ()
+    registered, faults = read_registry([tmp_path, tmp_path / "none"])
+    assert registered == ()
     assert sorted(fault.path.name for fault in faults) == ["folder.json", "large.json", "pipe.json", "text.json"]
 
 
 def test_a_model_is_found_by_name_and_by_id(tmp_path: Path) -> None:
-    ids = shelf_of(tmp_path, ["a", "b"])
-    shelved, _ = read_shelf([tmp_path])
-    assert find(shelved, "b").id == ids["b"]
-    assert find(shelved, ids["a"].hex()[:6]).id == ids["a"]
-    assert find(shelved, short_id(ids["a"]).upper()).id == ids["a"]
+    ids = register_models(tmp_path, ["a", "b"])
+    registered, _ = read_registry([tmp_path])
+    assert find(registered, "b").id == ids["b"]
+    assert find(registered, ids["a"].hex()[:6]).id == ids["a"]
+    assert find(registered, short_id(ids["a"]).upper()).id == ids["a"]
     for text, fix in (("c", "the registered models are a, b"), (ids["a"].hex()[:5], "the registered models")):
         with pytest.raises(LocalError, match=fix):
-            find(shelved, text)
+            find(registered, text)
     other = msgspec.structs.replace(gguf_record("b").manifest, context_length=128)
     write_record(tmp_path, gguf_record("b", manifest=other))
     with pytest.raises(LocalError, match=f"it matches .*{short_id(model_id(other))}"):
-        find(read_shelf([tmp_path])[0], "b")
-    for one in read_shelf([tmp_path])[0]:
+        find(read_registry([tmp_path])[0], "b")
+    for one in read_registry([tmp_path])[0]:
         remove_record(one)
     assert list(tmp_path.iterdir()) == []
 

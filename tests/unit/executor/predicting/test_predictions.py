@@ -11,22 +11,20 @@ import torch
 from msgspec.structs import replace as altered
 from torch import Tensor, nn
 
-from answer_models import claim_of, claimed
-from cyxnode.client.jobs.job_file import Terms
-from cyxnode.client.jobs.predictions import PredictJob
 from cyxnode.executor.data.tensors import read_tensors, write_tensors
 from cyxnode.executor.predicting.judge import judge
 from cyxnode.executor.predicting.work import PredictionWork
 from cyxnode.executor.steps.predictions import OUTPUTS
-from cyxnode.executor.worker.sessions import case_of
-from cyxnode.protocol.contract.accounts import State
-from cyxnode.protocol.contract.statements import Kind
+from cyxnode.executor.training.case import case_of
+from cyxnode.frontend.jobs.predictions import PredictJob
+from cyxnode.frontend.request import prepare_request
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.order import PredictOrder
-from cyxnode.protocol.ports.compute import Finding, Order, WorkDone
+from cyxnode.protocol.ports.compute import ClaimStatus, Finding, Order, WorkDone
 from cyxnode.protocol.tree import Part
 from predict_orders import BATCH, ROWS, Spoil, Spoiled, asked, assert_outputs, posted
+from process_claims import task_of
 from training_orders import CPU, result_of
 
 WISH, WANTED = asked()
@@ -48,9 +46,7 @@ def worked(order: Order = ORDER, spoil: Spoil | None = None, stop: int = 0) -> t
 
 
 def judged(done: WorkDone, order: Order = ORDER, **changes: Any) -> Finding:
-    claim = claim_of(order, done)
-    contract = replace(claimed(order, claim), fault=done.fault, **changes)
-    found: Finding = result_of(judge(order, case_of(claim, contract, done.result)))
+    found: Finding = result_of(judge(order, case_of(task_of(order, done, **changes), done.result)))
     return found
 
 
@@ -60,10 +56,10 @@ def test_the_outputs_are_the_modules_own_and_can_be_shown() -> None:
     assert (done.units, done.fault, done.ended) == (-(-ROWS // BATCH), False, "")
     assert WANTED.shape == (ROWS, 3)
     assert_outputs(done.result, WANTED)
-    assert len(done.result) == WISH.state_bytes
+    assert len(done.result) == WISH.size.state_bytes
     for leaf in range(done.units + 1):
         result_of(work.show(leaf, Part.WEIGHTS)).check(done.root, done.units + 1, leaf)
-    assert judged(done) == Finding(Kind.RIGHT, 0, "")
+    assert judged(done).status is ClaimStatus.VALID
 
 
 def one_row(batch: int, found: Tensor) -> Tensor:
@@ -86,50 +82,43 @@ def one_row(batch: int, found: Tensor) -> Tensor:
 )
 def test_other_outputs_are_false(spoil: Spoil) -> None:
     found = judged(worked(spoil=spoil)[1])
-    assert found.kind is Kind.FALSE and found.unit and found.reason
+    assert found.status is ClaimStatus.INVALID and found.reason
 
 
 def test_bf16_outputs_are_right_inconclusive_or_false() -> None:
     torch.manual_seed(0)
     module = nn.Sequential(nn.Linear(6, 32), nn.GELU(), nn.Linear(32, 8))
-    order = posted(PredictJob(model=module, data=torch.randn(16, 6), batch_size=8, precision="bf16").wish(Terms()))
+    order = posted(prepare_request(PredictJob(model=module, data=torch.randn(16, 6), batch_size=8, precision="bf16")))
 
-    def verdict(*factors: float) -> Kind | None:
-        return judged(worked(order, lambda batch, found: found * factors[batch])[1], order).kind
+    def verdict(*factors: float) -> ClaimStatus:
+        return judged(worked(order, lambda batch, found: found * factors[batch])[1], order).status
 
     assert result_of(PredictionWork(order, CPU).attempt()).objection == ""
-    assert verdict(1.001, 1.001) is Kind.RIGHT  # false in float32
-    assert verdict(1, 1.015) is Kind.INCONCLUSIVE
-    assert verdict(1.015, 2) is verdict(2, 1.015) is Kind.FALSE
+    assert verdict(1.001, 1.001) is ClaimStatus.VALID  # false in float32
+    assert verdict(1, 1.015) is ClaimStatus.INCONCLUSIVE
+    assert verdict(1.015, 2) is verdict(2, 1.015) is ClaimStatus.INVALID
 
 
 def test_a_file_that_is_not_what_was_claimed_is_false() -> None:
     done, other = worked()[1], worked(spoil=lambda batch, found: found + 1)[1]
     short = write_tensors({OUTPUTS: WANTED.numpy()[1:]})
     for result in (b"", done.result[:-1], short, other.result):
-        assert judged(replace(done, result=result)).kind is Kind.FALSE
-    assert judged(replace(done, units=done.units + 1)).kind is Kind.FALSE
-
-
-def test_after_an_objection_the_named_batch_decides() -> None:
-    done = worked(spoil=lambda batch, found: found if batch else found + 1)[1]
-    drawn = case_of(claim_of(ORDER, done), claimed(ORDER, claim_of(ORDER, done)), b"").drawn[:4]
-    assert judged(done, state=State.OBJECTED, step=2).kind is Kind.RIGHT
-    assert judged(done, state=State.OBJECTED, step=1).kind is (Kind.OVERLOOKED if 1 in drawn else Kind.FALSE)
+        assert judged(replace(done, result=result)).status is ClaimStatus.INVALID
+    assert judged(replace(done, units=done.units + 1)).status is ClaimStatus.INVALID
 
 
 def test_somebody_else_goes_on_where_a_worker_stopped() -> None:
     half = worked(stop=5)[1]
-    assert (half.units, half.ended) == (5, "stopped") and judged(half).kind is Kind.RIGHT
+    assert (half.units, half.ended) == (5, "stopped") and judged(half).status is ClaimStatus.VALID
     rest = WISH.going_on(half.units, cid_of(half.result), half.result)
     assert (rest.units, rest.order.blobs[-1]) == (WISH.units - 5, cid_of(half.result))
     whole = worked(posted(rest))[1]
     assert_outputs(whole.result, WANTED)
     assert whole.result == worked()[1].result, "the same batches give the same bits"
-    assert judged(whole, posted(rest)).kind is Kind.RIGHT
+    assert judged(whole, posted(rest)).status is ClaimStatus.VALID
     invented = write_tensors({OUTPUTS: np.zeros((5 * BATCH, 3), np.float32)})
     other = worked(posted(WISH.going_on(5, cid_of(invented), invented)))[1]
-    assert judged(other, posted(rest)).kind is Kind.FALSE
+    assert judged(other, posted(rest)).status is ClaimStatus.INVALID
 
 
 class Looks(nn.Module):
@@ -145,12 +134,12 @@ class Looks(nn.Module):
 
 
 def test_an_order_that_fails_on_the_way_is_paid_up_to_there() -> None:
-    order = posted(PredictJob(model=Looks(), data=torch.arange(8.0)[:, None] / 2, batch_size=2).wish(Terms()))
-    assert judged(worked(order)[1], order).kind is Kind.RIGHT
-    order = posted(PredictJob(model=Looks(), data=torch.arange(20.0)[:, None] / 2, batch_size=2).wish(Terms()))
+    order = posted(prepare_request(PredictJob(model=Looks(), data=torch.arange(8.0)[:, None] / 2, batch_size=2)))
+    assert judged(worked(order)[1], order).status is ClaimStatus.VALID
+    order = posted(prepare_request(PredictJob(model=Looks(), data=torch.arange(20.0)[:, None] / 2, batch_size=2)))
     done = worked(order)[1]
     assert (done.units, done.fault) == (4, True) and "index out of range" in done.ended
-    assert judged(done, order).kind is Kind.RIGHT
+    assert judged(done, order).status is ClaimStatus.VALID
     lazy = replace(worked(order, stop=2)[1], fault=True)
     assert judged(lazy, order).reason == "the next batch does not fail, and the order is not at fault"
 
@@ -168,7 +157,7 @@ def test_columns_have_names_and_outputs_any_type() -> None:
     assert wanted.dtype == torch.int64
     done = worked(posted(wish))[1]
     assert np.array_equal(read_tensors(done.result)[OUTPUTS], wanted.numpy())
-    assert judged(done, posted(wish)).kind is Kind.RIGHT
+    assert judged(done, posted(wish)).status is ClaimStatus.VALID
 
 
 class Given(nn.Module):
@@ -195,7 +184,7 @@ class Given(nn.Module):
 )
 def test_what_nobody_could_deliver_is_refused_at_once(what: Any, said: str) -> None:
     with pytest.raises(LocalError, match=said):
-        PredictJob(model=Given(what), data=torch.ones(1_000, 1), batch_size=4).wish(Terms())
+        prepare_request(PredictJob(model=Given(what), data=torch.ones(1_000, 1), batch_size=4))
 
 
 def test_hostile_orders_are_refused_before_anything_binds() -> None:
@@ -212,9 +201,8 @@ def test_hostile_orders_are_refused_before_anything_binds() -> None:
 
 
 def test_a_juror_takes_no_more_examples_than_it_looks_at() -> None:
-    order = posted(PredictJob(model=nn.Linear(4_096, 1), data=torch.ones(1_000, 4_096), batch_size=10).wish(Terms()))
+    order = posted(prepare_request(PredictJob(model=nn.Linear(4_096, 1), data=torch.ones(1_000, 4_096), batch_size=10)))
     done, brought = worked(order)[1], set[int]()
-    claim = claim_of(order, done)
-    found = result_of(judge(order, case_of(claim, claimed(order, claim), done.result), brought.update))
-    assert found.kind is Kind.RIGHT
+    found = result_of(judge(order, case_of(task_of(order, done), done.result), brought.update))
+    assert found.status is ClaimStatus.VALID
     assert 4 <= len(brought) <= 8, "of 63 chunks"

@@ -33,6 +33,7 @@ for count in (PROGRAM_MAX_BYTES - 10**4) // len(item), fitting:
 
 
 @pytest.mark.parametrize("item", ["[]", '{"":{}}'])
+@pytest.mark.long
 def test_a_graph_of_empty_lists_is_refused_within_a_gigabyte(item):
     document = line_document()
     document["training"] = graph([node("cat.default", ["HERE"])], 1, x=["float32", [4]])

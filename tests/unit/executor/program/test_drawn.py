@@ -173,9 +173,11 @@ def test_attention_drops_shares_and_keeps_the_mean() -> None:
 
 def test_each_takes_the_arguments_of_its_overload() -> None:
     for name, function in DRAWN.items():
-        packet, overload = name.split(".")
+        library, _, own = name.rpartition("::")
+        packet, overload = own.split(".")
         row = operations()[name]
-        places = [one.name for one in getattr(getattr(ATEN, packet), overload)._schema.arguments]
+        schema = getattr(getattr(getattr(torch.ops, library or "aten"), packet), overload)._schema
+        places = [one.name for one in schema.arguments]
         taken = list(inspect.signature(function).parameters.values())
         positional = [one for one in taken if one.kind is one.POSITIONAL_OR_KEYWORD]
         if all(one.kind is not one.VAR_POSITIONAL for one in taken):

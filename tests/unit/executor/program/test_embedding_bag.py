@@ -4,10 +4,10 @@ import pytest
 import torch
 from torch import nn
 
-from cyxnode.executor.capture.capture import capture
 from cyxnode.executor.program.calls import Calls
-from cyxnode.executor.program.document import Form, Node, decode_document
+from cyxnode.executor.program.document import Form, GraphNode, decode_document
 from cyxnode.executor.program.embedding_bag import EMBEDDING_BAG, embedding_bag
+from cyxnode.frontend.capture.capture import capture
 
 MODES = ["sum", "mean", "max"]
 CPU = torch.device("cpu")
@@ -54,7 +54,7 @@ def test_it_trains_on_a_gpu(device, mode, last_offset):
 @pytest.mark.parametrize("mode", range(3))
 def test_a_graph_cannot_read_what_differs_between_devices(mode):
     forms = Form("float32", (3, 1)), Form("int64", (4,)), Form("int64", (3,)), Form("int64", (3, 1))
-    run = embedding_bag(Node(EMBEDDING_BAG, [], {}, None, None, forms))
+    run = embedding_bag(GraphNode(EMBEDDING_BAG, [], {}, None, None, forms))
     table, indices, offsets = torch.arange(5.0)[:, None], torch.tensor([1, 4, 3, 2]), torch.tensor([0, 2, 2])
     _, bag_of_index, sizes, rows = run(table, indices, offsets, False, mode, False, None, False, None)
     assert (bag_of_index.tolist(), sizes.tolist()) == ([0] * 4, [0] * 3)

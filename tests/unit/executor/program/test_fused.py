@@ -11,12 +11,14 @@ from torch.utils._pytree import tree_leaves
 
 import mock_cuda
 from cyxnode.executor.judging.bf16_tolerance import unfused_attention
-from cyxnode.executor.judging.shaking import Dithered
+from cyxnode.executor.judging.perturbation import Dithered
 from cyxnode.executor.program import blockwise_attention, fused, linear_cross_entropy
 from cyxnode.executor.program.check import read_model
 from cyxnode.executor.program.drawn import DRAWN
+from cyxnode.executor.program.draws import Draws
 from cyxnode.executor.program.fused import IGNORED, LINEAR_CROSS_ENTROPY, PACKED_ATTENTION
 from cyxnode.executor.program.operators import fused_linear_cross_entropy, fused_packed_attention
+from cyxnode.executor.program.peak import peak_bytes
 from cyxnode.executor.program.precision import check_precision
 from cyxnode.protocol.errors import LocalError
 from fuzz.operation_calls import document_of
@@ -54,7 +56,10 @@ def head_operands():
 
 @pytest.mark.parametrize("skips", [True, False], ids=["cpu", "every token as on a gpu"])
 @pytest.mark.parametrize(("scale", "softcap"), [(None, None), (0.3, None), (0.5, 2.0)])
-def test_the_loss_and_its_gradients_are_those_of_all_logits(small_pieces, monkeypatch, skips, scale, softcap):
+@pytest.mark.parametrize("per_token", [False, True])
+def test_the_loss_and_its_gradients_are_those_of_all_logits(
+    small_pieces, monkeypatch, skips, scale, softcap, per_token
+):
     if not skips:
         every = lambda target, size: [slice(at, at + size) for at in range(0, len(target), size)]  # noqa: E731
         monkeypatch.setattr(linear_cross_entropy, "_chunks", every)
@@ -63,10 +68,12 @@ def test_the_loss_and_its_gradients_are_those_of_all_logits(small_pieces, monkey
     def plain(x, low, weight, up):
         logits = (x @ weight.T + low @ up.T) * (scale or 1)
         logits = logits if softcap is None else softcap * torch.tanh(logits / softcap)
-        return functional.cross_entropy(logits, target, reduction="sum")
+        return functional.cross_entropy(logits, target, reduction="none" if per_token else "sum")
 
     def own(*given):
-        return fused_linear_cross_entropy(given[:2], given[2:], target, scale=scale, softcap=softcap)
+        return fused_linear_cross_entropy(
+            given[:2], given[2:], target, scale=scale, softcap=softcap, per_token=per_token
+        )
 
     with Largest() as largest:
         found = with_gradients(own, operands)
@@ -137,6 +144,58 @@ def test_unfused_attention_holds_one_block_of_scores(small_pieces, mask):
     assert largest.elements <= max(one.numel() for one in operands)  # of 6,144 scores
 
 
+def with_dropout(kind, draws, device="cpu"):
+    """Attention over LENGTHS as a node calls it."""
+    if kind == "packed":
+        positions = positions_of(LENGTHS).to(device)
+        return lambda *qkv: DRAWN[PACKED_ATTENTION](draws, *qkv, positions, sequences=4, dropout=0.25).transpose(1, 2)
+    return lambda *qkv: DRAWN["scaled_dot_product_attention.default"](draws, *qkv, None, 0.25, True, enable_gqa=True)
+
+
+@pytest.mark.parametrize("kind", ["packed", "sdpa"])
+def test_attention_with_dropout_holds_one_block_and_both_passes_have_one_mask(small_pieces, kind):
+    query, key, _ = operands = attention_operands(LENGTHS)
+    tokens, group = query.shape[2], query.shape[1] // key.shape[1]
+    sequence = (positions_of(LENGTHS) == 0).cumsum(1) * (kind == "packed")
+    seen = (sequence[:, None, :, None] == sequence[:, None, None]).tril()
+
+    def shares(query, key):
+        scores = query @ key.repeat_interleave(group, 1).mT * query.shape[3] ** -0.5
+        return scores.masked_fill(~seen, -math.inf).softmax(-1)
+
+    draws, identity = Draws("step", 1), torch.eye(tokens).expand(*key.shape[:2], -1, -1)
+    kept, again = (with_dropout(kind, draws)(query, key, identity) != 0 for _ in range(2))
+    assert kept.sum() / seen.expand_as(kept).sum() == pytest.approx(0.75, abs=0.03)
+    assert not torch.equal(kept, again) and not torch.equal(kept[:, 0], kept[:, -1])
+    with Largest() as largest:  # a dispatch mode does not see into the blocks, so they are measured where they draw
+        sizes, draws = [], Draws("step", 1)
+        draws.dropout = lambda x, dropped: sizes.append(x.numel()) or x
+        with_dropout(kind, draws)(*operands)
+    assert max(sizes) <= 400 and largest.elements <= query.numel() < kept.numel()
+    found = with_gradients(with_dropout(kind, Draws("step", 1)), operands)
+    wanted = with_gradients(lambda q, k, v: (shares(q, k) * kept / 0.75) @ v.repeat_interleave(group, 1), operands)
+    torch.testing.assert_close(found, wanted, rtol=1e-4, atol=1e-5)
+
+
+@pytest.mark.parametrize("tokens", [4, 32])
+def test_with_dropout_a_query_that_sees_no_key_gets_zeros_as_in_pytorch(small_pieces, tokens):
+    operands, mask = [torch.randn(2, 2, tokens, 4) for _ in range(3)], torch.ones(tokens, tokens).tril(-1).bool()
+    own = DRAWN["scaled_dot_product_attention.default"]
+    found = with_gradients(lambda *qkv: own(Draws("step", 1), *qkv, mask, 1e-9), operands)
+    wanted = with_gradients(lambda *qkv: functional.scaled_dot_product_attention(*qkv, mask), operands)
+    torch.testing.assert_close(found, wanted, rtol=1e-4, atol=1e-5)
+
+
+def test_the_memory_of_attention_with_dropout_grows_with_the_tokens_and_not_their_square():
+    def peak(tokens):
+        heads = tensor(1, 12, tokens, 64)
+        document = document_of("scaled_dot_product_attention.default", [heads, heads, heads, None, 0.1, True], {})
+        document = read_model(packed(document))[0]
+        return peak_bytes(document, document.evaluation, ())
+
+    assert peak(16_384) < 2 * peak(8_192)
+
+
 def on_gpu(function, operands, device):
     """`with_gradients` there, and what that asked of the mock GPU."""
     operands = [one.to(device) for one in operands]
@@ -175,6 +234,15 @@ def test_packed_attention_on_a_gpu_takes_the_best_kernel(device, small_pieces, d
     tolerance = 1e-4 if dtype == torch.float32 else 6e-2
     torch.testing.assert_close(found, wanted, rtol=tolerance, atol=tolerance, check_dtype=False)
     assert counts is None or {name for name in ATTENTION_KERNELS if counts.launches_of(name)} == kernels
+
+
+@pytest.mark.gpu
+@pytest.mark.parametrize("kind", ["packed", "sdpa"])
+def test_a_gpu_draws_the_cpus_masks_for_attention(device, small_pieces, kind):
+    operands = attention_operands(LENGTHS)
+    found = with_gradients(with_dropout(kind, Draws("step", 1), device), [one.to(device) for one in operands])
+    wanted = with_gradients(with_dropout(kind, Draws("step", 1)), operands)
+    torch.testing.assert_close(found, wanted, rtol=1e-4, atol=1e-4, check_device=False)
 
 
 @pytest.mark.gpu
@@ -222,6 +290,7 @@ TARGET, POSITIONS, HEADS = tensor(5, dtype="int64"), tensor(1, 6, dtype="int64")
         (PACKED_ATTENTION, [HEADS, HEADS, HEADS, POSITIONS], {"sequences": 5_000}),
         (PACKED_ATTENTION, [HEADS, HEADS, HEADS, POSITIONS], {"sequences": 2, "window": 0}),
         (PACKED_ATTENTION, [HEADS, HEADS, HEADS, POSITIONS], {"sequences": 2, "scale": {"float": "nan"}}),
+        (PACKED_ATTENTION, [HEADS, HEADS, HEADS, POSITIONS], {"sequences": 2, "dropout": 1.0}),
         (PACKED_ATTENTION, [HEADS, HEADS, HEADS, tensor(1, 7, dtype="int64")], {"sequences": 2}),
         (PACKED_ATTENTION, [HEADS, tensor(1, 3, 6, 8), tensor(1, 3, 6, 8), POSITIONS], {"sequences": 2}),
         (PACKED_ATTENTION, [HEADS, HEADS, tensor(1, 4, 5, 8), POSITIONS], {"sequences": 2}),

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 import torch
 
-from cyxnode.executor.judging.shaking import Dithered
+from cyxnode.executor.judging.perturbation import Dithered
 from cyxnode.executor.program.nf4 import quantize
 
 CPU = torch.device("cpu")
@@ -46,6 +46,7 @@ def test_a_gpu_makes_the_same_bytes_and_numbers(device):
 
 
 @pytest.mark.parametrize("dtype", [torch.bfloat16, torch.float32])
+@pytest.mark.long
 def test_bitsandbytes_has_the_same_bytes_and_numbers(dtype):
     functional = pytest.importorskip("bitsandbytes.functional")
     plain = weight(1_000, 576, dtype)

@@ -8,13 +8,13 @@ import torch
 from torch.utils._pytree import tree_leaves
 
 import mock_cuda
-from cyxnode.executor.capture.decompositions import BACKWARD, FORWARD
 from cyxnode.executor.device.failures import device_failure
 from cyxnode.executor.program.calls import Calls, forms_of
 from cyxnode.executor.program.document import decode_document
 from cyxnode.executor.program.draws import Draws
 from cyxnode.executor.program.operations import operations
 from cyxnode.executor.steps.model import REFUSALS
+from cyxnode.frontend.capture.decompositions import BACKWARD, FORWARD
 from fuzz.operation_calls import document_of, valid_calls
 from small_programs import graph, node, packed, value
 

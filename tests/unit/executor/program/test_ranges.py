@@ -9,8 +9,8 @@ import pytest
 import torch
 from torch import Tensor, nn
 
-from cyxnode.client.jobs.job import Job, prepare
-from cyxnode.client.jobs.order import wish_of
+from cyxnode.frontend.jobs.job import Job, prepare
+from cyxnode.frontend.jobs.order import request_of
 from cyxnode.protocol.errors import LocalError
 
 TABLE = np.array([[3, 70, 1, -5], [0, 99, 1, 8]] * 8)  # a town of 4, a street of 100, and two numbers
@@ -48,7 +48,7 @@ def test_columns_of_a_table_have_ranges_of_their_own(
     prepared = prepare(
         Job(model=Homes(4, apart), data=(TABLE.astype(kind), np.ones((16, 1), np.float32)), batch_size=8)
     )
-    assert wish_of(prepared.order, prepared.blobs).units == 1
+    assert request_of(prepared.order, prepared.blobs).units == 1
 
 
 def test_a_number_beyond_its_own_range_is_found_before_anything_is_paid() -> None:
@@ -57,4 +57,4 @@ def test_a_number_beyond_its_own_range_is_found_before_anything_is_paid() -> Non
     model = Homes(4, lambda x: (x[:, 0], x[:, 1]))
     with pytest.raises(LocalError, match="holds 4, and there are 4 rows of an embedding"):
         prepared = prepare(Job(model=model, data=(table, np.ones((16, 1), np.float32)), batch_size=2, validation=0))
-        wish_of(prepared.order, prepared.blobs)
+        request_of(prepared.order, prepared.blobs)

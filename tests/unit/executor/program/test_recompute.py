@@ -11,13 +11,13 @@ import torch
 from torch import nn
 from torch.nn import functional
 
-from cyxnode.executor.capture.capture import capture
 from cyxnode.executor.program.activations import Activations
 from cyxnode.executor.program.calls import Calls
 from cyxnode.executor.program.check import read_program
 from cyxnode.executor.program.draws import Draws
 from cyxnode.executor.program.edges import Sides, Watched
 from cyxnode.executor.program.peak import ActivationBudget, recompute_plans
+from cyxnode.frontend.capture.capture import capture
 from cyxnode.protocol.errors import DeviceFailed
 from tensor_meter import TensorMeter
 from training_orders import CPU
@@ -95,6 +95,7 @@ def at_every_cut(build, group_size):
 
 @pytest.mark.parametrize("build", MODELS)
 @pytest.mark.parametrize("group_size", [1, 5])
+@pytest.mark.long
 def test_a_cut_at_every_allowed_place_changes_no_bit(build, group_size):
     groups = at_every_cut(build, group_size)
     assert len(groups) > 3
@@ -108,6 +109,7 @@ def test_nor_on_a_gpu_whose_kernel_draws_the_masks(build, device):
 
 
 @pytest.mark.parametrize("build", MODELS)
+@pytest.mark.long
 def test_each_plan_has_the_peak_that_it_names(build):
     plans = list(recompute_plans(Activations(*captured(build)[:2], training=True)))
     lowest = min(plans, key=lambda plan: plan.peak_bytes)

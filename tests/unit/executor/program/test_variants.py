@@ -11,11 +11,11 @@ from torch.multiprocessing.reductions import StorageWeakRef
 from torch.nn import functional
 from torch.utils._python_dispatch import TorchDispatchMode
 
-from cyxnode.executor.capture.capture import capture
 from cyxnode.executor.program import upcasting
 from cyxnode.executor.program.calls import Calls
 from cyxnode.executor.program.check import read_program
 from cyxnode.executor.program.variants import variant_of
+from cyxnode.frontend.capture.capture import capture
 
 CPU, WIDTH = torch.device("cpu"), 24
 

@@ -13,7 +13,7 @@ from cyxnode.executor.kernels import registry
 from cyxnode.executor.predicting.work import PredictionWork
 from cyxnode.executor.steps import layout, packing, recorder
 from cyxnode.executor.steps.computation import Computation
-from cyxnode.executor.steps.events import EpochDone, Leaves, Progress
+from cyxnode.executor.steps.events import EpochDone, Leaves, StepProgress
 from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.steps.trainer import Trainer
 from cyxnode.protocol.errors import DeviceFailed
@@ -79,7 +79,7 @@ def test_a_juror_on_the_cpu_accepts_fused_sgd(device, momentum):
     trainer, _, outcome = finished(checked, device=device)
     assert mock_cuda.take_counts().launches_of("FusedSgd") == (8 if momentum else 0)
     juror = Computation(checked, CPU)
-    judging = judge_claim(juror, claim_of(juror, outcome), (1, 3, 5, 7), count=4, seed=1)
+    judging = judge_claim(juror, claim_of(juror, outcome), (1, 3, 5, 7), seed=1)
     assert drive(judging, shown_by(trainer)).verdict is Verdict.RIGHT
 
 
@@ -120,7 +120,7 @@ def test_the_slower_the_steps_the_fewer_are_queued_when_it_is_told_to_stop(devic
     mock_cuda.configure(launch_ms=launch_ms, queue_depth=mock_cuda.UNLIMITED)
     trainer = Trainer(Computation(check_order(*make_order(train=LONG_EPOCH)), device), bytes_max=0)
     work = trainer.train()
-    seen = next(event.step for event in work if isinstance(event, Progress) and event.step >= 20)
+    seen = next(event.step for event in work if isinstance(event, StepProgress) and event.step >= 20)
     trainer.stop("enough")
     assert seen < result_of(work).step <= seen + ahead
     assert (mock_cuda.take_counts().syncs["event"] > 8) == (ahead == readback.AHEAD_MIN)

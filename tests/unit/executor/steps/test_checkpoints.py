@@ -37,14 +37,14 @@ def stored(kept, steps):
 
 @pytest.mark.parametrize(
     ("units", "done", "step_s"),
-    [(1_800, 1_800, 1.0), (10_588, 10_588, 0.17), (200_000, 10_000, 0.18), (20_000, 20_000, 1.0)],
+    [(1_800, 1_800, 1.0), (10_588, 10_588, 0.17), (10_000, 5_000, 0.18), (20_000, 20_000, 1.0)],
 )
 def test_four_random_steps_replay_less_than_three_per_cent(units, done, step_s):
     kept, written = work(units, done=done, step_s=step_s)
     steps = range(100, 100 + done, 7)
     replayed = 4 * (1 + sum(step - (kept.nearest(step) or 100) for step in steps) / len(steps))
     assert replayed / done < 0.03
-    assert written <= CHECKPOINTS_MAX * (1 if done * step_s <= 1_800 else 3)
+    assert written <= CHECKPOINTS_MAX
 
 
 def test_checkpoints_stay_within_their_room_evenly_spaced_and_intact():

@@ -2,17 +2,24 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, get_args
 
 import pytest
 import torch
 
-from cyxnode.executor.steps.optimizer import OptimizerSchedule
+from cyxnode.executor.optimizers.registry import OPTIMIZERS
+from cyxnode.executor.steps.optimizer import ORDER_FIELDS, OptimizerSchedule
+from cyxnode.protocol.order import OptimizerName
 from training_orders import make_order
 
 
 def recipe(**changes: Any) -> OptimizerSchedule:
     return OptimizerSchedule(make_order(**{"epochs": 5, "learning_rate": 0.01, "weight_decay": 0.1} | changes)[0], "w")
+
+
+def test_an_order_can_name_every_optimizer_and_gives_it_all_its_settings() -> None:
+    assert tuple(OPTIMIZERS) == get_args(OptimizerName)
+    assert all(kind.ranges.keys() - ORDER_FIELDS.keys() == kind.implied.keys() for kind in OPTIMIZERS.values())
 
 
 @pytest.mark.slow  # torch.optim imports the compiler

@@ -20,7 +20,7 @@ from training_orders import CPU, examples, finished, make_order, result_of, smal
 
 def verdict(worker):
     trainer, outcome = train(worker)
-    work = judge_claim(Computation(worker.checked, CPU), claim_of(worker, outcome), (3, 4, 1, 2), count=4, seed=1)
+    work = judge_claim(Computation(worker.checked, CPU), claim_of(worker, outcome), (3, 4, 1, 2), seed=1)
     return drive(work, shown_by(trainer)).verdict
 
 

@@ -8,7 +8,7 @@ from zlib import crc32
 import pytest
 
 from cyxnode.executor.steps.computation import Computation
-from cyxnode.executor.steps.events import Leaves, Progress
+from cyxnode.executor.steps.events import Leaves, StepProgress
 from cyxnode.executor.steps.step_journal import StepJournal, journal_bytes
 from cyxnode.executor.steps.trainer import Trainer
 from cyxnode.executor.worker.kept_checkpoints import KeptCheckpoints
@@ -41,7 +41,7 @@ def train(file, *, units=None, killed_at=None, room=1 << 24):
         losses += event.losses if isinstance(event, Leaves) else b""
         if isinstance(event, Leaves) and killed_at is not None and len(losses) >= 4 * killed_at:
             return work.close()
-        assert not isinstance(event, Progress) or event.step > 0
+        assert not isinstance(event, StepProgress) or event.step > 0
 
 
 @pytest.mark.parametrize(("room", "first"), [(1 << 24, 15), (40_000, 8)])

@@ -18,7 +18,7 @@ from cyxnode.executor.data.columns import Columns
 from cyxnode.executor.data.tensors import read_tensors
 from cyxnode.executor.steps import recorder, trainer
 from cyxnode.executor.steps.computation import Computation
-from cyxnode.executor.steps.events import EpochDone, Leaves, Progress
+from cyxnode.executor.steps.events import EpochDone, Leaves, StepProgress
 from cyxnode.executor.steps.layout import Layout, is_finite
 from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.steps.trainer import Trainer
@@ -69,7 +69,7 @@ def test_what_is_told_and_delivered() -> None:
     epochs = [event for event in events if isinstance(event, EpochDone)]
     assert [event.epoch for event in epochs] == [0, 1, 2]
     assert epochs[-1].metrics_micro == outcome.metrics_micro
-    assert any(isinstance(event, Progress) and event.metrics_micro[0] > 0 for event in events)
+    assert any(isinstance(event, StepProgress) and event.metrics_micro[0] > 0 for event in events)
     module = small_module()
     module.load_state_dict({name: torch.tensor(value) for name, value in read_tensors(outcome.weights).items()})
     output = module.eval()(torch.tensor(HELD_OUT["x"]))
@@ -109,7 +109,7 @@ def test_a_look_at_held_out_examples_ends_soon_after_it_was_told_to_stop(monkeyp
     monkeypatch.setattr(trainer, "LAST_LOOK_S", 0)
     training = Trainer(Computation(small_order(), CPU), bytes_max=1 << 24)
     work = training.train()
-    next(event for event in work if isinstance(event, Progress) and event.step == 8)
+    next(event for event in work if isinstance(event, StepProgress) and event.step == 8)
     training.stop("enough")
     outcome = result_of(work)
     assert (outcome.units, outcome.metrics_micro) == (8, ())

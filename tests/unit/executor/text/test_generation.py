@@ -14,7 +14,6 @@ import trio
 from torch import Tensor
 from trio.testing import MockClock
 
-from cyxnode.executor.capture.use import capture_model
 from cyxnode.executor.data.tensors import read_tensors, write_tensors
 from cyxnode.executor.data.tokens import END, decode_tokens, spell
 from cyxnode.executor.inprocess.inference import InProcessInference
@@ -22,7 +21,8 @@ from cyxnode.executor.limits import TOKENS_DELAY_MAX_MS
 from cyxnode.executor.steps.layout import array_of
 from cyxnode.executor.text.decoder import LOGITS, Decoder, check_model
 from cyxnode.executor.text.model import Inference, ModelFiles, model_id
-from cyxnode.executor.text.writing import Outbox
+from cyxnode.executor.text.writing import TokenBuffer
+from cyxnode.frontend.capture.use import capture_model
 from cyxnode.protocol.errors import ExecutionFailed, LocalError
 from cyxnode.protocol.inference import Generated, TokensGenerated
 from cyxnode.protocol.limits.compute import MODELS_OFFERED_MAX
@@ -239,7 +239,7 @@ async def test_simulated_models_are_served_by_id_and_class() -> None:
 @pytest.mark.parametrize(("token_ms", "most_events"), [(1, 7), (7, 35), (50, 100)])
 def test_fast_tokens_travel_together_and_none_waits_long(token_ms: int, most_events: int) -> None:
     now, waiting, sent = 0.0, dict[int, float](), list[TokensGenerated]()
-    outbox = Outbox(0, 5, spell, lambda: now)
+    outbox = TokenBuffer(0, 5, spell, lambda: now)
     for place in range(100):
         now += token_ms / 1000
         waiting[place] = now

@@ -15,7 +15,7 @@ from numpy.typing import NDArray
 from cyxnode.executor.data.tokens import END, VOCABULARY, encode_prompt, spell
 from cyxnode.executor.text.engine import FLOAT32
 from cyxnode.executor.text.json_form import json_form
-from cyxnode.executor.text.sampling import Law, choose, gaps
+from cyxnode.executor.text.sampling import SamplingParameters, choose, gaps
 from cyxnode.executor.text.writing import Author, check, generate
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import InferTask, Penalties
@@ -128,7 +128,7 @@ def test_only_the_likeliest_with_a_share_of_probability_are_chosen() -> None:
     rng = np.random.default_rng(1)
     for seed in range(200):
         logits = rng.normal(0, 2, 50).astype(np.float32)
-        law = Law(seed, 0, 0.8, 20, 0.6)
+        law = SamplingParameters(seed, 0, 0.8, 20, 0.6)
         chances = np.exp(np.sort(logits)[::-1][:20].astype(np.float64) / 0.8)
         least = int(np.argmax(np.cumsum(chances) / chances.sum() >= 0.6))
         (token,) = choose(logits[None], law, 0)
@@ -142,7 +142,7 @@ def test_only_tokens_near_the_likeliest_are_chosen() -> None:
     rng = np.random.default_rng(2)
     for seed in range(200):
         logits = rng.normal(0, 2, 50).astype(np.float32)
-        law = Law(seed, 0, 1.3, 50, min_p=0.3)
+        law = SamplingParameters(seed, 0, 1.3, 50, min_p=0.3)
         (token,) = choose(logits[None], law, 0)
         assert np.exp((logits[token] - logits.max()) / 1.3) >= 0.3
         other = logits + rng.uniform(-0.0004, 0.0004, 50).astype(np.float32)

@@ -13,7 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cyxnode.executor.data.tokens import END, TextStream, decode_tokens, encode_prompt, spell
-from cyxnode.executor.text.sampling import Law, choose, gaps, logarithm, noise
+from cyxnode.executor.text.sampling import SamplingParameters, choose, gaps, logarithm, noise
 from inference_models import ask
 
 MASK = (1 << 64) - 1
@@ -30,11 +30,11 @@ def philox_block(key: tuple[int, int], counter: int) -> list[int]:
     return words
 
 
-def pick(logits: np.ndarray[Any, Any], law: Law, position: int) -> int:
+def pick(logits: np.ndarray[Any, Any], law: SamplingParameters, position: int) -> int:
     return int(choose(logits[None], law, position)[0])
 
 
-def gap(logits: np.ndarray[Any, Any], law: Law, position: int, token: int) -> float:
+def gap(logits: np.ndarray[Any, Any], law: SamplingParameters, position: int, token: int) -> float:
     return gaps(logits[None], law, position, [token])[0]
 
 
@@ -51,7 +51,7 @@ def plain_log(x: float) -> float:
     return s * total * 2.0 + exponent * 0.6931471805599453
 
 
-def plain_choice(logits: list[float], law: Law, position: int) -> int:
+def plain_choice(logits: list[float], law: SamplingParameters, position: int) -> int:
     if law.temperature == 0.0:
         return logits.index(max(logits))
     digest = sha256(b"cyx/infer/gumbel" + struct.pack("<3Q", law.seed, law.prompt_index, position)).digest()
@@ -77,7 +77,7 @@ def plain_choice(logits: list[float], law: Law, position: int) -> int:
 def test_a_second_implementation_chooses_the_same(
     logits: list[float], seed: int, prompt: int, position: int, temperature_micro: int, top_k: int
 ) -> None:
-    law = Law(seed, prompt, temperature_micro / 1_000_000, top_k)
+    law = SamplingParameters(seed, prompt, temperature_micro / 1_000_000, top_k)
     row = np.array(logits, np.float32)
     token = pick(row, law, position)
     assert token == plain_choice(logits, law, position)
@@ -85,7 +85,7 @@ def test_a_second_implementation_chooses_the_same(
 
 
 def test_noise_has_fixed_bits() -> None:
-    values = noise(Law(7, 1, 1.0, 4), 3, np.arange(4), 257)
+    values = noise(SamplingParameters(7, 1, 1.0, 4), 3, np.arange(4), 257)
     digest = sha256(b"cyx/infer/gumbel" + struct.pack("<3Q", 7, 1, 3)).digest()
     words = philox_block(struct.unpack("<2Q", digest[:16]), 1)
     expected = [-plain_log(-plain_log(((word >> 12) + 0.5) * 2.0**-52)) for word in words]
@@ -100,7 +100,7 @@ def test_logarithm_is_one(x: float) -> None:
 
 def test_frequencies_are_those_of_the_softmax() -> None:
     logits = np.array([0.0, 1.0, 2.0, -1.0, 0.5], np.float32)
-    law, count = Law(11, 0, 0.7, 4), 1500
+    law, count = SamplingParameters(11, 0, 0.7, 4), 1500
     chosen = np.bincount(choose(np.tile(logits, (count, 1)), law, 0), minlength=5) / count
     weights = np.exp(logits / 0.7)
     weights[3] = 0.0  # the smallest of five is not among the top four
@@ -110,16 +110,16 @@ def test_frequencies_are_those_of_the_softmax() -> None:
 
 def test_gaps_name_the_distance_in_logits() -> None:
     logits = np.array([1.0, 3.0, 2.5, -4.0], np.float32)
-    greedy = Law(0, 0, 0.0, 40)
+    greedy = SamplingParameters(0, 0, 0.0, 40)
     assert [gap(logits, greedy, 0, token) for token in range(4)] == [2.0, 0.0, 0.5, 7.0]
-    sampled = Law(0, 0, 1.0, 2)
+    sampled = SamplingParameters(0, 0, 1.0, 2)
     assert gap(logits, sampled, 0, 3) > 6.5  # not among the top two: its distance to them counts as well
 
 
 @given(st.integers(0, 10_000), st.integers(0, 200))
 def test_a_rounding_at_the_border_of_the_top_k_costs_an_honest_worker_nothing(seed: int, position: int) -> None:
     """Token 2 and 3 differ by a last bit, so worker and verifier disagree who belongs to the top three."""
-    law = Law(seed, 0, 1.5, 3)
+    law = SamplingParameters(seed, 0, 1.5, 3)
     worker = np.array([1.0, 0.5, 0.2500001, 0.25], np.float32)
     verifier = np.array([1.0, 0.5, 0.25, 0.2500001], np.float32)
     assert gap(verifier, law, position, pick(worker, law, position)) < 1e-5

@@ -6,13 +6,13 @@ import torch
 from torch import nn
 from torch.nn import functional
 
-from cyxnode.client.jobs.order import Recipe, order_of
-from cyxnode.executor.capture import capture as capturing
 from cyxnode.executor.data.columns import Columns
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.steps.trainer import Trainer
 from cyxnode.executor.training.trial import try_training
+from cyxnode.frontend.capture import capture as capturing
+from cyxnode.frontend.jobs.order import Recipe, order_of
 from cyxnode.protocol.errors import DeviceFailed
 from training_orders import CPU, result_of
 

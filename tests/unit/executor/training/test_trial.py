@@ -6,11 +6,12 @@ import math
 import time
 from types import SimpleNamespace
 
+import numpy as np
 import pytest
 import trio
 
 import mock_cuda
-from cyxnode.executor.judging import shaking
+from cyxnode.executor.judging import perturbation as shaking
 from cyxnode.executor.training import trial
 from cyxnode.executor.training.work import TrainingWork
 from cyxnode.executor.worker.sessions import ProcessWork
@@ -112,3 +113,10 @@ def test_a_step_soon_after_the_first_that_is_much_slower_counts(monkeypatch, slo
     monkeypatch.setattr(trial, "time", SimpleNamespace(monotonic=lambda: clock.now_s))
     monkeypatch.setattr(trial, "clock_of", lambda device: lambda: clock.now_s)
     assert result_of(work.attempt()).unit_ms == unit_ms
+
+
+def test_expensive_steps_may_come_anywhere_but_all_at_the_start():
+    costs = np.array([10.0] * 50 + [1.0] * 950)
+    assert "first 50 steps cost 6.9 times the mean" in trial.why_front_loaded(costs)
+    for harmless in costs[::-1], np.random.default_rng(0).permutation(costs), costs[48:60], np.arange(1e4, 0, -1):
+        assert trial.why_front_loaded(harmless) == ""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from types import SimpleNamespace
 
 import psutil
@@ -11,7 +12,8 @@ from cyxnode.executor.device.memory import GpuMemory, Memory, host_memory
 from cyxnode.executor.worker import capacity
 from cyxnode.executor.worker.budget import HostBudget
 from cyxnode.executor.worker.capacity import SlotCapacity
-from cyxnode.executor.worker.wire import Lease, Ready
+from cyxnode.executor.worker.wire import MemoryLease, Ready
+from cyxnode.protocol.slots import cpu_slot, judging_mb
 
 GB = 10**9
 V2 = {
@@ -61,7 +63,7 @@ def test_free_memory_moves_and_the_registered_figure_does_not():
 @pytest.mark.parametrize(("read_vram", "unleased_mb"), [(23 * GB, 23_000), (None, 22_000)])
 def test_a_session_holds_its_memory_while_its_process_lives_and_jurors_keep_their_ram(read_vram, unleased_mb):
     node = slot_of({"ram": 60 * GB, "vram": read_vram}, GpuMemory(24 * GB, 22 * GB, "GPU-1"))
-    idle = SimpleNamespace(alive=True, pid=None, lease=Lease(30 * GB, 20 * GB))
+    idle = SimpleNamespace(alive=True, pid=None, lease=MemoryLease(30 * GB, 20 * GB))
     with node.leased_to(idle):
         assert (node.slot().ram_mb, node.slot().memory_mb) == (2_000, 4_000 if read_vram else 2_000)
         assert (node.judging_ram_bytes(), node.slot().judging_mb) == (32 * GB, 21_500)
@@ -75,3 +77,24 @@ def test_a_session_holds_its_memory_while_its_process_lives_and_jurors_keep_thei
 def test_bf16_needs_a_gpu_that_has_it(capability, precisions):
     node = slot_of({"ram": GB, "vram": GB}, GpuMemory(GB, GB, ""), gpu_capability=capability)
     assert node.slot().precisions == precisions
+
+
+def test_a_machine_that_others_leave_no_ram_does_not_judge_and_does_not_flap():
+    free = {"ram": 60 * GB}
+    node = slot_of(free)
+
+    def judges(*readings_mb):
+        return [free.update(ram=mb * 10**6) or judging_mb([node.slot()]) > 0 for mb in readings_mb]
+
+    assert judges(300, 200, 300, 600, 300) == [True, False, False, True, True]
+    for lease in MemoryLease(), MemoryLease(30 * GB):  # while its own job loads, and while it runs
+        with node.leased_to(SimpleNamespace(alive=True, pid=None, lease=lease)):
+            assert judges(0) == [True]
+    with node._budget.judging():
+        assert judges(0) == [True]
+    assert judges(0) == [False]
+
+
+def test_a_failed_slot_does_not_judge():
+    failed = replace(cpu_slot(9_000), kind="cuda", failure="no worker starts")
+    assert (judging_mb([failed]), judging_mb([failed, cpu_slot(2_000)])) == (0, 2_000)

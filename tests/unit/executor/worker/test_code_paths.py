@@ -6,11 +6,11 @@ import pytest
 
 from cyxnode.executor.worker.code_paths import code_paths, confirmed_finding
 from cyxnode.executor.worker.launch import WorkerSettings
-from cyxnode.protocol.contract.statements import Kind
 from cyxnode.protocol.errors import DeviceFailed, ExecutionFailed, RemoteError
-from cyxnode.protocol.ports.compute import Finding
+from cyxnode.protocol.ports.compute import ClaimStatus, Finding
 
-RIGHT, GREY, FALSE = Kind.RIGHT, Kind.INCONCLUSIVE, Kind.FALSE
+RIGHT, GREY, FALSE = ClaimStatus.VALID, ClaimStatus.INCONCLUSIVE, ClaimStatus.INVALID
+ABSENT = ClaimStatus.UNAVAILABLE
 FAILS = DeviceFailed("CUDA error")
 
 
@@ -37,24 +37,23 @@ async def outcome(*looks):
     async def look(path):
         if isinstance(found := left.pop(0), Exception):
             raise found
-        return Finding(found, 0, "")
+        return Finding(found)
 
     finding = await confirmed_finding([WorkerSettings("none", 1)] * len(looks), look)
     assert not left
-    return finding.kind
+    return finding.status
 
 
 @pytest.mark.parametrize(
     ("looks", "expected"),
     [
         ((RIGHT,), RIGHT),
-        ((None,), None),
+        ((ABSENT,), ABSENT),
         ((FALSE, RIGHT), RIGHT),
         ((GREY, RIGHT), RIGHT),
         ((FALSE, GREY), GREY),
         ((GREY, FALSE), GREY),
-        ((FALSE, Kind.OVERLOOKED), FALSE),
-        ((FALSE, None), FALSE),
+        ((FALSE, ABSENT), FALSE),
         ((FALSE, RemoteError("it showed rubbish")), FALSE),
         ((FAILS, RIGHT), RIGHT),
         ((FAILS, FALSE, FALSE), FALSE),

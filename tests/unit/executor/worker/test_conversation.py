@@ -7,7 +7,7 @@ from typing import Any
 import trio
 from trio.testing import MockClock
 
-from cyxnode.executor.worker.conversation import Conversation
+from cyxnode.executor.worker.conversation import WorkerExchange
 from cyxnode.executor.worker.wire import Alive, ShowPart
 from cyxnode.protocol.tree import ShownState, single
 
@@ -33,7 +33,7 @@ class Slow:
 
 async def test_who_gives_up_leaves_no_answer_to_the_next(autojump_clock: MockClock) -> None:
     pipe: Any = Slow()
-    talk = Conversation(pipe, Alive(), silence_max_s=60, time_max_s=60)
+    talk = WorkerExchange(pipe, Alive(), silence_max_s=60, time_max_s=60)
     assert (await talk.ask(ShowPart(1, "w"), ShownState)).hashes == single(b"1")
     with trio.move_on_after(5) as patience:
         await talk.ask(ShowPart(2, "w"), ShownState)

@@ -3,9 +3,9 @@
 from types import SimpleNamespace
 
 from cyxnode.executor.device.determinism import USUAL
-from cyxnode.executor.worker.__main__ import Worker
+from cyxnode.executor.worker.__main__ import WorkerService
 from cyxnode.executor.worker.service import Service
-from cyxnode.executor.worker.wire import Lease
+from cyxnode.executor.worker.wire import MemoryLease
 from cyxnode.protocol.ports.compute import BatchDone
 
 
@@ -13,8 +13,8 @@ def test_the_lease_follows_the_peak_of_vram_and_keeps_its_first_ram(monkeypatch)
     sent, peaks, ram_kib = [], iter([100, 100, 104]), iter([1, 2, 3])
     monkeypatch.setattr(Service, "_send", lambda _, message: sent.append(message))
     monkeypatch.setattr("resource.getrusage", lambda _: SimpleNamespace(ru_maxrss=next(ram_kib)))
-    worker, progress = Worker(USUAL, 0, gpu=True), BatchDone(1, 0, (), 0, 0)
+    worker, progress = WorkerService(USUAL, 0, gpu=True), BatchDone(1, 0, (), 0, 0)
     worker._device, worker._startup = None, SimpleNamespace(peak_vram_bytes=lambda _: next(peaks))
     for _ in range(3):
         worker._send(progress)
-    assert sent == [Lease(1024, 100), progress, progress, Lease(1024, 104), progress]
+    assert sent == [MemoryLease(1024, 100), progress, progress, MemoryLease(1024, 104), progress]

@@ -12,7 +12,7 @@ import trio
 from trio.testing import MockClock
 
 from cyxnode.executor.limits import SESSION_IDLE_S
-from cyxnode.executor.worker.places import Places
+from cyxnode.executor.worker.places import ProcessLimiter
 
 
 @dataclass(eq=False)
@@ -33,7 +33,7 @@ async def started(worker: Worker) -> AsyncIterator[Any]:
 
 
 async def test_a_session_that_nobody_asks_makes_room_for_one_that_is_needed(autojump_clock: MockClock) -> None:
-    places = Places(2)
+    places = ProcessLimiter(2)
     busy, idle, later = Worker(math.inf), Worker(10.0), Worker(math.inf)
     async with places.hold(started(busy)), places.hold(started(idle)):
         async with places.hold(started(later)):

@@ -9,7 +9,7 @@ import pytest
 
 from cyxnode.executor.worker.inference import ProcessInferenceSession
 from cyxnode.executor.worker.sessions import ProcessWork
-from cyxnode.executor.worker.wire import REPORTS, Alive, GenerationDone, Stop, decode_frame, encode_frame
+from cyxnode.executor.worker.wire import REPORTS, Alive, GenerationDone, StopTraining, decode_frame, encode_frame
 from cyxnode.protocol.errors import ExecutionFailed
 from cyxnode.protocol.inference import Generated, TokensGenerated
 from cyxnode.protocol.ports.compute import BatchDone, WorkDone
@@ -41,7 +41,7 @@ async def test_a_worker_with_nothing_to_report_hears_that_it_should_stop() -> No
     work = ProcessWork(talk)  # type: ignore[arg-type]
     work.stop()
     assert await work.work(emit) == DONE
-    assert talk.told == [Stop()]
+    assert talk.told == [StopTraining()]
 
 
 FIRST = TokensGenerated(0, 0, (1, 2), "Hi", False, 3)

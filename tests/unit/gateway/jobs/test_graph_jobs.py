@@ -7,7 +7,7 @@ from io import BytesIO
 import httpx
 import pytest
 
-from cyxnode.client.graphs.request import GraphJobRequest
+from cyxnode.frontend.graphs.request import GraphJobRequest
 from cyxnode.gateway.files.files import Files
 from cyxnode.gateway.jobs.graphs import GraphPacker
 from gateway_world import opened
@@ -40,5 +40,5 @@ async def test_an_upload_is_packed_in_another_process(tmp_path):
     settings = {"target": "y", "batch_size": 8, "epochs": 2}
     request = GraphJobRequest(model_definition=GRAPH, dataset_uri=file.id, hyperparameters=settings, payment_amount=9)
     wish, notes = await GraphPacker().pack(request, files)
-    assert (wish.units, wish.max_cost) == (8, 9_000_000)
+    assert (wish.units, wish.terms.max_cost) == (8, 9_000_000)
     assert any("drops 1" in note for note in notes)

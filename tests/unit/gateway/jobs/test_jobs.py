@@ -91,7 +91,7 @@ async def test_a_budget_covers_all_that_a_job_may_cost(tmp_path: Path, autojump_
         assert tight.status_code == 400 and tight.json()["error"]["param"] == "max_cost"
         listed = (await client.get(f"/v1/jobs/{placed.json()['job_id']}")).json()
         assert listed["cost_micro_cyx"] == listed["money"]["cost_micro_cyx"] == here.office.budgets.spent(key).in_all
-        assert listed["max_cost_micro_cyx"] == 4_000_000, "no later contract can exceed the key's budget"
+        assert listed["max_cost_micro_cyx"] == 3_000_000, "no later contract can exceed the key's budget"
         assert (await client.post("/v1/jobs", json=order)).status_code == 202
 
 
@@ -128,9 +128,9 @@ async def test_a_job_keeps_its_id_when_another_worker_goes_on(tmp_path: Path, au
         first = (await client.post("/v1/jobs", json=order)).json()["job_id"]
         (run,), heard = here.world.service.runs, 0
         while run.record.told.bound is None:
-            heard, _ = await here.office.desk.news(first, heard)
+            heard, _ = await here.office.session.events(first, heard)
         here.world.kill(NodeId(run.record.told.bound.worker))
-        await here.office.desk.result(first)
+        await here.office.session.result(first)
         done = (await client.get(f"/v1/jobs/{first}")).json()
         assert done.get("status") == "completed" and done["earlier_ids"] == [first]
         assert [one["job_id"] for one in (await client.get("/v1/jobs")).json()["data"]] == [done["job_id"]]
@@ -153,7 +153,8 @@ async def test_what_is_asked_again_is_kept_for_a_while(tmp_path: Path, autojump_
         assert await misses(0) == await misses(20) == [1, 2, 1, 0]
         assert await misses(20) == [2, 2, 1, 0]
         assert await misses(21) == [2, 3, 1, 0]
-        assert await misses(3_600) == [3, 4, 2, 0]
+        autojump_clock.jump(3_600)  # without an hour of the nodes' gossip
+        assert await misses(20) == [3, 4, 2, 0]
         here.office.keys.remove("owner")
         assert (await client.get(job)).status_code == 401
 

@@ -13,7 +13,7 @@ import trio
 from trio.testing import MockClock
 
 from conversation_world import EMBEDDER, MODEL, ORDER
-from cyxnode.gateway.limits import LINE_IDLE_S
+from cyxnode.gateway.limits import CONNECTION_IDLE_S
 from cyxnode.protocol.envelope.envelope import open_as
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.evidence.receipt import load_receipt, sign_receipt, verify_receipt
@@ -45,7 +45,7 @@ async def test_it_says_what_came_and_what_the_chain_then_pays(tmp_path: Path, au
         result = receipt["result"]
         assert (result["answer"], result["model"], result["sha256"]) == (2, ORDER.model.hex(), sha256(text).hexdigest())
         assert format_cyx(result["cost_micro_cyx"]) == reply.headers["x-cyxnode-cost"]
-        await trio.sleep(LINE_IDLE_S + 60)
+        await trio.sleep(CONNECTION_IDLE_S + 60)
         assert await receipts(client, reply) == [receipt]
         assert sum([await here.world.gain(node) for node in here.world.nodes.values()]) == receipt["paid"]["worker"]
         kept = b"".join(value for _, value in here.world.service.party.journal.items(b""))
@@ -81,7 +81,7 @@ async def test_a_gateway_cannot_make_one_up(tmp_path: Path, autojump_clock: Mock
     for part, name, value, named in (
         ("result", "sha256", 64 * "0", "result"),
         ("result", "cost_micro_cyx", 10**9, "result"),
-        ("evidence", "answered", other["evidence"]["answered"], "evidence.answered"),
+        ("evidence", "answered", other["evidence"]["answered"], "evidence.acceptance"),
         ("evidence", "answered", own.hex(), "evidence.answered"),
         ("evidence", "order", encode_order(ORDER).hex(), "evidence.order"),
     ):

@@ -9,14 +9,15 @@ from pathlib import Path
 import pytest
 
 from cyxnode.ledger.client.compute_budget import going_price
-from cyxnode.ledger.client.contract_start import contracts_started
+from cyxnode.ledger.client.contract_calls import calls_in
 from cyxnode.ledger.client.json_rpc import JsonRpc
 from cyxnode.ledger.client.past_transaction import listed, read_transaction
+from cyxnode.ledger.client.replay import started_by
 from cyxnode.ledger.client.rpc import Blockhash, RpcBehind, TransactionFault, TransactionStatus
 from cyxnode.ledger.client.token import read_mint, read_token_account
-from cyxnode.ledger.client.transport import Reply
-from cyxnode.ledger.contracts.layout import CONTRACT_BYTES, CONTRACT_TAG, POOL_AT, decode_contract
-from cyxnode.protocol.contract.accounts import State
+from cyxnode.ledger.client.transport import HttpResponse
+from cyxnode.ledger.contracts.former import FormerState, decode_former
+from cyxnode.ledger.contracts.layout import CONTRACT_BYTES, CONTRACT_TAG, POOL_AT
 from cyxnode.protocol.errors import RpcRefused
 from cyxnode.protocol.units import base58, parse_id
 
@@ -40,7 +41,7 @@ class Replay:
         record = recorded("getGenesisHash")[0] if call["method"] == "getGenesisHash" else self.record
         assert call["method"] == record["call"]["method"]
         self.asked.append(call["params"])
-        return Reply(200, json.dumps(record["answer"]).encode())
+        return HttpResponse(200, json.dumps(record["answer"]).encode())
 
 
 def replaying(method, index=0):
@@ -92,8 +93,8 @@ async def test_program_accounts():
         PROGRAM, tag=CONTRACT_TAG, size=CONTRACT_BYTES, holding=(POOL_AT, pool)
     )
     assert transport.asked[-1][1]["filters"] == params[1]["filters"]
-    contract = decode_contract(account.data)
-    assert (contract.state, contract.terms.pool, contract.terms.units) == (State.WORKING, pool, 528)
+    contract = decode_former(account.data)
+    assert (contract.state, contract.terms.pool, contract.terms.units) == (FormerState.WORKING, pool, 528)
     assert await replaying("getProgramAccounts", 1)[0].get_program_accounts(PROGRAM, tag=1, size=1) == []
 
 
@@ -140,7 +141,7 @@ async def test_transactions():
         (177, 5_000, None),
         (87, 5_000, None),
     ]
-    assert [one.terms.units for one in contracts_started(past[1], PROGRAM).values()] == [528]
+    assert [started_by(one).terms.units for one in calls_in(past[1], PROGRAM)] == [528]
     assert sorted(one.after - one.before for one in past[2].tokens.values()) == [-5_400_110, 5_400_110]
     assert [(one.before, one.after) for one in past[3].tokens.values()] == [(0, 500_000_000)]
 

@@ -13,7 +13,7 @@ from cyxnode.ledger.client.json_rpc import JsonRpc
 from cyxnode.ledger.client.ledger import LedgerClient
 from cyxnode.ledger.client.policy import SendPolicy
 from cyxnode.ledger.client.same_chain import on_one_chain
-from cyxnode.ledger.client.transport import Reply
+from cyxnode.ledger.client.transport import HttpResponse
 from cyxnode.ledger.contracts.layout import LOCAL_PROGRAM_ID, contract_address
 from cyxnode.ledger.endpoint.behavior import parse_behavior
 from cyxnode.ledger.endpoint.endpoint import PublicEndpoint
@@ -25,10 +25,10 @@ from cyxnode.ledger.wallet.faucet import transfer_lamports
 from cyxnode.ledger.wallet.history import read_history
 from cyxnode.ledger.wallet.movements import ContractHistory
 from cyxnode.protocol.contract import instructions as ix
-from cyxnode.protocol.contract.accounts import State, Terms
-from cyxnode.protocol.contract.statements import NO_DIGEST, award_message, job_id, pool_id
+from cyxnode.protocol.contract.statements import job_id, pool_id
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import ChainBegunAnew, ChainUnreachable, NotFinalYet, TransactionUnknown, first_error
+from ledger_town import start
 from ledger_world import CYX, SOL, START_S, founded, lamports_of, open_ledger, wallet
 
 POOL = pool_id("float32")
@@ -58,9 +58,7 @@ class Network:
         return ledger
 
     async def start(self, worker):
-        terms = Terms(1, POOL, b"s" * 32, 50 * CYX, 50_000, 10, 8_000, 10_000, self.cluster.slot + 400)
-        message = award_message((await worker.config()).genesis, LOCAL_PROGRAM_ID, BUYER.node_id, WORKER.node_id, terms)
-        return await worker.submit(ix.Start(BUYER.node_id, terms, BUYER.sign(message)))
+        return await worker.submit(start(self.cluster.genesis_hash, last_slot=self.cluster.slot + 400))
 
     def change(self, **behavior):
         self.endpoint.behavior = replace(self.endpoint.behavior, **behavior)
@@ -81,11 +79,6 @@ async def network(nursery):
         return made
 
     return make
-
-
-async def give_up(worker):
-    await worker.submit(ix.Claim(JOB, 0, False, NO_DIGEST))
-    await worker.submit(ix.Finish(JOB))
 
 
 # monotonic reads ------------------------------------------------------------------------------------------------------
@@ -140,16 +133,6 @@ async def deliver_after(net, body, seconds):
     await net.post(body)
 
 
-async def test_a_finished_contract_leaves_the_journal(network, autojump_clock):
-    net, journal = await network("commitment"), MemoryJournal()
-    worker = await net.ledger(WORKER, journal)
-    await net.start(worker)
-    assert sum(b"/open/" in key for key, value in journal.items(b"chain/") if value) == 1
-    await give_up(worker)
-    assert await worker.contract(JOB) is None
-    assert sum(b"/open/" in key for key, value in journal.items(b"chain/") if value) == 0
-
-
 async def test_a_chain_that_was_reset_is_recognised_although_its_slots_are_lower(network, autojump_clock):
     net, journal = await network("commitment"), MemoryJournal()
     worker = await net.ledger(WORKER, journal)
@@ -183,7 +166,7 @@ async def test_one_answer_from_another_chain_does_not_block_reads(network, autoj
 @pytest.mark.parametrize("samples", [True, False])
 async def test_slot_time_is_measured(actual_ms, measured_ms, samples, network, autojump_clock):
     net = await network(f"commitment,slot-ms={actual_ms}")
-    refusal = Reply(200, b'{"error": {"code": -32601}}')
+    refusal = HttpResponse(200, b'{"error": {"code": -32601}}')
     net.tamper = lambda body: refusal if not samples and b"PerformanceSamples" in body else None
     ledger = await net.ledger(BUYER)
     assert ledger.slot_ms == (measured_ms if samples else 200), "short until it is known"
@@ -249,33 +232,27 @@ async def test_version_1_transactions_of_strangers_break_neither_history_nor_an_
     net = await network("commitment,latency,lag")
     worker, buyer = await net.ledger(WORKER), await net.ledger(BUYER)
     await net.start(worker)
-    seen = await worker.contract(JOB)
     gift = send_version_1(net.cluster, [BUYER.node_id, bytes(contract_address(PROGRAM, JOB))], 7)
-    await give_up(worker)
+    await worker.submit(ix.Close(JOB))
     await trio.sleep(3)
-    assert (await buyer.ended(seen)).state is State.GIVEN_UP
-    assert (await buyer.started(JOB)).terms == seen.terms
     history = ContractHistory(net.rpc(), LOCAL_PROGRAM_ID)
     entries = await read_history(history, BUYER.node_id, await buyer.config(), limit=9)
     assert [one.lamports for one in entries if one.signature == gift] == [7]
+    assert entries[0].moved[0].locked == -50 * CYX
     net.change(no_history=True)
-    assert (await buyer.ended(seen), await buyer.started(JOB)) == (None, None)
+    assert await buyer.former_contract(JOB) is None
 
 
-@pytest.mark.parametrize("refusal", [None, Reply(403, b""), Reply(200, b'{"error": {"code": -32601}}')])
+@pytest.mark.parametrize("refusal", [None, HttpResponse(403, b""), HttpResponse(200, b'{"error": {"code": -32601}}')])
 async def test_contracts_are_found_where_listing_is_refused(refusal, network, autojump_clock):
     net, journal = await network("commitment,no-program-accounts"), MemoryJournal()
     net.tamper = lambda body: refusal if b"getProgramAccounts" in body else None
     worker = await net.ledger(WORKER, journal)
     await net.start(worker)
-    await worker.submit(ix.Claim(JOB, 10, False, b"d" * 32))
+    await worker.submit(ix.Claim(JOB, 1, 4, b"d" * 32))
     assert [one.job for one in await (await net.ledger(WORKER, journal)).contracts(WORKER.node_id)] == [JOB]
     buyer = await net.ledger(BUYER)
     assert [one.job for one in await buyer.contracts(BUYER.node_id)] == [JOB], "although it never saw the start"
-    juror = await net.ledger(JUROR)
-    assert (await juror.contracts(JUROR.node_id), await juror.under_review(POOL)) == ((), ())
-    await juror.contract(JOB)
-    assert [one.job for one in await juror.under_review(POOL)] == [JOB]
 
 
 # finality -------------------------------------------------------------------------------------------------------------

@@ -12,7 +12,7 @@ from cyxnode.ledger.client.budget_store import BudgetStore, SharedBudgetStore
 from cyxnode.ledger.client.json_rpc import JsonRpc
 from cyxnode.ledger.client.policy import RateLimit, parse_rate_limit
 from cyxnode.ledger.client.rate_limit import RateLimiter
-from cyxnode.ledger.client.transport import Reply
+from cyxnode.ledger.client.transport import HttpResponse
 from cyxnode.ledger.endpoint.behavior import parse_behavior
 from cyxnode.ledger.endpoint.endpoint import PublicEndpoint
 from cyxnode.ledger.endpoint.in_memory import InMemoryTransport
@@ -20,7 +20,7 @@ from cyxnode.protocol.errors import ChainUnreachable, LocalError, RpcRefused
 from ledger_world import make_cluster
 
 ORIGIN = "https://rpc.example"
-GENESIS = Reply(200, b'{"result": "11111111111111111111111111111111"}')
+GENESIS = HttpResponse(200, b'{"result": "11111111111111111111111111111111"}')
 
 
 @pytest.fixture
@@ -136,7 +136,7 @@ async def test_a_read_is_answered_although_the_task_that_ran_its_batch_was_cance
     ],
 )
 async def test_retry_after_holds_back_every_client_of_the_budget(headers, waited_s, autojump_clock):
-    line, store = Scripted(Reply(429, b"", headers)), BudgetStore()
+    line, store = Scripted(HttpResponse(429, b"", headers)), BudgetStore()
     first, second = (JsonRpc(line, "rpc", None, RateLimiter("auto", store)) for _ in range(2))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(first.genesis_hash)
@@ -148,11 +148,11 @@ async def test_retry_after_holds_back_every_client_of_the_budget(headers, waited
 
 async def test_endless_429s_end_in_an_error_that_names_the_setting(autojump_clock):
     with pytest.raises(ChainUnreachable, match="--rpc-rate-limit"):
-        await JsonRpc(Scripted(*[Reply(200, b'{"error": {"code": 429}}')] * 9), "rpc").genesis_hash()
+        await JsonRpc(Scripted(*[HttpResponse(200, b'{"error": {"code": 429}}')] * 9), "rpc").genesis_hash()
 
 
 async def test_a_method_with_a_limit_of_zero_is_refused_and_holds_nobody_back(autojump_clock):
-    line = Scripted(GENESIS, Reply(429, b"", {"retry-after": "10", "x-ratelimit-method-limit": "0"}))
+    line = Scripted(GENESIS, HttpResponse(429, b"", {"retry-after": "10", "x-ratelimit-method-limit": "0"}))
     rpc = JsonRpc(line, "rpc")
     with pytest.raises(RpcRefused, match="does not serve getProgramAccounts"):
         await rpc.get_program_accounts(bytes(32), tag=1, size=1)

@@ -18,7 +18,6 @@ from cyxnode.ledger.client.compute_budget import BUDGET_UNITS, COMPUTE_BUDGET_PR
 from cyxnode.ledger.client.policy import SendPolicy
 from cyxnode.ledger.client.rpc import TransactionFault, TransactionStatus
 from cyxnode.ledger.client.sender import send_and_confirm, sign, signature_of
-from cyxnode.ledger.cluster.cluster import LocalCluster
 from cyxnode.ledger.limits import (
     BLOCKHASHES_MAX,
     CHAIN_RETRY_MAX_S,
@@ -27,6 +26,7 @@ from cyxnode.ledger.limits import (
     RESEND_POLLS,
     SUBMIT_ATTEMPTS_MAX,
 )
+from cyxnode.ledger.local.chain import LocalChain
 from cyxnode.ledger.runtime.addresses import MEMO_PROGRAM
 from cyxnode.ledger.server.direct import DirectRpc
 from cyxnode.protocol.errors import ChainRejected, ChainUnreachable, LocalError, RpcRefused, TransactionUnknown
@@ -43,7 +43,7 @@ class BadLine(DirectRpc):
     It hides the first statuses, and says of the next `soft` ones that they are only processed.
     """
 
-    def __init__(self, cluster: LocalCluster) -> None:
+    def __init__(self, cluster: LocalChain) -> None:
         super().__init__(cluster)
         self.cluster = cluster
         self.before: list[Fault] = []
@@ -76,12 +76,12 @@ def lost() -> None:
     raise ChainUnreachable("lost")
 
 
-def gift(cluster: LocalCluster, lamports: int = SOL) -> list[Instruction]:
+def gift(cluster: LocalChain, lamports: int = SOL) -> list[Instruction]:
     params = TransferParams(from_pubkey=cluster.faucet.pubkey(), to_pubkey=ALICE, lamports=lamports)
     return [transfer(params)]
 
 
-def expire(cluster: LocalCluster) -> Fault:
+def expire(cluster: LocalChain) -> Fault:
     def run() -> None:
         for _ in range(BLOCKHASHES_MAX):
             cluster.advance(START_S)

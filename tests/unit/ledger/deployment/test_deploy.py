@@ -12,8 +12,6 @@ from trio.testing import MockClock
 
 from cyxnode.ledger.client.rpc import TransactionFault
 from cyxnode.ledger.client.sender import send_and_confirm
-from cyxnode.ledger.cluster.cluster import LocalCluster
-from cyxnode.ledger.cluster.faucet import airdrop
 from cyxnode.ledger.deployment.deploy import (
     buffer_key,
     deploy_program,
@@ -27,6 +25,8 @@ from cyxnode.ledger.deployment.deploy import (
 from cyxnode.ledger.deployment.founding import found, founding_cost, program_elf, read_config, require_mint
 from cyxnode.ledger.deployment.genesis import ensure_genesis
 from cyxnode.ledger.limits import DEPLOY_CHUNK_BYTES, DEPLOY_PARALLEL_MAX
+from cyxnode.ledger.local.chain import LocalChain
+from cyxnode.ledger.local.faucet import airdrop
 from cyxnode.ledger.local_chain import tick
 from cyxnode.ledger.runtime.addresses import LOCAL_MINT
 from cyxnode.ledger.server.direct import DirectRpc
@@ -49,7 +49,7 @@ class PowerCut(Exception):
 class Wire(DirectRpc):
     """Counts transactions, also those under way at once; ends the process before number `cut`."""
 
-    def __init__(self, cluster: LocalCluster) -> None:
+    def __init__(self, cluster: LocalChain) -> None:
         super().__init__(cluster)
         self.cluster, self.sent, self.cut = cluster, 0, -1
         self.under_way = self.most_under_way = 0

@@ -22,11 +22,11 @@ PROGRAM = Pubkey.from_bytes(LOCAL_PROGRAM_ID)
 
 
 async def test_a_chain_keeps_the_terms_that_it_began_with() -> None:
-    cluster = await founded(waits=Waits(verdict=10))
+    cluster = await founded(waits=Waits(judging=10))
     rpc = DirectRpc(cluster)
     ledger = LedgerClient(rpc, KeyPair(b"k" * 32), LOCAL_PROGRAM_ID)
     config = await ledger.config()
-    assert (config.waits, config.genesis) == (Waits(verdict=10), cluster.genesis_hash)
+    assert (config.waits, config.genesis) == (Waits(judging=10), cluster.genesis_hash)
     treasury = await ledger.purse(config.treasury)
     assert treasury is not None and (treasury.balance, treasury.lamports) == (0, 0)
     await ensure_genesis(cluster)  # as after a restart

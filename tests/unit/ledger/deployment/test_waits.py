@@ -6,17 +6,22 @@ from dataclasses import replace
 
 import pytest
 
-from cyxnode.ledger.cluster.faucet import airdrop
-from cyxnode.ledger.deployment.founding import program_elf
+from cyxnode.cli.chain.progress import UploadProgress
+from cyxnode.ledger.client.json_rpc import JsonRpc
+from cyxnode.ledger.client.transport import HttpResponse
+from cyxnode.ledger.deployment.founding import program_elf, read_config
 from cyxnode.ledger.deployment.network import DeploymentPlan, NetworkTerms, deploy_network
-from cyxnode.ledger.deployment.waits import describe_waits, parse_waits, waits_at
+from cyxnode.ledger.deployment.waits import describe_waits, measure_slot_ms, parse_waits, waits_at
+from cyxnode.ledger.local.faucet import airdrop
 from cyxnode.ledger.local_chain import tick
 from cyxnode.ledger.server.direct import DirectRpc
+from cyxnode.ledger.server.http import answer
+from cyxnode.ledger.server.methods import RpcMethods
 from cyxnode.protocol.contract.accounts import Waits
 from cyxnode.protocol.errors import LocalError
 from ledger_world import CYX, SOL, START_S, make_cluster, wallet
 
-DEFAULTS = "work-grace=10m verdict=12h objection=1d redraw=30m check-in=1d place-kept=3d"
+DEFAULTS = "notice=10m judging=30m check-in=1h place-kept=3d"
 
 
 def test_the_defaults_last_equally_long_at_any_slot_time():
@@ -26,24 +31,65 @@ def test_the_defaults_last_equally_long_at_any_slot_time():
 
 
 @pytest.mark.parametrize(
-    "entries", ["verdict", "verdict=108000", "verdikt=1h", "verdict=-1h", "verdict=1s", "verdict=2y", "verdict=20m",
-                "verdict=1h verdict=2h", "=1h"],
+    "entries", ["notice", "notice=1500", "notiz=1h", "notice=-1h", "notice=1s", "notice=2y", "verdict=soon",
+                "notice=1h notice=2h", "notice=1h work-grace=2h", "=1h"],
 )  # fmt: skip
 def test_what_is_no_wait_is_refused(entries):
     with pytest.raises(LocalError, match=r"wait: .*fix"):
         parse_waits(entries.split())
 
 
-async def test_a_deployment_converts_by_the_measured_slot_time_and_cannot_change_its_waits(nursery, autojump_clock):
+def test_the_names_of_earlier_releases_are_accepted():
+    warnings = []
+    chosen = parse_waits(["work-grace=5m", "redraw=1h", "verdict=12h", "objection=1d"], warnings.append)
+    assert chosen == {"notice": 300, "judging": 3_600}
+    assert [text.split()[1] for text in warnings] == ["verdict", "objection"]
+
+
+async def test_a_deployment_converts_by_the_measured_slot_time_and_cannot_change_its_terms(nursery, autojump_clock):
     cluster, payer = make_cluster(), wallet("payer")
     cluster.slot_ms = 200
     airdrop(cluster, bytes(payer.pubkey()), SOL)
     nursery.start_soon(tick, cluster, lambda: START_S)
-    terms = NetworkTerms(None, bytes(wallet("t").pubkey()), CYX, CYX, waits_s=parse_waits(["verdict=1.5h"]))
-    plan = DeploymentPlan(payer, wallet("program"), program_elf(), terms)
-    for _ in range(2):
-        waits = (await deploy_network(DirectRpc(cluster), plan, warn=print)).config.waits
-        assert (waits.verdict, waits.objection) == (27_000, 432_000)
-    with pytest.raises(LocalError, match=r"initialised with verdict=1\.5h"):
-        other = replace(plan, terms=replace(terms, waits_s=parse_waits(["verdict=3h"])))
-        await deploy_network(DirectRpc(cluster), other, warn=print)
+    treasury = bytes(wallet("t").pubkey())
+    terms = NetworkTerms(None, treasury, CYX, CYX, waits_s=parse_waits(["judging=1.5h"]), deposit_divisor=5)
+
+    async def deploy(**changes):
+        plan = DeploymentPlan(payer, wallet("program"), program_elf(), replace(terms, **changes))
+        await deploy_network(DirectRpc(cluster), plan, warn=print)
+        return await read_config(DirectRpc(cluster), wallet("program").pubkey())
+
+    for config in (await deploy(), await deploy(), await deploy(deposit_divisor=None)):
+        assert (config.waits.judging, config.waits.check_in, config.deposit_divisor) == (27_000, 18_000, 5)
+    with pytest.raises(LocalError, match=r"initialised with judging=1\.5h"):
+        await deploy(waits_s=parse_waits(["judging=3h"]))
+    with pytest.raises(LocalError, match="different terms"):
+        await deploy(deposit_divisor=3)
+
+
+class NewCluster:
+    """A server that has no performance samples yet."""
+
+    def __init__(self, cluster):
+        self.methods = RpcMethods(cluster)
+
+    async def post(self, body):
+        return HttpResponse(200, answer(self.call, body))
+
+    def call(self, method, params):
+        return [] if method == "getRecentPerformanceSamples" else self.methods.call(method, params)
+
+
+async def test_the_slots_of_a_new_cluster_are_timed_or_said_to_be_assumed(nursery, autojump_clock):
+    cluster, warnings = make_cluster(), []
+    await measure_slot_ms(JsonRpc(NewCluster(cluster), "stalled"), warnings.append)
+    assert len(warnings) == 1 and "assumed" in warnings.pop()
+    nursery.start_soon(tick, cluster, lambda: START_S)
+    assert (await measure_slot_ms(JsonRpc(NewCluster(cluster), "new"), warnings.append), warnings) == (400, [])
+
+
+def test_an_upload_without_a_terminal_prints_a_few_lines(capsys):
+    progress = UploadProgress()
+    for done in range(47):
+        progress(done, 46)
+    assert [line.split()[3] for line in capsys.readouterr().err.splitlines()] == ["0", "12", "23", "35", "46"]

@@ -11,13 +11,13 @@ import trio
 from solders.system_program import TransferParams, transfer
 
 from cyxnode.ledger.client.sender import sign
-from cyxnode.ledger.cluster.faucet import airdrop, fund_purse
 from cyxnode.ledger.contracts.layout import LOCAL_PROGRAM_ID
 from cyxnode.ledger.endpoint.behavior import EndpointBehavior, parse_behavior
 from cyxnode.ledger.endpoint.endpoint import PublicEndpoint
 from cyxnode.ledger.endpoint.snapshots import ARCHIVED_SLOTS_MAX
 from cyxnode.ledger.endpoint.subscriptions import LeveledSubscriptions
 from cyxnode.ledger.endpoint.version_1 import send_version_1
+from cyxnode.ledger.local.faucet import airdrop, fund_purse
 from cyxnode.ledger.local_chain import tick
 from cyxnode.ledger.runtime.addresses import CLOCK_SYSVAR, SLOT_HASHES_SYSVAR
 from cyxnode.ledger.runtime.clock import read_clock

@@ -15,7 +15,7 @@ from solders.pubkey import Pubkey
 from solders.transaction import Transaction
 
 from cyxnode.client.network.funding import top_up
-from cyxnode.http_server import open_listeners, url_of
+from cyxnode.common.http_server import open_listeners, url_of
 from cyxnode.ledger.client.http import HttpTransport
 from cyxnode.ledger.client.json_rpc import JsonRpc
 from cyxnode.ledger.client.ledger import LedgerClient

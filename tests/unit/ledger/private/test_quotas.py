@@ -1,5 +1,6 @@
 """The faucet's limits."""
 
+import msgspec
 import pytest
 
 from cyxnode.ledger.journal import MemoryJournal
@@ -9,6 +10,7 @@ from cyxnode.protocol.errors import Refusal
 from ledger_world import CYX, SOL
 
 DAY_S = 86_400
+FORMER = MemberLimits(faucet_per_key=500 * CYX, faucet_per_address=1_000 * CYX, faucet_per_day=5_000 * CYX)
 
 
 def key(number):
@@ -20,7 +22,7 @@ def test_each_limit_holds_after_a_restart(currency, full):
     journal = MemoryJournal()
 
     def take(amount, number, address, now_s=0):
-        FaucetQuota(journal, MemberLimits()).take(currency, amount, key(number), address, now_s)
+        FaucetQuota(journal, FORMER).take(currency, amount, key(number), address, now_s)
 
     take(full, 0, "10.0.0.1")
     with pytest.raises(Refusal, match="per key, of which 0 are left"):
@@ -36,12 +38,34 @@ def test_each_limit_holds_after_a_restart(currency, full):
 
 
 def test_tiny_grants_do_not_buy_unlimited_accounts():
-    quota = FaucetQuota(MemoryJournal(), MemberLimits())
+    quota = FaucetQuota(MemoryJournal(), FORMER)
     for number in range(20):
         quota.take("CYX", 1, key(number), "10.0.0.1", 0)
     with pytest.raises(Refusal, match="per IP address"):
         quota.take("CYX", 1, key(20), "10.0.0.1", 0)
     quota.take("CYX", 500 * CYX - 1, key(0), "10.0.0.2", 0)  # nor do they use up the receiver's share
+
+
+@pytest.mark.parametrize(("currency", "daily", "grants"), [("CYX", 1_000_000 * CYX, 200), ("SOL", 20 * SOL, 100)])
+def test_by_default_it_refills_every_day_and_one_address_cannot_drain_it(currency, daily, grants):
+    journal = MemoryJournal()
+    for day in range(2):
+        FaucetQuota(journal, MemberLimits()).take(currency, daily, key(0), "10.0.0.1", day * DAY_S)
+        quota = FaucetQuota(journal, MemberLimits())
+        with pytest.raises(Refusal, match="per IP address and day"):
+            quota.take(currency, 1, key(1), "10.0.0.1", day * DAY_S)
+    for number in range(grants):
+        quota.take(currency, 1, key(number), "10.0.0.2", 0)
+    with pytest.raises(Refusal, match="per IP address and day"):
+        quota.take(currency, 1, key(200), "10.0.0.2", 0)
+
+
+def test_the_stored_defaults_of_a_release_refill_and_chosen_limits_stay():
+    stored = {"faucet": True, "jurors_per_address": 5, "faucet_per_key": 500 * CYX}
+    stored |= {"faucet_per_address": 1_000 * CYX, "faucet_per_day": 5_000 * CYX}
+    assert msgspec.convert(stored, MemberLimits).migrate() == MemberLimits(jurors_per_address=5, migrated=True)
+    for chosen in ({"faucet_per_day": 6_000 * CYX}, {"migrated": True}):
+        assert msgspec.convert(stored | chosen, MemberLimits).migrate().faucet_per_key == 500 * CYX
 
 
 def test_a_faucet_that_is_off_gives_nothing():

@@ -10,9 +10,9 @@ from solders.pubkey import Pubkey
 
 from cyxnode.ledger.client.ledger import LedgerClient
 from cyxnode.ledger.client.token import TOKEN_ACCOUNT_BYTES
-from cyxnode.ledger.cluster.cluster import LocalCluster
 from cyxnode.ledger.contracts.layout import LOCAL_PROGRAM_ID, config_address, vault_address
 from cyxnode.ledger.deployment.genesis import ensure_genesis
+from cyxnode.ledger.local.chain import LocalChain
 from cyxnode.ledger.runtime.addresses import LOCAL_MINT, SYSTEM_PROGRAM, associated_token_address
 from cyxnode.ledger.server.direct import DirectRpc
 from cyxnode.ledger.wallet.faucet import request_airdrop, request_tokens
@@ -35,7 +35,7 @@ def tokens_of(owner: bytes) -> bytes:
 class Bank:
     """Alice with 10 CYX and 1 SOL on a founded chain."""
 
-    cluster: LocalCluster
+    cluster: LocalChain
     rpc: DirectRpc
 
     async def plan(self, to: bytes, amount: int, *, sol: bool = False) -> Payment:

@@ -12,16 +12,17 @@ from hypothesis import strategies as st
 from solders.pubkey import Pubkey
 
 from cyxnode.ledger.client.past_transaction import PastInstruction, PastTransaction, decode_transaction
-from cyxnode.ledger.contracts.instructions import FINISH, Encoder
+from cyxnode.ledger.contracts.instructions import CONVERT, InstructionEncoder
 from cyxnode.ledger.contracts.layout import contract_address, purse_address
 from cyxnode.ledger.server.methods import RpcMethods
 from cyxnode.ledger.wallet.history import merged
 from cyxnode.ledger.wallet.words import View, failure, words
 from cyxnode.protocol.contract import instructions as ix
-from cyxnode.protocol.contract.accounts import Config, Contract, State, Terms, Waits
-from cyxnode.protocol.contract.statements import NO_DIGEST, Kind, job_id
+from cyxnode.protocol.contract.accounts import NO_DIGEST, Config, Contract, Waits
+from cyxnode.protocol.contract.statements import job_id
 from cyxnode.protocol.errors import RemoteError
 from cyxnode.protocol.units import Lamports, MicroCyx, NodeId, base58
+from ledger_town import TERMS
 from ledger_world import CYX, SOL, make_cluster, payment, wallet
 
 ALICE = wallet("alice").pubkey()
@@ -29,15 +30,7 @@ PROGRAM, MINT = bytes([1] * 32), bytes([2] * 32)
 KEY = Pubkey.from_bytes(PROGRAM)
 BUYER, WORKER = NodeId(bytes(ALICE)), NodeId(bytes(wallet("bob").pubkey()))
 JOB = job_id(BUYER, 1)
-TERMS = Terms(
-    number=1, pool=bytes([4] * 32), spec_hash=bytes(32), price=MicroCyx(50 * CYX), fee=MicroCyx(1), units=10,
-    memory_mb=1, slots=9_000, last_slot=150,
-)  # fmt: skip
-CONTRACT = Contract(
-    job=JOB, requester=BUYER, worker=WORKER, terms=TERMS, state=State.CLAIMED, since=0, units=10, fault=False,
-    digest=NO_DIGEST, draw=1, noted_slot=0, roll_length=0, seed=NO_DIGEST, step=0, bond=MicroCyx(0), jury=(), right=(),
-    decided=(),
-)  # fmt: skip
+CONTRACT = Contract(job=JOB, requester=BUYER, worker=WORKER, terms=TERMS, started_slot=0)
 CONFIG = Config(
     mint=MINT, treasury=NodeId(bytes([3] * 32)), genesis=bytes([5] * 32), place_stake=MicroCyx(1), waits=Waits()
 )
@@ -123,7 +116,7 @@ def test_another_transaction_is_not_taken_for_the_one_asked_for() -> None:
 def test_words_are_found_for_whatever_instruction(data: bytes, accounts: int, program: bytes, fails: bool) -> None:
     """A failed transaction may carry any bytes at all."""
     if data:
-        data = bytes([data[0] % (FINISH + 3)]) + data[1:]
+        data = bytes([data[0] % (CONVERT + 3)]) + data[1:]
     one = PastInstruction(program, tuple(random.Random(accounts).randbytes(32) for _ in range(accounts)), data)
     error = {"InstructionError": [0, {"Custom": 163}]} if fails else None
     past = PastTransaction("s", 1, None, error, 0, WORKER, (one,), {}, {})
@@ -133,7 +126,7 @@ def test_words_are_found_for_whatever_instruction(data: bytes, accounts: int, pr
 
 def told(wish: ix.Instruction, signer: NodeId = BUYER, view: View = VIEW) -> str:
     """The words for a wish as its client encodes it; what its client puts before it says nothing."""
-    made = Encoder(KEY, signer, CONFIG, {JOB: CONTRACT}).encode([wish])
+    made = InstructionEncoder(KEY, signer, CONFIG, {JOB: CONTRACT}).encode([wish])
     past = tuple(PastInstruction(bytes(i.program_id), tuple(bytes(a.pubkey) for a in i.accounts), i.data) for i in made)
     (line,) = words(view, PastTransaction("s", 1, None, None, 0, signer, past, {}, {}))
     return line
@@ -150,16 +143,15 @@ SIGNED = ((WORKER, bytes(64)),)
         (ix.Withdraw(MicroCyx(CYX), Lamports(5)), "withdrew 1.000000 CYX from the escrow balance"),
         (ix.Stake(2 * CYX), "staked 2.000000 CYX"),
         (ix.Stake(-2 * CYX), "unstaked 2.000000 CYX"),
-        (ix.CheckIn(bytes(32), 7), "checked in as a juror for a day"),
+        (ix.CheckIn(bytes(32), 7), "checked in as a juror"),
         (ix.CheckIn(bytes(32), 0), "left the juror registry"),
-        (ix.Claim(JOB, 3, False, NO_DIGEST), f"claimed 3 units of {NAME}"),
-        (ix.Claim(JOB, 0, False, NO_DIGEST), f"gave up {NAME}"),
+        (ix.Claim(JOB, 2, 3, NO_DIGEST), f"claimed 3 units of {NAME} (claim 2)"),
         (ix.Seat(JOB), f"selected the jurors of {NAME}"),
-        (ix.Redraw(JOB), f"selected the jurors of {NAME}"),
-        (ix.Judge(JOB, Kind.FALSE, SIGNED), f"jurors found {NAME} FALSE"),
-        (ix.Accept(JOB, 10, bytes(64)), f"the buyer accepted {NAME}"),
-        (ix.Object(JOB, 3), f"objected to {NAME}"),
-        (ix.Finish(JOB), f"finished {NAME}: all amounts owed were paid"),
+        (ix.Judge(JOB, SIGNED), f"jurors approved a claim of {NAME}"),
+        (ix.Accept(JOB, 10, bytes(64)), f"the buyer accepted the first 10 units of {NAME}"),
+        (ix.Notice(JOB), f"gave notice on {NAME}"),
+        (ix.Close(JOB), f"closed {NAME}"),
+        (ix.Release(JOB), f"deleted the account of {NAME}, whose rent returned to the escrow account"),
     ],
 )
 def test_each_wish_has_its_words(wish: ix.Instruction, text: str) -> None:

@@ -22,7 +22,7 @@ with warnings.catch_warnings():
     from libp2p.kad_dht.pb.kademlia_pb2 import Message
 
     from cyxnode.p2p.discovery import questions as requests
-    from cyxnode.p2p.discovery.gate import Passed, Refused
+    from cyxnode.p2p.discovery.gate import DiscoveryRefusal, Passed
     from cyxnode.p2p.discovery.questions import judge, read_answer
 
 from cyxnode.p2p.peer_id import peer_id_bytes
@@ -70,7 +70,7 @@ def test_honest_requests_pass(kind: str, frame: bytes) -> None:
     }.items(),
 )
 def test_what_no_honest_peer_asks_is_malformed(cause: str, frame: bytes) -> None:
-    assert judge(ME, frame) == Refused(cause.partition(" ")[0])
+    assert judge(ME, frame) == DiscoveryRefusal(cause.partition(" ")[0])
 
 
 def test_only_what_counts_is_handed_on() -> None:
@@ -92,14 +92,14 @@ def test_only_what_counts_is_handed_on() -> None:
 @given(st.binary(max_size=400))
 def test_no_bytes_raise(frame: bytes) -> None:
     judged = judge(ME, frame)
-    assert isinstance(judged, Passed | Refused)
+    assert isinstance(judged, Passed | DiscoveryRefusal)
 
 
 @given(st.sampled_from(sorted(HONEST)), st.integers(0, 300), st.binary(min_size=1, max_size=4))
 def test_no_change_of_honest_bytes_raises(kind: str, place: int, patch: bytes) -> None:
     frame = HONEST[kind]
     place %= len(frame)
-    assert isinstance(judge(ME, frame[:place] + patch + frame[place + len(patch) :]), Passed | Refused)
+    assert isinstance(judge(ME, frame[:place] + patch + frame[place + len(patch) :]), Passed | DiscoveryRefusal)
 
 
 def test_answers_are_cut_to_what_counts() -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from cyxnode.p2p.door.buckets import Buckets
+from cyxnode.p2p.admission.buckets import Buckets
 from cyxnode.p2p.gossip import rates as gossip_rates
 from cyxnode.p2p.gossip.rates import GossipRates
 from cyxnode.p2p.limits.transport import GOSSIP_GROSS, GOSSIP_PER_AUTHOR, GOSSIP_PER_FORWARDER, GOSSIP_RECORD_BYTES

@@ -6,7 +6,7 @@ import warnings
 
 with warnings.catch_warnings():
     warnings.simplefilter("ignore")
-    from cyxnode.p2p.cures import quiet as libp2p_quiet  # noqa: F401
+    from cyxnode.p2p.patches import quiet as libp2p_quiet  # noqa: F401
 
 # isort: split
 

@@ -55,6 +55,12 @@ def test_a_neighbour_behind_the_same_router_does_not_speak_for_the_world() -> No
     assert known.seen_as() == (OUTSIDE,)
 
 
+def test_calls_by_ipv6_do_not_outvote_those_by_ipv4() -> None:
+    by_ipv6 = [answer(peer, True, host="2a00::9") for peer in (1, 2, 3)]
+    assert after(by_ipv6).verdict is ReachVerdict.REACHABLE
+    assert after([*by_ipv6, answer(4, False), answer(5, False)]).verdict is ReachVerdict.UNREACHABLE
+
+
 def test_a_verdict_is_turned_round_only_when_it_was_contradicted_twice() -> None:
     yes, no = [answer(1, True), answer(2, True)], [answer(1, False), answer(2, False)]
     known = after(yes, no)

@@ -11,7 +11,7 @@ import structlog.testing
 
 from cyxnode.executor.data.mapped import bytes_of
 from cyxnode.p2p.limits.transport import DISK_SPARE_BYTES
-from cyxnode.p2p.store.shelves import Folder, Memory, Shelf
+from cyxnode.p2p.store.backends import BlobStorage, FolderStorage, MemoryStorage
 from cyxnode.p2p.store.store import BlobStore, file_store
 from cyxnode.protocol.envelope.cid import CHUNK_BYTES, cid_of, leaf_of
 from cyxnode.protocol.errors import LocalError, RemoteError
@@ -39,7 +39,7 @@ class SetClock:
 class Home:
     """A shelf that outlives the stores on it, as a disk outlives processes."""
 
-    shelf: Callable[[], Shelf]
+    shelf: Callable[[], BlobStorage]
     clock: SetClock
 
     def store(self, quota_bytes: int = QUOTA) -> BlobStore:
@@ -48,8 +48,8 @@ class Home:
 
 @pytest.fixture(params=["files", "memory"])
 def home(request: pytest.FixtureRequest, tmp_path: Path) -> Home:
-    memory = Memory()
-    return Home((lambda: Folder(tmp_path)) if request.param == "files" else lambda: memory, SetClock())
+    memory = MemoryStorage()
+    return Home((lambda: FolderStorage(tmp_path)) if request.param == "files" else lambda: memory, SetClock())
 
 
 async def test_ranges_are_read_across_chunks(home: Home) -> None:

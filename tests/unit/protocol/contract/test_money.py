@@ -1,57 +1,71 @@
-"""The least fee covers what a juror spends, however large the states and however long the steps."""
+"""The shares of a claim, its deposit, and what a notice allows."""
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
 
-from cyxnode.protocol.contract.money import fee_least, judging_most_s
-from cyxnode.protocol.contract.statements import pool_id
-from cyxnode.protocol.limits.trade import REFERENCE_MFLOP_PER_S, REFERENCE_MICRO_PER_S, STEPS_CHECKED, UNITS_COMPUTED
+from cyxnode.protocol.contract import money
+from cyxnode.protocol.contract.accounts import Config, OpenClaim, Waits
+from fuzz.sample_receipt import awarded
 
-HOUR = 3_600
-
-
-def test_a_juror_is_paid_for_what_it_fetches() -> None:
-    assert (fee_least(0, 0, 0, 1), fee_least(10, 0, 0, 1), fee_least(10, 5, 0, 1)) == (50_000, 310_000, 320_000)
-
-
-@pytest.mark.parametrize("unit_s", [0.001, 1, HOUR])
-def test_looking_costs_less_than_it_pays_however_long_a_step_is(unit_s: float) -> None:
-    """By the size of the states alone, four steps of an hour were to be judged for 0.05 CYX."""
-    units = 1_000
-    fee = fee_least(0, 0, round(units * unit_s * REFERENCE_MFLOP_PER_S), units)
-    assert fee > STEPS_CHECKED * unit_s * REFERENCE_MICRO_PER_S
-    assert judging_most_s(fee) > 10 * UNITS_COMPUTED * unit_s, "slower machines get through, too"
-
-
-def test_nobody_computes_more_units_than_there_are_and_answers_are_only_read() -> None:
-    work = 1_000 * REFERENCE_MFLOP_PER_S
-    assert fee_least(0, 0, work, 2) == 50_000 + 1_000 * REFERENCE_MICRO_PER_S
-    assert fee_least(0, 0, work, 2, "infer") == 50_000 + -(-1_000 * REFERENCE_MICRO_PER_S // 15)
-
-
-def test_a_large_state_is_paid_as_slices_and_hub_weights_at_an_eighth() -> None:
-    assert fee_least(134, 0, 0, 1) == 50_000 + 3 * 134 * 2_000
-    assert fee_least(134, 0, 0, 1, "predict") == 50_000 + 134 * 2_000
-    assert fee_least(0, 16_010, 0, 1, hub_mb=16_000) == 50_000 + (10 + 2_000) * 2_000
-    assert fee_least(0, 8, 0, 1, hub_mb=10**6) == 50_000 + 2_000, "no more comes from a hub than is fetched"
+TERMS = replace(awarded().contract.terms, price=1_000, fee=10, units=7, instalment=2, judging_slots=5_000)
+CONTRACT = replace(awarded().contract, terms=TERMS)
+CLAIM = OpenClaim(number=1, units=2, digest=bytes(32), slot=900, roll_length=0)
+CONFIG = Config(mint=bytes(32), treasury=b"treasury", genesis=bytes(32), place_stake=1, waits=Waits())
 
 
 @pytest.mark.parametrize(
-    ("pool", "price", "for_steps"),
+    ("fee", "worker", "treasury"), [(0, 900, 100), (10, 900, 70), (30, 900, 10), (100, 690, 10), (400, -210, 10)]
+)
+def test_the_worker_pays_the_fees_that_nine_percent_do_not_cover(fee, worker, treasury):
+    paid = money.payments(1_000, fee, b"worker", [b"a", b"b", b"c"], b"treasury")
+    assert dict(paid) == {b"worker": worker, b"a": fee, b"b": fee, b"c": fee, b"treasury": treasury}
+
+
+@settings(max_examples=50, deadline=None, derandomize=True)
+@given(st.integers(0, 10**12), st.lists(st.integers(1, 999), min_size=1, max_size=9))
+def test_claims_cost_the_whole_price_however_the_units_are_split(price, claims):
+    terms = replace(TERMS, price=price, units=sum(claims), instalment=max(claims))
+    prices = [money.claim_price(terms, sum(claims[:index]), units) for index, units in enumerate(claims)]
+    assert sum(prices) == price
+    assert max(money.deposit(terms, one, CONFIG) for one in prices) <= money.largest_deposit(terms, CONFIG)
+
+
+def test_a_deposit_is_four_fees_and_a_third_of_the_price_where_jurors_judge():
+    assert money.deposit(TERMS, 300, CONFIG) == 140
+    assert money.deposit(replace(TERMS, min_jury=0), 300, CONFIG) == 0
+    assert money.largest_deposit(replace(TERMS, instalment=0), CONFIG) == 0
+
+
+@pytest.mark.parametrize(
+    ("changes", "allowed"),
     [
-        ("float32-large", 1_000, 8),  # eight of 1,000 steps, at the job's own price
-        ("bf16-large", 1_000, 40),
-        ("float32", 8_000, 64),
-        ("bf16", 8_000, 128),
-        ("float32", 1, 32),  # a GPU's price, and CPU jurors
-        ("float32", 10**6, 128),  # no price raises it beyond four times a CPU's
+        ({}, True),
+        ({"closed": True}, False),
+        ({"paid_units": 7}, False),
+        ({"terms": replace(TERMS, instalment=0)}, False),
+        ({"notice_slot": 800}, True),
+        ({"notice_slot": 800, "late_claims": 1}, False),
+        ({"notice_slot": 800, "late_claims": 1, "claim": CLAIM}, True),
+        ({"notice_slot": 800, "late_claims": 2, "claim": CLAIM}, False),
     ],
 )
-def test_a_fee_follows_the_price_of_the_job(pool: str, price: int, for_steps: int) -> None:
-    work_mflop = 10**9  # 4,000 CYX on a CPU core
-    assert fee_least(0, 0, work_mflop, 1_000, pool=pool_id(pool), price=price * 10**6) == 50_000 + for_steps * 10**6
+def test_a_notice_leaves_one_claim_that_may_be_replaced_once(changes, allowed):
+    assert money.may_claim(replace(CONTRACT, **changes)) is allowed
 
 
-def test_a_juror_computes_for_as_long_as_the_fee_pays_at_its_own_rate() -> None:
-    assert [judging_most_s(4 * 10**6, rate) for rate in (0, 20_000, 400_000)] == [2_600, 2_600, 700]
+@pytest.mark.parametrize(
+    ("changes", "slot"),
+    [
+        ({"claim": CLAIM}, None),
+        ({"notice_slot": 800, "paid_slot": 700}, 2_300),
+        ({"notice_slot": 800, "paid_slot": 1_000}, 2_500),
+        ({"notice_slot": 800, "claim": CLAIM}, 5_900),
+    ],
+)
+def test_a_buyer_closes_only_after_notice_and_judging_time(changes, slot):
+    assert money.closable_from(replace(CONTRACT, **changes), Waits()) == slot

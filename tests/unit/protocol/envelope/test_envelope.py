@@ -14,12 +14,11 @@ from cyxnode.protocol.envelope.envelope import (
     kind_of,
     open_any,
     open_as,
-    open_opinion,
     seal,
 )
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import RemoteError
-from cyxnode.protocol.messages.deal import AcceptAnswer, Cancel, ClaimFile, ClaimRequest, Opinion
+from cyxnode.protocol.messages.deal import AcceptAnswer, Cancel, ClaimFile, Looking
 from cyxnode.protocol.messages.fields import Message
 from sample_messages import GENESIS, INNER, JOB, KEY, MESSAGES, run
 
@@ -53,9 +52,9 @@ def test_another_network_refuses_it() -> None:
 
 
 def test_another_kind_with_the_same_fields_refuses_it() -> None:
-    twin = ClaimRequest(job=CANCEL.job)
+    twin = Looking(job=CANCEL.job)
     assert codec.encode(twin) == codec.encode(CANCEL)
-    refused(changed(kind="ClaimRequest"), "signature is wrong")
+    refused(changed(kind="Looking"), "signature is wrong")
 
 
 def test_another_sender_cannot_claim_it() -> None:
@@ -123,19 +122,3 @@ def test_what_does_not_travel_in_an_envelope_cannot_be_sealed() -> None:
     file = next(message for message in INNER if isinstance(message, ClaimFile))
     with pytest.raises(TypeError, match="ClaimFile cannot be sent"):
         seal(KEY, GENESIS, file)
-
-
-def test_only_opinions_of_protocol_2_are_opened_beside_todays() -> None:
-    opinion = next(one for one in MESSAGES if isinstance(one, Opinion))
-
-    def sealed(version: int, kind: str = "Opinion", genesis: bytes = GENESIS) -> bytes:
-        body = codec.encode(opinion)
-        signature = KEY.sign(envelope_message(genesis, kind, body, version))
-        return codec.encode(Envelope(version, kind, KEY.node_id, body, signature))
-
-    assert (
-        open_opinion(sealed(2), GENESIS).message == open_opinion(sealed(PROTOCOL_VERSION), GENESIS).message == opinion
-    )
-    for refused in sealed(1), sealed(PROTOCOL_VERSION + 1), sealed(2, "Bid"), sealed(2, genesis=bytes(32)):
-        with pytest.raises(RemoteError):
-            open_opinion(refused, GENESIS)

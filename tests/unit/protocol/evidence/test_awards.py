@@ -5,11 +5,11 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from cyxnode.protocol.contract.statements import FLOAT32, award_message, job_id, model_pool, pool_id
+from cyxnode.protocol.contract.statements import award_message, job_id, pool_id
 from cyxnode.protocol.envelope.envelope import open_as, seal
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import RemoteError
-from cyxnode.protocol.evidence.ranking import audit, terms_of
+from cyxnode.protocol.evidence.ranking import audit, counts, terms_of
 from cyxnode.protocol.messages.trade import Announce, Award, Bid
 
 GENESIS, PROGRAM = b"G" * 32, b"P" * 32
@@ -17,7 +17,8 @@ BUYER, *SELLERS = (KeyPair(bytes([number]) * 32) for number in range(1, 5))
 JOB = job_id(BUYER.node_id, 3)
 ANNOUNCE = Announce(
     number=3, repetition=0, sent_at_ms=0, kind="train", pool=pool_id("float32"), spec_hash=bytes(32), units=10,
-    work_mflop=1, data_mb=1, state_mb=1, judged_mb=1, memory_mb=1, region="", device="", price_limit=100, fee=5,
+    work_mflop=1, data_mb=1, state_mb=1, judged_mb=1, memory_mb=1, region="", device="", price_limit=100,
+    cost_limit=10**6, juror_memory_mb=1, min_jury=3, instalment_s=1_800, judging_slots=4_500,
     worth_micro_per_s=0, addresses=("x",),
 )  # fmt: skip
 BIDS = tuple(
@@ -49,15 +50,16 @@ def test_deadlines_last_equally_long_at_any_slot_time(slot_ms) -> None:
     announce = msgspec.structs.replace(ANNOUNCE, slot_ms=slot_ms if slot_ms < 400 else msgspec.UNSET)
     terms = terms_of(announce, open_as(BIDS[0], GENESIS, Bid).message, 0)
     usual = terms_of(ANNOUNCE, open_as(BIDS[0], GENESIS, Bid).message, 0)
-    assert terms.slots * slot_ms == 2 * 1_000 + 600_000
+    assert (terms.judging_slots - 4_500) * slot_ms == pytest.approx(2 * 200, abs=slot_ms - 1)
     assert terms.last_slot * slot_ms == pytest.approx(usual.last_slot * 400, abs=400)
     assert (b"slot_ms" in seal(BUYER, GENESIS, announce)) == (slot_ms < 400)
 
 
-def test_no_jury_of_the_workers_friends_can_carry_a_conversation() -> None:
+def test_a_bid_counts_only_if_its_price_with_the_fees_is_within_the_cost_limit() -> None:
     bid = open_as(BIDS[0], GENESIS, Bid).message
-    talk = msgspec.structs.replace(ANNOUNCE, kind="converse", pool=model_pool(bytes(32)))
-    assert terms_of(talk, bid, 500).pool == FLOAT32 != talk.pool
+    price = terms_of(ANNOUNCE, bid, 0).price
+    limited = (msgspec.structs.replace(ANNOUNCE, cost_limit=limit) for limit in (price, price - 1))
+    assert [counts(announce, bid) for announce in limited] == [True, False]
 
 
 def test_who_was_passed_over_is_seen_and_a_wrong_place_is_named() -> None:
@@ -74,7 +76,7 @@ def test_who_was_passed_over_is_seen_and_a_wrong_place_is_named() -> None:
         ({"worker": bytes(32)}, "has no bid in it"),
         ({"bids": BIDS[:1]}, "has no bid in it"),
         ({"announce": seal(SELLERS[0], GENESIS, ANNOUNCE)}, "a different job"),
-        ({"announce": seal(BUYER, GENESIS, msgspec.structs.replace(ANNOUNCE, fee=1))}, "signature"),
+        ({"announce": seal(BUYER, GENESIS, msgspec.structs.replace(ANNOUNCE, min_jury=1))}, "signature"),
         ({"bids": (*BIDS, b"junk")}, "Envelope"),
     ],
 )

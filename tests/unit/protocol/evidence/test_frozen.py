@@ -2,9 +2,8 @@
 
 import tarfile
 from collections import Counter
-from dataclasses import astuple, replace
+from dataclasses import replace
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 from hypothesis import given, settings
@@ -12,14 +11,14 @@ from hypothesis import strategies as st
 from msgspec import UNSET, structs
 
 from cyxnode.protocol.contract import money
-from cyxnode.protocol.contract.accounts import State
 from cyxnode.protocol.contract.pools import PROGRAM_POOLS
+from cyxnode.protocol.contract.statements import terms_bytes
 from cyxnode.protocol.envelope.envelope import PROTOCOL_VERSION, seal
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.evidence import ranking
 from cyxnode.protocol.evidence.receipt import NEWEST, load_receipt, open_receipt, verify_receipt
 from cyxnode.protocol.messages.trade import Announce, Bid
-from fuzz.sample_receipt import NETWORK, receipt
+from fuzz.sample_receipt import JURORS, NETWORK, WORKER, awarded, receipt
 from sample_messages import GENESIS, KEY, MESSAGES
 
 RULES = NEWEST.protocols[-1]
@@ -40,10 +39,22 @@ def test_the_newest_receipt_format_holds_evidence_of_every_protocol_version():
     assert [rules.version for rules in NEWEST.protocols] == list(range(1, PROTOCOL_VERSION + 1))
 
 
+OWN_RANGES = {
+    "saved_mb": st.just(UNSET) | NUMBERS,
+    "min_jury": st.integers(0, 7),
+    "instalment_s": st.integers(1, 1_800),
+    "judging_slots": st.integers(1, 6_480_000),
+}
+
+
 @settings(max_examples=200, deadline=None, derandomize=True)
-@given(varied(Announce, kind=KINDS, pool=POOLS, slot_ms=st.just(UNSET) | st.integers(50, 399)), varied(Bid))
+@given(
+    varied(Announce, kind=KINDS, pool=POOLS, slot_ms=st.just(UNSET) | st.integers(50, 399), **OWN_RANGES), varied(Bid)
+)
 def test_ranking_and_terms_equal_the_live_ones(announce, bid):
-    announce = structs.replace(announce, price_limit=announce.price_limit + bid.price // 2)
+    announce = structs.replace(
+        announce, price_limit=announce.price_limit + bid.price // 2, cost_limit=announce.cost_limit << 18
+    )
     frozen_announce = RULES.open_announce(seal(KEY, GENESIS, announce), GENESIS).message
     longest_ms = min(ranking.longest_ms(announce), 2**52)
     for one in (bid, structs.replace(bid, work_ms=longest_ms), structs.replace(bid, work_ms=longest_ms + 1)):
@@ -51,20 +62,24 @@ def test_ranking_and_terms_equal_the_live_ones(announce, bid):
         terms = ranking.terms_of(announce, one, 7)
         assert RULES.cost(*frozen) == ranking.cost(announce, one), MIRROR
         assert RULES.counts(*frozen) == ranking.counts(announce, one), MIRROR
-        assert astuple(RULES.terms(*frozen, terms.last_slot)) == astuple(terms), MIRROR
+        assert RULES.terms(*frozen, terms.last_slot).packed() == terms_bytes(terms), MIRROR
 
 
-@settings(max_examples=100, deadline=None, derandomize=True)
-@given(NUMBERS, NUMBERS, st.integers(0, 1_000), st.integers(0, 7), st.sampled_from(["CARRIED", "PAID", "FALSE"]))
-def test_payments_equal_the_live_ones(price, fee, units, jurors, status):
-    sample = open_receipt(receipt()).contract
-    right, terms = tuple(bytes([n]) * 32 for n in range(jurors)), replace(sample.terms, price=price, fee=fee)
-    frozen = replace(sample, terms=terms, units=units, right=right, status=status)
-    live = SimpleNamespace(
-        state=State[status], terms=terms, units=units, right=right, worker=sample.worker, seed=bytes([jurors])
-    )
-    assert NEWEST.payments(frozen, NETWORK.treasury) == Counter(money.payments(live, NETWORK.treasury)), MIRROR
-    assert price + NEWEST.fees_laid * fee == money.laid(terms), MIRROR
+@settings(max_examples=25, deadline=None, derandomize=True)
+@given(st.integers(1, 5_000_000), st.lists(st.tuples(st.integers(1, 250), st.integers(2, 3)), min_size=1, max_size=3))
+def test_payments_equal_the_live_ones(price, claims):
+    sample, live = awarded(instalments=4, price=price), Counter()
+    terms = sample.contract.terms
+    for units, jurors in claims:
+        owed = money.claim_price(terms, sample.contract.paid_units, units)
+        sample = sample.paid(jurors=JURORS[:jurors], units=units, charged=units)
+        live.update(money.payments(owed, terms.fee, WORKER.node_id, sample.contract.signers, NETWORK.treasury))
+    assert receipt(sample)["paid"] == {
+        "worker": live[WORKER.node_id],
+        "jurors": sum(live[key.node_id] for key in JURORS),
+        "treasury": live[NETWORK.treasury],
+        "returned": terms.price - live.total(),
+    }, MIRROR
 
 
 def test_the_receipts_of_release_156f1690_verify_and_report_float32():

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import struct
+
 import pytest
 from msgspec.structs import replace
 
@@ -10,9 +12,9 @@ from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.evidence.frozen.receipt3 import WorkReport, report_statement
 from cyxnode.protocol.evidence.frozen.receipt4 import _total_report
-from cyxnode.protocol.evidence.receipt import open_receipt, verify_receipt
+from cyxnode.protocol.evidence.receipt import verify_receipt
 from cyxnode.protocol.limits.deal import WORK_REPORT_MAX_BYTES
-from fuzz.sample_receipt import WORKER, receipt
+from fuzz.sample_receipt import WORKER, awarded, receipt
 from sample_messages import CLAIM_FILE, GENESIS, KEY
 
 REPORT = codec.encode(
@@ -21,23 +23,37 @@ REPORT = codec.encode(
 
 
 def claim(report=REPORT, key=WORKER, job=None):
-    statement = report_statement(GENESIS, job or open_receipt(receipt()).contract.job, CLAIM_FILE.result, report)
+    statement = report_statement(GENESIS, job or awarded().contract.job, CLAIM_FILE.result, report)
     return replace(CLAIM_FILE, report=report, report_signature=key.sign(statement))
 
 
 def test_the_buyer_cannot_change_what_the_worker_signed():
-    honest = receipt(claim())
+    honest = receipt(awarded().paid(claim()))
     assert any("its own statement" in line for line in verify_receipt(honest))
     assert worker_figures(honest) == {"compute_time_ms": 1500, "final_metrics": {"loss": 0.25}, "gpu_utilization": 0.87}
     with pytest.raises(LocalError, match=r"receipt\.metrics"):
-        verify_receipt(receipt(claim(), metrics=honest["metrics"] | {"compute_time_ms": 1}))
+        verify_receipt(receipt(awarded().paid(claim()), metrics=honest["metrics"] | {"compute_time_ms": 1}))
 
 
 def test_a_bad_report_is_left_out_and_the_receipt_holds():
     escape = codec.encode(WorkReport(compute_time_ms=1, final_metrics_micro={"\x1b[2J": 1}))
     unsigned = replace(CLAIM_FILE, report=REPORT)
-    for bad in (CLAIM_FILE, unsigned, claim(key=KEY), claim(job=bytes(32)), claim(b"\xc1"), claim(escape)):
-        assert verify_receipt(receipt(bad)) and worker_figures(receipt(bad)) == {}
+    for one in (CLAIM_FILE, unsigned, claim(key=KEY), claim(job=bytes(32)), claim(b"\xc1"), claim(escape)):
+        bad = receipt(awarded().paid(one))
+        assert verify_receipt(bad) and worker_figures(bad) == {}
+
+
+def test_the_times_of_all_instalments_add_up_and_the_metrics_are_the_last_ones():
+    first = claim(codec.encode(WorkReport(compute_time_ms=500, gpu_utilization_ppm=70_000)))
+    begun = awarded(instalments=2).paid(first, losses=struct.pack("<2f", 3, 2))
+    assert receipt(begun.paid(claim(), losses=struct.pack("<2f", 1, 0.5)))["metrics"] == {
+        "first_loss_micro": 3_000_000,
+        "final_loss_micro": 500_000,
+        "final_metrics_micro": {"loss": 250_000},
+        "compute_time_ms": 2_000,
+        "gpu_utilization_ppm": 670_000,
+    }
+    assert "compute_time_ms" not in receipt(awarded(instalments=2).paid().paid(claim()))["metrics"]
 
 
 def test_the_largest_report_fits_a_claim():

@@ -8,13 +8,13 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from cyxnode.p2p.store.shelves import Folder
+from cyxnode.p2p.store.backends import FolderStorage
 from cyxnode.protocol.envelope.cid import CHUNK_BYTES, cid_of
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.limits.data import BEGINNING_CHUNKS, FETCHED_KEPT_S, WHOLE_MAX_BYTES
 from cyxnode.protocol.ports.machine import BlobFile
 from cyxnode.protocol.units import NodeId
-from cyxnode.scheduler.data.source import Cause, NotFetched
+from cyxnode.scheduler.data.source import FetchCause, NotFetched
 from data_world import JOB, LATER_MS, MIB, DataWorld, data_world, holding, noise
 
 
@@ -69,7 +69,7 @@ async def test_a_fetch_goes_on_where_the_last_one_broke(autojump_clock: MockCloc
             nursery.start_soon(cut)
             with pytest.raises(NotFetched, match="cannot be reached") as failed:
                 await near.bring(cid, [far.wire.me], job=JOB, most_bytes=len(data))
-        assert Cause.UNREACHABLE.value in str(failed.value)
+        assert FetchCause.UNREACHABLE.value in str(failed.value)
         assert await near.fetch(cid, [last.wire.me], job=JOB, most_bytes=len(data)) == data
         assert sent[last.wire.me] < 8 * MIB
 
@@ -95,23 +95,23 @@ async def test_each_reason_is_told_apart(autojump_clock: MockClock) -> None:
         gone = await holding(far, noise(11), near.wire.me)
         far.store.drop(gone)
 
-        async def cause(cid: str, node: NodeId, most_bytes: int = 4 * MIB) -> Cause:
+        async def cause(cid: str, node: NodeId, most_bytes: int = 4 * MIB) -> FetchCause:
             with pytest.raises(NotFetched) as failed:
                 await near.fetch(cid, [node], job=JOB, most_bytes=most_bytes)
             assert cid in str(failed.value)
-            return next(cause for cause in Cause if cause.value in str(failed.value))
+            return next(cause for cause in FetchCause if cause.value in str(failed.value))
 
-        assert await cause(cid, far.wire.me, MIB) is Cause.TOO_LARGE
-        assert await cause(secret, far.wire.me) is Cause.REFUSED
-        assert await cause(gone, far.wire.me) is Cause.ABSENT
-        assert await cause(cid, stranger) is Cause.UNREACHABLE
+        assert await cause(cid, far.wire.me, MIB) is FetchCause.TOO_LARGE
+        assert await cause(secret, far.wire.me) is FetchCause.REFUSED
+        assert await cause(gone, far.wire.me) is FetchCause.ABSENT
+        assert await cause(cid, stranger) is FetchCause.UNREACHABLE
         with pytest.raises(NotFetched, match="no peer is known to have"):
             await near.fetch(cid, [near.wire.me], job=JOB, most_bytes=len(big))
         with pytest.raises(LocalError) as full:
             await near.fetch(cid, [far.wire.me], job=JOB, most_bytes=len(big))
         assert full.value.field == "disk"
         held = await near.store.put(noise(100), until_ms=LATER_MS)
-        assert await cause(held, far.wire.me, 99) is Cause.TOO_LARGE
+        assert await cause(held, far.wire.me, 99) is FetchCause.TOO_LARGE
 
 
 async def test_many_blobs_of_one_node_wait_for_one_another(autojump_clock: MockClock) -> None:
@@ -160,15 +160,15 @@ async def test_what_later_jobs_need_is_not_fetched_again(autojump_clock: MockClo
 
 async def test_who_reads_little_gets_it_in_part(autojump_clock: MockClock, tmp_path: Path) -> None:
     async with data_world() as world:
-        near, far = await world.node(1, shelf=Folder(tmp_path)), await world.node(2)
+        near, far = await world.node(1, shelf=FolderStorage(tmp_path)), await world.node(2)
         small, large = noise(WHOLE_MAX_BYTES), noise(WHOLE_MAX_BYTES + 1)
         cid = await holding(far, small, near.wire.me)
-        lent = await near.lend_part(cid, [far.wire.me], job=JOB, patience=trio.CancelScope())
+        lent = await near.lend_part(cid, [far.wire.me], job=JOB, download=lambda bring: bring())
         assert isinstance(lent, BlobFile) and lent.bring is None
         assert near.store.size(cid) == len(small)
         cid = await holding(far, large, near.wire.me)
         sent = watched(world)
-        lent = await near.lend_part(cid, [far.wire.me], job=JOB, patience=trio.CancelScope())
+        lent = await near.lend_part(cid, [far.wire.me], job=JOB, download=lambda bring: bring())
         assert isinstance(lent, BlobFile) and lent.bring is not None
         await lent.bring([40, 64])
         assert sent[far.wire.me] < (BEGINNING_CHUNKS + 3) * CHUNK_BYTES

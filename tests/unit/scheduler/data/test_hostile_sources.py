@@ -20,7 +20,7 @@ from cyxnode.protocol.messages.deal import DataAnswer, DataRange, DataRequest, G
 from cyxnode.protocol.ports.transport import Stream
 from cyxnode.protocol.units import NodeId
 from cyxnode.scheduler.data import source
-from cyxnode.scheduler.data.source import Cause, NotFetched
+from cyxnode.scheduler.data.source import FetchCause, NotFetched
 from cyxnode.scheduler.wire.wire import DATA
 from data_world import JOB, MIB, DataWorld, data_world, holding, noise
 
@@ -86,24 +86,27 @@ async def lying(world: DataWorld, number: int, lie: Lie) -> NodeId:
     return liar.node_id
 
 
-LIES: dict[str, tuple[Lie, Cause]] = {
-    "other chunks": (partial(answer, give=another), Cause.WRONG),
-    "empty chunks": (partial(answer, give=empty), Cause.WRONG),
-    "other leaves": (partial(answer, give=after(0), leaves=LEAVES[::-1]), Cause.WRONG),
-    "another size": (partial(answer, give=after(0), size=len(BLOB) - CHUNK_BYTES), Cause.WRONG),
-    "gigabytes": (partial(answer, give=after(0), size=STORED_MAX_BYTES), Cause.TOO_LARGE),
-    "endless": (endless, Cause.WRONG),
-    "drips": (partial(answer, give=after(0.6)), Cause.SLOW),
-    "drips later": (partial(answer, give=after(4, first=20)), Cause.SLOW),  # speed buys no right to be slow afterwards
-    "silent": (silent, Cause.UNREACHABLE),
-    "silent after the answer": (partial(answer, give=never), Cause.SLOW),
-    "breaks off": (partial(answer, give=break_off), Cause.UNREACHABLE),
+LIES: dict[str, tuple[Lie, FetchCause]] = {
+    "other chunks": (partial(answer, give=another), FetchCause.WRONG),
+    "empty chunks": (partial(answer, give=empty), FetchCause.WRONG),
+    "other leaves": (partial(answer, give=after(0), leaves=LEAVES[::-1]), FetchCause.WRONG),
+    "another size": (partial(answer, give=after(0), size=len(BLOB) - CHUNK_BYTES), FetchCause.WRONG),
+    "gigabytes": (partial(answer, give=after(0), size=STORED_MAX_BYTES), FetchCause.TOO_LARGE),
+    "endless": (endless, FetchCause.WRONG),
+    "drips": (partial(answer, give=after(0.6)), FetchCause.SLOW),
+    "drips later": (
+        partial(answer, give=after(4, first=20)),
+        FetchCause.SLOW,
+    ),  # a fast start excuses nothing
+    "silent": (silent, FetchCause.UNREACHABLE),
+    "silent after the answer": (partial(answer, give=never), FetchCause.SLOW),
+    "breaks off": (partial(answer, give=break_off), FetchCause.UNREACHABLE),
 }
 
 
 @pytest.mark.parametrize(("lie", "cause"), LIES.values(), ids=LIES)
 async def test_a_liar_is_named_in_time_and_an_honest_source_does_its_work(
-    autojump_clock: MockClock, lie: Lie, cause: Cause
+    autojump_clock: MockClock, lie: Lie, cause: FetchCause
 ) -> None:
     async with data_world() as world:
         near, honest = await world.node(1, quota_bytes=9 * MIB), await world.node(2)
@@ -141,13 +144,12 @@ async def test_our_own_stand_still_is_not_blamed_on_a_source(autojump_clock: Moc
 
 async def test_a_juror_takes_a_blob_from_its_worker_at_37_kb_a_second(autojump_clock):
     async with data_world() as world:
-        near, chunks = await world.node(1), []
+        near = await world.node(1)
         worker, other = [await lying(world, number, partial(answer, give=after(7))) for number in (2, 3)]
-        source.slow_source.set(source.SlowSource(worker, lambda: chunks.append(1)))
+        source.slow_source.set(worker)
         with pytest.raises(NotFetched, match="too slow"):
             await near.fetch(CID, [other], job=JOB, most_bytes=len(BLOB))
         assert await near.fetch(CID, [worker], job=JOB, most_bytes=len(BLOB)) == BLOB
-        assert len(chunks) == len(CHUNKS)
 
 
 async def test_promised_gigabytes_keep_nobody_from_working(autojump_clock: MockClock) -> None:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 import trio
 
-from cyxnode.p2p.store.held import END
-from cyxnode.p2p.store.shelves import Folder
+from cyxnode.p2p.store.backends import FolderStorage
+from cyxnode.p2p.store.stored_blob import END
 from cyxnode.protocol.envelope.cid import CHUNK_BYTES, chunks_in, cid_of_leaves, leaf_of
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.limits.data import FETCHED_KEPT_S
@@ -17,17 +17,17 @@ from data_world import JOB, LATER_MS, MIB, data_world, holding, noise
 SIZE = 64 * 1024**3
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_a_juror_with_a_small_disk_reads_the_last_chunk_of_64_gib(tmp_path, autojump_clock) -> None:
-    last, shelf = noise(CHUNK_BYTES), Folder(tmp_path / "worker")
+    last, shelf = noise(CHUNK_BYTES), FolderStorage(tmp_path / "worker")
     leaves = leaf_of(bytes(CHUNK_BYTES)) * (chunks_in(SIZE) - 1) + leaf_of(last)
     cid = cid_of_leaves(leaves, SIZE)
     shelf.write(cid, SIZE - CHUNK_BYTES, last + leaves + END.pack(LATER_MS, 0, SIZE))
     async with data_world() as world:
         worker = await world.node(1, 2 * SIZE, shelf)
-        juror = await world.node(2, 32 * MIB, Folder(tmp_path / "juror"))
+        juror = await world.node(2, 32 * MIB, FolderStorage(tmp_path / "juror"))
         worker.grant(cid, {juror.wire.me}, job=JOB, until_ms=LATER_MS)
-        part = await juror.lend_part(cid, [worker.wire.me], job=JOB, patience=trio.CancelScope())
+        part = await juror.lend_part(cid, [worker.wire.me], job=JOB, download=lambda bring: bring())
         await part.bring([chunks_in(SIZE) - 1])
         assert world.shelves[juror.wire.me].read(part.path.name, SIZE - CHUNK_BYTES, CHUNK_BYTES) == last
         with pytest.raises(LocalError, match="do not fit"):

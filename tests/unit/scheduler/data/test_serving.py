@@ -11,7 +11,7 @@ from trio.testing import MockClock
 
 from cyxnode.p2p.limits.transport import STREAM_WINDOW_MAX_BYTES
 from cyxnode.p2p.memory.transport import MemoryTransport
-from cyxnode.p2p.store.shelves import Folder
+from cyxnode.p2p.store.backends import FolderStorage
 from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.envelope.cid import CHUNK_BYTES
 from cyxnode.protocol.errors import ChainUnreachable, LocalError, PeerUnreachable
@@ -20,7 +20,7 @@ from cyxnode.protocol.limits.data import RANGE_CHUNKS, SERVED_PER_PEER_MAX
 from cyxnode.protocol.messages.deal import DataAnswer, DataRange, DataRequest, Given
 from cyxnode.protocol.ports.transport import Stream
 from cyxnode.protocol.units import JobId, NodeId
-from cyxnode.scheduler.data.source import Cause, NotFetched
+from cyxnode.scheduler.data.source import FetchCause, NotFetched
 from cyxnode.scheduler.wire.wire import DATA
 from data_world import JOB, LATER_MS, MIB, data_world, holding, noise
 
@@ -72,7 +72,7 @@ async def test_a_chain_that_does_not_answer_refuses_nobody_for_good(autojump_clo
         far.grant(cid, forever, job=OTHER, until_ms=LATER_MS)
         with pytest.raises(NotFetched) as failed:
             await near.bring(cid, [far.wire.me], job=OTHER, most_bytes=100)
-        assert Cause.BUSY.value in str(failed.value)
+        assert FetchCause.BUSY.value in str(failed.value)
         assert await near.bring(cid, [far.wire.me], job=JOB, most_bytes=100) == 100
 
 
@@ -82,7 +82,7 @@ async def test_askers_that_take_nothing_hold_little_memory_and_no_place_for_long
 ) -> None:
     """Sixty MiB from the disk, asked for 32 times at once by one peer that reads none of it."""
     async with data_world() as world:
-        far = await world.node(1, quota_bytes=2**30, shelf=Folder(tmp_path))
+        far = await world.node(1, quota_bytes=2**30, shelf=FolderStorage(tmp_path))
         greedy, honest = await world.transport(2), await world.node(3)
         cid = await far.store.put((noise(MIB) for _ in range(60)), until_ms=LATER_MS)
         far.grant(cid, {greedy.node_id, honest.wire.me}, job=JOB, until_ms=LATER_MS)

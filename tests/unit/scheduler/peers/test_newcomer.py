@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 import trio
 
-from cyxnode.scheduler.chronicle.phases import JobPhase
+from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.simulation.world.world import BALANCE, STAKE, open_world
 from node_world import MACHINE, PLAN, add_nodes, wish
 

@@ -12,9 +12,9 @@ import numpy as np
 import pytest
 
 from cyxnode.executor.backends.llama import LlamaInference
-from cyxnode.executor.models.adding import draft_gguf, try_draft
+from cyxnode.executor.models.adding import try_draft
 from cyxnode.executor.models.hub.place import gguf_file
-from cyxnode.executor.models.sources import LlamaSource
+from cyxnode.executor.models.kinds.llama import LlamaSource, draft_gguf
 from cyxnode.executor.text.model import ModelFiles
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import InferTask
@@ -85,6 +85,7 @@ async def test_minilm_gives_the_same_in_both() -> None:
     await same_vectors(files, model, words, 384, "mean_tokens", scaled=True)
 
 
+@pytest.mark.long
 async def test_one_of_many_languages_gives_the_same_in_both(tmp_path: Path) -> None:
     try:
         words = transformers.AutoTokenizer.from_pretrained("FacebookAI/xlm-roberta-base")

@@ -1,0 +1,131 @@
+"""Two figures of a group of friends, on real processes in network namespaces. It needs root, iproute2 and nftables.
+
+commands: A founder who provides and a friend who buys, each behind a NAT. The founder's router forwards the network's
+two ports and has no NAT loopback. Counts the commands from empty homes to trained weights; the target is 4.
+
+move: The founder has one public address, a juror has another, and a worker and a buyer are behind NATs. The founder's
+address is replaced while all but the buyer run. Measures the seconds until both nodes have stored the new address, and
+until a job that the buyer orders then, from its outdated home, is settled. The target is 120 s.
+
+    .venv/bin/python benchmarks/groups.py [commands | move]
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+from contextlib import ExitStack, closing
+from pathlib import Path
+from typing import Any
+
+sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
+
+from commands import LOGGED, job_file, ready_line, started, until
+from nat_world import NatWorld, why_not
+
+COMMANDS_TARGET, MOVE_TARGET_S, GIVE_UP_S = 4, 120.0, 600.0
+
+
+class Group:
+    """Machines with a home each. `typed` lists the commands that their owners have given."""
+
+    def __init__(self, folder: Path, stack: ExitStack) -> None:
+        self.folder, self._stack, self.typed = folder, stack, list[str]()
+        self.world = stack.enter_context(closing(NatWorld()))
+        self._job = str(job_file(folder, epochs="1"))
+
+    def serve(self, host: str, *arguments: str) -> dict[str, Any]:
+        return ready_line(self._start(host, *arguments))
+
+    def run(self, host: str, *arguments: str) -> dict[str, Any]:
+        process = self._start(host, *arguments)
+        out, _ = process.communicate(timeout=GIVE_UP_S)
+        if process.returncode:
+            raise SystemExit(f"`cyxnode {' '.join(arguments)}` failed; the logs are in {self.folder / host}")
+        return dict(json.loads(out.splitlines()[-1]))
+
+    def train(self, host: str) -> float:
+        """Seconds until a job is settled and its weights are saved."""
+        began = time.monotonic()
+        end = self.run(host, "submit", "train", self._job, "--wait")
+        if end["status"] != "settled" or not Path(end["weights"]).is_file():
+            raise SystemExit(f"the job gave no weights: {end}")
+        return round(time.monotonic() - began, 1)
+
+    def _start(self, host: str, *arguments: str) -> subprocess.Popen[bytes]:
+        (home := self.folder / host).mkdir(exist_ok=True)
+        self.typed.append(f"{host}: cyxnode {' '.join(arguments)}".replace(f"{self.folder}/", ""))
+        log, prefix = home / f"{len(self.typed)}-{arguments[0]}.log", self.world.command(host)
+        return self._stack.enter_context(started(home, *LOGGED, *arguments, "--json", log=log, prefix=prefix))
+
+
+def count_commands(group: Group) -> dict[str, Any]:
+    group.world.home("founder", "11.0.0.10", "10.1.0")
+    group.world.home("friend", "11.0.0.11", "10.2.0")
+    for port in (8899, 4001):
+        group.world.forward("founder", port, "10.1.0")
+    invite = group.serve("founder", "network", "create", "--host", "11.0.0.10")["invite"]
+    group.serve("founder", "up", "--yes")
+    group.run("friend", "network", "join", invite)
+    job_s = group.train("friend")
+    return {"commands": group.typed, "job_s": job_s, "met": len(group.typed) <= COMMANDS_TARGET}
+
+
+def time_move(group: Group) -> dict[str, Any]:
+    world, old, new = group.world, "11.0.0.1", "11.0.0.77"
+    world.public("founder", old)
+    world.public("juror", "11.0.0.2")
+    world.home("worker", "11.0.0.10", "10.1.0")
+    world.home("buyer", "11.0.0.11", "10.2.0")
+    invite = group.serve("founder", "network", "create")["invite"]
+    group.serve("juror", "up", invite, "--yes", "--judge-only", "--skip-checks")
+    group.serve("worker", "up", invite, "--yes", "--skip-checks")
+    group.run("buyer", "network", "join", invite)
+    job_before_s = group.train("buyer")
+
+    began = time.monotonic()
+    for change in (("del", f"{old}/24"), ("add", f"{new}/24")):
+        subprocess.run(world.command("founder", "ip", "addr", *change, "dev", "eth0"), check=True)
+    settings = [group.folder / host / "network.toml" for host in ("juror", "worker")]
+    until(lambda: all(new in path.read_text() for path in settings), "both nodes have followed")
+    followed_s = round(time.monotonic() - began, 1)
+    group.train("buyer")
+    settled_s = round(time.monotonic() - began, 1)
+    return {
+        "followed_s": followed_s,
+        "settled_s": settled_s,
+        "job_before_s": job_before_s,
+        "met": settled_s <= MOVE_TARGET_S,
+    }
+
+
+def main() -> int:
+    figures = {"commands": count_commands, "move": time_move}
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("figure", nargs="?", choices=figures, help="Measure only this one.")
+    parser.add_argument("--keep", action="store_true", help="Keep the homes and logs.")
+    options = parser.parse_args()
+    if reason := why_not():
+        raise SystemExit(reason)
+    met = True
+    for name in [options.figure] if options.figure else figures:
+        folder = Path(tempfile.mkdtemp(prefix="cyxnode-bench-"))
+        with ExitStack() as stack:
+            found = figures[name](Group(folder, stack))
+        print(json.dumps({"figure": name, **found, "load_average_1min": round(os.getloadavg()[0], 1)}, indent=1))
+        met &= found["met"]
+        if found["met"] and not options.keep:
+            shutil.rmtree(folder)
+        else:
+            print(f"the logs are in {folder}", file=sys.stderr)
+    return 0 if met else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

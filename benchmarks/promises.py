@@ -1,0 +1,153 @@
+"""The contract's promises in simulated networks, and what cheating, absent jurors and verification cost.
+
+    python benchmarks/promises.py [--json] [--worlds 300] [--seeds 12] [--max-concurrency N] [PART ...]
+
+hostile: `--worlds` worlds with real sizes, nights, restarts, a lagging RPC endpoint, and none to half of all keys
+    hostile. No invariant may be violated.
+cheats: each cheat of a worker on `--seeds` seeds, with 3 of 12 nodes cheating, against the same nodes in the same
+    world when they are honest. No cheat may gain on average.
+absent: `--seeds` times four worlds in which 1 of 10 nodes vanishes while it is registered. Honest workers may lose
+    0.5 % of their pay, in deposits and in claims that stay unpaid.
+fees: the jobs of fees.py, with a full jury and with one of four. Verification may cost 6 % of a 30-minute GPU job.
+
+The exit code is 1 if a target is missed.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import math
+import sys
+from collections.abc import Callable, Iterable
+from dataclasses import replace
+from functools import partial
+from statistics import mean, stdev
+from typing import Any
+
+import fees
+
+from cyxnode.simulation.cheaters.recruiting import CHEATS, drawn
+from cyxnode.simulation.plan import TOKEN_CHEATS, JurorVanishes, Plan, schedule
+from cyxnode.simulation.report.report import Report
+from cyxnode.simulation.sweep.process import Worlds
+from cyxnode.simulation.sweep.sweep import play_all
+
+Play = Callable[[Iterable[Plan]], list[Report]]
+Figures = dict[str, Any]
+HOSTILE_SHARES = (0.5, 0.375, 0.25, 0.125, 0.0)
+WORKER_CHEATS = [name for name, cheat in CHEATS.items() if not cheat.buys and "juror" not in name]
+LOSS_MAX = 0.005
+
+
+def hostile_plan(seed: int) -> Plan:
+    return Plan(
+        seed=seed, peers=8, minutes=2.0, jobs=3, requesters=4, faults="default", haste=3.0, decoys=0,
+        cheaters=HOSTILE_SHARES[seed % len(HOSTILE_SHARES)], real_jobs=0.5, gpus=0.75 * (seed % 2), prompt_jobs=0.15,
+        interruptions=0.3, long_jobs=0.3, nights=0.2,
+    )  # fmt: skip
+
+
+def hostile(play: Play, options: argparse.Namespace) -> Figures:
+    reports = play(map(hostile_plan, range(options.worlds)))
+    violated = {one["command"]: one["invariants_violated"] for one in reports if one["invariants_violated"]}
+    counts = {name: sum(one.get(name, 0) for one in reports) for name in ("jobs", "paid")}
+    return {"worlds": len(reports), **counts, "violated": violated, "met": not violated}
+
+
+def cheats(play: Play, options: argparse.Namespace) -> Figures:
+    """Profits are in micro-CYX for each cheating node."""
+    base = [Plan(seed=seed, peers=12, minutes=1.0, jobs=6, requesters=6, decoys=0) for seed in range(options.seeds)]
+    honest: dict[bool, list[Report]] = {}
+    found: Figures = {}
+    for name in options.cheat or WORKER_CHEATS:
+        has_prompts = name in TOKEN_CHEATS
+        fair = [replace(plan, prompt_jobs=float(has_prompts)) for plan in base]
+        if has_prompts not in honest:
+            honest[has_prompts] = play(fair)
+        plans = [replace(plan, cheaters=0.25, cheats=(name,)) for plan in fair]
+        before = [_profit(plan, report) for plan, report in zip(plans, honest[has_prompts], strict=True)]
+        reports = play(plans)
+        gains = [_profit(plan, report) - own for plan, report, own in zip(plans, reports, before, strict=True)]
+        error = stdev(gains) / math.sqrt(len(gains)) if len(gains) > 1 else 0.0
+        found[name] = {
+            "honest_profit": round(mean(before)), "gain": round(mean(gains)), "standard_error": round(error),
+            "violated": [report["command"] for report in reports if report["invariants_violated"]],
+        }  # fmt: skip
+    return {
+        **found,
+        "met": all(one["gain"] <= 2 * one["standard_error"] and not one["violated"] for one in found.values()),
+    }
+
+
+def _nodes(report: Report) -> list[Figures]:
+    if "details" not in report:
+        raise RuntimeError(f"{report['command']} crashed: {report['invariants_violated']}")
+    return list(report["details"]["nodes"])
+
+
+def _profit(plan: Plan, report: Report) -> float:
+    """Of the nodes that cheat in `plan`."""
+    return mean(_nodes(report)[at]["profit_micro_cyx"] for at in drawn(plan, plan.peers, buys=False))
+
+
+def absent(play: Play, options: argparse.Namespace) -> Figures:
+    plans, seed = list[Plan](), 0
+    while len(plans) < 4 * options.seeds:
+        plan = Plan(seed=(seed := seed + 1), peers=10, minutes=4.0, jobs=8, decoys=0, absent=0.1, long_jobs=0.3)
+        plans += [plan] if sum(isinstance(one.what, JurorVanishes) for one in schedule(plan)) == 1 else []
+    reports = play(plans)
+    nodes = [node for report in reports for node in _nodes(report)]
+    pay = sum(node["pay_micro_cyx"] for node in nodes)
+    lost = sum(node["lost_deposits_micro_cyx"] + node["unpaid_micro_cyx"] for node in nodes)
+    violated = [report["command"] for report in reports if report["invariants_violated"]]
+    return {
+        "worlds": len(plans), "pay_micro_cyx": pay, "lost_micro_cyx": lost, "lost_share": lost / pay,
+        "violated": violated, "met": lost <= LOSS_MAX * pay and not violated,
+    }  # fmt: skip
+
+
+def verification(play: Play, options: argparse.Namespace) -> Figures:
+    found = {gpus: fees.measure_all(options.job or fees.STEP_MS, 30.0, gpus) for gpus in (fees.GPUS, 5)}
+    figures = {f"{name} among {gpus} GPUs": one for gpus, jobs in found.items() for name, one in jobs.items()}
+    return {**figures, "met": fees.is_met(figures)}
+
+
+PARTS = {"hostile": hostile, "cheats": cheats, "absent": absent, "fees": verification}
+
+
+def _play(width: int, spent_s: list[float], plans: Iterable[Plan]) -> list[Report]:
+    with Worlds(quiet=True) as worlds:
+        reports = [report for _, report in play_all(worlds, plans, width)]
+    spent_s += [report.get("cpu_seconds", 0.0) for report in reports]
+    return reports
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("parts", nargs="*", metavar="PART", help=f"of {', '.join(PARTS)}; all by default")
+    parser.add_argument("--worlds", type=int, default=300)
+    parser.add_argument("--seeds", type=int, default=12)
+    parser.add_argument("--cheat", action="append", choices=WORKER_CHEATS, help="only this cheat; repeatable")
+    parser.add_argument("--job", action="append", choices=list(fees.STEP_MS), help="only this job; repeatable")
+    parser.add_argument("--max-concurrency", type=int, default=1)
+    parser.add_argument("--json", action="store_true")
+    options = parser.parse_args()
+    if unknown := set(options.parts) - PARTS.keys():
+        parser.error(f"unknown parts: {', '.join(sorted(unknown))}")
+    if min(options.worlds, options.seeds, options.max_concurrency) < 1:
+        parser.error("--worlds, --seeds and --max-concurrency must be at least 1")
+    found: dict[str, Figures] = {}
+    for name in options.parts or PARTS:
+        spent_s = list[float]()
+        found[name] = PARTS[name](partial(_play, options.max_concurrency, spent_s), options)
+        found[name] |= {"cpu_seconds": round(sum(spent_s))} if spent_s else {}
+        if not options.json:
+            print(name, *(f"  {key}: {value}" for key, value in found[name].items()), sep="\n", flush=True)
+    if options.json:
+        print(json.dumps(found))
+    return int(not all(one["met"] for one in found.values()))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,84 @@
+"""`cyxnode job checkpoint`: saves the last paid instalment of a job, and leaves the job alone."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+import trio
+
+from ...client.profile import Profile
+from ...client.seeds import SeedSources
+from ...protocol.errors import LocalError
+from ..options.seeding import IN_HOME, seed_options
+from ..options.settings import profile_options
+from .accounts import account_for
+from .result import WITHOUT_RESULT
+
+if TYPE_CHECKING:
+    from ...client.requester.checkpoint import Checkpoint
+    from ...protocol.units import Buffer
+
+UNITS = {"train": "steps", "predict": "batches"}
+
+
+@click.command()
+@click.argument("job_id")
+@click.option(
+    "--output",
+    type=click.Path(path_type=Path),
+    required=True,
+    help="Safetensors file to write or replace; for a fine-tuning, the folder for its PEFT adapter.",
+)
+@profile_options("requester")
+@seed_options(IN_HOME)
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+def checkpoint(job_id: str, output: Path, profile: Profile, bootstrap: SeedSources, as_json: bool) -> int:
+    """Save the weights (or predictions) of the last paid instalment of the running job JOB_ID. The job continues."""
+    from ...client.requester.book import open_book
+    from ...client.requester.checkpoint import last_checkpoint
+    from ...client.requester.results import writable
+    from ...client.requester.session import open_session
+
+    with open_book(profile.home, profile.name) as book:
+        told = book.find(job_id)
+    if told.ended or told.archived is not None:
+        raise LocalError(f"has ended: {told.phase.value}", field="job_id", fix=f"cyxnode job result {told.name}")
+    if told.placed is None or told.placed.kind not in UNITS:
+        fix = f"only trainings and predictions have them; use cyxnode job result {told.name}"
+        raise LocalError("has no checkpoints", field="job_id", fix=fix)
+    adapter, units = told.placed.adapter, UNITS[told.placed.kind]
+    if output.is_dir() and not adapter:
+        raise LocalError(f"{output} is a folder", field="output", fix="name a file, such as weights.safetensors")
+    writable(output if adapter else output.parent)
+
+    async def fetch() -> Checkpoint | None:
+        async with open_session(account_for(profile, bootstrap, told)) as session:
+            return await last_checkpoint(session.service, told)
+
+    if told.job is None or (found := trio.run(fetch)) is None:
+        click.echo(f"no instalment is paid yet: see cyxnode job explain {told.name}", err=True)
+        return WITHOUT_RESULT
+    _save(found.result, output, adapter)
+    facts = {"job_id": told.name, "output": str(output), "units": found.units, "units_total": found.units_total}
+    click.echo(json.dumps(facts) if as_json else f"saved {output}: after {found.units} of {found.units_total} {units}")
+    return 0
+
+
+def _save(result: Buffer, output: Path, adapter: str) -> None:
+    import msgspec
+
+    from ...client.requester.adapter import AdapterPlan, write_adapter_config, write_adapter_weights
+    from ...common.files import write_atomically
+
+    try:
+        if adapter:
+            write_adapter_config(msgspec.json.decode(adapter, type=AdapterPlan).config, output)
+            write_adapter_weights(result, output)
+        else:
+            write_atomically(output, result)
+    except OSError as error:
+        fix = "free some disk space, or choose another path"
+        raise LocalError(f"{output}: {error.strerror}", field="output", fix=fix) from None

@@ -1,0 +1,82 @@
+"""`--gguf` and the two prices of `models add` and `models price`; the rates in `market models`."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import click
+
+from ...client.local.models import registry_folders
+from ...compat.models import read_migrated
+from ...executor.models.record import find
+from ...protocol.errors import LocalError
+from ...protocol.units import format_cyx, parse_cyx
+from .extending import Callback, Json, add_keys, add_option, is_given, make_optional, subcommand, warn, wrap
+
+PROMPT_DIVISOR = 4  # a prompt token costs this fraction of a generated one
+
+
+def extend_models(group: click.Command) -> None:
+    add, price = subcommand(group, "add"), subcommand(group, "price")
+    for command in (add, price):
+        add_option(command, "--prompt-price", default=None)
+        add_option(command, "--generated-price", default=None)
+    add_option(add, "--gguf", type=click.Path(path_type=Path, dir_okay=False), default=None)
+    make_optional(price, "price")
+    wrap(add, _add)
+    wrap(price, _price)
+
+
+def extend_market(group: click.Command) -> None:
+    add_keys(subcommand(group, "models"), _rate_keys)
+
+
+def _add(
+    proceed: Callback, gguf: Path | None, prompt_price: str | None, generated_price: str | None, **parameters: Any
+) -> Any:
+    if gguf is not None:
+        if parameters["place"] is not None:
+            raise LocalError("cannot be combined with --from", field="gguf", fix="leave out one of them")
+        if not gguf.is_file():  # --from would look for a repository of this name
+            raise LocalError(f"{gguf} does not exist", field="gguf", fix="give the path of a GGUF file")
+        parameters["place"] = str(gguf.absolute())
+    if generated_price is not None:
+        parameters["price"] = _one_price(prompt_price, generated_price)
+    elif prompt_price is not None:
+        raise LocalError("is missing", field="generated-price", fix="give the CYX for 1,000 generated tokens")
+    return proceed(**parameters)
+
+
+def _price(proceed: Callback, prompt_price: str | None, generated_price: str | None, **parameters: Any) -> Any:
+    if generated_price is not None:
+        parameters["price"] = _one_price(prompt_price, generated_price)
+    elif prompt_price is not None:
+        if parameters["price"] is None:
+            registered = read_migrated(registry_folders(parameters["home"], parameters["name"]))[0]
+            parameters["price"] = format_cyx(find(registered, parameters["model"]).record.price)
+        _check_prompt_price(prompt_price, parse_cyx(parameters["price"], field="price"))
+    elif parameters["price"] is None:
+        raise LocalError("is missing", field="price", fix="give the CYX for 1,000 tokens after the model's name")
+    return proceed(**parameters)
+
+
+def _one_price(prompt_price: str | None, generated_price: str) -> str:
+    if is_given("price"):
+        raise LocalError("is given twice", field="price", fix="leave out --generated-price")
+    price = parse_cyx(generated_price, field="generated-price")
+    if not price:  # a price of 0 now follows the throughput
+        warn(f"a model cannot be free: it gets the lowest price, {format_cyx(1)} CYX for 1,000 tokens")
+    if prompt_price is not None:
+        _check_prompt_price(prompt_price, price)
+    return format_cyx(max(1, price))
+
+
+def _check_prompt_price(text: str, price: int) -> None:
+    if parse_cyx(text, field="prompt-price") != price // PROMPT_DIVISOR:
+        warn("--prompt-price has no effect: a prompt token always costs a quarter of a generated one")
+
+
+def _rate_keys(printed: Json) -> Json:
+    prices = printed["price_micro_cyx"]
+    return {"prompt_rate_micro_cyx": [one // PROMPT_DIVISOR for one in prices], "generated_rate_micro_cyx": prices}

@@ -1,0 +1,27 @@
+"""The commands of providers and of the chain, and what stands in for them on other systems."""
+
+from __future__ import annotations
+
+import click
+
+from ..common.platforms import needs_linux
+
+LINUX_COMMANDS = {"demo", "up", "down", "pause", "resume", "run", "bootstrap", "doctor", "sim"}
+LINUX_SUBCOMMANDS = {"chain": ("run",), "network": ("create", "run", "stop")}
+
+
+class LinuxOnlyCommand(click.Command):
+    """Refuses whatever it is given. The real command's module may not even import here."""
+
+    def __init__(self, *path: str) -> None:
+        super().__init__(path[-1], help="Needs Linux.")
+        self.refusal = needs_linux(f"`cyxnode {' '.join(path)}`")
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        raise self.refusal
+
+
+def replace_linux_subcommands(name: str, command: click.Command) -> None:
+    for inner in LINUX_SUBCOMMANDS.get(name, ()):
+        assert isinstance(command, click.Group)
+        command.add_command(LinuxOnlyCommand(name, inner))

@@ -1,0 +1,60 @@
+"""`cyxnode export`: from a LoRA adapter to a model for transformers, vLLM, llama.cpp or Ollama."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Literal
+
+import click
+
+from ...common.text import plain
+from ...frontend.exporting import export as exporting
+
+
+@click.command()
+@click.argument("adapter", type=click.Path(path_type=Path))
+@click.option(
+    "--format",
+    "kind",
+    type=click.Choice(exporting.FORMATS),
+    default=exporting.FORMATS[0],
+    show_default=True,
+    help="A transformers folder, or a GGUF file with a Modelfile for Ollama beside it.",
+)
+@click.option(
+    "--output", type=click.Path(path_type=Path), required=True, help="New folder, or new file that ends in .gguf."
+)
+@click.option(
+    "--quantize",
+    type=click.Choice(exporting.GGUF_TYPES, case_sensitive=False),
+    help=f"Type of the weights in a GGUF file.  [default: {exporting.GGUF_TYPES[0]}]",
+)
+@click.option(
+    "--dtype",
+    type=click.Choice(exporting.DTYPES),
+    help="Type of the weights in a merged folder.  [default: that of the base model]",
+)
+@click.option("--base", metavar="MODEL", help="Repository or folder of the base model, if not the adapter's own.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+def export(
+    adapter: Path,
+    kind: Literal["merged", "gguf"],
+    output: Path,
+    quantize: str | None,
+    dtype: str | None,
+    base: str | None,
+    as_json: bool,
+) -> None:
+    """Merge the LoRA adapter in the folder ADAPTER into its base model. This runs on your machine, downloads the base
+    model's weights, and never overwrites a file."""
+    model = exporting.export(adapter, output, format=kind, quantize=quantize, dtype=dtype, base=base)
+    if as_json:
+        files = {"path": str(model.path), "modelfile": model.modelfile and str(model.modelfile)}
+        click.echo(json.dumps(files | {"ollama_command": model.ollama_command, "notes": model.notes}))
+        return
+    for note in model.notes:
+        click.echo(f"note: {plain(note)}", err=True)
+    click.echo(f"wrote {model.path}" + (f" and {model.modelfile}" if model.modelfile else ""))
+    if model.ollama_command:
+        click.echo(f"add it to Ollama with: {model.ollama_command}")

@@ -1,0 +1,63 @@
+"""The systemd user unit of `cyxnode network create --service`."""
+
+from __future__ import annotations
+
+import socket
+from dataclasses import dataclass
+from pathlib import Path
+
+from ...common.systemd import RESTART_AFTER_S, UserUnit
+
+READY_WAIT_S = 120.0
+
+
+@dataclass(frozen=True, slots=True)
+class NetworkService(UserUnit):
+    """The unit of the network in `home`. `metrics` is passed on, because the network does not remember it."""
+
+    home: Path
+    metrics: tuple[str, int] | None = None
+
+    @property
+    def unit(self) -> str:
+        """`cyxnode-network.service` for the default home."""
+        return self.unit_name(self.home, "network", "network", "cyxnode-network.service")
+
+    @property
+    def arguments(self) -> list[str]:
+        """See UserUnit."""
+        host, port = self.metrics or ("", 0)
+        metrics = ["--metrics", f"[{host}]:{port}" if ":" in host else f"{host}:{port}"] if host else []
+        return ["network", "run", "--home", str(self.home.absolute()), *metrics]
+
+    @property
+    def template(self) -> str:
+        """See UserUnit."""
+        return f"""\
+# Written by `cyxnode network create --service`; `cyxnode network stop` removes it.
+[Unit]
+Description=cyxnode network
+StartLimitIntervalSec=0
+
+[Service]
+Type=exec
+{{command}}
+Restart=on-failure
+RestartSec={RESTART_AFTER_S}
+LimitNOFILE=8192
+
+[Install]
+WantedBy=default.target
+"""
+
+    def start_network(self, host: str, peer_port: int) -> None:
+        """Install the unit and wait for the bootstrap node, which starts last."""
+
+        def is_listening() -> bool:
+            try:
+                socket.create_connection((host, peer_port), timeout=1).close()
+            except OSError:
+                return False
+            return True
+
+        self.start(is_listening, READY_WAIT_S, "the network did not start, so the service was removed")

@@ -1,0 +1,171 @@
+"""Following a network whose addresses change.
+
+There is one exchange: a peer sends its address record, gets the other's, and both keep the newer. It happens once with
+each connected peer, again after a change, and with the network's bootstrap node at every round. A request costs its
+receiver at most one signature check.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import structlog
+import trio
+
+from ...ledger.client.routes import current_url, redirect, token_of
+from ...protocol.errors import CyxError, LocalError, RemoteError
+from ...protocol.ports.transport import Transport
+from ...protocol.units import NodeId, base58
+from .address_record import AddressRecord, open_record, signer_of
+from .invite import Invite
+from .membership import current_view, is_url_of, joined_invite, save_settings, stored_record
+
+if TYPE_CHECKING:
+    from ...scheduler.peers.service import PresenceService
+
+ADDRESSES_PROTOCOL = "/cyx/1/addresses"
+ROUND_S, ROUND_MIN_S = 20.0, 1.0
+ASK_TIMEOUT_S = 10.0
+log = structlog.get_logger()
+
+
+class RecordExchange:
+    """Holds the newest address record of one network. `changed` is set, and replaced, when a newer one comes."""
+
+    def __init__(self, genesis: str, signer: NodeId, record: AddressRecord | None = None) -> None:
+        self._genesis, self._signer, self.record = genesis, signer, record
+        self.changed = trio.Event()
+        self.told: set[NodeId] = set()
+        """Connected peers that have been offered the present record."""
+
+    def keep(self, record: AddressRecord | None) -> None:
+        """Take a verified record, if it is newer."""
+        if record is not None and (self.record is None or record.sequence > self.record.sequence):
+            self.record, self.told = record, set()
+            self.changed.set()
+            self.changed = trio.Event()
+
+    def start_over(self, signer: NodeId) -> None:
+        """A new invite names another bootstrap node."""
+        self._signer, self.record, self.told = signer, None, set()
+
+    async def answer(self, peer: NodeId, payload: bytes) -> bytes:
+        """A RequestHandler for ADDRESSES_PROTOCOL."""
+        self._hear(payload)
+        return self._raw()
+
+    async def ask(self, transport: Transport, peers: Iterable[NodeId]) -> set[NodeId]:
+        """Exchange records with `peers`, which are dialled if need be. Returns those that answered."""
+        answered: set[NodeId] = set()
+
+        async def ask_one(peer: NodeId, told: set[NodeId]) -> None:
+            with suppress(CyxError), trio.move_on_after(ASK_TIMEOUT_S):
+                self._hear(await transport.request(peer, ADDRESSES_PROTOCOL, self._raw(), timeout_s=ASK_TIMEOUT_S))
+                told.add(peer)
+                answered.add(peer)
+
+        self.told &= transport.connected()
+        async with trio.open_nursery() as nursery:
+            for peer in peers:
+                nursery.start_soon(ask_one, peer, self.told)
+        return answered
+
+    def _raw(self) -> bytes:
+        return b"-" if self.record is None else self.record.raw  # an empty frame is a keep-alive
+
+    def _hear(self, raw: bytes) -> None:
+        if raw != self._raw():
+            with suppress(RemoteError):  # such as the record of another network on the same cluster
+                self.keep(open_record(raw, self._genesis, self._signer))
+
+
+class AddressFollower:
+    """Keeps one process, and its home, at the joined network's current addresses and newest invite."""
+
+    def __init__(self, home: Path, invite: Invite, rpc: str) -> None:
+        self._home, self._invite, self._rpc = home, invite, rpc
+        self._bootstrap = invite.bootstrap
+        self.view = invite
+        """The invite at the addresses that are in use."""
+        self.exchange = RecordExchange(invite.genesis, signer_of(invite))
+
+    @classmethod
+    def of(cls, home: Path, rpc: str, program: bytes) -> AddressFollower | None:
+        """None unless `home` has joined the network of `program`. An `rpc` that the user chose is left alone."""
+        invite = joined_invite(home)
+        if invite is None or invite.program != base58(program):
+            return None
+        follower = cls(home, invite, rpc if is_url_of(home, invite, current_url(rpc)) else "")
+        follower.refresh()
+        return follower
+
+    @property
+    def can_move(self) -> bool:
+        """Whether the process uses a private chain at the addresses that its operator publishes."""
+        return bool(token_of(self._rpc))
+
+    def refresh(self) -> None:
+        """Take up what other processes have stored in the home, store what is new, and point the RPC clients at it."""
+        try:
+            invite = joined_invite(self._home)
+            if invite is not None and invite.fingerprint == self._invite.fingerprint:  # else the home has left
+                if signer_of(invite) != signer_of(self._invite):
+                    self.exchange.start_over(signer_of(invite))
+                self._invite = invite
+                self.exchange.keep(stored_record(self._home, invite))
+                save_settings(self._home, invite, self.exchange.record)
+        except LocalError as error:
+            log.warning("the network's addresses were not stored", cause=str(error))
+        self.view = current_view(self._home, self._invite, self.exchange.record)
+        if self._rpc:
+            redirect(self._rpc, self.view.rpc)
+
+    async def recover(self, transport: Transport, peers: Iterable[NodeId]) -> bool:
+        """For a start at which the chain does not answer: ask `peers`. Returns whether its URL has changed."""
+        before, signer = self.view.rpc, signer_of(self._invite)
+        transport.learn(signer, self.view.bootstrap)
+
+        async def ask(scope: trio.CancelScope) -> None:
+            await self.exchange.ask(transport, {signer, *peers})
+            scope.cancel()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(ask, nursery.cancel_scope)
+            while self.view.rpc == before:
+                await self.exchange.changed.wait()
+                self.refresh()
+            nursery.cancel_scope.cancel()
+        self.refresh()
+        return self.view.rpc != before
+
+    async def run(self, presence: PresenceService) -> None:
+        """Until cancelled."""
+        transport = presence.wire.transport
+        transport.serve(ADDRESSES_PROTOCOL, self.exchange.answer)
+        while True:
+            changed, began_s = self.exchange.changed, trio.current_time()
+            self.refresh()
+            signer = signer_of(self._invite)
+            transport.learn(signer, self.view.bootstrap)
+            async with trio.open_nursery() as nursery:
+                if self._move_bootstrap(presence):
+                    nursery.start_soon(partial(presence.exchange.join_bootstrap_nodes, every=True))
+                nursery.start_soon(self.exchange.ask, transport, {signer, *transport.connected() - self.exchange.told})
+                with trio.move_on_after(ROUND_S):
+                    await changed.wait()
+                    self.refresh()
+            await trio.sleep_until(began_s + ROUND_MIN_S)
+
+    def _move_bootstrap(self, presence: PresenceService) -> bool:
+        """Replace the network's former bootstrap addresses; those that the user gave stay. Returns whether it did."""
+        former, self._bootstrap = self._bootstrap, self.view.bootstrap
+        wanted = dict.fromkeys([*self._bootstrap, *(one for one in presence.bootstrap if one not in former)])
+        if former == self._bootstrap or wanted.keys() == set(presence.bootstrap):
+            return False
+        presence.bootstrap = tuple(wanted)
+        log.warning("following the network to its new addresses", bootstrap=self._bootstrap)
+        return True

@@ -1,0 +1,85 @@
+"""What live nodes would ask for a job, and how long they would take."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+
+from ...protocol.order import ProgramOrder
+from ...protocol.units import format_cyx
+from ...scheduler.buyer.quote import Quote
+from ...scheduler.buyer.service import BuyerService
+from ...scheduler.buyer.spending import within_limits
+
+
+@dataclass(frozen=True, slots=True)
+class Estimate:
+    """The range of prices and times over the live nodes that fit a job. Without such a node, `reason` says why."""
+
+    price_low_micro_cyx: int = 0  # for the work alone
+    price_high_micro_cyx: int = 0
+    fees_micro_cyx: int = 0  # the most that jurors' fees add to one of these prices
+    cost_low_micro_cyx: int = 0  # fees included
+    cost_high_micro_cyx: int = 0
+    budget_micro_cyx: int = 0  # the job's own, or the default
+    starts_in_s: int | None = None  # until the first of them is free
+    duration_low_s: int | None = None  # to download, compute and upload, without verification; None for prompts
+    duration_high_s: int | None = None
+    jobs: int = 1  # of a training on several nodes; the figures are for all of them
+    reason: str = ""
+    not_verified: str = ""  # why the job would be sold without a jury; empty if it gets one
+
+    def __str__(self) -> str:
+        if self.reason:
+            return self.reason
+        low, high, fees = map(format_cyx, (self.price_low_micro_cyx, self.price_high_micro_cyx, self.fees_micro_cyx))
+        prices = low if low == high else f"{low} to {high}"
+        text = f"live prices{f' of all {self.jobs} jobs' * (self.jobs > 1)}: {prices} CYX"
+        text += "" if self.not_verified else f", and up to {fees} for jurors"
+        if self.duration_low_s is not None and self.duration_high_s is not None:
+            times = dict.fromkeys(map(_duration_text, (self.duration_low_s, self.duration_high_s)))
+            text += f"; about {' to '.join(times)} of work"
+        text += f"; all are busy for about {-(-self.starts_in_s // 60)} minutes" if self.starts_in_s else ""
+        return text + (f"; not verified: {self.not_verified}" if self.not_verified else "")
+
+
+def _duration_text(seconds: int) -> str:
+    return (
+        f"{seconds} s"
+        if seconds < 120
+        else f"{seconds / 60:.0f} min"
+        if seconds < 7_200
+        else f"{seconds / 3_600:.1f} h"
+    )
+
+
+def estimate_of(service: BuyerService, quote: Quote) -> Estimate:
+    """From the nodes that the buyer knows now."""
+    request, jury = quote.request, quote.jury
+    if not (offers := service.offers(request).values()):
+        if (shortfall := service.shortfall(request)) is not None:
+            return Estimate(reason=f"no live node fits: {shortfall}")
+        return Estimate(reason="no known node meets the job's requirements: see cyxnode job explain, or lower them")
+    if jury is not None and (refusal := jury.refusal()) is not None:
+        return Estimate(reason=str(refusal))
+    prices, costs = [request.price_at(one) for one in offers], [request.cost_at(one) for one in offers]
+    fees = max(cost - price for price, cost in zip(prices, costs, strict=True))
+    budget = within_limits(service.quoted(request)).job_budget
+    found = Estimate(min(prices), max(prices), fees, min(costs), max(costs), budget, service.starts_in_s(request))
+    if jury is not None and not jury.min_jury:
+        found = replace(found, not_verified=jury.cause)
+    if not isinstance(request.order, ProgramOrder):
+        return found
+    seconds = [-(-sum(request.times_ms(one)) // 1_000) for one in offers]
+    return replace(found, duration_low_s=min(seconds), duration_high_s=max(seconds))
+
+
+def repeated(one: Estimate, jobs: int, rounds: int) -> Estimate:
+    """For so many equal jobs, which run in so many rounds."""
+    factors = {"_micro_cyx": jobs, "low_s": rounds, "high_s": rounds}
+    scaled = {
+        name: value * factor
+        for name in Estimate.__slots__
+        for suffix, factor in factors.items()
+        if name.endswith(suffix) and (value := getattr(one, name))
+    }
+    return replace(one, jobs=jobs, **scaled)

@@ -1,0 +1,78 @@
+"""What is done on the buyer's machine with a result that is paid for, whoever has ordered it."""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from pathlib import Path
+
+import trio
+
+from ...protocol.errors import LocalError
+from ...protocol.ports.machine import Blob
+from ...scheduler.buyer.recorder import JobRecorder
+from .adapter import export_adapter, export_checkpoint
+from .pinning import ANSWERS_FIX, pin_result
+from .result import Result
+from .saved_checkpoints import write_checkpoint
+
+MeasureWeights = Callable[[bytes | memoryview], Mapping[str, float]]
+
+
+def finish(
+    result: Result,
+    *,
+    adapter: str = "",
+    folder: Path | None = None,
+    measure: MeasureWeights | None = None,
+    pin: bool = False,
+    encoded_answers: bytes | memoryview | None = None,
+) -> Result:
+    """Export the adapter that `adapter` plans (by default into `folder`), compute final metrics, and pin. What fails
+    is put into `Result.errors`, so that it never costs the result.
+
+    `measure` runs the user's model, so pass it only from the user's own thread. Only `encoded_answers`, and not their
+    file, have the CID that the receipt names."""
+    files, errors, metrics = dict(result.files), list(result.errors), dict(result.validation_metrics)
+    if adapter and result.weights is not None and "adapter" not in files:
+        assert folder is not None
+        try:
+            files["adapter"] = str(export_adapter(adapter, result.job, folder, result.weights))
+        except LocalError as error:
+            errors.append(error)
+    if measure is not None and result.weights is not None:
+        metrics |= measure(result.weights)
+    if pin and result.is_there:
+        try:
+            blob = next((one for one in (result.weights, result.outputs, encoded_answers) if one is not None), None)
+            if blob is None:
+                message = f"{files['answers']} does not match the content that the receipt names"
+                raise LocalError(message, field="pin", fix=ANSWERS_FIX)
+            files["pinned"] = pin_result(result.job, blob)
+        except LocalError as error:
+            errors.append(error)
+    return replace(result, files=files, errors=tuple(errors), validation_metrics=metrics)
+
+
+async def keep_checkpoint(record: JobRecorder, results: Path, step: int, program: Blob, checkpoint: Blob) -> None:
+    """Write a checkpoint of a job that is still running, and of a fine-tuning its adapter. A failure is only noted,
+    since all are written again when the job ends."""
+    job, plan = record.told.name, record.told.placed.adapter if record.told.placed is not None else ""
+
+    def write() -> None:
+        weights = write_checkpoint(program, checkpoint, step, results, job)
+        if plan:
+            export_checkpoint(plan, job, results, step, weights)
+
+    try:
+        await trio.to_thread.run_sync(write)
+    except OSError as error:
+        record.trouble(f"the checkpoint of step {step} is not written yet: {error}")
+
+
+def warn_of_errors(result: Result) -> Result:
+    """For programs, which get the result all the same."""
+    for error in result.errors:
+        warnings.warn_explicit(str(error), UserWarning, "cyxnode", 0)
+    return replace(result, errors=())

@@ -1,0 +1,92 @@
+"""`finetune`: from a language model's name and conversations to a PEFT adapter."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from os import PathLike, fspath
+from pathlib import Path
+from typing import Any
+
+from ...frontend.finetuning.settings import (
+    DEFAULT_DROPOUT,
+    DEFAULT_RANK,
+    DEFAULT_TARGETS,
+    OBJECTIVE_OPTIONS,
+    FinetuneSettings,
+    if_given,
+    module_names,
+)
+from ...protocol.errors import LocalError
+from ...scheduler.buyer.request import News
+from ...scheduler.buyer.terms import terms_of
+from ..requester.adapter import AdapterPlan, free_folder
+from ..requester.client import Client
+from .reporters import check_reporters
+from .run import Run
+from .train import run_job
+from .training import check_by_shapes
+
+_PEFT_NAMES = {"r": "rank", "lora_r": "rank", "lora_alpha": "alpha", "lora_dropout": "dropout", "output_dir": "output"}
+
+
+def finetune(
+    model: str | PathLike[str],
+    data: Any,
+    *,
+    output: str | PathLike[str] | None = None,
+    rank: int = DEFAULT_RANK,
+    alpha: float | None = None,
+    dropout: float = DEFAULT_DROPOUT,
+    target_modules: Sequence[str] | str = DEFAULT_TARGETS,
+    max_length: int | None = None,
+    revision: str | None = None,
+    chat_template: str | None = None,
+    upload_base: bool = False,
+    quantize: str | None = None,
+    adapter: str | PathLike[str] | None = None,
+    beta: float | None = None,
+    watch: Callable[[News], None] | None = None,
+    tensorboard: str | PathLike[str] | None = None,
+    client: Client | None = None,
+    **training: Any,
+) -> Run:
+    """Train a LoRA adapter on the network and return a `Run`. `run.adapter` is the folder that PEFT loads.
+
+    `model` is OWNER/NAME on Hugging Face, or a folder. `data` is a JSONL, JSON, Parquet or CSV file, a list, or a
+    `datasets.Dataset`. Conversations and texts are trained by SFT, and preference pairs by DPO with `beta` (0.1).
+    `output` is the adapter's folder; by default it is created beside the job's result. The adapter has `rank` 8 on all
+    linear layers, unless training continues from the PEFT folder `adapter`, which may also be given as `model`.
+    `quantize="nf4"` trains on a 4-bit base model (QLoRA).
+    All other settings are those of `train`, such as `epochs` (3), `learning_rate` (0.0002, or 0.00001 for DPO),
+    `validation` (none), `budget` and `max_cost`. Examples are packed into rows of up to 2,048 tokens, unless
+    `batch_size` says how many a batch has.
+    Without `precision`, a job for the large GPU pools is bf16, and any other float32.
+
+    Raises LocalError for invalid input, and ExecutionFailed if the job produced no result.
+    """
+    for name in training.keys() & _PEFT_NAMES:
+        raise LocalError("is not a setting of finetune", field=name, fix=f"rename it to {_PEFT_NAMES[name]}")
+    for name in training.keys() & {"load_in_4bit", "quantization_config"}:
+        raise LocalError("is not a setting of finetune", field=name, fix='use quantize="nf4"')
+    settings = FinetuneSettings(
+        rank=if_given(rank),
+        alpha=alpha,
+        dropout=if_given(dropout),
+        target_modules=module_names(if_given(target_modules)),
+        max_length=max_length,
+        revision=revision,
+        chat_template=chat_template,
+        upload_base=upload_base,
+        quantize=quantize,
+        adapter=fspath(adapter) if isinstance(adapter, PathLike) else adapter,
+        beta=beta,
+        **{name: training.pop(name) for name in OBJECTIVE_OPTIONS if name in training},
+    )
+    from ...frontend.finetuning.lora import lora_job  # says what to install if peft is missing
+
+    folder = "" if output is None else str(free_folder(Path(output)))
+    _ = client or Client()  # a wrong key is told before any download
+    check_reporters(terms_of({"report_to": training.get("report_to")}).report_to, tensorboard)
+    job, terms, config = lora_job(model, data, settings, training, check_by_shapes)
+    plan = AdapterPlan(config, folder).encode()
+    return run_job(job, terms, watch=watch, tensorboard=tensorboard, client=client, adapter=plan, output=folder)

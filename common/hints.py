@@ -1,0 +1,81 @@
+"""Commands that error messages offer as fixes, written for this installation so that they work as printed.
+
+They name this interpreter, because a bare `pip` may belong to another one. They never name cyxnode as a package to
+download: it is not on PyPI, where the name would find nothing, or somebody else's code.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sys
+from importlib import metadata, util
+from pathlib import Path
+
+from ..install import package_name, pinned_versions, requirements, shell_line, system_install_command
+
+
+def pip_command(*wanted: str) -> str:
+    """Installs these requirements into this environment. One that uv made has no pip."""
+    if util.find_spec("pip") is None and shutil.which("uv"):
+        return shell_line("uv", "pip", "install", "--python", sys.executable, *wanted)
+    command = shell_line(sys.executable, "-m", "pip", "install", *wanted)
+    return command if util.find_spec("pip") else f"{shell_line(sys.executable)} -m ensurepip && {command}"
+
+
+def installer_command(*arguments: str) -> str:
+    """Runs cyxnode's installer on this environment. Unlike pip, it does not try to compile `fastecdsa`."""
+    return shell_line(sys.executable, "-m", "cyxnode.install", *arguments)
+
+
+def extra_command(extra: str) -> str:
+    """Installs the packages of one of the extras in pyproject.toml."""
+    try:
+        wanted = requirements("cyxnode", extra)
+    except metadata.PackageNotFoundError:
+        wanted = []
+    return pip_command(*wanted) if wanted else installer_command("--extras", extra)
+
+
+def pinned_command(package: str) -> str:
+    """Installs the tested version of a package, which may be older than the installed one."""
+    version = pinned_versions().get(package)
+    return pip_command(f"{package}=={version}" if version else package)
+
+
+def cyxnode_program() -> str:
+    """How to call this installation's `cyxnode`: by name if the PATH leads to it, else by its path."""
+    script, found = Path(sys.executable).with_name("cyxnode"), shutil.which("cyxnode")
+    if not script.exists():
+        return "cyxnode" if found else f"{shell_line(sys.executable)} -m cyxnode.cli.main"
+    return "cyxnode" if found and Path(found).resolve() == script.resolve() else shell_line(str(script))
+
+
+def missing_requirements() -> list[str]:
+    """Packages that every platform requires and that are not installed, as after `pip install --no-deps`."""
+    installed = {package_name(found.metadata["Name"] or "") for found in metadata.distributions()}
+    required = requirements("cyxnode") if "cyxnode" in installed else []
+    return [name for text in required if ";" not in text and (name := package_name(text)) not in installed]
+
+
+def bubblewrap_fix(settings: Path = Path("/proc/sys")) -> str:
+    """Installs bubblewrap, or lifts the restriction that keeps it from creating a user namespace."""
+
+    def setting(name: str) -> str:
+        try:
+            return (settings / name.replace(".", "/")).read_text().strip()
+        except OSError:
+            return ""
+
+    sudo = "sudo " if os.geteuid() else ""
+    if shutil.which("bwrap") is None:
+        return system_install_command("bubblewrap")
+    for name, value in ("user.max_user_namespaces", 15000), ("kernel.unprivileged_userns_clone", 1):
+        if setting(name) == "0":
+            return f"echo {name}={value} | {sudo}tee -a /etc/sysctl.d/60-user-namespaces.conf && {sudo}sysctl --system"
+    if setting("kernel.apparmor_restrict_unprivileged_userns") == "1":  # Ubuntu; the profile exempts bubblewrap alone
+        profile = "bwrap-userns-restrict"
+        copy = f"{sudo}cp /usr/share/apparmor/extra-profiles/{profile} /etc/apparmor.d/"
+        load = f"{sudo}apparmor_parser -r /etc/apparmor.d/{profile}"
+        return f"{system_install_command('apparmor-profiles')} && {copy} && {load}"
+    return "run the node outside a container, or in one that may create user namespaces"

@@ -1,0 +1,276 @@
+"""Declares an option once; its flag, its CYXNODE_* variable and its `config.toml` key follow from its name.
+
+Precedence: the command line, the environment, the settings files (see `client.config`), the default.
+
+A command with many options declares them as the fields of a dataclass:
+
+    @dataclass(frozen=True, slots=True, kw_only=True)
+    class Config:
+        min_jurors: int = setting(5, "Fewest jurors ...", type=click.IntRange(3), former=("--judges-least",))
+
+    @click.command()
+    @options_from(Config)
+    def command(config: Config) -> None: ...
+
+Any other command uses `option`, which is `click.option` with former names.
+
+In `--help`, an option stands under the heading that its `group=` names, or else the `@grouped(...)` above it.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+from collections.abc import Callable, Mapping, Sequence
+from enum import Enum
+from typing import Any, TypeVar
+
+import click
+
+Command = Callable[..., Any]
+Decorator = Callable[[Command], Command]
+Parser = Callable[[Any], Any]
+T = TypeVar("T")
+_DECLARATION = "cyxnode.declaration"
+_UNPARSED = "cyxnode.unparsed"
+_HEADING = "cyxnode_heading"  # an attribute of a click option
+
+
+class Heading(Enum):
+    """The headings of `--help`, in their order."""
+
+    OPTIONS = "Options"  # the default: a command's own options
+    DATA = "Model and data"
+    LORA = "LoRA"
+    TRAINING = "Training"
+    GENERATION = "Generation"
+    JOB = "Job"
+    PRICE = "Price"
+    HARDWARE = "Hardware"
+    LIMITS = "Usage limits"
+    MODELS = "Models"
+    WORKLOAD = "Workload"
+    FAULTS = "Faults"
+    FAUCET = "Faucet"
+    SETUP = "New network"
+    OUTPUT = "Output"
+    NETWORK = "Network"
+    CHAIN = "Chain"
+    IDENTITY = "Identity"
+    GENERAL = "General"
+    UNLISTED = ""  # see `unlisted`
+
+
+_DEFAULT_HEADINGS = {  # of the flags that many commands declare for themselves
+    "--json": Heading.OUTPUT, "--output": Heading.OUTPUT, "--faucet": Heading.CHAIN,
+    "--until-stdin-closes": Heading.GENERAL, "--help": Heading.GENERAL,
+}  # fmt: skip
+
+
+def heading_of(option: click.Parameter) -> Heading:
+    """Where `--help` lists an option."""
+    default = next((_DEFAULT_HEADINGS[flag] for flag in option.opts if flag in _DEFAULT_HEADINGS), Heading.OPTIONS)
+    return getattr(option, _HEADING, default)
+
+
+def _declared(command: Command) -> list[click.Parameter]:
+    """The parameters that decorators have given a function so far, the lowest first."""
+    return list(getattr(command, "__click_params__", ()))
+
+
+def grouped(heading: Heading, *decorators: Decorator) -> Decorator:
+    """List the options of `decorators` under `heading`. Without any, it takes the options that are written below it.
+    An option that has a heading already, or one by default, keeps it."""
+
+    def decorate(command: Command) -> Command:
+        first = len(_declared(command)) if decorators else 0
+        command = stacked(*decorators)(command)
+        for one in _declared(command)[first:]:
+            if heading_of(one) is Heading.OPTIONS:
+                setattr(one, _HEADING, heading)
+        return command
+
+    return decorate
+
+
+def unlisted(*flags: str) -> Decorator:
+    """Leave out of `--help` those of the shared options below it that do not apply to this command. They are still
+    accepted and checked, and `config show` still reports them."""
+
+    def decorate(command: Command) -> Command:
+        by_flag = {flag: one for one in _declared(command) for flag in one.opts}
+        for flag in flags:
+            setattr(by_flag[flag], _HEADING, Heading.UNLISTED)
+        return command
+
+    return decorate
+
+
+def key_of(flag: str) -> str:
+    """The `config.toml` key of a flag: `--min-jurors` gives `min_jurors`."""
+    return flag.lstrip("-").replace("-", "_")
+
+
+def variable_of(flag: str) -> str:
+    """The environment variable of a flag: `--min-jurors` gives `CYXNODE_MIN_JURORS`."""
+    return f"CYXNODE_{key_of(flag).upper()}"
+
+
+class DeclaredOption(click.Option):
+    """A click option that also answers to its former flags, and that may parse its value.
+
+    `parse` receives the value after click's type conversion, unless that is None, and raises LocalError for a bad one.
+    A `shared` option also reads the keys above the tables of `config.toml`.
+    """
+
+    def __init__(
+        self, *args: Any, former: Sequence[str] = (), parse: Parser | None = None, shared: bool = False, **attrs: Any
+    ) -> None:
+        super().__init__(*args, **attrs)
+        self.former, self.parse, self.shared = tuple(former), parse, shared
+
+    def consume_value(self, ctx: click.Context, opts: Mapping[str, Any]) -> tuple[Any, click.core.ParameterSource]:
+        """A former flag counts as this one; if both are given, the current one wins."""
+        given = [opts[key] for flag in self.former if was_given(opts.get(key := key_of(flag)))]
+        if self.multiple and given:
+            own = opts[self.name] if was_given(opts.get(self.name)) else ()
+            opts = {**opts, self.name: [one for values in (*given, own) for one in values]}
+        elif given and not was_given(opts.get(self.name)):
+            opts = {**opts, self.name: given[-1]}
+        return super().consume_value(ctx, opts)
+
+    def type_cast_value(self, ctx: click.Context, value: Any) -> Any:
+        """Convert as click does, then parse."""
+        value = super().type_cast_value(ctx, value)
+        ctx.meta.setdefault(_UNPARSED, {})[self.name] = value
+        return value if self.parse is None or value is None else self.parse(value)
+
+
+class FormerOption(click.Option):
+    """A hidden flag that was renamed. Only the parser knows it: its `DeclaredOption` takes the value."""
+
+    def handle_parse_result(
+        self, ctx: click.Context, opts: Mapping[str, Any], args: list[str]
+    ) -> tuple[Any, list[str]]:
+        """Nothing to do."""
+        return None, args
+
+
+def was_given(parsed: object) -> bool:
+    """Whether an entry of click's parser result is a value from the command line."""
+    return isinstance(parsed, str | int | list | tuple)
+
+
+def unparsed_values(ctx: click.Context) -> Mapping[str, Any]:
+    """The values of the declared options of a command, by name, as they were before `parse`."""
+    values: Mapping[str, Any] = ctx.meta.get(_UNPARSED, {})
+    return values
+
+
+def option(
+    *decls: str, former: Sequence[str] = (), env: bool = False, group: Heading | None = None, **attrs: Any
+) -> Decorator:
+    """`click.option`, with the arguments of `DeclaredOption`.
+
+    `former` lists earlier flags. Each keeps working, with its `config.toml` key and its variable, and is hidden from
+    `--help`. With `env` the option reads the CYXNODE_* variable that is named after its first flag. `group` is its
+    heading in `--help`.
+    """
+    if env:
+        attrs["envvar"] = [variable_of(flag.partition("/")[0]) for flag in (decls[0], *former)]
+    inherited = {name: attrs[name] for name in ("type", "default", "is_flag", "multiple", "envvar") if name in attrs}
+
+    def decorate(command: Command) -> Command:
+        for flag in former:
+            command = click.option(flag, cls=FormerOption, hidden=True, expose_value=False, **inherited)(command)
+        command = click.option(*decls, cls=DeclaredOption, former=former, **attrs)(command)
+        if group is not None:
+            setattr(_declared(command)[-1], _HEADING, group)
+        return command
+
+    return decorate
+
+
+def stacked(*decorators: Decorator) -> Decorator:
+    """Several decorators as one, as if they were written above a command in this order."""
+
+    def decorate(command: Command) -> Command:
+        for decorator in reversed(decorators):
+            command = decorator(command)
+        return command
+
+    return decorate
+
+
+def setting(default: Any, help: str, *, flag: str | None = None, env: bool = True, **attrs: Any) -> Any:
+    """A dataclass field that is an option. `default` is written as a user would write it; False declares a flag.
+
+    The flag is the field's name unless `flag` says otherwise. `attrs` are those of `option`. A program that makes the
+    dataclass itself gets the parsed default.
+    """
+    if default is False:
+        attrs["is_flag"] = True
+    elif default not in (None, "", ()):
+        attrs.setdefault("show_default", True)
+    if default != ():
+        attrs["default"] = default
+
+    def declare(name: str) -> Decorator:
+        return option(flag or f"--{name.replace('_', '-')}", name, env=env, help=help, **attrs)
+
+    parse = attrs.get("parse")
+    value = default if parse is None or default is None else parse(default)
+    return dataclasses.field(default=value, metadata={_DECLARATION: declare})
+
+
+def included(options: Decorator) -> Any:
+    """A dataclass field that a decorator fills, under the field's name: options that other commands have too."""
+    return dataclasses.field(metadata={_DECLARATION: lambda _: options})
+
+
+def section(kind: type[Any], group: Heading = Heading.OPTIONS) -> Any:
+    """A dataclass field that is itself a dataclass of settings. Its flags and keys get no prefix."""
+    declaration = {_DECLARATION: lambda name: grouped(group, options_from(kind, name))}
+    return dataclasses.field(default_factory=kind, metadata=declaration)
+
+
+def options_from(kind: type[Any], name: str = "config") -> Decorator:
+    """Give a command the options that the fields of `kind` declare, as one argument called `name`."""
+
+    def decorate(command: Command) -> Command:
+        command = bundled(name, kind)(command)
+        for field in reversed(dataclasses.fields(kind)):
+            command = field.metadata[_DECLARATION](field.name)(command)
+        return command
+
+    return decorate
+
+
+def bundled(name: str, kind: type[Any]) -> Decorator:
+    """Pass the options that are named like fields of the dataclass `kind` as one argument. Goes below those options.
+    A field for which the command has no option keeps its default."""
+    names = [field.name for field in dataclasses.fields(kind)]
+
+    def decorate(command: Command) -> Command:
+        @functools.wraps(command)
+        def with_bundle(**options: Any) -> Any:
+            bundle = kind(**{field: options.pop(field) for field in names if field in options})
+            return command(**options, **{name: bundle})
+
+        return with_bundle
+
+    return decorate
+
+
+def parse_arguments(kind: type[T], arguments: Sequence[str] = ()) -> T:
+    """The `kind` that a command line and the environment give. No settings file is read."""
+    command = click.command()(options_from(kind)(lambda config: config))
+    config: T = command.main(list(arguments), standalone_mode=False)
+    return config
+
+
+def filled_from(kind: type[T], config: Any, **others: Any) -> T:
+    """A dataclass of a lower layer, whose fields take the values of the settings of the same name, or of `others`."""
+    names = {field.name for field in dataclasses.fields(kind)}  # type: ignore[arg-type]
+    same = {field.name: getattr(config, field.name) for field in dataclasses.fields(config) if field.name in names}
+    return kind(**same | others)

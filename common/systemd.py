@@ -1,0 +1,174 @@
+"""Systemd user units that run a cyxnode command in the background."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from hashlib import sha256
+from pathlib import Path
+
+from ..protocol.errors import LocalError
+from ..protocol.limits.deal import LEAVING_S
+from .files import write_atomically
+
+STOP_TIMEOUT_S = round(LEAVING_S) + 30  # time for the jurors of open claims, and to stop a local network
+RESTART_AFTER_S = 15
+SYSTEMCTL_TIMEOUT_S = STOP_TIMEOUT_S + 30
+PASSED_VARIABLES = re.compile(
+    r"PATH|LD_LIBRARY_PATH|PYTHONPATH|CUDA_\w+|HF_(HOME|ENDPOINT|HUB_CACHE|TOKEN_PATH)|CYXNODE_(IPFS|LOG)_\w+|"
+    r"RAY_(ADDRESS|AUTH_MODE|AUTH_TOKEN|AUTH_TOKEN_PATH|TMPDIR|USE_TLS|TLS_\w+)|"
+    r"CYXNODE_UPNP|SSL_CERT_(FILE|DIR)|TZ|(?i:(https?|all|no)_proxy)"
+)
+"""A service does not inherit the shell's environment. Variables that set options are saved with the other choices."""
+
+
+LINGER_ADVICE = "To keep it running after you log out, and to start it at boot, run: loginctl enable-linger"
+READY_POLL_S = 0.25
+
+
+class UserUnit(ABC):
+    """A systemd user unit that runs a cyxnode command."""
+
+    @property
+    @abstractmethod
+    def unit(self) -> str:
+        """Its name."""
+
+    @property
+    @abstractmethod
+    def arguments(self) -> list[str]:
+        """Of `cyxnode`."""
+
+    @property
+    @abstractmethod
+    def template(self) -> str:
+        """The unit file, with `{command}` for the lines of the command and its environment."""
+
+    @staticmethod
+    def unit_name(home: Path, name: str, usual_name: str, usual: str) -> str:
+        """`usual` for the folder `usual_name` of the default home; every other folder has a name of its own."""
+        if (folder := (home / name).resolve()) == (Path.home() / ".cyxnode" / usual_name).resolve():
+            return usual
+        label = re.sub(r"[^A-Za-z0-9_-]", "-", name)[:64]
+        return f"cyxnode-{label}-{sha256(os.fsencode(folder)).hexdigest()[:8]}.service"
+
+    @property
+    def path(self) -> Path:
+        """Of the unit file."""
+        return Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config") / "systemd" / "user" / self.unit
+
+    def text(self, environment: Mapping[str, str]) -> str:
+        """The unit file."""
+        arguments = ["-P", "-m", "cyxnode.cli.main", *self.arguments]
+        command = " ".join([_quoted(sys.executable), *(_quoted(word).replace("$", "$$") for word in arguments)])
+        passed = {name: value for name, value in environment.items() if PASSED_VARIABLES.fullmatch(name)}
+        variables = (f"Environment={_quoted(f'{name}={value}')}" for name, value in sorted(passed.items()))
+        return self.template.format(command="\n".join([f"ExecStart={command}", *variables]))
+
+    def start(self, is_ready: Callable[[], bool], within_s: float, failure: str) -> None:
+        """Install the unit and wait until it is ready. One that cannot start is removed, and `failure` is raised."""
+        deadline = time.monotonic() + within_s
+        try:
+            self.install()
+            while not is_ready():
+                if self.has_exited() or time.monotonic() > deadline:
+                    fix = f"read `journalctl --user -u {self.unit}`, or run this command without --service to see why"
+                    raise LocalError(failure, field="service", fix=fix)
+                time.sleep(READY_POLL_S)
+        except LocalError:
+            self.remove()
+            raise
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """Stop the unit, if it is installed. It starts again only if the block fails."""
+        if installed := self.path.exists():
+            _systemctl("stop", self.unit, check=False)
+        try:
+            yield
+        except BaseException:
+            if installed:
+                _systemctl("start", self.unit, check=False)
+            raise
+
+    def install(self) -> None:
+        """Write and enable the unit, and start it. The file is private, because a proxy URL may hold a password."""
+        try:
+            self.path.parent.mkdir(parents=True, exist_ok=True)
+            write_atomically(self.path, os.fsencode(self.text(os.environ)), mode=0o600)
+        except OSError as error:
+            fix = "check its owner and mode"
+            raise LocalError(f"cannot write {self.path}: {error.strerror}", field="service", fix=fix) from None
+        _systemctl("daemon-reload")
+        _systemctl("enable", str(self.path))
+        _systemctl("restart", self.unit)
+
+    def has_exited(self) -> bool:
+        """Whether the process that was started has ended, even if systemd is about to restart it."""
+        shown = _systemctl("show", "--property=SubState,NRestarts", self.unit)
+        state = dict(line.partition("=")[::2] for line in shown.splitlines())
+        return state.get("SubState") not in ("start", "running") or state.get("NRestarts", "0") != "0"
+
+    def remove(self) -> bool:
+        """Stop, disable and delete the unit. Returns whether there was one."""
+        if not self.path.exists():
+            return False
+        if reachable := _manager_problem() is None:
+            _systemctl("stop", self.unit, check=False)
+            _systemctl("disable", self.unit, check=False)
+        for path in (self.path, self.path.parent / "default.target.wants" / self.unit):
+            path.unlink(missing_ok=True)
+        if reachable:
+            _systemctl("daemon-reload")
+            _systemctl("reset-failed", self.unit, check=False)
+        return True
+
+
+def require_systemd(command: str = "cyxnode up") -> None:
+    """Raises LocalError unless this user has a running systemd manager."""
+    if (problem := _manager_problem()) is not None:
+        fix = (
+            f"log in directly rather than through su or sudo; without systemd, run `{command}` in tmux or a supervisor"
+        )
+        raise LocalError(f"systemd's user manager is not available: {problem}", field="service", fix=fix)
+
+
+def lingers() -> bool:
+    """Whether the user's services start at boot and survive a logout."""
+    import pwd
+
+    return (Path("/var/lib/systemd/linger") / pwd.getpwuid(os.getuid()).pw_name).exists()
+
+
+def _manager_problem() -> str | None:
+    try:
+        _systemctl("show", "--property=Version")
+    except LocalError as error:
+        return error.message
+    return None
+
+
+def _systemctl(*arguments: str, check: bool = True) -> str:
+    command = ["systemctl", "--user", *arguments]
+    try:
+        done = subprocess.run(command, capture_output=True, text=True, timeout=SYSTEMCTL_TIMEOUT_S, check=False)
+    except FileNotFoundError:
+        raise LocalError("systemctl is not installed", field="service", fix="run without --service") from None
+    except (OSError, subprocess.TimeoutExpired) as error:
+        raise LocalError(str(error), field="service", fix="see `systemctl --user status`") from None
+    if check and done.returncode:
+        said = " ".join(done.stderr.split()) or f"systemctl exited with {done.returncode}"
+        raise LocalError(said[:300], field="service", fix="see `systemctl --user status`")
+    return done.stdout
+
+
+def _quoted(word: str) -> str:
+    """One word of a unit file, in which `%` begins a specifier and a backslash an escape."""
+    escaped = word.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%")
+    return '"' + re.sub(r"[\x00-\x1f\x7f]", lambda found: f"\\x{ord(found[0]):02x}", escaped) + '"'

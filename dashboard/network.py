@@ -1,0 +1,233 @@
+"""Watches the network of a home, for the dashboard and `cyxnode network status`.
+
+A node or a gateway lends its own connections. Any other process joins as an observer with a temporary key, so a buyer
+needs no node. Chain, bootstrap node and members are asked independently, since each of them may be down.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import structlog
+import trio
+
+from ..client.config import load_config
+from ..client.network.membership import joined_invite
+from ..client.profile import DEFAULT_RPC, program_id
+from ..client.seeds import SeedSources, seeds
+from ..client.world import SystemClock, SystemRandomness
+from ..ledger.client.http import open_http_rpc
+from ..ledger.client.ledger import LedgerClient
+from ..protocol.contract.accounts import Contract
+from ..protocol.envelope.identity import KeyPair
+from ..protocol.errors import CyxError, LocalError
+from ..protocol.limits.shared import DEAD_AFTER_MS
+from ..protocol.ports.ledger import Ledger
+from ..protocol.ports.machine import Clock
+from ..protocol.units import JobId, NodeId, base58, parse_id
+from ..scheduler.peers.service import PresenceService
+from ..scheduler.wire.wire import Wire
+from .earnings import blocking
+from .limits import (
+    CHAIN_TIMEOUT_S,
+    JURORS_FRESH_S,
+    OPEN_JOBS_READ_MAX,
+    ROSTER_INTERVAL_S,
+    SURVEY_FRESH_S,
+    SURVEY_INTERVAL_S,
+    WATCH_LINGER_S,
+)
+from .members import member_rows, waiting_job
+from .roster import KnownMember, load_roster, remember
+from .status import Diagnosis, JobRow, MemberRow, NetworkStatus
+from .survey import PeerSurvey, heard_members, read_contracts, read_jurors, survey_peers
+
+RESTART = "If it is a private network, its founder starts it with `cyxnode network run`."
+NO_NETWORK = Diagnosis(
+    "no_network", "No network is known.", "Join one with `cyxnode network join INVITE`, or give --bootstrap ADDRESS."
+)
+
+log = structlog.get_logger()
+
+
+@dataclass(slots=True)
+class NetworkWatcher:
+    """`rpc`, `program` and `bootstrap` override the home's settings. `presence` and `ledger` are those of this
+    process, if it has any."""
+
+    home: Path
+    rpc: str | None = field(default=None, repr=False)
+    program: str | None = None
+    bootstrap: SeedSources = SeedSources()  # noqa: RUF009 - frozen
+    presence: PresenceService | None = None
+    ledger: Ledger | None = None
+    last_rpc: str = field(default="", repr=False)  # that an identity used, for a home without settings
+    own_addresses: tuple[str, ...] = ()  # of the home's running nodes, for the same
+    _jobs: Sequence[JobRow] = ()
+    _name: str = ""
+    _members: tuple[MemberRow, ...] = ()
+    _problems: tuple[Diagnosis, ...] = ()
+    _contracts: dict[JobId, Contract] = field(default_factory=dict)
+    _jurors: dict[NodeId, int] = field(default_factory=dict)
+    _genesis: bytes = b""
+    _observer: PresenceService | None = None
+    _checked_at_ms: int | None = None
+    _checked_s: float = -math.inf
+    _jurors_read_s: float = -math.inf
+    _asked_s: float = -math.inf
+    _is_watching: bool = False
+
+    def status(self, open_jobs: Sequence[JobRow]) -> NetworkStatus:
+        """As of the last survey. It never waits."""
+        self._jobs, members = open_jobs, {one.node: one for one in self._members}
+        contracts = {base58(job): contract for job, contract in self._contracts.items()}
+        return NetworkStatus(
+            name=self._name,
+            checked_at_ms=self._checked_at_ms,
+            problems=self._problems,
+            members=self._members,
+            jobs=tuple(waiting_job(job, contracts.get(job.job_id), members) for job in open_jobs),
+        )
+
+    @property
+    def is_fresh(self) -> bool:
+        return trio.current_time() - self._checked_s < SURVEY_FRESH_S
+
+    def keep_watching(self, nursery: trio.Nursery) -> None:
+        """Somebody is looking: survey the network until nobody has for WATCH_LINGER_S."""
+        self._asked_s = trio.current_time()
+        if not self._is_watching:
+            self._is_watching = True
+            nursery.start_soon(self._watch)
+
+    async def survey_once(self) -> None:
+        async with AsyncExitStack() as stack:
+            await self._survey(stack)
+
+    async def record_members(self) -> None:
+        """For a running node, until cancelled: store whom it hears, so that the home knows when a member went missing
+        although nobody was looking. It sends nothing."""
+        assert self.presence is not None, "only a node hears members without asking"
+        while True:
+            await trio.sleep(ROSTER_INTERVAL_S)
+            heard = list(heard_members(self.presence, self.presence.state.staked))
+            await blocking(remember, self.home, self.presence.wire.genesis, heard, self._clock.unix_ms())
+
+    async def _watch(self) -> None:
+        try:
+            async with AsyncExitStack() as stack:
+                while trio.current_time() < self._asked_s + WATCH_LINGER_S:
+                    await self._survey(stack)
+                    await trio.sleep(SURVEY_INTERVAL_S)
+        except Exception:
+            log.exception("the dashboard failed to survey the network")  # which must not end a node or a gateway
+            await trio.sleep(WATCH_LINGER_S)
+        finally:
+            self._is_watching = False
+
+    @property
+    def _clock(self) -> Clock:
+        return SystemClock() if self.presence is None else self.presence.wire.clock
+
+    async def _survey(self, stack: AsyncExitStack) -> None:
+        try:
+            rpc, program, bootstrap, invited_genesis = await blocking(self._settings)
+        except CyxError as error:
+            return self._publish((), [Diagnosis("settings", f"The network's settings cannot be used: {error}")])
+        stored = await blocking(load_roster, self.home)
+        if not (rpc or bootstrap or stored.members or self.ledger):
+            return self._publish((), [NO_NETWORK])
+        problems = []
+        if cause := await self._read_chain(rpc or DEFAULT_RPC, program):
+            text = f"The chain is down or unreachable, so no job can start or be paid: {cause}."
+            problems.append(Diagnosis("chain", text, f"{RESTART} Otherwise run `cyxnode doctor`."))
+            self._problems = (*problems, *(one for one in self._problems if one.code != "chain"))
+        genesis = self.presence.wire.genesis if self.presence else self._genesis or invited_genesis or stored.genesis
+        if not genesis:  # without it no peer accepts a request
+            return self._publish((), problems)
+        presence = self.presence or await self._observe(stack, genesis)
+        known = stored.members if stored.genesis == genesis else ()
+        peers = await survey_peers(presence, bootstrap or self.own_addresses, known, self._jurors)
+        self._publish(await self._rows(presence, peers), [*problems, *_peer_problems(peers, bootstrap)])
+
+    def _publish(self, members: tuple[MemberRow, ...], problems: Sequence[Diagnosis]) -> None:
+        self._members, self._problems = members, tuple(problems)
+        self._checked_at_ms, self._checked_s = self._clock.unix_ms(), trio.current_time()
+
+    def _settings(self) -> tuple[str, bytes, tuple[str, ...], bytes]:
+        """Read at each survey, since the home may join a network while its dashboard runs. Blocks."""
+        config, invite = load_config(self.home), joined_invite(self.home)
+        self._name, genesis = (invite.name, parse_id(invite.genesis, field="genesis")) if invite else ("", b"")
+        rpc = self.rpc or config.get(["submit"], "rpc") or self.last_rpc
+        program = program_id(self.program or config.get([], "program"))
+        if self.presence is not None:
+            return rpc, program, self.presence.bootstrap, genesis
+        sources, configured = self.bootstrap, config.get([], "bootstrap") or ()
+        if sources == SeedSources():
+            sources = SeedSources(tuple(configured.split() if isinstance(configured, str) else configured))
+        return rpc, program, seeds(self.home, sources), genesis
+
+    async def _read_chain(self, url: str, program: bytes) -> str:
+        """Returns why it could not be read; empty when it was."""
+        named = [job.job_id for job in self._jobs if not job.job_id.startswith("draft-")][:OPEN_JOBS_READ_MAX]
+        with trio.move_on_after(CHAIN_TIMEOUT_S) as scope:
+            try:
+                async with self._open_ledger(url, program) as ledger:
+                    genesis = await ledger.genesis()
+                    scope.deadline += SURVEY_FRESH_S / 2  # it answers; a rate limit may slow down the rest
+                    if genesis != self._genesis or trio.current_time() >= self._jurors_read_s + JURORS_FRESH_S:
+                        self._jurors = await read_jurors(ledger, self._clock.unix_ms())
+                        self._genesis, self._jurors_read_s = genesis, trio.current_time()
+                    jobs = [JobId(parse_id(job, field="job_id")) for job in named]
+                    self._contracts = await read_contracts(ledger, jobs)
+                return ""
+            except CyxError as error:
+                return error.message if isinstance(error, LocalError) else str(error)
+        return f"no answer within {CHAIN_TIMEOUT_S:.0f} s"
+
+    @asynccontextmanager
+    async def _open_ledger(self, url: str, program: bytes) -> AsyncIterator[Ledger]:
+        if self.ledger is not None:
+            yield self.ledger
+            return
+        async with open_http_rpc(url) as rpc:
+            yield LedgerClient(rpc, KeyPair.generate(), program)
+
+    async def _observe(self, stack: AsyncExitStack, genesis: bytes) -> PresenceService:
+        """The observer of this network. It keeps its connections from one survey to the next, until `stack` closes."""
+        from ..p2p.transport import Libp2pTransport
+
+        if self._observer is None or self._observer.wire.genesis != genesis:
+            await stack.aclose()
+            key = KeyPair.generate()
+            transport = await stack.enter_async_context(Libp2pTransport(key).run())
+            self._observer = PresenceService(Wire(transport, key, genesis, SystemClock()), SystemRandomness(), (), None)
+            stack.callback(setattr, self, "_observer", None)
+        self._observer.state.staked = frozenset(self._jurors)
+        self._observer.state.pass_time(self._observer.wire.clock.monotonic_ms())
+        return self._observer
+
+    async def _rows(self, presence: PresenceService, peers: PeerSurvey) -> tuple[MemberRow, ...]:
+        heard, now_ms = list(heard_members(presence, self._jurors)), self._clock.unix_ms()
+        online = {one.node for one in heard if now_ms - one.last_seen_ms < DEAD_AFTER_MS}
+        registered = [KnownMember(node=node, last_seen_ms=at_ms, staked=True) for node, at_ms in self._jurors.items()]
+        roster = await blocking(remember, self.home, presence.wire.genesis, [*heard, *registered], now_ms)
+        # In a large network a node hears only its own gossip shard.
+        known = [one for one in roster.members if presence.cell.holds(NodeId(one.node))]
+        jurors = self._jurors.keys() if self._genesis else {one.node for one in known if one.staked}  # as last known
+        return member_rows(known, online, jurors, is_connected=peers.answered)
+
+
+def _peer_problems(peers: PeerSurvey, bootstrap: Sequence[str]) -> list[Diagnosis]:
+    if not bootstrap:
+        return [] if peers.answered else [NO_NETWORK]
+    if any(address not in peers.bootstrap_errors for address in bootstrap):
+        return []
+    effect = "Members that know each other still work" if peers.answered else "No member answers either"
+    place = bootstrap[0].split("/p2p/")[0]
+    text = f"The bootstrap node at {place} is down or unreachable: {peers.bootstrap_errors[bootstrap[0]]}. {effect}."
+    return [Diagnosis("bootstrap", text, RESTART)]

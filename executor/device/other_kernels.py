@@ -1,0 +1,60 @@
+"""A second code path within one process: the same operations on kernels that round elsewhere.
+
+Attention stays fused, since the plain kernel needs more memory than an order announces.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterator
+from contextlib import ExitStack, contextmanager
+from typing import Any, TypeVar, cast
+
+import torch
+
+Y = TypeVar("Y")
+S = TypeVar("S")
+T = TypeVar("T")
+_Switch = tuple[Callable[[], Any], Callable[[Any], object], object]  # getter, setter, and the other value
+
+
+def _switches(device: torch.device) -> Iterator[_Switch]:
+    if device.type == "cpu":
+        yield torch.get_num_threads, torch.set_num_threads, torch.get_num_threads() // 2 or 2
+        yield torch._C._get_mkldnn_enabled, torch._C._set_mkldnn_enabled, False
+        # it would take over convolutions, and rounds more coarsely than any juror
+        yield torch._C._get_nnpack_enabled, torch._C._set_nnpack_enabled, False
+        return
+    cuda = torch.backends.cuda
+    yield torch._C._get_cudnn_enabled, torch._C._set_cudnn_enabled, False
+    yield cuda.flash_sdp_enabled, cuda.enable_flash_sdp, False
+    yield cuda.cudnn_sdp_enabled, cuda.enable_cudnn_sdp, False
+    if cuda.is_built():  # type: ignore[no-untyped-call]
+        yield cuda.preferred_blas_library, cuda.preferred_blas_library, "cublaslt"
+
+
+def use_other_kernels(device: torch.device) -> None:
+    """For the rest of this process."""
+    for _, write, other in _switches(device):
+        write(other)
+
+
+@contextmanager
+def other_kernels(device: torch.device) -> Iterator[None]:
+    """While the context is open. Afterwards the process computes the bits that it did before."""
+    with ExitStack() as stack:
+        for read, write, other in _switches(device):
+            stack.callback(write, read())
+            write(other)
+        yield
+
+
+def on_other_kernels(steps: Generator[Y, S, T], device: torch.device) -> Generator[Y, S, T]:
+    """Runs a generator on them. Whatever its caller computes between two of its steps has the usual kernels."""
+    sent = cast(S, None)
+    while True:
+        try:
+            with other_kernels(device):
+                yielded = steps.send(sent)
+        except StopIteration as ended:
+            return cast(T, ended.value)
+        sent = yield yielded

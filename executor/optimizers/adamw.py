@@ -1,0 +1,18 @@
+"""AdamW."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+import torch
+
+from .adam import Adam
+
+
+@dataclass(frozen=True, slots=True)
+class AdamW(Adam):
+    """Adam, but weight decay is taken from the weights."""
+
+    torch_class = torch.optim.AdamW
+    trainer_names = "adamw_torch", "adamw_torch_fused"
+    decoupled = True

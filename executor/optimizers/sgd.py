@@ -1,0 +1,84 @@
+"""SGD, with or without momentum."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, ClassVar, Self
+
+import torch
+from torch import Tensor
+
+from .base import COMMON_RANGES, GroupStep, Matrix, Ranges
+from .rounding import TOLERANCE, UNDERFLOW, average_error, with_decay
+
+
+@dataclass(frozen=True, slots=True)
+class SGD(GroupStep):
+    """It keeps a momentum buffer even where the momentum is 0."""
+
+    slots = "wm"
+    ranges: ClassVar[Ranges] = {
+        **COMMON_RANGES,
+        "beta1": (0.0, 0.999_999),
+        "dampening": (0.0, 0.99),  # at 1 the momentum would say nothing about the gradient
+        "nesterov": (0.0, 1.0),
+    }
+    implied: ClassVar[Mapping[str, float]] = {"dampening": 0.0, "nesterov": 0.0}
+    torch_class = torch.optim.SGD
+    torch_names: ClassVar[Mapping[str, str]] = {"beta1": "momentum"}
+    options = "momentum", "dampening", "nesterov"
+    trainer_names = ("sgd",)
+
+    momentum: float
+    dampening: float
+    nesterov: bool
+
+    @classmethod
+    def at(cls, step: int, row: Mapping[str, float]) -> Self:
+        dampening = row["dampening"] if step else 0.0  # PyTorch's momentum begins as the gradient
+        return cls(step, row["lr"], row["weight_decay"], row["beta1"], dampening, bool(row["nesterov"]))
+
+    @classmethod
+    def row_of(cls, group: Mapping[str, Any]) -> dict[str, float]:
+        others = (group[key] if group["momentum"] else 0 for key in ("dampening", "nesterov"))  # as PyTorch uses them
+        values = group["lr"], group["weight_decay"], group["momentum"], *others
+        return dict(zip(cls.ranges, map(float, values), strict=True))
+
+    @classmethod
+    def why_invalid(cls, settings: Mapping[str, Matrix]) -> str:
+        momentum, dampening, nesterov = settings["beta1"], settings["dampening"], settings["nesterov"]
+        if ((nesterov != 0) & ((nesterov != 1) | (dampening != 0))).any():
+            return "has Nesterov momentum that is neither on nor off, or is dampened"
+        if ((momentum == 0) & ((nesterov != 0) | (dampening != 0))).any():
+            return "has dampening or Nesterov momentum without momentum"
+        return ""
+
+    @classmethod
+    def unsteady_setting(cls, settings: Mapping[str, Matrix]) -> str:
+        """PyTorch skips the buffer in a step without momentum."""
+        return "momentum" if settings["beta1"].any() and not settings["beta1"].all() else ""
+
+    def update(
+        self, weights: list[Tensor], moments: list[Tensor], squares: list[Tensor], gradient: list[Tensor]
+    ) -> None:
+        if self.momentum and (self.dampening or self.nesterov or not weights[0].is_cpu):
+            torch._fused_sgd_(
+                weights, gradient, moments, weight_decay=self.decay, momentum=self.momentum, lr=self.rate,
+                dampening=self.dampening, nesterov=self.nesterov, maximize=False, is_first_step=False,
+            )  # fmt: skip
+        else:
+            # The fused kernel refuses a momentum of zero. It also rounds in another order, and a CPU must still
+            # reproduce jobs of earlier releases.
+            torch._foreach_mul_(moments, self.momentum)
+            torch._foreach_add_(moments, gradient)
+            torch._foreach_add_(moments, weights, alpha=self.decay)
+            torch._foreach_add_(weights, moments, alpha=-self.rate)
+
+    def errors(self, rows: Tensor) -> tuple[Tensor, Tensor]:
+        g, w0, w1, m0, m1 = rows.unbind()
+        g, size = with_decay(g, w0, self.decay)
+        momentum = average_error(m0, m1, self.momentum, g, size, 1 - self.dampening)
+        direction, terms = (g + self.momentum * m1, size + m1.abs()) if self.nesterov else (m1, m1.abs())
+        allowed = TOLERANCE * (w0.abs() + self.rate * terms) + (2 + 2 * self.rate) * UNDERFLOW
+        return momentum, (w1 - w0 + self.rate * direction).abs_() / allowed

@@ -1,0 +1,135 @@
+"""The slots of a node whose machines are those of a Ray cluster."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
+from dataclasses import replace
+
+from ...protocol.errors import SlotLost
+from ...protocol.ports.compute import Finding, JudgingTask, Order, Show, WorkSession
+from ...protocol.slots import DeviceSlot
+from ...protocol.units import Buffer
+from ..slot_set import SlotRunner, SlotSet
+from .machine_link import MachineLink
+from .messages import MachineStatus
+from .remote_sessions import judge_remotely, open_remote_work
+
+
+class RemoteSlot:
+    """See SlotRunner. `reported` is the slot as its agent has last reported it, under the name that it has there."""
+
+    def __init__(self, link: MachineLink, reported: DeviceSlot, description: dict[str, str], outage: str) -> None:
+        self.link, self._name, self.description = link, reported.name, description
+        self.slot = _on_host(replace(reported, failure=reported.failure or outage), link.host)
+
+    def prepare(self) -> None:
+        self.link.prepare()
+
+    def discard_checkpoints(self, is_obsolete: Callable[[bytes], bool]) -> None:
+        self.link.discard_checkpoints(is_obsolete)
+
+    def suspend(self, suspended: bool) -> None:
+        self.link.suspend(self._name, suspended)
+
+    def interrupt(self) -> None:
+        self.link.interrupt(self._name)
+
+    def work(self, order: Order, others: Sequence[RemoteSlot] = ()) -> AbstractAsyncContextManager[WorkSession]:
+        wanted = order.placement.fingerprint
+        placement = replace(order.placement, slots=tuple(slot._name for slot in (self, *others)))
+        fingerprint = wanted if wanted and self.slot.reproduces(wanted) else self.slot.fingerprint
+        return open_remote_work(self.link, replace(order, placement=placement), fingerprint)
+
+    async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: Show) -> Finding:
+        return await judge_remotely(self.link, order, task, result, show)
+
+
+class ClusterSlots(SlotSet):
+    """`local` is a CPU runner on the node's own machine. It takes no new jobs: it judges while no machine can, and
+    takes over a contract that no machine can reproduce. Its checkpoint folder holds the copies of remote checkpoints.
+    """
+
+    def __init__(self, local: SlotRunner) -> None:
+        super().__init__((), lambda: nullcontext(local))
+        self._local, self._outage = local, ""
+        self._status = dict[MachineLink, MachineStatus]()
+        self._left_out = dict[str, str]()
+
+    def update(self, link: MachineLink, status: MachineStatus | None) -> None:
+        """A machine has reported its slots, or is lost."""
+        if status is None:
+            self._status.pop(link, None)
+        else:
+            self._status[link] = status
+        for name in [name for name, runner in self.runners.items() if runner.slot.host == link.host and not status]:
+            self.remove(name)
+        if status is not None:
+            for reported in status.slots:
+                self.add(RemoteSlot(link, reported, status.description, self._outage))
+
+    def set_outage(self, reason: str) -> None:
+        """While there is a reason, no slot takes new jobs. Running jobs continue."""
+        if reason != self._outage:
+            self._outage = reason
+            for link, status in self._status.items():
+                self.update(link, status)
+
+    def leave_out(self, host: str, reason: str) -> None:
+        """List a machine that has no slots, so that the owner sees why. Without a reason it is not listed any more."""
+        self._left_out.pop(host, None)
+        if reason:
+            self._left_out[host] = reason
+
+    @property
+    def slots(self) -> tuple[DeviceSlot, ...]:
+        """Without any machine, the local runner is listed as out of service. It still judges the claims that the node
+        was drawn for."""
+        remote = super().slots
+        idle = self._outage or "no machine of the Ray cluster is usable"
+        juror = () if remote else (replace(self._local.slot, name="ray", ram_mb=0, failure=idle),)
+        left_out = (
+            DeviceSlot("cpu", (), 0, 0, precisions=(), name=host, host=host, failure=reason)
+            for host, reason in self._left_out.items()
+        )
+        return (*remote, *juror, *left_out)
+
+    @property
+    def description(self) -> dict[str, str]:
+        return super().description if self.runners else self._local.description
+
+    def discard_checkpoints(self, is_obsolete: Callable[[bytes], bool]) -> None:
+        super().discard_checkpoints(is_obsolete)
+        self._local.discard_checkpoints(is_obsolete)
+
+    def suspend(self, slot: str, suspended: bool) -> None:
+        super().suspend(slot, suspended)
+        self._local.suspend(suspended)
+
+    def interrupt(self, slot: str) -> None:
+        super().interrupt(slot)
+        self._local.interrupt()
+
+    @asynccontextmanager
+    async def work(self, order: Order) -> AsyncIterator[WorkSession]:
+        """Raises SlotLost when the slots of the placement are gone, unless the local runner can take over."""
+        names, fingerprint = order.placement.slots, order.placement.fingerprint
+        opening: AbstractAsyncContextManager[WorkSession]
+        if self.runners and all(name in self.runners for name in names):
+            opening = super().work(order)
+        elif fingerprint and self._local.slot.reproduces(fingerprint):
+            opening = self._local.work(order)
+        else:
+            raise SlotLost("no machine of the Ray cluster can run this job at the moment")
+        async with opening as session:
+            yield session
+
+    async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: Show) -> Finding:
+        if self.runners:
+            with suppress(SlotLost):
+                return await super().judge(order, task, result, show)
+        return await self._local.judge(order, task, result, show)
+
+
+def _on_host(slot: DeviceSlot, host: str) -> DeviceSlot:
+    return replace(slot, name=f"{host}/{slot.name}", host=host)

@@ -1,0 +1,149 @@
+"""Messages between a node and the agent on a machine of its cluster. Both run the same version of cyxnode.
+
+Each request has a stream of its own, and closing that stream cancels it. The first stream stays open: on it the agent
+repeats its MachineStatus, and the node its Directives.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from ...protocol.ports.compute import BatchDone, Finding, JudgingTask, TrialResult, WorkDone
+from ...protocol.slots import DeviceSlot, Placement
+from ...protocol.tree import Part, ShownState
+from ..training.case import StateRequest, WantedChunks
+from ..worker.wire import Probed, Rechecked, ShownParts, WorkerFailure
+
+
+@dataclass(frozen=True, slots=True)
+class MachineStatus:
+    slots: tuple[DeviceSlot, ...]
+    description: dict[str, str]
+
+
+@dataclass(frozen=True, slots=True)
+class Directives:
+    """All that the node wants of a machine beside requests. It is a state, so a newer one replaces an older one."""
+
+    jobs: frozenset[bytes]  # whose checkpoints are still needed
+    suspended: frozenset[str]  # slots
+    stopped: frozenset[int]  # sessions
+    prepared: int  # counts the hints that work will come soon
+    interrupted: dict[str, int]  # by slot: counts the demands to drop the current step
+
+
+NO_DIRECTIVES = Directives(frozenset(), frozenset(), frozenset(), 0, {})
+
+
+@dataclass(frozen=True, slots=True)
+class OrderHeader:
+    """An order without its blobs. The agent answers with MissingBlobs, and the node sends these."""
+
+    encoded: bytes
+    sizes: dict[str, int]
+    partial: frozenset[str]  # blobs of which a juror has only some chunks
+    job: bytes
+    placement: Placement
+
+
+@dataclass(frozen=True, slots=True)
+class MissingBlobs:
+    cids: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class OpenSession:
+    """The session lasts as long as this stream. With `restore`, the node's copy of the job's checkpoint file follows
+    the blobs and replaces the machine's."""
+
+    session: int
+    order: OrderHeader
+    fingerprint: bytes  # that names the checkpoint file
+    restore: bool
+
+
+@dataclass(frozen=True, slots=True)
+class SessionOpened:
+    pass
+
+
+@dataclass(frozen=True, slots=True)
+class RunTrial:
+    session: int
+    within_s: float  # the machines' clocks differ
+
+
+@dataclass(frozen=True, slots=True)
+class RunUnits:
+    """Answered with BatchDone events, WorkDone and the result's bytes."""
+
+    session: int
+    units: int  # 0: all
+    repeat: bool  # they were claimed before
+
+
+@dataclass(frozen=True, slots=True)
+class RunRecheck:
+    """Answered with Rechecked."""
+
+    session: int
+    units: tuple[int, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class RunProbes:
+    """Answered with Probed."""
+
+    session: int
+    unit: int
+    keys: tuple[bytes, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class ShowState:
+    """Answered with ShownState and the bytes of its part."""
+
+    session: int
+    leaf: int
+    part: Part
+    slices: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class ReadCheckpoints:
+    """Answered with a range of the job's checkpoint file."""
+
+    job: bytes
+    fingerprint: bytes
+    offset: int
+    size: int
+
+
+@dataclass(frozen=True, slots=True)
+class RunJudge:
+    """The result's bytes follow the blobs. The agent sends Wanted or WantedChunks until it has its Finding."""
+
+    order: OrderHeader
+    task: JudgingTask
+
+
+@dataclass(frozen=True, slots=True)
+class Extent:
+    """So many raw bytes follow, which belong at this offset. An empty one ends a file."""
+
+    offset: int
+    size: int
+
+
+Request = (
+    Directives | OpenSession | RunTrial | RunUnits | RunRecheck | RunProbes | ShowState | ReadCheckpoints | RunJudge
+)
+KINDS = {
+    kind.__name__: kind
+    for kind in (
+        MachineStatus, Directives, MissingBlobs, OpenSession, SessionOpened, RunTrial, RunUnits, ShowState,
+        ReadCheckpoints, RunJudge, Extent, TrialResult, BatchDone, WorkDone, ShownState, ShownParts,
+        StateRequest, WantedChunks,
+        Finding, WorkerFailure, RunRecheck, Rechecked, RunProbes, Probed,
+    )
+}  # fmt: skip

@@ -1,0 +1,47 @@
+"""A chat template reduced to the fixed texts between its messages, so that it can be applied without Jinja.
+
+llama.cpp only recognises templates, and applies a built-in one that lacks, for example, the default system prompt. An
+exported model carries its format in its GGUF file, and so gets the prompts that it was trained on.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+
+from ...protocol.inference import Turn
+
+
+class ChatFormat(msgspec.Struct, frozen=True, kw_only=True):
+    """The texts around messages. They leave out the BOS token, which the tokenizer adds."""
+
+    start: str  # before the first question, if there is no system prompt
+    before_system: str
+    after_system: str  # up to the question that follows it
+    before_answer: str  # from a question to its answer, in earlier turns
+    after_answer: str  # up to the next question
+    prompt: str  # after the last question
+    system_is_last: bool = False  # Mistral has the system prompt before the last question, and not before the first
+    trims: bool = False  # whether white space around a message is removed
+
+    def render(self, dialogue: Sequence[Turn]) -> str:
+        """The prompt for the answer that follows a dialogue. Consecutive messages of one role are joined."""
+        system: list[str] = []
+        turns: list[list[str]] = [[]]  # questions and answers alternate
+        for turn in dialogue:
+            text = turn.text.strip() if self.trims else turn.text
+            if turn.role == "system":
+                system.append(text)
+                continue
+            if (turn.role == "user") != bool(len(turns) % 2):
+                turns.append([])
+            turns[-1].append(text)
+        said = ["\n\n".join(one) for one in turns] + [""] * (1 - len(turns) % 2)
+        start = self.start
+        if system:
+            start, place = self.before_system, -1 if self.system_is_last else 0
+            said[place] = "\n\n".join(system) + self.after_system + said[place]
+        between = (self.before_answer, self.after_answer)
+        earlier = "".join(text + between[index % 2] for index, text in enumerate(said[:-1]))
+        return start + earlier + said[-1] + self.prompt

@@ -1,0 +1,30 @@
+"""What to write instead of what no program can hold, by the name of the PyTorch function or operator."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from ...protocol.errors import LocalError
+
+CURES: Mapping[str, str] = {
+    "_pack_padded_sequence": "run the padded batch, and take each output at its length - 1; one direction only",
+    "ctc_loss": "give F.ctc_loss padded targets, one row for each example",
+    "item": "replace .item() with x.detach()",
+    "nonzero": "use a mask of zeros and ones instead of selecting",
+    "masked_select": "use a mask of zeros and ones instead of selecting",
+    "transformers::grouped_mm_fallback": "load the model with experts_implementation='batched_mm'",
+}
+UNTRACEABLE = frozenset({"_pack_padded_sequence", "ctc_loss"})
+"""Those at which PyTorch's tracer ends, with words that help nobody."""
+
+
+def data_dependent(place: str) -> LocalError:
+    """The refusal of a line that branches on the numbers in a tensor."""
+    message = "has data-dependent control flow, but the captured graph must be the same for every batch"
+    fix = "use torch.where(condition, a, b), or sizes that do not depend on values"
+    return LocalError(message, field=place, fix=fix)
+
+
+def cure(name: str) -> str:
+    """For an operation, with or without its overload."""
+    return CURES.get(name.partition(".")[0], "write it with other PyTorch functions")

@@ -1,0 +1,1 @@
+"""Datasets at the buyer: targets and classes, and named datasets on disk."""

@@ -1,0 +1,72 @@
+"""Texts that must not become classes: dates, missing values, and the names of the columns."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterable
+
+NOT_AVAILABLE = frozenset(
+    {"", "NA", "N/A", "n/a", "#N/A", "#N/A N/A", "#NA", "<NA>", "NaN", "nan", "-NaN", "-nan", "NaT", "NULL", "null"}
+    | {"1.#IND", "-1.#IND", "1.#QNAN", "-1.#QNAN", "\\N", "#NULL!", "#VALUE!", "#REF!", "#DIV/0!", "#NAME?", "#NUM!"}
+)
+"""What pandas, R, databases and spreadsheets write for a missing value."""
+_PERHAPS_MISSING = frozenset(
+    {"none", "null", "nil", "missing", "na", "nan", "n/a", "n.a.", "?", "-", "--", "–", "—", "."}
+)
+HEADER_FIX = "remove it: the header belongs only at the top of joined files"
+
+_DAY, _MONTH, _YEAR = r"(0?[1-9]|[12]\d|3[01])", r"(0?[1-9]|1[0-2])", r"(1[89]|2[01])\d\d"
+_NAMED = r"(jan|f[eé][bv]|m[aä]r|a[pbv]r|ma[yi]|jun|jui|jul|aug|ago|aoû|sep|o[ck]t|nov|d[eéi][cz]|ene)[^\W\d]{0,7}\.?"
+_NTH, _ANY_YEAR = rf"{_DAY}(st|nd|rd|th|\.)?", rf"({_YEAR}|'?\d\d)"
+_DATES = (
+    rf"{_YEAR}[-/.] ?{_MONTH}([-/.] ?{_DAY}\.?)?",
+    rf"({_DAY}[-/.] ?{_MONTH}|{_MONTH}[-/.]{_DAY})[-/.] ?{_ANY_YEAR}",
+    rf"\d\d[-/]{_MONTH}[-/]{_DAY}|{_MONTH}[-/]{_YEAR}|{_YEAR}\d{{4}}(?=t)",
+    rf"{_NTH}[-/ ]?{_NAMED}(,?[-/ ]?{_ANY_YEAR})?",
+    rf"{_NAMED}[-/ ]+({_NTH}(,?[-/ ]{_ANY_YEAR})?|{_ANY_YEAR})",
+    rf"{_YEAR}[-/ ]{_NAMED}([-/ ]{_DAY})?",
+    rf"{_YEAR}[- ]?(q[1-4]|w\d\d)|q[1-4][-/ ]{_YEAR}",
+    rf"{_YEAR}[年년] ?{_MONTH}[月월]( ?{_DAY}[日일])?",
+)
+_TIME = r"\d{1,2}:[0-5]\d(:\d\d([.,]\d+)?)?(\s?[ap]\.?m\.?)?( ?(z|[a-z]{2,3}[tc])?([-+]\d\d(:?\d\d)?)?)"
+_WEEKDAY = r"(mon|tue|wed|thu|fri|sat|sun)[a-z]*,? "
+_DATE_OR_TIME = re.compile(
+    rf"({_WEEKDAY})?({'|'.join(_DATES)})((t|,? +| at ){_TIME}( {_YEAR})?|t\d{{6}}z?)?|{_TIME}", re.IGNORECASE
+)
+_DATE_MAX_CHARS = 64
+_TEXTS_SAMPLED = 200
+
+
+def is_perhaps_missing(text: str) -> bool:
+    """Whether a text stands for a missing value in some tables, and is a class in others."""
+    return text.strip().lower() in _PERHAPS_MISSING
+
+
+def first_date(texts: Iterable[str]) -> str | None:
+    """One of the texts, if at least half of them are dates or times. As classes they would be out of order."""
+    given = [text for text in texts if text.strip() not in NOT_AVAILABLE and not is_perhaps_missing(text)]
+    sample = given[:: len(given) // _TEXTS_SAMPLED + 1]
+    dates = [text for text in sample if len(text) <= _DATE_MAX_CHARS and _DATE_OR_TIME.fullmatch(text.strip())]
+    return dates[0] if 2 * len(dates) >= len(sample) > 0 else None
+
+
+def date_fix(name: str) -> str:
+    """What to do with a column of dates."""
+    return f"convert it to numbers, leave it out, or give categorical=[{name!r}] (--categorical) if they are classes"
+
+
+def date_note(name: str, texts: Iterable[str]) -> list[str]:
+    """For a reader, which does not know yet whether the column will be used."""
+    date = first_date(texts)
+    return [] if date is None else [f"column {name!r} has dates or times, such as {date!r}: {date_fix(name)}"]
+
+
+def header_key(cell: str) -> str:
+    """A later header may keep the byte order mark of its file, and then its quotes too."""
+    return cell.strip(' \t"\ufeff').casefold()
+
+
+def repeats_header(names: Collection[str], cells: Collection[object]) -> bool:
+    """Whether a row has the names of the columns, in any order."""
+    wanted = set(map(header_key, names)) - {""}
+    return len(wanted) > 1 and wanted == {header_key(cell) if isinstance(cell, str) else None for cell in cells} - {""}

@@ -1,0 +1,140 @@
+"""A dataset on disk, of any size: a folder with a manifest, and a file for each column with one row after another.
+
+It is written beside its place and named once it is whole. Read are those pages only that somebody looks at; `verify`
+compares every byte with the manifest.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+from pathlib import Path
+
+import numpy as np
+
+from ...executor.data.columns import Columns, check_alike
+from ...executor.data.mapped import map_file
+from ...executor.data.tensors import TYPES, Array, bytes_of_array, type_name
+from ...executor.limits import DATASET_MAX_BYTES, EXAMPLES_MAX, NOTE_MAX_CHARS, NOTES_MAX, PIECE_MAX_BYTES
+from ...protocol.envelope.cid import CHUNK_BYTES, cid_of_leaves, leaf_of
+from ...protocol.errors import ExecutionFailed, LocalError
+from .manifest import Column, Manifest, decode_manifest, encode_manifest
+from .statistics import Tally
+
+MANIFEST = "manifest.json"
+
+
+def write_dataset(folder: Path, pieces: Iterable[Columns]) -> Manifest:
+    """Keep all pieces of a source as the dataset `folder`, which must not exist."""
+    beside = folder.with_name(f".{folder.name}.new")
+    try:
+        shutil.rmtree(beside, ignore_errors=True)
+        beside.mkdir(parents=True)
+        manifest = _write(beside, pieces)
+        (beside / MANIFEST).write_bytes(encode_manifest(manifest))
+        beside.rename(folder)
+    except OSError as error:
+        raise LocalError(f"cannot be written: {error.strerror}", field=str(folder), fix="choose another") from None
+    finally:
+        shutil.rmtree(beside, ignore_errors=True)
+    return manifest
+
+
+def _write(folder: Path, pieces: Iterable[Columns]) -> Manifest:
+    first: Columns | None = None
+    tallies, rows, size, held_out = dict[str, Tally](), 0, 0, 0
+    notes = dict[str, None]()
+    for piece in pieces:
+        first = first or piece
+        notes |= dict.fromkeys(note[:NOTE_MAX_CHARS].encode(errors="replace").decode() for note in piece.notes)
+        check_alike(first, piece)
+        if dict(piece.classes) != dict(first.classes):
+            raise piece.refusal(
+                "has text labels that first appear late in the data", "convert them to class indices first"
+            )
+        rows, size = rows + piece.rows, size + sum(array.nbytes for array in piece.values())
+        if rows > EXAMPLES_MAX or size > DATASET_MAX_BYTES:
+            raise piece.refusal("is too large", f"at most {EXAMPLES_MAX} examples, and {DATASET_MAX_BYTES >> 30} GiB")
+        held_out += piece.held_out
+        for number, (name, array) in enumerate(piece.items()):
+            tallies.setdefault(name, Tally()).add(array)
+            with (folder / _file(number)).open("ab") as file:
+                file.write(bytes_of_array(array))
+    if first is None:
+        raise LocalError("has no examples", field="data", fix="provide at least one")
+    columns = [
+        Column(name, type_name(array), array.shape[1:], _cid(folder / _file(number)), tallies[name].statistics(),
+               first.classes.get(name, ()))
+        for number, (name, array) in enumerate(first.items())
+    ]  # fmt: skip
+    return Manifest(
+        source=first.source.encode(errors="replace").decode(),
+        rows=rows,
+        splits={"train": (0, rows - held_out)} | ({"validation": (rows - held_out, rows)} if held_out else {}),
+        as_tuple=first.as_tuple,
+        columns=tuple(columns),
+        notes=tuple(notes)[:NOTES_MAX],
+        picture_size=first.size,
+    )
+
+
+def _file(column: int) -> str:
+    return f"{column:04}.column"
+
+
+def _cid(path: Path) -> str:
+    with path.open("rb", buffering=0) as file:
+        leaves = [leaf_of(chunk) for chunk in iter(lambda: file.read(CHUNK_BYTES), b"")] or [leaf_of(b"")]
+    return cid_of_leaves(b"".join(leaves), path.stat().st_size)
+
+
+class Dataset:
+    """A dataset that lies in `folder`. Raises LocalError when there is none."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+        try:
+            data = (folder / MANIFEST).read_bytes()
+        except OSError as error:
+            raise LocalError(f"is not a dataset: {error.strerror}", field=str(folder), fix="cyxnode data ls") from None
+        self.manifest = decode_manifest(data, str(folder))
+
+    def columns(self) -> Columns:
+        """All of it, which is in memory no sooner than it is looked at. Raises LocalError when it is damaged."""
+        manifest = self.manifest
+        arrays = {column.name: self._array(number, column) for number, column in enumerate(manifest.columns)}
+        classes = {column.name: column.classes for column in manifest.columns if column.classes}
+        held_out = manifest.rows - manifest.splits.get("validation", (manifest.rows,))[0]
+        columns = Columns(arrays, manifest.source, classes, held_out=held_out, as_tuple=manifest.as_tuple)
+        return replace(columns, notes=manifest.notes, size=manifest.picture_size)
+
+    def _array(self, number: int, column: Column) -> Array:
+        path, size = self._folder / _file(number), column.row_bytes * self.manifest.rows
+        try:
+            if (found := path.stat().st_size) != size:
+                raise self._damaged(number, f"has {found} bytes and not {size}")
+            # a link in a folder of somebody else's could lead to any file here, and data goes to strangers
+            if path.is_symlink():
+                raise self._damaged(number, "leads elsewhere, and symbolic links are not followed")
+            data = map_file(os.open(path, os.O_RDONLY | getattr(os, "O_NOFOLLOW", 0)), size)
+        except (OSError, ExecutionFailed) as error:
+            raise self._damaged(number, str(error)) from None
+        return np.frombuffer(data, TYPES[column.dtype]).reshape(self.manifest.rows, *column.shape)
+
+    def pieces(self) -> Iterator[Columns]:
+        """All rows, some at a time."""
+        columns = self.columns()
+        rows = max(1, PIECE_MAX_BYTES * columns.rows // max(1, self.manifest.size))
+        return (columns.take(slice(first, first + rows)) for first in range(0, columns.rows, rows))
+
+    def verify(self) -> None:
+        """Compare every byte with the manifest. Raises LocalError that names the first file that is damaged."""
+        for number, column in enumerate(self.manifest.columns):
+            self._array(number, column)
+            if _cid(self._folder / _file(number)) != column.cid:
+                raise self._damaged(number, "has changed since it was added")
+
+    def _damaged(self, number: int, reason: str) -> LocalError:
+        return LocalError(f"{_file(number)} {reason}", field=str(self._folder), fix="add the dataset again")

@@ -1,0 +1,48 @@
+"""What is told of a column: its bounds, mean and deviation, found piece by piece."""
+
+from __future__ import annotations
+
+import math
+
+import numpy as np
+
+from ...executor.data.tensors import Array, countable
+from .manifest import Statistics
+
+_TOGETHER = 1 << 20  # numbers that are widened at a time
+
+
+class Tally:
+    """Counts the numbers of one column; the pieces are put together as Chan, Golub and LeVeque do it."""
+
+    def __init__(self) -> None:
+        self._count, self._mean, self._squares = 0, 0.0, 0.0
+        self._least, self._most, self._missing = math.inf, -math.inf, 0
+
+    def add(self, array: Array) -> None:
+        """More of the column."""
+        flat = countable(np.ascontiguousarray(array)).reshape(-1)
+        if flat.dtype.kind == "c":
+            return
+        for first in range(0, len(flat), _TOGETHER):
+            numbers = flat[first : first + _TOGETHER].astype(np.float64)
+            there = numbers[np.isfinite(numbers)]
+            self._missing += len(numbers) - len(there)
+            if len(there):
+                self._join(there)
+
+    def _join(self, numbers: Array) -> None:
+        count, mean = len(numbers), float(numbers.mean())
+        apart, total = mean - self._mean, self._count + count
+        self._squares += float(((numbers - mean) ** 2).sum()) + apart**2 * self._count * count / total
+        self._mean += apart * count / total
+        self._count = total
+        self._least = min(self._least, float(numbers.min()))
+        self._most = max(self._most, float(numbers.max()))
+
+    def statistics(self) -> Statistics:
+        """Of all that was added."""
+        if not self._count:
+            return Statistics(None, None, None, None, self._missing)
+        deviation = math.sqrt(self._squares / self._count)
+        return Statistics(self._least, self._most, self._mean, deviation, self._missing)

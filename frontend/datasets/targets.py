@@ -1,0 +1,166 @@
+"""What is to be learnt from what: examples `x` and targets `y`, as a loss and a model's output want them.
+
+Harmless differences are made good: (N,) against (N, 1), whole numbers where a loss takes others. What would train
+without a word and learn something else is refused, in the words of the user's own columns.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import replace
+from typing import Literal
+
+import numpy as np
+
+from ...executor.data.columns import IGNORED, Columns, check_finite
+from ...executor.data.scratch import computed, converted, in_pieces
+from ...executor.data.tensors import Array, countable
+from .class_checks import NOT_AVAILABLE, date_fix, first_date, is_perhaps_missing
+from .notes import warn
+
+Aim = Literal["classes", "numbers"]
+"""What a loss compares with: class numbers, as cross_entropy, or numbers of the output's own shape, as mse."""
+
+
+def chosen(
+    columns: Columns, target: str | None, inputs: Sequence[str] | None, categorical: Collection[str] = ()
+) -> Columns:
+    """`x` and `y` if there is a target, otherwise the columns `inputs`, or all."""
+    if target is not None:
+        return pair(columns, target, inputs, categorical)
+    if inputs is None:
+        return columns
+    _check_names(columns, inputs)
+    classes = {name: labels for name, labels in columns.classes.items() if name in inputs}
+    return replace(columns, arrays={name: columns[name] for name in inputs}, classes=classes)
+
+
+def _check_names(columns: Columns, names: Sequence[str]) -> None:
+    for name in names:
+        if name not in columns:
+            raise columns.refusal(f"has no column {name!r}", f"it has {', '.join(columns)[:200]}")
+
+
+def pair(
+    columns: Columns, target: str, inputs: Sequence[str] | None = None, categorical: Collection[str] = ()
+) -> Columns:
+    """Columns `x` and `y`: `target` is to be learnt from `inputs`, or from all others.
+
+    Single numbers stand side by side in x, in their order; a column of arrays, as images are, can only be alone.
+    The user has declared the texts of the columns `categorical` to be classes.
+    """
+    names = [name for name in columns if name != target] if inputs is None else list(inputs)
+    _check_names(columns, [target, *names])
+    if not names or target in names:
+        raise columns.refusal(f"leaves no input columns to predict {target!r} from", "name other columns as inputs")
+    check_finite(columns, [*names, target])
+    _check_target(columns, target, target in categorical)
+    _check_classes(columns, target, names, categorical)
+    arrays = {"x": side_by_side(columns, names), "y": columns[target]}
+    classes = {"y": columns.classes[target]} if target in columns.classes else {}
+    learnt_from = {name: columns.classes.get(name, ()) for name in names}
+    return replace(columns, arrays=arrays, classes=classes, as_tuple=True, inputs=learnt_from, target=target)
+
+
+def _check_target(columns: Columns, target: str, declared: bool) -> None:
+    """A missing value is refused. What may also be a class name, as None, or NA in a declared column, is reported."""
+    labels = columns.classes.get(target, ())
+    suspects = [label for label in labels if label.strip() in NOT_AVAILABLE or is_perhaps_missing(label)]
+    for label in suspects:
+        if not len(rows := np.flatnonzero(columns[target] == labels.index(label))):
+            continue
+        place, fix = columns.place(int(rows[0])), "fill it in, or remove the line"
+        if not label.strip():
+            raise columns.refusal(f"column {target!r} is empty in {place}", fix)
+        found = f"column {target!r} has {label!r} in {place}"
+        if declared and all(one in suspects or one.lstrip("-").replace(".", "", 1).isdecimal() for one in labels):
+            if label.strip() in NOT_AVAILABLE:
+                raise columns.refusal(f"{found}, which is a missing value", fix)
+        elif not declared and label.strip() in NOT_AVAILABLE:
+            fix += f"; if it is a class name, give categorical=[{target!r}] (--categorical)"
+            raise columns.refusal(f"{found}, which is a missing value", fix)
+        warn(columns.source, [f"{found}, which becomes a class; if it is a missing value, remove those examples"])
+
+
+def _check_classes(columns: Columns, target: str, names: list[str], categorical: Collection[str]) -> None:
+    """Texts that are no classes: dates, and names that are another one in each row."""
+    for name in (*names, target):
+        if name not in categorical and (date := first_date(columns.classes.get(name, ()))):
+            raise columns.refusal(f"column {name!r} has dates or times, such as {date!r}", date_fix(name))
+    for name in names:
+        if len(columns.classes.get(name, ())) == columns.rows > 2:
+            message = f"column {name!r} has a different text in each row, so nothing can be learned from it"
+            others = [other for other in names if other != name]
+            raise columns.refusal(message, f"exclude it: inputs={others}"[:200])
+
+
+def side_by_side(columns: Columns, names: list[str]) -> Array:
+    """An x of single numbers, in the order of `names`; or one column of arrays as it is."""
+    if len(names) == 1 and columns[names[0]].ndim > 1:
+        return columns[names[0]]
+    for name in names:
+        if columns[name].ndim > 1:
+            message = f"column {name!r} has examples of shape {list(columns[name].shape[1:])}, not scalars"
+            raise columns.refusal(message, f"use it as the only input: inputs=[{name!r}]")
+    return computed(
+        columns.rows, lambda rows: np.stack([countable(columns[name][rows]).astype(np.float32) for name in names], 1)
+    )
+
+
+def fit_targets(columns: Columns, output: Sequence[int], aim: Aim, ignored: int = IGNORED) -> Columns:
+    """`columns` with a `y` that suits a model whose output for one example has the shape `output`.
+
+    For classes, the first side of `output` counts them, as in torch's cross_entropy.
+    """
+    y = columns["y"]
+    y = _labels(columns, y, tuple(output), ignored) if aim == "classes" else _numbers(columns, y, tuple(output))
+    return replace(columns, arrays={**columns, "y": y})
+
+
+def _labels(columns: Columns, y: Array, output: tuple[int, ...], ignored: int) -> Array:
+    if y.dtype.kind == "f" and y.shape[1:] == output:
+        return y  # a probability for each class
+    if y.ndim == 2 and y.shape[1] == 1 and len(output) == 1:
+        y = y[:, 0]
+    if len(output) > 1 and y.shape[1:] == output[:-1] != output[1:]:
+        message = (
+            f"has targets of shape {list(y.shape[1:])}, the model outputs {list(output)}, and the class dimension "
+            "must come first"
+        )
+        raise columns.refusal(message, "let the model return output.movedim(-1, 1)")
+    odd = rows_where(y, lambda some: some != some.astype(np.int64))
+    if len(odd):
+        message = f"has {y[odd[0]]} in {columns.place(int(odd[0]))}, but this loss expects class indices"
+        raise columns.refusal(message, "use a regression loss, such as mse_loss")
+    y, classes = converted(y, np.int64), output[0] if output else 0
+    bad = rows_where(y, lambda some: ((some < 0) | (some >= classes)) & (some != ignored))
+    if not len(bad):
+        return y
+    seen = y[y != ignored]
+    low, high = int(seen.min()), int(seen.max())
+    where = f"{columns.place(int(bad[0]))} is out of range for the model's {classes} outputs"
+    if low == 1 and high == classes:
+        message = f"has classes from 1 to {high}, but outputs count from 0: {where}"
+        raise columns.refusal(message, "subtract 1 from the targets")
+    unlabelled = f"number the classes from 0; if {low} means unlabelled, give a loss with ignore_index={low}"
+    fix = unlabelled if low < 0 else f"give the last layer {high + 1} outputs"
+    raise columns.refusal(f"has classes from {low} to {high}: {where}", fix)
+
+
+def rows_where(array: Array, test: Callable[[Array], Array]) -> Array:
+    """The rows in which `test` holds for any number."""
+    found = (test(array[piece]) for piece in in_pieces(array))
+    return np.flatnonzero(np.concatenate([some.reshape(len(some), -1).any(axis=1) for some in found]))
+
+
+def _numbers(columns: Columns, y: Array, output: tuple[int, ...]) -> Array:
+    if "y" in columns.classes:
+        names = ", ".join(columns.classes["y"][:3])
+        raise columns.refusal(f"targets are classes ({names}, …), not numbers", "use cross_entropy as the loss")
+    y = converted(y, np.float32) if y.dtype.kind in "iubf" else y
+    if y.shape[1:] == output:
+        return y
+    if [side for side in y.shape[1:] if side != 1] == [side for side in output if side != 1]:
+        return y.reshape(len(y), *output)
+    have, want = list(y.shape[1:]), list(output)
+    raise columns.refusal(f"has targets of shape {have}, but the model outputs {want}", "change the model's last layer")

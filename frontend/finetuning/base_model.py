@@ -1,0 +1,228 @@
+"""The model that is fine-tuned: on the hub, in a folder or in a GGUF file. Code of its repository is never run."""
+
+from __future__ import annotations
+
+import re
+import warnings
+from collections.abc import Iterator
+from contextlib import contextmanager
+from copy import deepcopy
+from pathlib import Path
+from typing import Any, cast
+
+from ...common.hints import extra_command
+from ...common.proxies import route_hugging_face
+from ...executor.models.gguf import read_gguf_header
+from ...protocol.errors import LocalError, TransientError
+from ...protocol.units import Precision
+
+try:
+    import peft  # noqa: F401 -- needed next, so its absence is reported before anything is downloaded
+    import torch
+    from huggingface_hub.errors import GatedRepoError
+    from transformers import (
+        MODEL_FOR_CAUSAL_LM_MAPPING,
+        MODEL_FOR_IMAGE_TEXT_TO_TEXT_MAPPING,
+        AutoConfig,
+        AutoModelForCausalLM,
+        AutoModelForImageTextToText,
+        AutoTokenizer,
+    )
+    from transformers.utils import cached_file, extract_commit_hash, logging
+except ImportError as _error:
+    raise LocalError(f"needs {_error.name}", field="finetune", fix=extra_command("finetune")) from None
+
+from ...common.screen import is_watched
+from ..jobs.fused_layers import fuse_layers
+from ..jobs.hub_index import NoAccess, no_access, read_index
+from ..jobs.hub_model import from_hub, shapes_only
+from ..jobs.hub_names import StoredWeights, WrongCheckpoint
+
+_FIX = "give OWNER/NAME of a model on Hugging Face, or a folder written by save_pretrained"
+_WHOLE = "give a model that was saved as a causal language model"
+
+
+class BaseModel:
+    """A causal language model of which only the configuration is loaded so far. Raises LocalError."""
+
+    def __init__(self, model: str, revision: str | None = None) -> None:
+        path = Path(model).expanduser()
+        self.is_local = _exists(path)
+        if not self.is_local and (model.startswith((".", "/", "~")) or path.suffix == ".gguf"):
+            raise LocalError(f"{model} does not exist", field="model", fix=_FIX)
+        if self.is_local and revision is not None:
+            raise LocalError("is only for a model on the hub", field="revision", fix="leave it out")
+        if self.is_local and (path / "adapter_config.json").is_file():
+            raise LocalError(f"{model} is an adapter", field="model", fix="give its base model, or a merged one")
+        self.name, self.revision = str(path.absolute()) if self.is_local else model, revision
+        self._source: dict[str, Any] = {"pretrained_model_name_or_path": self.name, "revision": revision or "main"}
+        if path.suffix == ".gguf":
+            read_gguf_header(path)  # bounded, unlike the reader of `transformers`
+            self._source = {"pretrained_model_name_or_path": str(path.absolute().parent), "gguf_file": path.name}
+        route_hugging_face()
+        with _errors_explained(self.name):
+            if not self.is_local:  # one commit for configuration, tokenizer, weights and the adapter
+                found = cached_file(self.name, "config.json", revision=revision)
+                self.revision = self._source["revision"] = extract_commit_hash(found, None) or revision or "main"
+            self._config = AutoConfig.from_pretrained(**self._source, trust_remote_code=False)
+        self._auto_class, architecture = _classes(self._config)
+        if getattr(self._config, "quantization_config", None) and path.suffix != ".gguf":
+            raise LocalError("is quantized", field="model", fix="give the unquantized model")
+        # Always named, because a config.json can name an attention kernel on the hub, which is code.
+        self._attention = "sdpa" if architecture._supports_sdpa else "eager"
+
+    @property
+    def config(self) -> Any:
+        """Its configuration, as transformers has it."""
+        return self._config
+
+    @property
+    def context(self) -> int | None:
+        """The most tokens that it takes, if its configuration says so."""
+        return getattr(self._config.get_text_config(), "max_position_embeddings", None)
+
+    def tokenizer(self) -> Any:
+        """Its own."""
+        with _errors_explained(self.name):
+            return AutoTokenizer.from_pretrained(**self._source, trust_remote_code=False)
+
+    def loaded(self, precision: Precision = "float32") -> Any:
+        """The model with all its weights in memory."""
+        model = self.stored(_dtype(precision))
+        fuse_layers(model)
+        return model
+
+    def file(self, name: str) -> str | None:
+        """The path of one of its files, if it has that."""
+        if "gguf_file" in self._source:
+            return None
+        with _errors_explained(self.name):
+            return cast(
+                str | None,
+                cached_file(self.name, name, revision=self.revision, _raise_exceptions_for_missing_entries=False),
+            )
+
+    def stored(self, dtype: torch.dtype | str = "auto", *, multimodal: bool = False) -> Any:
+        """The model as transformers loads it. In their stored type, its weights stay mapped from their files.
+        `multimodal` keeps the vision tower of a model that can also be loaded without."""
+        auto_class = AutoModelForImageTextToText if multimodal else self._auto_class
+        with _errors_explained(self.name), progress_if_watched():
+            model, report = auto_class.from_pretrained(
+                **self._source,
+                dtype=dtype,
+                attn_implementation=self._attention,
+                trust_remote_code=False,
+                output_loading_info=True,
+            )
+        if missing := sorted(report["missing_keys"]):
+            raise _incomplete(missing[0])
+        return model
+
+    def shapes(self, precision: Precision) -> Any:
+        """The model from its configuration alone. It can be captured, and not ordered. Raises LocalError also if the
+        hub's safetensors headers do not fit it."""
+        settings = {"dtype": _dtype(precision), "attn_implementation": self._attention, "trust_remote_code": False}
+        with _errors_explained(self.name):
+            model = shapes_only(lambda: self._auto_class.from_config(deepcopy(self.config), **settings))
+        try:
+            index = read_index(self.name, self.revision or "main")
+        except (LocalError, TransientError):  # other formats tell what they hold only once they are here
+            return model
+        _check_stored(model, StoredWeights(model, index))
+        return model
+
+    def for_nodes(self, precision: Precision) -> Any:
+        """The model with its weights left on the hub, or None if nodes cannot fetch them there."""
+        if self.is_local:
+            return None
+        try:
+            model = from_hub(
+                self.name,
+                self._auto_class,
+                revision=self.revision or "main",
+                dtype=_dtype(precision),
+                attn_implementation=self._attention,
+            )
+        except WrongCheckpoint as error:
+            raise LocalError(error.message, field=error.field, fix=_WHOLE) from None
+        except NoAccess:
+            raise
+        except (LocalError, TransientError) as error:
+            reason = error.message if isinstance(error, LocalError) else str(error)
+            text = f"nodes cannot fetch {self.name} from the hub ({reason}): its weights are loaded here and uploaded"
+            warnings.warn_explicit(text, UserWarning, "cyxnode", 0)
+            return None
+        if new := [name for name, parameter in model.named_parameters() if parameter.requires_grad]:
+            raise _incomplete(new[0])
+        return model
+
+
+def _classes(config: Any) -> tuple[Any, Any]:
+    """The auto class with which users load it, so that the adapter's names fit, and the class that it picks."""
+    if not config.is_encoder_decoder:
+        if type(config) in MODEL_FOR_CAUSAL_LM_MAPPING:
+            return AutoModelForCausalLM, MODEL_FOR_CAUSAL_LM_MAPPING[type(config)]
+        writes = type(config.get_text_config()) in MODEL_FOR_CAUSAL_LM_MAPPING
+        if writes and type(config) in MODEL_FOR_IMAGE_TEXT_TO_TEXT_MAPPING:
+            return AutoModelForImageTextToText, MODEL_FOR_IMAGE_TEXT_TO_TEXT_MAPPING[type(config)]
+    fix = "use cyxnode.train for other kinds of models"
+    raise LocalError(f"is a {config.model_type}, not a causal language model", field="model", fix=fix)
+
+
+def _check_stored(model: Any, checkpoint: StoredWeights) -> None:
+    """Refuses what `from_pretrained` would leave random, or could not load."""
+    names: dict[int, list[str]] = {}
+    for name, weight in model.named_parameters(remove_duplicate=False):
+        names.setdefault(id(weight), []).append(name)
+    optional = model._keys_to_ignore_on_load_missing or ()
+    for name, weight in model.named_parameters():
+        if (stored := checkpoint.find(names[id(weight)])) is None:
+            # a tensor that is rearranged may become several weights
+            if not checkpoint.rearranged and not any(re.search(pattern, name) for pattern in optional):
+                raise _incomplete(name)
+        elif stored.shape != weight.shape:
+            message = f"has the shape {list(weight.shape)}, and {stored} has {list(stored.shape)}"
+            raise LocalError(message, field=f"model.{name}", fix=_WHOLE)
+
+
+def _dtype(precision: Precision) -> torch.dtype:
+    return torch.bfloat16 if precision == "bf16" else torch.float32
+
+
+def _exists(path: Path) -> bool:
+    try:
+        return path.exists()
+    except (OSError, ValueError):  # too long for a path, or with a zero in it
+        return False
+
+
+def _incomplete(name: str) -> LocalError:
+    return LocalError(f"has no weight {name}, which would stay random", field="model", fix=_WHOLE)
+
+
+@contextmanager
+def progress_if_watched() -> Iterator[None]:
+    """transformers draws its progress bar into log files too."""
+    bars: Any = logging
+    hide = bars.is_progress_bar_enabled() and not is_watched()
+    if hide:
+        bars.disable_progress_bar()
+    try:
+        yield
+    finally:
+        if hide:
+            bars.enable_progress_bar()
+
+
+@contextmanager
+def _errors_explained(name: str) -> Iterator[None]:
+    try:
+        yield
+    except Exception as error:  # each reader of a damaged file has an error class of its own
+        if isinstance(error.__cause__, GatedRepoError):
+            raise no_access(name) from None
+        cause = " ".join(str(error).split())
+        if "trust_remote_code" in cause:
+            fix = "use a model that transformers itself implements, or load it yourself and call cyxnode.train"
+            raise LocalError("needs code from its repository, which is never run", field="model", fix=fix) from None
+        raise LocalError(f"cannot be loaded: {cause[:200]}", field="model", fix=_FIX) from None

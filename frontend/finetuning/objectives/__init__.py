@@ -1,0 +1,45 @@
+"""The objectives of a fine-tuning, of which the data chooses one. A new one is a module, and an entry in OBJECTIVES."""
+
+from __future__ import annotations
+
+from ....protocol.errors import LocalError
+from ...readers.chat_examples import Changes, Examples
+from ...readers.chat_forms import ConversationError, columns_of
+from ...readers.chat_records import ChatRecord
+from ...readers.chat_template import ChatEncoder
+from ..settings import FinetuneSettings
+from .dpo import DPO
+from .objective import Objective as Objective
+from .sft import SFT as SFT
+
+OBJECTIVES = {"sft": SFT, "dpo": DPO}
+
+
+class ObjectiveChoice:
+    """The `RecordFormat` that reads all records by the objective of the first one, and refuses those of another."""
+
+    def __init__(self, settings: FinetuneSettings) -> None:
+        self._settings = settings
+        self._objective = None if settings.objective is None else OBJECTIVES[settings.objective]
+        self._chosen_by = "the method"
+
+    def __call__(self, record: ChatRecord, encoder: ChatEncoder, changes: Changes) -> Examples:
+        names = columns_of(record.value).keys()
+        objective = next((one for one in OBJECTIVES.values() if one.columns & names), SFT)
+        if self._objective is None:
+            self._objective, self._chosen_by = objective, record.place
+        if objective is not self._objective:
+            problem = f" is for {objective.title}, and {self._chosen_by} is for {self._objective.title}"
+            raise ConversationError(problem, "train with one objective at a time")
+        return objective.examples(record, encoder, changes)
+
+    def settle(self) -> Objective:
+        """Once the training data is read; tokens that come without records are for SFT. Raises LocalError."""
+        objective = self._objective = self._objective or SFT
+        self._chosen_by = "the training data"
+        for other in OBJECTIVES.values():
+            for name in other.settings:
+                if getattr(self._settings, name) is not None and name not in objective.settings:
+                    message = f"is for {other.noun}, and the data is for {objective.title}"
+                    raise LocalError(message, field=name, fix="leave it out")
+        return objective

@@ -1,0 +1,38 @@
+"""Supervised fine-tuning on conversations or plain texts. `train` reads those too, so their format is a reader's."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from torch import Tensor
+
+from ....executor.program.fused import IGNORED
+from ...jobs.class_loss import ITEMS
+from ...readers.chat_examples import supervised_examples
+from ..loss import ModelLoss, targets_of
+from ..settings import LEARNING_RATE
+from .objective import Objective
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CausalLoss(ModelLoss):
+    """The mean over a batch's labelled tokens, as the model itself computes it."""
+
+    def __call__(self, module: Any, batch: Mapping[str, Tensor]) -> dict[str, Tensor]:
+        model = module.get_base_model()
+        if self.head is None:
+            return {"loss": self.outputs(model, batch).loss}
+        items = (targets_of(batch) != IGNORED).sum()
+        return {"loss": self.with_fused_head(model, batch, lambda total: total / items.clamp(min=1)), ITEMS: items}
+
+
+SFT = Objective(
+    title="supervised fine-tuning (SFT)",
+    noun="conversations",
+    columns=frozenset(),  # it takes every record that no other objective marks
+    examples=supervised_examples,
+    loss=lambda _: CausalLoss(),
+    learning_rate=LEARNING_RATE,
+)

@@ -1,0 +1,237 @@
+"""Reads a model graph (docs/graph.md) from untrusted JSON, without torch.
+
+The topology is checked first, then shapes and sizes. Every refusal is a LocalError that names the path of the field.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections import deque
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Literal, NoReturn
+
+from ...protocol.errors import LocalError
+from ..limits import GRAPH_ACTIVATIONS_MAX_BYTES, GRAPH_MAX_BYTES, GRAPH_NODES_MAX, GRAPH_PARAMETERS_MAX, GRAPH_RANK_MAX
+from .documents import parse_json
+from .operations import OPS, Args, ArgValue, OperationError, Shape
+
+FIELD = "model_definition"
+INPUT = "input"
+"""The name by which nodes refer to the model's input."""
+_ID = re.compile(r"[a-z][a-z0-9_]{0,47}")
+_SIDE_MAX = 1 << 24
+
+
+@dataclass(frozen=True, slots=True)
+class JsonGraphNode:
+    """One checked operation. `position` is its place in the file; all defaults are filled in."""
+
+    id: str
+    op: str
+    inputs: tuple[str, ...]
+    args: Args
+    position: int
+
+
+@dataclass(frozen=True, slots=True)
+class JsonGraph:
+    """A checked model. Shapes are of one example; counts are of elements."""
+
+    input_shape: Shape
+    input_dtype: Literal["float32", "int64"]
+    nodes: tuple[JsonGraphNode, ...]
+    """In an order in which each node follows its inputs."""
+    output: str
+    output_shape: Shape
+    parameters: int
+    activations: int
+    """Elements that the forward pass of one example keeps."""
+
+
+def parse_graph(definition: object) -> JsonGraph:
+    """Check a graph, given as JSON text or as the object that it holds. Raises LocalError."""
+    document = _load(definition)
+    shape, dtype = _check_input(document["input"])
+    nodes = _check_nodes(document["nodes"])
+    output = document["output"]
+    if not isinstance(output, str) or output not in nodes:
+        _refuse("output", "names no node", "write the id of the last node")
+    ordered = _sort(nodes, output)
+    return _measure(shape, dtype, ordered, output)
+
+
+def check_batch(graph: JsonGraph, batch_size: int, field: str) -> None:
+    """Raises LocalError for a batch whose activations would be too large."""
+    if (needed := 4 * graph.activations * batch_size) > GRAPH_ACTIVATIONS_MAX_BYTES:
+        fix = f"at most {GRAPH_ACTIVATIONS_MAX_BYTES // (4 * graph.activations)}"
+        raise LocalError(f"{batch_size} examples need {needed >> 20} MiB of activations", field=field, fix=fix)
+
+
+def _refuse(path: str, message: str, fix: str) -> NoReturn:
+    raise LocalError(message, field=f"{FIELD}.{path}" if path else FIELD, fix=fix)
+
+
+def _load(definition: object) -> dict[str, object]:
+    document = parse_json(definition, FIELD, GRAPH_MAX_BYTES) if isinstance(definition, str | bytes) else definition
+    _check_keys("", document, {"version", "input", "nodes", "output"})
+    assert isinstance(document, dict)
+    if type(document["version"]) is not int or document["version"] != 1:
+        _refuse("version", "is not 1", 'write "version": 1')
+    return document
+
+
+def _check_keys(path: str, value: object, wanted: set[str]) -> None:
+    if not isinstance(value, dict):
+        _refuse(path, "is not an object", f"write an object with {', '.join(sorted(wanted))}")
+    for key in value:
+        if key not in wanted:
+            _refuse(f"{path}.{_printable(key)}".lstrip("."), "is not known", f"one of {', '.join(sorted(wanted))}")
+    for key in sorted(wanted - set(value)):
+        _refuse(f"{path}.{key}".lstrip("."), "is missing", "add it; see docs/graph.md")
+
+
+def _printable(key: str) -> str:
+    """An untrusted key, safe for a one-line message."""
+    return key if len(key) <= 40 and key.isidentifier() and key.isascii() else ascii(key[:40])
+
+
+def _check_input(value: object) -> tuple[Shape, Literal["float32", "int64"]]:
+    _check_keys("input", value, {"shape", "dtype"})
+    assert isinstance(value, dict)
+    shape, dtype = value["shape"], value["dtype"]
+    if not isinstance(shape, list) or not 1 <= len(shape) <= GRAPH_RANK_MAX:
+        _refuse("input.shape", "is not a list of 1 to 5 sizes", "write the shape of one example")
+    if not all(type(side) is int and 1 <= side <= _SIDE_MAX for side in shape):
+        _refuse("input.shape", "has a size that is not a positive integer", "write the shape of one example")
+    if math.prod(shape) > _SIDE_MAX:
+        _refuse("input.shape", f"has {math.prod(shape)} elements", f"at most {_SIDE_MAX}")
+    if dtype == "float32":
+        return tuple(shape), "float32"
+    if dtype == "int64":
+        return tuple(shape), "int64"
+    _refuse("input.dtype", "is not a known type", '"float32", or "int64" for indices')
+
+
+def _check_nodes(value: object) -> dict[str, JsonGraphNode]:
+    if not isinstance(value, list) or not value:
+        _refuse("nodes", "is not a list of nodes", "write at least one node")
+    if len(value) > GRAPH_NODES_MAX:
+        _refuse("nodes", f"has {len(value)} nodes", f"at most {GRAPH_NODES_MAX}")
+    nodes: dict[str, JsonGraphNode] = {}
+    for position, item in enumerate(value):
+        node = _check_node(position, item)
+        if node.id in nodes:
+            first = nodes[node.id].position
+            _refuse(f"nodes[{position}].id", f"repeats nodes[{first}]", "give it another id")
+        nodes[node.id] = node
+    for node in nodes.values():
+        for place, source in enumerate(node.inputs):
+            if source != INPUT and source not in nodes:
+                path = f"nodes[{node.position}].in[{place}]"
+                _refuse(path, f"names no node: {source[:48]!a}", f'use "{INPUT}" or the id of a node')
+    return nodes
+
+
+def _check_node(position: int, value: object) -> JsonGraphNode:
+    path = f"nodes[{position}]"
+    value = {"args": {}} | value if isinstance(value, dict) else value
+    _check_keys(path, value, {"id", "op", "in", "args"})
+    assert isinstance(value, dict)
+    name, kind, sources = value["id"], value["op"], value["in"]
+    if not isinstance(name, str) or not _ID.fullmatch(name) or name == INPUT:
+        _refuse(f"{path}.id", "is not an id", "a lowercase letter, then lowercase letters, digits or _, 48 at most")
+    if not isinstance(kind, str) or kind not in OPS:
+        _refuse(f"{path}.op", f"{ascii(kind)[:40]} is not a supported operation", "see the table in docs/graph.md")
+    low, high = OPS[kind].inputs
+    if not isinstance(sources, list) or not all(isinstance(source, str) for source in sources):
+        _refuse(f"{path}.in", "is not a list of ids", f'for example ["{INPUT}"]')
+    if not low <= len(sources) <= high:
+        _refuse(f"{path}.in", f"has {len(sources)} ids", f"{kind} takes {low if low == high else f'{low} to {high}'}")
+    return JsonGraphNode(name, kind, tuple(sources), _check_args(path, kind, value["args"]), position)
+
+
+def _check_args(path: str, kind: str, given: object) -> dict[str, ArgValue]:
+    known = OPS[kind].args
+    if not isinstance(given, dict):
+        _refuse(f"{path}.args", "is not an object", "write {} when there are none")
+    for name in given:
+        if name not in known:
+            _refuse(f"{path}.args.{_printable(name)}", f"is unknown to {kind}", ", ".join(known) or "it takes none")
+    checked: dict[str, ArgValue] = {}
+    for name, arg in known.items():
+        if name not in given and arg.default is None:
+            _refuse(f"{path}.args.{name}", "is missing", f"add {arg.describe()}")
+        try:
+            checked[name] = arg.check(name, given.get(name, arg.default))
+        except OperationError as error:
+            _refuse(f"{path}.args.{name}", str(error), f"use {arg.describe()}")
+    return checked
+
+
+def _sort(nodes: dict[str, JsonGraphNode], output: str) -> list[JsonGraphNode]:
+    """Order nodes after their inputs, without recursion; refuse cycles and nodes that the output does not need."""
+    waiting = {name: len({source for source in node.inputs if source != INPUT}) for name, node in nodes.items()}
+    users: dict[str, list[str]] = {name: [] for name in nodes}
+    for name, node in nodes.items():
+        for source in sorted(set(node.inputs) - {INPUT}):
+            users[source].append(name)
+    ready = deque(name for name, count in waiting.items() if count == 0)
+    ordered: list[JsonGraphNode] = []
+    while ready:
+        name = ready.popleft()
+        ordered.append(nodes[name])
+        for user in users[name]:
+            waiting[user] -= 1
+            if waiting[user] == 0:
+                ready.append(user)
+    if len(ordered) < len(nodes):
+        stuck = next(node for name, node in nodes.items() if waiting[name])
+        _refuse(f"nodes[{stuck.position}].in", f"node {stuck.id} depends on its own output", "break the cycle")
+    needed = set(_ancestors(nodes, output))
+    for node in nodes.values():
+        if node.id not in needed:
+            _refuse(f"nodes[{node.position}]", f"the output of node {node.id} is never used", "use it or remove it")
+    return ordered
+
+
+def _ancestors(nodes: dict[str, JsonGraphNode], output: str) -> Iterator[str]:
+    seen, stack = {output, INPUT}, [output]
+    while stack:
+        name = stack.pop()
+        yield name
+        fresh = [source for source in dict.fromkeys(nodes[name].inputs) if source not in seen]
+        seen.update(fresh)
+        stack.extend(fresh)
+
+
+def _measure(shape: Shape, dtype: Literal["float32", "int64"], ordered: list[JsonGraphNode], output: str) -> JsonGraph:
+    shapes: dict[str, Shape] = {INPUT: shape}
+    parameters = 0
+    activations = math.prod(shape)
+    for node in ordered:
+        op, path = OPS[node.op], f"nodes[{node.position}]"
+        sources = tuple(shapes[source] for source in node.inputs)
+        indices = dtype == "int64" and INPUT in node.inputs
+        if indices != op.takes_indices:
+            wanted = "indices (int64)" if op.takes_indices else "numbers (float32)"
+            _refuse(f"{path}.in", f"{node.op} takes {wanted}", "change input.dtype, or put an Embedding first")
+        try:
+            result = op.shape(node.args, sources)
+        except OperationError as error:
+            where = f"{path}.args.{error.arg}" if error.arg else path
+            _refuse(where, f"{node.id} ({node.op}): {error}", "make it fit its input")
+        if len(result) > GRAPH_RANK_MAX:
+            _refuse(path, f"has {len(result)} dimensions", f"at most {GRAPH_RANK_MAX}")
+        shapes[node.id] = result
+        parameters += op.parameters(node.args)
+        activations += math.prod(result) + op.scratch(node.args, result)
+        if parameters > GRAPH_PARAMETERS_MAX:
+            _refuse(path, f"brings the model to {parameters} parameters", f"at most {GRAPH_PARAMETERS_MAX}")
+        if 4 * activations > GRAPH_ACTIVATIONS_MAX_BYTES:
+            needed = 4 * activations >> 20
+            _refuse(path, f"brings one example to {needed} MiB of activations", "make the model smaller")
+    if parameters == 0:
+        _refuse("nodes", "has nothing to train", "add a layer with parameters")
+    return JsonGraph(shape, dtype, tuple(ordered), output, shapes[output], parameters, activations)

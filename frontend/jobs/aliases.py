@@ -1,0 +1,236 @@
+"""Other names for the settings of a training: those of Hugging Face's Trainer, and common short forms.
+
+An alias has the meaning that it has where it comes from. Settings that nobody names keep our defaults.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any, TypedDict
+
+from torch.optim import Optimizer
+from torch.optim.lr_scheduler import LRScheduler
+
+from ...executor.optimizers.registry import OPTIMIZERS
+from ...protocol.errors import LocalError
+from .optimization import warmup_steps
+from .recipe import flag, number, whole, word
+
+Settings = dict[str, Any]
+
+
+class TrainerNames(TypedDict, total=False):
+    """The aliases from Hugging Face's Trainer, for type checkers and editors."""
+
+    num_train_epochs: float
+    per_device_train_batch_size: int
+    gradient_accumulation_steps: int
+    max_grad_norm: float | None
+    warmup_steps: float
+    warmup_ratio: float
+    lr_scheduler_type: str
+    lr_scheduler_kwargs: Mapping[str, Any]
+    optim: str
+    optimizers: tuple[Optimizer | None, LRScheduler | None]
+    adam_beta1: float
+    adam_beta2: float
+    adam_epsilon: float
+    eval_dataset: Any
+    processing_class: Any
+    data_seed: int
+    bf16: bool
+    eval_strategy: str
+    save_strategy: str
+    load_best_model_at_end: bool
+    metric_for_best_model: str
+
+
+SYNONYMS: Mapping[str, str] = {
+    "lr": "learning_rate", "num_epochs": "epochs", "n_epochs": "epochs", "max_epochs": "epochs", "bs": "batch_size",
+    "criterion": "loss", "loss_fn": "loss", "loss_function": "loss", "val_data": "validation", "opt": "optimizer",
+    "lr_scheduler": "scheduler", "accumulation_steps": "accumulation", "grad_clip": "clip",
+    "accumulate_grad_batches": "accumulation", "gradient_clip_val": "clip", "train_batch_size": "batch_size",
+    "per_device_train_batch_size": "batch_size", "gradient_accumulation_steps": "accumulation", "adam_epsilon": "eps",
+    "train_dataset": "data", "eval_dataset": "validation", "processing_class": "tokenizer", "data_seed": "seed",
+    "num_train_epochs": "epochs", "max_grad_norm": "clip", "warmup_steps": "warmup", "warmup_ratio": "warmup",
+    "lr_scheduler_type": "schedule", "lr_scheduler_kwargs": "scheduler", "optim": "optimizer", "bf16": "precision",
+    "optimizers": "optimizer", "adam_beta1": "betas", "adam_beta2": "betas", "eval_strategy": "eval_steps",
+    "evaluation_strategy": "eval_steps", "save_strategy": "save_steps", "load_best_model_at_end": "best",
+    "metric_for_best_model": "best",
+}  # fmt: skip
+"""Each alias with the setting that it is about. Those in _TRANSLATED are more than another name."""
+_TRAINERS_SAVE_STEPS = 500
+_OWN_LOSS = "give loss=function, which takes (module, batch)"
+UNSUPPORTED: Mapping[str, str] = {
+    "fp16": "give bf16=True",
+    "amsgrad": "leave it out",
+    "label_smoothing": "give loss=nn.CrossEntropyLoss(label_smoothing=…)",
+    "label_smoothing_factor": "give loss=nn.CrossEntropyLoss(label_smoothing=…)",
+    "ignore_index": "give loss=nn.CrossEntropyLoss(ignore_index=…)",
+    "compute_loss_func": _OWN_LOSS,
+    "neftune_noise_alpha": "add the noise in the model's forward",
+    "compute_metrics": "give metrics=[function], which takes (output, target)",
+    "data_collator": "give data=DataLoader(dataset, collate_fn=…)",
+    "optim_args": "give optimizer=torch.optim.AdamW(…)",
+    "optimizer_cls_and_kwargs": "give optimizer=torch.optim.AdamW(…)",
+    "greater_is_better": "leave it out: the best checkpoint has the lowest validation loss",
+    "save_total_limit": "leave it out, and raise save_steps: every checkpoint is delivered and paid for",
+    "eval_on_start": "leave it out",
+    "eval_delay": "leave it out",
+    "resume_from_checkpoint": "load its weights into the model",
+    "callbacks": "leave it out; cyxnode.train(…, watch=function) receives the metrics",
+}
+"""Settings that would change the result, and what to do instead. They are accepted when switched off."""
+_OPTIM = {alias: name for name, kind in OPTIMIZERS.items() for alias in kind.trainer_names}
+
+
+def _enum_value(value: Any) -> Any:
+    return getattr(value, "value", value)
+
+
+def _epochs(value: Any) -> Settings:
+    if isinstance(value, float) and not value.is_integer():
+        raise LocalError(f"{value!r} is not a whole number", field="num_train_epochs", fix="give max_steps instead")
+    return {"epochs": int(value) if isinstance(value, float) else value}
+
+
+def _warmup_steps(value: Any) -> Settings:
+    count = int(value) if isinstance(value, float) and value >= 1 and value.is_integer() else value
+    return {"warmup": count, "warmup_from_zero": True} if value else {}
+
+
+def _warmup_ratio(value: Any) -> Settings:
+    return _warmup_steps(value and number("warmup_ratio", value, 0, 0.999_999))
+
+
+def _optim(value: Any) -> Settings:
+    if not isinstance(value := _enum_value(value), str):
+        return {"optimizer": value}
+    if value not in _OPTIM:
+        raise LocalError(f"{value!r} is not supported", field="optim", fix=f"one of {', '.join(map(repr, _OPTIM))}")
+    return {"optimizer": _OPTIM[value]}
+
+
+def _optimizers(value: Any) -> Settings:
+    if not isinstance(value, tuple | list) or len(value) != 2:
+        raise LocalError("is not a pair", field="optimizers", fix="give (optimizer, scheduler)")
+    optimizer, scheduler = value
+    stepped = {} if scheduler is None else {"scheduler": scheduler, "scheduler_interval": "step"}
+    return stepped | ({} if optimizer is None else {"optimizer": optimizer})
+
+
+def _strategy(name: str, value: Any) -> Settings:
+    return {name: word(name, _enum_value(value), ("no", "steps", "epoch"))}
+
+
+def _metric_for_best(value: Any) -> Settings:
+    if value not in (None, "loss", "eval_loss"):
+        raise LocalError(f"{value!r:.60} is not supported", field="metric_for_best_model", fix='give "loss"')
+    return {}
+
+
+_TRANSLATED: Mapping[str, Callable[[Any], Settings]] = {
+    "num_train_epochs": _epochs,
+    "max_grad_norm": lambda value: {"clip": value or None},
+    "warmup_steps": _warmup_steps,
+    "warmup_ratio": _warmup_ratio,
+    "optim": _optim,
+    "optimizers": _optimizers,
+    "bf16": lambda value: {"precision": "bf16"} if flag("bf16", value) else {},
+    "max_steps": lambda value: {} if type(value) is int and value == -1 else {"max_steps": value},
+    "metric_for_best_model": _metric_for_best,
+    # these wait for all others
+    "eval_strategy": partial(_strategy, "eval_strategy"),
+    "evaluation_strategy": partial(_strategy, "eval_strategy"),
+    "save_strategy": partial(_strategy, "save_strategy"),
+    "adam_beta1": lambda value: {"beta1": value},
+    "adam_beta2": lambda value: {"beta2": value},
+    "lr_scheduler_type": lambda value: {"lr_scheduler_type": _enum_value(value)},
+    "lr_scheduler_kwargs": lambda value: {"lr_scheduler_kwargs": value} if value else {},
+}
+
+
+def resolve_aliases(given: Mapping[str, Any]) -> Settings:
+    """The same settings under our names. Capitals count as small letters. Raises LocalError where two names say
+    different things, and for what is in UNSUPPORTED."""
+    found, said_by = Settings(), dict[str, str]()
+
+    def put(name: str, settings: Settings) -> None:
+        for setting, value in settings.items():
+            if setting in found and not _same(found[setting], value):
+                raise LocalError(f"conflicts with {said_by[setting]}", field=name, fix="give only one of the two")
+            found[setting], said_by[setting] = value, name
+
+    gpus = next((value for name, value in given.items() if SYNONYMS.get(name.lower(), name.lower()) == "gpus"), None)
+    gpus = getattr(given.get("recipe"), "gpus", 1) if gpus is None else gpus
+    for name, value in given.items():
+        key = name.lower() if name.isupper() else name
+        if key == "per_device_train_batch_size" and type(value) is type(gpus) is int and gpus > 1:
+            value *= gpus
+        if key not in UNSUPPORTED:
+            put(name, _TRANSLATED[key](value) if key in _TRANSLATED else {SYNONYMS.get(key, key): value})
+        elif value is not None and (key == "ignore_index" or value):
+            raise LocalError("is not supported", field=name, fix=UNSUPPORTED[key])
+    if betas := [key for key in ("beta1", "beta2") if key in found]:
+        pair = found.get("betas")
+        first, second = pair if isinstance(pair, tuple | list) and len(pair) == 2 else (0.9, 0.999)
+        put(said_by[betas[0]], {"betas": (found.pop("beta1", first), found.pop("beta2", second))})
+    for strategy in ("eval_strategy", "save_strategy"):
+        if strategy in found:
+            put(said_by[strategy], _trainers_interval(found, strategy))
+    if "lr_scheduler_type" in found:
+        put(said_by["lr_scheduler_type"], _trainers_schedule(found))
+    if "lr_scheduler_kwargs" in found:
+        raise LocalError("is given without lr_scheduler_type", field="lr_scheduler_kwargs", fix="give that too")
+    return found
+
+
+def _same(one: Any, other: Any) -> bool:
+    if isinstance(one, tuple | list) and isinstance(other, tuple | list):
+        return len(one) == len(other) and all(map(_same, one, other))
+    return one is other or (
+        isinstance(one, int | float | str) and isinstance(other, int | float | str) and one == other
+    )
+
+
+def _trainers_interval(found: Settings, strategy: str) -> Settings:
+    """What `eval_strategy` or `save_strategy` stands for. It takes that out of `found`."""
+    kind, name = found.pop(strategy), strategy.replace("strategy", "steps")
+    if found.get(name) is None:
+        found.pop(name, None)
+    if kind == "epoch":
+        return {name: "epoch"}
+    if kind == "no":
+        if found.get("best"):
+            raise LocalError('is "no", so there is no best checkpoint', field=strategy, fix='give "steps" or "epoch"')
+        return {name: None} | ({"validation": 0} if name == "eval_steps" else {})
+    if name == "eval_steps" and name not in found:  # Trainer would take logging_steps
+        raise LocalError('is "steps", but eval_steps is not given', field=strategy, fix="give it too")
+    return {name: found.get(name, _TRAINERS_SAVE_STEPS)}
+
+
+def _trainers_schedule(found: Settings) -> Settings:
+    """What `lr_scheduler_type` stands for. It takes the settings that belong to it out of `found`."""
+    kind, more = found.pop("lr_scheduler_type"), found.pop("lr_scheduler_kwargs", None)
+    if kind == "constant" and found.get("warmup"):
+        fix = 'give "constant_with_warmup"'
+        raise LocalError('"constant" would ignore the warm-up', field="lr_scheduler_type", fix=fix)
+    if not more and kind in ("constant", "constant_with_warmup", "linear", "cosine"):
+        return {"schedule": kind.removesuffix("_with_warmup")}
+    try:
+        from transformers import SchedulerType, get_scheduler
+    except ImportError:
+        fix = 'install it, or give "linear", "cosine" or "constant"'
+        raise LocalError(f"{kind!r} needs transformers", field="lr_scheduler_type", fix=fix) from None
+    if kind not in (known := [one.value for one in SchedulerType]):
+        raise LocalError(f"{kind!r:.60} is unknown", field="lr_scheduler_type", fix=f"one of {', '.join(known)}")
+    warmup = found.pop("warmup", 0)
+    found.pop("warmup_from_zero", None)
+
+    def scheduler(optimizer: Optimizer, steps: int) -> LRScheduler:
+        rising = whole("warmup_steps", warmup_steps(warmup, steps), 0, steps)
+        made: LRScheduler = get_scheduler(kind, optimizer, rising, steps, more)
+        return made
+
+    return {"scheduler": scheduler}

@@ -1,0 +1,51 @@
+"""Captures a job's step so that only the optimizer's parameters are trained, and batches count their items."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from functools import cache
+from typing import Any
+
+from torch import Tensor, nn
+
+from ...executor.data.columns import Columns
+from ...executor.data.scratch import in_pieces
+from ..capture.capture import Captured, capture
+from ..capture.step import TrainingStep as CapturedStep
+from .class_loss import ClassLossCall, Step, counting_items
+from .optimizers import optimizer_object, training_only, warn_of_unused
+from .recipe import Recipe, warn
+
+
+def capture_training(
+    model: nn.Module,
+    step: Step,
+    recipe: Recipe,
+    data: Sequence[Columns | None],
+    batch: Mapping[str, Tensor],
+    **more: Any,
+) -> Captured:
+    """`data` are the training and validation examples; `batch` and `more` go to `capture`. Raises LocalError."""
+    optimizer = optimizer_object(recipe)
+    warn_of_unused(recipe)
+
+    @cache
+    def occurs(target: int) -> bool:
+        columns = (array for part in data if part is not None for array in part.values() if array.dtype.kind in "iu")
+        return any((array[rows] == target).any() for array in columns for rows in in_pieces(array))
+
+    def weights_differ(call: ClassLossCall) -> bool:
+        return recipe.accumulation != 1 or recipe.gpus != 1 or occurs(call.ignore_index)
+
+    counted = counting_items(step, weights_differ)
+    with training_only(optimizer, CapturedStep(model, counted, paired=False)):
+        return capture(model, counted, batch, precision=recipe.precision, train_loss=optimizer is not None, **more)
+
+
+def warn_of_untrained(loss: Any, model: nn.Module, recipe: Recipe) -> None:
+    """An optimizer that is given by name trains the model alone."""
+    if isinstance(loss, nn.Module) and optimizer_object(recipe) is None:
+        own = {id(one) for one in model.parameters()}
+        if names := [name for name, one in loss.named_parameters() if one.requires_grad and id(one) not in own]:
+            fix = "optimizer=torch.optim.AdamW([*model.parameters(), *loss.parameters()])"
+            warn(f"the loss's parameter {names[0]} is not trained: give {fix}, or freeze it")

@@ -1,0 +1,94 @@
+"""Replaces what a graph cannot hold in a model of transformers: its experts, linear attention and LongRoPE.
+
+The model computes the same function afterwards, and keeps the names of its weights.
+"""
+
+from __future__ import annotations
+
+from copy import copy
+from types import MethodType
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+from torch.nn import functional
+
+from ...executor.program.operators import fused_expert_linear, fused_gated_delta_rule
+
+_DELTA_NETS = ("Qwen3_5GatedDeltaNet", "Qwen3_5MoeGatedDeltaNet")
+
+
+def fuse_layers(model: nn.Module) -> None:
+    """In place. A model without such layers stays as it is."""
+    for part in model.modules():
+        if is_experts(part):
+            part.forward = MethodType(_experts, part)
+        elif type(part).__name__ in _DELTA_NETS:
+            part.forward = MethodType(_delta_net, part)
+        elif getattr(part, "rope_type", None) == "longrope" and "inv_freq" in part._buffers:
+            part.forward = MethodType(_long_rope, part)
+
+
+def is_experts(part: nn.Module) -> bool:
+    """Whether it holds the gated experts of one layer, in transformers' common form."""
+    flags = vars(part)
+    return bool(flags.get("has_gate")) and "is_transposed" in flags and not flags.get("has_post_expert_norm")
+
+
+def _long_rope(self: Any, *args: Any, **named: Any) -> Any:
+    """transformers keeps each batch's frequencies in the module. On a copy, they do not become training state."""
+    scratch = copy(self)
+    scratch._buffers = self._buffers | {"inv_freq": self.inv_freq.clone()}
+    return type(self).forward(scratch, *args, **named)
+
+
+def _experts(self: Any, hidden_states: Tensor, top_k_index: Tensor, top_k_weights: Tensor) -> Tensor:
+    (tokens, chosen), experts = top_k_index.shape, top_k_index.reshape(-1)
+
+    def project(rows: Tensor, name: str) -> Tensor:
+        weight = getattr(self, name)
+        result: Tensor = fused_expert_linear(rows, weight.mT if self.is_transposed else weight, experts)
+        return result + getattr(self, f"{name}_bias")[experts] if self.has_bias else result
+
+    rows = hidden_states[:, None].expand(-1, chosen, -1).reshape(tokens * chosen, -1)
+    results = project(self._apply_gate(project(rows, "gate_up_proj")), "down_proj")
+    return (results.view(tokens, chosen, -1) * top_k_weights[..., None]).sum(1).to(hidden_states.dtype)
+
+
+def _delta_net(self: Any, hidden_states: Tensor, attention_mask: Tensor | None = None, **named: Any) -> Tensor:
+    """Neither the convolution nor the state reaches back beyond a position 0, so rows may be packed."""
+    caches = (named.get("cache"), named.get("cache_params"))
+    if not self.training and not torch.is_grad_enabled() and any(one is not None for one in caches):  # generation
+        own: Tensor = type(self).forward(self, hidden_states, attention_mask=attention_mask, **named)
+        return own
+    rows, tokens, _ = hidden_states.shape
+    unpacked = torch.arange(tokens, device=hidden_states.device).expand(rows, tokens)
+    positions = named["packed"][0] if "packed" in named else unpacked  # as `ModelLoss` passes them
+    if attention_mask is not None:
+        hidden_states = (hidden_states * attention_mask[:, :, None]).to(hidden_states.dtype)
+
+    projected, taps = self.in_proj_qkv(hidden_states), self.conv1d.weight[:, 0].float().unbind(1)
+    mixed = projected * taps[-1]
+    for back in range(1, min(len(taps), tokens)):
+        earlier = functional.pad(projected[:, :-back], (0, 0, back, 0)).masked_fill(positions[..., None] < back, 0)
+        mixed = mixed + earlier * taps[-1 - back]
+    query, key, value = torch.split(functional.silu(mixed), [self.key_dim, self.key_dim, self.value_dim], -1)
+
+    def normalized(x: Tensor) -> Tensor:
+        x = x.reshape(rows, tokens, self.num_k_heads, -1).transpose(1, 2)
+        x = x * (x.square().sum(-1, keepdim=True) + 1e-6).rsqrt()
+        return x.repeat_interleave(self.num_v_heads // self.num_k_heads, 1)
+
+    decay = -self.A_log.float().exp() * functional.softplus(self.in_proj_a(hidden_states).float() + self.dt_bias)
+    result = fused_gated_delta_rule(
+        normalized(query) * self.head_k_dim**-0.5,
+        normalized(key),
+        value.reshape(rows, tokens, self.num_v_heads, -1).transpose(1, 2),
+        decay.mT,
+        self.in_proj_b(hidden_states).float().sigmoid().mT,
+        positions,
+    )
+    result = result.transpose(1, 2).reshape(-1, self.head_v_dim).to(hidden_states.dtype)
+    gate = self.in_proj_z(hidden_states).reshape(-1, self.head_v_dim)
+    output: Tensor = self.out_proj(self.norm(result, gate).reshape(rows, tokens, -1))
+    return output

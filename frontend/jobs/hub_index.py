@@ -1,0 +1,257 @@
+"""What a repository on Hugging Face holds, from its metadata and safetensors headers. No weights are downloaded.
+
+The user's token is sent only for a gated repository, so the buyer sees exactly what a node with access will see.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Annotated
+
+import msgspec
+from msgspec import Meta
+
+from ...common.hints import extra_command
+from ...common.proxies import route_hugging_face
+from ...executor.data.tensors import TYPES, TYPES_BY_CODE
+from ...executor.limits import WEIGHTS_HEADER_MAX_BYTES
+from ...protocol.envelope.codec import read_json
+from ...protocol.errors import LocalError, TransientError
+from ...protocol.hub import PATH_PATTERN, REPOSITORY_PATTERN, HubFile, access_key
+from ...protocol.limits.data import HUB_FILES_MAX, HUB_PAUSES_S, HUB_TIMEOUT_S, STORED_MAX_BYTES
+from ...protocol.order import AnyOrder
+
+try:
+    import httpx2
+    import huggingface_hub as hf
+    from huggingface_hub import errors
+except ImportError:
+    raise LocalError("needs huggingface_hub", field="hub", fix=extra_command("finetune")) from None
+
+WEIGHTS = "model.safetensors"
+PARALLEL_REQUESTS = 8
+_INDEX = ".index.json"
+_SKIPPED_MAX_BYTES = 64 << 20  # before a range, where the hub sends the whole file
+_RANK_MAX = 64  # PyTorch's own limit
+_Size = Annotated[int, Meta(ge=0, le=STORED_MAX_BYTES)]
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class RemoteFile:
+    """A safetensors file at one commit."""
+
+    repository: str
+    revision: str
+    path: str
+    sha256: bytes
+    size: int
+    header: bytes = field(repr=False)  # all that comes before the first tensor
+    gated: bool = False
+
+    def __deepcopy__(self, memo: object) -> RemoteFile:
+        return self
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class RemoteTensor:
+    """One tensor in such a file."""
+
+    file: RemoteFile
+    name: str
+    dtype: str  # a key of TYPES
+    shape: tuple[int, ...]
+    offset: int  # from the start of the file
+
+    @property
+    def nbytes(self) -> int:
+        """Its size in the file."""
+        return math.prod(self.shape) * TYPES[self.dtype].itemsize
+
+    @property
+    def parts(self) -> tuple[RemoteTensor, ...]:
+        """Itself; a `StackedTensor` has several."""
+        return (self,)
+
+    def download(self) -> bytes:
+        """Its bytes alone. Raises LocalError or TransientError."""
+        with _errors_explained(self.file.repository):
+            return _read_part(self.file, self.offset, self.nbytes)
+
+    def __str__(self) -> str:
+        return f"{self.file.repository}:{self.name}"
+
+    def __deepcopy__(self, memo: object) -> RemoteTensor:
+        return self
+
+
+class _Entry(msgspec.Struct):
+    dtype: str
+    shape: Annotated[tuple[_Size, ...], Meta(max_length=_RANK_MAX)]
+    data_offsets: tuple[_Size, _Size]
+
+
+class _ShardIndex(msgspec.Struct):
+    weight_map: dict[str, str]
+
+
+def read_index(repository: str, revision: str = "main", weights: str = WEIGHTS) -> dict[str, RemoteTensor]:
+    """The tensors by name in the file `weights`, or in the shards that its `.index.json` lists. Raises LocalError, or
+    TransientError when the hub does not answer."""
+    if not isinstance(repository, str) or not re.match(REPOSITORY_PATTERN, repository):
+        raise LocalError(f"{repository!r} is not a repository", field="hub", fix="give OWNER/NAME, as on Hugging Face")
+    with _errors_explained(repository):
+        try:
+            files = _read_files(repository, revision, weights, gated=False)
+        except errors.GatedRepoError:
+            if hf.get_token() is None:
+                raise
+            files = _read_files(repository, revision, weights, gated=True)
+    return {tensor.name: tensor for file in files for tensor in _tensors_in(file)}
+
+
+def download_file(file: RemoteFile | HubFile) -> Path:
+    """The whole file, in the cache that `from_pretrained` uses too. Raises LocalError or TransientError."""
+    with _errors_explained(file.repository):
+        return Path(hf.hf_hub_download(file.repository, file.path, revision=file.revision, token=bool(file.gated)))
+
+
+def read_access_key(order: AnyOrder) -> bytes:
+    """What proves to nodes that this user can read the order's gated files. Raises LocalError or TransientError."""
+    samples = [(file, *sample) for file in order.gated_files for sample in file.samples(order.secret)]
+    with _errors_explained(order.gated_files[0].repository), ThreadPoolExecutor(PARALLEL_REQUESTS) as pool:
+        return access_key(pool.map(lambda sample: _read_part(*sample), samples))
+
+
+def no_access(repository: str) -> LocalError:
+    """The refusal of a gated repository."""
+    fix = f"request access on {hf.constants.ENDPOINT}/{repository}"
+    if hf.get_token() is None:
+        return NoAccess(f"{repository} is gated", field="model", fix=f"{fix}, and log in with `hf auth login`")
+    return NoAccess(f"{repository} is gated, and your account has no access", field="model", fix=fix)
+
+
+class NoAccess(LocalError):
+    """The user cannot read a gated repository."""
+
+
+def _read_files(repository: str, revision: str, weights: str, *, gated: bool) -> list[RemoteFile]:
+    try:
+        return [_read_file(repository, revision, weights, gated)]
+    except errors.RemoteEntryNotFoundError:
+        return _read_shards(repository, revision, weights, gated)
+
+
+def _read_shards(repository: str, revision: str, weights: str, gated: bool) -> list[RemoteFile]:
+    commit = hf.get_hf_file_metadata(
+        hf.hf_hub_url(repository, weights + _INDEX, revision=revision), token=gated, retry_on_errors=True
+    ).commit_hash
+    index = Path(hf.hf_hub_download(repository, weights + _INDEX, revision=commit, token=gated)).read_bytes()
+    try:
+        shards = sorted(set(msgspec.json.decode(index, type=_ShardIndex).weight_map.values()))
+    except msgspec.MsgspecError as error:
+        raise _unreadable(f"{repository}/{weights}{_INDEX}", error) from None
+    if not 1 <= len(shards) <= HUB_FILES_MAX:
+        raise LocalError(f"{repository} has {len(shards)} shards", field="hub", fix=f"from 1 to {HUB_FILES_MAX}")
+    folder = weights[: weights.rfind("/") + 1]
+    return [_read_file(repository, commit or revision, folder + shard, gated) for shard in shards]
+
+
+def _read_file(repository: str, revision: str, path: str, gated: bool) -> RemoteFile:
+    name = f"{repository}/{path[:200]}"
+    if not re.match(PATH_PATTERN, path):
+        raise LocalError(f"nodes do not fetch a file named {name}", field="hub", fix="name a .safetensors file")
+    facts = hf.get_hf_file_metadata(
+        hf.hf_hub_url(repository, path, revision=revision), token=gated, timeout=HUB_TIMEOUT_S, retry_on_errors=True
+    )
+    commit, digest, size = facts.commit_hash or "", facts.etag or "", facts.size or 0
+    if not re.fullmatch(r"[0-9a-f]{64}", digest) or not re.fullmatch(r"[0-9a-f]{40}", commit):
+        raise LocalError(
+            f"the hub names no SHA-256 and commit for {name}", field="hub", fix="store it with Git LFS or Xet"
+        )
+    if not 8 < size <= STORED_MAX_BYTES:
+        raise LocalError(f"{name} has {size} bytes", field="hub", fix=f"shards of {STORED_MAX_BYTES >> 30} GiB at most")
+    url = hf.hf_hub_url(repository, path, revision=commit)
+    length = int.from_bytes(_read_range(url, 0, 8, gated), "little")
+    if not 0 < length <= min(WEIGHTS_HEADER_MAX_BYTES, size - 8):
+        raise _unreadable(name, f"its header would have {length} bytes")
+    header = _read_range(url, 0, 8 + length, gated)
+    return RemoteFile(repository, commit, path, bytes.fromhex(digest), size, header, gated)
+
+
+def _read_part(file: RemoteFile | HubFile, start: int, count: int) -> bytes:
+    url = hf.hf_hub_url(file.repository, file.path, revision=file.revision)
+    return _read_range(url, start, count, bool(file.gated))
+
+
+def _read_range(url: str, start: int, count: int, gated: bool) -> bytes:
+    """`huggingface_hub` retries until a response begins; one that breaks off is resumed here."""
+    data, pauses = bytearray(), iter(HUB_PAUSES_S)
+    while (had := len(data)) < count:
+        headers = {"Range": f"bytes={start + had}-{start + count - 1}", "Accept-Encoding": "identity"}
+        headers |= hf.utils.build_hf_headers(token=gated)  # httpx drops the token at a redirect to another host
+        with hf.utils.http_stream_backoff("GET", url, headers=headers, timeout=HUB_TIMEOUT_S) as response:
+            hf.utils.hf_raise_for_status(response)
+            at = start + had if response.status_code == 206 else 0  # a server may ignore Range
+            if start + had - at > _SKIPPED_MAX_BYTES:
+                fix = "set HF_ENDPOINT to one that does"
+                raise LocalError("the hub does not support range requests", field="hub", fix=fix)
+            with suppress(httpx2.TransportError):
+                for piece in response.iter_bytes():
+                    data += piece[max(0, start + len(data) - at) : start + count - at]
+                    if (at := at + len(piece)) > start + count:
+                        break
+        if len(data) < count:
+            pauses = iter(HUB_PAUSES_S) if len(data) > had else pauses
+            if (pause_s := next(pauses, None)) is None:
+                raise OSError("its responses break off")
+            time.sleep(pause_s)
+    return bytes(data)
+
+
+def _tensors_in(file: RemoteFile) -> Iterator[RemoteTensor]:
+    """Those of a dtype that nodes know."""
+    try:
+        table = read_json(file.header[8:].decode())  # as the format has it: UTF-8, and no name twice
+        if isinstance(table, dict):
+            table.pop("__metadata__", None)
+        entries = msgspec.convert(table, dict[str, _Entry])
+    except (ValueError, RecursionError, msgspec.MsgspecError) as error:
+        raise _unreadable(f"{file.repository}/{file.path}", error) from None
+    for name, entry in entries.items():
+        if entry.dtype not in TYPES_BY_CODE:
+            continue
+        first, end = entry.data_offsets
+        tensor = RemoteTensor(file, name, TYPES_BY_CODE[entry.dtype], entry.shape, len(file.header) + first)
+        if tensor.nbytes != end - first or tensor.offset + tensor.nbytes > file.size:
+            raise _unreadable(f"{file.repository}/{file.path}", f"the shape of {name[:80]!a} does not match its bytes")
+        yield tensor
+
+
+def _unreadable(name: str, cause: object) -> LocalError:
+    return LocalError(f"{name} cannot be read: {str(cause)[:200]}", field="hub", fix="choose another revision")
+
+
+@contextmanager
+def _errors_explained(repository: str) -> Iterator[None]:
+    route_hugging_face()
+    try:
+        yield
+    except errors.GatedRepoError:
+        raise no_access(repository) from None
+    except errors.RepositoryNotFoundError:
+        raise LocalError(f"the hub has no public repository {repository}", field="hub", fix="check its name") from None
+    except errors.RevisionNotFoundError:
+        raise LocalError(f"{repository} has no such revision", field="revision", fix="check its name") from None
+    except errors.RemoteEntryNotFoundError:
+        fix = "name its safetensors file as weights=..."
+        raise LocalError(f"{repository} has no such safetensors file", field="weights", fix=fix) from None
+    except (errors.HTTPError, OSError) as error:
+        reason = " ".join(str(error).split())[:200]
+        raise TransientError(f"the hub does not serve {repository} now: {reason}") from None

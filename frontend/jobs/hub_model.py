@@ -1,0 +1,292 @@
+"""`from_hub` and `link_to_hub`: models whose frozen weights nodes fetch from Hugging Face, and not from the buyer."""
+
+from __future__ import annotations
+
+import re
+import warnings
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from fnmatch import fnmatchcase
+from typing import Any, TypeVar, cast
+
+import torch
+from torch import Tensor, nn
+from torch.nn.modules.module import register_module_parameter_registration_hook
+
+from ...protocol.errors import LocalError
+from ...protocol.limits.data import STORED_MAX_BYTES
+from ..capture.placeholders import Placeholder
+from .fused_layers import fuse_layers
+from .hub_index import PARALLEL_REQUESTS, WEIGHTS, RemoteFile, RemoteTensor, read_index
+from .hub_names import StoredWeight, StoredWeights, WrongCheckpoint, is_pretrained
+from .hub_weights import FLOAT_TYPES, LINK
+from .model_notes import LOADED
+
+Module = TypeVar("Module", bound=nn.Module)
+_LOAD_IT = "load the model yourself, and call cyxnode.link_to_hub(model, repository)"
+
+
+def from_hub(
+    repository: str,
+    architecture: Any,
+    *,
+    revision: str = "main",
+    weights: str = WEIGHTS,
+    dtype: torch.dtype | None = None,
+    load: Sequence[str] | str = (),
+    **config: Any,
+) -> Any:
+    """Build a model whose frozen weights stay on Hugging Face: nodes download them, and this machine reads only shapes.
+
+    `architecture` is a model class of transformers, for which `config` overrides the repository's configuration, or a
+    function without arguments that builds an `nn.Module`. Without `dtype`, weights have the dtype that
+    `from_pretrained` gives them, or for a function the stored one. Those whose names match a pattern in `load` are
+    downloaded as float32 and can be trained. So can a head that the repository does not have, and any adapter that is
+    added afterwards. The model cannot be run on this machine.
+
+    Raises LocalError, or TransientError when the hub does not answer.
+    """
+    if dtype is not None and _name(dtype) not in FLOAT_TYPES:
+        raise LocalError(f"{dtype!r} is not allowed", field="dtype", fix="torch.float32, bfloat16 or float16")
+    for name in config.keys() & {"token", "trust_remote_code", "gguf_file", "quantization_config"}:
+        if config.pop(name):
+            raise LocalError("is not supported by from_hub", field=name, fix=f"leave it out, or {_LOAD_IT}")
+    folder = f"{config['subfolder']}/" if config.get("subfolder") and "/" not in weights else ""
+    index = _index(repository, revision, folder + weights)
+    make = getattr(architecture, "from_config", None) or getattr(architecture, "_from_config", None)
+    if make is None:
+        if config or not callable(architecture) or isinstance(architecture, nn.Module):
+            fix = "give a model class of transformers, or a function without arguments that builds the module"
+            raise LocalError("cannot be built with these arguments", field="architecture", fix=fix)
+        model = _without_weights(architecture)
+    else:
+        file = next(iter(index.values())).file
+        settings = _configuration(architecture, file, config)
+        if weights == WEIGHTS and (named := getattr(settings, "transformers_weights", None)):
+            index = _index(repository, file.revision, folder + named.removesuffix(".index.json"))
+        dtype = dtype or _default_dtype(settings, index)
+        model = _without_weights(lambda: make(settings, dtype=dtype))
+    _fill(model, index, dtype, [load] if isinstance(load, str) else load)
+    return model
+
+
+def _index(repository: str, revision: str, weights: str) -> dict[str, RemoteTensor]:
+    if not (index := read_index(repository, revision, weights)):
+        raise LocalError(f"{repository} has no weights of a supported dtype", field="hub", fix="use another one")
+    return index
+
+
+def shapes_only(build: Callable[[], object]) -> nn.Module:
+    """What `build` returns, with placeholders that name no real file: to check a job, never to order it."""
+    model, file = _without_weights(build), RemoteFile("none/none", "0" * 40, WEIGHTS, bytes(32), STORED_MAX_BYTES, b"")
+    for tensor, names in _with_names(model.named_parameters(remove_duplicate=False)):
+        remote = RemoteTensor(file, names[0], _name(tensor.dtype), tuple(tensor.shape), 0)
+        _assign(model, names, nn.Parameter(Placeholder(tensor.shape, tensor.dtype, remote, tensor.dtype), False))
+    return model
+
+
+def _without_weights(build: Callable[[], object]) -> nn.Module:
+    """What `build` returns, with its parameters on the meta device. Raises LocalError."""
+    with _parameters_on_meta():
+        model = build()
+    if not isinstance(model, nn.Module):
+        raise LocalError(f"returns {type(model).__name__}", field="architecture", fix="return a torch.nn.Module")
+    if callable(tie_weights := getattr(model, "tie_weights", None)):
+        tie_weights()
+    fuse_layers(model)
+    return model
+
+
+def link_to_hub(model: Module, repository: str, *, revision: str = "main", weights: str = WEIGHTS) -> Module:
+    """Record that a loaded model's weights came from `repository`, and return it. Call this before adding adapters.
+
+    A job then uploads only the weights that are trainable or differ from the repository's at submission. Raises
+    LocalError, or TransientError if the hub does not respond.
+    """
+    checkpoint, linked = StoredWeights(model, read_index(repository, revision, weights)), 0
+    for tensor, names in _with_names(model.named_parameters(remove_duplicate=False)):
+        remote = checkpoint.find(names)
+        if isinstance(remote, RemoteTensor) and remote.shape == tensor.shape and remote.dtype in FLOAT_TYPES:
+            setattr(tensor, LINK, remote)
+            linked += 1
+    if not linked:
+        fix = "give the repository that it was loaded from, before adding adapters"
+        raise LocalError(f"has none of the weights of {repository}", field="model", fix=fix)
+    return model
+
+
+def _configuration(architecture: Any, file: RemoteFile, config: dict[str, Any]) -> Any:
+    """As `architecture.from_pretrained` reads it. Raises LocalError where that would do more than load weights."""
+    from transformers import AutoConfig
+    from transformers.utils import find_adapter_config_file
+
+    repository, source = file.repository, {"revision": file.revision, "token": file.gated}
+    reader = getattr(architecture, "config_class", None) or AutoConfig
+    safely = {"trust_remote_code": False} if reader is AutoConfig else {}
+    settings, unknown = reader.from_pretrained(repository, return_unused_kwargs=True, **source, **safely, **config)
+    if misspelt := sorted(unknown.keys() & config.keys()):
+        raise LocalError(f"is not a setting of {repository}", field=misspelt[0], fix="see its config.json")
+    if getattr(settings, "quantization_config", None):
+        raise WrongCheckpoint(f"{repository} is quantized", field="model", fix="give the unquantized model")
+    if find_adapter_config_file(repository, subfolder=config.get("subfolder", ""), **source):
+        message = f"{repository} has an adapter_config.json, so from_pretrained would add that adapter"
+        raise WrongCheckpoint(message, field="model", fix="give its base model, or a merged one without that file")
+    settings.name_or_path = repository  # peft writes it into the adapter
+    return settings
+
+
+def _default_dtype(settings: Any, index: Mapping[str, RemoteTensor]) -> torch.dtype:
+    """The configuration's, or else the first weight's. Nothing is cast to float16, in which nodes do not compute."""
+    floats = [index[name] for name in sorted(index) if index[name].dtype in FLOAT_TYPES]
+    stored: torch.dtype = getattr(torch, min(floats, key=lambda one: one.file.path).dtype) if floats else torch.float32
+    named: torch.dtype = getattr(torch, settings.dtype) if isinstance(settings.dtype, str) else settings.dtype or stored
+    if named == stored or named in (torch.float32, torch.bfloat16):
+        return named
+    warnings.warn(f"weights stay {_name(stored)}, which from_pretrained would make {_name(named)}", stacklevel=3)
+    return stored
+
+
+@contextmanager
+def _parameters_on_meta() -> Iterator[None]:
+    """Parameters lose their memory before they are initialised. Buffers stay real: no checkpoint has some of them."""
+
+    def to_meta(module: nn.Module, name: str, parameter: nn.Parameter) -> nn.Parameter | None:
+        return None if parameter.is_meta else nn.Parameter(parameter.to("meta"), parameter.requires_grad)
+
+    with register_module_parameter_registration_hook(to_meta):  # type: ignore[arg-type]
+        yield
+
+
+def _fill(model: nn.Module, index: Mapping[str, RemoteTensor], dtype: torch.dtype | None, load: Sequence[str]) -> None:
+    """Replace every meta parameter, and download the buffers that the repository has."""
+    parameters = _with_names(model.named_parameters(remove_duplicate=False))
+    for pattern in load:
+        if not any(fnmatchcase(name, pattern) for _, names in parameters for name in names):
+            raise LocalError(f"{pattern!r} matches no weight", field="load", fix="see model.named_parameters()")
+    checkpoint, new = StoredWeights(model, index), []
+    _check_fit(model, checkpoint, next(iter(index.values())).file.repository)
+    if checkpoint.rearranged:
+        message = "is stored in a layout that only from_pretrained can convert"
+        raise LocalError(message, field=f"model.{min(checkpoint.rearranged)}", fix=_LOAD_IT)
+    for tensor, shared in parameters:
+        loaded = any(fnmatchcase(name, pattern) for name in shared for pattern in load)
+        for names, remote in _sources(model, checkpoint, shared, compare=loaded):
+            if _checked(remote, tensor, names[0]) is None or remote is None:
+                new += names
+                continue
+            if loaded and tensor.is_floating_point():
+                parameter = nn.Parameter(_downloaded(remote).float())
+            elif remote.dtype not in FLOAT_TYPES:
+                parameter = nn.Parameter(_downloaded(remote).to(tensor.dtype), requires_grad=False)
+            else:
+                stored = getattr(torch, remote.dtype)
+                own = _planned_dtype(model, names[0], tensor, dtype) if is_pretrained(model) else dtype or stored
+                parameter = nn.Parameter(Placeholder(remote.shape, own, remote, stored), False)
+            setattr(parameter, LOADED, True)
+            _assign(model, names, parameter)
+    persistent = model.state_dict(keep_vars=True)
+    buffers = {
+        names[0]: remote
+        for buffer, names in _with_names(model.named_buffers(remove_duplicate=False))
+        if names[0] in persistent and (remote := _checked(checkpoint.find(names), buffer, names[0])) is not None
+    }
+    with ThreadPoolExecutor(PARALLEL_REQUESTS) as pool:  # Gemma 4 has hundreds of buffers of one number
+        for name, values in zip(buffers, pool.map(_downloaded, buffers.values()), strict=True):
+            buffer = persistent[name]
+            buffer.data = values.to(
+                _planned_dtype(model, name, buffer, dtype) if is_pretrained(model) else buffer.dtype
+            )
+    if new:
+        _initialise_head(model, new, next(iter(index.values())).file.repository)
+
+
+def _sources(
+    model: Any, checkpoint: StoredWeights, names: list[str], *, compare: bool
+) -> list[tuple[list[str], StoredWeight | None]]:
+    """Where the names of one tied weight get their values from.
+
+    If several are stored, `load_state_dict` keeps the last, and `from_pretrained` unties those that differ. Only a
+    download can tell, so unless `compare` they are all untied, which gives the same values.
+    """
+    if not is_pretrained(model):
+        return [(names, checkpoint.find(names[::-1]))]
+    targets = [name for name in names if name in model.all_tied_weights_keys]
+    rest = [name for name in names if name not in targets or checkpoint.find([name]) is None]
+    if (source := checkpoint.find(rest)) is None:
+        return [(names, checkpoint.find(names))]
+    apart: list[tuple[list[str], StoredWeight | None]] = []
+    for name in targets:
+        if (own := checkpoint.find([name])) is None:
+            continue
+        if own is source or (compare and torch.equal(_downloaded(own), _downloaded(source))):
+            rest.append(name)
+        else:
+            del model.all_tied_weights_keys[name]
+            apart.append(([name], own))
+    return [(rest, source), *apart]
+
+
+def _planned_dtype(model: Any, name: str, tensor: Tensor, dtype: torch.dtype | None) -> torch.dtype:
+    """That which the model's code gave it, unless transformers keeps it in float32."""
+    kept = any(re.search(pattern.replace("*", ".*"), name) for pattern in model._get_dtype_plan(dtype))
+    return torch.float32 if kept else tensor.dtype
+
+
+def _check_fit(model: nn.Module, checkpoint: StoredWeights, repository: str) -> None:
+    """By the headers, before any download. Only a head may be missing: no other weight becomes random numbers."""
+    parameters = _with_names(model.named_parameters(remove_duplicate=False))
+    missing = {id(one): names for one, names in parameters if _checked(checkpoint.find(names), one, names[0]) is None}
+    persistent, base = model.state_dict(keep_vars=True), getattr(model, "base_model_prefix", "")
+    for buffer, names in _with_names(model.named_buffers(remove_duplicate=False)):
+        if names[0] in persistent:
+            _checked(checkpoint.find(names), buffer, names[0])
+    for name in () if checkpoint.rearranged else (name for names in missing.values() for name in names):
+        owner = model.get_submodule(name.rpartition(".")[0])
+        is_layer = all(id(one) in missing for one in owner.parameters()) and hasattr(owner, "reset_parameters")
+        if not is_layer or not hasattr(model, base) or name.startswith(f"{base}."):
+            raise WrongCheckpoint(f"{repository} has no weight of this name", field=f"model.{name}", fix=_LOAD_IT)
+
+
+def _initialise_head(model: nn.Module, names: list[str], repository: str) -> None:
+    """As `from_pretrained` does for a new task."""
+    for path in dict.fromkeys(name.rpartition(".")[0] for name in names):
+        layer: Any = model.get_submodule(path).to_empty(device="cpu").float()
+        layer.reset_parameters()
+        if is_pretrained(model):
+            for parameter in layer.parameters():
+                vars(parameter).pop(LOADED, None)
+            cast(Any, model)._init_weights(layer)
+    warnings.warn(f"{repository} has no {', '.join(names)}: newly initialised, in float32", stacklevel=4)
+
+
+def _with_names(named: Iterator[tuple[str, Tensor]]) -> list[tuple[Tensor, list[str]]]:
+    """Each tensor once, with all names that it has."""
+    found: dict[int, tuple[Tensor, list[str]]] = {}
+    for name, tensor in named:
+        found.setdefault(id(tensor), (tensor, []))[1].append(name)
+    return list(found.values())
+
+
+def _checked(remote: StoredWeight | None, tensor: Tensor, name: str) -> StoredWeight | None:
+    if remote is not None and remote.shape != tensor.shape:
+        message = f"has the shape {list(tensor.shape)}, and {remote} has {list(remote.shape)}"
+        raise WrongCheckpoint(message, field=f"model.{name}", fix="build the architecture of this repository")
+    return remote
+
+
+def _assign(model: nn.Module, names: list[str], parameter: nn.Parameter) -> None:
+    for name in names:
+        path, _, last = name.rpartition(".")
+        setattr(model.get_submodule(path), last, parameter)
+
+
+def _downloaded(remote: StoredWeight) -> Tensor:
+    dtype, data = getattr(torch, remote.dtype), bytearray().join(part.download() for part in remote.parts)
+    if not data:
+        return torch.empty(remote.shape, dtype=dtype)
+    return torch.frombuffer(data, dtype=dtype).reshape(remote.shape)
+
+
+def _name(dtype: object) -> str:
+    return str(dtype).removeprefix("torch.") if isinstance(dtype, torch.dtype) else ""

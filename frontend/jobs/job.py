@@ -1,0 +1,117 @@
+"""`prepare` makes of a `Job` all that is sent and paid for."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+
+from torch import Tensor, nn
+
+from ...executor.data.columns import Columns
+from ...executor.data.plan import BatchPlan
+from ...executor.steps.order import check_order
+from ...protocol.errors import LocalError
+from ...protocol.order import TrainOrder
+from ..capture.autocast import following_autocast
+from ..capture.capture import Attach, Captured
+from ..capture.holding import check_here
+from ..capture.placeholders import stays_shapes_only
+from ..capture.step import TrainingStep as CapturedStep
+from ..capture.substitution import traceable
+from ..capture.untouched import untouched
+from ..readers.chats import tokenizer_of
+from .capturing import capture_training, warn_of_untrained
+from .data import load_job_data, training_data
+from .data import load_named as load_named
+from .definition import Job as Job
+from .end_token import check_end_token
+from .fitting import Step, fitted, tensors_of
+from .loss import named_loss
+from .metrics import Measure
+from .model_notes import eval_mode_notes, warn_of_incomplete_adapter, warn_of_trainer_methods
+from .order import order_of
+from .preview import Preview, preview_of
+from .quantization import with_quantization
+from .verifiability import check_training
+
+
+@dataclass(frozen=True, slots=True)
+class Prepared:
+    """All that nodes get of a job, and what this machine needs to measure and use what comes back."""
+
+    model: nn.Module
+    captured: Captured
+    order: TrainOrder
+    blobs: Mapping[str, bytes | memoryview]
+    step: Step
+    train: Columns
+    held_out: Columns | None
+    whole_metrics: Mapping[str, Measure | None]  # see `Fitted`
+    plan: BatchPlan | None = None
+    notes: tuple[str, ...] = ()  # routine changes to the data, for the user
+    preview: Preview | None = None  # of conversations: one of them
+
+
+def prepare(job: Job, attach: Attach | None = None) -> Prepared:
+    """Capture one step, and pack everything. Raises LocalError for whatever could not be trained as it is.
+    `attach`: see `capture`."""
+    if not isinstance(job.model, nn.Module):
+        raise LocalError(f"is {type(job.model).__name__}", field="model", fix="give a torch.nn.Module")
+    if job.tokenizer is not None:
+        job = replace(job, tokenizer=tokenizer_of(job.tokenizer))
+    check_here(job.model)
+    warn_of_trainer_methods(job)
+    data = training_data(job)
+    step = CapturedStep(job.model, named_loss(job.loss), paired=False)
+    with traceable(step), following_autocast(job.recipe.precision), untouched(step):
+        fit = fitted(job.model, job.loss, job.metrics, data.train, data.held_out)
+    train, held_out = fit.train, fit.held_out
+    if fit.whole_metrics and held_out is not None and stays_shapes_only(job.model):
+        message = f"{next(iter(fit.whole_metrics))} is computed on this machine, where the model cannot run"
+        raise LocalError(message, field="metrics", fix="leave it out, or return it from your loss for each batch")
+    preview = data.preview or preview_of(data.train, job.tokenizer)
+    notes = [*data.notes, *fit.notes, *(check_end_token(job.model, job.tokenizer) if preview else ())]
+    notes += eval_mode_notes(job.model)
+    plan = data.plan and data.plan.following(data.train, train)
+    first, *others = _first_batches(train, plan, data.batch_size)
+    tried = None
+    if held_out is not None:
+        batch_size = max(len(next(iter(one.values()))) for one in (first, *others))
+        rows = data.evaluation_rows or _rows_evaluated(held_out.rows, batch_size)
+        tried = _batch(held_out, rows)
+        if rest := held_out.rows % rows:
+            notes.append(f"validation drops the last {rest} of {held_out.rows:,} examples, which do not fill a batch")
+    warn_of_untrained(job.loss, job.model, job.recipe)
+    captured = capture_training(
+        job.model, fit.step, job.recipe, (train, held_out), first, validation=tried, other_shapes=others, attach=attach
+    )
+    warn_of_incomplete_adapter(job.model, captured)
+    captured = with_quantization(captured)
+    order, blobs = order_of(captured, train, held_out, job.recipe, plan)
+    if order.precision == "bf16" and not order.hub_files:  # else the worker's trial finds out
+        check_training(check_order(order, blobs))
+    return Prepared(
+        job.model, captured, order, blobs, fit.step, train, held_out, fit.whole_metrics, plan, tuple(notes), preview
+    )
+
+
+def _first_batches(train: Columns, plan: BatchPlan | None, batch_size: int) -> list[dict[str, Tensor]]:
+    """One batch of each shape."""
+    if plan is None:
+        return [_batch(train, batch_size)]
+    return [tensors_of(plan.batch(train, entry), slice(None)) for entry in plan.first_of_each_shape()]
+
+
+def rows_of(job: Job, count: int) -> dict[str, Tensor]:
+    """The first examples of its data."""
+    return _batch(load_job_data(job), count)
+
+
+def _rows_evaluated(rows: int, batch_size: int) -> int:
+    """Of a validation batch: at most as many as in training and at least half, so that fewest are left over."""
+    most = min(rows, batch_size)
+    return min(range(most, most // 2, -1), key=lambda size: rows % size)
+
+
+def _batch(columns: Columns, rows: int) -> dict[str, Tensor]:
+    return tensors_of(columns, slice(rows))

@@ -1,0 +1,102 @@
+"""A job as a Python file: what it calls `model`, `data` and so on is trained.
+
+The file runs on this machine only, like any script of the user's. Nodes get what was captured of it.
+"""
+
+from __future__ import annotations
+
+import runpy
+import sys
+import traceback
+from contextlib import nullcontext
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from torch import nn
+
+from ...protocol.errors import LocalError
+from ...protocol.units import Precision
+from ...scheduler.buyer.terms import TERMS, JobTerms, terms_of
+from ..graphs.request import SUFFIXES, read_request
+from .file_names import settings_in
+from .frozen_record import check_frozen, recorded_seed, seeded
+from .graph_job import graph_job
+from .job import Job
+from .module import load_weights, read_weights
+from .recipe import Recipe
+from .settings import job_and_rest
+
+OTHER_NAMES = (*TERMS, "pin")  # settings of `train` that are no part of a Job
+
+
+def read_job(path: Path, precision: Precision | None = None, gpus: int | None = None) -> tuple[Job, JobTerms]:
+    """Run the file, and take what it names. Raises LocalError with the line that failed, or the name that is wrong.
+    `precision` and `gpus` replace the file's own. A JSON or TOML file describes a model graph, and is not run."""
+    job, terms = graph_job(read_request(path)) if path.suffix.lower() in SUFFIXES else _python_job(path, gpus)
+    if gpus is not None:
+        job = replace(job, recipe=replace(job.recipe, gpus=gpus))
+    if precision is not None:
+        job = replace(job, recipe=replace(job.recipe, precision=precision))
+    return job, terms_of({**terms, "run_name": terms.get("run_name") or path.stem})
+
+
+def read_trained_job(path: Path, weights: Path, precision: Precision | None = None) -> tuple[Job, JobTerms]:
+    """The same, with the model as a training of the file has left it in `weights`."""
+    _check_exists(path)
+    tensors = read_weights(weights)
+    seed = recorded_seed(tensors)
+    with nullcontext() if seed is None else seeded(seed):
+        job, terms = read_job(path, precision)
+    if not isinstance(job.model, nn.Module):
+        raise LocalError(f"is {type(job.model).__name__}", field="model", fix="give a torch.nn.Module")
+    load_weights(job.model, weights)
+    check_frozen(job.model, tensors)
+    return job, terms
+
+
+def _python_job(path: Path, gpus: int | None) -> tuple[Job, dict[str, Any]]:
+    found = _run(path)
+    if callable(found.get("precision")):  # a function of that name is a metric
+        del found["precision"]
+    if gpus is not None:  # here already, since per_device_train_batch_size depends on it
+        found = {name: value for name, value in found.items() if name.lower() != "gpus"}
+    settings = settings_in(found, path, TERMS) | ({} if gpus is None else {"gpus": gpus})
+    if gpus is not None and isinstance(settings.get("recipe"), Recipe):
+        settings["recipe"] = replace(settings["recipe"], gpus=gpus)
+    return job_and_rest(settings, TERMS, f"the top level of {path}")
+
+
+def _check_exists(path: Path) -> None:
+    if not path.is_file():
+        raise LocalError(f"{path} does not exist", field="job", fix="give the path of a Python file")
+
+
+def _run(path: Path) -> dict[str, Any]:
+    _check_exists(path)
+    folder = str(path.resolve().parent)
+    sys.path.insert(0, folder)  # as for any script: it may import its neighbours
+    arguments, sys.argv = sys.argv, [str(path)]  # ours are not meant for its argparse
+    try:
+        return runpy.run_path(str(path), run_name="job")
+    except LocalError:
+        raise
+    except SystemExit as error:
+        fix = "a job file gets no command line arguments and must not exit: give its options defaults"
+        raise LocalError(f"SystemExit: {error}"[:300], field=_line(path, error), fix=fix) from error
+    except Exception as error:
+        raise LocalError(
+            f"{type(error).__name__}: {error}"[:300], field=_line(path, error), fix="fix the job file"
+        ) from error
+    finally:
+        sys.argv = arguments
+        if folder in sys.path:
+            sys.path.remove(folder)
+
+
+def _line(path: Path, error: BaseException) -> str:
+    """The line of the file at which it failed."""
+    if isinstance(error, SyntaxError) and error.filename == str(path):
+        return f"{path}:{error.lineno}"
+    lines = [frame.lineno for frame in traceback.extract_tb(error.__traceback__) if frame.filename == str(path)]
+    return f"{path}:{lines[-1]}" if lines else str(path)

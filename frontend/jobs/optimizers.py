@@ -1,0 +1,160 @@
+"""Reads a recipe's optimizer, given by name or as an object of `torch.optim`. The user's object is never changed."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+from torch.optim import Optimizer
+
+from ...executor.optimizers.base import Ranges
+from ...executor.optimizers.registry import OPTIMIZERS
+from ...protocol.errors import LocalError
+from .recipe import OptimizerName, Recipe, flag, number, warn, word
+
+Group = Mapping[str, Any]  # an entry of `param_groups`
+_CLASSES = tuple(kind.torch_class for kind in OPTIMIZERS.values())
+_OPTIONS = tuple(dict.fromkeys(option for kind in OPTIMIZERS.values() for option in kind.options))
+OPTIMIZER_SETTINGS = {"learning_rate": "lr"} | {name: name for name in ("weight_decay", *_OPTIONS)}
+"""The fields of a recipe that an optimizer object brings along, with their keys in its groups."""
+_UNSUPPORTED = {
+    "amsgrad": "leave it out",
+    "maximize": "leave it out, and negate the loss",
+    "differentiable": "leave it out",
+}
+
+
+def optimizer_object(recipe: Recipe) -> Optimizer | None:
+    """The user's optimizer, or that of its scheduler; None if there is only a name. Raises LocalError."""
+    own = getattr(recipe.scheduler, "optimizer", None)
+    if own is not None and recipe.gives("optimizer") and own is not recipe.optimizer:
+        fix = "give the optimizer that the scheduler was made with"
+        raise LocalError("belongs to another optimizer", field="scheduler", fix=fix)
+    found: Any = recipe.optimizer if own is None else own
+    if isinstance(found, str):
+        return None
+    if isinstance(found, type) and found in _CLASSES:
+        raise LocalError("is a class", field="optimizer", fix=f"torch.optim.{found.__name__}(model.parameters())")
+    if type(found) not in _CLASSES:
+        kind = found if isinstance(found, type) else type(found)
+        message = (
+            f"{kind.__module__}.{kind.__name__} is not supported, because jurors verify the optimizer's update rule"
+        )
+        *others, last = (one.__name__ for one in _CLASSES)
+        raise LocalError(message, field="optimizer", fix=f"use one torch.optim.{', '.join(others)} or {last}")
+    assert isinstance(found, Optimizer)
+    _check_object(found, recipe)
+    return found
+
+
+def _check_object(optimizer: Optimizer, recipe: Recipe) -> None:
+    if any(optimizer.state.values()):
+        fix = "make a new optimizer, or call optimizer.state.clear()"
+        raise LocalError(
+            "has already taken steps, and its optimizer state cannot be transferred", field="optimizer", fix=fix
+        )
+    if optimizer._optimizer_step_pre_hooks or optimizer._optimizer_step_post_hooks:
+        raise LocalError("has a step hook, which no node runs", field="optimizer", fix="remove the hook")
+    groups = optimizer.param_groups
+    for name, fix in _UNSUPPORTED.items():
+        if any(group.get(name) for group in groups):
+            raise LocalError(f"{name}=True is not supported", field="optimizer", fix=fix)
+    if any("initial_lr" in group for group in groups) and not hasattr(recipe.scheduler, "optimizer"):
+        fix = "give it as scheduler=…, or make a new optimizer"
+        raise LocalError("has a scheduler that was not given", field="optimizer", fix=fix)
+    for name, key in OPTIMIZER_SETTINGS.items():
+        keys = ("lr", "initial_lr", "max_lr") if key == "lr" else (key,)
+        own = [_plain(group[one]) for group in (optimizer.defaults, *groups) for one in keys if one in group]
+        if recipe.gives(name) and _plain(getattr(recipe, name)) not in own:
+            message = f"is {getattr(recipe, name)!r:.60}, and the optimizer has {own[-1] if own else 'no such setting'}"
+            raise LocalError(message, field=name, fix="leave it out: the optimizer brings its own settings")
+
+
+def _plain(value: Any) -> Any:
+    if isinstance(value, list | tuple):
+        return tuple(map(_plain, value))
+    return value.item() if isinstance(value, Tensor) and value.numel() == 1 else value
+
+
+def optimizer_name(recipe: Recipe, optimizer: Optimizer | None) -> OptimizerName:
+    """What an order calls it. Raises LocalError."""
+    return (
+        word("optimizer", str(recipe.optimizer).lower(), tuple(OPTIMIZERS)) if optimizer is None else _name(optimizer)
+    )
+
+
+def _name(optimizer: Optimizer) -> OptimizerName:
+    for name, kind in OPTIMIZERS.items():
+        if kind.implements(optimizer):
+            return name
+    raise LocalError("has decoupled_weight_decay in some groups only", field="optimizer", fix="set it for all")
+
+
+def named_group(recipe: Recipe, name: OptimizerName) -> dict[str, Any]:
+    """The single group of an optimizer that is given by name. Raises LocalError with the recipe's field."""
+    kind = OPTIMIZERS[name]
+    ranges = {kind.torch_names.get(setting, setting): bounds for setting, bounds in kind.ranges.items()}
+    group: dict[str, Any] = {"lr": number("learning_rate", _plain(recipe.learning_rate), 1e-12, ranges["lr"][1])}
+    group |= {option: _option(option, getattr(recipe, option), ranges) for option in ("weight_decay", *kind.options)}
+    if group.get("nesterov") and (recipe.dampening or not recipe.momentum):
+        raise LocalError("needs momentum, and no dampening", field="nesterov", fix="give momentum=0.9")
+    if group.get("dampening") and not recipe.momentum:
+        raise LocalError("has no effect without momentum", field="dampening", fix="give momentum=0.9")
+    return group
+
+
+def _option(name: str, value: Any, ranges: Ranges) -> Any:
+    if name != "betas":
+        return flag(name, value) if name == "nesterov" else number(name, value, *ranges[name])
+    if not isinstance(value, Sequence) or len(value) != 2:
+        raise LocalError(f"{value!r:.60} is not allowed", field="betas", fix="two numbers, as (0.9, 0.999)")
+    return tuple(number("betas", beta, *ranges[f"beta{at}"]) for at, beta in enumerate(value, 1))
+
+
+def dummy_optimizer(name: OptimizerName, group: Group) -> Optimizer:
+    """An optimizer with these settings and no real parameter, for a scheduler to act on."""
+    return OPTIMIZERS[name].torch_class([torch.zeros(())], **group)
+
+
+def table_rows(optimizer: Optimizer) -> list[dict[str, float]]:
+    """The settings of each group under the names that `OptimizerTable` has."""
+    return list(map(OPTIMIZERS[_name(optimizer)].row_of, optimizer.param_groups))
+
+
+def warn_of_unused(recipe: Recipe) -> None:
+    """Settings of other optimizers were always accepted, so they only get a warning."""
+    if optimizer_object(recipe) is None:
+        name = optimizer_name(recipe, None)
+        for setting in (one for one in _OPTIONS if recipe.gives(one) and one not in OPTIMIZERS[name].options):
+            other = next(other for other, kind in OPTIMIZERS.items() if setting in kind.options)
+            warn(f"{setting} has no effect with optimizer={name!r}: leave it out, or give optimizer={other!r}")
+
+
+@contextmanager
+def training_only(optimizer: Optimizer | None, step: nn.Module) -> Iterator[None]:
+    """While it is open, the parameters of `step` that the optimizer does not hold are frozen. Raises LocalError if it
+    holds one that is not the step's."""
+    if optimizer is None:
+        yield
+        return
+    held = {id(one): one for group in optimizer.param_groups for one in group["params"]}
+    own = {id(one): one for one in step.parameters()}
+    if foreign := [one for key, one in held.items() if key not in own and one.requires_grad]:
+        message = f"holds a tensor of shape {list(foreign[0].shape)} that is not a parameter of the model or the loss"
+        fix = "create the optimizer from this model; a tensor of the loss must be a Parameter of a loss module"
+        raise LocalError(message, field="optimizer", fix=fix)
+    if not any(one.requires_grad for one in held.values()):
+        raise LocalError(
+            "holds only frozen parameters", field="optimizer", fix="set requires_grad on the parameters to train"
+        )
+    left_out = [one for key, one in own.items() if key not in held and one.requires_grad]
+    for one in left_out:
+        one.requires_grad_(False)
+    try:
+        yield
+    finally:
+        for one in left_out:
+            one.requires_grad_(True)

@@ -1,0 +1,145 @@
+"""From a captured module, its data and a recipe to an order, and to the request for it.
+
+Everything that a node would refuse is refused here first, in the user's own words, before any money moves.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+
+from msgspec import UNSET
+
+from ...executor.data.columns import Columns, blob
+from ...executor.data.plan import BatchPlan, training_blob
+from ...executor.data.scratch import joined
+from ...executor.data.tensors import Array
+from ...executor.program.check import read_program
+from ...executor.program.document import Document
+from ...executor.steps.layout import array_of
+from ...executor.steps.order import (
+    check_order,
+    checkpoint_bytes,
+    evaluation_mflop,
+    judged_bytes,
+    memory_bytes,
+    state_bytes,
+    work_mflop,
+)
+from ...protocol.envelope.cid import cid_of
+from ...protocol.errors import LocalError
+from ...protocol.limits.compute import ACCUMULATION_MAX, STEPS_MAX
+from ...protocol.limits.shared import MICRO
+from ...protocol.order import TrainOrder, mixed_precision_of
+from ...scheduler.buyer.request import JobRequest, OrderSize
+from ...scheduler.buyer.terms import EPOCHS_MAX, JobTerms
+from ..capture.capture import Captured
+from .gpus import gpus_of
+from .hub_weights import access_key_of, frozen_sources
+from .intervals import intervals_of
+from .optimization import optimization_of
+from .recipe import Recipe as Recipe
+from .recipe import flag, number, whole
+
+MEMORY_LEAST_MB = 1_024
+
+
+def order_of(
+    captured: Captured, train: Columns, validation: Columns | None, recipe: Recipe, plan: BatchPlan | None = None
+) -> tuple[TrainOrder, dict[str, bytes | memoryview]]:
+    """The order and its blobs, by CID; not yet checked as a whole. Raises LocalError with the recipe's field."""
+    program = read_program(captured.document)
+    changing = (held.name for held in program.document.tensors if held.kind != "fixed")
+    state = state_of(program.document, {name: array_of(captured.tensors[name]) for name in changing})
+    frozen = frozen_sources(program.document, captured.tensors, captured.parameters)
+    gpus = gpus_of(recipe)
+    accumulation = gpus * whole("accumulation", recipe.accumulation, 1, ACCUMULATION_MAX // gpus)
+    rows = program.training.rows * accumulation
+    per_epoch = train.rows // rows if plan is None else plan.batches_per_epoch // accumulation
+    if not per_epoch:
+        message = f"{train.rows} examples make 0 steps of {rows} in {recipe.epochs} epochs"
+        raise LocalError(message, field="batch_size", fix="use a smaller batch_size or accumulation")
+    epochs, steps = _length_of(recipe, per_epoch)
+    parameters = [captured.parameters.get(name) for name in program.document.names("trained")]
+    optimization, table = optimization_of(recipe, parameters, steps, per_epoch)
+    data = training_blob(train, plan), blob(validation) if validation is not None else None
+    cids, blobs = named_blobs(
+        (captured.document, state, frozen.upload, *data, None if table is None else table.encode())
+    )
+    document, first, held, trained, tested, settings = cids
+    assert document is not None and first is not None and trained is not None
+    order = TrainOrder(
+        program=document,
+        fixed=held,
+        hub=frozen.hub,
+        train=trained,
+        validation=tested,
+        first_state=first,
+        **optimization,
+        **intervals_of(recipe, steps, per_epoch, validates=validation is not None),
+        optimizer_table=settings or UNSET,
+        clip_micro=0 if recipe.clip is None else round(MICRO * number("clip", recipe.clip, 1e-6, 1e6)),
+        accumulation=accumulation,
+        epochs=epochs,
+        steps=steps,
+        seed=whole("seed", recipe.seed, 0, 2**53),
+        secret=os.urandom(32),
+        mixed_precision=mixed_precision_of(captured.precision),
+        gpus=gpus if gpus > 1 else UNSET,
+        reference_entries=UNSET if flag("stop_on_dead_gradient", recipe.stop_on_dead_gradient) else 0,
+    )
+    return order, blobs
+
+
+def _length_of(recipe: Recipe, steps_per_epoch: int) -> tuple[int, int]:
+    """Epochs, of which the last may end early, and steps."""
+    epochs = whole("epochs", recipe.epochs, 1, EPOCHS_MAX)
+    if recipe.max_steps is None:
+        if epochs * steps_per_epoch > STEPS_MAX:
+            message = f"{epochs} epochs have {epochs * steps_per_epoch} steps, and {STEPS_MAX} are allowed"
+            raise LocalError(message, field="batch_size", fix="use a larger batch_size, or fewer epochs")
+        return epochs, epochs * steps_per_epoch
+    steps = whole("max_steps", recipe.max_steps, 1, min(STEPS_MAX, EPOCHS_MAX * steps_per_epoch))
+    if recipe.gives("epochs") and steps > epochs * steps_per_epoch:  # Trainer would go on, and Lightning would stop
+        message = f"is {steps}, and epochs={epochs} ends after {epochs * steps_per_epoch} steps"
+        raise LocalError(message, field="max_steps", fix="give only one of the two")
+    return -(-steps // steps_per_epoch), steps
+
+
+def named_blobs(parts: Sequence[bytes | memoryview | None]) -> tuple[list[str | None], dict[str, bytes | memoryview]]:
+    """The CID of each part that exists, and those parts by their CIDs. Each is hashed once."""
+    cids = [None if part is None else cid_of(part) for part in parts]
+    return cids, {cid: part for cid, part in zip(cids, parts, strict=True) if cid is not None and part is not None}
+
+
+def memory_of(needed_bytes: int, terms: JobTerms) -> dict[str, int]:
+    """Two fields of `OrderSize`. A user may ask workers for more than the order needs; jurors need only that."""
+    needed_mb = -(-needed_bytes // MICRO)
+    juror_mb, asked_mb = max(MEMORY_LEAST_MB, needed_mb), terms.min_memory_mb
+    return {
+        "memory_mb": max(asked_mb or MEMORY_LEAST_MB, needed_mb),
+        "juror_memory_mb": juror_mb if asked_mb > juror_mb else 0,
+    }
+
+
+def state_of(document: Document, named: Mapping[str, Array]) -> memoryview:
+    """What a training begins with, from its tensors by name: without moments, which are zero."""
+    return joined([named[name] for name in (*document.names("trained"), *document.names("written"))])
+
+
+def request_of(order: TrainOrder, blobs: Mapping[str, bytes | memoryview], terms: JobTerms | None = None) -> JobRequest:
+    """What a buyer asks the market for. Checks the order as nodes do."""
+    terms = terms or JobTerms()
+    if terms.patience is not None and order.validation is None:
+        raise LocalError("needs a validation set", field="patience", fix="give validation = 0.2, or no patience")
+    checked = check_order(order, blobs)
+    size = OrderSize(
+        work_mflop=work_mflop(checked),
+        evaluation_mflop=evaluation_mflop(checked),
+        state_bytes=state_bytes(checked.program, order.optimizer),
+        checkpoint_bytes=checkpoint_bytes(checked.program) if order.save_steps else 0,
+        judged_bytes=judged_bytes(checked),
+        **memory_of(memory_bytes(checked), terms),
+    )
+    metrics = checked.program.training.metrics
+    return JobRequest(order, size, terms, blobs=blobs, metrics=metrics, access_key=access_key_of(order))

@@ -1,0 +1,46 @@
+"""A language model that a job has trained, as nodes serve it: its program for one text, and all its tensors."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import torch
+
+from ...executor.data.tensors import read_tensors, write_tensors
+from ...executor.steps.layout import array_of
+from ...executor.text.decoder import LOGITS
+from ...protocol.errors import LocalError
+from ..capture.use import capture_model
+from ..graphs.documents import parse_json, read_text
+from ..graphs.modules import build_model
+from ..graphs.reader import parse_graph
+from ..limits import GRAPH_MAX_BYTES, JOB_DOCUMENT_MAX_BYTES
+from .job import rows_of
+from .job_file import read_trained_job
+from .module import load_weights
+
+
+def captured_text_model(job_path: Path, weights_path: Path) -> tuple[bytes, bytes]:
+    """Program and tensors of the job's model with these weights. Raises LocalError."""
+    if job_path.suffix.lower() == ".json" and _is_bare_graph(job_path):
+        return capture_graph(job_path, weights_path), weights_path.read_bytes()
+    job, _ = read_trained_job(job_path, weights_path)
+    captured = capture_model(job.model, rows_of(job, 1)["x"], LOGITS)
+    return captured.document, write_tensors({name: array_of(tensor) for name, tensor in captured.tensors.items()})
+
+
+def _is_bare_graph(path: Path) -> bool:
+    """Whether a JSON file is a graph alone, as `models add --torch` of release 0.1.0 took it, and not a job."""
+    document = parse_json(read_text(path, "job", JOB_DOCUMENT_MAX_BYTES), "job", JOB_DOCUMENT_MAX_BYTES)
+    return isinstance(document, dict) and "nodes" in document
+
+
+def capture_graph(graph_path: Path, weights_path: Path) -> bytes:
+    """The program of a language model that is given as a JSON graph; it runs with these weights. Raises LocalError."""
+    graph = parse_graph(read_text(graph_path, "graph", GRAPH_MAX_BYTES))
+    model = build_model(graph, seed=0)
+    load_weights(model, weights_path)
+    captured = capture_model(model, torch.zeros((1, *graph.input_shape), dtype=torch.int64), LOGITS)
+    if different := captured.tensors.keys() ^ read_tensors(weights_path.read_bytes()).keys():
+        raise LocalError(f"the graph and the weights differ in the tensor {min(different)}", field="weights")
+    return captured.document

@@ -1,0 +1,153 @@
+"""From one record to the sequences of tokens that are trained, with a note of everything that is changed on the way."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+
+from ...protocol.limits.compute import CONTEXT_MAX
+from ..datasets.class_checks import NOT_AVAILABLE
+from .chat_forms import ChatTranscript, ConversationError, is_text, parse_conversation, parse_text
+from .chat_masks import LabelColumn
+from .chat_records import ChatRecord
+from .chat_template import IGNORED, ChatEncoder, Example
+
+Examples = list[tuple[Example, ...]]  # each is the sequences that a loss needs together, such as a preference pair
+RecordFormat = Callable[[ChatRecord, ChatEncoder, "Changes"], Examples]
+"""Raises ConversationError."""
+_PLACES_SHOWN = 5
+_UNUSED_COLUMNS_SHOWN = 12
+
+
+def supervised_examples(record: ChatRecord, encoder: ChatEncoder, changes: Changes) -> Examples:
+    """The `RecordFormat` of conversations and plain texts."""
+    if is_text(record.value):
+        return [(one,) for one in _text_windows(record, encoder, changes)]
+    conversation = parse_conversation(record.value)
+    changes.count(record, "conversation", conversation.unused_columns)
+    changes.labels.add(conversation.label, [one["content"] for one in conversation.messages], record.place)
+    return [(one,) for one in truncated(encoded(conversation, record, encoder, changes), record, changes)]
+
+
+def _text_windows(record: ChatRecord, encoder: ChatEncoder, changes: Changes) -> list[Example]:
+    """A window begins with the last token of the one before it, so that every token is predicted once."""
+    text, unused = parse_text(record.value)
+    changes.count(record, "text", unused)
+    tokens = encoder.plain("", text).tokens if text.strip() else []
+    length = changes.length or CONTEXT_MAX
+    changes.add(_NO_TEXT, record, len(tokens) < 2)
+    changes.add(_MISSING_TEXT, record, text.strip() in NOT_AVAILABLE - {""})
+    changes.add(_NO_END, record, not encoder.has_end_token)
+    changes.add(_WINDOWS, record, len(tokens) > length)
+    changes.longest = max(changes.longest, len(tokens))
+    windows = (tokens[first : first + length] for first in range(0, len(tokens) - 1, length - 1))
+    return [Example(window, window) for window in windows]
+
+
+def encoded(conversation: ChatTranscript, record: ChatRecord, encoder: ChatEncoder, changes: Changes) -> list[Example]:
+    """By the chat template. Raises ConversationError."""
+    given, converted = encoder.adapt_calls(conversation)
+    conversation, formatted = encoder.without_repeats(given), encoder.special.is_formatted(given)
+    examples = encoder.encode(conversation)
+    answers = [conversation.messages[index] for index in conversation.answers]
+    changes.add(_REPEATED, record, conversation.messages != given.messages)
+    changes.add(_FORMATTED, record, formatted)
+    changes.add(_SPECIAL, record, not formatted and encoder.special.found_in(conversation))
+    changes.add(_CONVERTED, record, converted)
+    changes.add(_UNCLOSED if encoder.has_template else _NO_END, record, not encoder.closes_answers)
+    changes.add(_PLAIN, record, not encoder.has_template)
+    changes.add(_SPLIT, record, len(examples) > 1)
+    changes.add(_EMPTY, record, any("tool_calls" not in one and not one["content"].strip() for one in answers))
+    prompts = [one["content"].strip() for one in conversation.messages if one["role"] == "user"]
+    changes.add(_NO_PROMPT, record, "" in prompts)
+    texts = {*prompts, *((one["content"] or "").strip() for one in answers)}
+    changes.add(_MISSING, record, bool(texts & (NOT_AVAILABLE - {""})))
+    return examples
+
+
+def truncated(examples: list[Example], record: ChatRecord, changes: Changes) -> list[Example]:
+    """Those that have something to learn within the maximum length, cut there. Raises ConversationError."""
+    length, longest = changes.length, max(len(one.tokens) for one in examples)
+    if length is None and longest > CONTEXT_MAX:
+        raise ConversationError(f" has {longest} tokens", f"give a maximum length of up to {CONTEXT_MAX}")
+    if not all(_is_trainable(one.labels) for one in examples):
+        raise ConversationError(" has no answer to learn", "add an assistant's message that is not empty")
+    if length is None or longest <= length:
+        return examples
+    kept = [Example(one.tokens[:length], one.labels[:length]) for one in examples if _is_trainable(one.labels[:length])]
+    changes.longest = max(changes.longest, longest)
+    changes.add(SKIPPED, record, not kept)
+    changes.add(_TRUNCATED, record, bool(kept) and any(_is_trainable(one.labels[length - 1 :]) for one in examples))
+    if not kept:
+        prompt = min(next(at for at, label in enumerate(one.labels) if at and label != IGNORED) for one in examples)
+        changes.shortest_prompt = min(prompt, changes.shortest_prompt or prompt)
+    return kept
+
+
+def _is_trainable(labels: Sequence[int]) -> bool:
+    """The first token is never predicted."""
+    return any(label != IGNORED for label in labels[1:])
+
+
+SKIPPED = "left out, because no answer begins within the first {length} tokens; the longest has {longest}"
+_TRUNCATED = "cut after {length} tokens, which removes the end of an answer or later answers; the longest has {longest}"
+_WINDOWS = "split into consecutive examples of up to {length} tokens; the longest has {longest}"
+_NO_TEXT = "left out, because the text is empty"
+_MISSING_TEXT = "trained on a text that looks like a missing value, such as NA or nan"
+_SPLIT = "split into several examples, because the chat template removes parts of earlier answers"
+_CONVERTED = "tool call arguments converted between JSON text and objects, to the kind that the chat template takes"
+_PLAIN = "prompt, completion and end-of-text token joined as plain text, because the tokenizer has no chat template"
+_UNCLOSED = "the chat template writes no end-of-turn token after the last answer, so the model cannot learn to stop"
+_NO_END = "the tokenizer has no end-of-text token, so the model cannot learn to stop"
+_EMPTY = "trained on an empty answer"
+_NO_PROMPT = "trained on an empty prompt"
+_MISSING = "trained on a prompt or answer that looks like a missing value, such as NA or nan"
+_REPEATED = "a begin or end token is removed from the text, because the chat template writes its own"
+_FORMATTED = "the prompt is already in the chat template's format, so the template is not applied again"
+_SPECIAL = "a message contains special tokens of the chat template, which the model reads as the border of a turn"
+
+
+@dataclass(slots=True)
+class Changes:
+    """What was done to how many records, with the first few places of each."""
+
+    length: int | None
+    longest: int = 0  # tokens of the longest conversation that was cut
+    shortest_prompt: int | None = None  # among those that were left out
+    labels: LabelColumn = field(default_factory=LabelColumn)
+    _total: int = 0
+    _first: tuple[str, str] = ("", "")  # the kind of the first record, and its place
+    _unused: dict[str, None] = field(default_factory=dict)
+    _counts: dict[str, int] = field(default_factory=dict)
+    _last: dict[str, int] = field(default_factory=dict)
+    _places: dict[str, list[str]] = field(default_factory=dict)
+
+    def count(self, record: ChatRecord, kind: str, unused_columns: Sequence[str]) -> None:
+        """One more record. Raises ConversationError if it is of another kind than the first."""
+        first, place = self._first = self._first if self._total else (kind, record.place)
+        if kind != first:
+            raise ConversationError(f" is a {kind}, and {place} is a {first}", "train on one kind of record at a time")
+        self._total += 1
+        if len(self._unused) < _UNUSED_COLUMNS_SHOWN:
+            self._unused |= dict.fromkeys(unused_columns[:_UNUSED_COLUMNS_SHOWN])
+
+    def add(self, change: str, record: ChatRecord, applies: bool) -> None:
+        """Note a change of the last record, once."""
+        if applies and self._last.get(change) != self._total:
+            self._last[change] = self._total
+            self._counts[change] = self._counts.get(change, 0) + 1
+            if self._counts[change] <= _PLACES_SHOWN:
+                self._places.setdefault(change, []).append(record.place)
+
+    def places(self, change: str) -> str:
+        return ", ".join(self._places[change]) + (", …" if self._counts[change] > _PLACES_SHOWN else "")
+
+    def notes(self) -> tuple[str, ...]:
+        notes = [
+            f"{count} of {self._total} {self._first[0]}s ({self.places(change)}): "
+            + change.format(length=self.length or CONTEXT_MAX, longest=self.longest)
+            for change, count in self._counts.items()
+        ]
+        if self._unused:
+            notes.append(f"columns that are not used: {', '.join(repr(name[:40]) for name in self._unused)}")
+        return tuple(notes)

@@ -1,0 +1,201 @@
+"""The records of a chat dataset, as plain dictionaries, from files, lists and tables."""
+
+from __future__ import annotations
+
+import csv
+import json
+import re
+import sys
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+
+from ...executor.limits import CHAT_RECORD_MAX_CHARS, LOADED_MAX_BYTES
+from ...protocol.errors import LocalError
+from ..datasets.optional import import_arrow
+from .parts import part_of
+from .text import opened
+
+JSON_SUFFIXES = (".jsonl", ".json", ".ndjson")
+TABLE_SUFFIXES = (".csv", ".tsv", ".parquet")
+_DELIMITERS = ",;\t|"
+_PARQUET_BATCH_ROWS = 16
+_SPACE = re.compile(r"\s*")
+
+
+@dataclass(frozen=True, slots=True)
+class ChatRecord:
+    """One conversation as its source stores it."""
+
+    value: Any
+    number: int  # counted from 1
+    in_lines: bool = False  # whether `number` is a line of a text file, not a row
+    validation: bool = False  # whether the source itself sets it aside
+
+    @property
+    def place(self) -> str:
+        """Where the user finds it."""
+        return f"{'validation ' if self.validation else ''}{'line' if self.in_lines else 'row'} {self.number}"
+
+
+def read_records(source: Any) -> Iterator[ChatRecord]:
+    """Raises LocalError for a source that cannot be read."""
+    if isinstance(source, str | Path):
+        return _file_records(Path(source))
+    if is_instance(source, "datasets", "DatasetDict"):
+        return _split_records(source)
+    if is_instance(source, "datasets", "Dataset"):
+        return _numbered(map(_without_nulls, source.with_format(None)))
+    if is_instance(source, "pyarrow", "Table"):
+        return _arrow_records(source.to_batches(_PARQUET_BATCH_ROWS))
+    if is_instance(source, "pandas", "DataFrame"):
+        return _numbered(map(_without_nulls, source.astype(object).where(source.notna(), None).to_dict("records")))
+    if isinstance(source, Iterable) and not isinstance(source, Mapping | bytes):
+        return _numbered(source)
+    fix = "give a file, a list of conversations or a datasets.Dataset"
+    raise LocalError(f"is {type(source).__name__}", field="data", fix=fix)
+
+
+def is_instance(value: Any, module: str, name: str) -> bool:
+    """`isinstance` that imports nothing: whoever brings a DataFrame has imported pandas."""
+    kind = getattr(sys.modules.get(module), name, None)
+    return isinstance(kind, type) and isinstance(value, kind)
+
+
+def _numbered(values: Iterable[Any]) -> Iterator[ChatRecord]:
+    return (ChatRecord(value, number) for number, value in enumerate(values, 1))
+
+
+def _split_records(splits: Mapping[str, Any]) -> Iterator[ChatRecord]:
+    parts = {part_of(name)[0]: split for name, split in splits.items()}
+    if "train" not in parts or sum(part_of(name)[0] == "train" for name in splits) > 1:
+        raise LocalError(f"has the splits {', '.join(splits)}", field="data", fix="give one of them, as data[NAME]")
+    yield from read_records(parts["train"])
+    for record in read_records(parts.get("validation", parts.get("test", ()))):
+        yield replace(record, validation=True)
+
+
+def _file_records(path: Path) -> Iterator[ChatRecord]:
+    suffix = path.suffix.lower()
+    if suffix in JSON_SUFFIXES:
+        return _json_records(path)
+    if suffix in TABLE_SUFFIXES:
+        return _parquet_records(path) if suffix == ".parquet" else _csv_records(path)
+    fix = f"give a file that ends with {', '.join(JSON_SUFFIXES + TABLE_SUFFIXES)}"
+    raise LocalError("is not a file of conversations" if path.exists() else "does not exist", field=str(path), fix=fix)
+
+
+def _json_records(path: Path) -> Iterator[ChatRecord]:
+    """One value a line. If the first line is not a record, the file is one document: an array, or indented objects."""
+    with opened(path) as file:
+        first = True
+        for number, line in enumerate(iter(lambda: file.readline(CHAT_RECORD_MAX_CHARS + 1), ""), 1):
+            if not line.strip():
+                continue
+            if first and (line.lstrip().startswith("[") or line.strip() == "{"):
+                text = "\n" * (number - 1) + line + file.read(LOADED_MAX_BYTES)
+                if file.read(1):
+                    fix = "write one conversation a line"
+                    raise LocalError(f"is one document of over {LOADED_MAX_BYTES >> 20} MiB", field=str(path), fix=fix)
+                yield from _document_records(text, path)
+                return
+            first = False
+            if len(line) > CHAT_RECORD_MAX_CHARS:
+                message = f"line {number} has over {CHAT_RECORD_MAX_CHARS} characters"
+                raise LocalError(message, field=str(path), fix="write one conversation a line")
+            try:
+                yield ChatRecord(json.loads(line), number, in_lines=True)
+            except (ValueError, RecursionError) as error:
+                raise _not_json(path, number, error) from None
+
+
+def _document_records(text: str, path: Path) -> Iterator[ChatRecord]:
+    """Values are decoded one at a time, so that each knows its line and a bad one stops the reading early."""
+    decoder, at, line, counted = json.JSONDecoder(), _skip(text, 0), 1, 0
+    # A file of bare message lists, one a line, begins like an array of records.
+    in_array = text.startswith("[", at) and not re.match(r'\[\s*\{\s*"(role|from|content|value)"', text[at : at + 999])
+    at = _skip(text, at + in_array)
+    one_line = "\n" not in text.strip()
+    count = 0
+    while at < len(text) and not (in_array and text[at] == "]"):
+        line, counted, count = line + text.count("\n", counted, at), at, count + 1
+        try:
+            value, at = decoder.raw_decode(text, at)
+        except (ValueError, RecursionError) as error:
+            raise _not_json(path, getattr(error, "lineno", line), error) from None
+        yield ChatRecord(value, count) if one_line else ChatRecord(value, line, in_lines=True)
+        at = _skip(text, at)
+        if in_array and text.startswith(",", at):
+            at = _skip(text, at + 1)
+    if in_array and text[at:].strip() != "]":
+        raise _not_json(path, text.count("\n", 0, at) + 1, "the array does not end with the file")
+
+
+def _skip(text: str, at: int) -> int:
+    found = _SPACE.match(text, at)
+    return found.end() if found else at
+
+
+def _not_json(path: Path, line: int, error: object) -> LocalError:
+    reason = getattr(error, "msg", error)  # without the decoder's own line number
+    return LocalError(f"line {line} is not valid JSON: {reason}", field=str(path), fix="write one object a line")
+
+
+def _csv_records(path: Path) -> Iterator[ChatRecord]:
+    """White space in a cell is part of it, unless the header too has a space after its delimiters."""
+    previous_limit = csv.field_size_limit(CHAT_RECORD_MAX_CHARS)
+    line = 1
+    try:
+        with opened(path) as file:
+            header = ""
+            while not header.strip(f"{_DELIMITERS} \r\n") or header.lower().startswith("sep="):
+                if not (header := file.readline(CHAT_RECORD_MAX_CHARS)):
+                    return
+                line += 1
+            delimiter, first_line = max(_DELIMITERS, key=header.count), line
+            names = [name.strip() for name in next(csv.reader([header], delimiter=delimiter, skipinitialspace=True))]
+            if len(set(filter(None, names))) != len(list(filter(None, names))):
+                raise LocalError("has two columns of the same name", field=str(path), fix="rename one of them")
+            rows = csv.reader(file, delimiter=delimiter, strict=True, skipinitialspace=f"{delimiter} " in header)
+            for cells in rows:
+                if any(cell.strip() for cell in cells):
+                    named = dict(zip(names, cells, strict=False))
+                    extra = [cell for at, cell in enumerate(cells) if at and not any(names[at : at + 1])]
+                    if any(extra) or any(names[len(cells) :]):
+                        message = f"line {line} has {len(cells)} cells, which do not match the header in line"
+                        fix = f"begin with the names of the columns, and quote cells that contain {delimiter!r}"
+                        raise LocalError(f"{message} {first_line - 1}", field=str(path), fix=fix)
+                    yield ChatRecord({name: cell for name, cell in named.items() if name}, line, in_lines=True)
+                line = first_line + rows.line_num
+    except csv.Error as error:
+        raise LocalError(f"line {line} is not CSV: {error}", field=str(path), fix="check its quotes") from None
+    finally:
+        csv.field_size_limit(previous_limit)
+
+
+def _parquet_records(path: Path) -> Iterator[ChatRecord]:
+    arrow = import_arrow(str(path))
+    from pyarrow import parquet
+
+    try:
+        with parquet.ParquetFile(path) as file:
+            yield from _arrow_records(file.iter_batches(_PARQUET_BATCH_ROWS))
+    except FileNotFoundError:
+        raise LocalError("does not exist", field=str(path), fix="check the path") from None
+    except (arrow.ArrowException, OSError, UnicodeDecodeError) as error:
+        reason = " ".join(str(error).split())[:80]
+        raise LocalError(f"cannot be read: {reason}", field=str(path), fix="write it again") from None
+
+
+def _arrow_records(batches: Iterable[Any]) -> Iterator[ChatRecord]:
+    return _numbered(_without_nulls(row) for batch in batches for row in batch.to_pylist())
+
+
+def _without_nulls(value: Any) -> Any:
+    """Arrow gives each object the keys of all others in its column, as nulls. A template would print them."""
+    if isinstance(value, Mapping):
+        return {key: _without_nulls(item) for key, item in value.items() if item is not None}
+    if is_instance(value, "numpy", "ndarray") or isinstance(value, list):
+        return [_without_nulls(item) for item in value]
+    return value

@@ -1,0 +1,186 @@
+"""The records of a CSV file: its delimiter, its header, and its cells as text."""
+
+from __future__ import annotations
+
+import csv
+import re
+from collections import Counter
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass
+from itertools import islice, pairwise
+from pathlib import Path
+from typing import TextIO
+from unicodedata import normalize
+
+from ...executor.limits import COLUMNS_MAX, CSV_RECORD_MAX_CHARS, EXAMPLES_MAX
+from ...protocol.errors import LocalError
+from ..datasets.class_checks import HEADER_FIX, header_key, repeats_header
+from .labels import MISSING, PLAIN_NUMBER
+from .text import opened
+
+_DELIMITERS = ",;\t|"
+_CELLS_MAX = 32_768  # of one piece: more are slower, since they leave the CPU's cache
+_SAMPLED_CELLS = 20_000  # below the first line, to tell whether that is a header
+_ESCAPED_FORMULA = re.compile(r"^'(?='*[-=+@])")  # as `export` and spreadsheets write text that looks like a formula
+Piece = tuple[list[int], list[Sequence[str]]]  # the line in which each record begins, and the cells of each column
+
+
+@dataclass(frozen=True, slots=True)
+class CsvFile:
+    """A file whose header has been read."""
+
+    path: Path
+    delimiter: str
+    names: tuple[str, ...]  # empty for a column without a name
+    width: int  # cells of the first line, with empty ones behind the last name
+    header_line: int  # 0 if the file has no header
+    notes: tuple[str, ...]
+
+    def pieces(self, places: Sequence[int]) -> Iterator[Piece]:
+        """Some columns of all records below the header, a few records at a time."""
+        lines, flat, width = list[int](), list[str](), len(self.names)
+        below = (record for record in _records(self.path, self.delimiter) if record[0] > self.header_line)
+        has_words = self.header_line and not all(map(_is_number, filter(None, self.names)))
+        keys = set(map(header_key, self.names)) if has_words else set()
+        for count, (line, cells) in enumerate(below):
+            if header_key(cells[0]) in keys and repeats_header(self.names, _clean(cells)):
+                raise LocalError(f"line {line} repeats the header", field=str(self.path), fix=HEADER_FIX)
+            if count == EXAMPLES_MAX:
+                raise LocalError("has too many lines", field=str(self.path), fix=f"at most {EXAMPLES_MAX} examples")
+            lines.append(line)
+            flat += cells if len(cells) == width else self._fitted(line, cells)
+            if len(flat) + width > _CELLS_MAX:
+                yield lines, [_clean(flat[place::width]) for place in places]
+                lines, flat = [], []
+        if lines:
+            yield lines, [_clean(flat[place::width]) for place in places]
+
+    def unnamed(self, place: int) -> LocalError:
+        """The refusal of a column that has values and no name: perhaps the header stands further down."""
+        message = f"column {place + 1} has no name in line {self.header_line}, but values below it"
+        return LocalError(message, field=str(self.path), fix="name it, and remove any lines above the header")
+
+    def _fitted(self, line: int, cells: list[str]) -> list[str]:
+        """A record without the empty cells behind the last column."""
+        width = len(self.names)
+        if len(cells) >= width and not any(cells[width:]):
+            return cells[:width]
+        if any(cells[width : self.width]):
+            raise self.unnamed(next(place for place in range(width, self.width) if cells[place]))
+        message = f"line {line} has {len(cells)} cells, the first line of the table has {width}"
+        fix = "give each line the same number of cells, and remove any lines above the header"
+        raise LocalError(message, field=str(self.path), fix=fix)
+
+
+def open_csv(path: Path, wanted: Collection[str] = ()) -> CsvFile:
+    """Read the header. `wanted` are names that the user expects in it."""
+    delimiter = _find_delimiter(path)
+    records = _records(path, delimiter)
+    line, cells = next(records, (0, []))
+    if not cells:
+        raise LocalError("is empty", field=str(path), fix="give a table with a header")
+    width = len(cells)
+    named = max(place for place, cell in enumerate(cells) if cell) + 1
+    if named > COLUMNS_MAX:
+        raise LocalError(f"has {named} columns", field=str(path), fix=f"at most {COLUMNS_MAX}; store arrays as .npz")
+    names, notes = list(_clean(cells[:named])), list[str]()
+    if any(map(_is_number, names)) and not set(wanted) & set(names):
+        sample = [_clean(cells[: min(width, COLUMNS_MAX)]) for _, cells in islice(records, _SAMPLED_CELLS // named)]
+        is_header, certain = _is_header(names, sample)
+        if not certain and is_header:
+            notes.append(f"line {line} is read as the header, although it has numbers; if it is an example, add one")
+        elif not certain:
+            notes.append(f"line {line} is read as an example, since it has numbers; if it is the header, use words")
+        if not is_header:
+            named = max([named, *(place + 1 for cells in sample for place, cell in enumerate(cells) if cell)])
+            line, names = 0, [f"column_{place + 1}" for place in range(named)]
+    double = next((name for name, count in Counter(filter(None, names)).items() if count > 1), None)
+    if double is not None:
+        raise LocalError(f"has two columns named {double!r}", field=str(path), fix="rename one of them")
+    return CsvFile(path, delimiter, tuple(names), width, line, tuple(notes))
+
+
+def _is_number(cell: str) -> bool:
+    return PLAIN_NUMBER.fullmatch(cell.replace(",", ".")) is not None
+
+
+def _is_header(first: Sequence[str], sample: Sequence[Sequence[str]]) -> tuple[bool, bool]:
+    """Whether a first line that has numbers is a header, and whether that is certain."""
+    below = [{cells[place] for cells in sample if place < len(cells)} for place in range(len(first))]
+    texts = [(cell, others) for cell, others in zip(first, below, strict=True) if not _is_number(cell)]
+    texts = [(cell, others) for cell, others in texts if cell.lower() not in MISSING]
+    for _, others in texts:
+        values = [one for one in others if one.lower() not in MISSING]
+        if values and all(map(_is_number, values)):
+            return True, True  # a word above numbers
+    if any(cell in others for cell, others in texts):
+        return False, True
+    numbers = [cell for cell in first if _is_number(cell)]
+    counting = all(map(str.isdecimal, numbers)) and all(int(b) - int(a) == 1 for a, b in pairwise(numbers))
+    if texts:  # columns may be named by years, or by wavelengths
+        values_rise = all(a < b for a, b in pairwise(float(cell.replace(",", ".")) for cell in numbers))
+        return (counting and len(numbers) > 1) or (values_rise and len(numbers) > 5), not sample
+    # pandas calls the columns of an array 0, 1, 2
+    fractions = any(not cell.lstrip("-").isdecimal() for others in below for cell in others)
+    is_header = counting and numbers[0] == "0" and len(numbers) > (1 if fractions else 5)
+    return is_header, not is_header
+
+
+class _BoundedLines:
+    """The lines of a file for `csv.reader`, which would read a record of any length."""
+
+    def __init__(self, file: TextIO) -> None:
+        self._file, self.left = file, CSV_RECORD_MAX_CHARS
+
+    def __iter__(self) -> Iterator[str]:
+        while line := self._file.readline(self.left + 1):
+            self.left -= len(line)
+            if self.left < 0:
+                raise csv.Error(f"it has more than {CSV_RECORD_MAX_CHARS} characters")
+            yield line
+
+
+def _records(path: Path, delimiter: str) -> Iterator[tuple[int, list[str]]]:
+    """The cells of each line that is not empty, and its number."""
+    with opened(path) as file:
+        lines = _BoundedLines(file)
+        reader, line = csv.reader(lines, delimiter=delimiter, skipinitialspace=True), 1
+        try:
+            for cells in reader:
+                if any(cells) and not (line == 1 and cells[0].startswith("sep=")):
+                    yield line, cells
+                line, lines.left = reader.line_num + 1, CSV_RECORD_MAX_CHARS
+        except csv.Error as error:
+            raise LocalError(f"line {line} cannot be read: {error}", field=str(path), fix="save it as CSV") from None
+
+
+def _clean(cells: Sequence[str]) -> Sequence[str]:
+    """Without spaces around them, and with accents in the one form that counts as the same text."""
+    text = "".join(cells)
+    if "'" in text:
+        cells = [_ESCAPED_FORMULA.sub("", cell) for cell in cells]
+    if text.isascii():
+        return [cell.strip() for cell in cells] if " " in text or "\t" in text else cells
+    return [normalize("NFC", cell.strip()) for cell in cells]
+
+
+def _find_delimiter(path: Path) -> str:
+    """What cuts the first line that can be cut, and the next one into as many cells. Excel's line `sep=;` names it."""
+    with opened(path) as file:
+        lines = [line for line in file.read(CSV_RECORD_MAX_CHARS).splitlines()[:100] if line.strip()]
+    for line, following in pairwise([*lines, ""]):
+        if line.startswith("sep=") and len(line.strip()) == 5:
+            return line[4]
+        try:
+            counts = {mark: _count_cells(line, mark) for mark in _DELIMITERS}
+            fitting = [mark for mark, count in counts.items() if 1 < count == _count_cells(following, mark)]
+        except csv.Error:  # whoever reads the line says why
+            break
+        if max(counts.values()) > 1:
+            # where semicolons or tabs fit, commas are decimal commas or part of a name
+            return max([mark for mark in fitting if mark in ";\t"] or fitting or counts, key=lambda mark: counts[mark])
+    return ","
+
+
+def _count_cells(line: str, delimiter: str) -> int:
+    return len(next(csv.reader([line], delimiter=delimiter), []))

@@ -1,0 +1,210 @@
+"""Records the epochs of a DataLoader as examples and a batch plan (ADR 0047).
+
+Nodes run no code of the user's, so every batch is drawn here before the job starts. An example that comes out as it did
+before is stored once. One that differs, by augmentation or padding, is stored again.
+"""
+
+from __future__ import annotations
+
+import math
+from array import array
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, replace
+from itertools import islice
+from typing import Any
+
+import numpy as np
+
+from ...executor.data.columns import Columns
+from ...executor.data.plan import BatchPlan, BatchShape, plan_of
+from ...executor.data.tensors import Array, bytes_of_array
+from ...executor.limits import DATASET_MAX_BYTES, EXAMPLES_MAX, SHAPES_MAX
+from ...protocol.errors import LocalError
+from ...protocol.limits.compute import STEPS_MAX
+from ..datasets.joining import Spool, open_spool
+from .loaders import WatchedLoader, batch_columns, has_indices, row_numbers, with_batches
+
+_REPEATS_TRUSTED = 256  # examples that must have come out the same twice before a dataset counts as constant
+
+
+@dataclass(frozen=True, slots=True)
+class TrainingLength:
+    """How many batches a training takes."""
+
+    epochs: int
+    accumulation: int = 1
+    max_steps: int | None = None
+    drawn_epochs: int | None = None  # at most so many are drawn; later ones repeat them
+
+    def epochs_for(self, batches_per_epoch: int) -> int:
+        """Epochs that the training begins."""
+        if self.max_steps is None:
+            return self.epochs
+        return -(-self.max_steps // max(1, batches_per_epoch // self.accumulation))
+
+
+@dataclass(frozen=True, slots=True)
+class Recorded:
+    """What a source gave over all epochs."""
+
+    columns: Columns
+    plan: BatchPlan | None
+    notes: tuple[str, ...] = ()  # routine ones; those of `columns` are warnings
+
+
+def repetition_note(drawn: int, epochs: int) -> tuple[str, ...]:
+    """For a training that has more epochs than were drawn."""
+    return (f"only {drawn} of {epochs} epochs are sampled, and the others repeat them",) if drawn < epochs else ()
+
+
+def cost_note(columns: Columns, epochs: int) -> str:
+    """What drawing anew costs."""
+    size = sum(column.nbytes for column in columns.values()) / 1e6
+    return (
+        f"examples differ from epoch to epoch, so {epochs} epochs are sampled on this machine: {columns.rows:,} "
+        f"examples, {size:,.1f} MB to upload (drawn_epochs=N samples fewer and repeats them)"
+    )
+
+
+def has_room(spool: Spool, rows: int) -> bool:
+    """Whether so many more examples fit into one dataset."""
+    return spool.rows + rows <= EXAMPLES_MAX and (spool.rows + rows) * spool.row_bytes <= 0.9 * DATASET_MAX_BYTES
+
+
+def record_loader(loader: Any, length: TrainingLength, set_epoch: Iterable[Any] = (), rows_min: int = 1) -> Recorded:
+    """Iterate `loader` as a training loop does. `set_epoch` is called on those objects that have it. A last batch
+    with fewer than `rows_min` examples is left out."""
+    listeners = [one.set_epoch for one in set_epoch if callable(getattr(one, "set_epoch", None))]
+    first_limit = None if length.max_steps is None else length.max_steps * length.accumulation
+    shapes, rows, counts, notes = list[BatchShape](), array("i"), list[int](), dict[str, None]()
+    with open_spool(ragged=True) as spool:
+        store, epochs, growth = _ExampleStore(loader, spool), 1, 0
+        while len(counts) < min(epochs, length.drawn_epochs or epochs) and has_room(spool, growth):
+            for listener in listeners:
+                listener(len(counts))
+            before, known = len(shapes), spool.rows
+            for shape, stored in islice(store.epoch(), None if counts else first_limit):
+                shapes.append(shape)
+                rows.frombytes(stored.astype(np.int32).tobytes())
+            for reason, count in _unusable(shapes, before, length.accumulation, rows_min):
+                notes[reason] = None
+                for _ in range(count):
+                    del rows[len(rows) - shapes.pop()[0][0] :]
+            if len(shapes) == before:
+                break
+            counts.append(len(shapes) - before)
+            epochs, growth = length.epochs_for(counts[0]), spool.rows - known if store.varies else 0
+            _check_size(store.shapes, epochs * (counts[0] // length.accumulation), length)
+        columns = spool.columns()
+    if not counts:
+        message = f"has fewer batches than the {length.accumulation} that make one step"
+        raise LocalError(message, field="data", fix="use a smaller batch_size or accumulation")
+    plan = plan_of(shapes, np.frombuffer(rows, np.int32), len(counts), length.accumulation)
+    if len(set(counts)) > 1:
+        lost = len(shapes) - len(counts) * plan.batches_per_epoch
+        notes[
+            f"epochs have {min(counts)} to {max(counts)} batches; they are trained in order and counted as epochs of"
+            f" {plan.batches_per_epoch}, which leaves out the last {lost}"
+        ] = None
+    if store.varies and len(counts) > 1:
+        notes[cost_note(columns, len(counts))] = None
+    columns = replace(columns, notes=(*columns.notes, *repetition_note(len(counts), epochs)))
+    return Recorded(columns, plan, tuple(notes))
+
+
+def _unusable(shapes: list[BatchShape], before: int, accumulation: int, rows_min: int) -> Iterator[tuple[str, int]]:
+    """Why batches at the end of an epoch are left out, and how many. The caller removes them before it asks on."""
+    if len(shapes) > before + 1 and shapes[-1][0][0] < rows_min <= shapes[-2][0][0]:
+        few = "one example" if shapes[-1][0][0] == 1 else f"{shapes[-1][0][0]} examples"
+        yield f"the last batch of an epoch is left out, since it has only {few}", 1
+    if rest := (len(shapes) - before) % accumulation:
+        yield f"batches at the end of an epoch that do not fill a step of {accumulation} are left out", rest
+
+
+def _check_size(shapes: Iterable[BatchShape], steps: int, length: TrainingLength) -> None:
+    if (count := len(list(shapes))) > SHAPES_MAX:
+        message = f"has batches of {count} shapes or more, but a training job can have at most {SHAPES_MAX}"
+        fix = "let collate_fn pad to a multiple of 16 or more (pad_to_multiple_of), and give drop_last=True"
+        raise LocalError(message, field="data", fix=fix)
+    if length.max_steps is None and steps > STEPS_MAX:
+        message = f"{length.epochs} epochs have {steps} steps, but at most {STEPS_MAX} are allowed"
+        raise LocalError(message, field="batch_size", fix="use a larger batch_size, or fewer epochs")
+
+
+class _ExampleStore:
+    """Puts the batches of a loader into a spool, and finds the examples that are there already."""
+
+    def __init__(self, loader: Any, spool: Spool) -> None:
+        from torch.utils.data import DataLoader, default_collate
+
+        self._loader, self._watched, self._spool = loader, WatchedLoader(loader), spool
+        self._length = len(loader.dataset) if has_indices(loader) else 0
+        self._rows = np.full(self._length, -1, np.int32)  # where each example of the dataset was last stored
+        self._digests = np.zeros(self._length, np.int64)
+        plain = type(loader) is DataLoader and loader.collate_fn is default_collate
+        self._may_be_constant = plain and not hasattr(loader.dataset, "set_epoch")
+        self._repeats = self._epochs = 0
+        self.varies = False
+        self.shapes: dict[BatchShape, BatchShape] = {}
+
+    def epoch(self) -> Iterator[tuple[BatchShape, Array]]:
+        """The shape of each batch, and its rows in the spool."""
+        constant = self._may_be_constant and not self.varies and self._epochs > 1 and self._repeats >= _REPEATS_TRUSTED
+        self._epochs += 1
+        if constant and len({tuple(side[1:] for side in shape) for shape in self.shapes}) == 1:
+            yield from self._epoch_of_indices()
+        else:
+            yield from (self._store(indices, batch) for indices, batch in self._watched)
+
+    def _epoch_of_indices(self) -> Iterator[tuple[BatchShape, Array]]:
+        """Only the sampler runs. It gets the same random numbers as in a loader, which draws a seed for its workers."""
+        loader, example = self._loader, next(iter(self.shapes))
+        sampling = with_batches(loader, loader.batch_sampler)
+        vars(sampling).update(dataset=_Indices(), collate_fn=list, num_workers=0, pin_memory=False, timeout=0)
+        for indices in loader.batch_sampler if loader.persistent_workers else sampling:
+            rows = row_numbers(indices, self._length)
+            if rows is None or (self._rows[rows] < 0).any():
+                yield self._store(indices, batch_columns(loader.collate_fn([loader.dataset[at] for at in indices])))
+            else:
+                shape = tuple((len(rows), *side[1:]) for side in example)
+                yield self.shapes.setdefault(shape, shape), self._rows[rows]
+
+    def _store(self, indices: list[Any] | None, batch: Columns) -> tuple[BatchShape, Array]:
+        batch = replace(batch, arrays={name: batch[name] for name in (*self._spool.names, *batch) if name in batch})
+        shape = tuple(column.shape for column in batch.values())
+        shape = self.shapes.setdefault(shape, shape)
+        numbers = None if indices is None or len(indices) != batch.rows else row_numbers(indices, self._length)
+        if numbers is None:
+            self.varies = self.varies or self._epochs > 1
+            self._spool.add(batch)
+            return shape, np.arange(self._spool.rows - batch.rows, self._spool.rows)
+        digests, rows = _digests(batch), self._rows[numbers]
+        same = (rows >= 0) & (self._digests[numbers] == digests)
+        self._repeats += int(same.sum())
+        self.varies = self.varies or bool((rows[~same] >= 0).any())
+        if len(new := np.flatnonzero(~same)):
+            rows[new] = np.arange(self._spool.rows, self._spool.rows + len(new))
+            self._spool.add(replace(batch, places=numbers + 1).take(new))
+            last = len(new) - 1 - np.unique(numbers[new][::-1], return_index=True)[1]  # an index may come twice
+            self._rows[numbers[new[last]]], self._digests[numbers[new[last]]] = rows[new[last]], digests[new[last]]
+        return shape, rows
+
+
+class _Indices:
+    """A dataset whose examples are their indices."""
+
+    def __getitem__(self, index: Any) -> Any:
+        return index
+
+
+def _digests(batch: Columns) -> Array:
+    """A hash of each example's shapes and values, valid within this process."""
+    parts = []
+    for name, column in batch.items():
+        if name in batch.classes:
+            parts.append(batch.named(name, column).tolist())
+        else:
+            data, size = bytes(bytes_of_array(column)), column.itemsize * math.prod(column.shape[1:])
+            parts.append([data[row * size : (row + 1) * size] for row in range(batch.rows)])
+    layout = str([(column.dtype, column.shape[1:]) for column in batch.values()])
+    return np.array([hash((layout, *row)) for row in zip(*parts, strict=True)], np.int64)

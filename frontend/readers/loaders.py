@@ -1,0 +1,118 @@
+"""PyTorch's DataLoader: its batches as columns, and copies of it that draw other batches.
+
+The user's dataset, sampler and collate function run here as they would in the user's own loop, workers included.
+"""
+
+from __future__ import annotations
+
+import copy
+import operator
+from collections import deque
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from typing import Any
+
+import numpy as np
+
+from ...executor.data.columns import Columns
+from ...executor.data.tensors import Array
+from ...executor.limits import EXAMPLE_MAX_BYTES
+from ...protocol.errors import LocalError
+from ..datasets.joining import open_spool
+from .arrays import columns_of
+
+_PAD_ALIKE = "let collate_fn pad all batches to one length"
+
+
+def has_indices(loader: Any) -> bool:
+    """Whether a batch sampler chooses its examples from a dataset of known length."""
+    from torch.utils.data import IterableDataset
+
+    dataset = loader.dataset
+    return loader.batch_sampler is not None and hasattr(dataset, "__len__") and not isinstance(dataset, IterableDataset)
+
+
+def with_batches(loader: Any, batches: Iterable[Sequence[Any]]) -> Any:
+    """The same loader with another batch sampler. The user's own stays as it is."""
+    other = copy.copy(loader)
+    vars(other).update(batch_sampler=batches, in_order=True, _iterator=None)  # DataLoader forbids setting the first
+    return other
+
+
+def row_numbers(indices: Sequence[Any], length: int) -> Array | None:
+    """The indices of a batch as an array; None if they are keys of another kind."""
+    try:
+        rows = np.array([operator.index(index) for index in indices], np.int64)
+    except (TypeError, OverflowError):
+        return None
+    return rows if ((rows >= 0) & (rows < length)).all() else None
+
+
+class _WatchedSampler:
+    """A batch sampler that remembers what it has handed out. Workers ask for batches ahead of the loop."""
+
+    def __init__(self, batches: Iterable[Sequence[Any]]) -> None:
+        self._batches, self.pending = batches, deque[list[Any]]()
+
+    def __iter__(self) -> Iterator[list[Any]]:
+        self.pending.clear()
+        return map(self._remembered, self._batches)
+
+    def _remembered(self, indices: Sequence[Any]) -> list[Any]:
+        self.pending.append(list(indices))
+        return self.pending[-1]
+
+
+class WatchedLoader:
+    """Each pass gives the batches of one epoch, with the indices of their examples where there are any."""
+
+    def __init__(self, loader: Any) -> None:
+        self._sampler = _WatchedSampler(loader.batch_sampler) if has_indices(loader) else None
+        self._loader = loader if self._sampler is None else with_batches(loader, self._sampler)
+
+    def __iter__(self) -> Iterator[tuple[list[Any] | None, Columns]]:
+        for batch in self._loader:
+            pending = None if self._sampler is None else self._sampler.pending
+            yield pending.popleft() if pending else None, batch_columns(batch)
+
+
+def batch_columns(batch: Any) -> Columns:
+    """One batch that a loader has made."""
+    batch = tuple(batch) if isinstance(batch, list) else batch
+    parts = batch if isinstance(batch, Mapping) else dict(enumerate(batch if isinstance(batch, tuple) else (batch,)))
+    for name, part in parts.items():
+        if isinstance(part, Mapping) or (
+            isinstance(part, list | tuple) and any(hasattr(one, "detach") for one in part)
+        ):
+            message = f"field {name!r} of a batch is a {type(part).__name__} of tensors"
+            fix = 'let a batch be a flat tuple or dict of tensors; for Hugging Face, call dataset.with_format("torch")'
+            raise LocalError(message, field="data", fix=fix)
+    sizes = {name: len(part) for name, part in parts.items() if getattr(part, "ndim", 0)}
+    if len(set(sizes.values())) > 1:
+        message = f"the fields of a batch differ in their first dimension: {sizes}"[:200]
+        raise LocalError(
+            message,
+            field="data",
+            fix="put the batch dimension first in all of them, as pad_sequence(batch_first=True) does",
+        )
+    return columns_of(batch)
+
+
+def loader_columns(loader: Any) -> Columns:
+    """One pass over a loader, as examples of one shape: for validation and prediction, which have one graph."""
+    order: list[Any] | None = []
+    with open_spool(ragged=True) as spool:
+        for indices, batch in WatchedLoader(loader):
+            spool.add(batch)
+            if indices is None or order is None or spool.rows * spool.row_bytes > EXAMPLE_MAX_BYTES:
+                order = None
+            else:
+                order += indices
+        if not spool.ragged:
+            return spool.columns()
+    if order is None:
+        message = "has batches of different shapes, and they cannot all be collated as one"
+        raise LocalError(message, field="data", fix=_PAD_ALIKE)
+    # only the user's collate function knows the pad value and the side
+    whole = batch_columns(next(iter(with_batches(loader, [order]))))
+    return replace(whole, notes=("for validation and prediction, collate_fn pads all examples to the longest one",))

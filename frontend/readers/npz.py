@@ -1,0 +1,157 @@
+"""numpy's own files: `.npy`, and `.npz` in the layouts that are around. Read without pickle, and piece by piece.
+
+Names of an archive say what is what: `x` and `y`, `images` and `labels`, each alone or once for each part, as in
+`x_train` or `val_images`. What is called validation is held out; what is called test is, too, where there is no
+validation, and else is left out. Archives with other names keep them.
+"""
+
+from __future__ import annotations
+
+import io
+import math
+import zipfile
+import zlib
+from collections.abc import Iterator
+from contextlib import ExitStack
+from dataclasses import dataclass, replace
+from pathlib import Path
+from tokenize import TokenError
+from typing import IO
+
+import numpy as np
+
+from ...executor.data.columns import Columns
+from ...executor.data.tensors import Array
+from ...executor.limits import COLUMNS_MAX, DATASET_MAX_BYTES, EXAMPLE_MAX_BYTES, EXAMPLES_MAX, PIECE_MAX_BYTES
+from ...protocol.errors import LocalError
+from ..datasets.notes import some_of
+from .arrays import columns_of
+from .parts import part_of
+
+_INPUTS = frozenset({"x", "images", "image", "data", "features", "inputs", "arr_0"})
+_TARGETS = frozenset({"y", "labels", "label", "target", "targets", "classes", "arr_1"})
+_LAYOUTS = "store x and y, or x_train, y_train, x_validation, y_validation"
+_HEADER_MAX_BYTES = 10_000  # as in numpy
+_BROKEN = (
+    *(OSError, ValueError, EOFError, KeyError, zipfile.BadZipFile, zlib.error, NotImplementedError, RuntimeError),
+    *(TokenError, SystemError),
+)
+"""The last two are numpy's for a header that never ends, and Python's for letters that do not exist."""
+
+
+def npz_pieces(path: Path) -> Iterator[Columns]:
+    """The arrays of an archive, the part that is held out last."""
+    try:
+        with ExitStack() as opened:
+            archive = opened.enter_context(zipfile.ZipFile(path))
+            parts, notes = _parts([name.removesuffix(".npy") for name in archive.namelist()], str(path))
+            for part, names in parts.items():
+                streams = {member: opened.enter_context(archive.open(f"{member}.npy")) for member in names.values()}
+                members = {name: _open(member, streams[member]) for name, member in names.items()}
+                yield from (replace(one, notes=notes) for one in _rows(members, str(path), held_out=part != "train"))
+    except FileNotFoundError:
+        raise LocalError("does not exist", field=str(path), fix="check the path") from None
+    except _BROKEN as error:
+        raise _unreadable(path, error) from None
+
+
+def npy_pieces(path: Path) -> Iterator[Columns]:
+    """One array."""
+    try:
+        with path.open("rb") as file:
+            yield from _rows({"x": _open("it", file)}, str(path), held_out=False)
+    except FileNotFoundError:
+        raise LocalError("does not exist", field=str(path), fix="check the path") from None
+    except _BROKEN as error:
+        raise _unreadable(path, error) from None
+
+
+def _unreadable(path: Path, error: Exception) -> LocalError:
+    reason = " ".join(str(error).split())[:80]
+    return LocalError(f"cannot be read: {reason}", field=str(path), fix="write it with numpy.savez, without objects")
+
+
+def _parts(members: list[str], source: str) -> tuple[dict[str, dict[str, str]], tuple[str, ...]]:
+    """Part of the data -> name of a column -> member of the archive, the training set first; and a note on the rest."""
+    if len(members) > COLUMNS_MAX:
+        raise LocalError(f"holds {len(members)} arrays", field=source, fix=_LAYOUTS)
+    found: dict[str, dict[str, str]] = {}
+    for member in members:
+        part, name = part_of(member)
+        column = "x" if name in _INPUTS else "y" if name in _TARGETS else member if part is None else name
+        same = found.setdefault(part or "train", {})
+        if column in same:
+            raise LocalError(f"holds both {same[column]!r} and {member!r}", field=source, fix=_LAYOUTS)
+        same[column] = member
+    held = found.get("validation") or found.get("test") or {}
+    if "train" not in found or (held and set(held) != set(found["train"])):
+        message = f"holds {', '.join(map(repr, members[:6])) or 'nothing'}, which are not inputs with their targets"
+        raise LocalError(message, field=source, fix=_LAYOUTS)
+    train = dict(sorted(found["train"].items())) if {"x", "y"} == set(found["train"]) else found["train"]
+    unused = [member for member in members if member not in {*train.values(), *held.values()}] if len(found) > 2 else []
+    notes = (f"the test set is left out: {some_of(unused)}",) if unused else ()
+    return {"train": train} | ({"held": {name: held[name] for name in train}} if held else {}), notes
+
+
+@dataclass(frozen=True, slots=True)
+class _Member:
+    """An array inside of an archive, read from its first row to its last."""
+
+    name: str
+    kind: np.dtype[np.generic]
+    shape: tuple[int, ...]
+    stream: IO[bytes]
+    whole: Array | None = None  # of an array whose columns lie together: all of it
+
+    def rows(self, first: int, end: int) -> Array:
+        """The next rows; `first` is where the last call ended."""
+        if self.whole is not None:
+            return self.whole[first:end]
+        size = (end - first) * math.prod(self.shape[1:]) * self.kind.itemsize
+        data = self.stream.read(size)
+        if len(data) != size:
+            raise EOFError(f"{self.name} is truncated")
+        return np.frombuffer(data, self.kind).reshape(end - first, *self.shape[1:])
+
+
+def _open(name: str, stream: IO[bytes]) -> _Member:
+    version = np.lib.format.read_magic(stream)
+    read = np.lib.format.read_array_header_1_0 if version == (1, 0) else np.lib.format.read_array_header_2_0
+    length = stream.read(2 if version == (1, 0) else 4)  # numpy would read a header of any length before it checks it
+    if (size := int.from_bytes(length, "little")) > _HEADER_MAX_BYTES:
+        raise ValueError(f"{name} has a header of {size} bytes")
+    shape, by_column, kind = read(io.BytesIO(length + stream.read(size)))
+    if min(shape, default=0) < 0:
+        raise ValueError(f"{name} has the shape {shape}")
+    if kind.hasobject or not shape:
+        raise ValueError(f"{name} holds {'objects' if kind.hasobject else 'a single number'}")
+    member = _Member(name, kind, shape, stream)
+    if not by_column or len(shape) == 1:
+        return member
+    if math.prod(shape) * kind.itemsize > 2 * EXAMPLE_MAX_BYTES:
+        raise ValueError(f"{name} is too large to convert from Fortran order: store it with numpy.ascontiguousarray")
+    turned = replace(member, shape=shape[::-1])
+    return replace(member, whole=turned.rows(0, shape[-1]).T)
+
+
+def _rows(members: dict[str, _Member], source: str, *, held_out: bool) -> Iterator[Columns]:
+    counts = {member.name: member.shape[0] for member in members.values()}
+    if len(set(counts.values())) > 1:
+        message = " and ".join(f"{name} has {count} examples" for name, count in counts.items())
+        raise LocalError(message, field=source, fix="give each example one target")
+    count = next(iter(counts.values()))
+    size = sum(math.prod(one.shape[1:]) * one.kind.itemsize for one in members.values())
+    if count > EXAMPLES_MAX or (size <= EXAMPLE_MAX_BYTES and count * size > 2 * DATASET_MAX_BYTES):
+        fix = f"at most {EXAMPLES_MAX} examples, and {DATASET_MAX_BYTES >> 30} GiB"
+        raise LocalError(f"is too large: it declares {count} examples", field=source, fix=fix)
+    if size > EXAMPLE_MAX_BYTES:
+        message = f"declares {size >> 20} MiB for each example"
+        raise LocalError(
+            message, field=source, fix=f"at most {EXAMPLE_MAX_BYTES >> 20}, with examples along the first dimension"
+        )
+    widened = sum(math.prod(one.shape[1:]) * max(8, one.kind.itemsize) for one in members.values())
+    rows = max(1, PIECE_MAX_BYTES // max(1, widened))
+    for first in range(0, max(1, count), rows):
+        end = min(count, first + rows)
+        piece = columns_of({name: member.rows(first, end) for name, member in members.items()}, source)
+        yield replace(piece, held_out=end - first if held_out else 0, as_tuple=list(members) == ["x", "y"])

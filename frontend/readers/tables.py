@@ -1,0 +1,118 @@
+"""Tables of pandas and pyarrow, and datasets of Hugging Face. All are read by way of Arrow."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from typing import Any
+
+import numpy as np
+
+from ...executor.data.columns import Columns
+from ...executor.limits import PIECE_MAX_BYTES
+from ...protocol.errors import LocalError
+from ..datasets.notes import some_of
+from ..datasets.optional import import_arrow
+from .arrow import ArrowSource
+from .examples import example_pieces
+from .parts import part_of
+from .reading import Reading
+
+_ROWS_MAX = 65_536  # of one piece, when rows are short
+
+
+def pandas_pieces(frame: Any, reading: Reading) -> Iterator[Columns]:
+    """A DataFrame, without its index. A categorical of texts keeps its codes."""
+    arrow = import_arrow("data")
+    if not frame.columns.is_unique:
+        double = frame.columns[frame.columns.duplicated()][0]
+        raise LocalError(f"has two columns named {str(double)!r}", field="data", fix="rename one of them")
+    if missing := [name for name in reading.keep or () if name not in map(str, frame.columns)]:
+        fix = f"it has {', '.join(map(str, frame.columns))}"[:200]
+        raise LocalError(f"has no column {missing[0]!r}", field="data", fix=fix)
+    columns = {}
+    for name in frame.columns:
+        if reading.keep is not None and str(name) not in reading.keep:
+            continue
+        series = frame[name].cat.as_ordered() if frame[name].dtype.name == "category" else frame[name]
+        try:  # NumPy's numbers are converted piece by piece, since that copies them
+            plain = isinstance(series.dtype, np.dtype) and series.dtype.kind in "biuf"
+            columns[str(name)] = series.to_numpy() if plain else arrow.array(series, from_pandas=True)
+        except (arrow.ArrowException, TypeError, ValueError, OverflowError):
+            raise _mixed(series.tolist(), str(name)) from None
+    rows = max(1, min(_ROWS_MAX, PIECE_MAX_BYTES * len(frame) // max(1, sum(one.nbytes for one in columns.values()))))
+
+    def piece(names: Sequence[str], first: int) -> Any:
+        return arrow.table({name: columns[name][first : first + rows] for name in names})
+
+    def read(names: Sequence[str]) -> Iterator[Any]:
+        return (piece(names, first) for first in range(0, len(frame), rows))
+
+    return ArrowSource("data", piece(list(columns), 0).schema, read).pieces(reading)
+
+
+def _mixed(values: list[Any], name: str) -> LocalError:
+    """Names the first row of another type than the first row."""
+    row = next((at for at, value in enumerate(values) if type(value) is not type(values[0])), 0)
+    message = f"column {name!r} has {str(values[0])[:40]!r} in row 1, and {str(values[row])[:40]!r} in row {row + 1}"
+    return LocalError(message, field="data", fix="give a column values of one type")
+
+
+def _rows_per_piece(table: Any) -> int:
+    return int(max(1, min(_ROWS_MAX, PIECE_MAX_BYTES * table.num_rows // max(1, table.nbytes))))
+
+
+def arrow_pieces(table: Any, reading: Reading) -> Iterator[Columns]:
+    """A table of pyarrow."""
+    rows = _rows_per_piece(table)
+    return ArrowSource("data", table.schema, lambda names: iter(table.select(names).to_batches(rows))).pieces(reading)
+
+
+def hugging_face_pieces(dataset: Any, reading: Reading) -> Iterator[Columns]:
+    """A `Dataset`, or a `DatasetDict` whose validation, or else test, is held out."""
+    if not isinstance(dataset, Mapping):
+        yield from _split_pieces(dataset, reading)
+        return
+    train, held, notes = splits_of(dataset)
+    like: Columns | None = None
+    for like in _split_pieces(train, reading):
+        yield replace(like, notes=(*like.notes, *notes))
+    if held is not None and like is not None:
+        texts = [name for name in like.classes if not _class_label(train.features.get(name))]
+        for piece in _split_pieces(held, replace(reading, categorical=texts)):
+            yield replace(piece, held_out=piece.rows)
+
+
+def splits_of(splits: Mapping[str, Any]) -> tuple[Any, Any, tuple[str, ...]]:
+    """The training set of a `DatasetDict`, its validation set or None, and a note on its other splits."""
+    names = {part_of(str(name))[0]: name for name in sorted(splits, key=lambda name: -len(str(name)))}
+    if "train" not in names:
+        fix = f"give one of them, as data[{next(iter(splits), 'train')!r}]"
+        raise LocalError(f"has the splits {', '.join(map(str, splits))}", field="data", fix=fix)
+    train, held = names["train"], names.get("validation", names.get("test"))
+    others = [repr(str(name)) for name in splits if name not in (train, held)]
+    notes = (f"the split {str(train)!r} is the training set; left out: {some_of(others)}",) if others else ()
+    return splits[train], None if held is None else splits[held], notes
+
+
+def has_transform(dataset: Any) -> bool:
+    """Whether `with_transform` decides what the examples of a Hugging Face dataset are."""
+    return bool(dataset.format["type"] == "custom")
+
+
+def _class_label(feature: Any) -> tuple[str, ...]:
+    return tuple(getattr(feature, "names", None) or ())
+
+
+def _split_pieces(dataset: Any, reading: Reading) -> Iterator[Columns]:
+    if has_transform(dataset):
+        return example_pieces(dataset)
+    if not dataset.format["output_all_columns"] and set(dataset.format["columns"]) != set(dataset.column_names):
+        dataset = dataset.select_columns([name for name in dataset.column_names if name in dataset.format["columns"]])
+    labels = {name: names for name, feature in dataset.features.items() if (names := _class_label(feature))}
+    rows = _rows_per_piece(dataset.data.table)
+
+    def read(names: Sequence[str]) -> Iterator[Any]:
+        return iter(dataset.select_columns(list(names)).with_format("arrow").iter(rows))
+
+    return ArrowSource("data", dataset.features.arrow_schema, read, labels, paths=True).pieces(reading)

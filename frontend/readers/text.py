@@ -1,0 +1,74 @@
+"""Text files: how they are decoded, and a plain text as examples.
+
+Programs save text as UTF-8 with or without a byte order mark, or as UTF-16 with one. A plain text becomes windows over
+its bytes and a final end token, each with the same one token later. They overlap, so that a model sees each place at
+several positions; a held-out one has been read in part, and its loss tells how well the text is known by heart.
+"""
+
+from __future__ import annotations
+
+import codecs
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TextIO
+
+import numpy as np
+
+from ...executor.data.columns import Columns
+from ...executor.data.tokens import END
+from ...executor.limits import PIECE_MAX_BYTES, TEXT_MAX_BYTES
+from ...protocol.errors import LocalError
+
+WINDOW = 64  # tokens of one example
+_OVERLAP = 8  # windows begin every window / _OVERLAP tokens
+_MARKS = {codecs.BOM_UTF8: "utf-8-sig", codecs.BOM_UTF16_LE: "utf-16", codecs.BOM_UTF16_BE: "utf-16"}
+
+
+def text_pieces(path: Path, window: int = WINDOW) -> Iterator[Columns]:
+    """x, y: (count, window) int64."""
+    with opened(path) as file:
+        text = file.read(TEXT_MAX_BYTES + 1)
+    data = text.encode()
+    if len(data) > TEXT_MAX_BYTES:
+        raise LocalError("is too large", field=str(path), fix=f"at most {TEXT_MAX_BYTES >> 10} KiB of text")
+    if len(data) < max(1, window):
+        raise LocalError(f"has {len(data)} bytes", field=str(path), fix=f"at least {window} are needed for one example")
+    tokens = np.append(np.frombuffer(data, np.uint8), np.int16(END))
+    views = np.lib.stride_tricks.sliding_window_view(tokens, window + 1)
+    last = len(views) - 1
+    starts = np.unique(np.append(np.arange(0, last, max(1, window // _OVERLAP)), last))
+    rows = max(1, PIECE_MAX_BYTES // (16 * window))
+    for first in range(0, len(starts), rows):
+        taken = views[starts[first : first + rows]].astype(np.int64)
+        yield Columns({"x": taken[:, :-1], "y": taken[:, 1:]}, str(path), as_tuple=True)
+
+
+@contextmanager
+def opened(path: Path) -> Iterator[TextIO]:
+    """The file as text, its line ends as they are. Errors of reading it become a LocalError that names the file."""
+    try:
+        with path.open("rb") as file:
+            head = file.read(3)
+        encoding = next((name for mark, name in _MARKS.items() if head.startswith(mark)), "utf-8")
+        with path.open(encoding=encoding, newline="") as file:
+            yield file
+    except FileNotFoundError:
+        raise LocalError("does not exist", field=str(path), fix="check the path") from None
+    except UnicodeDecodeError as error:
+        raise _undecodable(path, error) from None
+    except OSError as error:
+        raise LocalError(f"cannot be read: {error.strerror}", field=str(path), fix="check the path") from None
+
+
+def _undecodable(path: Path, error: UnicodeDecodeError) -> LocalError:
+    """Names the first line that is not in the encoding."""
+    if error.encoding != "utf-8":
+        return LocalError(f"is damaged: {error.reason}", field=str(path), fix="save it as UTF-8")
+    with path.open("rb") as file:
+        for number, line in enumerate(file, 1):
+            try:
+                line.decode()
+            except UnicodeDecodeError:
+                return LocalError(f"line {number} is not in UTF-8", field=str(path), fix="save the file as UTF-8")
+    return LocalError("is not in UTF-8", field=str(path), fix="save the file as UTF-8")

@@ -1,0 +1,94 @@
+"""What the values of one column become, so that every kind of source is read alike.
+
+Numbers of torch keep their type: whoever made a tensor chose it. Others become what torch expects: float32, and int64
+for whole numbers, but bytes with more than one dimension stay bytes. Texts become class numbers, in
+the order of the sorted names.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+import numpy as np
+
+from ...executor.data.scratch import converted
+from ...executor.data.tensors import BFLOAT16, Array
+from ...executor.limits import CLASS_NAME_MAX_CHARS, CLASSES_MAX
+from ...protocol.errors import LocalError
+
+Classes = tuple[str, ...]
+LEAVE_OUT = "name the other columns in inputs=[…] (--columns)"
+
+
+def column(values: Any, name: str, source: str) -> tuple[Array, Classes]:
+    """The array of one column, and the names of its classes when it was text."""
+    if hasattr(values, "detach"):
+        if str(values.layout) != "torch.strided":
+            raise LocalError(f"column {name!r} is {values.layout}", field=source, fix="call to_dense() on it")
+        return tensor_values(values), ()
+    if isinstance(values, np.ma.MaskedArray):
+        values = np.ma.filled(values.astype(np.float64), np.nan)
+    try:
+        array = np.asarray(values)
+    except ValueError:
+        raise LocalError(
+            f"column {name!r} has examples of different shapes", field=source, fix="truncate or pad"
+        ) from None
+    if array.ndim == 0:
+        what = f"column {name!r} is a single {type(values).__name__}"
+        raise LocalError(what, field=source, fix="give a value for each example")
+    if array.dtype.kind in "OUST" and array.ndim == 1 and all(isinstance(value, str) for value in array):
+        return classes_of(array.tolist(), name, source)
+    return numbers(array, name, source), ()
+
+
+def tensor_values(tensor: Any) -> Array:
+    """A torch tensor as it is. numpy has no bfloat16, so its bits travel."""
+    tensor = tensor.detach().cpu().contiguous()
+    if str(tensor.dtype) == "torch.bfloat16":
+        import torch
+
+        return np.asarray(tensor.view(torch.int16).numpy().view(BFLOAT16))
+    return np.asarray(tensor.resolve_conj().numpy())
+
+
+def numbers(array: Array, name: str, source: str) -> Array:
+    """Numbers of numpy in a type that models take."""
+    match array.dtype.kind:
+        case "f":
+            with np.errstate(over="ignore"):  # infinity is refused later, by its row
+                return converted(array, np.float32) if array.size else array.astype(np.float32)
+        case "c":
+            return array.astype(np.complex64, copy=False)
+        case "b" | "i" | "u":
+            if array.ndim > 1 and array.dtype.itemsize == 1 and array.dtype.kind != "i":
+                return array
+            if array.dtype == np.uint64 and array.size and int(array.max()) > np.iinfo(np.int64).max:
+                message = f"column {name!r} has {array.max()}, which does not fit in int64"
+                raise LocalError(message, field=source, fix="make it smaller")
+            return converted(array, np.int64) if array.size else array.astype(np.int64)
+    if array.dtype.kind == "O" and array.size:
+        odd = next(((at, one) for at, one in enumerate(array.flat) if not isinstance(one, int | float)), (0, None))
+        what = f"{type(odd[1]).__name__} ({str(odd[1])[:40]!a}) in row {odd[0] * len(array) // array.size + 1}"
+        raise LocalError(f"column {name!r} holds {what}", field=source, fix="store numbers or texts, all alike")
+    raise LocalError(f"column {name!r} holds {array.dtype}", field=source, fix="store numbers or texts")
+
+
+def classes_of(texts: Iterable[str], name: str, source: str) -> tuple[Array, Classes]:
+    """Class numbers, counted from 0, and their names."""
+    texts = list(texts)
+    labels = class_names(set(texts), name, source)
+    places = {label: place for place, label in enumerate(labels)}
+    return np.array([places[text] for text in texts], np.int64), labels
+
+
+def class_names(texts: set[str], name: str, source: str) -> Classes:
+    """Names in their order. Raises LocalError when they are more than classes can be."""
+    longest = max(texts, key=len, default="")
+    if len(texts) > CLASSES_MAX or len(longest) > CLASS_NAME_MAX_CHARS:
+        why = f"column {name!r} holds texts, not classes: {longest[:40]!r}…"
+        raise LocalError(
+            why, field=source, fix=f"{LEAVE_OUT}, or convert it to numbers first, for example with a tokenizer"
+        )
+    return tuple(sorted(texts))

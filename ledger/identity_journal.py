@@ -1,0 +1,95 @@
+"""Opens the one journal of an identity, in whichever database its folder holds.
+
+A node's journal is a LevelDB, as every journal was up to release 0.3.0. It moves to SQLite when the identity first
+acts as a buyer, and a node of that identity then uses the SQLite database too.
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
+from pathlib import Path
+
+from ..protocol.errors import LocalError
+from ..protocol.ports.machine import Journal
+from .journal import JOURNAL_FORMAT, JournalInUse, LevelJournal, MemoryJournal, has_leveldb, has_plyvel, unusable_store
+from .journal_copy import open_copy
+from .limits import JOURNAL_LOCK_RETRY_S, JOURNAL_LOCK_TIMEOUT_S
+from .locks import FileLock
+from .sqlite_journal import DATABASE_FILE, SqliteJournal, create_database
+
+_LEVELDB_FILE = re.compile(r"CURRENT|LOCK|LOG(\.old)?|MANIFEST-\d+|\d+\.(ldb|sst|log)")
+
+
+def has_sqlite(folder: Path) -> bool:
+    return (folder / DATABASE_FILE).exists()
+
+
+def open_buyer_journal(folder: Path) -> SqliteJournal:
+    """Creates the database if there is none, with the records of a LevelDB that is there. LocalError while a node has
+    that LevelDB open."""
+    if not has_sqlite(folder):
+        with _choosing_database(folder):
+            if not has_sqlite(folder):
+                _move_to_sqlite(folder)
+    return SqliteJournal(folder)
+
+
+def open_node_journal(folder: Path) -> LevelJournal | SqliteJournal:
+    """Where plyvel is not installed, as by default on ARM, a new node starts with SQLite."""
+    if not has_plyvel():
+        return open_buyer_journal(folder)
+    with _choosing_database(folder):
+        return SqliteJournal(folder) if has_sqlite(folder) else LevelJournal(folder)
+
+
+@contextmanager
+def read_journal(folder: Path) -> Iterator[Journal]:
+    """The journal as it is now, whoever has it open. Changes no record."""
+    with ExitStack() as stack:
+        journal: Journal | None = None
+        if folder.is_dir() and not has_leveldb(folder) and not has_sqlite(folder):  # it is just being created
+            JOURNAL_FORMAT.check(folder)
+            yield MemoryJournal()
+            return
+        try:
+            journal = None if has_sqlite(folder) else stack.enter_context(open_copy(folder))
+        except LocalError:
+            if not has_sqlite(folder):
+                raise
+        if journal is None or has_sqlite(folder):  # also if it moved while the LevelDB was copied
+            journal = stack.enter_context(closing(SqliteJournal(folder, snapshot=True)))
+        yield journal
+
+
+def _move_to_sqlite(folder: Path) -> None:
+    """The LevelDB counts until the complete database has its name, and is deleted only then."""
+    if not has_leveldb(folder):
+        create_database(folder, ())
+        return
+    with closing(LevelJournal(folder)) as old:
+        create_database(folder, old.items(b""))
+    for path in folder.iterdir():
+        if _LEVELDB_FILE.fullmatch(path.name):
+            with suppress(OSError):  # nothing reads it again
+                path.unlink()
+
+
+@contextmanager
+def _choosing_database(folder: Path) -> Iterator[None]:
+    """Keeps two processes from each creating a database in the folder."""
+    try:
+        folder.parent.mkdir(parents=True, exist_ok=True)
+    except OSError as error:
+        raise unusable_store(folder, str(error.strerror)) from error
+    lock, deadline_s = FileLock(folder.with_name(f"{folder.name}.open")), time.monotonic() + JOURNAL_LOCK_TIMEOUT_S
+    while not lock.acquire():
+        if time.monotonic() > deadline_s:
+            raise JournalInUse(folder)
+        time.sleep(JOURNAL_LOCK_RETRY_S)
+    try:
+        yield
+    finally:
+        lock.release()

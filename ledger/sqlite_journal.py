@@ -1,0 +1,146 @@
+"""A buyer's journal: one SQLite database in WAL mode, which several processes read and write at the same time.
+
+SQLite does not notice a changed byte inside a record, so each record carries a checksum.
+"""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+import threading
+import zlib
+from collections.abc import Iterable, Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+
+from ..common.files import replace_file, sync_folder
+from ..protocol.errors import LocalError
+from .journal import JOURNAL_FORMAT, JournalInUse, damaged_store, unusable_store
+from .limits import JOURNAL_LOCK_TIMEOUT_S
+
+DATABASE_FILE = "records.sqlite3"
+_SCHEMA = "CREATE TABLE records (key BLOB PRIMARY KEY, value BLOB NOT NULL, checksum INTEGER NOT NULL) WITHOUT ROWID"
+_SELECT = "SELECT key, value, checksum FROM records"
+_WRITE = "INSERT OR REPLACE INTO records VALUES (?, ?, ?)"
+_DAMAGE = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR}  # the last: the table is missing
+
+
+def create_database(folder: Path, records: Iterable[tuple[bytes, bytes]]) -> None:
+    """After a crash the database is absent, or holds all of `records`. Only one process may call this at a time."""
+    draft = folder / f"{DATABASE_FILE}.partial"
+    with _local_errors(folder):
+        folder.mkdir(parents=True, exist_ok=True)
+        JOURNAL_FORMAT.mark(folder)
+        for left in folder.glob(f"{DATABASE_FILE}?*"):  # an earlier draft, or the log of a deleted database
+            left.unlink()
+        with closing(sqlite3.connect(draft, isolation_level=None)) as database:
+            database.executescript(f"PRAGMA fullfsync = ON; PRAGMA synchronous = FULL; BEGIN; {_SCHEMA}")
+            database.executemany(_WRITE, ((key, value, _checksum(key, value)) for key, value in records))
+            database.commit()
+            database.execute("PRAGMA journal_mode = WAL").fetchall()
+        replace_file(draft, folder / DATABASE_FILE)
+    sync_folder(folder)
+
+
+class SqliteJournal:
+    """The port Journal over the database in `folder`. A `snapshot` is read-only, and shows the records as they were
+    when it was opened. Methods raise LocalError when the database is damaged or cannot be written."""
+
+    def __init__(self, folder: Path, *, snapshot: bool = False) -> None:
+        self._folder, self._mutex = folder, threading.RLock()
+        JOURNAL_FORMAT.check(folder)
+        with _local_errors(folder):
+            self._database = _connect(folder, snapshot)
+            try:
+                self._database.executescript("PRAGMA fullfsync = ON; PRAGMA journal_size_limit = 0")
+                if snapshot:
+                    self._database.executescript("PRAGMA query_only = ON; BEGIN")
+                self._database.execute(f"{_SELECT} LIMIT 1").fetchall()
+            except BaseException:
+                self._database.close()
+                raise
+
+    def put(self, key: bytes, value: bytes) -> None:
+        """Store a record, or forget it when it is empty. It is on disk when this returns, or when `exclusive` ends."""
+        self._write(key, value, "FULL")
+
+    def note(self, key: bytes, value: bytes) -> None:
+        """Store a record; it is with the operating system when this returns, and on disk with the next `put`."""
+        self._write(key, value, "NORMAL")
+
+    def get(self, key: bytes) -> bytes | None:
+        return next((value for _, value in self._read("key = ?", key)), None)
+
+    def items(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """Records under `prefix` in key order, as of the call."""
+        if not (stem := prefix.rstrip(b"\xff")):
+            return self._read("key >= ?", prefix)
+        return self._read("key >= ? AND key < ?", prefix, stem[:-1] + bytes([stem[-1] + 1]))
+
+    @contextmanager
+    def exclusive(self) -> Iterator[None]:
+        """No other process writes while the context is open. As in the other journals, an exception undoes nothing."""
+        with self._mutex:
+            with _local_errors(self._folder):
+                if outermost := not self._database.in_transaction:
+                    self._database.executescript("PRAGMA synchronous = FULL; BEGIN IMMEDIATE")
+            try:
+                yield
+            finally:
+                if outermost:
+                    with _local_errors(self._folder):
+                        try:
+                            self._database.commit()
+                        finally:
+                            self._database.rollback()  # a failed commit must not keep the lock
+
+    def close(self) -> None:
+        """Harmless when repeated."""
+        with self._mutex:
+            self._database.close()
+
+    def _write(self, key: bytes, value: bytes, synchronous: str) -> None:
+        with self._mutex, _local_errors(self._folder):
+            if not self._database.in_transaction:
+                self._database.execute(f"PRAGMA synchronous = {synchronous}")
+            if value:
+                self._database.execute(_WRITE, (key, value, _checksum(key, value)))
+            else:
+                self._database.execute("DELETE FROM records WHERE key = ?", (key,))
+
+    def _read(self, condition: str, *bounds: bytes) -> Iterator[tuple[bytes, bytes]]:
+        with self._mutex, _local_errors(self._folder):
+            rows = self._database.execute(f"{_SELECT} WHERE {condition} ORDER BY key", bounds).fetchall()
+        for key, value, checksum in rows:
+            if not (isinstance(key, bytes) and isinstance(value, bytes) and checksum == _checksum(key, value)):
+                raise damaged_store(self._folder, "a record does not match its checksum")
+        return (row[:2] for row in rows)
+
+
+def _connect(folder: Path, snapshot: bool) -> sqlite3.Connection:
+    path = folder.absolute() / DATABASE_FILE
+    # A reader of a WAL database creates files beside it, which it cannot do on a read-only disk.
+    frozen = snapshot and not os.access(folder, os.W_OK) and not path.with_name(f"{path.name}-wal").exists()
+    target = f"{path.as_uri()}?immutable=1" if frozen else path
+    return sqlite3.connect(target, JOURNAL_LOCK_TIMEOUT_S, isolation_level=None, check_same_thread=False, uri=frozen)
+
+
+def _checksum(key: bytes, value: bytes) -> int:
+    return zlib.crc32(value, zlib.crc32(key))
+
+
+@contextmanager
+def _local_errors(folder: Path) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise unusable_store(folder, error.strerror or str(error)) from error
+    except sqlite3.Error as error:
+        code = getattr(error, "sqlite_errorcode", 0) & 0xFF  # without the extended part
+        if code == sqlite3.SQLITE_BUSY:
+            raise JournalInUse(folder, "resume or end the suspended cyxnode process of this identity") from error
+        if code in _DAMAGE:
+            raise damaged_store(folder, str(error)) from error
+        if code in (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR):
+            raise LocalError(f"{folder}: {error}", field="data dir", fix="free some disk space") from error
+        raise unusable_store(folder, str(error)) from error

@@ -1,0 +1,119 @@
+"""Small, fixed training jobs: some that use the kernels of most jobs, and some that take rarer paths on a GPU."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+import numpy as np
+import torch
+from torch import Tensor, nn
+from torch.nn import functional
+
+from ...executor.data.columns import Columns
+from ...frontend.capture.capture import capture
+from ...frontend.jobs.order import Recipe, order_of
+from ...protocol.order import TrainOrder
+from ...protocol.units import Precision
+
+BATCH, STEPS, CLASSES, WIDTH, POSITIONS = 32, 4, 16, 64, 16
+Blobs = dict[str, bytes | memoryview]
+
+
+class SmallTransformer(nn.Module):
+    """One block with causal attention, which classifies by the last position.
+
+    If `masked`, it is one position shorter and passes a mask, whose rows PyTorch then has to pad for CUDA's kernel.
+    """
+
+    def __init__(self, *, masked: bool = False) -> None:
+        super().__init__()
+        self.masked = masked
+        self.embedding, self.norm = nn.Embedding(CLASSES, WIDTH), nn.LayerNorm(WIDTH)
+        self.qkv, self.head = nn.Linear(WIDTH, 3 * WIDTH, bias=False), nn.Linear(WIDTH, CLASSES)
+        self.feed = nn.Sequential(nn.LayerNorm(WIDTH), nn.Linear(WIDTH, 128), nn.GELU(), nn.Linear(128, WIDTH))
+
+    def forward(self, tokens: Tensor) -> Tensor:
+        x, mask = self.embedding(tokens[:, self.masked :]), None
+        if self.masked:
+            mask = torch.ones(x.shape[1], x.shape[1], dtype=torch.bool).tril()
+        query, key, value = self.qkv(self.norm(x)).unflatten(-1, (3, 2, -1)).permute(2, 0, 3, 1, 4).unbind()
+        attended = functional.scaled_dot_product_attention(query, key, value, mask, is_causal=mask is None)
+        x = x + attended.transpose(1, 2).flatten(2)
+        logits: Tensor = self.head((x + self.feed(x))[:, -1])
+        return logits
+
+
+class AttentionPooling(nn.Module):
+    """Its backward pass has an outer product, which PyTorch's CUDA build can hand to Triton's compiler."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.embedding = nn.Embedding(CLASSES, WIDTH)
+        self.score, self.head = nn.Linear(WIDTH, 1, bias=False), nn.Linear(WIDTH, CLASSES)
+
+    def forward(self, tokens: Tensor) -> Tensor:
+        x = self.embedding(tokens)
+        logits: Tensor = self.head((self.score(x).softmax(1).mT @ x)[:, 0])
+        return logits
+
+
+class Recurrent(nn.Module):
+    """An LSTM, which is one call of cuDNN on a GPU."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.embedding, self.lstm = nn.Embedding(CLASSES, WIDTH), nn.LSTM(WIDTH, WIDTH, batch_first=True)
+        self.head = nn.Linear(WIDTH, CLASSES)
+
+    def forward(self, tokens: Tensor) -> Tensor:
+        logits: Tensor = self.head(self.lstm(self.embedding(tokens))[0][:, -1])
+        return logits
+
+
+def _mlp() -> nn.Module:
+    return nn.Sequential(nn.Flatten(), nn.Linear(3 * 16 * 16, 128), nn.ReLU(), nn.Dropout(0.1), nn.Linear(128, CLASSES))
+
+
+def _cnn() -> nn.Module:
+    first = nn.Conv2d(3, 16, 3, padding=1, bias=False), nn.BatchNorm2d(16), nn.ReLU(), nn.MaxPool2d(2)
+    second = nn.Conv2d(16, 32, 3, stride=2, padding=1), nn.SiLU()
+    return nn.Sequential(*first, *second, nn.Flatten(), nn.Linear(32 * 4 * 4, CLASSES))
+
+
+def _vgg() -> nn.Module:
+    """Without normalization some gradients behind a ReLU are exactly zero, where Winograd's algorithm leaves noise."""
+    first = nn.Conv2d(3, 32, 3, padding=1), nn.ReLU(), nn.MaxPool2d(2), nn.Conv2d(32, 32, 3, padding=1), nn.ReLU()
+    second = nn.MaxPool2d(2), nn.Conv2d(32, 64, 3, padding=1), nn.ReLU()
+    return nn.Sequential(*first, *second, nn.Flatten(), nn.Linear(64 * 4 * 4, CLASSES))
+
+
+def _embedding_bag() -> nn.Module:
+    return nn.Sequential(nn.EmbeddingBag(CLASSES, WIDTH, mode="sum"), nn.Linear(WIDTH, CLASSES))
+
+
+_OF_IMAGES: dict[str, Callable[[], nn.Module]] = {"mlp": _mlp, "cnn": _cnn, "vgg": _vgg}
+MODELS = _OF_IMAGES | {
+    "transformer": SmallTransformer,
+    "masked attention": partial(SmallTransformer, masked=True),
+    "attention pooling": AttentionPooling,
+    "embedding bag": _embedding_bag,
+    "lstm": Recurrent,
+}
+"""`make gpu` runs them all."""
+USUAL_MODELS = ("mlp", "cnn", "vgg", "transformer")
+"""A node compares these with its CPU before it takes work: a GPU that fails them is of no use."""
+
+
+def fixed_order(name: str, precision: Precision) -> tuple[TrainOrder, Blobs]:
+    """STEPS steps of one of MODELS, with the same weights and random data on every machine."""
+    random, count = np.random.Generator(np.random.Philox(key=0)), BATCH * STEPS
+    y = random.integers(0, CLASSES, count)
+    tokens, images = random.integers(0, CLASSES, (count, POSITIONS)), random.standard_normal((count, 3, 16, 16), "f4")
+    x = images if name in _OF_IMAGES else tokens
+    with torch.random.fork_rng(devices=[]):
+        torch.default_generator.manual_seed(0)
+        batch = torch.from_numpy(x[:BATCH]), torch.from_numpy(y[:BATCH])
+        captured = capture(MODELS[name](), functional.cross_entropy, batch, precision=precision)
+    recipe = Recipe(weight_decay=0.01, clip=1.0)
+    return order_of(captured, Columns({"x": x, "y": y}, as_tuple=True), None, recipe)

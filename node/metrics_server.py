@@ -1,0 +1,57 @@
+"""The loopback HTTP port of a node or a bootstrap node: `/metrics`, `/health` (the process is alive, with any warning)
+and `/ready` (it can take work).
+
+It is loopback only because the metrics tell what a node earns and whom it knows. For other machines, put a proxy with
+a password in front.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+
+from starlette.requests import Request
+from starlette.responses import PlainTextResponse, Response
+from starlette.routing import Route
+
+from ..common.http_server import open_listeners, serve_asgi, url_of
+from ..dashboard.web import LIMITS, loopback_app
+from ..protocol.callers import is_loopback
+from ..protocol.errors import LocalError
+from ..scheduler.wire.supervision import plain_nursery
+from .metrics import Gauges
+
+_PROMETHEUS = "text/plain; version=0.0.4; charset=utf-8"
+
+
+@asynccontextmanager
+async def open_metrics(
+    listen: tuple[str, int] | None, gauges: Gauges, more: Sequence[Route] = ()
+) -> AsyncIterator[str]:
+    """Serve these three paths and `more` while the context is open. Yields the URL, which is empty when `listen` is
+    None. Raises LocalError when it cannot listen there."""
+    if listen is None:
+        yield ""
+        return
+    if not is_loopback(listen[0]):
+        fix = "use 127.0.0.1, and a proxy with a password for other machines"
+        raise LocalError(f"{listen[0]!r} is not loopback, and the port has no password", field="metrics", fix=fix)
+
+    async def metrics(_: Request) -> Response:
+        return Response(await gauges.text(), media_type=_PROMETHEUS)
+
+    async def health(_: Request) -> Response:
+        warning = gauges.trouble()
+        return PlainTextResponse(f"ok; warning: {warning}\n" if warning else "ok\n")
+
+    async def ready(_: Request) -> Response:
+        await gauges.refresh()
+        cause = gauges.not_ready()
+        return PlainTextResponse(f"not ready: {cause}\n", 503) if cause else PlainTextResponse("ready\n")
+
+    app = loopback_app([Route("/metrics", metrics), Route("/health", health), Route("/ready", ready), *more])
+    listeners = await open_listeners(*listen, field="metrics")
+    async with plain_nursery() as nursery:
+        nursery.start_soon(serve_asgi, app, listeners, LIMITS)
+        yield url_of(listeners)
+        nursery.cancel_scope.cancel()

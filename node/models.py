@@ -1,0 +1,40 @@
+"""The language models of a running node: their back ends and their memory."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import psutil
+import structlog
+import trio
+
+from ..compat.models import migrate_models
+from ..executor.models.kinds.table import BACKENDS
+from ..executor.models.registry import ModelRegistry, open_registry
+from ..executor.worker.runner import ProcessRunner
+from ..executor.worker.sandbox import SandboxChoice
+from ..protocol.limits.shared import MICRO
+
+MODELS_MEMORY_PPM = 250_000  # of the machine's memory for loaded models, unless the operator says otherwise
+_log = structlog.get_logger()
+
+
+def memory_budget(mebibytes_wanted: int | None) -> int:
+    """Bytes that loaded models may have together."""
+    if mebibytes_wanted is not None:
+        return mebibytes_wanted * 1024**2
+    return int(psutil.virtual_memory().total) * MODELS_MEMORY_PPM // MICRO
+
+
+@asynccontextmanager
+async def open_models(
+    runner: ProcessRunner, folders: list[Path], budget: int, sandbox: SandboxChoice = "auto"
+) -> AsyncIterator[ModelRegistry]:
+    """The model registry of a running node. Records of release 0.1.0 are converted first."""
+    for path, reason in (await trio.to_thread.run_sync(migrate_models, folders)).items():
+        _log.warning("a model is not served", record=str(path), reason=reason)
+    sources = {kind: backend.open(runner, sandbox) for kind, backend in BACKENDS.items()}
+    async with open_registry(folders, sources, budget=budget, ahead=True) as registry:
+        yield registry

@@ -1,0 +1,62 @@
+"""All that lets an owner watch a running node: its earnings record, the lines it prints, its metrics and dashboard."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+from starlette.requests import Request
+from starlette.responses import Response
+from starlette.routing import Route
+
+from ..bootstrap.discovery import Discovery
+from ..client.compose import Endpoints, figured
+from ..dashboard.earnings import EarningsSync
+from ..dashboard.home import HomeReader
+from ..dashboard.network import NetworkWatcher
+from ..dashboard.node import NodeObserver
+from ..dashboard.record import EarningsRecord
+from ..dashboard.running import NODE_PATH, published
+from ..dashboard.web import dashboard_routes, json_response
+from ..ledger.client.http import open_http_rpc
+from ..scheduler.contract.watcher import NO_JOB
+from ..scheduler.node import Node
+from ..scheduler.wire.supervision import plain_nursery, supervised
+from .earnings_log import report_earnings
+from .machine import read_machine
+from .metrics import Gauges
+from .metrics_server import open_metrics
+
+ANY_PORT = ("127.0.0.1", 0)
+
+
+@asynccontextmanager
+async def open_monitor(
+    node: Node,
+    discovery: Discovery,
+    folder: Path,
+    place: Endpoints,
+    listen: tuple[str, int] | None,
+    say: Callable[[str], None],
+) -> AsyncIterator[str]:
+    """Yields the URL of the dashboard and the metrics. Without `listen` it takes any free port."""
+    party = node.party
+    async with open_http_rpc(place.rpc, place.policy) as rpc, plain_nursery() as nursery:
+        sync = EarningsSync(EarningsRecord(folder), party.ledger, rpc, party.me)
+        observer = NodeObserver(node, sync, folder.name, place.rpc)
+        await nursery.start(observer.run)
+        nursery.start_soon(supervised, NO_JOB, report_earnings, observer, say)
+
+        async def report(_: Request) -> Response:
+            return json_response(await observer.report())
+
+        watcher = NetworkWatcher(folder.parent, presence=node.presence, ledger=party.ledger)
+        nursery.start_soon(supervised, NO_JOB, watcher.record_members)
+        reader = HomeReader(folder.parent, nursery, own={folder.name: observer.report}, network=watcher)
+        gauges = Gauges(figured(party.wire.transport), node.presence, node, discovery, read_machine, observer)
+        routes = [*dashboard_routes(reader), Route(NODE_PATH, report)]
+        async with open_metrics(listen or ANY_PORT, gauges, routes) as url:
+            with published(folder, url):
+                yield url
+        nursery.cancel_scope.cancel()

@@ -1,0 +1,53 @@
+"""The hours of the day in which a node may work, by the local clock."""
+
+from __future__ import annotations
+
+import math
+import re
+import time
+from dataclasses import dataclass
+
+from ...protocol.errors import LocalError
+
+_DAY_MINUTES = 24 * 60
+_TIME = r"\s*([0-9]{1,2})(?::([0-9]{2}))?\s*"
+
+
+@dataclass(frozen=True, slots=True)
+class Hours:
+    """Minutes after local midnight: from `start`, and before `end`, which may be on the next day."""
+
+    start: int
+    end: int
+
+    def __str__(self) -> str:
+        return "-".join(f"{minute // 60:02}:{minute % 60:02}" for minute in (self.start, self.end))
+
+    def contains(self, unix_s: float) -> bool:
+        local = time.localtime(unix_s)
+        minute = 60 * local.tm_hour + local.tm_min
+        return self.start <= minute < self.end if self.start < self.end else not self.end <= minute < self.start
+
+    def seconds_left(self, unix_s: float) -> float:
+        """Until the hours end; 0 outside them. It follows the clock minute by minute, so a night in which daylight
+        saving time begins or ends has its real length."""
+        first = int(unix_s // 60)
+        minutes = range(first, first + 2 * _DAY_MINUTES)
+        return next((max(0.0, 60 * minute - unix_s) for minute in minutes if not self.contains(60 * minute)), math.inf)
+
+
+def parse_hours(text: str) -> Hours:
+    """`22-7` or `22:30-07:00`. Raises LocalError."""
+    fix = "write START-END by the 24-hour clock, as in 22-7 or 22:30-07:00"
+    found = re.fullmatch(f"{_TIME}-{_TIME}", text)
+    if found is None:
+        raise LocalError(f"{text!r} is not a range of hours", field="hours", fix=fix)
+    times = [(int(found[group]), int(found[group + 1] or 0)) for group in (1, 3)]
+    for hour, minute in times:
+        if minute > 59 or 60 * hour + minute > _DAY_MINUTES:
+            raise LocalError(f"{hour}:{minute:02} is not a time of day", field="hours", fix=fix)
+    start, end = (60 * hour + minute for hour, minute in times)
+    if start == end or (start, end) == (_DAY_MINUTES, 0):
+        fix = "leave out --hours to work all day, or stop work with `cyxnode pause`"
+        raise LocalError(f"{text!r} starts and ends at the same time", field="hours", fix=fix)
+    return Hours(start % _DAY_MINUTES, end)

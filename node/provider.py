@@ -1,0 +1,192 @@
+"""Assembles a provider from its settings: ports, slots, models, the owner's rules, discovery and the dashboard."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, replace
+
+import structlog
+
+from ..bootstrap.discovery import DiscoveryModes, open_discovery
+from ..client.compose import Endpoints, figured
+from ..client.local.models import registry_folders
+from ..client.network.following import AddressFollower
+from ..client.profile import program_id
+from ..client.seeds import seeds
+from ..common.options import filled_from
+from ..compat.wallet import affordable_stake
+from ..executor.compute import NodeCompute
+from ..executor.device.determinism import Arithmetic
+from ..executor.device.sensors import Sensors
+from ..executor.inprocess.simulated import SimulatedCompute
+from ..executor.local_slots import SlotPlan, open_local_slots
+from ..executor.models.registry import ModelRegistry
+from ..executor.worker.capacity import default_memory_bytes
+from ..ledger.client.policy import SendPolicy
+from ..ledger.journal_migration import FIRST_RELEASE_KEY
+from ..p2p.upnp import Forwarding
+from ..protocol.errors import LocalError
+from ..protocol.limits.shared import MICRO
+from ..protocol.ports.compute import Compute
+from ..scheduler.node import Node, NodeSettings, Ports, open_node
+from ..scheduler.wire.supervision import plain_nursery
+from .config import ProviderConfig
+from .decoys import DecoyCompute, is_marked
+from .hub import allowed_hubs
+from .lan import wants_lan
+from .models import memory_budget, open_models
+from .monitor import open_monitor
+from .owner.enforcer import RuleEnforcer
+from .owner.rules import Rule, rules_for
+from .ports import open_ports
+from .qualification import measure_cpu, qualify_gpus
+from .ray_slots import open_configured_slots
+from .reachability import forward_port, tell_changes
+from .uplink import uplink_bytes_per_s
+
+log = structlog.get_logger()
+AdjustSettings = Callable[[NodeSettings, Compute], Awaitable[NodeSettings]]
+"""Changes the settings once the hardware is known, before the node stakes and bids."""
+
+
+@dataclass(frozen=True, slots=True)
+class Provider:
+    """A running provider. `url` is that of its dashboard and metrics."""
+
+    node: Node
+    ports: Ports
+    models: ModelRegistry | None
+    url: str
+    forwarding: Forwarding  # at the start
+
+
+@asynccontextmanager
+async def open_provider(
+    config: ProviderConfig,
+    say: Callable[[str], None] = lambda line: None,
+    adjust: AdjustSettings | None = None,
+    policy: SendPolicy | None = None,
+    *,
+    fixed_stake: bool = False,
+) -> AsyncIterator[Provider]:
+    """Run a provider while the context is open. It prints nothing: `say` receives the lines for its owner.
+    On a network with a faucet, the node adds to its stake when it needs more, unless that is fixed.
+
+    Await `provider.node.leave` before the context ends, so that others stop counting it as a juror.
+    """
+    check_simulated(config)
+    pair, folder = config.profile.identity()
+    peers = seeds(config.profile.home, config.bootstrap, folder)
+    (host, port), rpc, program = config.listen, config.profile.rpc, program_id(config.profile.program)
+    ways = DiscoveryModes(lan=wants_lan(host, config.mdns))
+    place = Endpoints(
+        rpc,
+        program,
+        peers,
+        host,
+        port,
+        deny_list=config.deny_list,
+        lan=ways.lan,
+        policy=policy or SendPolicy(),
+        hubs=allowed_hubs(config.hub, gated=config.gated_models),
+        store_bytes=config.owner.disk_share,
+    )
+    follower = AddressFollower.of(config.profile.home, rpc, program)
+    settings, rules = replace(_settings(config, peers), stake_grows=not fixed_stake), list["Rule"]()
+
+    def is_audit(order: bytes) -> bool:
+        return config.decoys and is_marked(folder, order)
+
+    async def adjusted(ports: Ports, compute: Compute) -> NodeSettings:
+        rules.extend(rules_for(config.owner, folder, compute.slots, Sensors()))  # before anything is staked
+        chosen = await adjust(settings, compute) if adjust else settings
+        if ports.journal.get(FIRST_RELEASE_KEY):
+            return replace(chosen, stake=await affordable_stake(ports.ledger, chosen.stake))
+        return chosen
+
+    async with (
+        open_ports(pair, folder, place, follower, faucet=config.faucet) as ports,
+        forward_port(figured(ports.transport), host, config.upnp, say) as forwarding,
+        _open_compute(config, say) as (compute, registry),
+        open_node(ports, compute, await adjusted(ports, compute), registry, is_audit) as node,
+        RuleEnforcer(node, compute if isinstance(compute, NodeCompute) else None, rules, say).running(),
+        open_discovery(figured(ports.transport), node.presence, ways, compute.pools[0]) as discovery,
+        open_monitor(node, discovery, folder, place, config.metrics, say) as url,
+        plain_nursery() as nursery,
+    ):
+        nursery.start_soon(tell_changes, figured(ports.transport), say, node.presence.announce_capability, port)
+        if follower is not None:
+            nursery.start_soon(follower.run, node.presence)
+        cpu = next((slot for slot in compute.slots if slot.kind == "cpu"), None)
+        if config.simulated is None and config.ray is None and not config.judge_only and cpu is not None:
+            nursery.start_soon(measure_cpu, node.bidder, cpu, arithmetic_of(config), lambda: bool(node.offers.paused))
+        yield Provider(node, ports, registry, url, forwarding)
+        nursery.cancel_scope.cancel()
+
+
+def check_simulated(config: ProviderConfig) -> None:
+    """Raises LocalError for simulated work where stake is real."""
+    if config.simulated is not None and config.profile.program is not None:
+        fix = "remove --simulated: jurors would not approve the results"
+        raise LocalError("simulated work is allowed only on the local chain", field="simulated", fix=fix)
+
+
+def _settings(config: ProviderConfig, peers: tuple[str, ...]) -> NodeSettings:
+
+    return filled_from(
+        NodeSettings,
+        config,
+        bootstrap=peers,
+        rate_micro_per_s=config.rate,
+        provider=not config.judge_only,
+        judges_least=config.min_jurors,
+        checkpoints_bytes=config.owner.disk_share or 0,
+        uplink_bytes_per_s=uplink_bytes_per_s(config.uplink, config.listen[0], peers),
+    )
+
+
+def arithmetic_of(config: ProviderConfig) -> Arithmetic:
+
+    return Arithmetic(config.instructions, config.threads or 1)
+
+
+@asynccontextmanager
+async def _open_compute(
+    config: ProviderConfig, say: Callable[[str], None]
+) -> AsyncIterator[tuple[Compute, ModelRegistry | None]]:
+    """Sandboxed processes that train, and the models of this identity and of all nodes of this home; or the stand-in of
+    simulations."""
+
+    if config.simulated is not None:
+        log.warning("SIMULATED: this node does no real training")
+        yield SimulatedCompute(unit_s=config.simulated), None
+        return
+
+    def made(models: ModelRegistry | None) -> Compute:
+        if config.decoys:
+            return DecoyCompute(slots, models, folder)
+        return NodeCompute(slots, models)
+
+    folder, owner = config.profile.identity()[1], config.owner
+    wanted_bytes = config.memory * MICRO if config.memory else default_memory_bytes()
+    memory_bytes = owner.memory_share(wanted_bytes, config.slots or 1)
+    plan = filled_from(
+        SlotPlan,
+        config,
+        cpu_slots=config.slots,
+        memory_bytes=memory_bytes,
+        scratch=folder / "scratch",
+        scratch_bytes=owner.disk_share,
+    )
+    opening = open_local_slots(plan) if config.ray is None else open_configured_slots(config, plan, say)
+    async with opening as (slots, runners):
+        await qualify_gpus(runners, arithmetic_of(config), folder, say)
+        runner = next(runner for runner in runners if not runner.slot.failure)
+        if config.no_models:
+            yield made(None), None
+            return
+        folders = registry_folders(config.profile.home, config.profile.name)
+        budget = owner.memory_share(memory_budget(config.models_memory))
+        async with open_models(runner, folders, budget, config.sandbox) as registry:
+            yield made(registry), registry

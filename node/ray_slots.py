@@ -1,0 +1,63 @@
+"""`--ray ADDRESS`: the node's slots are those of a Ray cluster, and its own machine has none."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from dataclasses import replace
+from functools import partial
+
+from ..executor.local_slots import SlotPlan, open_local_slots
+from ..executor.ray_cluster.cluster_slots import ClusterSlots
+from ..executor.ray_cluster.ray_cluster import ClusterSettings, open_ray_cluster
+from ..executor.ray_cluster.reservation import MachineLimits, RayReservation
+from ..executor.slot_set import SlotSet
+from ..executor.worker.runner import ProcessRunner
+from ..protocol.errors import LocalError
+from ..protocol.limits.shared import MICRO
+from .config import ProviderConfig
+from .ray_agent import agent_arguments
+
+
+def open_configured_slots(
+    options: ProviderConfig, plan: SlotPlan, say: Callable[[str], None]
+) -> AbstractAsyncContextManager[tuple[SlotSet, list[ProcessRunner]]]:
+    """Raises LocalError for a rule of the owner that could not be enforced on other machines."""
+    assert options.ray is not None
+    for flag, value in (("max-temperature", options.owner.max_temperature), ("max-power", options.owner.max_power)):
+        if value is not None:
+            fix = f"leave out --{flag}, and limit the GPUs on their machines with `nvidia-smi --power-limit`"
+            raise LocalError("the sensors of a Ray cluster's machines are not read", field=flag, fix=fix)
+    memory_bytes = options.memory and options.memory * MICRO
+    if options.owner.max_memory is not None:
+        memory_bytes = options.owner.memory_share(memory_bytes or options.owner.max_memory)
+    return open_ray_slots(options.ray, say, plan, memory_bytes)
+
+
+@asynccontextmanager
+async def open_ray_slots(
+    address: str, say: Callable[[str], None], plan: SlotPlan, memory_bytes: int | None = None
+) -> AsyncIterator[tuple[SlotSet, list[ProcessRunner]]]:
+    """As `open_local_slots`, with a plan that holds for each machine, whose jobs have at most `memory_bytes`. The one
+    runner is the node's own CPU: see `ClusterSlots`. Raises LocalError when the cluster cannot be reached."""
+    assert plan.scratch is not None
+    limits = MachineLimits(plan.device, plan.cpu_slots, plan.threads or 1, memory_bytes)
+    settings = ClusterSettings(address, limits, partial(_arguments, plan), plan.scratch, plan.scratch_bytes)
+    async with open_local_slots(replace(plan, device="cpu", cpu_slots=None)) as (_, runners):
+        slots = ClusterSlots(runners[0])
+        async with open_ray_cluster(settings, slots, say):
+            yield slots, runners
+
+
+def _arguments(plan: SlotPlan, reservation: RayReservation) -> tuple[str, ...]:
+    on_gpus = bool(reservation.resources.gpus)
+    machine_plan = replace(
+        plan,
+        device="cuda" if on_gpus else "cpu",
+        cpu_slots=None if on_gpus else reservation.slots,
+        pinned=False,
+        memory_bytes=reservation.job_memory_bytes,
+        # a job that escapes there could run code on the whole cluster, so `auto` does not settle for less
+        sandbox="none" if plan.sandbox == "none" else "bubblewrap",
+    )
+    return agent_arguments(machine_plan)

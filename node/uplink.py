@@ -1,0 +1,40 @@
+"""`cyxnode run --uplink`: the upload speed by which a node bids."""
+
+from __future__ import annotations
+
+import ipaddress
+import math
+from collections.abc import Sequence
+
+from ..protocol.errors import LocalError
+
+UPLINK_MBIT_MIN, UPLINK_MBIT_MAX = 0.1, 1_000_000.0
+LOOPBACK_BYTES_PER_S = 25_000_000  # what one node process sends through an encrypted connection, cautiously
+BYTES_PER_MBIT = 125_000
+
+
+def checked_uplink(mbit: float) -> float:
+    """The same speed in Mbit/s; LocalError for an impossible one."""
+    if not (math.isfinite(mbit) and UPLINK_MBIT_MIN <= mbit <= UPLINK_MBIT_MAX):
+        fix = f"give the upload speed in Mbit/s, from {UPLINK_MBIT_MIN:g} to {UPLINK_MBIT_MAX:,.0f}"
+        raise LocalError(f"{mbit:g} is not allowed", field="uplink", fix=fix)
+    return mbit
+
+
+def uplink_bytes_per_s(mbit: float | None, listen_host: str, bootstrap: Sequence[str]) -> int:
+    """What the operator said; else the speed of loopback for a network on one machine; else 0, for unknown."""
+    if mbit is not None:
+        return round(mbit * BYTES_PER_MBIT)
+    return LOOPBACK_BYTES_PER_S if _is_loopback(listen_host) and is_on_loopback(bootstrap) else 0
+
+
+def is_on_loopback(bootstrap: Sequence[str]) -> bool:
+    """Whether there are bootstrap addresses, and all of them are on this machine's loopback interface."""
+    return bool(bootstrap) and all(one.count("/") > 2 and _is_loopback(one.split("/")[2]) for one in bootstrap)
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"

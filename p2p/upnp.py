@@ -1,0 +1,202 @@
+"""Has the home router forward TCP ports, by UPnP (the Internet Gateway Device protocol, through miniupnpc).
+
+A mapping is a lease, so one that a crash leaves behind ends by itself. A mapping that somebody else made is never
+changed. The library blocks, so it runs in a thread that nobody has to wait for.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import os
+import threading
+import time
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field
+from typing import Any
+
+import structlog
+import trio
+
+from ..protocol.errors import LocalError, TransientError
+from .limits import reach as limits
+
+SWITCH = "CYXNODE_UPNP"
+DESCRIPTION = "cyxnode"  # by which our mappings are known, also in the router's own list
+NO_ROUTER = "no router has answered"
+_log = structlog.get_logger()
+
+
+@dataclass(frozen=True, slots=True)
+class Forwarding:
+    """The router's public address and its port for each of ours; or why there is none. Empty where nothing is asked."""
+
+    host: str = ""
+    ports: Mapping[int, int] = field(default_factory=dict)
+    problem: str = ""
+
+    def __str__(self) -> str:
+        if self.problem:
+            return f"UPnP opened no port: {self.problem}"
+        ports = " and ".join(f"{self.host}:{outer}" for outer in self.ports.values())
+        return f"the router forwards {ports} to this machine (UPnP; --no-upnp turns that off)" if ports else ""
+
+
+@asynccontextmanager
+async def forward_ports(
+    listen_host: str,
+    ports: Sequence[int],
+    on_change: Callable[[Forwarding], None],
+    *,
+    enabled: bool | None = None,
+    same_ports: bool = False,
+) -> AsyncIterator[Forwarding]:
+    """Keep all of `ports` forwarded while the context is open, or none of them.
+
+    Yields what is known after UPNP_START_S at most; `on_change` hears of everything later. `enabled` None leaves the
+    choice to CYXNODE_UPNP. With `same_ports` the router may not use other numbers where ours are taken.
+    """
+    if not (_switched_on() if enabled is None else enabled) or not _may_be_behind_router(listen_host):
+        yield Forwarding()
+        return
+    router = _Router(listen_host, ports, 1 if same_ports else limits.UPNP_PORTS_TRIED)
+    known, asked, is_open = Forwarding(problem=NO_ROUTER), trio.Event(), False
+
+    async def keep() -> None:
+        nonlocal known
+        while True:
+            found = await trio.to_thread.run_sync(router.refresh, abandon_on_cancel=True)  # type: ignore[call-arg]
+            if found != known:
+                known = found
+                _log.info("port_forwarding", host=found.host, ports=dict(found.ports), problem=found.problem)
+                if is_open:
+                    on_change(found)
+            asked.set()
+            await trio.sleep(limits.UPNP_CHECK_S if router.has_answered else limits.UPNP_SEARCH_S)
+
+    failure: Exception | None = None
+    try:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(keep)
+            with trio.move_on_after(limits.UPNP_START_S):
+                await asked.wait()
+            is_open = True
+            try:
+                yield known
+            except Exception as error:
+                failure = error  # raised below: the nursery would wrap it
+            nursery.cancel_scope.cancel()
+    finally:
+        with trio.CancelScope(shield=True, deadline=trio.current_time() + limits.UPNP_STOP_S):
+            await trio.to_thread.run_sync(router.close, abandon_on_cancel=True)  # type: ignore[call-arg]
+    if failure is not None:
+        raise failure
+
+
+def _switched_on() -> bool:
+    given = os.environ.get(SWITCH) or "1"
+    if given not in ("0", "1"):
+        raise LocalError(f"{given[:32]!r} is neither 0 nor 1", field=SWITCH, fix="set it to 0 to turn UPnP off")
+    return given == "1"
+
+
+def _may_be_behind_router(listen_host: str) -> bool:
+    try:
+        address = ipaddress.ip_address(listen_host)
+    except ValueError:
+        return False
+    return address.is_unspecified or (address.version == 4 and address.is_private and not address.is_loopback)
+
+
+class _Router:
+    """The blocking side. miniupnpc raises plain Exceptions, whose text is the name of the UPnP error."""
+
+    def __init__(self, listen_host: str, ports: Sequence[int], tries: int) -> None:
+        self._interface = None if ipaddress.ip_address(listen_host).is_unspecified else listen_host
+        self._ports, self._tries = ports, tries
+        self._gateway: Any = None
+        self._renew_at_s: dict[int, float] = {}  # by the external port, of the mappings that we have made
+        self._lock, self._closed = threading.Lock(), False
+        self.has_answered = False
+
+    def refresh(self) -> Forwarding:
+        """Make or renew what is due. A router that has restarted may answer at another URL, so it is searched anew."""
+        with self._lock:
+            if self._closed:
+                return Forwarding()
+            if self._gateway is not None:
+                with suppress(Exception):
+                    return self._forward()
+            try:
+                self._gateway = self._discover()
+                self.has_answered = True
+                return self._forward()
+            except Exception as error:
+                self._remove_all()
+                if isinstance(error, TransientError):
+                    return Forwarding(problem=str(error))
+                return Forwarding(problem=f"the router refused ({error})")
+
+    def close(self) -> None:
+        self._closed = True
+        if self._gateway is not None:  # or else a search may hold the lock for seconds
+            with self._lock:
+                self._remove_all()
+
+    def _discover(self) -> Any:
+        try:
+            import miniupnpc
+        except ImportError:
+            raise TransientError("miniupnpc is not installed (fix: pip install miniupnpc)") from None
+        gateway = miniupnpc.UPnP(self._interface, None, limits.UPNP_ANSWER_MS)
+        try:
+            gateway.discover()
+            gateway.selectigd()
+            gateway.statusinfo()  # where there is no router, the library selects any device, such as a TV
+        except Exception:
+            raise TransientError(NO_ROUTER) from None
+        if self._interface not in (None, gateway.lanaddr):
+            raise TransientError(f"the router knows this machine as {gateway.lanaddr}, where nothing listens")
+        return gateway
+
+    def _forward(self) -> Forwarding:
+        try:
+            host = ipaddress.IPv4Address(self._gateway.externalipaddress())
+        except ValueError:
+            host = None  # some routers hide an address that is not public
+        if host is None or not host.is_global:
+            own = "it has no public address" if host is None else f"its own address {host} is not public"
+            raise TransientError(f"the router is behind a carrier's NAT or another router, or offline ({own})")
+        return Forwarding(str(host), {port: self._map(port) for port in self._ports})
+
+    def _map(self, port: int) -> int:
+        """The external port that leads to `port`."""
+        candidates = range(port, min(port + self._tries, 65_536))
+        for outer in sorted(candidates, key=lambda one: one not in self._renew_at_s):
+            entry = self._gateway.getspecificportmapping(outer, "TCP")
+            if entry is not None and entry[:2] != (self._gateway.lanaddr, port):
+                self._renew_at_s.pop(outer, None)
+                continue
+            is_due = time.monotonic() >= self._renew_at_s.get(outer, 0.0)
+            if (entry is None or (entry[2] == DESCRIPTION and is_due)) and not self._closed:
+                self._add(outer, port)
+            return outer
+        raise TransientError(f"the router forwards port {port} to another machine or program")
+
+    def _add(self, outer: int, port: int) -> None:
+        mapping = outer, "TCP", self._gateway.lanaddr, port, DESCRIPTION, ""
+        try:
+            self._gateway.addportmapping(*mapping, limits.UPNP_LEASE_S)
+        except Exception as error:
+            if "OnlyPermanentLeases" not in str(error):
+                raise
+            self._gateway.addportmapping(*mapping, 0)
+        self._renew_at_s[outer] = time.monotonic() + limits.UPNP_LEASE_S / 2
+
+    def _remove_all(self) -> None:
+        while self._renew_at_s:
+            outer, _ = self._renew_at_s.popitem()
+            try:
+                self._gateway.deleteportmapping(outer, "TCP")
+            except Exception as error:
+                _log.info("port_mapping_not_removed", port=outer, cause=str(error))

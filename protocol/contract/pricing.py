@@ -1,0 +1,99 @@
+"""Turns a bid into a contract's instalments, jurors' fee, judging time and price.
+
+Everything follows from the announced sizes and the bid, so buyer, worker and jurors cannot disagree about it. A fee
+covers the bytes that a juror fetches, and the units that it computes at the job's own price.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from ..limits import trade as limits
+from ..units import MicroCyx
+from .accounts import Terms
+from .draw import SIGNERS_MAX
+from .footprint import juror_states_mb
+from .pools import is_large, precision_of
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class JobSize:
+    """The sizes that an announcement states. `units` are steps, batches or answers."""
+
+    kind: str
+    pool: bytes
+    units: int
+    work_mflop: int
+    state_mb: int
+    judged_mb: int  # of the data, that a juror fetches at most
+    hub_mb: int = 0  # the part of that which comes from a hub
+    saved_mb: int = 0  # of all checkpoints that a training saves on its way
+
+    @property
+    def judged_mflop(self) -> int:
+        """Of the units that a juror computes for one claim."""
+        return _judged_share(self.work_mflop, self.units)
+
+    def fetch_mb(self, instalments: int) -> int:
+        """A juror's download for one claim. Bytes from a hub count less."""
+        from_hub = min(self.hub_mb, self.judged_mb)
+        from_peers = juror_states_mb(self.kind, self.state_mb, split=instalments > 1) + self.judged_mb - from_hub
+        return from_peers + -(-from_hub // limits.HUB_CHEAPER) + -(-self.saved_mb // instalments)
+
+    def fee(self, work_price: int, instalments: int) -> MicroCyx:
+        """Of one juror for one claim."""
+        return _fee(self.pool, self.fetch_mb(instalments), self.judged_mflop, _judged_share(work_price, self.units))
+
+    def judging_ms(self, upload_ms: int, *, with_hub: bool) -> int:
+        """An estimate of one claim's transfers and of the slowest juror's computing. Hub files are fetched once."""
+        speed = limits.LARGE_POOL_MIN_MFLOP_PER_S if is_large(self.pool) else limits.REFERENCE_MFLOP_PER_S
+        data_mb = self.judged_mb - (0 if with_hub else min(self.hub_mb, self.judged_mb))
+        computing_ms = 1_000 * self.judged_mflop * _precision_factor(self.pool) // speed
+        return upload_ms + 1_000 * data_mb // limits.JUROR_FETCH_MB_PER_S + computing_ms
+
+    def instalments(self, work_ms: int, upload_ms: int, instalment_s: int) -> int:
+        """Into how many equal claims `work_ms` of computing are cut. Answers cannot be continued, so they are one."""
+        if self.kind not in ("train", "predict"):
+            return 1
+        each_ms = max(1_000 * instalment_s, self.judging_ms(upload_ms, with_hub=False))
+        count = max(1, min((2 * work_ms + each_ms) // (2 * each_ms), self.units, limits.INSTALMENTS_MAX))
+        return -(-self.units // -(-self.units // count))
+
+
+def least_fee(terms: Terms) -> MicroCyx:
+    """The fee that a contract's terms call for. A juror refuses a lower one."""
+    return _fee(terms.pool, terms.fetch_mb, terms.judged_mflop, _judged_share(terms.work_price, terms.units))
+
+
+def price_with_fees(work_price: int, fee: int, instalments: int) -> MicroCyx:
+    """The lowest price that leaves the worker 90 % of `work_price` after full majorities have been paid."""
+    return MicroCyx(max(work_price, -(-(90 * work_price + 100 * instalments * SIGNERS_MAX * fee) // 99)))
+
+
+def judging_most_s(fee: int, rate_micro_per_s: int = limits.REFERENCE_MICRO_PER_S) -> float:
+    """For how long a juror that sells its seconds at this rate computes under a fee. A machine that is ten times slower
+    than others still gets through; one that is given away counts as a CPU core."""
+    rate = max(rate_micro_per_s, limits.REFERENCE_MICRO_PER_S)
+    return limits.JUDGING_LEAST_S + limits.JUDGING_PATIENCE * fee / rate
+
+
+def _fee(pool: bytes, fetch_mb: int, judged_mflop: int, judged_price: int) -> MicroCyx:
+    """A standard pool draws CPU jurors however cheaply a GPU did the work, so there computing never pays less than a
+    CPU core costs."""
+    on_cpu = -(-judged_mflop * limits.REFERENCE_MICRO_PER_S // limits.REFERENCE_MFLOP_PER_S)
+    if precision_of(pool) is None:  # answers are read, not written again
+        computing = -(-on_cpu // limits.PREFILL_SAVES)
+    else:
+        computing = min(max(judged_price, 0 if is_large(pool) else on_cpu), limits.FEE_PRICE_MAX * on_cpu)
+    fetching = limits.JUROR_COST_MICRO_PER_MB * fetch_mb
+    return MicroCyx(limits.JUROR_COST_MICRO + fetching + computing * _precision_factor(pool))
+
+
+def _judged_share(whole: int, units: int) -> int:
+    return -(-whole * min(units, limits.UNITS_COMPUTED) // units)
+
+
+def _precision_factor(pool: bytes) -> int:
+    if precision_of(pool) != "bf16":
+        return 1
+    return limits.BF16_JUDGING_GPU if is_large(pool) else limits.BF16_JUDGING_CPU

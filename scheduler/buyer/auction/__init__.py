@@ -1,0 +1,1 @@
+"""The auction of one contract, from the announcement to its start on the chain."""

@@ -1,0 +1,301 @@
+"""The chronicle of a job: what its buyer's journal holds of it, from the order to the end, and what follows from it.
+
+One record for each fact, so that whoever reads the journal later, or beside a running `submit`, knows as much as the
+buyer did: no record is lost by a kill, and none from before the last phase by a power cut. The id of a job is on disk
+before it is announced. Orders are numbered, since a job has no id before that. Keys: `job/` number place; place 0 is
+written over and holds the newest progress, all others are appended.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+from itertools import islice
+
+from ....protocol import stored
+from ....protocol.errors import DamagedRecord, LocalError
+from ....protocol.limits.job import CHRONICLE_NOTES_MAX, CHRONICLES_MAX
+from ....protocol.ports.machine import Journal
+from ....protocol.units import JobId, base58, parse_id
+from ...contract.events import (
+    PAID,
+    REFUNDED,
+    Bound,
+    Declined,
+    JobEvent,
+    Kept,
+    Named,
+    Paid,
+    Placed,
+    Reached,
+    Record,
+    Sent,
+    Troubled,
+    Worked,
+    stage_of,
+)
+from .account import JobAccount, Limits
+from .archived import ARCHIVED, ArchivedJob
+from .costs import ContractRecord, CostRecords, Settlement, forget_costs, read_costs
+from .phases import ALL_DONE, FINAL, JobPhase, phase_after
+
+RECORDS, BY_ID, LAST = b"job/", b"job-id/", b"jobs"
+NUMBER_BYTES, PLACE_BYTES = 8, 4
+DRAFT = "draft-"
+
+
+@dataclass(slots=True)
+class JobLog:
+    """Of one job. `damaged` counts records that cannot be read; `stages` are first times in Unix ms."""
+
+    journal: Journal
+    number: int
+    place: int = 0  # of the last record
+    damaged: int = 0
+    placed: Placed | None = None
+    last_ms: int = 0
+    jobs: list[Named] = field(default_factory=list)
+    """Its names on the chain, one for each time that it was announced; the last one counts."""
+    phase: JobPhase = JobPhase.DRAFT
+    since_ms: int = 0
+    cause: str = ""
+    moves: list[tuple[int, int, JobPhase, str]] = field(default_factory=list)
+    """Each phase: place of its record, when, which, and why."""
+    stages: dict[str, int] = field(default_factory=dict)
+    details: dict[str, str] = field(default_factory=dict)  # the latest of each stage under its present name
+    bound: Bound | None = None
+    paid: list[Paid] = field(default_factory=list)  # contracts that have ended, one for each worker
+    declines: dict[bytes, Declined] = field(default_factory=dict)
+    evidence: dict[str, bytes] = field(default_factory=dict)
+    opinions: dict[bytes, bytes] = field(default_factory=dict)
+    transactions: dict[str, str] = field(default_factory=dict)
+    trouble: tuple[int, str] | None = None
+    worked: tuple[int, Worked] | None = None
+    notes: int = 0
+    costs: CostRecords = field(default_factory=CostRecords)  # as of the last `read_costs`
+    archived: ArchivedJob | None = None
+    _by_facts: dict[bytes, ContractRecord] = field(default_factory=dict)
+    """What the facts say of each contract. It stands in where an earlier release kept no record of the cost."""
+
+    @property
+    def shortcoming(self) -> str:
+        """Why a job that has ended brought less than was ordered; empty when it did not."""
+        return "" if self.cause == ALL_DONE else self.cause
+
+    @property
+    def cost(self) -> int | None:
+        """Micro-CYX paid over all its contracts; None when that cannot be known."""
+        return self.account.money.cost_micro_cyx
+
+    @property
+    def account(self) -> JobAccount:
+        contracts = self._by_facts | self.costs.contracts
+        damaged = bool(self.damaged or self.costs.damaged)
+        return JobAccount(tuple(contracts.values()), tuple(self.costs.fees.values()), damaged)
+
+    @property
+    def limits(self) -> Limits:
+        placed = self.placed
+        return Limits(placed.budget or placed.price_limit, placed.max_cost) if placed is not None else Limits()
+
+    def read_costs(self) -> None:
+        """Any program of the wallet may have updated them."""
+        self.costs = read_costs(self.journal, self.number)
+
+    @property
+    def job(self) -> JobId | None:
+        return JobId(self.jobs[-1].job) if self.jobs else None
+
+    @property
+    def name(self) -> str:
+        """The job's id in base58, or the order's number while it has none."""
+        return base58(self.jobs[-1].job) if self.jobs else f"{DRAFT}{self.number}"
+
+    @property
+    def placed_at_ms(self) -> int:
+        return self.stages.get("submitted", 0)
+
+    @property
+    def ended(self) -> bool:
+        return self.phase in FINAL
+
+    @property
+    def ended_at_ms(self) -> int:
+        """0 before the end."""
+        return self.since_ms if self.ended else 0
+
+    @property
+    def deadline_ms(self) -> int | None:
+        return self.bound.deadline_ms if self.bound is not None else None
+
+    @property
+    def shortened(self) -> bool:
+        """Whether notes may have been left out."""
+        return self.notes >= CHRONICLE_NOTES_MAX
+
+    def needs(self, fact: JobEvent) -> bool:
+        """Whether the job neither begins nor goes on before this is on disk, and all before it."""
+        return isinstance(fact, Placed | Named) or phase_after(self.phase, stage_of(fact)[0]) is not None
+
+    def write(self, at_ms: int, fact: JobEvent) -> None:
+        """Append a record, or write over the last progress. Of what may come again and again CHRONICLE_NOTES_MAX are
+        kept, and the reader can tell. LocalError when the disk is full."""
+        if isinstance(fact, Troubled | Declined) and self.shortened:
+            return
+        if isinstance(fact, Named):
+            self.journal.note(BY_ID + fact.job, self.number.to_bytes(NUMBER_BYTES, "big"))
+        place = 0 if isinstance(fact, Worked) else self.place + 1
+        write = self.journal.put if self.needs(fact) else self.journal.note
+        write(_prefix(self.number) + place.to_bytes(PLACE_BYTES, "big"), stored.encode(Record(at_ms, fact)))
+
+    def add(self, at_ms: int, fact: JobEvent, place: int | None = None) -> None:
+        self.place = max(self.place, place if place is not None else self.place + (not isinstance(fact, Worked)))
+        self.last_ms = max(self.last_ms, at_ms)
+        self.notes += isinstance(fact, Troubled | Declined)
+        match fact:
+            case Placed():
+                self.placed, self.since_ms = fact, at_ms
+            case Named():
+                self.jobs.append(fact)
+                self.bound, self.evidence, self.opinions, self.details = None, {}, {}, {}
+            case Bound():
+                self.bound = fact
+            case Troubled():
+                self.trouble = (at_ms, fact.detail)
+                return
+            case Declined():
+                self.declines[fact.node] = fact
+            case Kept(what="opinion"):
+                self.opinions[fact.by] = fact.raw
+            case Kept():
+                self.evidence[fact.what] = fact.raw
+            case Sent():
+                self.transactions[fact.name] = fact.signature
+            case Paid():
+                self.paid.append(fact)
+            case Worked():
+                self.worked = (at_ms, fact)
+        stage, detail = stage_of(fact)
+        if stage:
+            self.stages.setdefault(stage, at_ms)
+            self.details[stage] = detail
+        if (phase := phase_after(self.phase, stage)) is not None:
+            self.phase, self.since_ms, self.cause = phase, at_ms, detail
+            self.moves.append((self.place, at_ms, phase, detail))
+        if self.jobs:
+            self._follow_contract(self.jobs[-1].job, fact)
+
+    def add_archived(self, archived: ArchivedJob) -> None:
+        self.archived, self.phase = archived, archived.phase
+        self.since_ms, self.cause = archived.since_ms, archived.cause
+        for job in (named.job for named in self.jobs):
+            if archived.cost is None:
+                self._by_facts[job] = ContractRecord(job=job, status="unknown")
+            else:
+                settled = Settlement(ending=PAID if archived.cost else REFUNDED, cost=archived.cost)
+                self._by_facts[job] = ContractRecord(job=job, status="ended", settlement=settled)
+
+    def _follow_contract(self, job: bytes, fact: JobEvent) -> None:
+        match fact:
+            case Named():
+                self._lose_track()
+                self._by_facts[job] = ContractRecord(job=job, status="offered")
+            case Bound():
+                self._by_facts[job] = ContractRecord(job=job, status="open", price=fact.price)
+            case Reached(stage="unsold" | "cancelled") if self.bound is None:
+                self._by_facts[job] = ContractRecord(job=job, status="unsold")
+            case Paid():
+                settled = Settlement(ending=fact.ending, cost=fact.cost)
+                self._by_facts[job] = ContractRecord(job=job, status="ended", settlement=settled)
+        if self.ended:
+            self._lose_track()
+
+    def _lose_track(self) -> None:
+        """No later fact tells how the contracts that are still open have ended."""
+        for job, record in self._by_facts.items():
+            if record.status == "open":
+                self._by_facts[job] = ContractRecord(job=job, status="unknown", price=record.price)
+
+
+def begin_job_log(journal: Journal) -> JobLog:
+    """The next number; the chronicle that is CHRONICLES_MAX older is emptied."""
+    with journal.exclusive():
+        number = last_number(journal) + 1
+        journal.note(LAST, number.to_bytes(NUMBER_BYTES, "big"))
+    if number > CHRONICLES_MAX and (old := read_job_log(journal, number - CHRONICLES_MAX)) is not None:
+        for named in old.jobs:
+            journal.note(BY_ID + named.job, b"")
+        for key, _ in list(journal.items(_prefix(old.number))):
+            journal.note(key, b"")
+        forget_costs(journal, old.number)
+        journal.note(archive_key(old.number), b"")
+    return JobLog(journal, number)
+
+
+def last_number(journal: Journal) -> int:
+    """Of the newest chronicle; 0 when there is none."""
+    return _number(journal.get(LAST))
+
+
+def numbers_kept(journal: Journal) -> range:
+    """Of all chronicles that are not emptied, newest first."""
+    last = last_number(journal)
+    return range(last, max(0, last - CHRONICLES_MAX), -1)
+
+
+def read_job_log(journal: Journal, number: int) -> JobLog | None:
+    """One chronicle; None when there is none, or when it was emptied. Damaged records are counted and passed over."""
+    chronicle, found = JobLog(journal, number), False
+    for key, value in journal.items(_prefix(number)):
+        found, place = True, int.from_bytes(key[-PLACE_BYTES:], "big")
+        try:
+            record = stored.decode(value, Record, "a record of a job")
+            chronicle.add(record.at_ms, record.fact, place)
+        except DamagedRecord:
+            chronicle.damaged += 1
+            chronicle.place = max(chronicle.place, place)
+    if archived := journal.get(archive_key(number)):
+        found = True
+        try:
+            chronicle.add_archived(stored.decode(archived, ArchivedJob, "a job of release 0.1.0"))
+        except DamagedRecord:
+            chronicle.damaged += 1
+    chronicle.read_costs()
+    return chronicle if found else None
+
+
+def number_of(journal: Journal, job: JobId) -> int:
+    """Of the job that has, or had, this id; 0 when there is none."""
+    return _number(journal.get(BY_ID + job))
+
+
+def read_job_logs(journal: Journal, limit: int) -> Iterator[JobLog]:
+    """Up to `limit` chronicles, newest first."""
+    found = (read_job_log(journal, number) for number in numbers_kept(journal))
+    return islice((told for told in found if told is not None), limit)
+
+
+def numbers_named(journal: Journal, prefix: str) -> dict[str, int]:
+    """Names that begin with `prefix` (a draft's must be whole), and their numbers."""
+    if prefix.startswith(DRAFT):
+        digits = prefix.removeprefix(DRAFT)
+        number = int(digits) if digits.isascii() and digits.isdigit() and len(digits) < 2 * NUMBER_BYTES else 0
+        return {prefix: number} if 0 < number <= last_number(journal) else {}
+    with suppress(LocalError):  # a whole id needs no search
+        if value := journal.get(BY_ID + parse_id(prefix, field="job_id")):
+            return {prefix: _number(value)}
+    named = ((base58(key.removeprefix(BY_ID)), value) for key, value in journal.items(BY_ID))
+    return {name: _number(value) for name, value in named if name.startswith(prefix)}
+
+
+def archive_key(number: int) -> bytes:
+    return ARCHIVED + number.to_bytes(NUMBER_BYTES, "big")
+
+
+def _number(value: bytes | None) -> int:
+    return int.from_bytes((value or b"")[:NUMBER_BYTES], "big")
+
+
+def _prefix(number: int) -> bytes:
+    return RECORDS + number.to_bytes(NUMBER_BYTES, "big")

@@ -1,0 +1,287 @@
+"""Supervises one contract for its buyer, from its start until it is closed.
+
+The buyer fetches each paid instalment. It gives notice when it cancels, when the worker is silent and another could
+take over, or when the worker is late though it could have a jury. It closes as soon as it may. Nothing that it fails to
+do keeps the worker from being paid.
+All of it follows from the chain and the contract's record, so a buyer that was away continues as if it had not been.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass
+
+import trio
+
+from ....protocol.causes import shortened
+from ....protocol.contract.accounts import NO_DIGEST, Contract
+from ....protocol.contract.instructions import Close, Notice
+from ....protocol.contract.money import closable_from
+from ....protocol.envelope.envelope import open_as
+from ....protocol.errors import CyxError, LocalError, RemoteError, TransientError
+from ....protocol.evidence.ranking import units_text
+from ....protocol.limits import deal as limits
+from ....protocol.limits.job import ENDED_WITHIN_S, REST_AGAIN_S
+from ....protocol.messages.deal import Opinion, Update
+from ....protocol.order import decode_order
+from ....protocol.units import JobId, NodeId, base58
+from ...contract.events import ending
+from ...contract.records import ContractStore
+from ...contract.watcher import FollowedContract, backoff
+from ...wire.supervision import plain_nursery
+from .awake import AwakeClock
+from .checkpoints import PaidWork, ResultLost, ResultUnavailable, Save, fetch_paid_work, holders
+from .monitor import WorkerMonitor
+from .saved_states import KeepCheckpoint, prefetch_saved
+
+UNVERIFIABLE = (
+    "jurors could not verify the work, so nothing was paid for it: {reason} "
+    '(fix: order it with precision="float32" or a lower learning rate)'
+)
+
+
+async def _always() -> bool:
+    return True
+
+
+@dataclass(frozen=True, slots=True)
+class JobRules:
+    """What a purchase has to ask its job."""
+
+    has_other_worker: Callable[[], Awaitable[bool]] = _always  # without one, waiting costs less than a notice
+    replace_after_s: int = 0  # see `JobTerms`
+    has_jurors: Callable[[], Awaitable[bool]] = _always  # with them, a worker that is online has no reason to be late
+    keep_checkpoint: KeepCheckpoint | None = None  # gets each saved step once its instalment is paid
+
+
+@dataclass(frozen=True, slots=True)
+class Delivered:
+    """The result is saved. It ends early where the buyer cancelled, or the order could not go on."""
+
+    work: PaidWork
+
+
+@dataclass(frozen=True, slots=True)
+class Unfinished:
+    """The contract is closed, and somebody else should do what follows `work`."""
+
+    work: PaidWork | None
+    cause: str
+    has_failed_claim: bool = False  # its last claim was not paid
+    is_unverifiable: bool = False  # most jurors who answered found that claim neither valid nor invalid
+
+
+Outcome = Delivered | Unfinished
+
+
+class Purchase:
+    """`opinions` are those of the jurors of the last claim that failed, as far as its worker has passed them on."""
+
+    def __init__(self, records: ContractStore, contract: Contract, save: Save, rules: JobRules) -> None:
+        self._chain, self._records, self._save, self._rules = records.chain, records, save, rules
+        self._kind = decode_order(records.of(contract.job).order).kind
+        self.followed = FollowedContract(self._chain, contract, self._changed)
+        self.monitor = WorkerMonitor(
+            self._chain, contract.job, contract.worker, AwakeClock(self._chain.party.wire.clock)
+        )
+        self.work: PaidWork | None = None  # the latest that was fetched
+        self.outcome: Outcome | None = None
+        self.failure: CyxError | None = None
+        self.concluded = trio.Event()  # `outcome` is there, or never will be
+        self.ended = trio.Event()  # the contract is closed
+        self.opinions: dict[NodeId, Opinion] = {}
+        self.scope = trio.CancelScope()
+        self._cause, self._said, self._complaint = "", "", ""
+        self._may_replace = rules.has_other_worker
+        self._jury: tuple[NodeId, ...] = contract.claim.jury if contract.claim is not None else ()
+
+    @property
+    def contract(self) -> Contract:
+        """As it was last read."""
+        return self.followed.contract
+
+    @property
+    def job(self) -> JobId:
+        return self.contract.job
+
+    async def result_or_rest(self) -> Outcome:
+        """Raises ResultUnavailable, ResultLost, ChainBegunAnew, or LocalError when the result cannot be saved."""
+        await self.concluded.wait()
+        if self.outcome is None:
+            raise self.failure or LocalError("the purchase was aborted", field="job", fix="see the log for the cause")
+        return self.outcome
+
+    async def hear(self, update: Update) -> None:
+        """The worker has changed the contract, or says why it is about to close it."""
+        if update.opinions or update.reason not in ("", self._said):
+            await self.followed.refresh()  # a payment that we saw only later would seem to outdate them
+        if update.opinions:
+            self.opinions = {}
+        for raw in update.opinions:
+            with suppress(RemoteError):
+                signed = open_as(raw, self._chain.config.genesis, Opinion)
+                if signed.sender in self._jury and signed.message.job == self.job:
+                    self.opinions[signed.sender] = signed.message
+        if update.reason and update.reason != self._said:
+            self._said = update.reason
+            if update.opinions or not self._cause:  # else it only answers our notice
+                self._chain.trouble(self.job, f"worker {base58(self.contract.worker)[:8]}: {update.reason}")
+        self.monitor.hear()
+        self.followed.hint()
+
+    async def give_notice(self, cause: str) -> None:
+        """Have the worker claim what it has done. Returns when the chain has the notice, or the contract is closed."""
+        self._cause = self._cause or cause
+        async with plain_nursery() as nursery:
+            nursery.start_soon(self.monitor.ask_to_stop)
+            await self.followed.commit(Notice(self.job), done=lambda contract: contract.notice_slot)
+
+    async def run(self) -> None:
+        """Until the contract is closed, and we have its result if there is one."""
+        try:
+            with self.scope:
+                async with plain_nursery() as nursery:
+                    nursery.start_soon(self.monitor.awake.run)
+                    await self.followed.refresh()
+                    nursery.start_soon(self._supervise)
+                    await self._conclude(await self._fetch_checkpoints())
+                    with trio.move_on_after(ENDED_WITHIN_S):
+                        await self.ended.wait()
+                    if not self.ended.is_set():  # only the rent and any unused units are left in it
+                        await self.give_notice("the work is done")
+                        await self.ended.wait()
+                    nursery.cancel_scope.cancel()
+        except CyxError as error:
+            self.failure = error
+            raise
+        finally:
+            self.concluded.set()
+
+    def _changed(self, old: Contract, new: Contract) -> None:
+        chain, job, claim = self._chain, self.job, new.claim
+        self._records.update(job, contract=new)
+        if new.result != old.result:
+            jurors = "1 juror" if len(new.signers) == 1 else f"{len(new.signers)} jurors"
+            said = f"{jurors} approved the claim" if new.signers else "the claim was paid unverified"
+            chain.reached(job, "carried", f"{said}: {units_text(self._kind, new.paid_units, new.terms)}")
+            self._said, self.opinions = "", {}
+        if claim is not None and new.claims != old.claims:
+            chain.reached(job, "claimed", units_text(self._kind, new.paid_units + claim.units, new.terms))
+        if claim is not None and claim.jury and claim != old.claim:
+            self._jury = claim.jury
+            chain.reached(job, "seated", ", ".join(base58(juror)[:8] for juror in claim.jury))
+        if new.notice_slot and not old.notice_slot:
+            chain.reached(job, "notice", self._cause)
+
+    # notice and close -----------------------------------------------------------------------------------------------
+
+    async def _supervise(self) -> None:
+        async with plain_nursery() as nursery:
+            nursery.start_soon(self.followed.run)
+            nursery.start_soon(self.monitor.watch, lambda: self.contract, self._rules.replace_after_s, self._complain)
+            nursery.start_soon(self._give_notice_when_due)
+            nursery.start_soon(self._close_when_allowed)
+            await self.followed.until(lambda contract: False)
+            nursery.cancel_scope.cancel()
+        self._chain.tell(self.job, ending(self.contract))
+        self.ended.set()
+
+    def _complain(self, cause: str, is_online: bool) -> None:
+        self._complaint = cause
+        self._may_replace = self._rules.has_jurors if is_online else self._rules.has_other_worker
+
+    async def _give_notice_when_due(self) -> None:
+        cause = "cancelled" if self._records.of(self.job).cancelled else ""
+        while not cause:
+            self._complaint = ""
+            await trio.sleep(limits.ALIVE_INTERVAL_S)
+            if complaint := self._complaint:
+                if self.contract.paid_units == self.contract.terms.units or await self._may_replace():
+                    cause = complaint
+                else:
+                    waits = "no other worker could take the job, so it waits for this one"
+                    self._chain.reached(self.job, "waiting for worker", f"{complaint}; {waits}")
+                    await trio.sleep(REST_AGAIN_S)
+        await self.give_notice(cause)
+
+    async def _close_when_allowed(self) -> None:
+        while not (contract := await self.followed.until(lambda contract: contract.notice_slot)).closed:
+            async with plain_nursery() as nursery:
+                nursery.start_soon(self._close, contract)
+                await self.followed.until(contract.__ne__)
+                nursery.cancel_scope.cancel()
+
+    async def _close(self, contract: Contract) -> None:
+        await self._chain.wait_for_slot(self.job, closable_from(contract, self._chain.config.waits) or 0)
+        await self.followed.commit(Close(self.job), done=contract.__ne__)
+
+    # results --------------------------------------------------------------------------------------------------------
+
+    async def _fetch_checkpoints(self) -> PaidWork | None:
+        """Each paid instalment as it comes. Returns the last one that there will be."""
+        kept_steps = set[int]()
+        while True:
+            known = NO_DIGEST if self.work is None else self.work.contract.result
+            contract = await self.followed.until(lambda now, known=known: now.result != known)  # type: ignore[misc]
+            if contract.result == known:
+                return self.work
+            if (work := await self._fetch(contract.result)) is not None:
+                self.work = work
+                self._chain.reached(self.job, "fetched", work.claim.result)
+                if work.is_last:
+                    return work
+                self._chain.reached(self.job, "checkpoint", units_text(self._kind, work.units, contract.terms))
+                if (paid := work.paid_claims) is not None:
+                    await prefetch_saved(self._records.data, paid, kept_steps, self._rules.keep_checkpoint)
+
+    async def _fetch(self, digest: bytes) -> PaidWork | None:
+        """None when a later claim is paid first. For as long as the contract is open, its worker is there to ask."""
+        told, sought_from_s = "", trio.current_time()
+        for pause_s in backoff(limits.FETCH_AGAIN_S):
+            if (contract := self.contract).result != digest:
+                break
+            try:
+                return await fetch_paid_work(self._records, contract)
+            except (RemoteError, TransientError) as error:
+                if str(error) != told:
+                    self._chain.trouble(self.job, told := str(error))
+            sought_s = min(self.monitor.awake.awake_s, trio.current_time() - sought_from_s)
+            if contract.closed and sought_s >= limits.RESULT_SOUGHT_S and await self.monitor.is_online():
+                raise await self._why_no_result(told)
+            await trio.sleep(min(pause_s, limits.REDIAL_S))
+            with trio.move_on_after(max(0.0, pause_s - limits.REDIAL_S)):
+                await self.followed.until(contract.__ne__)
+        return None
+
+    async def _why_no_result(self, cause: str) -> CyxError:
+        contract, days = self.contract, limits.RESULTS_KEPT_S // 86_400
+        age_s = (await self._chain.slot(self.job) - contract.paid_slot) * self._chain.slot_s
+        if contract.paid_slot and age_s > limits.RESULTS_KEPT_S:
+            return ResultLost(f"the paid result is lost: nodes keep a result for {days} days ({cause})")
+        offline = [base58(node)[:8] for node in holders(contract) if not await self.monitor.reaches(node)]
+        if not offline:
+            return ResultLost(f"the paid result is lost: its worker and its jurors no longer hold it ({cause})")
+        return ResultUnavailable(f"the result is paid, but {', '.join(offline)} who may hold it are offline", self.job)
+
+    async def _conclude(self, work: PaidWork | None) -> None:
+        if work is not None and (work.is_last or self._records.of(self.job).cancelled):
+            await self._save(work.result)
+            outcome: Outcome = Delivered(work)
+        else:
+            await self.ended.wait()
+            outcome = self._unfinished(work)
+            self._chain.reached(self.job, "left", outcome.cause)
+        self._records.update(self.job, closed=True)
+        self.outcome = outcome
+        self.concluded.set()
+
+    def _unfinished(self, work: PaidWork | None) -> Unfinished:
+        cause = self._cause or self._said or (work and work.claim.ended) or "the worker closed the contract"
+        has_failed = self.contract.claims > (0 if work is None else max(1, work.claims[-1].number))
+        unclear = [one.reason for one in self.opinions.values() if one.status == "inconclusive"]
+        if has_failed and 2 * len(unclear) >= len(self._jury) > 0:
+            return Unfinished(
+                work, UNVERIFIABLE.format(reason=shortened(unclear[0], 200)), has_failed, is_unverifiable=True
+            )
+        return Unfinished(work, cause, has_failed)

@@ -1,0 +1,116 @@
+"""Follows all contracts that this key has bought, hears their workers, and finds them again after a crash."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+import trio
+
+from ....protocol.contract.accounts import Contract
+from ....protocol.envelope.envelope import Signed
+from ....protocol.errors import Refusal
+from ....protocol.evidence.receipt import NEWEST
+from ....protocol.limits.deal import CONTRACT_READ_S
+from ....protocol.limits.trade import VOID_SLOTS
+from ....protocol.messages.deal import Progress, Update
+from ....protocol.messages.fields import Message
+from ....protocol.units import JobId
+from ...contract.records import ContractStore
+from ...contract.watcher import ContractWatcher
+from ...wire.protocols import PROGRESS, UPDATE
+from ...wire.supervision import supervised
+from ...wire.wire import NOT_YET
+from .checkpoints import Save
+from .purchase import JobRules, Purchase
+
+FOR_SALE = b"for-sale/"  # journal keys of orders that may be started at any moment, by job
+NO_RULES = JobRules()
+
+
+@dataclass(slots=True)
+class Purchases:
+    """`running` are those that have not ended."""
+
+    chain: ContractWatcher
+    records: ContractStore
+    running: dict[JobId, Purchase] = field(default_factory=dict)
+
+    def start(self) -> None:
+        self.chain.party.wire.serve(PROGRESS, Progress, self._hear_progress)
+        self.chain.party.wire.serve(UPDATE, Update, self._hear_update)
+
+    def offer(self, job: JobId, order: bytes) -> None:
+        """Note what is for sale, so that a kill loses no contract; an empty `order` says that it is so no more."""
+        self.chain.party.journal.note(FOR_SALE + job, order)
+
+    def keep(self, contract: Contract) -> None:
+        """Have a record of a contract that an order of ours has become."""
+        job, order = contract.job, self.chain.party.journal.get(FOR_SALE + contract.job)
+        fields = {"order": order} if order else {}
+        self.records.open(job, contract.requester, contract.worker, contract=contract, closed=False, **fields)
+        self.offer(job, b"")
+
+    def follow(self, contract: Contract, save: Save, rules: JobRules = NO_RULES) -> Purchase:
+        """Supervise such a contract, or begin anew with that."""
+        if (earlier := self.running.get(contract.job)) is not None:
+            earlier.scope.cancel()
+        self.keep(contract)
+        purchase = self.running[contract.job] = Purchase(self.records, contract, save, rules)
+        self.chain.party.nursery.start_soon(self._run, purchase)
+        return purchase
+
+    async def find(self, job: JobId, award: bytes = b"", order: bytes = b"") -> Contract | None:
+        """The contract of a sale that was broken off, ready to `follow`; None once nobody can have started it
+        any more. `award` is the sale's last one, and `order` stands in where the journal has no record."""
+        record = self.records.get(job)
+        if record is not None and record.contract is not None:
+            return record.contract
+        order = self.chain.party.journal.get(FOR_SALE + job) or (record and record.order) or order
+        contract = await self._started(job, award) if order else None
+        self.offer(job, order if contract is not None else b"")
+        return contract
+
+    async def _started(self, job: JobId, award: bytes) -> Contract | None:
+        """The award may be of an earlier protocol version."""
+        chain, ledger = self.chain, self.chain.party.ledger
+        terms = NEWEST.rules_of(award).audit(award, *chain.network).terms if award else None
+        while True:
+            slot = await chain.slot(job)  # first, so that what is not there afterwards was not there by this slot
+            purse = await chain.ask(ledger.purse, chain.party.me, job=job)
+            if (contract := await chain.read(job)) is not None:
+                return contract
+            if terms is None or (purse is not None and purse.has_used(terms.number) is not False):
+                return await chain.ask(ledger.former_contract, job, job=job)
+            if slot > terms.last_slot + VOID_SLOTS:
+                return None
+            await trio.sleep(CONTRACT_READ_S[0])
+
+    async def cancel(self, job: JobId) -> None:
+        """Give notice: the worker claims what it has done, which is paid if jurors approve it."""
+        if (purchase := self.running.get(job)) is not None:  # else it has just ended
+            self.records.update(job, cancelled=True)
+            await purchase.give_notice("cancelled")
+
+    async def _run(self, purchase: Purchase) -> None:
+        try:
+            await supervised(purchase.job, purchase.run)
+        finally:
+            if self.running.get(purchase.job) is purchase:
+                del self.running[purchase.job]
+            self.records.prune()
+
+    def _of_worker(self, signed: Signed[Message], job: bytes) -> Purchase:
+        purchase = self.running.get(JobId(job))
+        if purchase is None and self.chain.party.journal.get(FOR_SALE + job):
+            raise Refusal(f"{NOT_YET}this node has not seen the contract start", peer=signed.sender)
+        if purchase is None or purchase.contract.worker != signed.sender:
+            raise Refusal("the sender is not the worker of this contract", peer=signed.sender)
+        return purchase
+
+    async def _hear_progress(self, signed: Signed[Progress]) -> None:
+        purchase = self._of_worker(signed, signed.message.job)
+        purchase.monitor.hear()
+        self.chain.tell(purchase.job, signed.message)
+
+    async def _hear_update(self, signed: Signed[Update]) -> None:
+        await self._of_worker(signed, signed.message.job).hear(signed.message)

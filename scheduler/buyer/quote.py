@@ -1,0 +1,85 @@
+"""The prices at which a job request is offered. They change from contract to contract, and its terms do not."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from typing import Any
+
+from msgspec import UNSET, UnsetType
+
+from ...protocol.contract.pools import is_large
+from ...protocol.hub import access_proof
+from ...protocol.limits.shared import AMOUNT_MAX
+from ...protocol.limits.trade import LARGE_POOL_MIN_MFLOP_PER_S, REFERENCE_MFLOP_PER_S
+from ...protocol.messages.trade import Announce
+from ...protocol.order import encode_order, order_hash
+from ...protocol.units import JobId, MicroCyx
+from .jury import JuryChoice
+from .log.account import Limits
+from .request import JobRequest, in_mb
+
+
+@dataclass(frozen=True, slots=True)
+class Quote:
+    """A request with its prices, in micro-CYX. 0 stands for what is not known yet."""
+
+    request: JobRequest
+    price_limit: MicroCyx  # the highest price of the next contract
+    job_budget: int = 0  # for the prices of all contracts: the user's budget, or one that follows from live prices
+    cost_left: int = 0  # what `max_cost` leaves for the next contract; 0: any
+    default_budget: bool = False  # the user named none
+    going_price: MicroCyx = MicroCyx(0)  # noqa: RUF009  what a typical node asks
+    slowest_mflop_per_s: int = 0  # of the live nodes that fit
+    jury: JuryChoice | None = None  # None: the request's least jury applies, whoever is online
+
+    @staticmethod
+    def of(job: JobRequest | Quote) -> Quote:
+        """Before any look at the market."""
+        return job if isinstance(job, Quote) else Quote(job, job.terms.budget)
+
+    def with_terms(self, **changes: Any) -> Quote:
+        return replace(self, request=self.request.with_terms(**changes))
+
+    def with_jury(self, jury: JuryChoice | None) -> Quote:
+        return self if jury is None else replace(self.with_terms(min_jury=jury.min_jury), jury=jury)
+
+    @property
+    def limits(self) -> Limits:
+        return Limits(self.job_budget or self.price_limit, self.request.terms.max_cost)
+
+    @property
+    def fee(self) -> MicroCyx:
+        """Of one juror for one claim, at the going price."""
+        return self.request.fee(self.going_price)
+
+    @property
+    def cost_limit(self) -> int:
+        """The most that the next contract may cost: the highest price, with the fees of a slow worker's instalments."""
+        request, terms = self.request, self.request.terms
+        usual = LARGE_POOL_MIN_MFLOP_PER_S if is_large(request.pool) else REFERENCE_MFLOP_PER_S
+        slow_ms = 2 * request.held_ms(self.slowest_mflop_per_s or usual, terms.device)
+        cost = request.cost_of(self.price_limit, request.billed_size.instalments(slow_ms, 0, terms.instalment_s))
+        return min(cost, self.cost_left or AMOUNT_MAX)
+
+    def announce(self, number: int, job: JobId, judging_slots: int) -> Announce:
+        """For the sale of its next contract, which fills in repetition, date and addresses."""
+        request = self.request
+        order, size, terms = request.order, request.size, request.terms
+        return Announce(
+            number=number, repetition=0, sent_at_ms=0, kind=request.kind, pool=request.pool,
+            spec_hash=order_hash(encode_order(order)), units=request.units, work_mflop=size.work_mflop,
+            data_mb=in_mb(request.data_bytes), state_mb=in_mb(size.state_bytes), judged_mb=in_mb(size.judged_bytes),
+            memory_mb=size.memory_mb, region=terms.region, device=terms.device, price_limit=self.price_limit,
+            cost_limit=self.cost_limit, juror_memory_mb=request.juror_memory_mb,
+            min_jury=terms.min_jury, instalment_s=terms.instalment_s, judging_slots=judging_slots,
+            worth_micro_per_s=terms.worth_micro_per_s, addresses=(), tokens=request.tokens,
+            hub_mb=in_mb(order.public_hub_bytes), gpus=getattr(order, "gpus", UNSET),
+            access=access_proof(request.access_key, job) if order.gated_files else UNSET,
+            saved_mb=in_mb(request.saved_bytes) or UNSET,
+        )  # fmt: skip
+
+    def going_on(self, leaf: int, state: str, blob: bytes | memoryview, reference: int | UnsetType = UNSET) -> Quote:
+        """See `JobRequest.going_on`. The prices shrink with the units."""
+        rest, units = self.request.going_on(leaf, state, blob, reference), self.request.units
+        limit, price = (MicroCyx(amount * rest.units // units) for amount in (self.price_limit, self.going_price))
+        return replace(self, request=rest, price_limit=limit, going_price=price)

@@ -1,0 +1,159 @@
+"""What people read when a node declines a job: the cause in words, and a step for its buyer and for the node's owner.
+
+The names of `Reason` are for programs. They stay in journals and JSON, and appear in no message.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+
+from ...protocol.messages.trade import Reason
+
+PASSED_OVER = "PASSED OVER"  # in a job's log, for a winner that did not start
+BUYERS_MATTER = "Only the buyer can change this."
+MORE_STAKE = "Run `cyxnode wallet stake AMOUNT --name {name}`, or raise --stake."
+
+
+@dataclass(frozen=True, slots=True)
+class DeclineText:
+    """`label` follows a count, as in "2 nodes busy". `owner` may have {name} for the name of the node's identity."""
+
+    label: str
+    buyer: str
+    owner: str = BUYERS_MATTER
+
+
+DECLINES: Mapping[Reason, DeclineText] = {
+    Reason.BUSY: DeclineText(
+        "busy",
+        "submit again when `cyxnode network status` shows a free node",
+        "More slots (--slots) let the node run more jobs at once.",
+    ),
+    Reason.PRICE: DeclineText(
+        "too expensive",
+        "raise --budget",
+        "The buyer's budget is below this node's price. Lower --rate to bid for such jobs.",
+    ),
+    Reason.MEMORY: DeclineText(
+        "short of memory",
+        "lower the batch size, the model's size or --memory-mb",
+        "Close other programs, or raise --memory.",
+    ),
+    Reason.REGION: DeclineText(
+        "in another region",
+        "leave out --region",
+        "The buyer asked for a region. Set --region if this machine is in it.",
+    ),
+    Reason.STAKE: DeclineText(
+        "short of stake",
+        "choose a shorter --instalment, or ask the node's owner to run `cyxnode wallet stake`",
+        f"A deposit is four juror fees and a third of an instalment's price. {MORE_STAKE}",
+    ),
+    Reason.DRAINING: DeclineText(
+        "paused or out of order",
+        "submit again when `cyxnode network status` shows a node online",
+        "The node was paused, or its device had failed.",
+    ),
+    Reason.MODEL: DeclineText(
+        "without the model",
+        "ask the node's owner to allow the model's hub with --hub, and to check its connection",
+        "Allow the model's hub with --hub, and check that this machine reaches it.",
+    ),
+    Reason.DISK: DeclineText(
+        "short of disk space",
+        "send less data or save fewer checkpoints, or ask the node's owner to free disk space",
+        "Free some disk space, or raise --max-disk if it is set.",
+    ),
+    Reason.PURSE: DeclineText(
+        "asking more than the escrow balance", "add to your escrow balance with `cyxnode wallet deposit`"
+    ),
+    Reason.FEE: DeclineText(
+        "refusing the terms of verification",
+        "leave out --memory-mb; if an earlier release packed the job, pack it again",
+    ),
+    Reason.ROLL: DeclineText(
+        "short of jurors",
+        "start the nodes that `cyxnode network status` lists as missing, or more of them; --judge-only is enough",
+        "`cyxnode network status` shows who is missing. A juror needs the job's memory, precision or model.",
+    ),
+    Reason.SLOW: DeclineText(
+        "too slow",
+        "submit again when their machines are idle, or make the job smaller",
+        "Close other programs that use the CPU or GPU.",
+    ),
+    Reason.ORDER: DeclineText("rejecting the job", "correct what the node objects to, and submit again"),
+    Reason.CHAIN: DeclineText(
+        "unable to start the contract",
+        "check the chain with `cyxnode network status`, and submit again",
+        "Run `cyxnode doctor` to check the RPC endpoint and the SOL balance.",
+    ),
+    Reason.DEVICE: DeclineText("with another kind of device", "leave out --required-device"),
+    Reason.GPUS: DeclineText(
+        "short of GPUs",
+        "lower --gpus to what `cyxnode network status` shows",
+        "The job needs several equal GPUs, or CPU slots (--slots), in a bubblewrap sandbox.",
+    ),
+    Reason.GATED: DeclineText(
+        "without access to the gated model",
+        "ask an owner with access to the model to run the node with --gated-models",
+        "Get access to the model on the hub, log in, and run the node with --gated-models.",
+    ),
+}
+SPECIAL_CASES: tuple[tuple[Reason, str, Mapping[str, str]], ...] = (
+    (
+        Reason.SLOW,
+        "could not download your data",
+        {
+            "label": "unable to download the data",
+            "buyer": "keep this machine online, check it with `cyxnode doctor`, or send less data",
+            "owner": "The buyer's connection failed or is too slow. If all buyers fail, run `cyxnode doctor`.",
+        },
+    ),
+    (
+        Reason.SLOW,
+        "to upload the checkpoints",
+        {
+            "buyer": "train fewer weights (as with LoRA), or save fewer checkpoints",
+            "owner": "If the uplink is faster than the node assumes, set --uplink.",
+        },
+    ),
+    (
+        Reason.SLOW,
+        "longer than a bid allows",
+        {"buyer": "make the job smaller, or wait for a faster node", "owner": "The job needs faster hardware."},
+    ),
+    (Reason.PRICE, "with the jurors' fees", {"buyer": "raise --max-cost or --budget"}),
+    (Reason.PRICE, "the bid has expired", {"buyer": "submit again", "owner": "Its price rose after the bid."}),
+    (Reason.MEMORY, "GPU memory", {"owner": "Close other programs that use the GPU."}),
+    (
+        Reason.MODEL,
+        "does not accept",
+        {
+            "buyer": "choose a model that `cyxnode market models` lists",
+            "owner": "Add the model with `cyxnode models add`.",
+        },
+    ),
+    (
+        Reason.ORDER,
+        "earlier orders never started",
+        {"label": "ignoring this buyer for a while", "buyer": "submit again after that time"},
+    ),
+)
+"""One reason has several causes with different steps. The words in a node's hint tell which it is."""
+SILENT_WINNER = DeclineText("silent after the award", "check your connection with `cyxnode doctor`, and submit again")
+UNKNOWN = DeclineText("declining", "ask the node's owner what `cyxnode status` says")
+
+
+def decline_text(code: str, hint: str = "") -> DeclineText:
+    """For the name of a Reason. Journals may also hold names that only other releases know."""
+    if code not in Reason.__members__:
+        return SILENT_WINNER if code == PASSED_OVER else UNKNOWN
+    reason = Reason[code]
+    special = next((texts for one, words, texts in SPECIAL_CASES if one is reason and words in hint), {})
+    return replace(DECLINES[reason], **special)
+
+
+def counted(count: int, label: str) -> str:
+    """As in "2 nodes busy"."""
+    return f"{count} node{'s' * (count != 1)} {label}"

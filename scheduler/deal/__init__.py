@@ -1,1 +1,0 @@
-"""An open contract: its on-chain status, its stored record, and its verification by jurors."""

@@ -1,1 +1,0 @@
-"""A buyer's job from submission to receipt: request, budget, sale, failover between workers, result."""

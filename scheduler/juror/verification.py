@@ -1,0 +1,217 @@
+"""One juror's verification of one claim: it fetches the instalment and its result, judges it, and signs if it is valid.
+
+A juror signs only a claim that starts from the last paid state, and whose result and checkpoints it holds. It
+computes for no longer than the fee pays.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import accumulate, pairwise
+
+import trio
+from msgspec import UNSET
+
+from ...protocol.causes import shortened
+from ...protocol.contract.accounts import NO_DIGEST, Contract, OpenClaim
+from ...protocol.contract.draw import drawn_units
+from ...protocol.contract.pricing import judging_most_s
+from ...protocol.contract.statements import approval_message
+from ...protocol.errors import CyxError, RemoteError
+from ...protocol.limits.data import HUB_BYTES_PER_MEMORY_BYTE
+from ...protocol.limits.deal import HISTORY_MAX_BYTES, VERIFICATION_MOST_S
+from ...protocol.limits.shared import MICRO
+from ...protocol.limits.trade import BUYER_LEAST_BYTES_PER_S
+from ...protocol.messages.deal import Approval, ClaimFile, Opinion, Summons
+from ...protocol.order import decode_order, encode_order
+from ...protocol.ports.compute import ClaimStatus, Compute, Finding, JudgingTask
+from ...protocol.probe import probe_key
+from ...protocol.saved_weights import HEAD_MAX_BYTES, SAVED_PARTS
+from ...protocol.tree import STATE, Part, ShownState, part_hash
+from ...protocol.units import Buffer, JobId
+from ..contract import instalments
+from ..contract.records import ContractStore, HeldClaim
+from ..contract.state_transfer import check_saved_blob
+from ..data.service import ask_order, gather_order
+from ..data.source import buyer_source, slow_source
+from .claim_states import ClaimStates
+from .turns import ComputingTurns
+
+FELLOWS_SHARE = 4  # of the judging time, for which a juror waits for other jurors' states
+BLOB_SLACK_BYTES = 16 * MICRO  # beyond twice the download that the fee pays for
+
+
+class _Invalid(Exception):
+    """The claim breaks a rule that needs no computation to check."""
+
+
+@dataclass(slots=True)
+class Verification:
+    """`places` is shared by all verifications of the node. `opinion` is set when `done` is."""
+
+    records: ContractStore
+    compute: Compute
+    places: trio.CapacityLimiter
+    contract: Contract
+    summons: Summons
+    rate_micro_per_s: int  # the juror's, by which the fee pays for its time
+    opinion: Opinion | None = None
+    done: trio.Event = field(default_factory=trio.Event)
+    states: ClaimStates | None = None
+
+    @property
+    def job(self) -> JobId:
+        return self.contract.job
+
+    @property
+    def _open(self) -> OpenClaim:
+        assert self.contract.claim is not None
+        return self.contract.claim
+
+    async def run(self) -> None:
+        """Sets `opinion`. Raises nothing but defects."""
+        terms, chain = self.contract.terms, self.records.chain
+        judging_s = terms.judging_slots * chain.slot_s
+        most_s = min(VERIFICATION_MOST_S, 2 * judging_s)
+        finding = Finding(ClaimStatus.UNAVAILABLE, f"timeout: the claim was not provided within {most_s:.0f} s")
+        chain.party.counts["verifications_started"] += 1
+        slow_source.set(self.contract.worker)
+        buyer_source.set((self.contract.requester, BUYER_LEAST_BYTES_PER_S))
+        signature = b""
+        try:
+            with trio.move_on_after(most_s):
+                finding = await self._verify(judging_s)
+            if finding.status is ClaimStatus.VALID:
+                signature = self._approve(finding)
+        except _Invalid as invalid:
+            finding = Finding(ClaimStatus.INVALID, str(invalid))
+        except CyxError as error:
+            finding = Finding(ClaimStatus.UNAVAILABLE, str(error))
+        chain.party.counts[f"verdicts/{finding.status.value}"] += 1
+        self.opinion = Opinion(
+            job=self.job, number=self._open.number, status=finding.status.value, signature=signature,
+            reason=shortened(finding.reason), probe=finding.probe if signature else b"",
+        )  # fmt: skip
+
+    async def _verify(self, judging_s: float) -> Finding:
+        contract, data, wire = self.contract, self.records.data, self.records.chain.party.wire
+        terms, parties = contract.terms, (contract.worker, contract.requester)
+        turns = ComputingTurns(self.places, judging_most_s(terms.fee, self.rate_micro_per_s))
+        claim, instalment = await self._read_instalment()
+        if instalment.hub_bytes > HUB_BYTES_PER_MEMORY_BYTE * terms.memory_mb * MICRO:
+            raise _Invalid("the order references more bytes on a hub than the contract's memory allows")
+        order = await gather_order(
+            data, self.job, encode_order(instalment), (*parties, *contract.signers), juror=turns.download,
+            holders=(contract.worker, *contract.signers),
+        )  # fmt: skip
+        most = 2 * terms.fetch_mb * MICRO + BLOB_SLACK_BYTES
+        result = await data.view(claim.result, parties[:1], job=self.job, most_bytes=min(claim.result_bytes, most))
+        state = await data.view(claim.state, parties[:1], job=self.job, most_bytes=most) if claim.state else None
+        self._check_amounts(claim, instalment, result)
+        states = self.states = ClaimStates(wire, data.store, contract, claim, judging_s / FELLOWS_SHARE)
+        task = JudgingTask(
+            claim, drawn_units(self._open.seed, self.job, claim.units), self._open.seed,
+            probe_key(self._open.seed, self._open.digest, wire.me), terms.pool, terms.memory_mb,
+        )  # fmt: skip
+
+        async def show(leaf: int, parts: Collection[Part], slices: bytes = b"") -> ShownState | None:
+            return await turns.download(partial(states.get, leaf, parts, slices))
+
+        if (finding := await turns.run(partial(self.compute.judge, order, task, result, show))) is None:
+            return Finding(ClaimStatus.INCONCLUSIVE, "verification would take longer than the fee pays for")
+        if finding.status is ClaimStatus.VALID and state is not None:
+            finding = await self._check_state(claim, state, finding)
+        if finding.status is ClaimStatus.VALID and claim.saved:
+            await self._check_saved(claim, instalments.saved_leaves(instalment, claim.units), finding, most)
+        return finding
+
+    async def _read_instalment(self) -> tuple[ClaimFile, instalments.ClaimedOrder]:
+        """The claim, and the order that follows from the contract's and the paid claims."""
+        contract, chain, history = self.contract, self.records.chain, self.summons.history
+        sources = contract.worker, contract.requester
+        encoded = await ask_order(chain.party.wire, self.job, contract.terms.spec_hash, sources)
+        blob: Buffer = b""
+        if history is not UNSET:
+            blob = await self.records.data.view(history, sources[:1], job=self.job, most_bytes=HISTORY_MAX_BYTES)
+        try:
+            claim, paid = instalments.read_claim(self.summons.file), instalments.read_history(blob, contract.result)
+            earlier = [instalments.read_claim(one.file) for one in paid]
+            order = instalments.claimed_order(decode_order(encoded))
+            instalment = instalments.instalment_order(order, contract.paid_units, earlier[-1] if earlier else None)
+        except RemoteError as error:
+            raise _Invalid(str(error)) from None
+        if (claim.spec_hash, claim.previous or NO_DIGEST) != (contract.terms.spec_hash, contract.result):
+            raise _Invalid("the claim does not continue the last paid claim of this order")
+        if sum(one.charged for one in earlier) != contract.paid_units:
+            raise _Invalid("the paid units have no claim that this one could continue")
+        for one in paid:  # the buyer's receipt needs them
+            approvals = instalments.valid_approvals(chain.network, contract, one)
+            jurors = {approval.juror for approval in approvals}
+            is_short = 2 * len(jurors) <= contract.terms.min_jury or approvals != one.approvals
+            if is_short or (one is paid[-1] and jurors != set(contract.signers)):
+                raise _Invalid(f"the history lacks the approvals of claim {one.number}")
+            await trio.lowlevel.checkpoint()
+        return claim, instalment
+
+    def _check_amounts(self, claim: ClaimFile, instalment: instalments.ClaimedOrder, result: Buffer) -> None:
+        contract, fault = self.contract, claim.fault is not UNSET
+        if not 1 <= claim.units <= instalment.units - fault or len(result) != claim.result_bytes:
+            raise _Invalid("the claim does not fit the order or its own result")
+        if instalments.needs_state(instalment, claim.units, fault=fault) != (claim.state is not UNSET):
+            raise _Invalid("a claim comes with its last state exactly if steps are left")
+        if len(claim.saved) != len(instalments.saved_leaves(instalment, claim.units)):
+            raise _Invalid("the claim does not have the checkpoints that were ordered")
+        try:
+            due = instalments.units_charged(
+                contract.terms, contract.paid_units, instalment, claim.units, result, fault=fault
+            )
+        except RemoteError as error:
+            raise _Invalid(str(error)) from None
+        if not claim.charged == due == self._open.units:
+            raise _Invalid("the units charged do not match the work done")
+
+    async def _check_state(self, claim: ClaimFile, state: Buffer, valid: Finding) -> Finding:
+        """The blob from which the job continues must be the last leaf's state."""
+        assert self.states is not None
+        if (last := await self.states.get(claim.units, (Part.BUFFERS,))) is None:
+            return Finding(ClaimStatus.UNAVAILABLE, "the last checkpoint was not provided")
+        ends, view = (0, *accumulate(valid.state_sizes)), memoryview(state)
+        if len(valid.state_sizes) != len(STATE) or ends[-1] != len(view):
+            raise _Invalid("the delivered checkpoint has the wrong size")
+        for (start, end), wanted in zip(pairwise(ends), last.hashes.state, strict=True):
+            is_large = end - start > BLOB_SLACK_BYTES
+            part = view[start:end]
+            if (await trio.to_thread.run_sync(part_hash, part) if is_large else part_hash(part)) != wanted:
+                raise _Invalid("the delivered checkpoint is not the claim's last state")
+        return valid
+
+    async def _check_saved(self, claim: ClaimFile, leaves: list[int], valid: Finding, most_bytes: int) -> None:
+        """Each checkpoint must be the weights and buffers of its leaf. It stays in our store, for the buyer."""
+        sizes = tuple(size for part, size in zip(STATE, valid.state_sizes, strict=False) if part in SAVED_PARTS)
+        if len(leaves) * sum(sizes) > most_bytes:
+            raise _Invalid("its checkpoints are larger than the fee pays for")
+        data, worker = self.records.data, (self.contract.worker,)
+        for leaf, cid in zip(leaves, claim.saved, strict=True):
+            blob = await data.view(cid, worker, job=self.job, most_bytes=sum(sizes) + HEAD_MAX_BYTES)
+            data.store.keep(cid, data.wire.clock.unix_ms() + round(1_000 * VERIFICATION_MOST_S))
+            try:
+                if await check_saved_blob(blob, claim, leaf) != sizes:
+                    raise RemoteError("it has the wrong size")
+            except RemoteError as error:
+                raise _Invalid(f"the checkpoint of unit {leaf} is not the claim's: {error}") from None
+
+    def _approve(self, finding: Finding) -> bytes:
+        """The result is held before anybody sees the signature. Raises LocalError."""
+        contract, claim, chain = self.contract, self._open, self.records.chain
+        message = approval_message(*chain.network, contract, claim.number, claim.units, claim.digest)
+        approval = Approval(chain.party.me, chain.party.wire.key.sign(message))
+        self.records.open(self.job, contract.requester, contract.worker)
+        held = HeldClaim(
+            file=self.summons.file, history=self.summons.history or "", number=claim.number, approvals=(approval,),
+            probes=(finding.probe,),
+        )  # fmt: skip
+        self.records.hold(self.job, held)
+        self.records.drop_superseded(self.job, contract.result, claim.digest)
+        return approval.signature

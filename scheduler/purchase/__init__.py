@@ -1,1 +1,0 @@
-"""The buyer's side of a contract: requests checkpoints, saves the result, then accepts or objects."""

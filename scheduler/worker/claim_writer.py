@@ -1,0 +1,84 @@
+"""Turns a computed instalment into a claim: result, checkpoints, last state and file, all on disk before it is sent."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import partial
+
+from msgspec import UNSET, UnsetType
+
+from ...protocol.causes import shortened
+from ...protocol.contract.accounts import Terms
+from ...protocol.envelope import codec
+from ...protocol.envelope.cid import CHUNK_BYTES
+from ...protocol.errors import LocalError
+from ...protocol.evidence.frozen.receipt3 import WorkReport, report_statement
+from ...protocol.messages.deal import ByStep, ClaimFile
+from ...protocol.order import TrainOrder
+from ...protocol.ports.compute import BatchDone, WorkDone, WorkSession
+from ...protocol.saved_weights import SAVED_PARTS, pack_saved
+from ...protocol.tree import STATE
+from ...protocol.units import Buffer
+from ..contract.instalments import needs_state, saved_leaves, units_charged
+from ..contract.records import ContractStore, HeldClaim
+from .runner import Instalment, InstalmentRunner
+
+
+def note_evaluation(records: ContractStore, instalment: Instalment, event: BatchDone) -> None:
+    """Keep it for the claim, on disk: a restarted worker does not evaluate again what lies before its checkpoint."""
+    order, step = instalment.order, event.step
+    if isinstance(order, TrainOrder) and order.eval_steps and event.validation_micro and step <= order.steps:
+        known = records.of(instalment.job).evaluations
+        earlier = (one for one in known if order.first_step < one[0] < step and one[0] % order.eval_steps == 0)
+        with suppress(LocalError):  # a full disk
+            records.update(instalment.job, evaluations=(*earlier, (step, *event.validation_micro)))
+
+
+async def write_claim(
+    records: ContractStore, runner: InstalmentRunner, terms: Terms, instalment: Instalment, previous: HeldClaim | None,
+    done: WorkDone, report: WorkReport,
+) -> HeldClaim:  # fmt: skip
+    """Raises LocalError when the disk is full, and ExecutionFailed when the device fails."""
+    job, order, chain, store = instalment.job, instalment.order, records.chain, records.data.store
+    result, encoded = await store.put(done.result, until_ms=records.kept_until_ms()), codec.encode(report)
+    signature = chain.party.wire.key.sign(report_statement(chain.config.genesis, job, result, encoded))
+
+    evaluations = tuple(one for one in records.of(job).evaluations if 0 < one[0] - order.before <= done.units)
+
+    def claim(state: str | UnsetType = UNSET, saved: tuple[str, ...] = ()) -> ClaimFile:
+        return ClaimFile(
+            spec_hash=terms.spec_hash, units=done.units, root=done.root, losses=done.losses, result=result,
+            charged=units_charged(terms, instalment.done, order, done.units, done.result, fault=done.fault),
+            result_bytes=len(done.result), ended=shortened(done.ended), report=encoded,
+            report_signature=signature, previous=UNSET if previous is None else previous.digest, state=state,
+            reference_entries=done.reference_entries if isinstance(order, TrainOrder) else UNSET,
+            fault="order" if done.fault else UNSET,
+            by_step=ByStep(saved, evaluations) if saved or evaluations else UNSET,
+        )  # fmt: skip
+
+    state: str | UnsetType = UNSET
+    if needs_state(order, done.units, fault=done.fault):
+        parts = await runner.ask(instalment, claim(), partial(_last_state, done.units))
+        state = await store.put(_chunks(parts), until_ms=records.kept_until_ms())
+    saved = []
+    for leaf in saved_leaves(order, done.units):
+        parts = await runner.ask(instalment, claim(), partial(_saved_weights, leaf))
+        saved.append(await store.put(_chunks(parts), until_ms=records.kept_until_ms()))
+    held = HeldClaim(file=codec.encode(claim(state, tuple(saved))))
+    records.hold(job, held)
+    return held
+
+
+async def _last_state(leaf: int, session: WorkSession) -> list[Buffer]:
+    return [(await session.copy(leaf, part)).parts[part] for part in STATE]
+
+
+async def _saved_weights(leaf: int, session: WorkSession) -> list[Buffer]:
+    return pack_saved(*[await session.copy(leaf, part) for part in SAVED_PARTS])
+
+
+def _chunks(parts: list[Buffer]) -> Iterator[bytes]:
+    for part in parts:
+        for start in range(0, len(part), CHUNK_BYTES):
+            yield bytes(part[start : start + CHUNK_BYTES])

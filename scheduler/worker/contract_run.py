@@ -1,0 +1,402 @@
+"""Works through one contract: computes an instalment, claims it, has it approved, and so on to the end.
+
+The next instalment is computed while a claim is judged. What is done next follows from the chain and the contract's
+record, so a worker that was restarted continues by itself. The buyer is told everything, and needed for nothing.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Sequence
+
+import trio
+from msgspec.structs import replace
+
+from ...protocol.contract.accounts import NO_DIGEST, Contract
+from ...protocol.contract.draw import can_seat, drawn_units, majority
+from ...protocol.contract.instructions import Claim, Close, Instruction, Judge, Seat
+from ...protocol.contract.money import break_even_units, claim_price, may_claim
+from ...protocol.errors import ChainBegunAnew, CyxError, ExecutionFailed, LocalError
+from ...protocol.limits import deal as limits
+from ...protocol.limits.verification import DRAWN_SAVED_AFTER_S
+from ...protocol.messages.deal import Approval
+from ...protocol.order import AnswerOrder, decode_order
+from ...protocol.ports.compute import BatchDone
+from ...protocol.units import JobId, NodeId, format_cyx
+from ..contract import instalments
+from ..contract.events import ending
+from ..contract.records import ContractStore, HeldClaim
+from ..contract.stake import FreeStake
+from ..contract.watcher import FollowedContract, backoff
+from ..wire.supervision import plain_nursery
+from .claim_writer import note_evaluation, write_claim
+from .drawn_states import discard_drawn_states
+from .evidence import ClaimEvidence
+from .jurors import IsLive
+from .metering import WorkMeter
+from .overrun import wait_for_overrun
+from .progress import ProgressReporter
+from .readiness import funding, why_no_jury
+from .runner import Instalment, InstalmentRunner
+from .signatures import SignatureCollector
+
+
+class _GiveUp(Exception):
+    """Why the worker closes the contract before its end."""
+
+
+class ContractRun:
+    """`computed` is told how many units were computed, once no more will be. An `audit` hears all jurors of the first
+    claim, reports them to the buyer and is never paid."""
+
+    def __init__(
+        self, records: ContractStore, runner: InstalmentRunner, contract: Contract, is_live: IsLive,
+        computed: Callable[[int], None], free_stake: FreeStake, *, audit: bool = False,
+    ) -> None:  # fmt: skip
+        self._chain, self._records, self.runner = records.chain, records, runner
+        self._is_live, self._computed, self._audit = is_live, computed, audit
+        self._free_stake = free_stake
+        self._order = instalments.claimed_order(decode_order(records.of(contract.job).order))
+        self.followed = FollowedContract(self._chain, contract, self._changed)
+        self.progress = ProgressReporter(self._chain, contract, self._order)
+        self.evidence: ClaimEvidence | None = None  # of the claim that jurors may look at
+        self.suspended = False  # the node shuts down: no further claim is made
+        self._stop_reason = "the buyer gave notice" if contract.notice_slot else ""
+        self._computing: Instalment | None = None
+        self._opinions: tuple[bytes, ...] = ()  # of the last claim that failed
+
+    @property
+    def contract(self) -> Contract:
+        """As it was last read."""
+        return self.followed.contract
+
+    @property
+    def job(self) -> JobId:
+        return self.contract.job
+
+    @property
+    def is_computing(self) -> bool:
+        return self._computing is not None
+
+    def stop(self, reason: str, *, at_once: bool = False) -> None:
+        """Claim what is done, and close. Unless it is `at_once`, enough is first computed to pay the jurors."""
+        self._stop_reason = self._stop_reason or reason
+        done = self.progress.reached() - self._computing.done if self._computing is not None else 0
+        if at_once or done >= break_even_units(self.contract.terms):
+            self.runner.stop()
+
+    async def run(self) -> None:
+        """Until the contract is closed. Raises ChainBegunAnew."""
+        async with plain_nursery() as nursery:
+            nursery.start_soon(self.followed.run)
+            nursery.start_soon(self.progress.run)
+            nursery.start_soon(self._work_and_close)
+            await self.followed.until(lambda contract: False)
+            nursery.cancel_scope.cancel()
+        self._computed(0)
+        await self.runner.close()
+        self._tidy_up()
+        paid = ending(self.contract)
+        self._chain.party.counts[f"jobs_ended/{paid.ending}"] += 1
+        self._chain.tell(self.job, paid)
+
+    def _changed(self, old: Contract, new: Contract) -> None:
+        if new.notice_slot and not old.notice_slot:
+            self.stop("the buyer gave notice")
+        if new.paid_units > old.paid_units:
+            price = format_cyx(new.spent - old.spent)
+            self._chain.party.counts["claims_paid"] += 1
+            self._chain.reached(self.job, "claim paid", f"{new.paid_units} of {new.terms.units} units, {price} CYX")
+        if old.claim is not None and new.claim != old.claim and new.result != old.claim.digest:
+            self._chain.party.counts["claims_failed"] += new.claim is None or new.claims > old.claims
+        self.progress.announce_change()
+
+    async def _work_and_close(self) -> None:
+        try:
+            await self._work()
+        except ChainBegunAnew:
+            raise
+        except (_GiveUp, CyxError) as error:
+            self.evidence = None
+            self._chain.reached(self.job, "gave up", str(error))
+            await self.progress.explain(str(error), self._opinions)
+        await self.followed.commit(Close(self.job), done=lambda contract: False)
+
+    async def _work(self) -> None:
+        """Returns when all is paid. Raises why the contract must end before that."""
+        while not self.contract.closed:
+            paid = self._tidy_up()
+            if paid is not None and self._is_last(self.contract.paid_units - paid.claim.charged, paid):
+                return
+            instalment = self._instalment(self.contract.paid_units, paid)
+            if self.contract.claim is None:
+                held = await self._claimable(instalment, paid)
+                await self._recheck(instalment, held, self._sample(held))
+                await self._claim(instalment, await self._with_history(held, paid))
+            while self.contract.claim is not None and (failure := await self._have_approved(instalment)):
+                failed = self.contract.claims - (0 if paid is None else paid.number)
+                if failed >= limits.FAILED_CLAIMS_MAX or not may_claim(self.contract) or self._audit:
+                    raise _GiveUp(failure)
+                self._chain.trouble(self.job, f"replacing a failed claim: {failure}")
+                await self._claim(instalment, self._held(self.contract.claim.digest))
+
+    # instalments ----------------------------------------------------------------------------------------------------
+
+    def _held(self, digest: bytes) -> HeldClaim:
+        if (held := self._records.of(self.job).find(digest)) is None:
+            raise _GiveUp("this node has no record of its own claim")
+        return held
+
+    def _tidy_up(self) -> HeldClaim | None:
+        """Delete what the last paid claim has made needless, and return that claim."""
+        contract, store = self.contract, self._records.data.store
+        if contract.claim is None:
+            discard_drawn_states(self._chain.party.journal, store, self.job)
+        self.runner.compute.discard_checkpoints(
+            lambda name: (
+                name[:32] == self.job and (contract.closed or int.from_bytes(name[32:], "big") < contract.paid_units)
+            )
+        )
+        self._records.drop_superseded(self.job, contract.result, *([contract.claim.digest] if contract.claim else []))
+        if contract.result == NO_DIGEST or contract.closed:
+            return None
+        return self._held(contract.result)
+
+    def _instalment(self, done: int, previous: HeldClaim | None) -> Instalment:
+        order = instalments.instalment_order(self._order, done, None if previous is None else previous.claim)
+        units = order.units if isinstance(order, AnswerOrder) else min(order.units, self.contract.terms.instalment)
+        return Instalment(self.job, done, order, units)
+
+    def _is_last(self, done: int, held: HeldClaim) -> bool:
+        return instalments.is_last(self._order, done, held.claim)
+
+    def _following(self, previous: HeldClaim | None) -> HeldClaim | None:
+        """The instalment after a claim, if it is computed already."""
+        digest = NO_DIGEST if previous is None else previous.digest
+        return next(
+            (one for one in self._records.of(self.job).claims if (one.claim.previous or NO_DIGEST) == digest), None
+        )
+
+    def _is_ending(self, previous: HeldClaim | None) -> str:
+        """Why no instalment is begun after this claim. The first one is, so that a job that is stopped has a result."""
+        return "" if previous is None else self._stop_reason or previous.claim.ended
+
+    async def _claimable(self, instalment: Instalment, paid: HeldClaim | None) -> HeldClaim:
+        """The next claim, if it is allowed and pays its jurors."""
+        if not may_claim(self.contract):
+            raise _GiveUp("the buyer gave notice")
+        if (held := self._following(paid)) is None:
+            if reason := self._is_ending(paid):
+                raise _GiveUp(reason)
+            held = await self._compute(instalment, paid)
+        terms, claim = self.contract.terms, held.claim
+        if claim.charged < break_even_units(terms) and not self._is_last(instalment.done, held):
+            price = format_cyx(claim_price(terms, instalment.done, claim.charged))
+            raise _GiveUp(f"{self._stop_reason or claim.ended}; {price} CYX of finished work would not pay its jurors")
+        return held
+
+    async def _compute(self, instalment: Instalment, previous: HeldClaim | None) -> HeldClaim:
+        terms, meter = self.contract.terms, WorkMeter(self.runner.slots)
+
+        async def emit(event: BatchDone) -> None:
+            note_evaluation(self._records, instalment, event)
+            self.progress.emit(event)
+            if self._stop_reason and not self.runner.stopped:
+                self.stop(self._stop_reason)
+
+        async def stop_at_overrun() -> None:
+            def reached() -> int:  # a move is not the order's slowness
+                return 0 if self.runner.is_moving else max(0, self.progress.reached() - instalment.done)
+
+            unit_s = max(1.0, terms.work_slots * self._chain.slot_s) / terms.units
+            cause = await wait_for_overrun(unit_s, instalment.units, reached, self.progress.evaluated_units)
+            self._chain.trouble(self.job, f"stopping early: {cause}")
+            self.stop(cause, at_once=True)
+
+        self._computing = instalment
+        self.progress.begin_instalment()
+        try:
+            async with plain_nursery() as nursery:
+                nursery.start_soon(meter.run)
+                if not isinstance(self._order, AnswerOrder):  # answers are paid by the token, and differ in length
+                    nursery.start_soon(stop_at_overrun)
+                done = await self.runner.work(instalment, emit)
+                nursery.cancel_scope.cancel()
+        finally:
+            self._computing = None
+        total = instalment.done + done.units
+        self._chain.reached(self.job, "worked", f"{total} units; {done.ended or 'the instalment is done'}")
+        if done.ended or total == self._order.units:
+            self._computed(0 if previous is not None else done.units)
+        if not done.units:
+            raise _GiveUp(self._stop_reason or done.ended)
+        if self._records.of(self.job).fingerprint != self.runner.placement.fingerprint:  # the job has moved
+            self._records.update(self.job, fingerprint=self.runner.placement.fingerprint)
+        report = meter.report(self._order, done, self.progress.final_micro(done, total))
+        return await write_claim(self._records, self.runner, terms, instalment, previous, done, report)
+
+    async def _with_history(self, held: HeldClaim, paid: HeldClaim | None) -> HeldClaim:
+        """Jurors and buyer get the earlier claims with it."""
+        if paid is None or held.history:
+            return held
+        store, previous = self._records.data.store, paid.claim.previous or NO_DIGEST
+        earlier = instalments.read_history((paid.history and await store.view(paid.history)) or b"", previous)
+        approvals = tuple(one for one in paid.approvals if one.juror in self.contract.signers)
+        history = instalments.encode_history((*earlier, replace(paid, approvals=approvals).approved))
+        if len(history) > limits.HISTORY_MAX_BYTES:
+            raise _GiveUp("the contract has too many claims")
+        held = replace(held, history=await store.put(history, until_ms=self._records.kept_until_ms()))
+        self._records.hold(self.job, held)
+        return held
+
+    def _sample(self, held: HeldClaim) -> tuple[int, ...]:
+        return drawn_units(self._chain.party.randomness.bytes(32), self.job, held.claim.units, limits.STEPS_RECHECKED)
+
+    async def _recheck(self, instalment: Instalment, held: HeldClaim, units: Sequence[int]) -> None:
+        """A step that our own other kernels dispute would cost the deposit, and give jurors the result for nothing."""
+        terms = self.contract.terms
+        bid_s = terms.work_slots * self._chain.slot_s * held.claim.charged / terms.units
+        checked = units if terms.min_jury and bid_s >= limits.RECHECKED_FROM_S and not self._audit else ()
+        if not checked and self.runner.has_states_of(held.claim):
+            return
+        if reason := await self.runner.ask(instalment, held.claim, lambda session: session.recheck(checked)):
+            raise _GiveUp(f"jurors could not approve the work: {reason}")
+
+    # claims ---------------------------------------------------------------------------------------------------------
+
+    async def _claim(self, instalment: Instalment, held: HeldClaim) -> None:
+        """Send a claim as soon as it can succeed. It replaces any open one."""
+        chain, number, units, told = self._chain, self.contract.claims + 1, held.claim.charged, ""
+        self.evidence = None
+        if not self.contract.terms.min_jury:
+            self._records.hold(self.job, replace(held, number=number))
+        for pause_s in backoff(limits.CHAIN_AGAIN_S):
+            if self.contract.claims >= number or self.contract.closed:
+                break
+            before, obstacle = await funding(chain, self.contract, units, self._free_stake)
+            obstacle = obstacle or await why_no_jury(chain, self.contract, self._is_live)
+            if not may_claim(self.contract):
+                raise _GiveUp("the buyer gave notice")
+            if obstacle and obstacle == told:  # it may last for hours
+                await self.runner.close()
+            elif obstacle:
+                chain.reached(self.job, "waiting to claim", told := obstacle)
+                await self.progress.explain(f"the worker waits to claim: {obstacle}", ())
+            if obstacle or self.suspended:
+                await trio.sleep(limits.CLAIM_AGAIN_S)
+                continue
+            if not self.runner.has_states_of(held.claim):  # the draw will need them
+                await self._recheck(instalment, held, ())
+                continue
+            chain.party.counts["claims_sent"] += await chain.send(
+                self.job, *before, Claim(self.job, number, units, held.digest)
+            )
+            if (await self.followed.refresh()).claims < number:
+                await trio.sleep(pause_s)
+                await self.followed.refresh()
+
+    async def _have_approved(self, instalment: Instalment) -> str:
+        """Have the open claim seated, judged and paid, and compute the next instalment meanwhile. Returns why it has
+        failed, if it has."""
+        if not await self._seat():
+            return "no jury could be seated in time"
+        contract, claim = self.contract, self.contract.claim
+        assert claim is not None
+        held = self._held(claim.digest)
+        is_last, needed = self._is_last(instalment.done, held), majority(len(claim.jury))
+        if held.number == claim.number and len(held.approvals) >= needed:  # collected before a restart
+            await self._submit(held.approvals[:needed], is_last=is_last)
+            return ""
+        evidence = ClaimEvidence(self._records, self.runner, instalment, held, claim)
+        if not evidence.was_shown:
+            await self._recheck_drawn(instalment, held, evidence.drawn)
+        self.evidence = evidence
+        collector = SignatureCollector(self._chain, contract, held, evidence.probes, asks_all=self._audit)
+        async with plain_nursery() as nursery:
+            nursery.start_soon(self._work_ahead, evidence, instalment, held, unpaid := trio.CancelScope())
+            if approvals := await collector.collect(self._is_judging_over, lambda: not evidence.is_lost):
+                await self._submit(approvals, is_last=is_last)
+                unpaid.cancel()
+            if not approvals or is_last:
+                nursery.cancel_scope.cancel()
+        self._opinions = () if approvals else tuple(one.raw for one in collector.opinions.values())
+        return "" if approvals else collector.failure
+
+    async def _recheck_drawn(self, instalment: Instalment, held: HeldClaim, drawn: Sequence[int]) -> None:
+        """Closing would lose the deposit. So a device has the judging time to recover, and so has an operator to
+        restart the node on the claim's hardware."""
+        for pause_s in backoff(limits.JUROR_AGAIN_S):
+            try:
+                return await self._recheck(instalment, held, drawn)
+            except (ExecutionFailed, LocalError) as error:
+                if not (left_s := await self._judging_left_s()):
+                    raise
+                self._chain.trouble(self.job, f"the open claim cannot be shown: {error}")
+                await trio.sleep(left_s if isinstance(error, LocalError) else min(pause_s, left_s))
+
+    async def _judging_left_s(self) -> float:
+        slot, claim = await self._chain.slot(self.job), self.contract.claim
+        ends = 0 if claim is None else claim.slot + self.contract.terms.judging_slots
+        return max(0, ends - slot) * self._chain.slot_s
+
+    async def _seat(self) -> bool:
+        """Whether the open claim has a jury."""
+        for pause_s in backoff((limits.CHAIN_AGAIN_S[0], limits.CLAIM_AGAIN_S)):
+            if (claim := self.contract.claim) is None or claim.jury:
+                break
+            await self._chain.wait_for_slot(self.job, claim.slot + 1)
+            could_seat = can_seat(claim, await self._chain.slot(self.job))
+            if could_seat:
+                await self._chain.send(self.job, Seat(self.job))
+            if (await self.followed.refresh()).claim == claim:
+                if not could_seat:
+                    return False
+                await trio.sleep(pause_s)
+        return self.contract.claim is not None
+
+    async def _is_judging_over(self) -> bool:
+        """Waiting is free and a new claim is not, so absent jurors have until another jury would do better."""
+        if self.suspended or await self._judging_left_s() or not may_claim(self.contract):
+            return False
+        return not await why_no_jury(self._chain, self.contract, self._is_live)
+
+    async def _submit(self, approvals: tuple[Approval, ...], *, is_last: bool) -> None:
+        """The approvals are on disk first, for the history that the next claim needs."""
+        if (claim := self.contract.claim) is None:
+            return
+        try:
+            self._records.hold(self.job, replace(self._held(claim.digest), number=claim.number, approvals=approvals))
+        except LocalError as error:  # the buyer gets them from the signers
+            self._chain.trouble(self.job, f"closing after this claim: {error}")
+            is_last = True
+        judge: list[Instruction] = [Judge(self.job, tuple((NodeId(one.juror), one.signature) for one in approvals))]
+        await self.followed.commit(*judge, *([Close(self.job)] if is_last else []), done=lambda now: now.claim is None)
+        self.evidence = None
+
+    async def _work_ahead(
+        self, evidence: ClaimEvidence, judged: Instalment, held: HeldClaim, unpaid: trio.CancelScope
+    ) -> None:
+        """Free the device from the claim that is being judged, and compute the next instalment. `unpaid` is cancelled
+        once that claim is paid."""
+        is_ending = self._is_last(judged.done, held) or self._is_ending(held)
+        with unpaid:
+            await evidence.probes()
+            await trio.sleep(DRAWN_SAVED_AFTER_S if is_ending else 0)
+            await self._save_evidence(evidence)
+        await self.runner.close()
+        if is_ending or self._is_ending(held):
+            self._computed(0)
+        elif not (self._following(held) or self._audit):
+            try:
+                await self._compute(self._instalment(judged.done + held.claim.units, held), held)
+            except (_GiveUp, CyxError) as error:  # it must not keep the open claim from being paid
+                self._stop_reason = self._stop_reason or str(error)
+
+    async def _save_evidence(self, evidence: ClaimEvidence) -> None:
+        """Returns only when the jury needs the device no more. With a full disk, a session serves it to the end."""
+        for pause_s in backoff(limits.JUROR_AGAIN_S):
+            try:
+                return await evidence.save()
+            except (ExecutionFailed, LocalError) as error:
+                self._chain.trouble(self.job, f"the checkpoints selected for verification are not stored: {error}")
+                await trio.sleep(math.inf if isinstance(error, LocalError) else pause_s)

@@ -1,0 +1,37 @@
+"""Counts the jurors that could approve a contract's claims. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from ...protocol.contract.accounts import Roll, Terms
+from ...protocol.contract.draw import capable_jurors
+from ...protocol.units import NodeId
+
+IsLive = Callable[[NodeId, int], bool]
+"""Whether a node is online, as far as we can know, and has so many MB of disk."""
+LANDS_WITHIN_SLOTS = 150  # a registration that expires sooner may not count for the claim
+
+
+@dataclass(frozen=True, slots=True)
+class JurorCount:
+    """The capable jurors of a contract: all that could be drawn, those that surely stay so, and the live ones."""
+
+    registered: int
+    lasting: int
+    live: int
+
+    def can_approve(self, min_jury: int) -> bool:
+        """Whether a jury can be seated, and a majority of the candidates is alive."""
+        return not min_jury or (self.lasting >= min_jury and 2 * self.live > self.registered)
+
+    def __str__(self) -> str:
+        return f"{self.live} of {self.registered} capable jurors are online"
+
+
+def count_jurors(roll: Roll, slot: int, terms: Terms, is_live: IsLive, *parties: NodeId) -> JurorCount:
+    """For a claim after `slot`."""
+    capable = capable_jurors(roll, slot + 1, terms.memory_mb, *parties)
+    lasting = {one.key for one in roll.places if one.until > slot + LANDS_WITHIN_SLOTS} & capable
+    return JurorCount(len(capable), len(lasting), sum(is_live(key, terms.fetch_mb) for key in capable))

@@ -1,0 +1,141 @@
+"""Describes what a node sells right now: the offer behind each bid, and the capability record that it gossips."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from ... import __version__
+from ...protocol.contract.pools import precision_of
+from ...protocol.contract.statements import model_pool
+from ...protocol.limits.compute import MODELS_OFFERED_MAX
+from ...protocol.limits.presence import SLOT_GROUPS_MAX
+from ...protocol.limits.shared import MICRO
+from ...protocol.limits.trade import REFERENCE_MFLOP_PER_S, ROLL_LEAST, UPLINK_DEFAULT_BYTES_PER_S
+from ...protocol.messages.fields import COUNT_MAX
+from ...protocol.messages.presence import Capability, SlotGroup
+from ...protocol.slots import DeviceSlot, SlotKind, SlotStatus, device_text, judging_mb, main_slot
+from ...protocol.units import base58
+from ..data.service import DataService
+from .bidding import Bidder
+from .leases import Group
+from .quoting import Offer
+
+
+@dataclass(frozen=True, slots=True)
+class NodeSettings:
+    """What the operator chose. Money in micro-CYX."""
+
+    bootstrap: tuple[str, ...] = ()
+    region: str = ""
+    display_name: str = ""
+    rate_micro_per_s: int = 20_000
+    mflop_per_s: int = REFERENCE_MFLOP_PER_S  # at trainings, until the machine has measured itself
+    stake: int = 300 * MICRO  # each juror registration locks 100 CYX; the rest covers the deposits of claims
+    stake_grows: bool = False  # more test money is staked when registrations or deposits need it
+    provider: bool = True  # it works for others, and does not only judge
+    judges_least: int = ROLL_LEAST
+    uplink_bytes_per_s: int = 0  # 0: the operator has not said
+    checkpoints_bytes: int = 0  # of disk, for all slots together; 0: no limit
+
+
+@dataclass(slots=True)
+class OfferSource:
+    """`bidder` is set once it exists, since it asks this for its offers."""
+
+    settings: NodeSettings
+    data: DataService
+    serves_models: bool
+    bidder: Bidder = field(init=False)
+    away: str = ""  # why the node takes no work; empty while it does
+    paused: Mapping[str, str] = field(default_factory=dict)  # the same for single slots, by name
+
+    @property
+    def uplink_bytes_per_s(self) -> int:
+        """What bids go by: the operator's word, else the slot's measurement, else a cautious default."""
+        measured = main_slot(self.bidder.compute.slots).uplink_bytes_per_s
+        return self.settings.uplink_bytes_per_s or measured or UPLINK_DEFAULT_BYTES_PER_S
+
+    def offer(self, pool: bytes, group: Group) -> Offer:
+        """What some slots sell in a pool."""
+        slot, precision, hubs = group[0], precision_of(pool), self.data.hub.hubs
+        offers = self.bidder.compute.offers() if self.serves_models else ()
+        model = next((one for one in offers if model_pool(one.model) == pool), None)
+        return Offer(
+            kinds=frozenset(("train", "predict") if precision else ("infer", *(("converse",) if model else ()))),
+            memory_mb=min(one.memory_mb for one in group) if precision else slot.judging_mb,
+            disk_mb=self._disk_for(group), away=self._why_away(group),
+            mflop_per_s=self.bidder.pace_of(slot).current(precision) if precision else REFERENCE_MFLOP_PER_S,
+            rate_micro_per_s=self.settings.rate_micro_per_s, region=self.settings.region, model=model,
+            host_memory_mb=slot.ram_mb, device=slot.kind, uplink_bytes_per_s=self.uplink_bytes_per_s,
+            uses_hub=bool(hubs), has_hub_token=any(hub.has_token for hub in hubs),
+        )  # fmt: skip
+
+    def capability(self, sequence: int, now_ms: int) -> Capability:
+        """The record that other nodes and buyers see."""
+        bidder, compute = self.bidder, self.bidder.compute
+        working = (slot for slot in compute.slots if not slot.failure)
+        slot = max(working, key=lambda slot: bidder.pace_of(slot).mflop_per_s, default=main_slot(compute.slots))
+        pace = bidder.pace_of(slot)
+        return Capability(
+            sequence=sequence, sent_at_ms=now_ms, execution_class=compute.pools[0], version=__version__,
+            device=slot.kind, free_at_ms=bidder.free_at_ms, sandbox=compute.description.get("sandbox", "none")[:64],
+            memory_mb=judging_mb(compute.slots), region=self.settings.region,
+            rate_micro_per_s=self.settings.rate_micro_per_s, mflop_per_s=pace.mflop_per_s,
+            bf16_mflop_per_s=pace.current("bf16") if "bf16" in slot.precisions else 0,
+            disk_mb=self._disk_mb, uplink_kb_per_s=self.uplink_bytes_per_s // 1_000,
+            addresses=bidder.party.wire.transport.addresses(), models=compute.offers()[:MODELS_OFFERED_MAX],
+            display_name=self.settings.display_name, hardware=self.hardware(), judge_only=not self.settings.provider,
+        )  # fmt: skip
+
+    def hardware(self) -> tuple[SlotGroup, ...]:
+        """The slots as other members see them, GPUs first: without host names, jobs, or the reason for a pause."""
+        groups: dict[tuple[SlotKind, str], list[DeviceSlot]] = {}
+        for slot in sorted(self.bidder.compute.slots, key=lambda slot: slot.kind != "cuda"):
+            groups.setdefault((slot.kind, slot.model[:64]), []).append(slot)
+        return tuple(
+            SlotGroup(
+                kind=kind, model=model, slots=len(slots), memory_mb=min(COUNT_MAX, max(map(_whole_memory_mb, slots))),
+                busy=sum(bool(self.bidder.leases.on(slot)) for slot in slots),
+                paused=sum(bool(slot.failure or self._why_away((slot,))) for slot in slots),
+            )
+            for (kind, model), slots in groups.items()
+        )[:SLOT_GROUPS_MAX]  # fmt: skip
+
+    def activity(self) -> object:
+        """Changes whenever a slot becomes busy, free or paused, and is cheap to read."""
+        return frozenset(self.bidder.holders), bool(self.away), frozenset(self.paused)
+
+    def slot_status(self) -> tuple[SlotStatus, ...]:
+        """Each slot as it is right now, for the node's owner."""
+        return tuple(
+            SlotStatus(
+                name=slot.name, kind=slot.kind, device=device_text(slot), gpu_id=slot.gpu_id, cores=slot.cores,
+                host=slot.host, ram_free_mb=slot.ram_mb, ram_reserved_mb=slot.reserved_ram_mb,
+                vram_free_mb=slot.vram_mb, vram_reserved_mb=slot.reserved_vram_mb,
+                mflop_per_s=0 if slot.failure else self.bidder.pace_of(slot).mflop_per_s,
+                jobs=tuple(map(base58, self.bidder.leases.on(slot))), utilization=slot.utilization,
+                paused=slot.failure or self._why_away((slot,)),
+            )
+            for slot in self.bidder.compute.slots
+        )  # fmt: skip
+
+    def _why_away(self, group: Group) -> str:
+        return self.away or next((self.paused[slot.name] for slot in group if slot.name in self.paused), "")
+
+    @property
+    def _disk_mb(self) -> int:
+        return min(COUNT_MAX, self.data.store.room() // MICRO)
+
+    def _disk_for(self, group: Group) -> int:
+        """The bidder subtracts what other jobs have reserved, and that does not come out of these slots' share."""
+        if not self.settings.checkpoints_bytes:
+            return self._disk_mb
+        share_mb = self.settings.checkpoints_bytes * len(group) // max(1, len(self.bidder.compute.slots)) // MICRO
+        others = (lease for lease in self.bidder.holders.values() if group[0].name not in lease.slots)
+        return min(self._disk_mb, share_mb + sum(lease.disk_mb for lease in others))
+
+
+def _whole_memory_mb(slot: DeviceSlot) -> int:
+    """What is free, and what this node's jobs have reserved."""
+    return slot.memory_mb + (slot.reserved_vram_mb if slot.kind == "cuda" else slot.reserved_ram_mb)

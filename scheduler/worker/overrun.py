@@ -1,0 +1,35 @@
+"""Notices work that costs far more than its bid, so that the worker can stop and claim what it has done.
+
+The trial sees the first step only. Later ones can be many times slower, for example when a model's numbers become
+subnormal, which CPUs compute slowly. Flushing those to zero is no cure: an order could amplify the difference between
+a CPU that flushes and a GPU that does not, and cost an honest worker its deposit.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import trio
+
+from ...protocol.limits.verification import OVERRUN_CHECK_S, OVERRUN_LEAST_S, OVERRUN_TIMES
+
+
+async def wait_for_overrun(
+    unit_s: float, units: int, reached: Callable[[], int], evaluated_units: Callable[[], int] = lambda: 0
+) -> str:
+    """Returns, with the reason, once the work has fallen OVERRUN_LEAST_S behind a pace of OVERRUN_TIMES the bid.
+
+    Loading is not counted, and cheap steps build up no credit for expensive ones after them. While an evaluation
+    runs, `evaluated_units` are the steps whose price includes it, and it may take OVERRUN_TIMES as long as they do.
+    """
+    behind_s, stalled_s, done = 0.0, 0.0, 0
+    while behind_s <= OVERRUN_LEAST_S + OVERRUN_TIMES * unit_s:
+        await trio.sleep(OVERRUN_CHECK_S)
+        before, done = done, reached()
+        stalled_s = stalled_s + OVERRUN_CHECK_S if done == before else 0.0
+        if 0 < stalled_s <= OVERRUN_TIMES * unit_s * evaluated_units():
+            continue
+        paid_s = OVERRUN_TIMES * unit_s * (done - before)
+        # after the last step only the validation is left, and a process that starts over has not been slow
+        behind_s = max(0.0, behind_s + OVERRUN_CHECK_S - paid_s) if 0 < before <= done < units else 0.0
+    return f"steps take more than {OVERRUN_TIMES} times the {1_000 * unit_s:.0f} ms that the price pays for"

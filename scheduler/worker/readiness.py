@@ -1,0 +1,38 @@
+"""Checks what a claim needs before its deposit is put at risk: a jury that can approve it, SOL, and free stake."""
+
+from __future__ import annotations
+
+from ...protocol.contract.accounts import Contract
+from ...protocol.contract.instructions import Instruction, Stake
+from ...protocol.contract.money import claim_price, deposit
+from ...protocol.limits.deal import CLAIM_LAMPORTS
+from ...protocol.units import base58, format_cyx
+from ..contract.stake import FreeStake
+from ..contract.watcher import ContractWatcher
+from .jurors import IsLive, count_jurors
+
+
+async def why_no_jury(chain: ContractWatcher, contract: Contract, is_live: IsLive) -> str:
+    """Why a claim made now would probably fail; empty if it would not."""
+    job, terms = contract.job, contract.terms
+    roll, slot = await chain.ask(chain.party.ledger.roll, terms.pool, job=job), await chain.slot(job)
+    count = count_jurors(roll, slot, terms, is_live, contract.requester, contract.worker)
+    return "" if count.can_approve(terms.min_jury) else f"{count}, and a jury needs {terms.min_jury}"
+
+
+async def funding(
+    chain: ContractWatcher, contract: Contract, units: int, free_stake: FreeStake
+) -> tuple[list[Instruction], str]:
+    """What must precede a claim in its transaction, or why the node cannot pay for it. Earnings make up for deposits
+    that were lost."""
+    ledger, me, job, terms = chain.party.ledger, chain.party.me, contract.job, contract.terms
+    if (await chain.ask(ledger.wallet, me, job=job)).lamports < CLAIM_LAMPORTS:
+        return [], f"the wallet has too little SOL for the transactions (fix: send SOL to {base58(me)})"
+    purse = await chain.ask(ledger.purse, me, job=job)
+    needed = deposit(terms, claim_price(terms, contract.paid_units, units), chain.config)
+    lacking = needed - (0 if purse is None else purse.free_stake)
+    if purse is None or (needed and lacking > purse.balance):
+        if await chain.ask(free_stake, needed, job=job):
+            return [], ""
+        return [], f"the deposit needs {format_cyx(lacking)} CYX more of free stake (fix: raise --stake)"
+    return [Stake(lacking)] if needed and lacking > 0 else [], ""

@@ -1,1 +1,0 @@
-"""The worker's side of a contract: computes, claims, serves checkpoints to jurors, collects payment."""

@@ -1,0 +1,47 @@
+"""How cheating buyers change an honest training before they order it."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import msgspec
+
+from ...executor.inprocess.costs import Workload
+from ...executor.inprocess.simulated import broken_data
+from ...protocol.envelope.cid import cid_of
+from ...protocol.limits.shared import MICRO
+from ...scheduler.buyer.request import JobRequest
+from ..plan import MFLOP_PER_STEP
+from ..world.compute import TRAP
+
+
+def _with_blob(request: JobRequest, field: str, blob: bytes) -> JobRequest:
+    order = msgspec.structs.replace(request.order, **{field: cid_of(blob)})
+    blobs = {**request.blobs, cid_of(blob): blob}
+    return replace(request, order=order, blobs={cid: blobs[cid] for cid in blobs if cid in order.blobs})
+
+
+def understate(request: JobRequest) -> JobRequest:
+    """Ten times the work that is announced."""
+    return replace(request, order=msgspec.structs.replace(request.order, accumulation=10))
+
+
+def sabotage(request: JobRequest) -> JobRequest:
+    """Data that fails a quarter of the way."""
+    return _with_blob(request, "train", broken_data(request.units // 4 + 2))
+
+
+def set_trap(request: JobRequest) -> JobRequest:
+    """Steps that come out differently on each machine."""
+    return _with_blob(request, "train", TRAP)
+
+
+def inflate_fee(request: JobRequest) -> JobRequest:
+    """The fee is part of a claim's deposit, and grows with what jurors are said to download."""
+    return request.with_size(judged_bytes=20 * (request.size.state_bytes + request.size.judged_bytes) + 500 * MICRO)
+
+
+def inflate_memory(request: JobRequest) -> JobRequest:
+    """A small model, for whose jury only the largest machines are said to do."""
+    small = _with_blob(request, "program", Workload(MFLOP_PER_STEP, state_mb=1, memory_mb=100).blob())
+    return small.with_size(state_bytes=MICRO, judged_bytes=0, memory_mb=1_024, juror_memory_mb=32_000)

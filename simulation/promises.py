@@ -1,0 +1,121 @@
+"""The contract's three promises (docs/contracts.md), checked for each transaction whoever sent it. Pure.
+
+The amounts are computed here a second time, so that a mistake in `protocol/contract/money.py` does not hide itself.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+
+from ..protocol.contract.accounts import Config, Contract
+from ..protocol.contract.money import closable_from
+from ..protocol.units import NodeId
+
+WORKER_PROMISE, PAYMENT_PROMISE, NOTICE_PROMISE, JUROR_PROMISE = 2, 4, 10, 11  # their numbers among the invariants
+Breach = tuple[int, str]
+
+
+@dataclass(frozen=True, slots=True)
+class ContractChange:
+    """What one transaction did to one contract."""
+
+    config: Config
+    slot: int
+    old: Contract
+    new: Contract
+    gains: Mapping[NodeId, int]  # of balance and stake; the buyer's includes what the contract holds for it
+    is_signed: bool = False  # the transaction carries the buyer's acceptance
+    computed_units: int = 0  # that an honest worker has reached
+
+    @property
+    def paid_units(self) -> int:
+        return self.new.paid_units - self.old.paid_units
+
+    @property
+    def price(self) -> int:
+        """Of the units that it paid."""
+        return self._worth(self.paid_units)
+
+    @property
+    def failed_price(self) -> int | None:
+        """Of the claim that it replaced or closed unpaid; None if no claim failed."""
+        claim, now = self.old.claim, self.new.claim
+        if claim is None or self.paid_units or (now is not None and now.number == claim.number):
+            return None
+        return self._worth(claim.units)
+
+    @property
+    def lost_deposit(self) -> int:
+        price = self.failed_price
+        return 0 if price is None else 4 * self.old.terms.fee + price // self.config.deposit_divisor
+
+    def _worth(self, units: int) -> int:
+        terms, before = self.old.terms, self.old.paid_units
+        return terms.price * (before + units) // terms.units - terms.price * before // terms.units
+
+
+def breaches(change: ContractChange) -> Iterator[Breach]:
+    """All but those of the notice, which take more than one transaction."""
+    yield from ((WORKER_PROMISE, text) for text in _against_worker(change))
+    yield from ((PAYMENT_PROMISE, text) for text in _against_buyer(change))
+    yield from ((JUROR_PROMISE, text) for text in _against_others(change))
+
+
+def _against_worker(change: ContractChange) -> Iterator[str]:
+    terms, gained = change.old.terms, change.gains.get(change.old.worker, 0)
+    fees = 4 * terms.fee if change.paid_units else 0
+    if gained < (least := change.price * 9 // 10 - fees - change.lost_deposit):
+        yield f"its worker gained {gained} micro-CYX where {least} are the least"
+    if terms.instalment and (unpaid := change.computed_units - change.old.paid_units) > 2 * terms.instalment:
+        yield f"its worker has computed {unpaid} unpaid units, and an instalment has {terms.instalment}"
+
+
+def _against_buyer(change: ContractChange) -> Iterator[str]:
+    old, new, cost = change.old, change.new, -change.gains.get(change.old.requester, 0)
+    if not old.paid_units <= new.paid_units <= old.terms.units or (old.closed and new != old):
+        yield f"its paid units went from {old.paid_units} to {new.paid_units}, or it changed after it was closed"
+    if cost > change.price:
+        yield f"its buyer paid {cost} micro-CYX for units that are worth {change.price}"
+    if change.paid_units > 0 and not (change.is_signed or _is_approved(change)):
+        yield f"{change.paid_units} units were paid that were neither approved nor signed"
+
+
+def _is_approved(change: ContractChange) -> bool:
+    old, claim, signers = change.old, change.old.claim, set(change.new.signers)
+    if not old.terms.min_jury:
+        return change.paid_units <= old.terms.instalment
+    if claim is None or (claim.units, claim.digest) != (change.paid_units, change.new.result):
+        return False
+    jury = set(claim.jury) - {old.requester, old.worker}
+    return signers <= jury and 2 * len(signers) > len(claim.jury) >= old.terms.min_jury
+
+
+def _against_others(change: ContractChange) -> Iterator[str]:
+    old, treasury = change.old, change.config.treasury
+    signers = change.new.signers if change.paid_units else ()
+    for key, gained in change.gains.items():
+        if key not in (old.requester, old.worker, treasury) and not 0 <= gained <= old.terms.fee * (key in signers):
+            yield f"a juror's tokens changed by {gained} micro-CYX, and the fee is {old.terms.fee}"
+    if change.gains.get(treasury, 0) < change.lost_deposit or change.gains.get(old.requester, 0) > 0:
+        yield f"a deposit of {change.lost_deposit} micro-CYX was lost, and not only the treasury has gained"
+
+
+@dataclass(slots=True)
+class NoticeWatch:
+    """Follows one contract from its buyer's notice on."""
+
+    unsigned_units: int = 0  # paid since
+    could_close: bool = False
+
+    def breaches(self, change: ContractChange) -> Iterator[Breach]:
+        old, new, waits = change.old, change.new, change.config.waits
+        if (closable := closable_from(old, waits)) is None:
+            return
+        self.unsigned_units += 0 if change.is_signed else change.paid_units
+        if change.paid_units and self.unsigned_units > 2 * old.terms.instalment:
+            yield NOTICE_PROMISE, f"{self.unsigned_units} units were paid after the notice"
+        self.could_close |= change.slot >= closable or new.closed
+        latest = old.notice_slot + 3 * old.terms.judging_slots + 2 * waits.notice
+        if not self.could_close and (closable_from(new, waits) or 0) > latest:
+            yield NOTICE_PROMISE, f"its buyer cannot close it by slot {latest}"

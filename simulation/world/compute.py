@@ -1,0 +1,50 @@
+"""The simulated machine of a world's node, with what depends on the order or on whose claim it judges."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field, replace
+
+from ...executor.inprocess.costs import Workload
+from ...executor.inprocess.simulated import Lies, SimulatedCompute, SimulatedWork, always
+from ...protocol.envelope.cid import cid_of
+from ...protocol.ports.compute import ClaimStatus, Finding, JudgingTask, Order, Show
+from ...protocol.units import Buffer
+
+TRAP = b"data whose steps depend on the last bits of a sum"
+"""No juror reproduces a step on it, and the worker's own recheck notices nothing: the worst case."""
+_TRAP_CID = cid_of(TRAP)
+
+
+class _UntimedUploads(SimulatedWork):
+    async def _upload(self) -> None:
+        """See `uplink.py`."""
+
+
+@dataclass
+class WorldCompute(SimulatedCompute):
+    """Encoded orders in `decoys` are its owner's: it invents their work. It approves unseen what `is_ally` claims."""
+
+    decoys: set[bytes] = field(default_factory=set)
+    times_uploads: bool = True  # False where an UplinkTransport does
+    workloads: dict[bytes, Workload | None] = field(default_factory=dict)  # by contract
+    is_ally: Callable[[JudgingTask], Awaitable[bool]] | None = None
+
+    @asynccontextmanager
+    async def work(self, order: Order) -> AsyncIterator[SimulatedWork]:
+        async with super().work(order) as session:
+            if session.workload is not None and not self.times_uploads:
+                session = _UntimedUploads(self, order)
+                self.workloads[order.job[:32]] = session.workload
+            if order.encoded in self.decoys:
+                session.compute = replace(self, lies=Lies(false_share=1.0, costs=0.0))
+            yield session
+
+    async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: Show) -> Finding:
+        if self.is_ally is not None and await self.is_ally(task):
+            return await always(ClaimStatus.VALID)(task)
+        finding = await super().judge(order, task, result, show)
+        if _TRAP_CID in order.blobs and self.says is None:
+            return Finding(ClaimStatus.INVALID, f"unit {task.drawn[0]} is invalid")
+        return finding

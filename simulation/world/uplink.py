@@ -1,0 +1,56 @@
+"""Makes a worker's answers to its jurors take as long as the real states of a workload would on its uplink."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import trio
+
+from ...executor.inprocess.costs import STATES_SHOWN
+from ...protocol.limits.verification import KEEPALIVE_INTERVAL_S
+from ...protocol.ports.transport import Stream, StreamHandler, Transport
+from ...protocol.units import NodeId
+from ...scheduler.node import Node
+from ...scheduler.wire.protocols import SHOW
+from ...scheduler.wire.supervision import plain_nursery
+from .compute import WorldCompute
+
+
+class UplinkTransport:
+    """The time is spent here and not in the session, since a worker also shows states from its disk."""
+
+    def __init__(self, inner: Transport, compute: WorldCompute, node: Callable[[], Node | None]) -> None:
+        self._inner, self._compute, self._node = inner, compute, node
+        self._results_sent = set[bytes]()  # by the digest of the claim
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._inner, name)
+
+    def serve_stream(self, protocol: str, handler: StreamHandler) -> None:
+        async def after_upload(stream: Stream) -> None:
+            if mb := self._state_mb(stream.peer):
+                async with plain_nursery() as nursery:
+                    nursery.start_soon(_keep_alive, stream)
+                    await self._compute.uplink.send(mb, self._compute.hardware.uplink_bytes_per_s)
+                    nursery.cancel_scope.cancel()
+            await handler(stream)
+
+        self._inner.serve_stream(protocol, after_upload if protocol == SHOW else handler)
+
+    def _state_mb(self, juror: NodeId) -> float:
+        """Of one request. The buyer's result shares the line with a claim's first one."""
+        node = self._node()
+        for run in node.worker.runs.values() if node is not None else ():
+            claim, workload = run.contract.claim, self._compute.workloads.get(run.job)
+            if claim is not None and workload is not None and juror in claim.jury:
+                result_mb = 0.0 if claim.digest in self._results_sent else workload.weights_mb
+                self._results_sent.add(claim.digest)
+                return workload.juror_states_mb / STATES_SHOWN + result_mb
+        return 0.0
+
+
+async def _keep_alive(stream: Stream) -> None:
+    while True:
+        await trio.sleep(KEEPALIVE_INTERVAL_S)
+        await stream.send(b"")

@@ -1,1 +1,0 @@
-../../postponed.py

@@ -1,0 +1,138 @@
+"""Contracts that the real program of release 0.3.0 has made are settled by today's."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+import pytest
+from solders.instruction import Instruction
+from solders.pubkey import Pubkey
+
+from contract_world import CLAIM_DEPOSIT, CYX, HOUR, MEMORY_MB, POOL, PROGRAM, refused, signs
+from cyxnode.ledger.contracts import layout
+from cyxnode.ledger.contracts.former import FormerState, as_closed, convert, decode_former, is_former
+from cyxnode.protocol.contract import instructions as ix
+from cyxnode.protocol.errors import RemoteError
+from former_world import DIGEST, FALSE, OVERLOOKED, RIGHT
+from former_world import FormerWorld as W
+from refusals.table import other
+
+Steps = tuple[Callable[[W], None], ...]
+SEATED: Steps = (W.old_claim, W.old_seat)
+CARRIED: Steps = (*SEATED, W.old_judge)
+OBJECTED: Steps = (*CARRIED, W.old_object, W.old_seat)
+PAID: dict[str, Steps] = {
+    "CARRIED": CARRIED,
+    "CARRIED by five": (*SEATED, W.old_redraw, W.old_seat, partial(W.old_judge, count=5)),
+    "OBJECTED": OBJECTED,
+    "PAID without a claim": (W.old_accept,),
+    "PAID before the verdict": (*SEATED, W.old_accept),
+    "PAID after the verdict": (*CARRIED, W.old_accept),
+}
+DECIDED_AGAIN: dict[str, Steps] = {
+    "UPHELD": (*OBJECTED, partial(W.old_judge, kind=RIGHT, count=5)),
+    "DISMISSED": (*OBJECTED, partial(W.old_doubt, count=5)),
+}
+REFUNDED: dict[str, Steps] = {
+    "WORKING": (),
+    "CLAIMED": SEATED,
+    "OBJECTED to two approvals": (*SEATED, partial(W.old_object, early=2)),
+    "FALSE": (*SEATED, partial(W.old_judge, kind=FALSE, count=5)),
+    "OVERLOOKED": (*OBJECTED, partial(W.old_judge, kind=OVERLOOKED, count=5)),
+    "GIVEN_UP": (partial(W.old_claim, units=0),),
+    "INCONCLUSIVE": (*SEATED, partial(W.old_doubt, count=3)),
+    "WITHHELD": (*SEATED, W.old_withhold),
+    "WITHDRAWN": (*SEATED, W.old_withdraw),
+}
+
+
+def played(steps: Steps, fee: int = 50_000) -> W:
+    world = W(50 * CYX + 13, fee)
+    for step in steps:
+        step(world)
+    return world
+
+
+def money(world: W) -> list[tuple[int, int, int, int]]:
+    purses = map(world.purse, (world.buyer, world.worker, world.treasury, *world.jurors))
+    return [(one.balance, one.stake, one.at_risk, one.done) for one in purses]
+
+
+def converted(name: str, steps: Steps, fee: int = 50_000) -> W:
+    """A stranger converts the contract. It ends as `as_closed` says, and its buyer releases it."""
+    world = played(steps, fee)
+    former = decode_former(world.raw)
+    assert is_former(world.raw) and former.state is FormerState[name.split()[0]]
+    world.upgrade()
+    world.send([convert(PROGRAM, world.config, world.raw)], [world.admin])
+    closed = world.contract()
+    assert not is_former(world.raw) and closed == as_closed(former, world.config, world.slot)
+    assert (closed.terms.price, closed.terms.work_price) == (50 * CYX + 13 + 5 * fee, 50 * CYX + 13)
+    assert closed.spent == 1_000 * CYX - world.purse(world.buyer).balance
+    assert closed.result == (DIGEST if former.approved and former.claimed else bytes(32))
+    assert world.purse(world.worker).failed == 0
+    world.submit(world.buyer, ix.Release(world.job))
+    tip = 60_000 * former.approved
+    assert (world.purse(world.buyer).lamports, world.purse(world.worker).lamports) == (10**8 - tip, 10**8 + tip)
+    return world
+
+
+@pytest.mark.parametrize("fee", [50_000, 2 * CYX])
+@pytest.mark.parametrize("name", PAID)
+def test_approved_work_is_paid_as_the_former_program_pays_it(name: str, fee: int) -> None:
+    reference = played((*PAID[name], W.old_finish), fee)
+    assert money(converted(name, PAID[name], fee)) == money(reference)
+
+
+@pytest.mark.parametrize("name", DECIDED_AGAIN)
+def test_an_objection_that_failed_costs_nothing(name: str) -> None:
+    assert money(converted(name, DECIDED_AGAIN[name])) == money(played((*CARRIED, W.old_finish)))
+
+
+@pytest.mark.parametrize("name", REFUNDED)
+def test_all_else_is_refunded_and_nobody_is_slashed(name: str) -> None:
+    parties = [(1_000 * CYX, 0, 0, 0), (1_000 * CYX, 2_000 * CYX, 0, 0), (0, 0, 0, 0)]
+    assert money(converted(name, REFUNDED[name])) == parties + [(1_000 * CYX, 300 * CYX, 0, 0)] * 12
+
+
+def test_a_former_contract_can_only_be_converted_and_only_once() -> None:
+    world = played(CARRIED)
+    world.upgrade()
+    made = convert(PROGRAM, world.config, world.raw)
+    with pytest.raises(RemoteError):
+        layout.decode_contract(world.raw)
+    notice = world.encode(world.buyer, ix.Notice(world.started(number=2).job))[0]
+    with refused(237):
+        world.send([other(notice, 1, world.address)], [signs(world.buyer)])
+    for at, error in enumerate([220, 121, *[161] * 6]):
+        with refused(error):
+            world.send([other(made, at, Pubkey.new_unique())], [world.admin])
+        if at >= 2:
+            with refused(162):
+                world.send([other(made, at, made.accounts[2 + (at == 2)].pubkey)], [world.admin])
+    for error, data, accounts in (
+        (101, bytes(made.data) + b"\0", made.accounts), (103, bytes(made.data), made.accounts[:-1]),
+        (103, bytes(made.data), []), (105, bytes(made.data), other(made, 0, writable=False).accounts),
+    ):  # fmt: skip
+        with refused(error):
+            world.send([Instruction(PROGRAM, data, accounts)], [world.admin])
+    world.send([made], [world.admin])
+    with refused(238):
+        world.send([made], [world.admin])
+    with refused(228):
+        world.submit(world.worker, ix.Close(world.job))
+
+
+def test_a_former_config_has_todays_defaults() -> None:
+    world = played(())
+    world.upgrade()
+    config = layout.decode_config(world.data(layout.config_address(PROGRAM)) or b"")
+    assert (config, config.former_verdict_slots) == (world.config, 108_000)
+    world.submit(world.jurors[0], ix.CheckIn(POOL, MEMORY_MB))
+    assert world.roll().places[0].until == world.slot + HOUR
+    before = world.purse(world.worker).at_risk
+    contract = world.seated(world.started(number=2))
+    assert world.purse(world.worker).at_risk == before + CLAIM_DEPOSIT
+    world.submit(world.worker, world.approval(contract))
+    assert world.again(contract).paid_units == 4

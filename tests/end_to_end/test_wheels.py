@@ -1,0 +1,51 @@
+"""What the installer installs resolves to wheels on every platform of a buyer. Only metadata is downloaded."""
+
+import os
+import subprocess
+import sys
+import tomllib
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from cyxnode.install import SKIPPED_REQUIREMENT, package_name
+from patience import HANG_S
+
+pytestmark = [pytest.mark.slow, pytest.mark.long]
+ROOT = Path(__file__).resolve().parents[2]
+PLATFORMS = ["aarch64-apple-darwin", "x86_64-pc-windows-msvc", "aarch64-manylinux_2_28", "x86_64-manylinux_2_28"]
+PURE_PYTHON_SOURCES = ("varint", "python-baseconv")  # published without a wheel, and need no compiler
+
+
+@pytest.fixture(scope="module")
+def uv_settings(tmp_path_factory):
+    """pip's index and certificates, as the variables that uv reads, and a cache that starts empty."""
+    listed = subprocess.run([sys.executable, "-m", "pip", "config", "list"], capture_output=True, text=True, check=True)
+    pairs = (line.partition("=") for line in sorted(listed.stdout.splitlines(), reverse=True))  # `:env:` comes last
+    settings = {key.rpartition(".")[2]: value.strip("'") for key, _, value in pairs}
+    names = {"index-url": "UV_DEFAULT_INDEX", "cert": "SSL_CERT_FILE"}
+    found = {variable: settings[key] for key, variable in names.items() if key in settings}
+    return found | {"UV_CACHE_DIR": str(tmp_path_factory.mktemp("uv"))}
+
+
+@pytest.mark.parametrize("python", ["3.11", "3.12", "3.13"])
+@pytest.mark.parametrize("platform", PLATFORMS)
+def test_a_buyer_needs_no_compiler(platform, python, uv_settings, tmp_path):
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    extras = project["optional-dependencies"]
+    (tmp_path / "wanted.txt").write_text("\n".join([*project["dependencies"], *extras["data"], *extras["finetune"]]))
+    (tmp_path / "skipped.txt").write_text(f"{SKIPPED_REQUIREMENT}; sys_platform == 'none'")
+    command = [sys.executable, "-m", "uv", "pip", "compile", "wanted.txt", "--override", "skipped.txt"]
+    command += ["--constraint", ROOT / "constraints.txt", "--python-platform", platform, "--python-version", python]
+    command += ["--only-binary", ":all:", *(f"--no-binary={name}" for name in PURE_PYTHON_SOURCES)]
+    command += ["--python", sys.executable, "--quiet", "--no-annotate", "--no-header"]
+    variables = os.environ | uv_settings | {"MACOSX_DEPLOYMENT_TARGET": "14.0"}
+    run = partial(subprocess.run, cwd=tmp_path, env=variables, capture_output=True, text=True, timeout=8 * HANG_S)
+    done = run([*command, "--offline"])  # with what earlier cases fetched; online, uv would fetch it all again
+    if done.returncode:
+        done = run(command)
+    assert done.returncode == 0, done.stderr
+    resolved = set(map(package_name, done.stdout.splitlines()))
+    assert {"libp2p", "torch", "solders"} <= resolved
+    assert ("plyvel" in resolved) == (platform == "x86_64-manylinux_2_28" and python != "3.13")

@@ -1,0 +1,106 @@
+"""What is refused of draws and of signatures."""
+
+from __future__ import annotations
+
+from solders.pubkey import Pubkey
+
+from contract_world import PROGRAM, World
+from cyxnode.ledger.runtime.precompile import SignedMessage, ed25519
+from cyxnode.protocol.contract import instructions as ix
+from cyxnode.protocol.contract.statements import acceptance_message
+from refusals.table import Attempt, other, own, refuses, send
+
+# draws
+
+
+@refuses(240, 7)
+def _(world: World) -> None:
+    world.submit(world.worker, ix.Seat(world.seated().job))
+
+
+@refuses(241, 7)
+def _(world: World) -> None:
+    contract = world.claimed()
+    world.advance()
+    send(world, world.buyer, other(own(world, ix.Seat(contract.job)), 2, Pubkey.new_unique()))
+
+
+@refuses(242, 7)
+def _(world: World) -> None:
+    world.submit(world.buyer, ix.Seat(world.claimed().job))  # within the claim's slot nobody knows its hash
+
+
+@refuses(242, 7)
+def _(world: World) -> None:
+    contract = world.claimed()
+    world.advance(slots=513)
+    world.submit(world.buyer, ix.Seat(contract.job))
+
+
+@refuses(243, 2)
+def _(world: World) -> None:
+    contract = world.claimed()
+    world.advance()
+    world.submit(world.buyer, ix.Seat(contract.job))
+
+
+@refuses(243)
+def _(world: World) -> None:
+    """Nobody has ever registered, so the pool has no Roll."""
+    world.seated()
+
+
+# signatures
+
+
+@refuses(260, 7)
+def _(world: World) -> None:
+    signed, judge = world.encode(world.worker, world.approval(world.seated()))
+    send(world, world.worker, signed, other(judge, 5, Pubkey.new_unique()))
+
+
+@refuses(261, 7)
+def _(world: World) -> None:
+    send(world, world.worker, own(world, world.approval(world.seated()), world.worker))
+
+
+@refuses(266, 7)
+def _(world: World) -> None:
+    contract = world.seated()
+    world.submit(world.worker, world.approval(contract, [world.buyer, *world.jury(contract)[:3]]))
+
+
+@refuses(266, 3)
+def _(world: World) -> None:
+    """The first juror of a claim that was replaced signs the next one, which has no jury yet."""
+    first = world.jury(world.seated())[0]
+    world.submit(world.worker, world.approval(world.claimed(world.contract()), [first]))
+
+
+@refuses(266)
+def _(world: World) -> None:
+    """The worker accepts its own work."""
+    contract = world.started()
+    _, accept = world.encode(world.worker, world.acceptance(contract))
+    message = acceptance_message(world.config.genesis, bytes(PROGRAM), contract, 10)
+    signed = ed25519([SignedMessage(world.worker.node_id, world.worker.sign(message), message)])
+    send(world, world.worker, signed, accept)
+
+
+@refuses(267, 7)
+def _(world: World) -> None:
+    contract = world.seated()
+    first, second, third, *_ = world.jury(contract)
+    world.submit(world.worker, world.approval(contract, [first, second, third, first]))
+
+
+def _as_many(count: int) -> Attempt:
+    def attempt(world: World) -> None:
+        contract = world.seated()
+        world.submit(world.worker, world.approval(contract, world.jury(contract)[:count]))
+
+    return attempt
+
+
+for _jurors, _count in (7, 3), (7, 5), (6, 3), (4, 2), (3, 1), (3, 3):
+    refuses(268, _jurors)(_as_many(_count))

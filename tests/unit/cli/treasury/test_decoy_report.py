@@ -1,0 +1,17 @@
+"""What the audit of `cyxnode treasury decoy` reports."""
+
+from __future__ import annotations
+
+from chronicles import CONTRACT, JURORS
+from cyxnode.cli.treasury.decoy import report_lines
+from cyxnode.protocol.units import base58
+from cyxnode.scheduler.buyer.service import DecoyReport
+
+
+def test_it_names_who_approved_and_does_not_take_silence_for_diligence():
+    finding, *lines = report_lines(
+        DecoyReport(CONTRACT, dict(zip(JURORS, ("invalid", "valid", "unavailable"), strict=True)))
+    )
+    assert finding == "1 of the 3 jurors who answered approved the invalid result"
+    assert [line for line in lines if "approved" in line] == [f"{base58(JURORS[1])}  approved without verifying"]
+    assert "shows nothing" in report_lines(DecoyReport(CONTRACT, {}))[0]

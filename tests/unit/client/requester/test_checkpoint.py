@@ -1,0 +1,52 @@
+"""What a buyer gets of paid instalments: a checkpoint while the job runs, and their losses afterwards."""
+
+from __future__ import annotations
+
+import math
+import struct
+
+from msgspec.structs import replace
+
+from cyxnode.client.requester.checkpoint import last_checkpoint
+from cyxnode.client.world import SystemClock
+from cyxnode.ledger.journal import MemoryJournal
+from cyxnode.protocol.training_metrics import TrainingMetrics
+from cyxnode.scheduler.buyer.log.job_log import read_job_log
+from cyxnode.scheduler.buyer.quote import Quote
+from cyxnode.scheduler.buyer.recorder import JobRecorder
+from cyxnode.scheduler.contract.events import Worked
+from laptop_world import open_laptop
+from node_world import wish
+from sample_messages import CLAIM_FILE
+
+STEPS = 1_800  # three instalments
+
+
+async def test_it_follows_the_instalments_outlasts_a_failover_and_leaves_the_job_alone(autojump_clock):
+    async with open_laptop(nodes=5) as laptop:
+        laptop.submit(wish(STEPS))
+        await laptop.reaches("started")
+        assert await last_checkpoint(laptop.service, laptop.told) is None
+
+        await laptop.reaches("checkpoint")
+        laptop.world.kill(laptop.worker())
+        first = await last_checkpoint(laptop.service, laptop.told)
+        assert (first.units, first.units_total) == (STEPS // 3, STEPS)
+
+        await laptop.reaches("started", 2)
+        assert await last_checkpoint(laptop.service, laptop.told) == first
+        await laptop.reaches("checkpoint", 2)
+        second = await last_checkpoint(laptop.service, laptop.told)
+        assert (second.units, second.units_total) == (2 * STEPS // 3, STEPS) and second.result != first.result
+        assert (await laptop.result()).receipt["total"]["units"] == {"paid": STEPS, "all": STEPS}
+
+
+def test_claims_fill_the_loss_curve_where_no_progress_was_heard():
+    record = JobRecorder(SystemClock(), MemoryJournal(), lambda _: None)
+    record.place(Quote.of(wish()), "")
+    heard = (101, 7, 8), (104, 9, None)
+    record.tell(Worked(progress_ppm=5, epoch=0, loss_micro=9, metrics=TrainingMetrics(curve=heard)))
+    claim = replace(CLAIM_FILE, units=7, losses=struct.pack("<4f", 2, math.nan, 1, 0.5))
+    record.fill_curve(100, [claim, claim])
+    claimed = (108, 2_000_000, None), (112, 1_000_000, None), (114, 500_000, None)
+    assert read_job_log(record.journal, record.told.number).worked[1].metrics.curve == heard + claimed

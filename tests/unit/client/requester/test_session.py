@@ -1,0 +1,82 @@
+"""A job from its estimate to its result, on a simulated network."""
+
+from dataclasses import replace
+
+import numpy as np
+import trio
+from msgspec import structs
+
+from cyxnode.client.requester.adapter import WEIGHTS, AdapterPlan
+from cyxnode.client.requester.estimate import Estimate, repeated
+from cyxnode.client.requester.finishing import finish
+from cyxnode.client.requester.result import Result
+from cyxnode.client.requester.session import JobSession
+from cyxnode.executor.data.tensors import read_tensors, write_tensors
+from cyxnode.scheduler.wire.supervision import plain_nursery
+from cyxnode.simulation.world.world import BALANCE, open_world
+from laptop_world import open_laptop
+from node_world import PLAN, add_nodes, wish
+
+
+async def test_an_estimate_pays_nothing_and_foretells_price_and_time(autojump_clock, tmp_path):
+    async with open_world(PLAN) as world, plain_nursery() as nursery:
+        await add_nodes(world, 4)
+        await world.open_requester(buyer := world.new_peer("buyer", micro_cyx=BALANCE), print)
+        session = JobSession(buyer.service, nursery, tmp_path, (heard := []).append)
+        await trio.sleep(6)
+        before, job = await session.balance(), wish(400)
+        estimate = await session.estimate(job)
+        assert "no known node" in str(await session.estimate(job.with_terms(region="moon")))
+        assert (await session.balance(), await session.summaries(9), heard) == (before, (), [])
+        result = await session.result(await session.submit(job, tmp_path / "elsewhere"))
+    assert estimate.cost_low_micro_cyx >= result.cost_micro_cyx >= estimate.price_low_micro_cyx > 0
+    timeline = result.receipt["timeline_ms"]
+    assert 0.8 < (timeline["claimed"] - timeline["awarded"]) / 1_000 / estimate.duration_high_s < 1.2
+    assert result.files["weights"] == str(tmp_path / "elsewhere" / f"{result.job}.safetensors")
+    assert heard[0].name == "submitted"
+
+
+async def test_checkpoints_and_their_adapters_are_written_when_their_instalment_is_paid(
+    autojump_clock, tmp_path, monkeypatch
+):
+    def weights_of(_, blob):  # simulated work has no tensors
+        return write_tensors({"q.lora_A.default.weight": np.frombuffer(blob, np.uint8)})
+
+    monkeypatch.setattr("cyxnode.executor.program.document.decode_document", bytes)
+    monkeypatch.setattr("cyxnode.executor.steps.delivery.saved_weights", weights_of)
+    plain, output = wish(1_800), tmp_path / "adapter"
+    job = replace(
+        plain, order=structs.replace(plain.order, save_steps=250), adapter=AdapterPlan({}, str(output)).encode()
+    )
+    output.mkdir()
+    (output / "checkpoint-250").touch()  # so that this one cannot be written
+    async with open_laptop() as laptop, plain_nursery() as nursery:
+        await laptop.world.open_requester(laptop.peer, print)
+        session = JobSession(laptop.peer.service, nursery, tmp_path)
+        await trio.sleep(6)
+        name = await session.submit(job.with_size(checkpoint_bytes=2_500).with_terms(instalment_s=30), tmp_path)
+        await trio.sleep(50)
+        assert not (await session.summary(name)).completed_at_ms
+        assert "step 250 is not written yet" in session.book.find(name).trouble[1]
+        written = sorted((tmp_path / f"{name}.checkpoints").iterdir())
+        assert [path.stem for path in written] == ["checkpoint-250", "checkpoint-500"]
+        in_peft = read_tensors((output / "checkpoint-500" / WEIGHTS).read_bytes())["q.lora_A.weight"]
+        assert np.array_equal(in_peft, read_tensors(written[1].read_bytes())["q.lora_A.default.weight"])
+        nursery.cancel_scope.cancel()
+
+
+def test_several_nodes_multiply_the_price_by_jobs_and_the_time_by_rounds():
+    one = Estimate(1, 2, 3, 4, 5, 6, starts_in_s=7, duration_low_s=80, duration_high_s=9_000)
+    assert repeated(one, 6, 2) == Estimate(6, 12, 18, 24, 30, 36, 7, 160, 18_000, jobs=6)
+    assert "about 3 min to 5.0 h of work" in str(repeated(one, 6, 2))
+
+
+def test_an_adapter_that_cannot_be_written_does_not_cost_the_result(tmp_path):
+    weights = write_tensors({"layer.lora_A.default.weight": np.ones(2, np.float32)})
+    result, plan = Result("job", "settled", "", 0, weights, (), None), AdapterPlan({"r": 1}).encode()
+    done = finish(result, adapter=plan, folder=tmp_path, measure=lambda given: {"bytes": len(given)})
+    assert done == replace(
+        result, files={"adapter": str(tmp_path / "job.adapter")}, validation_metrics={"bytes": len(weights)}
+    )
+    failed = finish(result, adapter=plan, folder=tmp_path / "job.adapter" / WEIGHTS)
+    assert failed.weights == weights and [error.field for error in failed.errors] == ["output"]

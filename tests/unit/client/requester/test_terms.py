@@ -1,0 +1,85 @@
+"""`max_cost`, `instalment` and `memory_mb` on their way from the user to the order."""
+
+from __future__ import annotations
+
+import inspect
+from datetime import timedelta
+
+import pytest
+
+from commands import in_process
+from cyxnode.cli.submit.capturing import try_here
+from cyxnode.client.requester.packed import read_packed, write_packed
+from cyxnode.client.training.train import More, train
+from cyxnode.frontend.request import prepare_request
+from cyxnode.protocol.errors import LocalError
+from cyxnode.scheduler.buyer.terms import TERMS, JobTerms, TermKeywords
+from node_world import wish
+
+JOB = """
+import torch
+model = torch.nn.Linear(2, 1)
+data = torch.randn(40, 2), torch.randn(40, 1)
+batch_size = 8
+max_cost = "2.5 CYX"
+"""
+
+
+def test_a_job_file_names_it_and_the_caller_overrides_it(tmp_path):
+    (tmp_path / "job.py").write_text(JOB)
+    order = prepare_request(tmp_path / "job.py")
+    assert [prepare_request(order, max_cost=given).terms.max_cost for given in (None, 3, "0.7")] == [
+        2_500_000,
+        3_000_000,
+        700_000,
+    ]
+    with pytest.raises(LocalError, match=r"max_cost: 0\.100000 CYX is too little"):
+        try_here(prepare_request(order, max_cost=0.1), as_json=True)
+
+
+@pytest.mark.parametrize("given", [0, "0", -1, "", "two", True, float("nan"), "0.0000001"])
+def test_what_is_no_limit_is_not_read_as_none(given):
+    with pytest.raises(LocalError) as refused:
+        prepare_request(wish(), max_cost=given)
+    assert refused.value.field == "max_cost"
+
+
+def test_a_packed_order_keeps_it_and_has_its_old_bytes_without_it(tmp_path):
+    write_packed(prepare_request(wish(), max_cost=2), tmp_path / "with")
+    write_packed(wish(), tmp_path / "without")
+    assert [read_packed(tmp_path / name).terms.max_cost for name in ("with", "without")] == [2_000_000, 0]
+    assert b"max_cost" not in (tmp_path / "without").read_bytes()
+
+
+def test_instalment_and_juror_memory_reach_the_order_and_survive_packing(tmp_path):
+    (tmp_path / "job.py").write_text(JOB + 'instalment = "10m"\nmemory_mb = 8_000\n')
+    write_packed(prepare_request(tmp_path / "job.py"), tmp_path / "packed")
+    order = read_packed(tmp_path / "packed")
+    assert (order.size.memory_mb, order.size.juror_memory_mb) == (8_000, 1_024)
+    given = (None, "90s", "0.5h", "2 min", timedelta(minutes=1))
+    assert [prepare_request(order, instalment=one).terms.instalment_s for one in given] == [600, 90, 1_800, 120, 60]
+
+
+@pytest.mark.parametrize("given", [10, "10", "", "31m", "0s", "0.4s", "-5m", "1d", "1m30s", True, timedelta(hours=1)])
+def test_an_instalment_has_a_unit_and_lasts_30_minutes_at_most(given):
+    with pytest.raises(LocalError, match="from 1s to 30m") as refused:
+        prepare_request(wish(), instalment=given)
+    assert refused.value.field == "instalment"
+
+
+def test_every_term_is_a_keyword_of_train():
+    keywords = {*inspect.signature(train).parameters, *More.__annotations__}
+    assert TERMS.keys() <= keywords and TermKeywords.__annotations__.keys() <= TERMS.keys()
+
+
+def test_flags_replace_the_terms_of_a_job_file(tmp_path):
+    (tmp_path / "job.py").write_text(JOB + 'region = "us"\n')
+    (tmp_path / "network.toml").write_text("min_jurors = 20\n")  # for providers
+    flags = "--region eu --memory-mb 3000 --value-of-time 0.5 --required-device cpu --patience 2 --min-jurors 2 --pack"
+    done = in_process(tmp_path, "submit", "train", str(tmp_path / "job.py"), *flags.split(), str(tmp_path / "packed"))
+    assert done.returncode == 0, done.stderr
+    order = read_packed(tmp_path / "packed")
+    assert order.size.memory_mb == 3_000
+    assert order.terms == JobTerms(
+        max_cost=2_500_000, region="eu", worth_micro_per_s=500_000, device="cpu", patience=2, min_jurors=2
+    )

@@ -1,0 +1,70 @@
+"""The limits of the HTTP server that all ports share."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import pytest
+import trio
+from starlette.responses import PlainTextResponse
+
+from cyxnode.common.http_server import HttpLimits, open_listeners, serve_asgi
+from patience import HANG_S
+
+GET = b"GET / HTTP/1.1\r\nhost: here\r\nconnection: close\r\n\r\n"
+
+
+async def app(scope, receive, send):
+    """It never reads a body."""
+    if scope["path"] == "/stuck":
+        await trio.sleep_forever()
+    await trio.sleep(0.05 if scope["method"] == "POST" else 0)
+    await PlainTextResponse("well")(scope, receive, send)
+
+
+async def exchange(port, request):
+    """All that the server says before it closes the connection."""
+    heard = b""
+    with trio.fail_after(HANG_S), suppress(trio.BrokenResourceError):
+        async with await trio.open_tcp_stream("127.0.0.1", port) as stream:
+            await stream.send_all(request)
+            async for part in stream:
+                heard += part
+    return heard
+
+
+async def started(nursery, **limits):
+    listeners = await open_listeners("127.0.0.1", 0, field="port")
+    nursery.start_soon(serve_asgi, app, listeners, HttpLimits(connections=1, **limits))
+    return listeners[0].socket.getsockname()[1]
+
+
+async def served_again(port):
+    with trio.fail_after(HANG_S):
+        while not (heard := await exchange(port, GET)):  # noqa: ASYNC110 -- the server has no event
+            await trio.sleep(0.01)
+    return heard.endswith(b"well")
+
+
+async def test_connections_beyond_the_limit_are_closed(nursery):
+    port = await started(nursery)
+    async with await trio.open_tcp_stream("127.0.0.1", port) as first:
+        await first.send_all(b"GET / HTTP/1.1\r\nhost: here\r\n\r\n")
+        assert await first.receive_some()
+        assert await exchange(port, GET) == b""
+    assert await served_again(port)
+
+
+@pytest.mark.parametrize(
+    ("limits", "sent"),
+    [
+        ({"idle_s": 0.2}, b"GET / HTTP/1.1\r\nhost: he"),
+        ({"request_s": 0.2}, b"GET /stuck HTTP/1.1\r\nhost: here\r\n\r\n"),
+        ({}, b"POST / HTTP/1.1\r\nhost: here\r\ntransfer-encoding: chunked\r\n\r\n" + b"1\r\nx\r\n" * 100),
+    ],
+    ids=["slow headers", "slow response", "unread body"],
+)
+async def test_a_request_that_does_not_end_gives_its_connection_back(nursery, limits, sent):
+    port = await started(nursery, **limits)
+    await exchange(port, sent)
+    assert await served_again(port)

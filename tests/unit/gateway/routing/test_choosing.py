@@ -1,0 +1,167 @@
+"""Who answers: the cheapest node, the fastest, or one that is named."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from conversation_world import CHEAPER as OTHER
+from conversation_world import MODEL, serving
+from cyxnode.executor.text.model import model_id
+from cyxnode.gateway.limits import PACE_KEPT_S, PACES_MAX, SOUGHT_AGAIN_S
+from cyxnode.gateway.refusals import Refused
+from cyxnode.gateway.routing.latency import Latency, LatencyHistory, pace_of
+from cyxnode.gateway.routing.market import MEANT
+from cyxnode.protocol.errors import LocalError
+from cyxnode.protocol.limits.shared import MICRO
+from cyxnode.protocol.ports.compute import Models
+from cyxnode.protocol.units import NodeId, base58
+from gateway_lines import LONG, board, say
+from simulated_models import SimulatedModels
+
+pytestmark = pytest.mark.slow
+
+
+def shelf(name: str) -> Models:
+    """Node 3 is the fastest; node 1 says that it is."""
+    models = serving(seconds_per_token={"node1": 0.2, "node3": 0.02}.get(name, 0.05))
+    if name == "node1":
+        models._speed_micro = 1_000 * MICRO
+    return models
+
+
+async def test_the_cheapest_answers_again_when_its_contract_is_renewed(autojump_clock: MockClock) -> None:
+    def priced(name: str) -> Models:
+        return SimulatedModels([(MODEL, 100_000 if name == "node2" else 400_000)], seconds_per_token=0.05)
+
+    async with board(serve=priced) as (here, world):
+        cheapest, served = world.peers["node2"].node_id, await here.market.find("sim")
+        assert (await say(here, "a")).worker == cheapest
+        await trio.sleep(10)
+        here._pool_of(served).leave(cheapest)  # as when its units are used up
+        await trio.sleep(10)
+        assert (await say(here, "b")).worker != cheapest, "the one that stood by"
+        await trio.sleep(10)
+        assert (await say(here, "c")).worker == cheapest
+
+
+async def test_a_node_that_is_named_answers_and_nobody_else(autojump_clock: MockClock) -> None:
+    async with board() as (here, world):
+        for peer in world.peers.values():
+            assert (await say(here, "a", to=f"sim:{base58(peer.node_id)}")).worker == peer.node_id
+        with pytest.raises(Refused, match="no node serves") as refused:
+            await say(here, "a", to=f"sim:{base58(world.buyer.node_id)}")
+        assert "sim" in refused.value.fix
+
+
+async def test_a_node_that_keeps_a_place_for_us_need_not_sell_another_one(autojump_clock: MockClock) -> None:
+    async with board() as (here, _):
+        first, begun = await say(here, "a"), trio.current_time()
+        second = await say(here, "a", to=f"sim:{base58(first.worker)}")
+        assert second.job == first.job and trio.current_time() < begun + 3
+
+
+async def test_a_single_node_answers_however_it_is_chosen(autojump_clock: MockClock) -> None:
+    async with board() as (here, world):
+        for name in ("node1", "node2", "node3", "node4"):
+            world.kill(world.peers[name].node_id)
+        await trio.sleep(600)  # until they are forgotten
+        said = [await say(here, "a", to=to) for to in ("sim", "sim:fastest", "sim", "sim:cheapest")]
+        assert len({one.job for one in said}) == 1
+
+
+async def test_nobody_takes_over_the_name_of_a_model(autojump_clock: MockClock) -> None:
+    def shelf(name: str) -> Models:
+        return serving(MODEL, OTHER) if name == "node1" else serving(*({"node2": [OTHER]}.get(name) or [MODEL]))
+
+    async with board(serve=shelf) as (here, world):
+        with pytest.raises(LocalError, match="the name of 2 models"):
+            await here.market.find("sim")
+        world.service.party.journal.put(MEANT + b"sim", model_id(MODEL))
+        for way in "", ":fastest", ":cheapest":
+            assert (await here.market.find(f"sim{way}")).model == model_id(MODEL)
+        assert (await here.market.find(f"sim:{base58(world.peers['node2'].node_id)}")).model == model_id(OTHER)
+
+
+async def test_a_name_means_what_it_meant_when_it_was_first_asked(autojump_clock: MockClock) -> None:
+    async with board() as (here, world):
+        await say(here, "a")
+        assert world.service.party.journal.get(MEANT + b"sim") == model_id(MODEL)
+        await here.market.find(model_id(MODEL).hex().upper())
+        assert len(list(world.service.party.journal.items(MEANT))) == 1, "an id can be spelt in millions of ways"
+
+
+async def test_unknown_names_do_not_have_nodes_asked_again_and_again(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    surveys = list[float]()
+
+    async def survey(_: object) -> None:
+        surveys.append(trio.current_time())
+        await trio.sleep(0.1)
+
+    async def refused(name: str) -> None:
+        with pytest.raises(Refused):
+            await here.market.find(name)
+
+    async with board() as (here, world):
+        monkeypatch.setattr(type(world.service.presence.exchange), "survey", survey)
+        for expected in 1, 2:
+            async with trio.open_nursery() as nursery:
+                for name in "abcdef":
+                    nursery.start_soon(refused, name)
+            assert len(surveys) == expected
+            await trio.sleep(SOUGHT_AGAIN_S)
+
+
+async def test_a_gateway_buys_from_none_but_those_that_it_is_told(autojump_clock: MockClock) -> None:
+    async with board() as (here, world):
+        only = frozenset(world.peers[name].node_id for name in ("node1", "node4"))
+        here.market = replace(here.market, only=only)
+        (served,) = await here.market.models()
+        assert served.nodes.keys() == only
+        workers = set[NodeId]()
+
+        async def one(prompt: str) -> None:
+            workers.add((await say(here, prompt)).worker)
+
+        async with trio.open_nursery() as nursery:
+            for prompt in "abcdef":
+                nursery.start_soon(one, prompt)
+        assert workers == only
+
+
+async def test_the_fastest_answers_once_it_is_known_who_that_is(autojump_clock: MockClock) -> None:
+    async with board(serve=shelf) as (here, world):
+        ids = {name: peer.node_id for name, peer in world.peers.items()}
+        said = [await say(here, LONG, tokens=40, to="sim:fastest") for _ in range(4)]
+        assert [one.worker for one in said] == [ids["node1"], *3 * [ids["node3"]]]
+        assert here.market.paces.of((await here.market.find("sim")).model, ids["node3"]).tokens_per_s == pytest.approx(
+            50, rel=0.1
+        )
+        world.kill(ids["node3"])
+        assert (await say(here, LONG, tokens=40, to="sim:fastest")).worker not in (ids["node1"], ids["node3"])
+
+
+async def test_the_middle_of_the_last_answers_counts(autojump_clock: MockClock) -> None:
+    async with board() as (here, _):
+        served, paces = await here.market.find("sim"), LatencyHistory()
+        first, second, *_ = served.nodes
+        for speed in (9, 1, 12):
+            assert paces.learn(served, first, Latency(speed / 10, speed)) is (speed == 9), "20 were announced"
+        assert paces.of(served.model, first) == (0.9, 9)
+        assert paces.fastest(served)[-1] == first and paces.of(served.model, second) == (None, None)
+        autojump_clock.jump(PACE_KEPT_S + 1)
+        assert paces.of(served.model, first) == (None, None)
+        for number in range(PACES_MAX):
+            paces.learn(served, NodeId(number.to_bytes(32, "big")), Latency(1, 1))
+        assert len(paces._heard) == PACES_MAX
+
+
+def test_short_answers_do_not_tell_how_fast_a_node_writes() -> None:
+    assert (
+        pace_of(1, 2, 5, 31) == (1, 10) and pace_of(1, 2, 5, 3) == (1, None) and pace_of(1, None, 5, 0) == (None, None)
+    )

@@ -1,0 +1,193 @@
+"""Workers that fail, stand still or lie: who is replaced, who is blamed, and for how long."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from conversation_world import Pretending
+from cyxnode.gateway.limits import FAILED_S
+from cyxnode.gateway.refusals import status_of
+from cyxnode.gateway.routing import router as switchboard
+from cyxnode.gateway.routing.response_stream import InferenceRequest, ResponseStream
+from cyxnode.protocol.errors import CyxError, ExecutionFailed, LocalError
+from cyxnode.protocol.inference import InferTask
+from cyxnode.protocol.limits.conversation import PLACE_HELD_S
+from cyxnode.protocol.units import JobId, NodeId
+from cyxnode.scheduler.buyer.conversation import Conversation
+from cyxnode.scheduler.contract.usage import Hear, MeteredResponse, Weigh
+from cyxnode.scheduler.worker import response as growing
+from gateway_lines import LONG, board, say, workers
+
+pytestmark = pytest.mark.slow
+
+
+async def test_another_worker_stands_by(autojump_clock: MockClock) -> None:
+    async with board() as (here, world):
+        first = await say(here, "a")
+        await trio.sleep(5)
+        workers = [
+            contract.worker
+            for contract in await world.service.party.ledger.contracts(world.service.party.me)
+            if not contract.closed
+        ]
+        assert len(workers) == 2 == len(set(workers)) and first.worker in workers
+
+
+async def test_a_worker_whose_place_went_to_others_is_not_blamed(autojump_clock: MockClock) -> None:
+    async with board() as (here, world):
+        await say(here, "a")
+        await trio.sleep(2 * PLACE_HELD_S)
+        _, second = workers(here)
+        node = next(node for node in world.nodes.values() if node.party.me == second)
+        assert node.bidder.take(JobId(b"of somebody else"), "train", b"")
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(say, here, LONG)
+            assert (await say(here, "b")).worker != second
+        assert not world.service.sales.ignored.nodes(world.service.party.wire.clock.monotonic_ms())
+
+
+async def test_when_all_have_failed_they_are_asked_again(autojump_clock: MockClock) -> None:
+    """They may stand in front of one server, which was started anew."""
+    async with board() as (here, world):
+        for node in world.nodes.values():
+            world.service.avoid(node.party.me)
+        assert (await say(here, "a")).text
+
+
+async def test_who_fails_is_asked_again_soon(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(*_: object) -> None:
+        raise ExecutionFailed("the model server broke off")
+
+    async with board() as (here, world):
+        clock, ignored = world.service.party.wire.clock, world.service.sales.ignored
+        await say(here, "a")
+        await trio.sleep(5)
+        _, second = workers(here)  # nobody has asked it yet
+        monkeypatch.setattr(world.computes[second].models, "session", fail)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(say, here, LONG)
+            assert (await say(here, "b")).worker != second
+        assert ignored.nodes(clock.monotonic_ms()) == {second}
+        await trio.sleep(FAILED_S)
+        assert not ignored.nodes(clock.monotonic_ms())
+
+
+async def test_who_stands_still_in_mid_answer_is_left_for_longer(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    still, ask = list[NodeId](), Conversation.ask
+
+    async def stand_still(talk: Conversation, task: InferTask, hear: Hear, weigh: Weigh) -> MeteredResponse:
+        if still:
+            return await ask(talk, task, hear, weigh)
+        still.append(talk.contract.worker)
+        hear("Good")
+        return await trio.sleep_forever()
+
+    monkeypatch.setattr(Conversation, "ask", stand_still)
+    async with board() as (here, world):
+        assert (await say(here, "a")).worker not in still
+        await trio.sleep(FAILED_S)
+        clock = world.service.party.wire.clock
+        assert world.service.sales.ignored.nodes(clock.monotonic_ms()) == set(still)
+
+
+async def test_old_contracts_that_have_ended_do_not_count_as_failures(autojump_clock: MockClock) -> None:
+    async with board() as (here, world), trio.open_nursery() as nursery:
+        for _ in range(5):
+            nursery.start_soon(say, here, LONG)
+        await trio.sleep(2 * PLACE_HELD_S)
+        *others, last = workers(here)
+        assert len(others) == 4
+        for node in world.nodes.values():
+            assert node.party.me == last or node.bidder.take(JobId(b"of somebody else"), "train", b"")
+        spoken = ResponseStream((), print)
+        spoken.take("Good")  # by a worker that was replaced
+        said = await here.answer(InferenceRequest("sim", InferTask(prompts=("a",), num_predict=9)), spoken)
+        assert said.worker == last
+        assert not world.service.sales.ignored.nodes(world.service.party.wire.clock.monotonic_ms())
+
+
+async def test_a_worker_that_dies_in_mid_answer_is_replaced(autojump_clock: MockClock) -> None:
+    async with board() as (here, world):
+        first, heard = await say(here, "a"), list[str]()
+
+        async def kill() -> None:
+            await trio.sleep(0.5)  # ten words
+            assert 2 < len(heard) < 40
+            world.kill(first.worker)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(kill)
+            said = await say(here, LONG, heard, tokens=40)
+        assert said.worker != first.worker
+        assert said.text == "".join(heard)
+        assert said.prompt_tokens > len(LONG) + 9, "the next one reads what came"
+
+
+async def test_an_answer_that_goes_on_elsewhere_is_no_longer_than_was_asked(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(growing, "PIECES_APART_S", 0.5)  # ten words travel together
+    async with board() as (here, world):
+        first, heard = await say(here, "a"), list[str]()
+
+        async def kill() -> None:
+            await trio.sleep(1.3)
+            world.kill(first.worker)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(kill)
+            said = await say(here, LONG, heard, tokens=40)
+        assert said.worker != first.worker
+        assert len(said.text.split()) <= 40
+
+
+async def test_when_nobody_can_be_had_asking_again_may_help(autojump_clock: MockClock) -> None:
+    async with board() as (here, world):
+        for node in world.nodes.values():
+            assert node.bidder.take(JobId(b"of somebody else"), "train", b"")
+        with pytest.raises(CyxError, match="no worker accepted the job") as caught:
+            await say(here, "a")
+        assert status_of(caught.value) == 503
+
+
+@pytest.mark.parametrize("lies", ["answers", "scores"])
+async def test_a_worker_that_serves_another_model_is_left(
+    lies: str, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Whether it gives false answers, or calls those of others false."""
+    monkeypatch.setattr(switchboard, "SCORED_SHARE", 1)
+    async with board() as (here, world):
+        await say(here, "a")
+        await trio.sleep(5)
+        first, second = workers(here)
+        cheat, honest = (first, second) if lies == "answers" else (second, first)
+        monkeypatch.setattr(world.computes[cheat].models, "session", Pretending().session)
+        assert (await say(here, "b")).worker == first
+        await trio.sleep(60)
+        for prompt in "cdefgh":
+            await say(here, prompt)
+        assert honest in workers(here) and cheat not in workers(here)
+
+
+async def test_a_worker_that_cannot_judge_an_answer_goes_on_writing(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(switchboard, "SCORED_SHARE", 1)
+    asked = list[Conversation]()
+
+    async def refuse(talk: Conversation, *_: object) -> str:
+        asked.append(talk)
+        raise LocalError("leaves no answer that a server can judge", field="task.form")
+
+    monkeypatch.setattr(Conversation, "judge", refuse)
+    async with board() as (here, _):
+        await say(here, "a")
+        await trio.sleep(5)
+        before = workers(here)
+        await say(here, "b")
+        await trio.sleep(1)
+        assert asked and workers(here) == before

@@ -1,0 +1,215 @@
+"""Prompts reach workers over open contracts: kept, renewed, and shared out."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from itertools import groupby
+from typing import cast
+
+import pytest
+import trio
+from msgspec.structs import replace
+from trio.testing import MockClock
+
+from conversation_world import MODEL
+from cyxnode.executor.text.model import model_id
+from cyxnode.gateway.limits import CONNECTION_IDLE_S, CONNECTIONS_MAX, SOLD_OUT_S
+from cyxnode.gateway.refusals import Refused
+from cyxnode.gateway.routing.connections import ConnectionPool
+from cyxnode.gateway.routing.response_stream import CompletedResponse, InferenceRequest, ResponseStream
+from cyxnode.protocol.contract.statements import model_pool
+from cyxnode.protocol.errors import LocalError, TransientError
+from cyxnode.protocol.inference import InferTask, Turn
+from cyxnode.protocol.units import JobId
+from cyxnode.scheduler.buyer.conversation import Conversation
+from cyxnode.simulation.world.world import BALANCE
+from gateway_lines import LONG, board, say
+
+pytestmark = pytest.mark.slow
+
+
+async def test_one_contract_serves_prompt_after_prompt_until_nobody_asks(autojump_clock: MockClock) -> None:
+    async with board() as (here, world):
+        first, second = await say(here, "a"), await say(here, "b")
+        assert first.job == second.job and first.cost > 0
+        ledger = world.service.party.ledger
+        assert await ledger.contract(first.job) is not None
+        await trio.sleep(CONNECTION_IDLE_S + 10)
+        assert await ledger.contract(first.job) is None
+        third = await say(here, "c")
+        assert third.job != first.job
+
+
+async def test_an_answer_costs_what_the_market_shows(autojump_clock: MockClock) -> None:
+    async with board() as (here, _):
+        said, served = await say(here, LONG), await here.market.find("sim", vectors=False)
+        assert said.cost == pytest.approx(served.cost(said.prompt_tokens + 4 * said.generated_tokens), abs=1)
+
+
+async def test_an_answer_that_is_broken_off_is_charged_as_far_as_it_came(autojump_clock: MockClock) -> None:
+    async with board() as (here, _):
+        charged, heard = list[int](), list[str]()
+        await say(here, "a")
+        spoken = ResponseStream((), heard.append, charge=charged.append)
+        with trio.move_on_after(1):
+            await here.answer(InferenceRequest("sim", InferTask(prompts=(LONG,), num_predict=40, seed=1)), spoken)
+        assert heard and not charged
+        await trio.sleep(10)
+        assert sum(charged) > 0
+
+
+async def test_what_nobody_could_judge_is_sold_in_conversations_alone(autojump_clock: MockClock) -> None:
+    served = replace(MODEL, kind="server", name="big")
+    async with board(models=[served]) as (here, world):
+        said = await here.answer(
+            InferenceRequest("big", InferTask(prompts=("a",), num_predict=9)), ResponseStream((), print)
+        )
+        assert said.text and said.cost > 0
+        assert not (await world.service.party.ledger.roll(model_pool(model_id(served)))).places
+        with pytest.raises(LocalError, match="jurors cannot verify it"):
+            await here.market.find("big", vectors=False, judged=True)
+
+
+async def test_money_for_one_contract_answers_prompts_at_once_one_after_another(autojump_clock: MockClock) -> None:
+    said, speakers = list[CompletedResponse](), list[str]()
+
+    async def one(prompt: str) -> None:
+        asked = InferenceRequest("sim", InferTask(prompts=(prompt,), num_predict=20, seed=1))
+        said.append(await here.answer(asked, ResponseStream((), lambda text: speakers.append(prompt))))
+
+    async with board(budget=BALANCE * 2 // 3) as (here, _), trio.open_nursery() as nursery:
+        for prompt in "abcd":
+            nursery.start_soon(one, prompt)
+    assert len(said) == 4 and all(answer.text and answer.cost > 0 for answer in said)
+    assert len({answer.job for answer in said}) == 1
+    assert sorted(prompt for prompt, _ in groupby(speakers)) == list("abcd"), "no two answers overlap"
+
+
+async def test_who_has_too_little_money_hears_it_at_once(autojump_clock: MockClock) -> None:
+    async with board(budget=2 * BALANCE) as (here, _):
+        begun = trio.current_time()
+        with pytest.raises(Refused, match="the escrow balance and the wallet hold") as refused:
+            await say(here, "a")
+        assert refused.value.status == 402 and trio.current_time() < begun + 5
+
+
+async def test_nobody_waits_for_nodes_that_are_busy_for_long(autojump_clock: MockClock) -> None:
+    async with board() as (here, world):
+        for node in world.nodes.values():
+            assert node.bidder.take(JobId(b"of somebody else"), "train", b"")
+            node.bidder.holders[b"of somebody else"].free_at_ms = world.buyer.clock.unix_ms() + 1_800_000
+        await trio.sleep(60)
+        begun = trio.current_time()
+        with pytest.raises(TransientError, match="all nodes that serve sim are busy for about 29 minutes"):
+            await say(here, "a")
+        assert trio.current_time() < begun + 5
+
+
+async def test_a_dialogue_goes_on_with_whoever_has_read_it(autojump_clock: MockClock) -> None:
+    async with board() as (here, _):
+        began = dict[str, CompletedResponse]()
+
+        async def begin(prompt: str) -> None:
+            began[prompt] = await say(here, prompt)
+
+        async with trio.open_nursery() as nursery:
+            for prompt in "abc":
+                nursery.start_soon(begin, prompt)
+        assert len({one.worker for one in began.values()}) == 3
+        for prompt in "cabcba":
+            await trio.sleep(1)  # some answers are scored, by a worker that is busy meanwhile
+            turns = (Turn("user", prompt), Turn("assistant", began[prompt].text))
+            task = InferTask(prompts=("And then?",), turns=turns, num_predict=5)
+            assert (await here.answer(InferenceRequest("sim", task), ResponseStream((), print))).worker == began[
+                prompt
+            ].worker
+
+
+async def test_prompts_at_once_go_to_several_workers(autojump_clock: MockClock) -> None:
+    async with board() as (here, _):
+        said = list[CompletedResponse]()
+
+        async def one(prompt: str) -> None:
+            said.append(await say(here, prompt))
+
+        async with trio.open_nursery() as nursery:
+            for prompt in "abcdefgh":  # there are five nodes
+                nursery.start_soon(one, prompt)
+        assert len(said) == 8 and 2 <= len({one.worker for one in said}) <= 5
+
+
+async def test_who_waits_for_money_keeps_nobody_waiting_for_a_worker(autojump_clock: MockClock) -> None:
+    @asynccontextmanager
+    async def wait(most: int) -> AsyncIterator[None]:
+        await trio.sleep(60)
+        yield
+
+    async with board() as (here, _), trio.open_nursery() as nursery:
+        for _ in range(8):
+            asked = InferenceRequest("sim", InferTask(prompts=("a",), num_predict=5))
+            nursery.start_soon(here.answer, asked, ResponseStream((), print, buying=wait))
+        await trio.sleep(5)
+        with trio.fail_after(5):
+            await say(here, "b")
+
+
+async def test_a_model_server_answers_several_prompts_side_by_side(autojump_clock: MockClock) -> None:
+    served, said, jobs = replace(MODEL, kind="server", name="big"), list[CompletedResponse](), set[int]()
+    async with board(models=[served]) as (here, world):
+
+        async def one() -> None:
+            task = InferTask(prompts=(LONG,), num_predict=40, seed=1)
+            said.append(await here.answer(InferenceRequest("big", task), ResponseStream((), lambda text: count())))
+
+        def count() -> None:
+            jobs.update(len(node.bidder.holders) for node in world.nodes.values())
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(40):
+                nursery.start_soon(one)
+        assert len(said) == 40 and max(jobs) == 4, "as many as a node says that it takes, and no more"
+        assert len({one.job for one in said}) > 5, "more contracts than there are nodes"
+
+
+async def test_a_sale_that_failed_says_nothing_about_the_time_after_another_line() -> None:
+    """Prompts that wait for the only worker would all be refused when its contract is used up."""
+    lines, talk = ConnectionPool(), cast(Conversation, None)
+    with lines.joined(talk):
+        lines.failed(TransientError("all others are busy"))
+        assert lines.failure is not None and lines.most == 1
+    assert lines.failure is None and lines.most == CONNECTIONS_MAX
+
+
+async def test_after_a_while_more_lines_are_bought_again(autojump_clock: MockClock) -> None:
+    """Others may have room by then, and no line ends while there is much to do."""
+    lines, talk = ConnectionPool(), cast(Conversation, None)
+    with lines.joined(talk):
+        lines.failed(TransientError("all others are busy"))
+        await trio.sleep(SOLD_OUT_S)
+        assert lines.most == CONNECTIONS_MAX
+
+
+async def test_an_answer_ends_before_a_stop_word(autojump_clock: MockClock) -> None:
+    async with board() as (here, _):
+        whole = await say(here, LONG, tokens=40)
+        words = whole.text.split(" ")
+        cut = await say(here, LONG, None, f"{words[4]} {words[5]}", tokens=40)
+        assert cut.text == " ".join(words[:4]) + " "
+        assert (cut.ended, cut.word) == ("stop", f"{words[4]} {words[5]}")
+        assert cut.generated_tokens < whole.generated_tokens and cut.cost < whole.cost
+
+
+async def test_what_cannot_be_asked_is_said_at_once(autojump_clock: MockClock) -> None:
+    async with board() as (here, _):
+        with pytest.raises(Refused, match=r"no node serves 'other'.*sim"):
+            await here.answer(InferenceRequest("other", InferTask(prompts=("a",))), ResponseStream((), print))
+        with pytest.raises(LocalError, match="cannot be used with a plain text completion"):
+            await here.answer(
+                InferenceRequest("sim", InferTask(prompts=("a",), plain=True, system="Be kind.")),
+                ResponseStream((), print),
+            )
+        assert (await say(here, "and then?")).text
+    async with board(budget=1_000) as (here, _):
+        with pytest.raises(LocalError, match="max_tokens"):
+            await say(here, "a")

@@ -1,0 +1,131 @@
+"""The private chain's pinned TLS and its several addresses, over real sockets on loopback."""
+
+from contextlib import suppress
+from types import SimpleNamespace
+
+import httpx2
+import pytest
+import trio
+
+from cyxnode.common import proxies
+from cyxnode.common.http_server import open_listeners, serve_asgi
+from cyxnode.ledger.client import routes
+from cyxnode.ledger.client.http import open_http_rpc
+from cyxnode.ledger.client.routes import private_chain_url, redirect, routes_of
+from cyxnode.ledger.private.endpoint import HTTP_LIMITS, PrivateEndpoint
+from cyxnode.ledger.private.tls import load_certificate
+from cyxnode.protocol.errors import ChainUnreachable, LocalError
+from cyxnode.protocol.units import base58
+
+TOKEN, GENESIS = "0123456789abcdef", bytes([7] * 32)
+
+
+@pytest.fixture
+async def start(tmp_path, nursery, monkeypatch):
+    """Starts a server with the certificate of `owner`."""
+    monkeypatch.setattr(routes, "_moved", {})
+
+    async def start(owner, *, plain_http=False):
+        (tmp_path / owner).mkdir(exist_ok=True)
+        (tls, certificate), calls, scope = load_certificate(tmp_path / owner), [], trio.CancelScope()
+        listeners, stopped = await open_listeners("127.0.0.1", 0, field="port"), trio.Event()
+
+        def call(address, method, params):
+            calls.append(method)
+            return base58(GENESIS)
+
+        async def serve():
+            with scope:
+                app = PrivateEndpoint(call, TOKEN, trio.lowlevel.checkpoint, plain_http=plain_http)
+                await serve_asgi(app, listeners, HTTP_LIMITS, tls)
+            stopped.set()
+
+        async def stop():
+            scope.cancel()
+            await stopped.wait()
+
+        nursery.start_soon(serve)
+        at = listeners[0].socket.getsockname()
+        return SimpleNamespace(at=at, certificate=certificate, calls=calls, stop=stop)
+
+    return start
+
+
+def url_of(pinned, *servers):
+    return private_chain_url([server.at for server in servers], TOKEN, pinned.certificate)
+
+
+async def genesis(url):
+    async with open_http_rpc(url) as rpc:
+        return await rpc.genesis_hash()
+
+
+async def test_only_the_pinned_server_is_sent_anything(start):
+    true, forged = await start("founder"), await start("forger")
+    assert await genesis(url_of(true, true)) == GENESIS
+    for url in (url_of(true, forged), url_of(true, forged, await start("another"))):
+        with pytest.raises(ChainUnreachable, match="its TLS certificate is not the one in the invite") as raised:
+            await genesis(url)
+        assert TOKEN not in str(raised.value)
+    assert await genesis(url_of(true, forged, true)) == GENESIS
+    assert forged.calls == []
+
+
+async def test_an_open_client_fails_over_and_follows_a_move(start):
+    first, second, third = [await start("founder") for _ in range(3)]
+    async with open_http_rpc(url := url_of(first, first, second)) as rpc:
+        await rpc.genesis_hash()
+        await first.stop()
+        assert await rpc.genesis_hash() == GENESIS
+        await rpc.send(b"once")
+        assert second.calls.count("sendTransaction") == 1
+        await second.stop()
+        redirect(url, url_of(third, third))
+        assert await rpc.genesis_hash() == GENESIS
+    assert third.calls == ["getGenesisHash"]
+    with pytest.raises(ChainUnreachable, match=r"any of its 2 addresses: .*Connection refused; .*Connection refused"):
+        await genesis(url_of(first, second, first))
+
+
+async def test_the_pin_holds_through_a_proxy(start, nursery, monkeypatch):
+    true, forged, tunnels = await start("founder"), await start("forger"), []
+
+    async def copy(source, sink, scope):
+        with suppress(trio.BrokenResourceError):
+            async for data in source:
+                await sink.send_all(data)
+        scope.cancel()
+
+    async def tunnel(client):
+        tunnels.append(port := int((await client.receive_some()).split()[1].rpartition(b":")[2]))
+        async with await trio.open_tcp_stream("127.0.0.1", port) as server, trio.open_nursery() as both:
+            await client.send_all(b"HTTP/1.1 200 OK\r\n\r\n")
+            both.start_soon(copy, client, server, both.cancel_scope)
+            both.start_soon(copy, server, client, both.cancel_scope)
+
+    listeners = await open_listeners("127.0.0.1", 0, field="port")
+    nursery.start_soon(trio.serve_listeners, tunnel, listeners)
+    proxy = f"http://127.0.0.1:{listeners[0].socket.getsockname()[1]}"
+    monkeypatch.setattr(proxies, "proxy_for", lambda url: ("HTTPS_PROXY", proxy))
+    assert await genesis(url_of(true, true)) == GENESIS
+    with pytest.raises(ChainUnreachable, match="is not this network's server"):
+        await genesis(url_of(true, forged))
+    assert tunnels == [true.at[1], forged.at[1]]
+
+
+@pytest.mark.parametrize(
+    ("plain_http", "source", "status"), [(False, "127.0.0.2", 403), (False, "127.0.0.1", 200), (True, "127.0.0.2", 200)]
+)
+async def test_plain_http_is_for_old_invites_and_the_own_machine(start, plain_http, source, status):
+    url = private_chain_url([(await start("founder", plain_http=plain_http)).at], TOKEN, "")
+    async with httpx2.AsyncClient(transport=httpx2.AsyncHTTPTransport(local_address=source, verify=False)) as client:
+        response = await client.post(url, json={"jsonrpc": "2.0", "id": 1, "method": "getGenesisHash"})
+    assert response.status_code == status
+
+
+def test_a_damaged_pin_is_never_dropped(tmp_path):
+    url = private_chain_url([("10.0.0.1", 1), ("fd00::1", 2)], TOKEN, load_certificate(tmp_path)[1])
+    assert routes_of(url).urls == (f"https://10.0.0.1:1/invite/{TOKEN}", f"https://[fd00::1]:2/invite/{TOKEN}")
+    for damaged in (url[:120], url.replace("https", "http"), url + ",a@b:1", url + "99999", url + ",a:1" * 8):
+        with pytest.raises(LocalError, match="rpc: "):
+            routes_of(damaged)

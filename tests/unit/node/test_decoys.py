@@ -1,0 +1,35 @@
+"""What a node makes of its owner's decoys: states that are real, and steps that no juror who looks can find right."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from cyxnode.executor.training.work import TrainingWork
+from cyxnode.node.decoys import DecoyCompute, is_marked, marked, spoiled
+from cyxnode.protocol.order import continued, decode_order, encode_order
+from cyxnode.protocol.ports.compute import ClaimStatus, Order
+from process_claims import judged_here, task_of
+from training_orders import CPU, posted, result_of
+
+
+@pytest.mark.parametrize("optimizer", ["adamw", "sgd"])
+def test_whoever_looks_rejects_a_decoy(optimizer: str) -> None:
+    order = posted(optimizer=optimizer)
+    for worked, status in (order, ClaimStatus.VALID), (spoiled(order), ClaimStatus.INVALID):
+        work = TrainingWork(worked, CPU)
+        done = result_of(work.work(4))
+        assert judged_here(order, task_of(order, done), done, work).status is status
+
+
+def test_each_instalment_of_a_marked_order_is_spoiled_and_nothing_else(tmp_path: Path) -> None:
+    order, compute = posted(), DecoyCompute(SimpleNamespace(work=lambda order: order), None, tmp_path)
+    asked = decode_order(order.encoded)
+    rest = Order(encode_order(continued(asked, 8, asked.train, 100)), order.blobs)
+    others = [posted(secret=b"s" * 32), Order(b"no order", {})]
+    with marked(tmp_path, order.encoded):
+        assert list(map(compute.work, [order, rest, *others])) == [spoiled(order), spoiled(rest), *others]
+        assert is_marked(tmp_path, order.encoded)
+    assert compute.work(order) == order

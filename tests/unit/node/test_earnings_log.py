@@ -1,0 +1,52 @@
+"""A running node says what it earned, also while it was down, and why it has no work."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from cyxnode.dashboard.record import EarningsRecord
+from cyxnode.node.earnings_log import report_earnings
+from cyxnode.protocol.errors import LocalError
+from cyxnode.protocol.units import format_cyx
+from cyxnode.simulation.world.world import BALANCE, open_world
+from node_world import PLAN, add_nodes, wish
+from observed_nodes import observed
+
+
+@pytest.mark.slow
+async def test_what_arrived_unobserved_is_said_once_and_idleness_ever_more_seldom(
+    autojump_clock, tmp_path, monkeypatch
+):
+    monkeypatch.setattr("cyxnode.node.earnings_log.IDLE_REPORT_S", (8.0, 100.0))
+    monkeypatch.setattr("cyxnode.dashboard.node.SYNC_INTERVAL_S", 1.0)
+    async with open_world(PLAN) as world:
+        nodes = await add_nodes(world, 6)
+        buyer = world.new_peer("buyer", micro_cyx=BALANCE)
+        await world.open_requester(buyer, lambda news: None)
+        await buyer.service.submit(wish())
+        worker = next(node for node in nodes if node.party.counts["jobs_started"])
+        balances = {node: (await node.party.ledger.purse(node.party.me)).balance for node in nodes}
+        juror = next(node for node in nodes if node is not worker and balances[node])
+        for node, how, home in ((worker, "working", "a"), (juror, "judging", "b")):
+            (tmp_path / home).mkdir()
+            paid, said = format_cyx(balances[node]), []
+            for seconds in (1, 30):  # the second time is a restart
+                async with observed(world, [node], tmp_path / home) as (observer,):
+                    with trio.move_on_after(seconds):
+                        await report_earnings(observer, said.append)
+            assert said[0].startswith(f"earned {paid} CYX by {how}; ") and said[0].endswith(f"{paid} in total")
+            assert [line[:24] for line in said[1:]] == ["no work: Outbid on 1 job"] * (2 if node is juror else 0)
+
+
+@pytest.mark.parametrize("error", [OverflowError("a defect"), LocalError("the disk is full", field="data dir")])
+async def test_a_failing_record_is_reported_and_does_not_stop_the_node(autojump_clock, tmp_path, monkeypatch, error):
+    def fail(*_):
+        raise error
+
+    monkeypatch.setattr(EarningsRecord, "queue", fail)
+    async with open_world(PLAN) as world, observed(world, await add_nodes(world, 1), tmp_path) as (observer,):
+        assert (await observer.report()).findings[-1].code == "record"
+        monkeypatch.undo()
+        await observer.synced.wait()
+        assert "record" not in [one.code for one in (await observer.report()).findings]

@@ -1,0 +1,90 @@
+"""A node measures its hardware in a process of its own: a CPU while it is idle, a GPU before it takes work."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+import pytest
+import trio
+
+from cyxnode.executor.device.determinism import USUAL
+from cyxnode.executor.device.memory import GpuMemory
+from cyxnode.executor.worker.budget import HostBudget
+from cyxnode.executor.worker.capacity import SlotCapacity
+from cyxnode.executor.worker.wire import Ready
+from cyxnode.node import qualification as hardware
+from cyxnode.protocol.errors import LocalError
+from cyxnode.protocol.slots import DeviceSlot
+from patience import HANG_S
+
+CPU = DeviceSlot("cpu", ("cpu",), 1_000, 1_000, precisions=("float32", "bf16"))
+
+
+@dataclass
+class Shop:
+    """What is asked of one."""
+
+    busy: bool = False
+    heard: dict = field(default_factory=dict)
+
+    def pace_of(self, slot):
+        return self
+
+    def measured(self, mflop_per_s, precision):
+        self.heard[precision] = mflop_per_s
+
+
+@pytest.mark.long
+async def test_an_idle_machine_is_measured_in_each_precision(monkeypatch):
+    monkeypatch.setattr(hardware, "MEASURED_AFTER_S", 0.0)
+    monkeypatch.setattr(hardware.os, "getloadavg", lambda: (0.0, 0.0, 0.0))
+    shop = Shop()
+    with trio.fail_after(HANG_S):
+        await hardware.measure_cpu(shop, CPU, USUAL)
+    assert shop.heard.keys() == {"float32", "bf16"} and min(shop.heard.values()) > 1
+
+
+@pytest.mark.parametrize(("busy", "load"), [(True, 0.0), (False, 10_000.0)], ids=["by a job", "by other programs"])
+async def test_a_busy_machine_is_left_alone(busy, load, autojump_clock, monkeypatch):
+    monkeypatch.setattr(hardware.os, "getloadavg", lambda: (load, load, load))
+    monkeypatch.setattr(hardware, "measure_slot", lambda *_: pytest.fail("it was measured"))
+    with trio.move_on_after(3_600):
+        await hardware.measure_cpu(Shop(busy=busy), CPU, USUAL)
+
+
+class Gpu:
+    """Stands for the measuring process of a GPU node, whose comparison finds `problems`."""
+
+    def __init__(self, monkeypatch, folder, **problems):
+        self.compared, self.said, self._folder, self._problems = [], [], folder, problems
+        monkeypatch.setattr(hardware, "_run", self._run)
+
+    async def _run(self, task, kind, slot, arithmetic, precisions):
+        self.compared += precisions if task == "compare" else []
+        return {one: self._problems.get(one, "") if task == "compare" else 900_000 for one in precisions}
+
+    async def start_node(self, driver="580"):
+        ready = Ready({"driver": driver}, "cuda:0", "yes", "yes", forks=False, gpu=GpuMemory(10**10, 10**10, ""))
+        capacity = SlotCapacity(ready, HostBudget(10**9))
+        await hardware.qualify_gpu(capacity, USUAL, self._folder, self.said.append)
+        return capacity.slot()
+
+
+async def test_a_gpu_is_compared_with_the_cpu_once_for_each_driver_and_version(monkeypatch, tmp_path):
+    gpu = Gpu(monkeypatch, tmp_path)
+    assert (await gpu.start_node()).mflop_per_s == {"float32": 900_000, "bf16": 900_000}
+    await gpu.start_node()
+    assert gpu.compared == ["float32", "bf16"]
+    await gpu.start_node(driver="590")
+    monkeypatch.setattr(hardware, "__version__", "99")
+    await gpu.start_node()
+    assert gpu.compared == 3 * ["float32", "bf16"]
+
+
+async def test_a_gpu_that_jurors_would_reject_takes_no_such_jobs(monkeypatch, tmp_path):
+    gpu = Gpu(monkeypatch, tmp_path / "bf16", bf16="the gradient differs")
+    for _ in range(2):
+        assert (await gpu.start_node()).precisions == ("float32",)
+        assert "no bf16 jobs" in gpu.said.pop()
+    with pytest.raises(LocalError, match=r"jurors would reject.*--device cpu"):
+        await Gpu(monkeypatch, tmp_path / "float32", float32="the gradient differs").start_node()

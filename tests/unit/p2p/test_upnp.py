@@ -1,0 +1,106 @@
+"""What is asked of a router. A fake stands in for miniupnpc, so nothing is sent; tests/network has a real router."""
+
+from __future__ import annotations
+
+import sys
+import threading
+from types import SimpleNamespace
+
+import pytest
+
+from cyxnode.p2p import upnp
+from cyxnode.p2p.limits import reach as limits
+from cyxnode.p2p.upnp import Forwarding, forward_ports
+from cyxnode.protocol.errors import LocalError
+from patience import HANG_S, until
+
+ME, OUTSIDE = "192.168.1.2", "11.0.0.10"
+
+
+class FakeGateway:
+    lanaddr, outside, takes_leases = ME, OUTSIDE, True
+
+    def __init__(self):
+        self.mappings, self.added, self.answers = {}, 0, threading.Event()
+        self.answers.set()
+
+    def discover(self):
+        self.answers.wait(HANG_S)
+
+    selectigd = statusinfo = discover
+
+    def externalipaddress(self):
+        return self.outside
+
+    def getspecificportmapping(self, outer, protocol):
+        return self.mappings.get(outer)
+
+    def addportmapping(self, outer, protocol, host, port, description, remote, lease_s):
+        if lease_s and not self.takes_leases:
+            raise Exception("OnlyPermanentLeasesSupported")
+        self.mappings[outer], self.added = (host, port, description, True, lease_s), self.added + 1
+
+    def deleteportmapping(self, outer, protocol):
+        del self.mappings[outer]
+
+
+@pytest.fixture(autouse=True)
+def gateway(monkeypatch):
+    fake = FakeGateway()
+    monkeypatch.setitem(sys.modules, "miniupnpc", SimpleNamespace(UPnP=lambda *arguments: fake))
+    for name, value in {"START": HANG_S, "STOP": HANG_S, "CHECK": 0.01}.items():
+        monkeypatch.setattr(limits, f"UPNP_{name}_S", value)
+    return fake
+
+
+def forwarded(*ports, host="0.0.0.0", on_change=print, enabled=True, **options):
+    return forward_ports(host, ports, on_change, enabled=enabled, **options)
+
+
+async def test_leases_are_renewed_follow_the_routers_address_and_end_with_the_context(gateway, monkeypatch):
+    monkeypatch.setattr(limits, "UPNP_LEASE_S", 0.02)
+    changes = []
+    async with forwarded(4001, 8899, on_change=changes.append) as found:
+        assert found == Forwarding(OUTSIDE, {4001: 4001, 8899: 8899})
+        await until(lambda: gateway.added > 4)
+        gateway.outside = "11.0.0.11"
+        await until(lambda: changes)
+    assert changes == [Forwarding("11.0.0.11", found.ports)] and not gateway.mappings
+
+
+async def test_the_mappings_of_others_are_left_alone(gateway):
+    others = {4001: ("192.168.1.3", 4001, "cyxnode", True, 9), 8899: (ME, 8899, "by hand", True, 0)}
+    gateway.mappings, gateway.takes_leases = dict(others), False
+    async with forwarded(4001, 8899) as found:
+        assert found.ports == {4001: 4002, 8899: 8899} and gateway.added == 1
+    async with forwarded(5000, 4001, same_ports=True) as found:
+        assert str(found) == "UPnP opened no port: the router forwards port 4001 to another machine or program"
+        assert gateway.mappings == others
+
+
+@pytest.mark.parametrize("outside", ["100.64.0.7", "192.168.0.2", "0.0.0.0", ""])
+async def test_no_port_is_opened_behind_a_second_nat(gateway, outside):
+    gateway.outside = outside
+    async with forwarded(4001) as found:
+        assert "behind a carrier's NAT" in found.problem and not found.host and not gateway.added
+
+
+async def test_the_start_does_not_wait_for_a_slow_router(gateway, monkeypatch):
+    monkeypatch.setattr(limits, "UPNP_START_S", 0)
+    gateway.answers.clear()
+    changes = []
+    async with forwarded(4001, on_change=changes.append) as found:
+        assert found.problem == upnp.NO_ROUTER
+        gateway.answers.set()
+        await until(lambda: changes)
+    assert changes[0].host == OUTSIDE
+
+
+async def test_nothing_is_asked_on_loopback_or_when_it_is_turned_off(gateway, monkeypatch):
+    for options in {"host": "127.0.0.1"}, {"host": OUTSIDE}, {"enabled": False}, {"enabled": None}:  # see conftest.py
+        async with forwarded(4001, **options) as found:
+            assert not str(found) and not gateway.added
+    monkeypatch.setenv(upnp.SWITCH, "off")
+    with pytest.raises(LocalError, match="CYXNODE_UPNP: 'off' is neither 0 nor 1"):
+        async with forwarded(4001, enabled=None):
+            pass

@@ -1,0 +1,66 @@
+"""Who is drawn as a juror, and which units are checked."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import replace
+from hashlib import sha256
+
+import pytest
+
+from cyxnode.protocol.contract.accounts import OpenClaim, Place, Roll
+from cyxnode.protocol.contract.draw import can_seat, capable_jurors, drawn_units, jury
+from fuzz.sample_receipt import awarded
+
+CLAIM = OpenClaim(number=1, units=2, digest=bytes(32), slot=900, roll_length=100)
+CONTRACT = replace(awarded().contract, claim=CLAIM)
+MEMORY_MB = CONTRACT.terms.memory_mb
+PLACES = [Place(bytes([number]) * 32, 899, 900, MEMORY_MB) for number in range(20)]
+SEEDS = [sha256(b"%d" % number).digest() for number in range(600)]
+
+
+def roll(*places):
+    return Roll(CONTRACT.terms.pool, places)
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"key": CONTRACT.worker},
+        {"key": CONTRACT.requester},
+        {"key": PLACES[0].key},
+        {"since": 900},
+        {"until": 899},
+        {"memory_mb": MEMORY_MB - 1},
+    ],
+)
+def test_only_distinct_capable_keys_that_are_no_party_count_towards_the_least_jury(changes):
+    assert set(jury(SEEDS[0], CONTRACT, roll(*PLACES[:3]))) == {one.key for one in PLACES[:3]}
+    short = roll(*PLACES[:2], replace(PLACES[2], **changes))
+    assert jury(SEEDS[0], CONTRACT, short) == ()
+    assert len(capable_jurors(short, CLAIM.slot, MEMORY_MB, CONTRACT.worker, CONTRACT.requester)) == 2
+
+
+def test_registrations_that_were_appended_after_the_claim_are_not_drawn():
+    earlier = replace(CONTRACT, claim=replace(CLAIM, roll_length=4))
+    assert set(jury(SEEDS[0], earlier, roll(*PLACES))) == {one.key for one in PLACES[:4]}
+
+
+def test_each_registration_is_drawn_equally_often():
+    juries = [jury(seed, CONTRACT, roll(*PLACES)) for seed in SEEDS]
+    assert {len(set(one)) for one in juries} == {7}
+    drawn = Counter(key for one in juries for key in one)
+    assert all(drawn[one.key] == pytest.approx(600 * 7 / 20, abs=47) for one in PLACES)  # four standard deviations
+
+
+@pytest.mark.parametrize("units", [1, 3, 4, 10])
+def test_four_different_units_are_drawn_and_each_equally_often(units):
+    draws, count = [drawn_units(seed, CONTRACT.job, units) for seed in SEEDS], min(4, units)
+    assert {(len(one), len(set(one))) for one in draws} == {(count, count)}
+    drawn = Counter(unit for one in draws for unit in one)
+    assert drawn == pytest.approx(dict.fromkeys(range(1, units + 1), 600 * count / units), abs=48)
+
+
+def test_a_claim_is_seated_once_while_solana_knows_the_hash_of_its_slot():
+    assert [can_seat(CLAIM, slot) for slot in (900, 901, 1_412, 1_413)] == [False, True, True, False]
+    assert not can_seat(replace(CLAIM, jury=(PLACES[0].key,)), 901)

@@ -1,0 +1,50 @@
+"""Who is handed an order: winners, and nobody else."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import cast
+
+import pytest
+
+from contract_model.chain import CONFIG
+from cyxnode.protocol.envelope.envelope import open_as
+from cyxnode.protocol.errors import Refusal
+from cyxnode.protocol.messages.deal import OrderAnswer, OrderRequest
+from cyxnode.protocol.units import NodeId
+from cyxnode.scheduler.buyer.auction.auction import Sold
+from cyxnode.scheduler.buyer.auction.sale import Sale
+from cyxnode.scheduler.wire.party import Party
+from cyxnode.scheduler.wire.protocols import ORDER as PROTOCOL
+from sale_world import ORDER, announce, sale, world
+
+
+async def test_a_winner_gets_the_order_while_it_is_for_sale(autojump_clock: object) -> None:
+    async with world() as made:
+        seller = await made.seller()
+        buying, thief = await made.buyer(), await made.party()
+        one, _ = sale(buying, announce())
+        sold = await one.run()
+        assert isinstance(sold, Sold) and one.admitted == {seller.me}
+        job = sold.contract.job
+
+        async def ask(party: Party, award: bytes) -> bytes:
+            asked = party.wire.seal(OrderRequest(job=job, award=award))
+            answer = await party.wire.transport.request(buying.party.me, PROTOCOL, asked, timeout_s=2)
+            return open_as(answer, CONFIG.genesis, OrderAnswer).message.order
+
+        with pytest.raises(Refusal, match="no longer"):
+            await ask(seller.party, sold.award)
+        admitted = list[NodeId]()
+        buying.sales[job] = cast(Sale, SimpleNamespace(order=ORDER, admit=admitted.append))
+        for party, award, why in (
+            (thief, sold.award, "is for another worker or"),
+            (thief, b"", "invalid award"),
+            (thief, b"junk", "invalid award"),
+            (thief, thief.wire.seal(OrderRequest(job=job)), "invalid award"),
+        ):
+            with pytest.raises(Refusal, match=why):
+                await ask(party, award)
+        assert not admitted
+        assert await ask(seller.party, sold.award) == ORDER
+        assert admitted == [seller.me]

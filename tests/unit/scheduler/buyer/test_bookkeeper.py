@@ -1,0 +1,108 @@
+"""Contracts that no program of their buyer follows: notice, close and the rent, by the chain alone."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+import trio
+
+from chronicles import BOUND, PLACED, TERMS, tell, write
+from contract_model.chain import CONFIG, CYX, SLOT_S, ModelChain, ModelLedger
+from cyxnode.ledger.journal import MemoryJournal
+from cyxnode.protocol.contract.instructions import Claim, Close, Start
+from cyxnode.protocol.contract.statements import award_message, job_id
+from cyxnode.protocol.envelope.identity import KeyPair
+from cyxnode.protocol.limits.deal import RESULTS_KEPT_S
+from cyxnode.scheduler.buyer.bookkeeper import Bookkeeper, abandoned_from
+from cyxnode.scheduler.buyer.log.job_log import read_job_log
+from cyxnode.scheduler.contract.events import Named, Reached
+from cyxnode.simulation.world.clock import VirtualClock
+
+BUYER, WORKER = KeyPair(b"b" * 32), KeyPair(b"w" * 32).node_id
+JOB, HOUR = job_id(BUYER.node_id, TERMS.number), 3_600
+
+
+class Abandoned:
+    """A started contract. The buyer's journal knows its job if it is `logged`."""
+
+    def __init__(self, *, logged=True, **terms):
+        self.chain, self.journal = ModelChain(), MemoryJournal()
+        self.chain.fund(BUYER.node_id)
+        self.chain.fund(WORKER, stake=100 * CYX)
+        program, self.before = self.chain.program, self.purse
+        terms = replace(TERMS, min_jury=0, fee=0, **terms)
+        signature = BUYER.sign(award_message(CONFIG.genesis, program.program, BUYER.node_id, WORKER, terms))
+        program.execute(WORKER, [Start(BUYER.node_id, terms, signature)])
+        if logged:
+            named = Named(genesis=CONFIG.genesis, program=program.program, job=JOB)
+            write(self.journal, (PLACED, named, Reached("announced"), BOUND))
+        self.worker = ModelLedger(self.chain, WORKER)
+        self.books = Bookkeeper(ModelLedger(self.chain, BUYER.node_id), self.journal, VirtualClock())
+
+    @property
+    def purse(self):
+        return self.chain.program.purse(BUYER.node_id)
+
+    @property
+    def contract(self):
+        return self.chain.program.contracts.get(JOB)
+
+    @property
+    def sent(self):
+        return [type(one).__name__ for signer, one in self.chain.sent if signer == BUYER.node_id]
+
+    async def settle_at(self, slot):
+        await trio.sleep((slot - self.chain.now()) * SLOT_S)
+        return await self.books.settle_abandoned()
+
+
+async def test_a_worker_that_is_gone_for_a_day_gets_notice_and_the_rest_comes_back(autojump_clock):
+    here = Abandoned()
+    await here.worker.submit(Claim(JOB, 1, 16, b"d" * 32))
+    due = abandoned_from(here.contract, CONFIG.waits)
+    assert 24 * HOUR < (due - here.chain.now()) * SLOT_S < 25 * HOUR
+    assert await here.settle_at(due - 2) == [here.contract] and here.sent == []
+    await here.settle_at(due + 1)
+    closable = here.contract.notice_slot + CONFIG.waits.notice
+    assert await here.settle_at(closable - 2) and here.sent == ["Notice"]
+    assert await here.settle_at(closable + 1) == [] and here.sent == ["Notice", "Close"]
+    told = read_job_log(here.journal, 1)
+    assert told.account.money.cost_micro_cyx == here.before.balance - here.purse.balance == TERMS.price // 4
+    assert here.contract.closed, "its account still tells the job where its result is"
+    tell(told, 0, Reached("cancelled"))
+    await here.books.settle_abandoned()
+    assert here.contract is None
+
+
+async def test_a_running_program_settles_an_abandoned_conversation_within_an_hour(autojump_clock):
+    here = Abandoned(instalment=0)
+    with trio.move_on_after(HOUR):
+        await here.books.run()
+    assert here.sent == ["Notice", "Close", "Release"]
+    assert (here.purse.balance, here.purse.lamports) == (here.before.balance, here.before.lamports)
+
+
+async def test_a_contract_without_a_result_is_released_at_once(autojump_clock):
+    here = Abandoned()
+    await here.worker.submit(Close(JOB))
+    await here.books.settle_abandoned()
+    assert (here.contract, here.purse.lamports) == (None, here.before.lamports)
+
+
+@pytest.mark.parametrize("logged", [True, False], ids=["not fetched", "of another home"])
+async def test_the_account_of_a_job_stays_while_its_result_is_kept(autojump_clock, logged):
+    here = Abandoned(logged=logged)
+    await here.worker.submit(Claim(JOB, 1, 64, b"d" * 32), Close(JOB))
+    gone = here.chain.now() + round(RESULTS_KEPT_S / SLOT_S)
+    assert await here.settle_at(gone - 9) == [] and here.contract.closed
+    await here.settle_at(gone + 9)
+    assert here.contract is None
+
+
+async def test_a_worker_settles_nothing_of_its_buyer(autojump_clock):
+    here = Abandoned()
+    here.chain.program.purses[WORKER].newest = 1  # it has bought something once
+    await trio.sleep(48 * HOUR)
+    assert await Bookkeeper(here.worker, MemoryJournal(), VirtualClock()).settle_abandoned() == []
+    assert here.chain.sent == []

@@ -1,0 +1,59 @@
+"""A job that no node can hold is refused within seconds, with the numbers, before any money moves."""
+
+from dataclasses import replace
+
+import pytest
+import trio
+from msgspec.structs import replace as altered
+
+from cyxnode.protocol.contract.instructions import CheckIn, Stake
+from cyxnode.protocol.errors import LocalError
+from cyxnode.scheduler.buyer.quote import Quote
+from cyxnode.simulation.workloads import CPU_WORKLOADS, GPU_WORKLOADS, workload_request
+from cyxnode.simulation.world.world import BALANCE, STAKE, open_world
+from node_world import MACHINE, PLAN, POOL, add_nodes, wish
+
+RESNET18 = CPU_WORKLOADS["resnet18"]
+TOO_LARGE = {
+    "memory_mb: the job needs 90,000 MB of memory, and the largest live node offers 16,000 MB": wish().with_size(
+        memory_mb=90_000
+    ),
+    "data: the job needs 5,425 MB of disk for data and checkpoints, and the largest live node offers 999 MB": (
+        workload_request(RESNET18, 100)
+    ),
+    "precision: no live node supports bf16": workload_request(CPU_WORKLOADS["smollm2-lora"], 1),
+    r"batch_size: one step takes a CPU core about 190 s, .* 250,000 MFLOP/s .* has 5,000 MFLOP/s": workload_request(
+        altered(GPU_WORKLOADS["lora-1b"], precision="float32"), 10
+    ),
+    r"model: the worker must upload 3,180 MB .* carries 2,700 MB": workload_request(
+        altered(RESNET18, state_mb=60, data_mb=0), 1
+    ),
+}
+
+
+async def test_what_no_node_can_hold_is_refused_with_the_numbers(autojump_clock):
+    async with open_world(PLAN) as world:
+        await add_nodes(world, 4, replace(MACHINE, uplink_bytes_per_s=500_000))
+        buyer = world.new_peer("buyer")  # without a purse: nothing may be deposited
+        await world.open_requester(buyer, lambda news: None)
+        await trio.sleep(3)
+        for message, job in TOO_LARGE.items():
+            for budget in 0, 100 * 10**6:
+                began = trio.current_time()
+                with pytest.raises(LocalError, match=message):
+                    await buyer.service.submit(job.with_terms(budget=budget))
+                assert trio.current_time() - began < 5
+        assert await world.ledger(buyer.key).purse(buyer.node_id) is None
+
+
+async def test_with_a_budget_it_is_announced_if_the_chain_shows_larger_nodes_that_we_have_not_heard(autojump_clock):
+    async with open_world(PLAN) as world:
+        await add_nodes(world, 4)
+        for number in range(3):
+            unseen = world.new_peer(f"far{number}", micro_cyx=STAKE)
+            await world.ledger(unseen.key).submit(Stake(STAKE), CheckIn(POOL, 100_000))
+        buyer = world.new_peer("buyer", micro_cyx=BALANCE)
+        await world.open_requester(buyer, lambda news: None)
+        await trio.sleep(3)
+        job = wish().with_size(memory_mb=90_000).with_terms(budget=10**6)
+        assert await buyer.service.priced(job) == Quote(job, 10**6, job_budget=10**6)

@@ -1,0 +1,302 @@
+"""Buyers and workers that sleep, restart or leave: a job is bought once, and runs to its end."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+import trio
+from msgspec.structs import replace as altered
+
+from cyxnode.executor.inprocess.simulated import states
+from cyxnode.protocol.evidence.receipt import verify_receipt
+from cyxnode.protocol.limits.deal import RESULTS_KEPT_S
+from cyxnode.protocol.order import encode_order
+from cyxnode.protocol.units import base58
+from cyxnode.scheduler.buyer.auction.sellers import Sellers
+from cyxnode.scheduler.buyer.bookkeeper import Bookkeeper
+from cyxnode.scheduler.buyer.job_run import JobPaused
+from cyxnode.scheduler.buyer.log.phases import JobPhase
+from cyxnode.scheduler.buyer.purchase.awake import AwakeClock
+from cyxnode.scheduler.buyer.purchase.checkpoints import ResultUnavailable
+from cyxnode.scheduler.contract.records import PREFIX
+from cyxnode.simulation.workloads import CPU_WORKLOADS, workload_request
+from cyxnode.simulation.world.clock import VirtualClock
+from laptop_world import MACHINE, PRICE_PER_STEP, open_laptop
+from node_world import wish
+
+pytestmark = [pytest.mark.slow]
+SHORT, LONG = 600, 1_800  # steps: 30 s, and three instalments
+
+
+def long(*values):
+    return pytest.param(*values, marks=pytest.mark.long)
+
+
+async def assert_bought_once(laptop, steps):
+    """The weights of the whole training, a receipt over all of it, and no unit paid twice."""
+    ended = await laptop.result()
+    assert (ended.phase, ended.reason) == (JobPhase.SETTLED, "")
+    assert ended.result == weights(steps, steps) == laptop.saved[-1]
+    assert verify_receipt(ended.receipt) and len(ended.receipt["verified_by"]) >= 2
+    assert ended.receipt["total"]["units"] == {"paid": steps, "all": steps}
+    assert all(stage["chained"] and stage["verified_by"] for stage in ended.receipt["stages"])
+    assert await laptop.accounts() == (), "all rents have come back"
+    assert ended.money.cost_micro_cyx == await laptop.spent()
+    assert ended.money.prices_micro_cyx == pytest.approx(steps * PRICE_PER_STEP, rel=0.03)
+    return ended
+
+
+def weights(steps, done):
+    return 8 * states(encode_order(wish(steps).order), done)[-1]
+
+
+async def detach(laptop, wished):
+    laptop.submit(wished, detach=True)
+    assert (await laptop.result()).phase is JobPhase.RUNNING
+    (contract,) = await laptop.contracts()
+    assert not contract.paid_units
+
+
+async def test_a_detached_job_is_one_contract_that_runs_to_its_end_and_frees_its_worker(autojump_clock):
+    async with open_laptop() as laptop:
+        await detach(laptop, wish(LONG))
+        await trio.sleep(LONG / 20 + 30)
+        (contract,), worker = await laptop.accounts(), laptop.worker()
+        assert (contract.closed, contract.paid_units, contract.claims) == (True, LONG, 3)
+        assert not worker.compute.sessions and not worker.node.bidder.busy and not worker.compute.checkpoints
+        laptop.resume()
+        ended = await assert_bought_once(laptop, LONG)
+        assert sum(ended.receipt["paid"].values()) - ended.receipt["paid"]["returned"] == await laptop.spent()
+
+
+async def test_jurors_serve_the_result_of_a_worker_that_is_gone(autojump_clock):
+    async with open_laptop() as laptop:
+        await detach(laptop, wish(LONG))
+        await laptop.settled()
+        await trio.sleep(5)
+        laptop.world.kill(laptop.worker())
+        laptop.resume()
+        await assert_bought_once(laptop, LONG)
+
+
+async def test_a_detached_bf16_job_is_fetched_after_its_payment(autojump_clock):
+    async with open_laptop(machine=replace(MACHINE, bf16_mflop_per_s=5_000, disk_mb=20_000)) as laptop:
+        small = altered(CPU_WORKLOADS["smollm2-lora"], hub_mb=0)
+        await trio.sleep(5)
+        await detach(laptop, workload_request(small, 5))
+        await laptop.settled()
+        laptop.resume()
+        ended = await laptop.result()
+        assert ended.result and verify_receipt(ended.receipt) and ended.receipt["precision"] == "bf16"
+
+
+@pytest.mark.parametrize(
+    ("moment", "away_s"),
+    [
+        ("started", 5), ("checkpoint", 5), long("claimed", 100), long("awarded", 1), long("awarded", 250),
+        long("named", 5), long("carried", 5),
+    ],
+)  # fmt: skip
+@pytest.mark.long
+async def test_a_killed_buyer_goes_on_where_it_was(autojump_clock, moment, away_s):
+    async with open_laptop() as laptop:
+        laptop.submit(wish(LONG))
+        await laptop.reaches(moment)
+        await laptop.kill()
+        await trio.sleep(away_s)
+        laptop.resume()
+        await assert_bought_once(laptop, LONG)
+
+
+@pytest.mark.parametrize(
+    ("moment", "asleep_s"), [("started", 200), long("announced", 100), long("awarded", 300), long("claimed", 150)]
+)
+@pytest.mark.long
+async def test_a_buyer_that_sleeps_blames_nobody(autojump_clock, moment, asleep_s):
+    async with open_laptop() as laptop:
+        laptop.submit(wish(LONG))
+        await laptop.reaches(moment)
+        await laptop.sleep(asleep_s)
+        await assert_bought_once(laptop, LONG)
+        assert not laptop.heard("notice")
+
+
+@pytest.mark.long
+async def test_a_buyer_whose_line_is_dead_blames_nobody(autojump_clock):
+    async with open_laptop() as laptop:
+        laptop.submit(wish(4_800))
+        await laptop.reaches("started")
+        laptop.world.network.stall(laptop.peer.node_id, 220)
+        await assert_bought_once(laptop, 4_800)
+        assert not laptop.heard("notice")
+
+
+async def test_a_closed_lid_shows_on_the_wall_clock(autojump_clock):
+    class Lid:
+        closed_ms = 0
+
+        def unix_ms(self):
+            return VirtualClock().unix_ms() + self.closed_ms
+
+    awake = AwakeClock(lid := Lid())
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(awake.run)
+        await trio.sleep(100)
+        assert awake.awake_s == 100
+        lid.closed_ms = 60_000
+        assert awake.awake_s == 0
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_restarted_worker_goes_on_from_its_checkpoint_and_is_heard(autojump_clock):
+    async with open_laptop() as laptop:
+        laptop.submit(wish(SHORT))
+        await laptop.reaches("started")
+        await trio.sleep(20)
+        laptop.world.kill(worker := laptop.worker())
+        await trio.sleep(40)
+        await laptop.world.start(worker)
+        await assert_bought_once(laptop, SHORT)
+        assert len(laptop.told.jobs) == 1 and worker.compute.worked_s < 35
+
+
+@pytest.mark.parametrize("moment", ["", long("notice"), long("left"), long("going on")])
+@pytest.mark.long
+async def test_the_rest_of_a_dead_worker_is_sold_after_the_close_from_its_last_paid_state(autojump_clock, moment):
+    """The buyer is killed too, at a `moment`."""
+    async with open_laptop(5) as laptop:
+        laptop.submit(wish(LONG).with_terms(replace_after_s=30))
+        await laptop.reaches("checkpoint")
+        laptop.world.kill(laptop.worker())
+        if moment:
+            await laptop.reaches(moment)
+            await laptop.kill()
+            laptop.resume()
+        await laptop.reaches("named", 2)
+        assert await laptop.contracts() == ()
+        ended = await assert_bought_once(laptop, LONG)
+        assert [stage["units"]["paid"] for stage in ended.receipt["stages"]] == [600, 1_200]
+
+
+async def test_a_worker_that_comes_back_after_the_notice_is_paid_and_nobody_else_for_the_same(autojump_clock):
+    async with open_laptop(5) as laptop:
+        laptop.submit(wish(LONG).with_terms(replace_after_s=30))
+        await laptop.reaches("started")
+        await trio.sleep(25)
+        first = await laptop.suspend_worker(70)
+        assert laptop.heard("notice") and len(laptop.heard("named")) == 1
+        ended = await assert_bought_once(laptop, LONG)
+        assert base58(first.node_id) == ended.receipt["stages"][0]["worker"] and len(ended.receipt["stages"]) == 2
+
+
+@pytest.mark.long
+async def test_a_detached_job_whose_worker_died_is_refunded_and_bought_within_its_budget(autojump_clock):
+    async with open_laptop(5) as laptop:
+        await detach(laptop, wish(SHORT).with_terms(budget=3_200_000, replace_after_s=30))
+        laptop.world.kill(laptop.worker())
+        laptop.resume()
+        await assert_bought_once(laptop, SHORT)
+        assert laptop.heard("left") == ["the worker timed out: no message for 30 s"]
+
+
+async def test_a_job_that_nobody_fetched_in_time_has_its_rent_back_and_is_not_bought_again(autojump_clock):
+    async with open_laptop() as laptop:
+        await detach(laptop, wish(SHORT))
+        await laptop.settled()
+        books = Bookkeeper(laptop.world.ledger(laptop.peer.key), laptop.peer.journal, laptop.peer.clock)
+        laptop.world.cluster.slot += 1_000 * RESULTS_KEPT_S // laptop.world.cluster.slot_ms
+        await trio.sleep(5)
+        await books.settle_abandoned()
+        assert await laptop.accounts() == ()
+        laptop.resume()
+        ended = await laptop.result()
+        assert ended.phase is JobPhase.FAILED and "nodes keep a result for 7 days" in ended.reason
+        assert ended.money.cost_micro_cyx == await laptop.spent() > 0 and len(laptop.heard("named")) == 1
+
+
+async def test_what_a_worker_has_handed_over_is_not_bought_again(autojump_clock):
+    async with open_laptop() as laptop:
+        await detach(laptop, wish(LONG))
+        await trio.sleep(40)
+        laptop.worker().node.worker.hand_over("its owner plays")
+        await laptop.settled()
+        laptop.resume()
+        await assert_bought_once(laptop, LONG)
+
+
+async def test_a_rest_that_nobody_takes_leaves_the_job_open_until_it_is_cancelled(autojump_clock, monkeypatch):
+    monkeypatch.setattr("cyxnode.protocol.limits.job.REST_OFFERED_S", 60.0)
+    async with open_laptop() as laptop:
+        laptop.submit(wish(LONG))
+        await laptop.reaches("claimed")
+        for peer in laptop.world.peers:
+            await peer.node.rest("its owner plays")
+        paused = await laptop.result()
+        assert isinstance(paused, JobPaused) and "of 1800 units are done and paid" in str(paused)
+        assert not laptop.told.ended
+        laptop.resume(cancel=True)
+        ended = await laptop.result()
+        done = ended.receipt["units"]["paid"]
+        assert ended.phase is JobPhase.CANCELLED and ended.reason.startswith(f"{done} of 1800 units are done")
+        assert ended.result == weights(LONG, done) and verify_receipt(ended.receipt)
+
+
+@pytest.mark.parametrize("detached", [False, True])
+async def test_a_cancelled_job_delivers_and_costs_what_was_done(autojump_clock, detached):
+    async with open_laptop() as laptop:
+        laptop.submit(wish(LONG), detach=detached)
+        await laptop.reaches("started")
+        await trio.sleep(40)
+        if detached:
+            laptop.resume(cancel=True)
+        else:
+            await laptop.run.cancel()
+        ended = await laptop.result()
+        done = ended.receipt["units"]["paid"]
+        assert ended.phase is JobPhase.CANCELLED and 800 <= done < 1_000 and verify_receipt(ended.receipt)
+        assert ended.result == weights(LONG, done) and await laptop.accounts() == ()
+        assert (
+            ended.money.cost_micro_cyx == await laptop.spent() and ended.money.prices_micro_cyx == done * PRICE_PER_STEP
+        )
+
+
+@pytest.mark.parametrize("holder_is_offline", [False, long(True)])
+async def test_a_result_that_nobody_delivers_is_reported_and_not_bought_again(autojump_clock, holder_is_offline):
+    async with open_laptop() as laptop:
+        await detach(laptop, wish(200))
+        await laptop.settled()
+        await trio.sleep(5)
+        for peer in laptop.world.peers:
+            peer.journal.put(PREFIX + laptop.told.job, b"")
+        if holder_is_offline:
+            laptop.world.kill(laptop.worker())
+            laptop.resume()
+            assert isinstance(await laptop.result(), ResultUnavailable) and not laptop.told.ended
+            laptop.peer.clock = VirtualClock(1_000 * (RESULTS_KEPT_S + 3_600))
+        laptop.resume()
+        ended = await laptop.result()
+        assert ended.phase is JobPhase.FAILED and ("7 days" if holder_is_offline else "no longer hold") in ended.reason
+        assert len(laptop.told.jobs) == 1 and ended.money.cost_micro_cyx == await laptop.spent()
+
+
+async def test_a_silent_worker_that_nobody_could_replace_is_waited_for(autojump_clock):
+    async with open_laptop() as laptop:
+        only = Sellers(only=frozenset({laptop.world.peers[0].node_id}))
+        laptop.submit(wish(SHORT).with_terms(replace_after_s=30, sellers=only))
+        await laptop.reaches("started")
+        await laptop.suspend_worker(120)
+        await assert_bought_once(laptop, SHORT)
+        assert "no other worker could take the job" in laptop.heard("waiting for worker")[0]
+
+
+async def test_a_job_that_is_cancelled_after_its_worker_died_keeps_its_last_checkpoint(autojump_clock):
+    async with open_laptop() as laptop:
+        laptop.submit(wish(LONG))
+        await laptop.reaches("checkpoint")
+        laptop.world.kill(laptop.worker())
+        await laptop.run.cancel()
+        ended = await laptop.result()
+        assert (ended.phase, ended.result) == (JobPhase.CANCELLED, weights(LONG, 600)) and verify_receipt(ended.receipt)
+        assert await laptop.accounts() == () and ended.money.cost_micro_cyx == await laptop.spent()
+        assert ended.money.prices_micro_cyx == 600 * PRICE_PER_STEP

@@ -1,0 +1,134 @@
+"""What a job is said to cost against the buyer's purse: real nodes, the real program, virtual time."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+import trio
+
+from cyxnode.client.requester.summary import summarise
+from cyxnode.executor.inprocess.simulated import Lies, broken_data, simulated_order
+from cyxnode.protocol.errors import LocalError
+from cyxnode.protocol.evidence.receipt import verify_receipt
+from cyxnode.scheduler.buyer.bookkeeper import Bookkeeper
+from cyxnode.scheduler.buyer.log.phases import JobPhase
+from cyxnode.scheduler.buyer.quote import Quote
+from cyxnode.simulation.world.world import LAMPORTS, STAKE
+from laptop_world import MACHINE, PRICE_PER_STEP, open_laptop
+from node_world import add_nodes, wish
+
+pytestmark = pytest.mark.slow
+STEPS = 400
+JOB, PRICE = wish(STEPS), STEPS * PRICE_PER_STEP
+
+
+async def lamports_spent(laptop):
+    ledger, me = laptop.world.ledger(laptop.peer.key), laptop.peer.node_id
+    return 2 * LAMPORTS - (await ledger.purse(me)).lamports - (await ledger.wallet(me)).lamports
+
+
+async def gains(laptop):
+    purses = [await laptop.world.ledger(peer.key).purse(peer.node_id) for peer in laptop.world.peers]
+    return {purse.owner: purse.balance + purse.stake - STAKE for purse in purses}
+
+
+async def assert_accounted(laptop, ended):
+    assert ended.money.cost_micro_cyx == await laptop.spent() and ended.money.locked_micro_cyx == 0
+    assert ended.money.lamports == await lamports_spent(laptop) and await laptop.accounts() == ()
+    assert summarise(laptop.told, running=False).money == ended.money
+
+
+@pytest.mark.parametrize("limit", ["budget", "max_cost"])
+async def test_a_dead_worker_costs_nothing_so_a_limit_for_one_contract_buys_the_next(autojump_clock, limit):
+    most = PRICE if limit == "budget" else JOB.cost_of(PRICE)
+    async with open_laptop(5) as laptop:
+        laptop.submit(JOB.with_terms(replace_after_s=20, **{limit: most}))
+        await laptop.reaches("started")
+        laptop.world.kill(laptop.worker())
+        ended = await laptop.result()
+        assert ended.phase is JobPhase.SETTLED
+        assert [one.status for one in ended.money.contracts] == ["refunded", "paid"]
+        assert (ended.money.prices_micro_cyx if limit == "budget" else ended.money.cost_micro_cyx) == most
+        await assert_accounted(laptop, ended)
+
+
+@pytest.mark.parametrize(("limit", "most"), [("budget", PRICE + 100_000), ("max_cost", PRICE + 500_000)])
+async def test_a_limit_holds_over_all_contracts_when_the_rest_is_dearer(autojump_clock, monkeypatch, limit, most):
+    monkeypatch.setattr("cyxnode.protocol.limits.job.REST_OFFERED_S", 30.0)
+    async with open_laptop(4, replace(MACHINE, rate=2 * MACHINE.rate)) as laptop:
+        (cheap,) = await add_nodes(laptop.world, 1, MACHINE)
+        laptop.submit(JOB.with_terms(**{limit: most}))
+        await laptop.reaches("started")
+        await trio.sleep(10)
+        await cheap.rest("its owner plays")
+        paused = await laptop.result()
+        assert "are done and paid" in str(paused) and "too expensive" in str(paused)
+        assert laptop.heard("left") == ["its owner plays"]
+        assert 0 < await laptop.spent() < most and len(laptop.heard("started")) == 1
+
+
+async def test_a_max_cost_that_cannot_be_met_is_refused_before_any_transaction(autojump_clock):
+    job = wish(3 * STEPS)
+    needed = job.cost_of(3 * PRICE, instalments=2)
+    async with open_laptop() as laptop:
+        laptop.submit(job.with_terms(max_cost=needed - 1))
+        refused = await laptop.result()
+        assert isinstance(refused, LocalError) and f"allow at least {needed / 10**6:.6f} CYX" in str(refused)
+        assert refused.field == "max_cost" and not laptop.stages and await lamports_spent(laptop) == 0
+        laptop.submit(job.with_terms(max_cost=needed), detach=True)
+        assert (await laptop.result()).money.locked_micro_cyx == needed
+
+
+async def test_a_job_that_ended_while_its_buyer_was_away_is_accounted_without_history(autojump_clock):
+    async with open_laptop(endpoint="no-history") as laptop:
+        laptop.submit(JOB, detach=True)
+        await laptop.result()
+        await laptop.settled()
+        await trio.sleep(5)
+        peer = laptop.peer
+        await Bookkeeper(laptop.world.ports(peer).ledger, peer.journal, peer.clock).update_pending()
+        money = laptop.told.account.money
+        assert (money.cost_micro_cyx, money.locked_micro_cyx) == (await laptop.spent(), 0) and await laptop.spent()
+
+
+async def test_an_order_that_fails_early_pays_its_jurors_and_costs_its_worker_nothing(autojump_clock):
+    order, blobs = simulated_order(STEPS, data=broken_data(5))
+    async with open_laptop() as laptop:
+        laptop.submit(replace(JOB, order=order, blobs=blobs))
+        ended = await laptop.result()
+        assert ended.reason == "a label does not exist" and ended.result and verify_receipt(ended.receipt)
+        gained, fee = await gains(laptop), laptop.run.purchases.records.of(laptop.told.job).contract.terms.fee
+        assert gained.pop(laptop.worker().node_id) >= 4 * PRICE_PER_STEP * 9 // 10
+        assert sorted(gained.values())[-2:] == [fee, fee]
+        assert len(laptop.told.jobs) == 1 and await laptop.spent() < 5 * fee
+        await assert_accounted(laptop, ended)
+
+
+async def test_an_unverified_job_pays_no_fees(autojump_clock):
+    async with open_laptop() as laptop:
+        laptop.submit(JOB.with_terms(min_jury=0))
+        ended = await laptop.result()
+        assert ended.receipt["verification"] == "not verified" and ended.money.cost_micro_cyx == PRICE
+        await assert_accounted(laptop, ended)
+
+
+async def test_nodes_at_any_rates_agree_on_the_fee(autojump_clock):
+    """The buyer has heard only of dear nodes when the cheap one bids, and the jurors are dearer still."""
+    async with open_laptop(4, replace(MACHINE, rate=50 * MACHINE.rate)) as laptop:
+        (cheap,) = await add_nodes(laptop.world, 1, replace(MACHINE, rate=1))
+        laptop.submit(Quote(JOB, 100 * PRICE, going_price=50 * PRICE))
+        ended = await laptop.result()
+        assert ended.phase is JobPhase.SETTLED and laptop.worker().node is cheap and not laptop.heard("trouble")
+        assert min((await gains(laptop)).values()) >= 0
+
+
+async def test_a_worker_that_quits_after_part_of_the_work_is_paid_for_that_part(autojump_clock):
+    async with open_laptop() as laptop:
+        await add_nodes(laptop.world, 1, replace(MACHINE, rate=MACHINE.rate // 2))
+        laptop.world.peers[-1].compute.lies = Lies(quits=300)
+        laptop.submit(JOB)
+        ended = await laptop.result()
+        assert [stage["units"]["paid"] for stage in ended.receipt["stages"]] == [300, 100]
+        assert ended.money.prices_micro_cyx == (150 + 100) * PRICE_PER_STEP
+        await assert_accounted(laptop, ended)

@@ -1,0 +1,43 @@
+"""A node's listing of its contracts at start-up may be answered late, when it has already started a new one."""
+
+import trio
+
+from cyxnode.ledger.client.ledger import LedgerClient
+from cyxnode.protocol.contract.instructions import Start
+from cyxnode.scheduler.buyer.log.phases import JobPhase
+from cyxnode.scheduler.worker.worker import Worker
+from cyxnode.simulation.world.world import BALANCE, open_world
+from node_world import PLAN, add_nodes, wish
+
+
+async def test_a_contract_that_is_being_started_is_not_also_resumed(autojump_clock, monkeypatch):
+    landed, worked = trio.Event(), []
+    submit, contracts, work = LedgerClient.submit, LedgerClient.contracts, Worker._run
+
+    async def slowly_confirmed(self, *wished):
+        signature = await submit(self, *wished)
+        if any(isinstance(one, Start) for one in wished):
+            landed.set()
+            await trio.sleep(6)  # past the moment at which a new node lists its contracts
+        return signature
+
+    async def listed_late(self, party):
+        if party != buyer.node_id:
+            await landed.wait()
+        return await contracts(self, party)
+
+    async def counted(self, contract, *arguments):
+        worked.append(contract.job)
+        await work(self, contract, *arguments)
+
+    monkeypatch.setattr(LedgerClient, "submit", slowly_confirmed)
+    monkeypatch.setattr(LedgerClient, "contracts", listed_late)
+    monkeypatch.setattr(Worker, "_run", counted)
+    async with open_world(PLAN) as world:
+        buyer = world.new_peer("buyer", micro_cyx=BALANCE)
+        await add_nodes(world, 5)
+        await world.open_requester(buyer, lambda news: None)
+        await trio.sleep(5)
+        result = await buyer.service.submit(wish())
+    assert len(worked) == 1
+    assert result.phase is JobPhase.SETTLED

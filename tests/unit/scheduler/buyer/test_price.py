@@ -1,0 +1,71 @@
+"""What a buyer offers that names no price."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+import trio
+from msgspec.structs import replace
+
+from cyxnode.protocol.contract.statements import FLOAT32
+from cyxnode.protocol.messages.presence import Capability
+from cyxnode.protocol.units import MicroCyx, NodeId
+from cyxnode.scheduler.buyer.jury import JuryFinder
+from cyxnode.scheduler.buyer.service import BuyerService
+from cyxnode.simulation.workloads import GPU_WORKLOADS, workload_request
+from node_world import wish
+
+CPU = Capability(
+    sequence=1, sent_at_ms=1, execution_class=FLOAT32, device="cpu", memory_mb=64_000, sandbox="", rate_micro_per_s=1,
+    mflop_per_s=5_000, region="", version="", addresses=(), disk_mb=1_000, uplink_kb_per_s=2_500,
+)  # fmt: skip
+
+
+class Nodes:
+    """Live ones that differ by what they say a second costs, in micro-CYX."""
+
+    def __init__(self, *rates: int) -> None:
+        self.exchange, self.rates = self, rates
+
+    def is_fresh(self, execution_class: bytes) -> bool:
+        return True
+
+    def alive(self, execution_class: bytes = b"") -> dict[NodeId, Any]:
+        return {NodeId(bytes([at]) * 32): replace(CPU, rate_micro_per_s=rate) for at, rate in enumerate(self.rates)}
+
+
+@pytest.mark.parametrize(
+    ("rates", "offered"),
+    [((10_000, 20_000, 30_000), 37_500), ((10_000, 20_000, 10**12), 25_000), ((20_000,), 25_000)],
+    ids=["the highest", "not what one node alone would like", "of one node"],
+)
+def test_the_highest_live_price_holds_within_reason(rates: tuple[int, ...], offered: int) -> None:
+    service = BuyerService(None, Nodes(*rates), None, None, print, None, JuryFinder(None, None))  # type: ignore[arg-type]
+    priced = trio.run(service.priced, wish(20))  # one second of work
+    assert priced.price_limit == MicroCyx(offered)
+
+
+@pytest.mark.parametrize("gpus", [1, 8])
+def test_cpus_that_would_take_days_do_not_set_the_default_of_a_gpu_job(gpus: int) -> None:
+    """Half an hour of ResNet-50 costs 760 CYX on the GPU, and 45,000 with its fees on a CPU core."""
+    cpu = replace(CPU, rate_micro_per_s=20_000, bf16_mflop_per_s=5_000, disk_mb=10**6, uplink_kb_per_s=10**5)
+    gpu = replace(cpu, device="cuda", rate_micro_per_s=400_000, bf16_mflop_per_s=2_325_000)
+    nodes = Nodes()
+    nodes.alive = lambda *_: dict(enumerate([gpu] * gpus + [cpu] * 3))  # type: ignore[assignment]
+    service = BuyerService(None, nodes, None, None, print, None, JuryFinder(None, None))  # type: ignore[arg-type]
+    priced = trio.run(service.priced, workload_request(GPU_WORKLOADS["resnet50"], 41_860))
+    assert 760 * 10**6 < priced.cost_limit < 1_100 * 10**6
+
+
+class Hidden(Nodes):
+    """Nobody was found a moment ago, and whoever asks again finds one."""
+
+    async def survey(self, execution_class: bytes) -> None:
+        await trio.lowlevel.checkpoint()
+        self.rates = (20_000,)
+
+
+def test_who_has_found_nobody_asks_again_at_once() -> None:
+    service = BuyerService(None, Hidden(), None, None, print, None, JuryFinder(None, None))  # type: ignore[arg-type]
+    assert trio.run(service.priced, wish(20)).price_limit == MicroCyx(25_000)

@@ -1,0 +1,173 @@
+"""A buyer's side of one contract: what it pays and what it gets, whoever is away. Virtual time."""
+
+from dataclasses import replace
+
+import pytest
+import trio
+
+from contract_model.program import Program
+from cyxnode.executor.inprocess.simulated import SimulatedCompute
+from cyxnode.protocol.contract.instructions import Notice
+from cyxnode.protocol.errors import ChainBegunAnew, CyxError, LocalError
+from cyxnode.protocol.messages.deal import Claimed, ClaimRequest
+from cyxnode.scheduler.buyer.purchase.checkpoints import ResultLost, ResultUnavailable
+from cyxnode.scheduler.buyer.purchase.purchase import Delivered, JobRules, Unfinished
+from cyxnode.scheduler.wire.protocols import CLAIM_FILE
+from deal_world import PAY, PRICE, is_seated, open_deals
+
+
+async def done_while_away(world):
+    deal = await world.start(instalments=3)
+    world.kill("buyer")
+    await deal.closed(within_s=120)
+    assert world.gains("buyer", "worker") == (-PRICE, PAY)
+    return deal
+
+
+async def test_a_buyer_that_was_away_throughout_fetches_from_the_signers_alone(autojump_clock):
+    async with open_deals(9) as world:
+        deal = await done_while_away(world)
+        world.kill("worker", *{*world.jurors} - {*world.holders(deal)})
+        await world.restart("buyer")
+        outcome = await deal.outcome()
+        assert deal.saved == [deal.weights()] and [len(claim.approvals) for claim in outcome.work.claims] == [4] * 3
+
+
+async def test_waiting_for_a_result_that_nobody_holds_ends_with_the_reason(autojump_clock):
+    async with open_deals() as world:
+        deal = await done_while_away(world)
+        await trio.sleep(1)
+        for name in world.holders(deal):
+            world[name].store.drop(world[name].node.records.of(deal.job).find(deal.contract.result).claim.result)
+        await world.restart("buyer")
+        with pytest.raises(ResultLost, match="no longer hold it"):
+            await deal.outcome(within_s=600)
+
+
+async def test_a_result_whose_holders_are_offline_can_be_fetched_later(autojump_clock):
+    async with open_deals() as world:
+        deal = await done_while_away(world)
+        world.kill(*world.holders(deal))
+        await world.restart("buyer")
+        with pytest.raises(ResultUnavailable, match="who may hold it are offline"):
+            await deal.outcome(within_s=600)
+        await world.restart(world.holders(deal)[-1])
+        deal.follow()
+        await deal.outcome()
+        assert deal.saved == [deal.weights()]
+
+
+@pytest.mark.parametrize("paid", [0, 10])
+async def test_a_dead_worker_costs_the_buyer_only_what_it_has_delivered(autojump_clock, paid):
+    async with open_deals() as world:
+        deal = await world.start(instalments=3)
+        await deal.until(lambda now: now.paid_units == paid)
+        world.kill("worker")
+        outcome = await deal.outcome(within_s=1_000)
+        assert isinstance(outcome, Unfinished) and "timed out" in outcome.cause
+        assert world.gains("buyer") == (-PRICE * paid // 30,)
+        if paid:
+            assert (await world["buyer"].store.read(outcome.work.state)).startswith(deal.weights(paid))
+
+
+async def test_a_buyer_gives_no_notice_for_its_own_outage(autojump_clock):
+    async with open_deals(worker=SimulatedCompute(unit_s=15)) as world:
+        deal, buyer = await world.start(unit_s=15), world["buyer"]
+        await trio.sleep(5)
+        world.network.partition([{buyer.me}])
+        await trio.sleep(300)
+        world.network.heal()
+        await deal.outcome()
+        assert deal.saved == [deal.weights()] and not world.sent(Notice)
+
+
+async def test_a_buyer_waits_for_a_silent_worker_that_nobody_could_replace(autojump_clock):
+    async def nobody():
+        await trio.lowlevel.checkpoint()
+        return False
+
+    async with open_deals() as world:
+        deal = await world.start(follow=False)
+        purchase = world["buyer"].purchases.follow(deal.contract, lambda result: nobody(), JobRules(nobody))
+        await trio.sleep(5)
+        world.kill("worker")
+        await world.restart("worker", after_s=300)
+        assert isinstance(await purchase.result_or_rest(), Delivered)
+        assert world["buyer"].reached("waiting for worker") and not world.sent(Notice)
+
+
+@pytest.mark.parametrize(("after_s", "paid"), [(0.5, 1), (4.5, 5), (16, None), (40, 20)])
+async def test_notice_takes_no_finished_work_and_leaves_two_instalments_at_most(autojump_clock, after_s, paid):
+    async with open_deals(juror=lambda: SimulatedCompute(judge_s=60)) as world:
+        deal = await world.start(instalments=3)
+        await trio.sleep(after_s)
+        await world["buyer"].purchases.cancel(deal.job)
+        outcome, worked = await deal.outcome(), int(world["worker"].reached("worked")[-1].split()[0])
+        assert isinstance(outcome, Delivered) and deal.saved == [deal.weights(worked)]
+        assert (
+            deal.contract.paid_units == worked and (worked <= paid + 3 if paid else 10 < worked < 20) and worked <= 20
+        )
+        assert world.gains("buyer", "worker") == (-PRICE * worked // 30, PAY * worked // 30)
+
+
+async def test_a_worker_finds_a_notice_on_the_chain(autojump_clock):
+    async with open_deals(worker=SimulatedCompute(unit_s=10)) as world:
+        deal = await world.start(instalments=3, unit_s=10, follow=False)
+        await world["buyer"].ledger.submit(Notice(deal.job))
+        assert 0 < (await deal.closed(within_s=120)).paid_units < 10 and world.gains("worker") > (0,)
+
+
+async def test_the_buyer_gets_no_result_before_it_is_paid(autojump_clock):
+    async def gets(holder, held):
+        """The claim, its result and its state."""
+        node, found = world["buyer"].node, []
+        asked = ClaimRequest(job=deal.job, digest=held.digest)
+        for cid in ("", *held.blobs[:2]):
+            try:
+                if cid:
+                    await node.data.fetch(cid, [world[holder].me], job=deal.job, most_bytes=1_000)
+                    node.data.store.drop(cid)
+                else:
+                    await node.party.wire.ask(world[holder].me, CLAIM_FILE, asked, Claimed, within_s=1)
+                found.append(True)
+            except CyxError:
+                found.append(False)
+        return found
+
+    async with open_deals(juror=lambda: SimulatedCompute(judge_s=60)) as world:
+        deal = await world.start(instalments=3, follow=False)
+        quick = world.names((await deal.until(is_seated)).claim.jury)[0]
+        for name in world.jurors:
+            world[name].compute.judge_s = 1 if name == quick else 200
+        await trio.sleep(30)
+        claimed, ahead = sorted(world["worker"].node.records.of(deal.job).claims, key=lambda one: -one.number)
+        assert world[quick].node.records.of(deal.job).find(claimed.digest) and not deal.contract.paid_units
+        for holder, held in ("worker", claimed), (quick, claimed), ("worker", ahead):
+            assert await gets(holder, held) == [False] * 3
+        await deal.until(lambda now: now.paid_units)
+        await trio.sleep(1)
+        assert await gets("worker", claimed) == await gets(quick, claimed) == [True] * 3
+        assert await gets("worker", ahead) == [False] * 3
+
+
+async def test_a_result_that_cannot_be_saved_stays_fetchable(autojump_clock):
+    async def refuse(result):
+        await trio.lowlevel.checkpoint()
+        raise LocalError("the disk is full")
+
+    async with open_deals() as world:
+        deal = await world.start(follow=False)
+        with pytest.raises(LocalError, match="disk is full"):
+            await world["buyer"].purchases.follow(deal.contract, refuse).result_or_rest()
+        deal.follow()
+        await deal.outcome()
+        assert deal.saved == [deal.weights()]
+
+
+async def test_a_chain_that_was_reset_is_said_in_words(autojump_clock):
+    async with open_deals() as world:
+        deal = await world.start()
+        await trio.sleep(5)
+        world.chain.program = Program(replace(world.chain.program.config, genesis=b"N" * 32))
+        with pytest.raises(ChainBegunAnew, match="the chain was reset"):
+            await deal.outcome()

@@ -1,0 +1,176 @@
+"""The buyer writes one receipt over a job's contracts, and the same bytes as before for those of earlier releases."""
+
+from __future__ import annotations
+
+import json
+import tarfile
+from dataclasses import replace
+from functools import cache
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from msgspec import structs
+
+from cyxnode.ledger.journal import MemoryJournal
+from cyxnode.p2p.store.store import memory_store
+from cyxnode.protocol.envelope.envelope import seal
+from cyxnode.protocol.envelope.identity import KeyPair
+from cyxnode.protocol.errors import RemoteError
+from cyxnode.protocol.evidence.frozen.receipt2 import canonical
+from cyxnode.protocol.evidence.receipt import contract_receipts, open_receipt, verify_receipt
+from cyxnode.protocol.messages.conversation import Answered
+from cyxnode.protocol.messages.deal import Approval
+from cyxnode.protocol.order import ConversationOrder, continued, decode_order
+from cyxnode.scheduler.buyer.log.job_log import JobLog
+from cyxnode.scheduler.buyer.log.phases import JobPhase
+from cyxnode.scheduler.buyer.plan import write_stage
+from cyxnode.scheduler.buyer.receipts import OWN_FIELDS, ReceiptLog, answer_receipt
+from cyxnode.simulation.world.clock import VirtualClock
+from fuzz import sample_receipt
+from fuzz.sample_receipt import JURORS, NETWORK, ORDER, WORKER, awarded
+from sample_messages import CID, GENESIS, KEY, MESSAGES
+
+STRANGER = KeyPair(b"s" * 32)
+FIRST = awarded(instalments=4).paid(state=CID).paid(state=CID)
+SECOND = awarded(continued(ORDER, 500, CID), number=8).paid()
+
+
+class Buyer:
+    """A ReceiptLog on a journal in memory."""
+
+    def __init__(self, network=NETWORK, key=KEY, store=None):
+        journal, self.troubles = MemoryJournal(), []
+        self.told, self.journal = JobLog(journal, 1), journal
+        self.chain = SimpleNamespace(
+            network=(network.genesis, network.program),
+            config=network,
+            party=SimpleNamespace(wire=SimpleNamespace(key=key)),
+        )
+        record = SimpleNamespace(journal=journal, told=self.told, trouble=self.troubles.append)
+        self.log = ReceiptLog(record, self.chain, store)
+
+    def paid(self, sample):
+        self.told.evidence["award"] = sample.award
+        return sample
+
+
+def test_the_receipt_covers_the_stored_contracts():
+    buyer = Buyer()
+    buyer.log.add(buyer.paid(FIRST))
+    assert [len(buyer.log.before(unit)) for unit in (0, 500)] == [0, 1]
+    receipt = buyer.log.receipt(buyer.paid(SECOND))
+    assert verify_receipt(receipt) and not buyer.troubles
+    assert [one["units"]["paid"] for one in receipt["stages"]] == [500, 500]
+
+
+async def test_a_job_that_nobody_continues_ends_with_its_stored_result():
+    buyer = Buyer(store=memory_store(1 << 20, VirtualClock()))
+    assert await buyer.log.last_result(500) is None
+    buyer.log.add(buyer.paid(awarded(instalments=2).paid(result=await buyer.log.store.put(b"weights", until_ms=2**50))))
+    result, receipt = await buyer.log.last_result(500)
+    assert bytes(result) == b"weights" and verify_receipt(receipt) and receipt["units"] == {"paid": 500, "all": 1_000}
+
+
+def test_approvals_that_do_not_count_do_not_spoil_the_receipt():
+    sample, forged = awarded(instalments=2).paid(jurors=[WORKER, *JURORS]), Approval(STRANGER.node_id, bytes(64))
+    sample = replace(
+        sample, claims=(structs.replace(sample.claims[0], approvals=(forged, *sample.claims[0].approvals)),)
+    )
+    sample = sample.paid(jurors=[STRANGER, *JURORS])
+    sample = replace(sample, contract=replace(sample.contract, signers=sample.contract.signers[1:]))
+    buyer = Buyer()
+    receipt = buyer.log.receipt(buyer.paid(sample))
+    assert verify_receipt(receipt) and set(open_receipt(receipt).contract.right) == {key.node_id for key in JURORS}
+
+
+@pytest.mark.parametrize("claims", [FIRST.claims[:1], FIRST.claims[1:], ()])
+def test_missing_evidence_costs_only_the_receipt(claims):
+    buyer = Buyer()
+    assert buyer.log.receipt(buyer.paid(replace(FIRST, claims=claims))) is None
+    assert buyer.troubles[0].startswith("no receipt: ")
+
+
+def test_contracts_that_do_not_connect_leave_the_receipt_of_the_last_one():
+    buyer = Buyer()
+    buyer.log.add(buyer.paid(awarded(instalments=4).paid(state=CID)))
+    receipt = buyer.log.receipt(buyer.paid(SECOND))
+    assert verify_receipt(receipt) and [one["chained"] for one in receipt["stages"]] == [False]
+    assert "does not cover the earlier contracts" in buyer.troubles[0]
+
+
+def test_an_answer_is_proven_by_the_workers_signature_and_the_buyers():
+    talk, buyer = awarded(ConversationOrder(model=bytes(32), secret=bytes(32))), Buyer()
+    answered = structs.replace(next(one for one in MESSAGES if isinstance(one, Answered)), job=talk.contract.job)
+    buyer.told.evidence |= {"award": talk.award, "order": talk.order}
+    receipt = answer_receipt(buyer.told, buyer.chain, seal(WORKER, GENESIS, answered), 0)
+    assert "the buyer accepted 125 of at most 1000 units" in verify_receipt(receipt)
+    assert receipt["paid"] == {"worker": 112_500, "jurors": 0, "treasury": 12_500, "returned": 875_000}
+    assert (receipt["result"]["answer"], receipt["verification"]) == (3, "not verified")
+    with pytest.raises(RemoteError, match="not the worker's answer"):
+        answer_receipt(buyer.told, buyer.chain, seal(STRANGER, GENESIS, answered), 0)
+
+
+@cache
+def released(release):
+    """The receipts that a release wrote, and their buyer's key."""
+    with tarfile.open(Path(__file__).parents[3] / "releases" / release / "stored.tar.gz") as archive:
+        files = {
+            one.name: archive.extractfile(one).read()
+            for one in archive
+            if one.name.endswith((".receipt.json", "requester/key.json"))
+        }
+    receipts = [json.loads(data) for name, data in files.items() if name.endswith(".receipt.json")]
+    return receipts, KeyPair(bytes(json.loads(files["home/requester/key.json"])[:32]))
+
+
+def former_buyer(receipt, key):
+    """With the journal that the release had when it wrote this receipt."""
+    buyer = Buyer(open_receipt(receipt).network, key)
+    buyer.told.transactions, buyer.told.stages = receipt["transactions"], receipt["timeline_ms"]
+    buyer.told.phase, buyer.told.since_ms = JobPhase.SETTLED, receipt["completed_in_ms"]
+    for stage in receipt.get("stages", [])[:-1]:
+        entry = {name: value for name, value in stage.items() if name not in ("first_unit", "chained")}
+        write_stage(
+            buyer.journal, 1, stage["first_unit"], entry | {name: receipt[name] for name in ("network", *OWN_FIELDS)}
+        )
+    return buyer
+
+
+@pytest.mark.parametrize("release", ["156f1690", "85a2388e"])
+def test_an_award_of_an_earlier_release_gets_the_receipt_that_it_wrote(release):
+    receipts, key = released(release)
+    for receipt in receipts:
+        buyer, found, last = former_buyer(receipt, key), open_receipt(receipt), receipt.get("stages", [{}])[-1]
+        evidence, contract = found.evidence, found.contract
+        buyer.told.evidence |= {"award": evidence.award, "order": evidence.order}
+        if evidence.answered:
+            again = answer_receipt(buyer.told, buyer.chain, evidence.answered, receipt["completed_in_ms"])
+        else:
+            proof = tuple(map(bytes.fromhex, last.get("first_proof", ())))
+            work = SimpleNamespace(
+                contract=SimpleNamespace(signers=contract.right, paid_units=contract.units),
+                order=bytes.fromhex(last.get("order", "")) or FIRST.order,
+                claims=(SimpleNamespace(file=evidence.file),),
+                former_opinions=(b"junk", *reversed(evidence.opinions)),
+                stored=SimpleNamespace(
+                    fault=False, accepted=bool(evidence.acceptance), first_proof=proof, last_state=None
+                ),
+            )
+            again = buyer.log.receipt(work)
+        assert canonical(again) == canonical(receipt)
+
+
+def test_a_new_contract_carries_the_stages_of_release_85a2388e(monkeypatch):
+    receipts, key = released("85a2388e")
+    (staged,) = (one for one in receipts if one["version"] == 4)
+    buyer, network = former_buyer(staged, key), open_receipt(staged).network
+    monkeypatch.setattr(sample_receipt, "GENESIS", network.genesis)
+    monkeypatch.setattr(sample_receipt, "WHERE", (network.genesis, network.program))
+    rest = decode_order(bytes.fromhex(staged["stages"][-1]["order"]))
+    receipt = buyer.log.receipt(buyer.paid(awarded(rest, key=key).paid()))
+    assert verify_receipt(receipt) and not buyer.troubles
+    assert (receipt["version"], receipt["total"]["units"]) == (5, staged["total"]["units"])
+    assert [one["chained"] for one in receipt["stages"]] == [True, False]
+    old = open_receipt(contract_receipts(receipt)[0])
+    assert old == open_receipt(contract_receipts(staged)[0])

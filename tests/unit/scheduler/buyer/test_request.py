@@ -1,0 +1,40 @@
+"""What a buyer announces for real orders, held against what a worker's trial finds."""
+
+from __future__ import annotations
+
+import pytest
+
+import predict_orders
+from cyxnode.executor.predicting.work import PredictionWork
+from cyxnode.executor.training.work import TrainingWork
+from cyxnode.frontend.jobs.order import request_of
+from cyxnode.protocol.envelope.cid import cid_of
+from cyxnode.scheduler.buyer.terms import JobTerms
+from sale_world import assert_fits
+from training_orders import CPU, examples, make_order, result_of
+
+pytestmark = pytest.mark.slow
+
+
+def tried(work, wish):
+    return result_of(work(predict_orders.posted(wish), CPU).attempt())
+
+
+@pytest.mark.parametrize("memory_mb", [0, 64_000])
+def test_a_training_fits_its_announcement_whatever_memory_its_buyer_asks_of_workers(memory_mb):
+    wish = request_of(*make_order(), JobTerms(min_memory_mb=memory_mb))
+    assert_fits(wish, tried(TrainingWork, wish))
+
+
+def test_predictions_fit_their_announcement():
+    wish, _ = predict_orders.asked()
+    assert_fits(wish, tried(PredictionWork, wish))
+
+
+@pytest.mark.parametrize("done", [1, 12, 23])
+def test_the_rest_of_a_training_announces_the_evaluations_that_are_left(done):
+    order, blobs = make_order(validation=examples(512, 2))
+    wish = request_of(order, blobs)
+    state = bytes(wish.size.state_bytes)
+    rest = wish.going_on(done, cid_of(state), state)
+    assert rest.size.work_mflop == pytest.approx(request_of(rest.order, rest.blobs).size.work_mflop, rel=0.02, abs=2)

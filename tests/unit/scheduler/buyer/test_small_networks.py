@@ -1,0 +1,135 @@
+"""A new private network sells from one provider on: with a jury where one is online, and otherwise unverified."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+import trio
+
+from cyxnode.client.network.membership import JOINED_INVITE_FILE, least_jury
+from cyxnode.client.requester.estimate import estimate_of
+from cyxnode.protocol.evidence.receipt import open_receipt, verify_receipt
+from cyxnode.protocol.units import parse_id
+from cyxnode.scheduler.buyer.jury import choose_jury
+from cyxnode.scheduler.buyer.quote import Quote
+from invite_world import SAMPLE, write_invite
+from laptop_world import MACHINE, PRICE_PER_STEP, open_laptop
+from node_world import add_nodes, wish
+
+JOB = wish(1_200)  # two instalments
+
+
+async def bought(laptop, job=JOB):
+    laptop.submit(job)
+    return await laptop.result()
+
+
+@pytest.mark.parametrize(
+    ("least", "registered", "online", "workers", "min_jury", "missing", "only"),
+    [
+        (0, "", "", "", 0, 1, ""),
+        (0, "a", "a", "a", 0, 1, "a"),
+        (0, "a", "a", "ax", 0, 1, "a"),  # x gains nothing by not registering
+        (0, "a", "a", "x", 1, 0, ""),
+        (0, "ab", "ab", "a", 1, 0, ""),
+        (0, "abcd", "abc", "abcd", 1, 0, ""),
+        (0, "abcd", "ab", "abcd", 0, 1, ""),
+        (1, "abcde", "ab", "ab", 1, 2, ""),
+        (3, "ab", "ab", "ab", 3, 2, ""),
+    ],
+)
+def test_a_jury_is_chosen_whenever_one_can_approve(least, registered, online, workers, min_jury, missing, only):
+    choice = choose_jury(least, set(registered), set(online), set(workers))
+    assert (choice.min_jury, choice.missing, choice.workers) == (min_jury, missing, set(only))
+
+
+def test_only_the_invite_of_this_network_lowers_the_least_jury(tmp_path):
+    program, found = parse_id(SAMPLE.program, field="program"), []
+    for min_jurors in (20, 3, 0):
+        write_invite(tmp_path / JOINED_INVITE_FILE, SAMPLE, min_jurors=min_jurors)
+        found.append(least_jury(tmp_path, program))
+    assert found == [3, 3, 0]
+    assert least_jury(tmp_path, bytes(32)) == least_jury(tmp_path / "other", program) == 3
+
+
+async def test_one_provider_sells_unverified_and_the_buyer_is_told_first(autojump_clock):
+    async with open_laptop(1, min_jurors=0) as laptop:
+        ended = await bought(laptop)
+        names = [stage.name for stage in laptop.stages]
+        assert names.index("not verified") < names.index("announced")
+        assert ended.money.cost_micro_cyx == 1_200 * PRICE_PER_STEP and not ended.money.juror_fees_micro_cyx
+        assert any(line.startswith("not verified") for line in verify_receipt(ended.receipt))
+        estimate = estimate_of(laptop.service, Quote.of(JOB).with_jury(laptop.run._plan.quote.jury))
+        assert not estimate.fees_micro_cyx and "not verified: no capable juror is online" in str(estimate)
+
+
+@pytest.mark.parametrize(("nodes", "signers"), [(2, 1), (3, 2)])
+async def test_one_or_two_other_providers_are_the_jury(autojump_clock, nodes, signers):
+    async with open_laptop(nodes, min_jurors=0) as laptop:
+        receipt = (await bought(laptop)).receipt
+        assert verify_receipt(receipt) and len(receipt["verified_by"]) == signers and not laptop.heard("not verified")
+
+
+async def test_min_jurors_refuses_before_anything_is_paid(autojump_clock):
+    async with open_laptop(2, min_jurors=0) as laptop:
+        refusal = await bought(laptop, JOB.with_terms(min_jurors=3))
+        assert refusal.field == "min_jurors" and "start 2 more providers" in str(refusal) and not await laptop.spent()
+        await add_nodes(laptop.world, 2, MACHINE)
+        await trio.sleep(15)
+        assert open_receipt((await bought(laptop, JOB.with_terms(min_jurors=3))).receipt).award.terms.min_jury == 3
+
+
+async def test_an_existing_network_keeps_its_least_jury(autojump_clock):
+    async with open_laptop(2) as laptop:
+        assert (await bought(laptop)).phase.value == "unsold"
+        assert "2 missing for a jury of at least 3" in str(await bought(laptop, JOB.with_terms(min_jurors=1)))
+
+
+async def test_a_worker_that_hides_the_others_is_verified_all_the_same(autojump_clock, monkeypatch):
+    async with open_laptop(1, replace(MACHINE, rate=50_000), min_jurors=0) as laptop:
+        await add_nodes(laptop.world, 1, MACHINE)
+        liar = laptop.world.peers[0]
+        monkeypatch.setattr(type(liar.node.presence.state), "hear", _deaf(liar.node.presence.state))
+        liar.node.presence.state.members.clear()
+        await bought(laptop)
+        assert laptop.run._plan.request.terms.min_jury == 1 and laptop.worker() is not liar
+
+
+def _deaf(presence):
+    hear = type(presence).hear
+    return lambda self, *said: self is not presence and hear(self, *said)
+
+
+@pytest.mark.parametrize(("off", "after_s", "signers"), [(1, 0, 2), (2, 0, 0), (2, 120, 0)])
+async def test_providers_that_are_switched_off_delay_the_next_job_by_under_a_minute(
+    autojump_clock, off, after_s, signers
+):
+    async with open_laptop(4, min_jurors=0) as laptop:
+        world, buyer, job = laptop.world, laptop.peer, wish(200)
+        await world.open_requester(buyer, lambda news: None)
+        await trio.sleep(5)
+        usual_ms = (await buyer.service.submit(job)).receipt["completed_in_ms"]
+        await buyer.service.presence.exchange.survey()
+        for peer in world.peers[:off]:
+            world.network.stall(peer.node_id, 10**6)  # no connection is reset, as after a power cut
+            peer.scope.cancel()
+        assert len(buyer.service.offers(job)) == 4, "they still look alive"
+        await trio.sleep(after_s)
+        began_s = trio.current_time()
+        receipt = (await buyer.service.submit(job)).receipt
+        delay_s = trio.current_time() - began_s - usual_ms / 1_000
+        print(f"{off} off, ordered {after_s} s later: {delay_s:.1f} s longer")  # for docs/figures.md
+        assert delay_s < 60 and len(receipt["verified_by"]) == signers
+
+
+async def test_a_job_whose_only_juror_leaves_ends_its_contract_and_goes_on_unverified(autojump_clock):
+    """Its worker is late, and nobody else could bid."""
+    async with open_laptop(2, min_jurors=0) as laptop:
+        laptop.submit(JOB)
+        await laptop.reaches("checkpoint")
+        laptop.world.kill(next(peer for peer in laptop.world.peers if peer is not laptop.worker()))
+        ended = await laptop.result()
+        assert "the worker is late" in laptop.heard("notice")[0] and len(laptop.heard("not verified")) == 1
+        assert [len(stage["verified_by"]) for stage in ended.receipt["stages"]] == [1, 0]
+        assert verify_receipt(ended.receipt) and ended.receipt["verification"] == "not verified"

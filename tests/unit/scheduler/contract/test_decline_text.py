@@ -1,0 +1,73 @@
+"""Whoever reads why a job was declined gets words and a step that exists, and never the name of a Reason."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+
+import cyxnode.scheduler.worker
+from chronicles import AT_MS, NAMED, PLACED, told
+from cyxnode.cli.job.text import explanation_json, explanation_lines
+from cyxnode.client.requester.explanation import explain
+from cyxnode.client.requester.summary import summarise
+from cyxnode.dashboard.diagnosis import NodeFacts, diagnose
+from cyxnode.protocol.limits.shared import TEXT_MAX_CHARS
+from cyxnode.protocol.limits.trade import HINT_MAX_CHARS
+from cyxnode.protocol.messages.trade import NoBid, Reason
+from cyxnode.scheduler.buyer.auction.declines import why_unsold
+from cyxnode.scheduler.contract.decline_text import DECLINES, PASSED_OVER, SPECIAL_CASES, decline_text
+from cyxnode.scheduler.contract.events import Declined, Reached
+from cyxnode.scheduler.worker.bid_log import BidOutcome
+from cyxnode.scheduler.worker.quoting import Unfit
+
+CODE = re.compile(rf"\b({'|'.join([*Reason.__members__, PASSED_OVER, 'UNSOLD'])})\b")
+CASES = [*((reason, "its own words") for reason in Reason), *((reason, words) for reason, words, _ in SPECIAL_CASES)]
+NODE = bytes(32)
+
+
+@pytest.mark.parametrize(("reason", "hint"), CASES)
+def test_every_reader_gets_the_cause_and_a_step_but_no_code(reason, hint):
+    text = decline_text(reason.name, hint)
+    unsold = why_unsold("no node bid", {NODE: reason.name}, {NODE: NoBid(NODE, reason, hint)}, cancelled=False)
+    assert unsold == f"no node bid (1 node {text.label}): {hint} (fix: {text.buyer})"
+    read = [unsold, str(Unfit(reason, hint))]
+    for fact in (Declined(NODE, reason.name, hint), Declined(NODE, PASSED_OVER, hint, reason.name)):
+        log = told((PLACED, NAMED, Reached("announced"), fact))
+        found = explain(log, AT_MS, running=True)
+        lines = "\n".join(explanation_lines("job", found, AT_MS))
+        assert hint in lines and text.buyer in lines
+        assert explanation_json("job", found)["nodes"][0]["reason"] == fact.reason, "programs keep the code"
+        read += [lines, summarise(log, running=True).reason]
+    outcome = BidOutcome(AT_MS, NODE, "declined", reason=reason, hint=hint)
+    for finding in diagnose(NodeFacts(name="node", now_ms=AT_MS, started_at_ms=0, outcomes=[outcome])):
+        assert hint in finding.text and finding.fix
+        read += [finding.text, finding.fix]
+    assert not CODE.search("\n".join(read))
+
+
+def test_the_words_that_select_a_step_are_those_that_workers_send():
+    source = "".join(path.read_text() for path in Path(cyxnode.scheduler.worker.__file__).parent.glob("*.py"))
+    assert DECLINES.keys() == set(Reason) and not [words for _, words, _ in SPECIAL_CASES if words not in source]
+    assert "--uplink" not in decline_text("SLOW", "the first steps take more than 60 s on this node").owner
+
+
+def test_every_flag_and_command_in_a_step_exists():
+    manual = (Path(__file__).parents[4] / "docs" / "cli.md").read_text()
+    steps = " ".join(f"{(text := decline_text(reason.name, hint)).buyer} {text.owner}" for reason, hint in CASES)
+    for flag in re.findall(r"--[a-z-]+", steps):
+        assert re.search(rf"`{flag}[ `/]", manual), flag
+    for command in re.findall(r"`(cyxnode(?: [a-z]+)+)", steps):
+        assert f"# {command}\n" in manual, command
+
+
+def test_long_hints_never_push_the_counts_or_the_fix_out_of_a_job_log():
+    reasons = Reason.MEMORY, Reason.DISK, Reason.GATED
+    declines = {bytes([one]): NoBid(NODE, one, f"{one.value}" * (HINT_MAX_CHARS // 2)) for one in reasons}
+    declines[b"long"] = NoBid(NODE, Reason.MEMORY, "x" * HINT_MAX_CHARS)
+    why = why_unsold(
+        "no node bid", {node: one.reason.name for node, one in declines.items()}, declines, cancelled=False
+    )
+    assert len(why) <= TEXT_MAX_CHARS and DECLINES[Reason.GATED].label in why
+    assert why.endswith(f"(fix: {DECLINES[Reason.MEMORY].buyer})")

@@ -1,0 +1,31 @@
+"""Only a contract's worker passes gated weights on, since only it has checked that the buyer has access."""
+
+from types import SimpleNamespace
+
+import pytest
+from msgspec.structs import replace
+
+from cyxnode.protocol import stored
+from cyxnode.protocol.hub import HubFile, HubTensor
+from cyxnode.protocol.order import decode_order, encode_order
+from cyxnode.scheduler.contract.records import PREFIX, ContractStore, StoredContract
+from sale_world import ORDER
+
+BUYER, WORKER, JUROR, JOB = (bytes([number]) * 32 for number in range(4))
+FILE = HubFile(
+    repository="me/model", revision="c0" * 20, path="model.safetensors", sha256=bytes(32), size=50,
+    tensors=(HubTensor(0, "float32", 8),), gated=True,
+)  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("me", "changes", "served"),
+    [(WORKER, {"hub": (FILE,)}, True), (JUROR, {"hub": (FILE,)}, False), (WORKER, {"validation": FILE.cid}, False)],
+)
+async def test_who_serves_a_gated_file(me, changes, served) -> None:
+    order = replace(decode_order(ORDER), **changes)
+    record = StoredContract(requester=BUYER, worker=WORKER, until_ms=0, order=encode_order(order), blobs=(FILE.cid,))
+    party = SimpleNamespace(me=me, journal={PREFIX + JOB: stored.encode(record)})
+    records = ContractStore(SimpleNamespace(party=party), None)
+    assert await records._entitles(order.train, JOB, BUYER)
+    assert await records._entitles(FILE.cid, JOB, BUYER) == served

@@ -1,0 +1,102 @@
+"""Whom we leave alone, and for how long."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from cyxnode.protocol.contract.statements import model_pool
+from cyxnode.protocol.errors import CyxError, ExecutionFailed, TransientError
+from cyxnode.protocol.limits.trade import EMPTY_AWARDS_MAX, IGNORED_MAX
+from cyxnode.protocol.order import ConversationOrder, encode_order, order_hash
+from cyxnode.protocol.ports.compute import TrialResult
+from cyxnode.protocol.units import NodeId
+from cyxnode.scheduler.buyer.auction.auction import Sold
+from cyxnode.scheduler.buyer.auction.sale import Sales
+from cyxnode.scheduler.contract.events import Declined
+from cyxnode.scheduler.contract.ignore_list import IgnoreList
+from sale_world import Seller, announce, sale, world
+
+ONE = NodeId(b"1" * 32)
+POOL = model_pool(bytes(32))
+
+
+def test_who_deceives_us_is_ignored_for_ten_minutes() -> None:
+    ignored = IgnoreList()
+    ignored.at_fault(ONE, 5_000)
+    assert (ignored.left_s(ONE, 5_000), ignored.left_s(ONE, 604_999), ignored.left_s(ONE, 605_000)) == (600, 1, 0)
+    assert (ignored.nodes(604_999), ignored.nodes(605_000)) == ({ONE}, set())
+
+
+def test_two_awards_for_nothing_are_too_many_unless_one_went_well_between_them() -> None:
+    ignored = IgnoreList()
+    ignored.came_to_nothing(ONE, 0)
+    ignored.went_well(ONE)
+    ignored.came_to_nothing(ONE, 0)
+    assert not ignored.nodes(0)
+    ignored.came_to_nothing(ONE, 0)
+    assert ignored.nodes(0) == {ONE}
+
+
+def test_only_so_many_are_remembered() -> None:
+    ignored = IgnoreList()
+    for number in range(IGNORED_MAX + 5):
+        ignored.at_fault(NodeId(number.to_bytes(32, "big")), 0)
+        ignored.came_to_nothing(NodeId(number.to_bytes(32, "little")), 0)
+    assert len(ignored.nodes(0)) == len(ignored._empty) == IGNORED_MAX
+
+
+async def test_who_is_ignored_no_longer_gets_what_is_still_for_sale(autojump_clock: MockClock) -> None:
+    async with world() as made:
+        seller, buyer = await made.seller(), await made.buyer()
+        buyer.ignored.at_fault(seller.me, buyer.party.wire.clock.monotonic_ms(), 10)
+        assert isinstance(await sale(buyer, announce())[0].run(), Sold)
+
+
+@pytest.mark.parametrize("why", [ExecutionFailed("the server broke off"), TransientError("no server answers")])
+async def test_who_wants_to_talk_is_not_ignored_when_our_own_model_fails(
+    why: CyxError, autojump_clock: MockClock
+) -> None:
+    async with talking() as (seller, buyer):
+        seller.compute.fails = why
+        for number in range(1, EMPTY_AWARDS_MAX + 1):
+            assert await declined(buyer, number) == [f"it declined: {why}"]
+        assert not seller.bidder.ignored["converse"].nodes(seller.bidder.now_ms())
+
+
+async def test_nor_when_our_model_has_gone_since_we_bid(autojump_clock: MockClock) -> None:
+    async with talking() as (seller, buyer), trio.open_nursery() as nursery:
+
+        async def withdraw() -> None:
+            while not seller.compute.opened:  # noqa: ASYNC110 -- time is virtual
+                await trio.sleep(0.1)
+            seller.compute.pools = ()
+
+        seller.compute.attempt = TrialResult(900, 0, 0, "the model is not served just now")
+        nursery.start_soon(withdraw)
+        assert await declined(buyer, 1)
+        assert not seller.bidder.ignored["converse"].nodes(seller.bidder.now_ms())
+
+
+@asynccontextmanager
+async def talking() -> AsyncIterator[tuple[Seller, Sales]]:
+    """Who sells conversations alone, and a buyer."""
+    async with world() as made:
+        seller = await made.seller(pool=POOL)
+        offer = replace(seller.bidder.offer(POOL, ()), kinds=frozenset(("converse",)))
+        seller.bidder.offer = lambda *_: offer
+        yield seller, await made.buyer()
+
+
+async def declined(buyer: Sales, number: int) -> list[str]:
+    """What the seller says within 5 s of an award."""
+    order = encode_order(ConversationOrder(model=bytes(32), secret=bytes(32)))
+    one, news = sale(buyer, announce(number, kind="converse", pool=POOL, spec_hash=order_hash(order), data_mb=0), order)
+    with trio.move_on_after(5):
+        await one.run()
+    return [fact.hint for _, fact in news if isinstance(fact, Declined)]

@@ -1,0 +1,205 @@
+"""States that are shown, by whoever wants a juror to see something else, or to hold more than it can."""
+
+from __future__ import annotations
+
+import dataclasses
+import gc
+import mmap
+import struct
+from collections.abc import Mapping
+from dataclasses import replace
+
+import msgspec
+import pytest
+import trio
+
+from cyxnode.executor.inprocess.simulated import hashes_of, parts_of, states
+from cyxnode.p2p.memory.stream import MemoryStream
+from cyxnode.p2p.store.store import file_store
+from cyxnode.protocol.envelope.identity import KeyPair
+from cyxnode.protocol.errors import CyxError, LocalError
+from cyxnode.protocol.evidence.slices import encode_slices
+from cyxnode.protocol.limits.shared import STATE_MAX_BYTES
+from cyxnode.protocol.messages.deal import ClaimFile, Shown, ShowRequest
+from cyxnode.protocol.ports.transport import Stream
+from cyxnode.protocol.tree import STATE, Part, ShownState, Tree, leaf_hash
+from cyxnode.protocol.units import JobId, NodeId
+from cyxnode.scheduler.contract import state_transfer
+from cyxnode.scheduler.contract.state_transfer import Find, fetch_state, show
+from cyxnode.scheduler.data.places import PeerLimiter
+from cyxnode.scheduler.wire.supervision import plain_nursery
+from cyxnode.scheduler.wire.wire import Wire
+from cyxnode.simulation.world.clock import VirtualClock
+
+WORKER, JUROR = KeyPair(b"w" * 32), KeyPair(b"j" * 32)
+ORDER, JOB = b"order", JobId(b"J" * 32)
+STATES = states(ORDER, 10)
+TREE = Tree([leaf_hash(hashes_of(weights)) for weights in STATES])
+CLAIM = ClaimFile(
+    spec_hash=bytes(32),
+    units=10,
+    charged=10,
+    root=TREE.root,
+    losses=b"",
+    result="b" + "a" * 40,
+    result_bytes=1,
+    ended="",
+)
+ASKED = ShowRequest(job=JOB, leaf=4, parts=("w",))
+
+
+class Line:
+    """A transport of which only the one stream is used."""
+
+    def __init__(self, stream: Stream) -> None:
+        self.stream = stream
+
+    async def open_stream(self, node: NodeId, protocol: str) -> Stream:
+        await trio.lowlevel.checkpoint()
+        return self.stream
+
+
+def proven(leaf: int, part: Part = Part.WEIGHTS) -> ShownState:
+    return ShownState({part: parts_of(STATES[leaf])[part]}, hashes_of(STATES[leaf]), TREE.proof(leaf))
+
+
+async def seen(
+    answers: Mapping[Part, ShownState | None],
+    *,
+    asker: KeyPair = JUROR,
+    asked: ShowRequest = ASKED,
+    most_bytes: int = STATE_MAX_BYTES,
+    rebuilt_s: float = 0,
+    store=None,
+) -> ShownState | None:
+    """What a juror sees when the worker answers with this."""
+    ours, theirs = MemoryStream.pair(
+        WORKER.node_id, JUROR.node_id, lambda act: act(), lambda act: act(), lambda *_: None
+    )
+    wires = [Wire(Line(end), key, bytes(32), VirtualClock()) for end, key in ((ours, WORKER), (theirs, asker))]  # type: ignore[arg-type]
+    found: list[ShownState | None] = []
+
+    async def find(_leaf: int, part: Part, _slices: bytes) -> ShownState | None:
+        await trio.sleep(rebuilt_s)
+        return answers[part]
+
+    async def may(_asker: NodeId, _job: JobId) -> Find:
+        await trio.lowlevel.checkpoint()
+        return find
+
+    async with plain_nursery() as nursery:
+        nursery.start_soon(_quietly, show, wires[0], ours, may, PeerLimiter(1))
+        found.append(await fetch_state(wires[1], store, WORKER.node_id, "/show", asked, CLAIM, most_bytes))
+    return found[0]
+
+
+async def _quietly(action, *arguments) -> None:  # type: ignore[no-untyped-def]
+    try:
+        await action(*arguments)
+    except CyxError:
+        await arguments[1].reset()
+
+
+async def test_parts_arrive_with_their_proof() -> None:
+    hashes = hashes_of(STATES[4])
+    all_parts = {part: proven(4, part) for part in STATE}
+    state = ShownState(parts_of(STATES[4]), hashes, TREE.proof(4))
+    assert (
+        await seen(all_parts, asked=msgspec.structs.replace(ASKED, parts=tuple(part.value for part in STATE))) == state
+    )
+    assert await seen(all_parts) == dataclasses.replace(state, parts=all_parts[Part.WEIGHTS].parts)
+    assert await seen({Part.WEIGHTS: None}) is None
+    half = {**all_parts, Part.SQUARES: None}
+    assert await seen(half, asked=msgspec.structs.replace(ASKED, parts=("w", "v"))) is None, (
+        "a part that is hidden hides all"
+    )
+
+
+async def test_sides_come_without_a_claim() -> None:
+    told = dataclasses.replace(proven(4), parts={Part.SIDES: b"as they fell"})
+    shown = await seen({Part.SIDES: told}, asked=msgspec.structs.replace(ASKED, parts=("s",)))
+    assert shown is not None and shown.parts == {Part.SIDES: b"as they fell"}
+    shown.check(TREE.root, 11, 4)
+
+
+async def test_sides_have_a_bound_of_their_own(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(state_transfer, "SIDES_MAX_BYTES", 3)
+    told = dataclasses.replace(proven(4), parts={Part.SIDES: b"long"})
+    with pytest.raises(CyxError, match="cannot have 4 bytes"):
+        await seen({Part.SIDES: told}, asked=msgspec.structs.replace(ASKED, parts=("s",)))
+
+
+@pytest.mark.parametrize(
+    "answer",
+    [
+        proven(5),
+        replace(proven(4), parts={Part.WEIGHTS: parts_of(STATES[4])[Part.MOMENTS]}),
+        replace(proven(4), parts={Part.WEIGHTS: parts_of(STATES[4])[Part.WEIGHTS][:-1] + b"x"}),
+        replace(proven(4), hashes=proven(5).hashes),
+        replace(proven(4), hashes=hashes_of(STATES[4], STATES[3])),
+        replace(proven(4), proof=proven(4).proof[1:]),
+        replace(proven(4), proof=()),
+    ],
+)
+async def test_what_is_not_the_claims_is_not_believed(answer: ShownState) -> None:
+    with pytest.raises(CyxError):
+        await seen({Part.WEIGHTS: answer})
+
+
+async def test_a_state_is_bounded_as_a_whole() -> None:
+    parts = {part: proven(4, part) for part in STATE}
+    whole = msgspec.structs.replace(ASKED, parts=tuple(part.value for part in STATE))
+    size = sum(len(one.parts[part]) for part, one in parts.items())
+    assert await seen(parts, asked=whole, most_bytes=size) is not None
+    with pytest.raises(CyxError, match="a checkpoint cannot have"):
+        await seen(parts, asked=whole, most_bytes=size - 1)
+
+
+async def test_a_juror_waits_while_a_state_is_rebuilt(autojump_clock) -> None:
+    assert await seen({Part.WEIGHTS: proven(4)}, rebuilt_s=900) == proven(4)
+
+
+async def test_a_large_part_lies_in_a_file_that_goes_with_it(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(state_transfer, "IN_MEMORY_MAX_BYTES", 100)
+    store = file_store(tmp_path, 10_000, VirtualClock())
+    room = store.room()
+    shown = await seen({Part.WEIGHTS: proven(4)}, store=store)
+    assert shown == proven(4) and isinstance(shown.parts[Part.WEIGHTS].obj, mmap.mmap)
+    assert store.room() == room - 256 and not list(tmp_path.iterdir())
+    del shown
+    gc.collect()
+    assert store.room() == room
+    with pytest.raises(LocalError, match="disk"):
+        await seen({Part.WEIGHTS: proven(4)}, store=file_store(tmp_path, 200, VirtualClock()))
+
+
+async def test_slices_are_proven_before_they_are_kept() -> None:
+    asked = msgspec.structs.replace(ASKED, slices=encode_slices([0]))
+    opening = struct.pack("<Q", 256) + proven(4).parts[Part.WEIGHTS]
+    right, wrong = (replace(proven(4), parts={Part.WEIGHTS: one}) for one in (opening, opening[:-1] + b"x"))
+    assert await seen({Part.WEIGHTS: right}, asked=asked) == right
+    with pytest.raises(CyxError, match="slices do not match the claim"):
+        await seen({Part.WEIGHTS: wrong}, asked=asked)
+
+
+async def test_nobody_sees_in_anothers_name() -> None:
+    with pytest.raises(CyxError):
+        await seen({Part.WEIGHTS: proven(4)}, asker=KeyPair(b"x" * 32))
+
+
+async def test_no_state_is_taken_that_is_larger_than_any() -> None:
+    head = Shown(size=STATE_MAX_BYTES + 1, parts=proven(4).hashes.state, proof=proven(4).proof)
+    ours, theirs = MemoryStream.pair(
+        WORKER.node_id, JUROR.node_id, lambda act: act(), lambda act: act(), lambda *_: None
+    )
+    await ours.send(Wire(Line(ours), WORKER, bytes(32), VirtualClock()).seal(head))  # type: ignore[arg-type]
+    with pytest.raises(CyxError, match="a checkpoint cannot have"):
+        await fetch_state(
+            Wire(Line(theirs), JUROR, bytes(32), VirtualClock()),
+            None,
+            WORKER.node_id,
+            "/show",
+            ASKED,
+            CLAIM,
+            STATE_MAX_BYTES,
+        )  # type: ignore[arg-type]

@@ -1,0 +1,66 @@
+"""What a buyer signs for."""
+
+from __future__ import annotations
+
+from hashlib import sha256
+
+import pytest
+
+from cyxnode.protocol.errors import RemoteError
+from cyxnode.protocol.limits.compute import PREDICT_MAX
+from cyxnode.protocol.limits.conversation import PIECE_MAX_CHARS, SILENT_TOKENS_MAX
+from cyxnode.protocol.messages.conversation import Answered, Piece, Prompt
+from cyxnode.protocol.order import ConversationOrder
+from cyxnode.scheduler.contract.usage import MeteredResponse, UsageMeter, overcharged
+from inference_models import ask
+
+TAB = UsageMeter(ConversationOrder(model=bytes(32), secret=bytes(32)), 1_000_000)
+
+
+@pytest.mark.parametrize(("written", "fine"), [(0, True), (1, True), (SILENT_TOKENS_MAX + 1, False)])
+def test_a_model_server_with_nothing_to_say_is_paid_for_the_end(written: int, fine: bool) -> None:
+    """vLLM 0.16 answers so: no text, `finish_reason` "stop", and 1 in `completion_tokens`."""
+    prompt = Prompt(job=bytes(32), number=1, task=ask("Hello"), reply=b"")
+    said = Answered(
+        job=bytes(32), number=1, outcome="end", prompt_tokens=5, generated_tokens=written,
+        units=TAB.total(5, written), digest=sha256().digest(), excess_ppm=0, reason="",
+    )  # fmt: skip
+    assert (overcharged(TAB, prompt, MeteredResponse(prompt.task), said) == "") == fine
+
+
+@pytest.mark.parametrize(("job", "text"), [(bytes(32), b"No"), (b"j" * 32, b"Yes")])
+def test_no_answer_is_paid_that_its_receipt_would_not_prove(job: bytes, text: bytes) -> None:
+    prompt = Prompt(job=bytes(32), number=1, task=ask("Hello"), reply=b"")
+    heard = MeteredResponse(prompt.task)
+    heard.take(Piece(job=bytes(32), number=1, sequence=0, text="Yes", tokens=bytes(4)))
+    said = Answered(
+        job=job, number=1, outcome="end", prompt_tokens=5, generated_tokens=1, units=TAB.total(5, 1),
+        digest=sha256(text).digest(), excess_ppm=0, reason="",
+    )  # fmt: skip
+    assert "different response" in overcharged(TAB, prompt, heard, said)
+
+
+@pytest.mark.parametrize(("text", "tokens"), [("a" * PIECE_MAX_CHARS, b""), ("", bytes(4 * PREDICT_MAX))])
+def test_a_worker_sends_no_more_than_so_many_tokens_have(text: str, tokens: bytes) -> None:
+    answer = MeteredResponse(ask("Hello", num_predict=20))
+    with pytest.raises(RemoteError, match="received more output"):
+        for sequence in range(9):
+            answer.take(Piece(job=bytes(32), number=1, sequence=sequence, text=text, tokens=tokens))
+
+
+def test_an_answer_that_comes_again_in_other_pieces_is_told_once() -> None:
+    heard = list[str]()
+    answer = MeteredResponse(ask("Hello"), heard.append)
+    for pieces in ("ab", "cd"), ("a", "bcde", "f"):
+        answer.again()
+        for sequence, text in enumerate(pieces):
+            answer.take(Piece(job=bytes(32), number=1, sequence=sequence, text=text, tokens=b""))
+    assert heard == ["ab", "cd", "e", "f"]
+    answer.again()
+    with pytest.raises(RemoteError, match="different response"):
+        answer.take(Piece(job=bytes(32), number=1, sequence=0, text="abd", tokens=b""))
+
+
+def test_a_worker_sends_whole_tokens() -> None:
+    with pytest.raises(RemoteError, match="received a truncated token"):
+        MeteredResponse(ask("Hello")).take(Piece(job=bytes(32), number=1, sequence=0, text="a", tokens=bytes(5)))

@@ -1,0 +1,31 @@
+"""What a party remembers of contracts."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+
+import trio
+from trio.testing import MockClock
+
+from cyxnode.protocol.errors import ChainUnreachable
+from cyxnode.protocol.limits.deal import CONTRACTS_KNOWN_MAX
+from cyxnode.protocol.units import JobId
+from cyxnode.scheduler.contract.watcher import ContractWatcher
+
+
+class Away:
+    """A chain that does not answer."""
+
+    async def contract(self, _job: JobId) -> None:
+        await trio.lowlevel.checkpoint()
+        raise ChainUnreachable("it is away")
+
+
+async def test_jobs_that_strangers_name_while_the_chain_is_unanswered_are_forgotten(autojump_clock: MockClock) -> None:
+    party: Any = SimpleNamespace(ledger=Away())
+    watcher = ContractWatcher(party, party, lambda _job, _fact: None)
+    for number in range(CONTRACTS_KNOWN_MAX + 8):
+        with trio.move_on_after(0.1):
+            await watcher.recent(JobId(number.to_bytes(32, "big")))
+    assert len(watcher._unanswered) == CONTRACTS_KNOWN_MAX

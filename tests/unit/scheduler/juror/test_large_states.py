@@ -1,0 +1,82 @@
+"""Jurors and a worker whose states are slow to rebuild and dear to send, in virtual time."""
+
+from collections import Counter
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+
+import pytest
+import trio
+
+from cyxnode.executor.inprocess.simulated import SimulatedCompute, SimulatedWork
+from cyxnode.protocol.limits.verification import SHOWS_UNTHROTTLED
+from cyxnode.protocol.tree import Part
+from cyxnode.scheduler.juror import claim_states as states
+from cyxnode.scheduler.worker.drawn_states import DrawnStates
+from cyxnode.scheduler.worker.evidence import ClaimEvidence
+from deal_world import PAY, open_deals
+
+
+class SlowWork(SimulatedWork):
+    async def copy(self, leaf, part):
+        await trio.sleep(1 if part is Part.GRADIENT else self.compute.show_s)  # a gradient takes one step
+        return await super().copy(leaf, part)
+
+
+@dataclass
+class Slow(SimulatedCompute):
+    show_s: float = 0.0
+
+    @asynccontextmanager
+    async def work(self, order):
+        await trio.lowlevel.checkpoint()
+        yield SlowWork(self, order)
+
+
+@pytest.fixture
+def large(monkeypatch):
+    monkeypatch.setattr(states, "PASSED_ON_FROM_BYTES", 0)
+
+
+async def test_jurors_wait_for_slow_states_and_the_worker_sends_whole_weights_once(autojump_clock, large, monkeypatch):
+    show_to, shown = ClaimEvidence.show_to, Counter()
+
+    async def counted(self, asker, leaf, part, slices):
+        shown[leaf] += part is Part.WEIGHTS
+        return await show_to(self, asker, leaf, part, slices)
+
+    monkeypatch.setattr(ClaimEvidence, "show_to", counted)
+    async with open_deals(7, worker=Slow(show_s=4)) as world:
+        await (await world.start(follow=False)).closed(within_s=600)
+        assert world.gains("worker") == (PAY,) and max(shown.values()) == 1
+
+
+async def test_a_juror_that_stalls_the_others_costs_the_worker_nothing(autojump_clock, large, monkeypatch):
+    pass_on, stalling = states.ClaimStates.pass_on, []
+
+    async def stall(self, *asked):
+        stalling.append(self)
+        if self is stalling[0]:
+            await trio.sleep_forever()
+        return await pass_on(self, *asked)
+
+    monkeypatch.setattr(states.ClaimStates, "pass_on", stall)
+    async with open_deals(worker=Slow(show_s=1)) as world:
+        await (await world.start(follow=False, judging_slots=500)).closed(within_s=200)
+        assert stalling and world.gains("worker") == (PAY,)
+
+
+async def test_one_peer_cannot_keep_a_worker_reading_states(autojump_clock, monkeypatch):
+    async def seconds(asker, count):
+        began = trio.current_time()
+        for _ in range(count):
+            await evidence.show_to(world[asker].me, 30, Part.WEIGHTS, b"")
+        return round(trio.current_time() - began)
+
+    async with open_deals(juror=lambda: SimulatedCompute(judge_s=10**6)) as world:
+        deal = await world.start(follow=False)
+        await trio.sleep(60)
+        evidence = world["worker"].node.worker.runs[deal.job].evidence
+        monkeypatch.setattr(DrawnStates, "show", lambda *asked: trio.sleep(1))  # noqa: ASYNC105
+        assert await seconds("juror0", SHOWS_UNTHROTTLED + 1) == SHOWS_UNTHROTTLED + 1
+        assert await seconds("juror0", 10) == 40
+        assert await seconds("juror1", 10) == 10

@@ -1,0 +1,340 @@
+"""Sales from announce to contract, with real nodes in virtual time: who gets the job, and how soon after trouble."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+
+import msgspec
+import pytest
+import trio
+
+from contract_model.chain import CONFIG, ModelLedger
+from cyxnode.protocol.contract.accounts import Contract, Purse
+from cyxnode.protocol.contract.instructions import Claim, Instruction, Start
+from cyxnode.protocol.envelope.envelope import Signed
+from cyxnode.protocol.errors import ChainUnreachable
+from cyxnode.protocol.evidence.ranking import audit, ranked
+from cyxnode.protocol.messages.deal import OrderAnswer, OrderRequest
+from cyxnode.protocol.messages.trade import Award, Bid, NoBid, Reason
+from cyxnode.protocol.ports.compute import TrialResult
+from cyxnode.protocol.units import JobId, NodeId
+from cyxnode.scheduler.buyer.auction.auction import Sold, Unsold
+from cyxnode.scheduler.contract.events import Declined, JobEvent, Reached
+from cyxnode.scheduler.contract.market import MarketTopics
+from cyxnode.scheduler.wire.protocols import ORDER as ORDER_PROTOCOL
+from sale_world import ORDER, POOL, UNITS, announce, sale, world
+
+Told = list[tuple[float, JobEvent]]
+
+
+def times(news: Told, stage: str) -> list[float]:
+    return [at for at, one in news if isinstance(one, Reached) and one.stage == stage]
+
+
+async def test_the_cheapest_tries_and_starts_within_two_seconds(autojump_clock: object) -> None:
+    async with world() as made:
+        sellers = [await made.seller(rate=rate) for rate in (12_000, 10_000, 11_000, 13_000)]
+        one, news = sale(await made.buyer(), announce())
+        sold = await one.run()
+        assert isinstance(sold, Sold) and sold.contract.worker == sellers[1].me
+        contract, order = sellers[1].engaged[0]
+        assert (contract, order.encoded) == (sold.contract, ORDER)
+        assert not sold.contract.closed
+        assert [len(seller.engaged) for seller in sellers] == [0, 1, 0, 0]
+        # 0.3 s for bids, 0.9 s for the first unit, 0.2 s until the start is confirmed, some messages
+        assert trio.current_time() - times(news, "announced")[0] < 1.8
+
+
+async def test_everybody_computes_the_same_winner_from_gossip_and_from_the_award(autojump_clock: object) -> None:
+    async with world() as made:
+        for rate in (12_000, 10_000, 10_000, 10_000, 13_000):
+            await made.seller(rate=rate)
+        heard: list[list[Signed[Bid]]] = [[], [], []]
+        async with trio.open_nursery() as nursery:
+            for bids in heard:
+                nursery.start_soon(listen, MarketTopics(await made.party()), bids)
+            buying = await made.buyer()
+            await trio.sleep(0.1)
+            sold = await sale(buying, announce())[0].run()
+            nursery.cancel_scope.cancel()
+        assert isinstance(sold, Sold)
+        winners = {ranked(sold.contract.job, announce(), bids)[0].sender for bids in heard}
+        explained = audit(sold.award, CONFIG.genesis, bytes(32))
+        assert winners == {sold.contract.worker} == {explained.ranking[0].sender}
+        assert (explained.place, explained.fault, explained.terms) == (0, "", sold.contract.terms)
+
+
+async def listen(floor: MarketTopics, bids: list[Signed[Bid]]) -> None:
+    def hear(signed: Signed[msgspec.Struct]) -> None:
+        if isinstance(signed.message, Bid):
+            bids.append(Signed(signed.sender, signed.message, signed.raw))
+
+    async with floor.attend(POOL, hear):
+        await trio.sleep_forever()
+
+
+async def test_the_next_takes_over_two_seconds_after_a_silent_winner_was_awarded(autojump_clock: object) -> None:
+    async with world() as made:
+        await made.seller(rate=9_000, silent=True)
+        honest = await made.seller()
+        one, news = sale(await made.buyer(), announce())
+        sold = await one.run()
+        assert isinstance(sold, Sold) and sold.contract.worker == honest.me
+        first, second = times(news, "awarded")
+        assert 2.0 <= second - first < 2.1
+
+
+async def test_the_next_takes_over_at_once_after_a_busy_winner(autojump_clock: object) -> None:
+    async with world() as made:
+        busy, honest = await made.seller(rate=9_000), await made.seller()
+        one, news = sale(await made.buyer(), announce())
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(one.run)
+            await trio.sleep(0.2)  # it has bid, and now another job comes first
+            busy.bidder.take(JobId(bytes(32)), "train", b"")
+        assert [len(busy.engaged), len(honest.engaged)] == [0, 1]
+        first, second = times(news, "awarded")
+        assert second - first < 0.1
+        assert [one.hint for _, one in news if isinstance(one, Declined)] == [
+            "it declined: this node accepted another job first"
+        ]
+
+
+async def test_bids_that_gossip_has_lost_are_said_again(autojump_clock: object) -> None:
+    async with world() as made:
+        seller, buying = await made.seller(), await made.buyer()
+        one, news = sale(buying, announce())
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(one.run)
+            while not times(news, "announced"):  # noqa: ASYNC110 -- to the millisecond
+                await trio.sleep(0.001)
+            await trio.sleep(0.021)  # everybody has heard it, and answers
+            made.network.partition([[buying.party.me]])
+            await trio.sleep(0.5)
+            made.network.heal()
+            await buying.party.wire.transport.connect(seller.party.wire.transport.addresses()[0])
+        (bids,) = times(news, "bids")
+        assert 1 < bids - times(news, "announced")[0] < 4 and times(news, "awarded")
+
+
+async def test_a_winner_that_asks_for_the_order_and_dawdles_is_passed_over(autojump_clock: object) -> None:
+    async with world() as made:
+        slow, honest = await made.seller(rate=9_000, silent=True), await made.seller()
+        one, news = sale(await made.buyer(), announce())
+
+        def ask(signed: Signed[msgspec.Struct]) -> None:
+            if isinstance(signed.message, Award) and signed.message.worker == slow.me:
+                request = OrderRequest(job=one.job, award=signed.raw)
+                made.nursery.start_soon(slow.party.wire.ask, one.party.me, ORDER_PROTOCOL, request, OrderAnswer)
+
+        async with slow.market.attend(POOL, ask):
+            sold = await one.run()
+        assert isinstance(sold, Sold) and sold.contract.worker == honest.me
+        first, second = times(news, "awarded")
+        assert 36 < second - first < 36.2  # 6 s to fetch a megabyte, 10 s to begin, 5 units of 4 s
+
+
+async def test_a_busy_node_sells_again_when_its_work_is_done(autojump_clock: object) -> None:
+    async def work(contract: Contract) -> None:
+        await trio.sleep(100)
+        seller.bidder.leave(contract.job)
+        await trio.sleep_forever()
+
+    async with world() as made:
+        seller = await made.seller(engage=work)
+        buying = await made.buyer()
+        assert isinstance(await sale(buying, announce(1))[0].run(), Sold)
+        busy = await sale(buying, announce(2))[0].run()
+        assert isinstance(busy, Unsold) and "(1 node busy)" in busy.why
+        await trio.sleep(60)
+        assert isinstance(await sale(buying, announce(3))[0].run(), Sold)
+        assert len(seller.engaged) == 2
+
+
+async def work_briefly(_contract: Contract) -> None:
+    await trio.sleep(20)
+
+
+async def test_who_is_busy_when_a_job_is_announced_bids_once_it_is_free(autojump_clock: object) -> None:
+    async with world() as made:
+        seller = await made.seller(engage=work_briefly)
+        buying = await made.buyer()
+        await sale(buying, announce(1))[0].run()
+        assert isinstance(await sale(buying, announce(2))[0].run(), Sold)
+        assert trio.current_time() > 20 and len(seller.engaged) == 2
+
+
+class Behind(ModelLedger):
+    """A server that shows the chain as it was a second ago."""
+
+    past: list[tuple[float, dict[NodeId, Purse | None], dict[JobId, Contract]]]
+
+    def _then(self) -> tuple[float, dict[NodeId, Purse | None], dict[JobId, Contract]]:
+        return next(one for one in reversed(self.past) if one[0] <= trio.current_time() - 1)
+
+    async def slot(self) -> int:
+        return await super().slot() - 2
+
+    async def purse(self, owner: NodeId) -> Purse | None:
+        await trio.lowlevel.checkpoint()
+        return self._then()[1].get(owner)
+
+    async def contract(self, job: JobId) -> Contract | None:
+        await trio.lowlevel.checkpoint()
+        return self._then()[2].get(job)
+
+
+async def test_nobody_minds_a_server_that_is_a_second_behind(autojump_clock: object) -> None:
+    past: list[tuple[float, dict[NodeId, Purse | None], dict[JobId, Contract]]] = [(-9.0, {}, {})]
+
+    def behind(ledger: ModelLedger) -> ModelLedger:
+        seen = Behind(ledger.chain, ledger.signer)
+        seen.past = past
+        return seen
+
+    async with world(see=behind) as made:
+
+        async def remember() -> None:
+            program = made.chain.program
+            while True:
+                purses = {owner: program.purse(owner) for owner in list(program.purses)}
+                past.append((trio.current_time(), purses, dict(program.contracts)))
+                await trio.sleep(0.05)
+
+        made.nursery.start_soon(remember)
+        sellers = [await made.seller(), await made.seller(rate=11_000)]
+        sold = await sale(await made.buyer(), announce())[0].run()  # all purses were filled a moment ago
+        assert isinstance(sold, Sold) and sold.contract.worker == sellers[0].me
+        await trio.sleep(1)
+        assert sellers[0].engaged[0][0] == sold.contract
+        assert sum(isinstance(one, Start) for _, one in made.chain.sent) == 1
+
+
+async def test_a_purse_that_was_missing_is_looked_for_at_once_when_the_job_is_announced_again(
+    autojump_clock: object,
+) -> None:
+    async with world() as made:
+        seller, buying = await made.seller(), await made.buyer(balance=0)
+        assert await seller.bidder.quote(JobId(bytes(32)), announce(), buying.party.me) is None
+        made.chain.fund(buying.party.me)
+        assert isinstance(await seller.bidder.quote(JobId(bytes(32)), announce(), buying.party.me), Bid)
+
+
+@dataclass
+class Deaf(ModelLedger):
+    """A server whose answers to transactions are lost; what was sent `lands`, or not."""
+
+    lands: bool = True
+
+    async def submit(self, *wished: Instruction) -> str:
+        if self.lands:
+            await super().submit(*wished)
+        raise ChainUnreachable("no answer")
+
+
+@pytest.mark.parametrize("lands", [True, False])
+async def test_whether_a_start_has_landed_is_seen_on_the_chain(lands: bool, autojump_clock: object) -> None:
+    def deaf(ledger: ModelLedger) -> ModelLedger:
+        first = not seen
+        seen.append(ledger)
+        return Deaf(ledger.chain, ledger.signer, lands) if first else ledger
+
+    seen: list[ModelLedger] = []
+    async with world(see=deaf) as made:
+        cheap, other = await made.seller(rate=9_000), await made.seller()
+        sold = await sale(await made.buyer(), announce())[0].run()
+        assert isinstance(sold, Sold) and sold.contract.worker == (cheap if lands else other).me
+        await trio.sleep(1)
+        assert [len(cheap.engaged), len(other.engaged)] == ([1, 0] if lands else [0, 1])
+        assert not cheap.bidder.busy
+
+
+async def test_a_start_that_never_lands_gives_the_room_back_when_its_award_is_void(autojump_clock: object) -> None:
+    async with world(see=lambda ledger: Deaf(ledger.chain, ledger.signer, lands=False)) as made:
+        seller = await made.seller()
+        outcome = await sale(await made.buyer(), announce())[0].run()
+        assert isinstance(outcome, Unsold) and not seller.engaged
+        await trio.sleep(1)
+        assert not seller.bidder.busy
+
+
+async def test_a_sale_can_be_cancelled(autojump_clock: object) -> None:
+    async with world() as made:
+        await made.seller(silent=True)
+        one, _ = sale(await made.buyer(), announce())
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(cancel_after, one.cancel, 1.0)
+            outcome = await one.run()
+        assert isinstance(outcome, Unsold) and outcome.why.startswith("cancelled")
+        assert 60 < trio.current_time() < 80  # until the award is void
+        assert not one.sales.sales
+
+
+async def cancel_after(cancel: object, seconds: float) -> None:
+    await trio.sleep(seconds)
+    assert callable(cancel)
+    cancel()
+
+
+@pytest.mark.parametrize(("starts_s", "is_sold"), [(50, True), (70, False)])
+async def test_the_only_bidder_has_a_minute_to_start_on_a_busy_machine(autojump_clock, starts_s, is_sold):
+    async with world() as made:
+        seller = await made.seller()
+        seller.bidder.compute.starts_s, seller.bidder.compute.attempt = starts_s, TrialResult(9, 900_000, 1_000, "")
+        outcome = await sale(await made.buyer(), announce(work_mflop=1_000))[0].run()
+        assert isinstance(outcome, Unsold) != is_sold and bool(seller.engaged) == is_sold
+
+
+async def test_numbers_are_never_given_out_twice(autojump_clock: object) -> None:
+    async with world() as made:
+        buying = await made.buyer()
+        assert [await buying.next_number() for _ in range(3)] == [1, 2, 3]
+        made.chain.program.purses[buying.party.me].newest = 70
+        assert await buying.next_number() == 71
+
+
+async def test_a_worker_leaves_an_award_whose_sizes_inflate_its_deposit(autojump_clock: object) -> None:
+    async with world() as made:
+        seller = await made.seller()
+        outcome = await sale(await made.buyer(), announce(judged_mb=400))[0].run()
+        assert isinstance(outcome, Unsold) and "it declined: verifying it is worth a fee of" in outcome.why
+        assert not seller.engaged and not made.chain.program.contracts
+
+
+async def test_a_node_bids_only_while_enough_jurors_are_online(autojump_clock: object) -> None:
+    async with world() as made:
+        seller, buying = await made.seller(), await made.buyer()
+        seller.bidder.is_live = lambda node, disk_mb: node != bytes(32)
+        outcome = await sale(buying, announce())[0].run()
+        assert isinstance(outcome, Unsold) and "2 of 3 capable jurors are online" in outcome.why
+        seller.bidder.is_live = lambda node, disk_mb: True
+        assert isinstance(await sale(buying, announce(2))[0].run(), Sold)
+
+
+@pytest.mark.parametrize("crashes", [1, 2])
+async def test_one_crash_does_not_get_a_buyer_ignored_however_many_awards_it_ends(crashes, autojump_clock) -> None:
+    async with world() as made:
+        seller, buying = await made.seller(), await made.buyer()
+        seller.compute.slots = tuple(replace(seller.compute.slots[0], name=name) for name in "abc")
+        seller.data.delay_s, seller.data.drips = 3, True  # its data breaks off
+        for crash in range(crashes):
+            with trio.move_on_after(2):
+                async with trio.open_nursery() as nursery:
+                    for number in range(3):
+                        nursery.start_soon(sale(buying, announce(1 + 3 * crash + number))[0].run)
+            assert len(seller.bidder.holders) == 3
+            await trio.sleep(10)
+        seller.data.drips = False
+        assert isinstance(await sale(buying, announce(9))[0].run(), Sold if crashes == 1 else Unsold)
+
+
+async def test_a_node_whose_stake_is_in_an_open_claim_is_only_busy(autojump_clock: object) -> None:
+    """A buyer gives up on a node without stake, and this deposit is free again in seconds."""
+    async with world() as made:
+        seller, buying = await made.seller(stake=101_500_000), await made.buyer()
+        sold = await sale(buying, announce())[0].run()
+        assert isinstance(sold, Sold)
+        await seller.party.ledger.submit(Claim(sold.contract.job, 1, UNITS, b"d" * 32))
+        await trio.sleep(2)
+        said = await seller.bidder.quote(JobId(bytes(32)), announce(2), buying.party.me)
+        assert isinstance(said, NoBid) and said.reason == Reason.BUSY and "stake is the limit" in said.hint

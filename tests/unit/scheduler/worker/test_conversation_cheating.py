@@ -1,0 +1,133 @@
+"""Who cheats in a conversation gains one answer at most: buyers that do not sign, workers that charge for air."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from typing import Any
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from conversation_world import MODEL, ORDER, PRICE, UNITS, conversations
+from cyxnode.protocol.contract.statements import acceptance_message
+from cyxnode.protocol.errors import CyxError, RemoteError
+from cyxnode.protocol.inference import Generated, TokensGenerated
+from cyxnode.protocol.limits.conversation import SIGNED_WITHIN_S
+from cyxnode.protocol.messages.deal import AcceptAnswer
+from cyxnode.protocol.ports.transport import Stream
+from cyxnode.scheduler.buyer.conversation import Conversation, open_conversation
+from inference_models import ask
+from simulated_models import SimulatedModels
+
+ASKED = ask("Tell me more", num_predict=40, seed=2)
+
+
+def price_of(units: int) -> int:
+    whole = PRICE * units // UNITS
+    return whole - whole // 10
+
+
+class Cheat(Conversation):
+    """Signs honestly for the first answer, and then for what `signs` makes of the total."""
+
+    signs: Callable[[int, int], int | None]
+    first = 0
+
+    async def _sign(self, stream: Stream) -> None:
+        if self.usage.number == 1:
+            self.first = self.usage.units
+        units = self.signs(self.first, self.usage.units) if self.usage.number > 1 else self.usage.units
+        if units is not None:
+            message = acceptance_message(*self.chain.network, self.contract, units)
+            signature = self.chain.party.wire.key.sign(message)
+            await self._send(stream, AcceptAnswer(job=self.contract.job, units=units, signature=signature))
+
+
+@pytest.mark.parametrize(
+    "signs",
+    [lambda first, total: None, lambda first, total: total - 1, lambda first, total: first],
+    ids=["never", "for less", "the old one again"],
+)
+async def test_a_buyer_that_does_not_sign_gets_one_answer(
+    signs: Callable[[int, int], int | None], autojump_clock: MockClock
+) -> None:
+    async with conversations() as world:
+        contract = world.start()
+        honest = open_conversation(world.offices["buyer"], contract, ORDER)
+        cheat = Cheat(honest.chain, contract, honest.usage)
+        cheat.signs = signs
+        first = await cheat.ask(ASKED)
+        assert (await cheat.ask(ASKED)).units > 0
+        # the worker takes no third prompt
+        with pytest.raises(CyxError):
+            await cheat.ask(ASKED)
+        await world.ended(contract.job, within_s=SIGNED_WITHIN_S + 10)
+        assert world.earned("worker") == price_of(first.units)
+
+
+async def test_who_signs_for_a_unit_while_an_answer_grows_gets_no_more_of_it(autojump_clock: MockClock) -> None:
+    async with conversations() as world:
+        contract = world.start()
+        cheat = open_conversation(world.offices["buyer"], contract, ORDER)
+        first = await cheat.ask(ASKED)
+
+        async def sign() -> None:
+            await trio.sleep(0.5)
+            cheat.usage, stream = replace(cheat.usage, units=cheat.usage.units + 1), cheat._stream
+            assert stream is not None
+            await cheat._sign(stream)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(sign)
+            with pytest.raises(CyxError):
+                await cheat.ask(ASKED)
+        await world.ended(contract.job, within_s=SIGNED_WITHIN_S + 10)
+        assert world.earned("worker") == price_of(first.units)
+
+
+class Charging(SimulatedModels):
+    """Answers honestly, and counts as `lie` wants it."""
+
+    def __init__(self, lie: Callable[[Generated], Generated]) -> None:
+        super().__init__([(MODEL, 1, 4)])
+        self._lie = lie
+
+    @asynccontextmanager
+    async def session(self, model: bytes, task: Any) -> AsyncIterator[Any]:  # type: ignore[override]
+        async with super().session(model, task) as session:
+            yield _Counting(session, self._lie)
+
+
+class _Counting:
+    def __init__(self, session: Any, lie: Callable[[Generated], Generated]) -> None:
+        self._session, self._lie = session, lie
+
+    async def generate(self, emit: Callable[[TokensGenerated], Awaitable[None]]) -> tuple[Generated, ...]:
+        return tuple(self._lie(one) for one in await self._session.generate(emit))
+
+
+@pytest.mark.parametrize(
+    ("lie", "reason"),
+    [
+        (lambda one: replace(one, generated_tokens=one.generated_tokens - 30), "tokens but delivered 40"),
+        (
+            lambda one: replace(one, generated_tokens=one.generated_tokens + 30),
+            "the worker charged for 70 tokens but delivered 40",
+        ),
+        (lambda one: replace(one, prompt_tokens=one.prompt_tokens + 900), "units for"),
+    ],
+    ids=["other count", "tokens that never came", "a longer prompt"],
+)
+async def test_tokens_that_never_came_are_not_paid(
+    lie: Callable[[Generated], Generated], reason: str, autojump_clock: MockClock
+) -> None:
+    async with conversations(Charging(lie)) as world:
+        contract = world.start()
+        talk = open_conversation(world.offices["buyer"], contract, ORDER)
+        with pytest.raises(RemoteError, match=reason):
+            await talk.ask(ASKED)
+        await world.ended(contract.job, within_s=SIGNED_WITHIN_S + 10)
+        assert world.earned("worker") == 0

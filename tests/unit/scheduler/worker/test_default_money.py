@@ -1,0 +1,122 @@
+"""With no option but the invite, jobs of real sizes are paid, staked and judged."""
+
+from __future__ import annotations
+
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+import pytest
+import trio
+
+from cyxnode.client.network.funding import faucet_of, top_up
+from cyxnode.ledger.journal import MemoryJournal
+from cyxnode.ledger.private.quotas import FaucetQuota, MemberLimits
+from cyxnode.ledger.server.direct import DirectRpc
+from cyxnode.protocol.contract.pools import PROGRAM_POOLS
+from cyxnode.protocol.errors import ChainRejected, LocalError, Refusal
+from cyxnode.scheduler.node import NodeSettings
+from cyxnode.simulation.plan import A100, Plan
+from cyxnode.simulation.workloads import GPU_WORKLOADS, workload_request
+from cyxnode.simulation.world.world import open_world
+from node_world import MACHINE
+
+CYX, DAY_S = 10**6, 86_400
+LORA = GPU_WORKLOADS["lora-8b"]
+ONCE = MemberLimits(faucet_per_key=500 * CYX)
+
+
+class LimitedFaucet(DirectRpc):
+    """A private chain's limits, for one home."""
+
+    def __init__(self, cluster, quota, address):
+        super().__init__(cluster)
+        self.quota, self.address = quota, address
+
+    async def request_tokens(self, key, micro_cyx):
+        try:
+            self.quota.take("CYX", micro_cyx, key, self.address, 0)
+        except Refusal as refusal:
+            raise ChainRejected(str(refusal)) from None
+        return await super().request_tokens(key, micro_cyx)
+
+
+@asynccontextmanager
+async def friends(*machines, limits=MemberLimits()):  # noqa: B008 - frozen
+    """Providers and a buyer with new keys, on a new private network."""
+    async with open_world(Plan(seed=1, real_jobs=1.0)) as world:
+        world.min_jurors, quota = 0, FaucetQuota(MemoryJournal(), limits)
+        for number, machine in enumerate((*machines, None)):
+            peer = world.new_peer(f"home{number}", machine)
+            rpc, ledger = LimitedFaucet(world.cluster, quota, peer.name), world.ledger(peer.key)
+            await top_up(rpc, ledger, peer.node_id)
+            peer.dress = lambda ports, rpc=rpc: replace(ports, faucet=faucet_of(rpc, ports.ledger))
+            if machine is not None:
+                peer.settings = replace(peer.settings, stake=NodeSettings().stake, stake_grows=True)
+                world.peers.append(peer)
+                await world.start(peer)
+        await world.open_requester(peer, lambda news: None)
+        await trio.sleep(10)
+        yield world, peer
+
+
+def job_of(seconds):
+    return workload_request(LORA, seconds * A100.bf16_mflop_per_s // LORA.step_mflop)
+
+
+async def pools_of(world, peer):
+    rolls = [await world.ledger(peer.key).roll(pool) for pool in PROGRAM_POOLS]
+    return {PROGRAM_POOLS[roll.pool].name for roll in rolls if any(one.key == peer.node_id for one in roll.places)}
+
+
+@pytest.mark.long
+async def test_a_day_long_gpu_job_is_funded_and_its_first_instalment_is_judged(autojump_clock):
+    async with friends(A100, A100) as (world, buyer):
+        assert len(await pools_of(world, world.peers[0])) == len(PROGRAM_POOLS)
+        world.nursery.start_soon(buyer.service.submit, job_of(DAY_S))
+        ledger = world.ledger(buyer.key)
+        with trio.fail_after(3 * 3_600):
+            while not any(one.paid_units for one in await ledger.contracts(buyer.node_id)):  # noqa: ASYNC110
+                await trio.sleep(60)
+        [contract] = await ledger.contracts(buyer.node_id)
+        assert 34_560 * CYX < contract.terms.price < 40_000 * CYX and len(contract.signers) == 1
+
+
+@pytest.mark.long
+@pytest.mark.soak
+async def test_a_day_long_gpu_job_runs_to_its_end(autojump_clock):
+    async with friends(A100, A100) as (_, buyer):
+        receipt = (await buyer.service.submit(job_of(DAY_S))).receipt
+    assert receipt["verification"] == "approved by jurors" and receipt["completed_in_ms"] > 1_000 * DAY_S
+
+
+async def test_a_node_stakes_its_wallet_for_a_deposit_where_the_faucet_gives_no_more(autojump_clock):
+    async with friends(A100, A100, limits=ONCE) as (world, buyer):
+        assert await pools_of(world, world.peers[0]) == {"float32", "bf16-large"}
+        with pytest.raises(LocalError, match=r"cyxnode network grant.*500 CYX per key"):
+            await buyer.service.submit(job_of(1_800))
+        assert (await buyer.service.submit(job_of(600))).receipt["verification"] == "approved by jurors"
+        assert max([(await world.ledger(one.key).purse(one.node_id)).stake for one in world.peers]) > 300 * CYX
+
+
+async def test_without_a_faucet_a_node_stakes_nothing_unasked(autojump_clock):
+    async with open_world(Plan(seed=1, real_jobs=1.0)) as world:
+        peer = world.new_peer("home", A100)
+        ledger = world.ledger(peer.key)
+        await top_up(DirectRpc(world.cluster), ledger, peer.node_id)
+        peer.settings = replace(peer.settings, stake=300 * CYX, stake_grows=True)
+        world.peers.append(peer)
+        await world.start(peer)
+        await trio.sleep(600)
+        assert not await peer.node.bidder.free_stake(200 * CYX)
+        assert (await ledger.purse(peer.node_id)).stake == 300 * CYX < (await ledger.wallet(peer.node_id)).micro_cyx * 3
+
+
+async def test_a_pool_that_comes_later_gets_a_registration(autojump_clock):
+    """As a model does that is added to a running node, whose 300 CYX are in use."""
+    async with friends(replace(MACHINE, bf16_mflop_per_s=3_000), limits=ONCE) as (world, _):
+        [peer], model = world.peers, bytes(32)
+        peer.node.registrar.want([*peer.node.bidder.pools, model])
+        await trio.sleep(5)
+        ledger = world.ledger(peer.key)
+        assert [place.key for place in (await ledger.roll(model)).places] == [peer.node_id]
+        assert (await ledger.purse(peer.node_id)).free_stake == 100 * CYX

@@ -1,0 +1,77 @@
+"""A failing device costs its owner work, and a deposit only if it stays broken while its claim is judged."""
+
+import math
+
+import pytest
+import trio
+
+from cyxnode.executor.inprocess.simulated import Lies, SimulatedCompute
+from cyxnode.scheduler.contract.events import Troubled
+from deal_world import PAY, PRICE, deposit_of, is_seated, open_deals
+from failing_devices import FailingCompute
+
+
+@pytest.mark.parametrize(
+    ("after", "for_s", "paid"),
+    [(4, 0, 30), (16, 0, 16), (4, math.inf, 0), (16, math.inf, 0)],
+    ids=["early: starts again", "late: claims what it reached", "early and for good", "late and for good"],
+)
+async def test_a_failure_in_mid_work(autojump_clock, after, for_s, paid):
+    device = FailingCompute(fails_after=after, fails_for_s=for_s)
+    async with open_deals(worker=device) as world:
+        contract = await (await world.start()).closed(within_s=120)
+        assert device.failures and (contract.paid_units, contract.claims) == (paid, bool(paid))
+        assert world.gains("worker") == (PAY * paid // 30,)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize(("for_s", "gain"), [(0, PAY), (200, PAY), (math.inf, -deposit_of(PRICE))])
+async def test_a_device_has_the_judging_time_to_recover(autojump_clock, for_s, gain, restarts):
+    device = FailingCompute()
+    async with open_deals(worker=device) as world:
+        deal = await world.start(judging_slots=1_000, follow=False)
+        await deal.until(is_seated)
+        device.fail(for_s)
+        if restarts:
+            world.kill("worker")
+            await world.restart("worker")
+        await deal.closed()
+        assert deal.contract.claims == 1 and world.gains("worker") == (gain,)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_once_the_drawn_states_are_stored_a_dead_device_costs_nothing(autojump_clock, restarts):
+    device = FailingCompute()
+    async with open_deals(worker=device, juror=lambda: SimulatedCompute(judge_s=60)) as world:
+        deal = await world.start(follow=False)
+        await deal.until(is_seated)
+        await trio.sleep(40)
+        device.fail(math.inf)
+        if restarts:
+            world.kill("worker")
+            await world.restart("worker")
+        await deal.closed()
+        assert world.gains("worker") == (PAY,)
+
+
+async def test_a_replay_that_differs_leaves_time_to_restart_on_the_right_hardware(autojump_clock):
+    async with open_deals() as world:
+        deal, device = await world.start(follow=False), world["worker"].compute
+        await deal.until(lambda now: now.claim)
+        for device.lies in Lies(frozenset({3})), Lies():
+            world.kill("worker")
+            await world.restart("worker")
+            await trio.sleep(60)
+        assert "does not reproduce the claimed checkpoints" in world["worker"].heard(Troubled)[0].detail
+        assert world.gains("worker") == (PAY,)
+
+
+async def test_a_juror_whose_device_fails_signs_nothing_and_is_asked_again(autojump_clock):
+    async with open_deals(juror=FailingCompute) as world:
+        for name in world.jurors:
+            world[name].compute.fail(60)
+        deal = await world.start()
+        await trio.sleep(59)
+        assert not deal.contract.paid_units and "unavailable: CUDA error" in str(world["worker"].events)
+        await deal.closed()
+        assert world.gains("worker") == (PAY,)

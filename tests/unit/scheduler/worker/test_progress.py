@@ -1,0 +1,94 @@
+"""What a buyer hears of the work: each epoch's end, however many there are between two reports."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+import trio
+
+from cyxnode.executor.inprocess.simulated import simulated_order
+from cyxnode.protocol.envelope import codec
+from cyxnode.protocol.errors import PeerUnreachable
+from cyxnode.protocol.limits.deal import MOMENTS_MAX
+from cyxnode.protocol.limits.shared import GOSSIP_MESSAGE_MAX_BYTES
+from cyxnode.protocol.messages.deal import Progress
+from cyxnode.protocol.ports.compute import BatchDone
+from cyxnode.scheduler.worker.progress import ProgressReporter
+from cyxnode.simulation.world.clock import VirtualClock
+
+
+class Buyer:
+    """Takes reports, unless it is away."""
+
+    def __init__(self) -> None:
+        self.heard: list[Progress] = []
+        self.away = False
+
+    async def request(self, peer: bytes, protocol: str, message: Progress, *, timeout_s: float) -> bytes:
+        await trio.lowlevel.checkpoint()
+        if self.away:
+            raise PeerUnreachable("away")
+        self.heard.append(message)
+        return b""
+
+    async def deliver(self, peer: bytes, protocol: str, message: Progress, *, within_s: float) -> bytes:
+        return await self.request(peer, protocol, message, timeout_s=within_s)
+
+
+def reports_to(buyer: Buyer) -> ProgressReporter:
+    wire = SimpleNamespace(transport=buyer, deliver=buyer.deliver, seal=lambda said: said, clock=VirtualClock())
+    chain: Any = SimpleNamespace(tell=lambda *_: None, party=SimpleNamespace(wire=wire))
+    contract: Any = SimpleNamespace(job=bytes(32), requester=bytes(32), terms=SimpleNamespace(units=1_000))
+    return ProgressReporter(chain, contract, simulated_order(1_000)[0])
+
+
+def work(reports: ProgressReporter, epochs: range) -> None:
+    for epoch in epochs:
+        batch = BatchDone(4 * epoch + 4, epoch, (100 - epoch,), 1, 1)
+        reports.emit(batch)
+        reports.emit(replace(batch, validation_micro=(200 - epoch,)))
+
+
+def held_out(said: Progress) -> list[tuple[int, tuple[int, ...]]]:
+    return [(moment.epoch, moment.validation_micro) for moment in said.moments]
+
+
+async def test_no_epoch_is_lost_between_two_reports_or_on_the_way() -> None:
+    buyer = Buyer()
+    reports = reports_to(buyer)
+    work(reports, range(2))
+    buyer.away = True
+    await reports._tell_progress()
+    buyer.away = False
+    work(reports, range(2, 3))
+    reports.emit(BatchDone(13, 3, (5,), 1, 1))
+    await reports._tell_progress()
+    await reports._tell_progress()
+    first, second = buyer.heard
+    assert held_out(first) == [(0, (200,)), (1, (199,)), (2, (198,)), (3, ())]
+    assert [moment.step for moment in first.moments] == [4, 8, 12, 13]
+    assert held_out(second) == [(3, ())]
+
+
+@pytest.mark.parametrize("batch", [BatchDone(1, 0, (), 2**32, 3 * 10**9), BatchDone(-1, 2**40, (), -1, -1)])
+async def test_what_is_said_of_any_work_can_be_heard(batch: BatchDone) -> None:
+    """A rate above 2.1 was more than a message can say: the buyer thought its worker dead."""
+    buyer = Buyer()
+    reports = reports_to(buyer)
+    reports.emit(batch)
+    await reports._tell_progress()
+    (said,) = buyer.heard
+    assert codec.decode(codec.encode(said), Progress, max_bytes=GOSSIP_MESSAGE_MAX_BYTES) == said
+
+
+async def test_more_epochs_than_a_report_has_room_for_are_spread() -> None:
+    buyer = Buyer()
+    reports = reports_to(buyer)
+    work(reports, range(3 * MOMENTS_MAX))
+    await reports._tell_progress()
+    epochs = [moment.epoch for moment in cast(Progress, buyer.heard[0]).moments]
+    assert MOMENTS_MAX / 2 <= len(epochs) <= MOMENTS_MAX
+    assert epochs[0] < MOMENTS_MAX and epochs[-1] == 3 * MOMENTS_MAX - 1

@@ -1,0 +1,74 @@
+"""An honest worker is paid however long its states take to replay and to upload. Virtual time."""
+
+import pytest
+import trio
+from msgspec.structs import replace as altered
+
+from cyxnode.executor.inprocess.costs import STATES_SHOWN, Hardware
+from cyxnode.executor.inprocess.simulated import SimulatedCompute
+from cyxnode.protocol.contract.footprint import upload_s
+from cyxnode.protocol.order import encode_order
+from cyxnode.protocol.ports.compute import Order
+from cyxnode.protocol.tree import Part
+from cyxnode.scheduler.worker.evidence import ClaimEvidence
+from cyxnode.simulation.workloads import CPU_WORKLOADS, workload_request
+from deal_world import open_deals
+
+MBIT = 125_000
+RESNET18 = CPU_WORKLOADS["resnet18"]  # a state of 134 MB, and a second for each step
+
+
+@pytest.fixture(autouse=True)
+def copies_share_the_uplink(monkeypatch):
+    """The simulated device charges its uplink only for the states that it shows itself."""
+    show_to = ClaimEvidence.show_to
+
+    async def upload(self, asker, leaf, part, slices):
+        if self._copies.has(leaf, part) and part is not Part.GRADIENT:
+            compute = self._runner.compute
+            await compute.uplink.send(RESNET18.juror_states_mb / STATES_SHOWN, compute.hardware.uplink_bytes_per_s)
+        return await show_to(self, asker, leaf, part, slices)
+
+    monkeypatch.setattr(ClaimEvidence, "show_to", upload)
+
+
+def machine(**hardware):
+    return SimulatedCompute(hardware=Hardware(mflop_per_s={"float32": 5_000}, **hardware))
+
+
+async def trained(steps, worker, bid_mbit, workload=RESNET18, gpu_jurors=0):
+    """Seconds from the start to the payment, and how many jurors computed."""
+    wish = workload_request(workload, steps)
+    unit_s, judging_slots = (
+        workload.step_mflop / 5_000,
+        4_500 + 5 * upload_s("train", workload.state_mb, bid_mbit * MBIT),
+    )
+    jurors = {f"juror{number}": machine() for number in range(7)}
+    for number in range(gpu_jurors):
+        jurors[f"juror{number}"] = SimulatedCompute(hardware=Hardware("cuda", {"float32": 1_000_000}))
+    async with open_deals(7, worker=worker, **jurors) as world:
+        began, order = trio.current_time(), Order(encode_order(wish.order), wish.blobs)
+        deal = await world.start(order, unit_s=unit_s, fee=2 * 10**6, judging_slots=judging_slots, follow=False)
+        contract = await deal.closed()
+        assert (contract.paid_units, contract.claims) == (steps, 1)
+        return trio.current_time() - began, sum(juror.judged for juror in jurors.values())
+
+
+async def test_half_an_hour_of_a_resnet18_is_paid(autojump_clock):
+    """With the smallest disk that bids, one state takes minutes to rebuild."""
+    worker = machine(disk_mb=4_100, uplink_bytes_per_s=100 * MBIT)
+    _, jurors = await trained(1_800, worker, 100)
+    assert jurors == 4 and 0 < worker.replayed_s <= 0.25 * 1_800
+
+
+async def test_a_worker_with_an_uplink_of_10_mbit_is_paid(autojump_clock):
+    """Also if it has bid for a faster line. It calls no further jurors onto its line."""
+    worker = machine(uplink_bytes_per_s=10 * MBIT)
+    took_s, jurors = await trained(60, worker, 1_000)
+    assert jurors == 4 and 900 < took_s < 1_400
+
+
+async def test_a_cpu_juror_is_not_replaced_because_a_gpu_has_answered_sooner(autojump_clock):
+    """It would have computed for nothing. A step takes it ten seconds here."""
+    _, jurors = await trained(20, machine(), 1_000, altered(RESNET18, step_mflop=50_000), gpu_jurors=4)
+    assert jurors == 4
