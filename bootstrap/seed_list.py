@@ -16,6 +16,7 @@ from msgspec import Meta
 
 from ..p2p.addresses import parse_address
 from ..p2p.limits.discovery import SEED_FILE_MAX_BYTES, SEEDS_MAX, UNIX_S_MAX
+from ..protocol.causes import shortened
 from ..protocol.envelope import codec
 from ..protocol.envelope.identity import KeyPair, verify
 from ..protocol.errors import LocalError
@@ -59,7 +60,7 @@ def open_seed_list(raw: bytes, publisher: bytes, now_s: int) -> SeedList:
         file = msgspec.json.decode(raw, type=_SeedFile)
         signature = bytes.fromhex(file.signature)
     except (ValueError, msgspec.DecodeError, RecursionError) as error:
-        raise LocalError(f"is not a bootstrap list: {error}"[:200], field="seeds", fix=_FRESH) from None
+        raise LocalError(shortened(f"is not a bootstrap list: {error}", 200), field="seeds", fix=_FRESH) from None
     if file.signer != base58(publisher):
         fix = f"check --seeds-key, or {_FRESH}"
         raise LocalError(f"is signed by {file.signer[:64]!r}, not by {base58(publisher)}", field="seeds", fix=fix)

@@ -25,6 +25,7 @@ from hypercorn.trio.tcp_server import TCPServer
 from hypercorn.trio.worker_context import WorkerContext
 
 from ..protocol.callers import address_group
+from ..protocol.causes import shortened
 from ..protocol.errors import LocalError
 
 if TYPE_CHECKING:
@@ -88,7 +89,7 @@ async def serve_asgi(
             secured = stream if tls is None else await _secured_if_asked(stream, tls)
             await _Connection(app, config, context, secured, limits).serve()
         except Exception as error:
-            log.info("HTTP connection failed", cause=repr(error)[:200])  # such as a request for a tunnel
+            log.info("HTTP connection failed", cause=shortened(repr(error), 200))  # such as a request for a tunnel
         finally:
             connections -= 1
             by_address[address] -= 1

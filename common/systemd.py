@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from hashlib import sha256
 from pathlib import Path
 
+from ..protocol.causes import shortened
 from ..protocol.errors import LocalError
 from ..protocol.limits.deal import LEAVING_S
 from .files import write_atomically
@@ -164,7 +165,7 @@ def _systemctl(*arguments: str, check: bool = True) -> str:
         raise LocalError(str(error), field="service", fix="see `systemctl --user status`") from None
     if check and done.returncode:
         said = " ".join(done.stderr.split()) or f"systemctl exited with {done.returncode}"
-        raise LocalError(said[:300], field="service", fix="see `systemctl --user status`")
+        raise LocalError(shortened(said, 300), field="service", fix="see `systemctl --user status`")
     return done.stdout
 
 

@@ -6,6 +6,8 @@ import re
 import tomllib
 from typing import Any
 
+from ..protocol.causes import shortened
+
 KEY_PARTS_MAX = 16
 _KEY_PART = r"""(?:[A-Za-z0-9_-]++|"(?:[^"\\\n]|\\.)*+"|'[^'\n]*+')"""
 _LONG_KEY = re.compile(rf"(?:\.[ \t]*+{_KEY_PART}[ \t]*+){{{KEY_PARTS_MAX}}}")
@@ -21,5 +23,4 @@ def load_toml(text: str) -> dict[str, Any]:
     except RecursionError:
         raise ValueError("its values are nested too deeply") from None
     except ValueError as error:
-        message = str(error)
-        raise ValueError(message if len(message) <= 200 else f"{message[:140]} ... {message[-50:]}") from None
+        raise ValueError(shortened(str(error), 200)) from None

@@ -22,11 +22,11 @@ from ..executor.models.record import (
     RegisteredModel,
     locate_file,
     read_registry,
-    reason_of,
     short_id,
     write_record,
 )
 from ..executor.text.model import ModelManifest, model_id
+from ..protocol.causes import cause_of, cause_of_exit
 from ..protocol.envelope.cid import cid_of
 from ..protocol.errors import LocalError
 from ..protocol.stored import FIRST_RELEASE
@@ -52,7 +52,7 @@ def migrate_models(folders: Iterable[Path]) -> dict[Path, str]:
         try:
             _migrate_record(path, path.read_bytes())
         except (LocalError, OSError, ValueError) as error:
-            failed[path] = reason_of(error)
+            failed[path] = cause_of(error)
     return failed
 
 
@@ -97,7 +97,7 @@ def _converted(manifest: ModelManifest, graph: Path, weights: Path) -> tuple[byt
     except subprocess.TimeoutExpired:
         return b"", f"capturing it took more than {CAPTURE_TIMEOUT_S} s"
     if done.returncode:
-        return b"", done.stderr.decode(errors="replace").strip().rpartition("\n")[2] or f"exit code {done.returncode}"
+        return b"", cause_of_exit(done.returncode, done.stderr)
     return done.stdout, ""
 
 

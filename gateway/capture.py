@@ -26,6 +26,7 @@ from ..frontend.finetuning.settings import FinetuneSettings
 from ..frontend.graphs.request import GraphJobRequest
 from ..frontend.ipfs.uri import is_ipfs
 from ..frontend.request import prepare_request, training_request
+from ..protocol.causes import cause_of_exit
 from ..protocol.errors import ExecutionFailed, LocalError, TransientError
 from ..protocol.units import Precision
 from ..scheduler.buyer.request import JobRequest
@@ -74,8 +75,7 @@ async def capture(wanted: GraphJobRequest | TuningRequest, folder: Path) -> tupl
         env=environment,
     )  # fmt: skip
     if done.returncode:
-        last_line = done.stderr.decode(errors="replace").strip().rpartition("\n")[2][:200]
-        raise ExecutionFailed(last_line or f"exit status {done.returncode}")
+        raise ExecutionFailed(cause_of_exit(done.returncode, done.stderr))
     outcome = msgspec.json.decode(await trio.Path(folder / OUTCOME).read_bytes(), type=_Outcome)
     if outcome.refusal is not None:
         message, field, fix = outcome.refusal

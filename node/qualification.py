@@ -17,7 +17,7 @@ from .. import __version__
 from ..executor.device.determinism import Arithmetic
 from ..executor.worker.capacity import SlotCapacity
 from ..executor.worker.runner import ProcessRunner
-from ..protocol.causes import shortened
+from ..protocol.causes import cause_of_exit
 from ..protocol.errors import DeviceFailed, ExecutionFailed, LocalError, TransientError
 from ..protocol.precision import parse_precision
 from ..protocol.slots import DeviceSlot, device_text, judging_mb
@@ -143,8 +143,7 @@ async def _run(
         )  # fmt: skip
         if done.returncode == 0:
             return {name: msgspec.convert(one, kind) for name, one in msgspec.json.decode(done.stdout).items()}
-        said = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
-        raise DeviceFailed(shortened(said, 200) or f"the process exited with {done.returncode}")
+        raise DeviceFailed(cause_of_exit(done.returncode, done.stderr))
     raise TransientError(f"it takes more than {TIMEOUTS_S[task]:.0f} s")
 
 

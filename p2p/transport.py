@@ -22,6 +22,7 @@ from libp2p.abc import INetStream
 from libp2p.custom_types import TProtocol
 from libp2p.network.stream.net_stream import NetStream
 
+from ..protocol.causes import shortened
 from ..protocol.envelope.identity import KeyPair
 from ..protocol.errors import CyxError, LocalError, PeerUnreachable, TransientError, first_error
 from ..protocol.limits.shared import ADDRESSES_MAX, SHUTDOWN_TIMEOUT_S
@@ -312,4 +313,4 @@ class Libp2pTransport:
 def _one_of(error: BaseException) -> Exception:
     """Our own error inside nested groups, or a TransientError that names the library's."""
     first = first_error(error)
-    return first if isinstance(first, CyxError) else TransientError(f"the network stopped: {first!r}"[:300])
+    return first if isinstance(first, CyxError) else TransientError(shortened(f"the network stopped: {first!r}", 300))

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import re
 
+from .causes import cause_of
+
 
 class CyxError(Exception):
     """Root of every error that cyxnode raises on purpose. `str(error)` is one line for a person."""
@@ -44,7 +46,7 @@ class DamagedRecord(LocalError):
     """A stored record cannot be read. Code that needs its content fails; it never assumes a default."""
 
     def __init__(self, what: str, cause: object, *, fix: str = "restore it from a backup") -> None:
-        super().__init__(f"{what} cannot be read: {str(cause)[:200]}", field="data dir", fix=fix)
+        super().__init__(f"{what} cannot be read: {cause_of(cause, 200)}", field="data dir", fix=fix)
 
 
 class RemoteError(CyxError):

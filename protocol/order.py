@@ -15,6 +15,7 @@ import msgspec
 from msgspec import UNSET, Meta, UnsetType
 from msgspec.structs import replace
 
+from .causes import cause_of
 from .errors import RemoteError
 from .hub import HubFile, HubFiles
 from .inference import InferTask, prompt_tokens_most
@@ -257,7 +258,7 @@ def decode_order(encoded: bytes) -> AnyOrder:
     try:
         order: AnyOrder = _DECODER.decode(encoded)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise RemoteError(f"the order cannot be read: {str(error)[:200]}") from None
+        raise RemoteError(f"the order cannot be read: {cause_of(error, 200)}") from None
     if encode_order(order) != encoded:
         raise RemoteError("the order is not in canonical encoding")
     return order

@@ -11,6 +11,7 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta
 
+from .causes import cause_of
 from .errors import RemoteError
 from .limits.deal import PROOF_MAX
 from .tree import Hash, Part, PartHashes, ShownState
@@ -42,7 +43,7 @@ def check_saved(blob: Buffer, root: bytes, units: int, leaf: int) -> tuple[int, 
     try:
         head = msgspec.msgpack.decode(view[_LENGTH_BYTES : min(start, HEAD_MAX_BYTES)], type=_Head)
     except msgspec.MsgspecError as error:
-        raise RemoteError(f"its head cannot be read: {str(error)[:100]}") from None
+        raise RemoteError(f"its head cannot be read: {cause_of(error, 200)}") from None
     weights, buffers = view[start : start + head.weights_bytes], view[start + head.weights_bytes :]
     ShownState({Part.WEIGHTS: weights, Part.BUFFERS: buffers}, head.hashes, head.proof).check(root, units + 1, leaf)
     return len(weights), len(buffers)

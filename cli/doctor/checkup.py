@@ -12,6 +12,7 @@ from enum import Enum
 import structlog
 import trio
 
+from ...protocol.causes import shortened
 from ...protocol.errors import ChainUnreachable, CyxError, LocalError, first_error
 from ..limits import CHECK_TIMEOUT_S
 
@@ -123,4 +124,6 @@ def _of(error: BaseException) -> CheckResult:
         return failure(str(error), "check that the service it names is running and reachable")
     # A check met what nobody thought of: the others shall still speak.
     log.warning("check failed", cause=repr(error))
-    return failure(f"the check itself failed: {error!r}"[:200], "run it again with --log-level debug, and report it")
+    return failure(
+        shortened(f"the check itself failed: {error!r}", 200), "run it again with --log-level debug, and report it"
+    )

@@ -14,6 +14,7 @@ import trio
 from ...client.config import load_config
 from ...client.profile import DEFAULT_RPC
 from ...common.text import plain
+from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ...protocol.evidence.receipt import (
     RECEIPT_MAX_BYTES,
@@ -101,7 +102,9 @@ def show(file: Path) -> None:
     try:
         click.echo("\n".join(map(plain, _readable(load_receipt(read_receipt(file))))))
     except (TypeError, ValueError, AttributeError, KeyError) as error:
-        raise LocalError(f"is malformed ({error})"[:200], field="receipt", fix="fetch the file again") from None
+        raise LocalError(
+            shortened(f"is malformed ({error})", 200), field="receipt", fix="fetch the file again"
+        ) from None
 
 
 def _readable(fields: dict[str, Any]) -> Iterator[str]:

@@ -26,6 +26,7 @@ from ...client.config import (
 from ...client.profile import identity_folder
 from ...common.files import default_home
 from ...common.options import DeclaredOption, FormerOption, key_of
+from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ..linux_only import LinuxOnlyCommand
 
@@ -163,5 +164,5 @@ def _as_typed(option: click.Option, value: Any, key: str, layer: ConfigLayer) ->
 
 def _unknown(name: str, where: str, known: Iterable[str]) -> LocalError:
     near = difflib.get_close_matches(name, known, n=1)
-    fix = f"write {near[0]}" if near else f"use one of {', '.join(sorted(known))}"[:200]
+    fix = f"write {near[0]}" if near else shortened(f"use one of {', '.join(sorted(known))}", 200)
     return LocalError(f"unknown key {name!r} in {where}", field="config", fix=fix)

@@ -8,7 +8,7 @@ from pathlib import Path
 import trio
 
 from ...executor.models.record import read_registry
-from ...protocol.causes import shortened
+from ...protocol.causes import cause_of_exit
 from ...protocol.errors import LocalError
 
 FOLDER = "models"
@@ -32,8 +32,8 @@ async def put_on_shelf(home: Path, name: str, place: str | Path, context: int = 
     command += ["--home", str(home), *(["--context", str(context)] if context else [])]
     done = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False)
     if done.returncode:
-        reason = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
-        raise LocalError(f"{place} cannot be served: {shortened(reason, 200)}", field="from", fix="give another")
+        reason = cause_of_exit(done.returncode, done.stderr)
+        raise LocalError(f"{place} cannot be served: {reason}", field="from", fix="give another")
 
 
 def name_of(place: str) -> str:

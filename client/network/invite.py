@@ -23,6 +23,7 @@ from ...common.text import plain
 from ...common.toml import load_toml
 from ...ledger.client.routes import routes_of
 from ...p2p.addresses import parse_address
+from ...protocol.causes import shortened
 from ...protocol.envelope import codec
 from ...protocol.envelope.identity import KeyPair, verify
 from ...protocol.errors import LocalError
@@ -126,7 +127,9 @@ def parse_invite(raw: bytes, source: str) -> Invite:
         _check_values(invite)
     except (ValueError, msgspec.ValidationError, LocalError) as error:
         cause = f"{error.field}: {error.message}" if isinstance(error, LocalError) else str(error)
-        raise LocalError(f"{source} is damaged: {plain(cause[:200])}", field="invite", fix=_ASK_AGAIN) from None
+        raise LocalError(
+            f"{source} is damaged: {plain(shortened(cause, 200))}", field="invite", fix=_ASK_AGAIN
+        ) from None
     if not verify(parse_id(invite.authority, field="authority"), _SIGNATURE_DOMAIN + codec.encode(invite), signature):
         raise LocalError(f"{source} was changed after it was signed", field="invite", fix=_ASK_AGAIN)
     return invite

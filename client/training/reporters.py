@@ -20,6 +20,7 @@ from typing import Any
 
 from ...common.hints import pip_command
 from ...common.screen import tell
+from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ...scheduler.buyer.terms import REPORTERS
 from .chart import DERIVED, HELD_OUT
@@ -144,7 +145,7 @@ def _starting_wandb() -> Iterator[None]:
         yield
     except Exception as error:
         fix = "run `wandb login`, or set WANDB_API_KEY or WANDB_MODE=offline"
-        raise LocalError(f"wandb cannot start: {error}"[:300], field="report_to", fix=fix) from None
+        raise LocalError(shortened(f"wandb cannot start: {error}", 300), field="report_to", fix=fix) from None
 
 
 def _open_wandb(stack: ExitStack, name: str) -> Reporter:

@@ -13,6 +13,7 @@ import httpx2
 import msgspec
 import trio
 
+from ...protocol.causes import cause_of, shortened
 from ...protocol.errors import ExecutionFailed, TransientError
 from ...protocol.limits.compute import MODEL_SERVER_BUSY_S
 from ..limits import MODEL_SERVER_AGAIN_S, MODEL_SERVER_CONNECT_S, MODEL_SERVER_REPLY_MAX_BYTES
@@ -71,11 +72,9 @@ class ModelServerClient:
             message = f"timeout: the model server at {self.url} sent nothing for {self._silence_max_s:g} s"
             raise TransientError(message) from None
         except httpx2.HTTPError as error:
-            raise ExecutionFailed(
-                f"the connection to the model server broke: {error or type(error).__name__}"[:200]
-            ) from None
+            raise ExecutionFailed(f"the connection to the model server broke: {cause_of(error)}") from None
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-            raise ExecutionFailed(f"the model server sent an invalid response: {error}"[:200]) from None
+            raise ExecutionFailed(shortened(f"the model server sent an invalid response: {error}", 200)) from None
 
     def _resolve(self, path: str) -> str:
         return root_url(self.url) + path if path.startswith("/") else path

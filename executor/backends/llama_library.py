@@ -32,6 +32,7 @@ _FIELDS_BYTES = 512  # more than either structure has; the library reads and wri
 _PIECE_BYTES = TOKEN_MAX_BYTES
 _POOLED = ("1", "2", "3")
 """Ways in which llama.cpp makes one vector of those of all tokens: their mean, the first, the last."""
+_DECODE_ERRORS = {1: "its KV cache is full", 2: "it was aborted", -1: "the batch is invalid"}  # as in llama.h
 _Int, _Pointer, _Text = ctypes.c_int32, ctypes.c_void_p, ctypes.c_char_p
 
 
@@ -264,5 +265,6 @@ class LoadedFile:
         )
         code = self._library.llama_decode(self._context, batch)
         if code:
-            raise ExecutionFailed(f"llama.cpp could not compute the text (code {code})")
+            cause = _DECODE_ERRORS.get(code, f"a fatal error, usually lack of memory (code {code})")
+            raise ExecutionFailed(f"llama.cpp could not compute the text: {cause}")
         self._text += tokens

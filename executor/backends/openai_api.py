@@ -13,6 +13,7 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import Meta
 
+from ...protocol.causes import shortened
 from ...protocol.errors import CyxError, ExecutionFailed, LocalError, TransientError
 from ...protocol.inference import InferTask, Likely, Odds, Penalties
 from ...protocol.limits.compute import CONTEXT_MAX, TOKEN_TEXT_MAX_BYTES
@@ -187,7 +188,7 @@ def read_chunk(data: bytes, index: int) -> Chunk:
 
 def refusal_of(status: int, body: bytes, index: int) -> CyxError:
     """Whose fault it is that a prompt was not answered."""
-    said = " ".join(body.decode(errors="replace").split())[:200]
+    said = shortened(" ".join(body.decode(errors="replace").split()), 200)
     # llama-server says 500 to a text that is too long for a vector, if it is longer than a batch, too
     if status in (400, 413, 422) or "too large to process" in said:
         fix = "shorten or change the prompt"

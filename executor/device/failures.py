@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
+from ...protocol.causes import headline_of
 from ...protocol.errors import DeviceFailed, ExecutionFailed, OrderAtFault
 
 if TYPE_CHECKING:
@@ -39,11 +40,11 @@ _DEVICE_ERRORS = (
 
 def device_failure(error: BaseException) -> DeviceFailed | None:
     """The error as a failure of the machine, if its type or its message shows that it is one."""
-    cause, classes = _cause(error), {kind.__name__ for kind in type(error).__mro__}
-    if classes & {"MemoryError", "OutOfMemoryError"} or _NO_MEMORY.search(cause):
-        return DeviceFailed(f"{OUT_OF_MEMORY}: {cause}" if cause else OUT_OF_MEMORY)
-    if classes.intersection(_DEVICE_ERRORS) or _LIBRARY.search(cause):
-        return DeviceFailed(f"the device failed: {cause}")
+    line, classes = str(error).partition("\n")[0], {kind.__name__ for kind in type(error).__mro__}
+    if classes & {"MemoryError", "OutOfMemoryError"} or _NO_MEMORY.search(line):
+        return DeviceFailed(f"{OUT_OF_MEMORY}: {headline_of(error)}" if line else OUT_OF_MEMORY)
+    if classes.intersection(_DEVICE_ERRORS) or _LIBRARY.search(line):
+        return DeviceFailed(f"the device failed: {headline_of(error)}")
     return None
 
 
@@ -52,8 +53,8 @@ def at_fault(error: Exception, what: str, device: torch.device) -> OrderAtFault 
     if (failure := device_failure(error)) is not None:
         return failure
     if device.type != "cpu":
-        return DeviceFailed(f"{what} failed on {device}: {_cause(error)}")
-    return OrderAtFault(f"{what} cannot be computed: {_cause(error)}")
+        return DeviceFailed(f"{what} failed on {device}: {headline_of(error)}")
+    return OrderAtFault(f"{what} cannot be computed: {headline_of(error)}")
 
 
 @contextmanager
@@ -62,8 +63,4 @@ def failures_named() -> Iterator[None]:
     try:
         yield
     except (MemoryError, RuntimeError) as error:
-        raise device_failure(error) or ExecutionFailed(f"the computation failed: {_cause(error)}") from None
-
-
-def _cause(error: BaseException) -> str:
-    return str(error).partition("\n")[0][:200]
+        raise device_failure(error) or ExecutionFailed(f"the computation failed: {headline_of(error)}") from None

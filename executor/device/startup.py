@@ -10,6 +10,7 @@ import torch
 from torch.nn import functional
 
 from ...common.hints import installer_command
+from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from . import other_kernels
 from .determinism import forbid_low_memory_fallbacks
@@ -64,7 +65,7 @@ def explain(error: str, cuda: str) -> LocalError:
     fix = next((fix for pattern, fix in fixes.items() if re.search(pattern, error)), usual)
     # torch puts two sentences of guesses before the error itself
     cause = re.sub(r"Did you run some cuda functions.*?\? ", "", error.partition("\n")[0])
-    return LocalError(f"CUDA cannot use the GPU: {cause[:200]}", field="device", fix=fix)
+    return LocalError(f"CUDA cannot use the GPU: {shortened(cause, 200)}", field="device", fix=fix)
 
 
 def exercise(device: torch.device) -> None:

@@ -17,6 +17,7 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import Meta
 
+from ...protocol.causes import cause_of, shortened
 from ...protocol.errors import LocalError
 from ...protocol.inference import LOCAL_KINDS
 from ...protocol.limits.compute import DIMENSIONS_MAX, MODEL_NAME_MAX_CHARS, TOKENS_PER_S_ASSUMED
@@ -125,15 +126,10 @@ def read_registry(folders: Iterable[Path]) -> tuple[tuple[RegisteredModel, ...],
             try:
                 one = RegisteredModel(_read_record(path), folder)
             except (LocalError, OSError, ValueError) as error:
-                faults.append(Fault(path, reason_of(error)))
+                faults.append(Fault(path, cause_of(error)))
             else:
                 found.setdefault(one.id, one)
     return tuple(sorted(found.values(), key=lambda one: (one.record.manifest.name, one.id))), tuple(faults)
-
-
-def reason_of(error: Exception) -> str:
-    """One short line, for a `Fault`."""
-    return str(error).splitlines()[0][:200] if str(error) else type(error).__name__
 
 
 def _read_record(path: Path) -> ModelRecord:
@@ -253,5 +249,5 @@ def find(registered: Iterable[RegisteredModel], text: str) -> RegisteredModel:
     if matches:
         ids = ", ".join(one.short_id for one in matches)
         raise LocalError(f"{text!r} is ambiguous: it matches {ids}", field="model", fix="give the id")
-    there = f"the registered models are {names}"[:200] if names else "no models are registered: cyxnode models add"
+    there = f"the registered models are {shortened(names)}" if names else "no models are registered: cyxnode models add"
     raise LocalError(f"{text[:96]!r} is not in the local model registry", field="model", fix=there)

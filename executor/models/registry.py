@@ -21,6 +21,7 @@ from pathlib import Path
 import structlog
 import trio
 
+from ...protocol.causes import shortened
 from ...protocol.errors import CyxError, ExecutionFailed, TransientError
 from ...protocol.inference import InferTask, ModelKind
 from ...protocol.limits.compute import MODELS_OFFERED_MAX
@@ -163,7 +164,7 @@ class ModelRegistry:
             raise ExecutionFailed(f"this node does not serve the model {short_id(model)}")
         name = served.registered.record.manifest.name
         if served.reason or served.found is None:
-            raise ExecutionFailed(f"{name} is currently unavailable: {served.reason}"[:400])
+            raise ExecutionFailed(shortened(f"{name} is currently unavailable: {served.reason}", 400))
         async with self._held(served) as loaded, AsyncExitStack() as stack:
             try:
                 session = await stack.enter_async_context(loaded.session(task))

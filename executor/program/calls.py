@@ -17,6 +17,7 @@ import torch
 from torch import Tensor
 from torch.autograd.graph import saved_tensors_hooks
 
+from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from .dataflow import Dataflow, deferred_casts, mutable_values, operands
 from .document import Document, Form, Graph, GraphNode
@@ -284,7 +285,7 @@ def _confirm(node: GraphNode, result: Any, place: int) -> None:
     if found != (node.result, node.results):
         claimed, given = (one[1] if one[1] is not None else one[0] for one in ((node.result, node.results), found))
         message = f"[{place}] {node.operation[:60]!a} declares {claimed}, but returns {given}"
-        raise LocalError(message[:300], field="program.nodes", fix="capture it again")
+        raise LocalError(shortened(message, 300), field="program.nodes", fix="capture it again")
 
 
 def forms_of(result: Any) -> tuple[Form | None, tuple[Form | None, ...] | None]:

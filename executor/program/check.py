@@ -12,6 +12,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NoReturn
 
+from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ...protocol.limits.compute import METRICS_MAX
 from ..limits import ACTIVATION_MAX_BYTES, ELEMENTS_MAX, LIST_MAX, OPERATIONS_MAX, SHAPES_NODES_MAX
@@ -91,7 +92,8 @@ def read_program(blob: bytes | memoryview) -> Program:
             _refuse(f"{name}.outputs", "has no float32 scalar loss", "return the mean loss of the batch")
         if set(one.metrics) != set(training.metrics):
             _refuse(
-                f"{name}.outputs", f"has the metrics {', '.join(one.metrics)[:99]}, which differ from those of training"
+                f"{name}.outputs",
+                f"has the metrics {shortened(', '.join(one.metrics), 99)}, which differ from those of training",
             )
     return Program(document, training, evaluation, others)
 

@@ -14,6 +14,7 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
+from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError
 from ..limits import (
     HELD_MAX,
@@ -138,4 +139,4 @@ def decode_document(blob: bytes | memoryview) -> Document:
     try:
         return _DECODER.decode(blob)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise LocalError(f"cannot be read: {str(error)[:200]}", field="program", fix="capture it again") from None
+        raise LocalError(f"cannot be read: {cause_of(error)}", field="program", fix="capture it again") from None

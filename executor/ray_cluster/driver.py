@@ -23,6 +23,7 @@ from ray._private.state import available_resources_per_node
 from ray.exceptions import RayError
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
+from ...protocol.causes import cause_of
 from ...protocol.errors import first_error
 from . import actor
 from .control import AgentFailed, ConnectFailed, DriverCommand, DriverEvent, MachineList, OpenAgentStream, StartAgent
@@ -53,7 +54,7 @@ class RayDriver:
     def exit(self, error: BaseException) -> None:
         """At once, since other threads wait for Ray and for the node."""
         with suppress(OSError):
-            self._report(ConnectFailed(" ".join(str(error).split())[:400] or type(error).__name__))
+            self._report(ConnectFailed(cause_of(error, 400)))
         os._exit(1)
 
     async def serve(self) -> None:

@@ -18,6 +18,7 @@ from typing import Any
 import torch
 from torch import Tensor
 
+from ...protocol.causes import headline_of
 from ..device.transfers import transfers_for
 from ..kernels.device import DeviceKernels
 from ..program.draws import Draws
@@ -233,8 +234,7 @@ class BatchGraphs:
                     graph.capture_end()
                     self._failed_pool = None
         except REFUSALS as error:
-            cause = str(error.__context__ or error).partition("\n")[0]
-            raise _NoGraph(f"a batch cannot be captured: {cause[:200]}") from None
+            raise _NoGraph(f"a batch cannot be captured: {headline_of(error.__context__ or error)}") from None
         finally:
             torch.cuda.current_stream(self._device).wait_stream(stream)
         outputs = {name: output.detach() for name, output in outputs.items()}

@@ -12,6 +12,7 @@ from typing import Annotated, Literal, Protocol, get_args
 import msgspec
 from msgspec import Meta
 
+from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ...protocol.inference import InferTask, ModelKind, ModelName
 from ...protocol.limits import compute as limits
@@ -164,4 +165,4 @@ def _check_bounds(value: msgspec.Struct, prefix: str) -> None:
         match = _WHERE.fullmatch(str(error))
         message, where = (match[1], match[2] or "") if match else (str(error), "")
         fix = _FIXES.get(re.split(r"[.\[]", where)[0], "see docs/inference.md")
-        raise LocalError(message[:120], field=f"{prefix}.{where}".rstrip("."), fix=fix) from None
+        raise LocalError(shortened(message, 120), field=f"{prefix}.{where}".rstrip("."), fix=fix) from None

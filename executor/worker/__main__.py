@@ -17,6 +17,7 @@ from dataclasses import replace
 from importlib import import_module
 from typing import TYPE_CHECKING, assert_never, cast
 
+from ...protocol.causes import shortened
 from ...protocol.errors import CyxError, DeviceFailed, ExecutionFailed
 from ...protocol.limits.verification import PIECE_BYTES
 from ...protocol.ports.compute import BatchDone, Order, TrialResult
@@ -156,7 +157,9 @@ class WorkerService(Service):
         self._ready = Ready(described, str(self._device), "no", "yes" if landlock.version() else "no", forks=False)
         if self._gpu:
             fallback = registry.fallback_reason(self._device) or ""  # compiles the kernels, and runs their self-test
-            self._ready = replace(self._ready, gpu=startup.gpu_memory(self._device), kernel_fallback=fallback[:300])
+            self._ready = replace(
+                self._ready, gpu=startup.gpu_memory(self._device), kernel_fallback=shortened(fallback, 300)
+            )
             return
         forks, filters = parent.try_walls() if self._ranks == 1 else (False, False)
         if forks:

@@ -16,6 +16,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Generator
 from typing import Any, NoReturn, TypeVar, cast
 
+from ...protocol.causes import shortened
 from ...protocol.errors import CyxError
 from ..device.failures import failures_named
 from ..limits import ORDER_BLOBS_MAX, WORKER_ALIVE_INTERVAL_MS, WORKER_READ_BYTES
@@ -85,7 +86,8 @@ class Service(ABC):
             traceback.print_exc()
             self._send(
                 WorkerFailure(
-                    "execution", f"internal error in the worker process: {type(error).__name__}: {error}"[:300]
+                    "execution",
+                    shortened(f"internal error in the worker process: {type(error).__name__}: {error}", 300),
                 )
             )
 

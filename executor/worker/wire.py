@@ -14,6 +14,7 @@ from typing import Annotated, Any
 
 import msgspec
 
+from ...protocol.causes import cause_of
 from ...protocol.errors import CyxError, DeviceFailed, ExecutionFailed, LocalError, RemoteError
 from ...protocol.inference import Generated, InferenceCheck, InferTask, TokensGenerated
 from ...protocol.limits.compute import ANSWERS_MAX_BYTES
@@ -251,7 +252,7 @@ def decode_frame(payload: bytes | bytearray, kinds: dict[str, Any]) -> object:
             raise ExecutionFailed(f"the worker process sent {len(payload)} bytes of {frame.kind[:20]}")
         return msgspec.msgpack.decode(frame.body, type=kinds[frame.kind])
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError, KeyError) as error:
-        raise ExecutionFailed(f"the worker process sent an invalid message: {str(error)[:80]}") from None
+        raise ExecutionFailed(f"the worker process sent an invalid message: {cause_of(error)}") from None
 
 
 def to_failure(error: CyxError) -> WorkerFailure:

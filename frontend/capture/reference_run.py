@@ -20,6 +20,7 @@ from torch import Tensor, nn
 from torch.autograd.function import BackwardCFunction
 from torch.fx.experimental.symbolic_shapes import GuardOnDataDependentSymNode
 
+from ...protocol.causes import headline_of, shortened
 from ...protocol.errors import LocalError
 from .operator_hints import data_dependent
 from .placeholders import NeedsWeights, has_numbers, stays_shapes_only
@@ -150,10 +151,9 @@ def failed(error: Exception, module: nn.Module, batch: Mapping[str, Tensor]) -> 
     """What the user's own code raised, at which line, and what it was given there."""
     if isinstance(error, GuardOnDataDependentSymNode):
         return data_dependent(place_of(error, module))
-    lines = [line.strip() for line in str(error).splitlines() if line.strip()]
-    message = f"{type(error).__name__}: {lines[0][:200] if lines else ''}".removesuffix(": ")
+    message = f"{type(error).__name__}: {headline_of(error)}" if str(error).strip() else type(error).__name__
     given = ", ".join(f"{name} {list(value.shape)}" for name, value in batch.items())
-    return LocalError(message, field=place_of(error, module), fix=f"correct the step: it gets {given}"[:300])
+    return LocalError(message, field=place_of(error, module), fix=shortened(f"correct the step: it gets {given}", 300))
 
 
 def _functions(loss: Tensor) -> Iterator[type]:

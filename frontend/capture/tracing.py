@@ -28,6 +28,7 @@ from torch.fx.experimental.symbolic_shapes import GuardOnDataDependentSymNode
 from torch.utils import _pytree as pytree
 
 from ...executor.program.operations import operations
+from ...protocol.causes import headline_of
 from ...protocol.errors import LocalError
 from .flattening import name_of
 from .following import FUNCTION, AsksForGradients, FollowedStep
@@ -91,8 +92,7 @@ def _untraceable(error: Exception, step: TrainingStep) -> LocalError:
         return LocalError(
             "converts a tensor to Python or numpy values", field=field, fix="compute with torch functions"
         )
-    line = next((line.strip() for line in text.splitlines() if line.strip()), type(error).__name__)
-    message = f"cannot be traced by PyTorch: {line[:200]}"
+    message = f"cannot be traced by PyTorch: {headline_of(error)}"
     return LocalError(message, field=field, fix="write it with plain PyTorch functions")
 
 

@@ -18,6 +18,7 @@ from ...executor.data.columns import Columns, check_alike
 from ...executor.data.mapped import map_file
 from ...executor.data.tensors import TYPES, Array, bytes_of_array, type_name
 from ...executor.limits import DATASET_MAX_BYTES, EXAMPLES_MAX, NOTE_MAX_CHARS, NOTES_MAX, PIECE_MAX_BYTES
+from ...protocol.causes import shortened
 from ...protocol.envelope.cid import CHUNK_BYTES, cid_of_leaves, leaf_of
 from ...protocol.errors import ExecutionFailed, LocalError
 from .manifest import Column, Manifest, decode_manifest, encode_manifest
@@ -48,7 +49,9 @@ def _write(folder: Path, pieces: Iterable[Columns]) -> Manifest:
     notes = dict[str, None]()
     for piece in pieces:
         first = first or piece
-        notes |= dict.fromkeys(note[:NOTE_MAX_CHARS].encode(errors="replace").decode() for note in piece.notes)
+        notes |= dict.fromkeys(
+            shortened(note, NOTE_MAX_CHARS).encode(errors="replace").decode() for note in piece.notes
+        )
         check_alike(first, piece)
         if dict(piece.classes) != dict(first.classes):
             raise piece.refusal(

@@ -11,6 +11,7 @@ import numpy as np
 from ...executor.data.columns import Columns, check_finite
 from ...executor.data.scratch import computed, in_pieces
 from ...executor.data.tensors import Array
+from ...protocol.causes import shortened
 from .joining import renumbered
 from .targets import side_by_side
 
@@ -86,7 +87,7 @@ def column_like(other: Columns, name: str, labels: tuple[str, ...], trained: Arr
         message = (
             f"column {name!r} has {own[column[at]]!r} in {other.place(int(at[0]))}, which is not in the training data"
         )
-        raise other.refusal(message, f"the known values are {', '.join(labels)}"[:200])
+        raise other.refusal(message, shortened(f"the known values are {', '.join(labels)}", 200))
     return renumbered(column, np.array([numbers.get(label, -1) for label in own]))
 
 

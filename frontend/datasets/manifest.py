@@ -19,6 +19,7 @@ from ...executor.limits import (
     NOTE_MAX_CHARS,
     NOTES_MAX,
 )
+from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError
 from ...protocol.stored import refuse_newer
 from ...protocol.units import CidText
@@ -100,7 +101,7 @@ def decode_manifest(data: bytes, source: str = "manifest") -> Manifest:
         manifest = _DECODER.decode(data)
         _check(manifest)
     except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors
-        reason = " ".join(str(error).split())[:160]
+        reason = cause_of(error)
         raise LocalError(f"is not a dataset: {reason}", field=source, fix="add the dataset again") from None
     return manifest
 

@@ -10,6 +10,7 @@ from typing import Any
 
 from ...executor.data.columns import Columns
 from ...executor.limits import DATASET_NAME_MAX_CHARS, DATASETS_SHELVED_MAX
+from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ..ipfs.uri import is_ipfs, parse_uri
 from .dataset import MANIFEST, Dataset, write_dataset
@@ -39,7 +40,7 @@ def names(home: Path) -> list[str]:
 def find(home: Path, name: str) -> Dataset:
     """One of them. Raises LocalError with the names that exist."""
     if not (folder := folder_of(home, name)).is_dir():
-        known = ", ".join(names(home))[:200]
+        known = shortened(", ".join(names(home)), 200)
         fix = f"the datasets are {known}" if known else "cyxnode data add"
         raise LocalError(f"there is not a dataset {name!r}", field="name", fix=fix)
     return Dataset(folder)

@@ -15,6 +15,7 @@ import numpy as np
 from ...executor.data.columns import IGNORED, Columns, check_finite
 from ...executor.data.scratch import computed, converted, in_pieces
 from ...executor.data.tensors import Array, countable
+from ...protocol.causes import shortened
 from .class_checks import NOT_AVAILABLE, date_fix, first_date, is_perhaps_missing
 from .notes import warn
 
@@ -38,7 +39,7 @@ def chosen(
 def _check_names(columns: Columns, names: Sequence[str]) -> None:
     for name in names:
         if name not in columns:
-            raise columns.refusal(f"has no column {name!r}", f"it has {', '.join(columns)[:200]}")
+            raise columns.refusal(f"has no column {name!r}", f"it has {shortened(', '.join(columns), 200)}")
 
 
 def pair(
@@ -91,7 +92,7 @@ def _check_classes(columns: Columns, target: str, names: list[str], categorical:
         if len(columns.classes.get(name, ())) == columns.rows > 2:
             message = f"column {name!r} has a different text in each row, so nothing can be learned from it"
             others = [other for other in names if other != name]
-            raise columns.refusal(message, f"exclude it: inputs={others}"[:200])
+            raise columns.refusal(message, shortened(f"exclude it: inputs={others}"))
 
 
 def side_by_side(columns: Columns, names: list[str]) -> Array:

@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 
 from ...executor.limits import MODEL_TEXTS_MAX_BYTES
+from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError
 from ..finetuning.base_model import BaseModel
 from ..finetuning.settings import QUANTIZATION_FILE, BaseQuantization
@@ -135,4 +136,4 @@ def _base_model(config: _Config, given: str | None) -> BaseModel:
 
 def refusal(problem: str, cause: Exception, fix: str = _AGAIN) -> LocalError:
     """Of an adapter, with a library's reason on one line."""
-    return LocalError(f"{problem}: {' '.join(str(cause).split())[:200]}", field="adapter", fix=fix)
+    return LocalError(f"{problem}: {cause_of(cause)}", field="adapter", fix=fix)

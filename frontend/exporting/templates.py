@@ -13,6 +13,7 @@ import msgspec
 from ...executor.limits import CHAT_FORMAT_MAX_BYTES
 from ...executor.models.hub.vocabulary import ChatTokens
 from ...executor.text.chat_format import ChatFormat
+from ...protocol.causes import cause_of
 from ...protocol.inference import Turn
 from ...protocol.limits.compute import FRAMING_TOKENS_MAX, TURN_TOKENS_MAX
 from ..readers.special_tokens import SpecialTokens
@@ -121,7 +122,7 @@ class Template:
         try:
             text: str = self.tokenizer.apply_chat_template(messages, tokenize=False, add_generation_prompt=True)
         except Exception as error:  # a template is a program
-            raise NoChatFormat(f"its chat template fails: {' '.join(str(error).split())[:120]}") from None
+            raise NoChatFormat(f"its chat template fails: {cause_of(error)}") from None
         return text
 
     def _rendered_or_empty(self, dialogue: list[Turn]) -> str:

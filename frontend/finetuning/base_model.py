@@ -33,6 +33,7 @@ except ImportError as _error:
     raise LocalError(f"needs {_error.name}", field="finetune", fix=extra_command("finetune")) from None
 
 from ...common.screen import is_watched
+from ...protocol.causes import cause_of
 from ..jobs.fused_layers import fuse_layers
 from ..jobs.hub_index import NoAccess, no_access, read_index
 from ..jobs.hub_model import from_hub, shapes_only
@@ -221,8 +222,7 @@ def _errors_explained(name: str) -> Iterator[None]:
     except Exception as error:  # each reader of a damaged file has an error class of its own
         if isinstance(error.__cause__, GatedRepoError):
             raise no_access(name) from None
-        cause = " ".join(str(error).split())
-        if "trust_remote_code" in cause:
+        if "trust_remote_code" in str(error):
             fix = "use a model that transformers itself implements, or load it yourself and call cyxnode.train"
             raise LocalError("needs code from its repository, which is never run", field="model", fix=fix) from None
-        raise LocalError(f"cannot be loaded: {cause[:200]}", field="model", fix=_FIX) from None
+        raise LocalError(f"cannot be loaded: {cause_of(error)}", field="model", fix=_FIX) from None

@@ -9,6 +9,7 @@ from os import PathLike, fspath
 from typing import Any
 
 from ...executor.data.columns import Columns
+from ...protocol.causes import cause_of, shortened
 from ...protocol.errors import LocalError
 from ...protocol.limits.compute import CONTEXT_MAX
 from ...protocol.precision import parse_precision
@@ -133,7 +134,7 @@ def _tokenized(source: Any, tokenizer: Any, length: int, choice: ObjectiveChoice
     columns = load_named(source, tokenizer=tokenizer, length=length, pad_to_length=False, record_format=choice)
     if not {"input_ids", "labels"} <= columns.keys():
         fix = "give conversations, or tokens as input_ids and labels"
-        raise columns.refusal(f"has no conversations, only {', '.join(columns)[:120]}", fix)
+        raise columns.refusal(f"has no conversations, only {shortened(', '.join(columns), 120)}", fix)
     if (width := columns["input_ids"].shape[-1]) > length:
         raise columns.refusal(f"is already tokenized, with {width} tokens per row", f"truncate its rows to {length}")
     return replace(columns, notes=())  # they have been told
@@ -174,7 +175,7 @@ def _with_adapter(
         try:
             adapted = get_peft_model(model, config)
         except ValueError as error:
-            reason = " ".join(str(error).split())[:160]
+            reason = cause_of(error)
             if start is not None:
                 raise start.misfit(reason) from None
             raise LocalError(reason, field="target_modules", fix="name linear layers") from None

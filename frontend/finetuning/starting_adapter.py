@@ -13,6 +13,7 @@ import torch
 from peft.tuners.lora import LoraLayer
 from safetensors.torch import load_file
 
+from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError
 from .base_model import BaseModel
 from .settings import CONFIG, QUANTIZATION_FILE, TEMPLATE, WEIGHTS, BaseQuantization, FinetuneSettings
@@ -177,7 +178,7 @@ def _weights(folder: Path) -> dict[str, torch.Tensor]:
         weights = load_file(path) if path.name == WEIGHTS else dict(torch.load(path, "cpu", weights_only=True))
         broken = [name for name, one in weights.items() if not one.isfinite().all()]
     except Exception as error:  # each reader of a damaged file has an error class of its own
-        raise _refused(f"{path} cannot be read: {' '.join(str(error).split())[:120]}", "copy it again") from None
+        raise _refused(f"{path} cannot be read: {cause_of(error)}", "copy it again") from None
     if broken:
         raise _refused(f"{path}: {broken[0]} is not finite", "continue from an earlier adapter")
     if others := [name for name in weights if ".lora_" not in name]:

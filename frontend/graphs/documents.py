@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from ...common.toml import load_toml
+from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError
 
 
@@ -29,14 +30,14 @@ def parse_json(text: str | bytes, field: str, max_bytes: int) -> Any:
     try:
         return json.loads(text, object_pairs_hook=_unique, parse_constant=_not_a_number, parse_float=_number)
     except (ValueError, RecursionError) as error:
-        raise LocalError(f"is not JSON: {error!s:.100}", field=field, fix="see docs/graph.md") from None
+        raise LocalError(f"is not JSON: {cause_of(error)}", field=field, fix="see docs/graph.md") from None
 
 
 def parse_toml(text: str, field: str) -> dict[str, Any]:
     try:
         return load_toml(text)
     except ValueError as error:
-        raise LocalError(f"is not TOML: {error!s:.100}", field=field, fix="see docs/graph.md") from None
+        raise LocalError(f"is not TOML: {cause_of(error)}", field=field, fix="see docs/graph.md") from None
 
 
 def _check_size(size: int, field: str, max_bytes: int) -> None:

@@ -10,6 +10,7 @@ from typing import Any
 
 import msgspec
 
+from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ..ipfs.uri import is_ipfs
 from ..limits import GRAPH_MAX_BYTES, JOB_DOCUMENT_MAX_BYTES
@@ -78,7 +79,7 @@ def _converted(fields: Mapping[str, Any]) -> GraphJobRequest:
         return msgspec.convert({name: value for name, value in fields.items() if value is not None}, GraphJobRequest)
     except msgspec.ValidationError as error:
         message, _, where = str(error).partition(" - at `$.")
-        raise LocalError(message[:200], field=where.rstrip("`") or "job", fix="see docs/graph.md") from None
+        raise LocalError(shortened(message, 200), field=where.rstrip("`") or "job", fix="see docs/graph.md") from None
 
 
 def _from_tables(order: dict[str, Any]) -> dict[str, Any]:

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import IO
 
 from ...executor.limits import DATASET_MAX_BYTES, IPFS_BLOCKS_MAX, IPFS_DEPTH_MAX, IPFS_PARALLEL_REQUESTS
+from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from .blocks import IDENTITY, Cid, NodeType, UnixFsNode, parse_block
 
@@ -38,7 +39,8 @@ class DagReader:
         for name in path:
             entries = self.entries(node) if node.is_directory else {}
             if name not in entries:
-                fix = f"it has {', '.join(map(ascii, sorted(entries)[:8]))[:200]}" if entries else "shorten the path"
+                names = shortened(", ".join(map(ascii, sorted(entries)[:8])), 200)
+                fix = f"it has {names}" if entries else "shorten the path"
                 raise LocalError(f"has no entry {name[:80]!a}", field="ipfs", fix=fix)
             node = self._node(entries[name])
         return node

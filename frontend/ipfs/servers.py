@@ -16,6 +16,7 @@ import httpx2
 import msgspec
 
 from ...executor.limits import IPFS_BLOCK_MAX_BYTES, IPFS_TIMEOUT_S
+from ...protocol.causes import shortened
 from ...protocol.envelope.cid import CHUNK_BYTES, NODE_LINKS_MAX, cid_of
 from ...protocol.errors import LocalError, TransientError
 from ...protocol.retry import CLIENT_DELAYS_S, retry_blocking
@@ -112,7 +113,8 @@ class IpfsServer:
                     raise httpx2.ReadTimeout("too slow")
         if response.status_code == 200:
             return bytes(body)
-        message = f"{self} answers {response.status_code}: {' '.join(body[:200].decode('ascii', 'replace').split())!a}"
+        said = shortened(" ".join(body.decode("ascii", "replace").split()), 200)
+        message = f"{self} answers {response.status_code}: {said or response.reason_phrase!a}"
         if response.status_code in (429, 502, 503, 504):
             raise TransientError(message)
         raise LocalError(message, field="ipfs", fix="check the CID, and that this IPFS server has it or can find it")

@@ -17,6 +17,7 @@ from ...executor.data.columns import IGNORED, Columns
 from ...executor.data.scratch import converted
 from ...executor.data.tensors import Array
 from ...executor.steps.layout import place
+from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ..datasets.targets import Aim, fit_targets, rows_where
 from .class_loss import class_loss_call
@@ -77,7 +78,7 @@ def fitted(
 
 def _without_targets(columns: Columns) -> LocalError:
     if not columns.as_tuple and len(columns) > 1:
-        message = f"has no target column; its columns are {', '.join(columns)}"[:200]
+        message = shortened(f"has no target column; its columns are {', '.join(columns)}", 200)
         return columns.refusal(message, f"name it, as target={list(columns)[-1]!r}")
     message = f"has {len(columns)} parts, where inputs and targets are needed" if len(columns) > 1 else "has no targets"
     return columns.refusal(message, "give (x, y), or a loss of your own, which takes (module, batch)")

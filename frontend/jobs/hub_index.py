@@ -22,6 +22,7 @@ from ...common.hints import extra_command
 from ...common.proxies import route_hugging_face
 from ...executor.data.tensors import TYPES, TYPES_BY_CODE
 from ...executor.limits import WEIGHTS_HEADER_MAX_BYTES
+from ...protocol.causes import cause_of
 from ...protocol.envelope.codec import read_json
 from ...protocol.errors import LocalError, TransientError
 from ...protocol.hub import PATH_PATTERN, REPOSITORY_PATTERN, HubFile, access_key
@@ -235,7 +236,7 @@ def _tensors_in(file: RemoteFile) -> Iterator[RemoteTensor]:
 
 
 def _unreadable(name: str, cause: object) -> LocalError:
-    return LocalError(f"{name} cannot be read: {str(cause)[:200]}", field="hub", fix="choose another revision")
+    return LocalError(f"{name} cannot be read: {cause_of(cause)}", field="hub", fix="choose another revision")
 
 
 @contextmanager
@@ -253,5 +254,5 @@ def _errors_explained(repository: str) -> Iterator[None]:
         fix = "name its safetensors file as weights=..."
         raise LocalError(f"{repository} has no such safetensors file", field="weights", fix=fix) from None
     except (errors.HTTPError, OSError) as error:
-        reason = " ".join(str(error).split())[:200]
+        reason = cause_of(error)
         raise TransientError(f"the hub does not serve {repository} now: {reason}") from None

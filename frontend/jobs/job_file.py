@@ -15,6 +15,7 @@ from typing import Any
 
 from torch import nn
 
+from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ...protocol.units import Precision
 from ...scheduler.buyer.terms import TERMS, JobTerms, terms_of
@@ -83,10 +84,10 @@ def _run(path: Path) -> dict[str, Any]:
         raise
     except SystemExit as error:
         fix = "a job file gets no command line arguments and must not exit: give its options defaults"
-        raise LocalError(f"SystemExit: {error}"[:300], field=_line(path, error), fix=fix) from error
+        raise LocalError(shortened(f"SystemExit: {error}", 300), field=_line(path, error), fix=fix) from error
     except Exception as error:
         raise LocalError(
-            f"{type(error).__name__}: {error}"[:300], field=_line(path, error), fix="fix the job file"
+            shortened(f"{type(error).__name__}: {error}", 300), field=_line(path, error), fix="fix the job file"
         ) from error
     finally:
         sys.argv = arguments

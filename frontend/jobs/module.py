@@ -15,6 +15,7 @@ from torch import Tensor, nn
 from ...common.files import read_or_map
 from ...executor.data.tensors import Array, BadTensors, read_tensors
 from ...executor.steps.frozen import shared_tensor
+from ...protocol.causes import cause_of, headline_of, shortened
 from ...protocol.errors import LocalError
 from ..capture.autocast import following_autocast
 from ..capture.placeholders import has_numbers
@@ -85,7 +86,7 @@ def load_weights(model: nn.Module, path: Path) -> None:
 
 def _misfit_weights(path: Path, error: Exception) -> LocalError:
     cause = str(error).partition("\n")[2] or str(error)
-    message = f"{path} does not fit the model: {cause.strip()[:200]}"
+    message = f"{path} does not fit the model: {cause_of(cause)}"
     return LocalError(message, field="weights", fix="give the weights file that this job produced")
 
 
@@ -169,7 +170,7 @@ def output_of(model: nn.Module, x: Tensor) -> Any:
     try:
         return main_output(model(x))
     except Exception as error:
-        cause, layer = str(error).partition("\n")[0][:200], _misfit(model, x)
+        cause, layer = headline_of(error), _misfit(model, x)
         message = f"cannot take an example of shape {list(x.shape[1:])}: {layer and f'{layer}: '}{cause}"
         raise LocalError(message, field="model", fix=_remedy(model, x, error, layer)) from error
 
@@ -184,7 +185,7 @@ def _misfit(model: nn.Module, x: Tensor) -> str:
     try:
         model(x)
     except Exception:
-        return f"in layer {inside[-1]}"[:120] if inside and passed else ""
+        return shortened(f"in layer {inside[-1]}", 120) if inside and passed else ""
     finally:
         for hook in hooks:
             hook.remove()

@@ -14,6 +14,7 @@ from torch.optim.lr_scheduler import CyclicLR, LRScheduler, OneCycleLR
 
 from ...executor.optimizers.base import Matrix
 from ...executor.steps.optimizer_table import TABLE_MAX_BYTES
+from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from .optimizers import table_rows
 from .recipe import Recipe, warn, word
@@ -47,7 +48,7 @@ def scheduled_settings(recipe: Recipe, optimizer: Optimizer, steps: int, steps_p
     except LocalError:
         raise
     except Exception as error:  # whatever the user's scheduler raises
-        message = f"fails at {interval} {done} of {count}: {type(error).__name__}: {error!s:.150}"
+        message = f"fails at {interval} {done} of {count}: {type(error).__name__}: {shortened(str(error), 200)}"
         raise LocalError(message, field="scheduler", fix=f"make it for {count} {interval}s") from error
     if declared is not None and declared != count:
         warn(

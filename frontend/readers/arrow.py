@@ -18,6 +18,7 @@ import numpy as np
 from ...executor.data.columns import Columns
 from ...executor.data.tensors import Array
 from ...executor.limits import CLASS_NAME_MAX_CHARS, CLASSES_MAX, COLUMNS_MAX, TABLE_CLASSES_MAX
+from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ..datasets.class_checks import HEADER_FIX, date_note
 from .labels import MISSING, PLAIN_NUMBER, are_quantities, not_a_number, spelling_note
@@ -34,7 +35,9 @@ def chosen_columns(schema: Any, keep: Sequence[str] | None, source: str) -> list
     if double := next((name for name, count in Counter(schema.names).items() if count > 1), None):
         raise LocalError(f"has two columns named {double!r}", field=source, fix="rename one of them")
     if missing := [name for name in keep or () if name not in schema.names]:
-        raise LocalError(f"has no column {missing[0]!r}", field=source, fix=f"it has {', '.join(schema.names)}"[:200])
+        raise LocalError(
+            f"has no column {missing[0]!r}", field=source, fix=shortened(f"it has {', '.join(schema.names)}", 200)
+        )
     # pandas stores the index of a filtered or shuffled frame as a column, and does not read it back as one
     names = [name for name in schema.names if (name in keep if keep is not None else not name.startswith("__index_l"))]
     if len(names) > COLUMNS_MAX:
@@ -42,7 +45,7 @@ def chosen_columns(schema: Any, keep: Sequence[str] | None, source: str) -> list
     for name in names:
         kind = schema.field(name).type
         if not (is_text(kind) or is_picture(kind) or _is_numeric(kind)):
-            message = f"column {name!r} holds {kind}"[:200]
+            message = shortened(f"column {name!r} holds {kind}", 200)
             raise LocalError(message, field=source, fix=f"convert it to numbers or text, or {LEAVE_OUT}")
     return names
 

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import Any
 
+from ...protocol.causes import shortened
 from ..datasets.class_checks import HEADER_FIX, repeats_header
 from .chat_masks import ConversationError as ConversationError
 from .chat_masks import check_record_marks, take_weight
@@ -138,7 +139,7 @@ def _take_messages(columns: dict[str, Any]) -> tuple[list[Any], bool]:
             return messages, False
     names = next((pair for pair in _PAIR_COLUMNS if all(name in columns for name in pair)), None)
     if names is None:
-        found = f", only {', '.join(columns)[:120]}" if columns else ""
+        found = f", only {shortened(', '.join(columns), 120)}" if columns else ""
         raise ConversationError(f" has no messages{found}", _FORMS)
     prompt, completion = (columns.pop(name) for name in names)
     asked, answered = as_messages(prompt), as_messages(completion)

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from ...executor.limits import CHAT_RECORD_MAX_CHARS, LOADED_MAX_BYTES
+from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError
 from ..datasets.optional import import_arrow
 from .parts import part_of
@@ -184,7 +185,7 @@ def _parquet_records(path: Path) -> Iterator[ChatRecord]:
     except FileNotFoundError:
         raise LocalError("does not exist", field=str(path), fix="check the path") from None
     except (arrow.ArrowException, OSError, UnicodeDecodeError) as error:
-        reason = " ".join(str(error).split())[:80]
+        reason = cause_of(error)
         raise LocalError(f"cannot be read: {reason}", field=str(path), fix="write it again") from None
 
 

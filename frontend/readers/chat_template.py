@@ -16,6 +16,7 @@ from functools import cached_property
 from typing import Any, Protocol
 
 from ...common.hints import extra_command
+from ...protocol.causes import cause_of
 from .chat_forms import REASONING_KEYS, ChatTranscript, ConversationError, Message
 from .special_tokens import SpecialTokens
 
@@ -290,7 +291,7 @@ class ChatEncoder:
         except ImportError as error:
             raise ConversationError(f": {error}", extra_command("finetune")) from None
         except Exception as error:  # a template is a program, and may raise anything
-            reason = " ".join(str(error).split())[:160] or type(error).__name__
+            reason = cause_of(error)
             fix = "change the conversation, or use a model or a chat template that supports it"
             raise ConversationError(f": the chat template rejects it: {reason}", fix) from None
 

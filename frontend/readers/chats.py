@@ -19,6 +19,7 @@ from ...common.hints import extra_command
 from ...executor.data.columns import Columns
 from ...executor.data.scratch import folder
 from ...executor.limits import EXAMPLES_MAX, PIECE_MAX_BYTES
+from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError
 from ...protocol.limits.compute import CONTEXT_MAX
 from .chat_examples import SKIPPED, Changes, RecordFormat, supervised_examples
@@ -133,6 +134,6 @@ def _from_folder(folder: str) -> ChatTokenizer:
     try:
         tokenizer: Any = AutoTokenizer.from_pretrained(folder, local_files_only=True, trust_remote_code=False)
     except (OSError, ValueError) as error:
-        reason = " ".join(str(error).split())[:120]
+        reason = cause_of(error)
         raise LocalError(f"{folder} has no tokenizer: {reason}", field="tokenizer", fix="give its folder") from None
     return tokenizer  # type: ignore[no-any-return]

@@ -19,6 +19,7 @@ import numpy as np
 from ...executor.data.columns import Columns
 from ...executor.data.tensors import Array
 from ...executor.limits import CLASS_NAME_MAX_CHARS, CLASSES_MAX, TABLE_CLASSES_MAX
+from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ..datasets.class_checks import date_note
 from .csv_records import CsvFile, open_csv
@@ -38,7 +39,7 @@ def csv_pieces(
     """The columns of a file, or those named in `keep`. Those in `categorical` are classes, whatever they look like."""
     file = open_csv(path, [*(keep or ()), *filter(None, [target])])
     if missing := [name for name in keep or () if name not in file.names]:
-        fix = f"it has {', '.join(filter(None, file.names))[:200]}"
+        fix = f"it has {shortened(', '.join(filter(None, file.names)), 200)}"
         raise LocalError(f"has no column {missing[0]!r}", field=str(path), fix=fix)
     columns = [
         _Column(str(path), name, place, file.delimiter != ",", is_text=name in categorical)

@@ -17,6 +17,7 @@ import numpy as np
 from ...executor.data.columns import Columns
 from ...executor.data.tensors import Array
 from ...executor.limits import EXAMPLE_MAX_BYTES
+from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ..datasets.joining import open_spool
 from .arrays import columns_of
@@ -89,7 +90,7 @@ def batch_columns(batch: Any) -> Columns:
             raise LocalError(message, field="data", fix=fix)
     sizes = {name: len(part) for name, part in parts.items() if getattr(part, "ndim", 0)}
     if len(set(sizes.values())) > 1:
-        message = f"the fields of a batch differ in their first dimension: {sizes}"[:200]
+        message = shortened(f"the fields of a batch differ in their first dimension: {sizes}", 200)
         raise LocalError(
             message,
             field="data",

@@ -23,6 +23,7 @@ import numpy as np
 from ...executor.data.columns import Columns
 from ...executor.data.tensors import Array
 from ...executor.limits import COLUMNS_MAX, DATASET_MAX_BYTES, EXAMPLE_MAX_BYTES, EXAMPLES_MAX, PIECE_MAX_BYTES
+from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError
 from ..datasets.notes import some_of
 from .arrays import columns_of
@@ -67,7 +68,7 @@ def npy_pieces(path: Path) -> Iterator[Columns]:
 
 
 def _unreadable(path: Path, error: Exception) -> LocalError:
-    reason = " ".join(str(error).split())[:80]
+    reason = cause_of(error)
     return LocalError(f"cannot be read: {reason}", field=str(path), fix="write it with numpy.savez, without objects")
 
 

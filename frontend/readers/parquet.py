@@ -10,6 +10,7 @@ from typing import Any
 
 from ...executor.data.columns import Columns
 from ...executor.limits import CLASS_NAME_MAX_CHARS, DATASET_MAX_BYTES, EXAMPLE_MAX_BYTES, EXAMPLES_MAX, PIECE_MAX_BYTES
+from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError
 from ..datasets.optional import import_arrow
 from .arrow import PAD_LISTS, ArrowSource, chosen_columns, is_text
@@ -43,7 +44,7 @@ def parquet_pieces(path: Path, reading: Reading) -> Iterator[Columns]:
     except FileNotFoundError:
         raise LocalError("does not exist", field=str(path), fix="check the path") from None
     except (arrow.ArrowException, OSError, UnicodeDecodeError, MemoryError) as error:
-        reason = " ".join(str(error).split())[:80]
+        reason = cause_of(error)
         raise LocalError(f"cannot be read: {reason}", field=str(path), fix="write it again") from None
 
 

@@ -17,6 +17,7 @@ import numpy as np
 from ...common.hints import extra_command
 from ...executor.data.tensors import Array
 from ...executor.limits import EXAMPLE_MAX_BYTES, PIECE_MAX_BYTES
+from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError
 
 if TYPE_CHECKING:
@@ -138,7 +139,7 @@ def opened(picture: Path | bytes, source: str) -> Image:
 
 
 def _damaged(picture: Path | bytes, source: str, error: Exception) -> LocalError:
-    reason = " ".join(str(error).split())[:80]
+    reason = cause_of(error)
     return LocalError(f"{_called(picture)} cannot be read: {reason}", field=source, fix="save it again, or remove it")
 
 

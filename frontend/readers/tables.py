@@ -10,6 +10,7 @@ import numpy as np
 
 from ...executor.data.columns import Columns
 from ...executor.limits import PIECE_MAX_BYTES
+from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ..datasets.notes import some_of
 from ..datasets.optional import import_arrow
@@ -28,7 +29,7 @@ def pandas_pieces(frame: Any, reading: Reading) -> Iterator[Columns]:
         double = frame.columns[frame.columns.duplicated()][0]
         raise LocalError(f"has two columns named {str(double)!r}", field="data", fix="rename one of them")
     if missing := [name for name in reading.keep or () if name not in map(str, frame.columns)]:
-        fix = f"it has {', '.join(map(str, frame.columns))}"[:200]
+        fix = shortened(f"it has {', '.join(map(str, frame.columns))}", 200)
         raise LocalError(f"has no column {missing[0]!r}", field="data", fix=fix)
     columns = {}
     for name in frame.columns:

@@ -10,6 +10,7 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec import Meta
 
+from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ...protocol.json_text import replace_lone_surrogates
 from ..files.files import File, Files
@@ -113,7 +114,7 @@ def _numbered_lines(files: Files, file: File) -> Iterator[tuple[int, Line]]:
             streamed = msgspec.json.decode(line.body, type=_Body).stream
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
             fix = '{"custom_id": "1", "method": "POST", "url": "/v1/chat/completions", "body": {…}}'
-            raise LocalError(f"is not a valid request: {error}"[:200], field=where, fix=fix) from None
+            raise LocalError(shortened(f"is not a valid request: {error}", 200), field=where, fix=fix) from None
         if streamed:
             raise LocalError("asks for streaming, which batches do not support", field=where, fix="leave stream out")
         yield number, line

@@ -18,6 +18,7 @@ import trio
 from msgspec import inspect
 from starlette.requests import ClientDisconnect, Request
 
+from ...protocol.causes import shortened
 from ...protocol.errors import LocalError, TransientError
 from ...protocol.json_text import as_utf8, replace_lone_surrogates
 from ..limits import GATEWAY_BODY_MAX_BYTES, GATEWAY_BODY_WITHIN_S
@@ -72,7 +73,7 @@ def converted(fields: dict[str, Any], kind: type[T], within: str = "") -> T:
     except msgspec.ValidationError as error:
         message, _, where = str(error).partition(" - at `$.")
         field = _named(within, where.rstrip("`")[:64]) or "body"
-        raise LocalError(message[:200], field=field, fix="see docs/gateway.md") from None
+        raise LocalError(shortened(message, 200), field=field, fix="see docs/gateway.md") from None
 
 
 @cache
@@ -130,7 +131,9 @@ async def read_object(request: Request) -> dict[str, Any]:
     try:
         fields = _JSON.decode(replace_lone_surrogates(as_utf8(b"".join(parts))) or b"{}")
     except (ValueError, RecursionError) as error:
-        raise LocalError(f"is not valid JSON: {error}"[:200], field="body", fix="send a JSON object") from None
+        raise LocalError(
+            shortened(f"is not valid JSON: {error}", 200), field="body", fix="send a JSON object"
+        ) from None
     if not isinstance(fields, dict):
         raise LocalError("is not a JSON object", field="body", fix="send a JSON object")
     return fields

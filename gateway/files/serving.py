@@ -12,6 +12,7 @@ from starlette.formparsers import MultiPartException, MultiPartParser
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import FileResponse, Response
 
+from ...protocol.causes import shortened
 from ...protocol.errors import LocalError, TransientError
 from ..dialects.reply import written
 from ..limits import FILE_MAX_BYTES, FILE_WITHIN_S
@@ -30,7 +31,7 @@ async def upload(files: Files, request: Request) -> Response:
                 form = await MultiPartParser(request.headers, parts, max_files=1, max_fields=_FIELDS_MAX).parse()
     except (MultiPartException, KeyError) as error:
         raise LocalError(
-            f"is not a multipart form: {error}"[:200], field="body", fix="send file and purpose as a form"
+            shortened(f"is not a multipart form: {error}", 200), field="body", fix="send file and purpose as a form"
         ) from None
     except ClientDisconnect:
         raise TransientError("the request was interrupted") from None

@@ -11,6 +11,7 @@ from typing import TypeVar
 import msgspec
 import trio
 
+from ...protocol.causes import shortened
 from ...protocol.errors import ChainRejected, ChainUnreachable, LocalError, RpcRefused
 from ..limits import (
     CHAIN_REQUEST_TIMEOUT_S,
@@ -114,7 +115,7 @@ class RpcCaller:
         raise refusal
 
     def _refusal(self, error: Error, method: str) -> Exception:
-        message = self._clean(error.message)[:_MESSAGE_MAX_CHARS]
+        message = shortened(self._clean(error.message), _MESSAGE_MAX_CHARS)
         if error.code in _RATE_LIMITED:
             return _RateLimited()
         if error.code in _BEHIND:

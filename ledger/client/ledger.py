@@ -74,7 +74,7 @@ from .past_transaction import read_transaction
 from .rpc import AccountData, HistoryRpc, RpcBehind, TransactionFault
 from .sender import send_and_confirm
 from .token import read_token_account
-from .transaction import instruction_error
+from .transaction import cause_text, instruction_error
 
 log = structlog.get_logger()
 
@@ -352,7 +352,7 @@ class LedgerClient:
         if program == ED25519_PRECOMPILE:
             return ChainRejected("a signature does not verify (fix: collect the signatures again)", logs=fault.logs)
         if program != self._program or code is None:
-            return ChainRejected(str(fault), code=code, logs=fault.logs)
+            return ChainRejected(cause_text(fault.error), code=code, logs=fault.logs)
         return ChainRejected(ERRORS.get(code, str(fault)), code=code, logs=fault.logs)
 
 

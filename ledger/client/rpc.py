@@ -13,7 +13,7 @@ from typing import Any, Protocol
 from ...protocol.errors import ChainRejected, ChainUnreachable
 from ..runtime.clock import read_clock
 from .policy import Level, SendPolicy
-from .transaction import error_text
+from .transaction import cause_text
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +74,7 @@ class TransactionFault(ChainRejected):
 
     def __init__(self, error: Any, *, message: str = "", logs: tuple[str, ...] = (), code: int | None = None) -> None:
         self.error = error
-        super().__init__(message or error_text(error), code=code, logs=logs)
+        super().__init__(message or cause_text(error), code=code, logs=logs)
 
 
 class RpcBehind(ChainUnreachable):

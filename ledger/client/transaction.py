@@ -13,6 +13,12 @@ from solders.transaction import VersionedTransaction
 from ...protocol.errors import CyxError
 
 _LOOKUP_TABLE_HEADER_BYTES = 56
+_STANDARD_ERRORS = {
+    0: "the account to be created exists already, or lacks its rent",
+    1: "the account that pays holds too little SOL or CYX",
+    17: "the token account is frozen",
+}
+"""Of the System and the Token program, which share their numbers. Ours begin at 100: see `contracts/errors.py`."""
 
 
 class TransactionRefused(CyxError):
@@ -90,3 +96,13 @@ def error_text(error: Any) -> str:
     index, code = found
     detail = f"custom program error: {code:#x}" if code is not None else str(error["InstructionError"][1])
     return f"Error processing Instruction {index}: {detail}"
+
+
+def cause_text(error: Any) -> str:
+    """`error_text`, after the meaning of what Solana only gives a code for."""
+    match error:
+        case {"InstructionError": [_, {"Custom": int(code)}]} if code in _STANDARD_ERRORS:
+            return f"{_STANDARD_ERRORS[code]} ({error_text(error)})"
+        case {"InsufficientFundsForRent": _}:
+            return "an account would be left with less SOL than its rent (fix: send more SOL to it)"
+    return error_text(error)

@@ -21,6 +21,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 
 from ...common.http_server import HttpLimits, serve_asgi
 from ...protocol.callers import is_loopback, why_not
+from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ..client.transport import HttpResponse
 from ..json_encoding.params import INTERNAL_ERROR, INVALID_REQUEST, PARSE_ERROR, RpcFault
@@ -78,7 +79,7 @@ def _answer_one(call: Call, request: Any) -> dict[str, Any] | None:
         return _error(name, fault.code, str(fault), fault.data)
     except Exception as error:
         _log.exception("chain.rpc_failed", method=request["method"][:64])
-        return _error(name, INTERNAL_ERROR, f"Internal error: {error}"[:200])
+        return _error(name, INTERNAL_ERROR, shortened(f"Internal error: {error}", 200))
 
 
 def _error(name: Any, code: int, message: str, data: Any = None) -> dict[str, Any]:

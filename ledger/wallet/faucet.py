@@ -13,7 +13,7 @@ from ...protocol.errors import ChainRejected, ChainUnreachable, TransactionUnkno
 from ..client.rpc import FaucetRpc, Rpc
 from ..client.sender import send_and_confirm
 from ..client.token import transfer_tokens as transfer_instruction
-from ..client.transaction import error_text
+from ..client.transaction import cause_text
 from ..limits import CONFIRM_POLL_MAX_S, CONFIRM_POLL_S, CONFIRM_TIMEOUT_S
 from ..runtime.addresses import MEMO_PROGRAM, associated_token_address
 from ..runtime.parts import create_associated
@@ -69,7 +69,7 @@ async def _confirmed(rpc: Rpc, signature: str) -> str:
                 await trio.sleep(CONFIRM_POLL_MAX_S)
             if status is not None and status.confirmed:
                 if status.error is not None:
-                    raise ChainRejected(error_text(status.error))
+                    raise ChainRejected(cause_text(status.error))
                 return signature
             await trio.sleep(CONFIRM_POLL_S)
     raise TransactionUnknown(signature, trouble)

@@ -18,7 +18,7 @@ from ..client import first_program, former_history
 from ..client.past_transaction import PastInstruction, PastTransaction
 from ..client.replay import ACCEPT_DATA, CLAIM_DATA, TERMS_AT
 from ..client.token import MINT_TO, TRANSFER, TRANSFER_CHECKED
-from ..client.transaction import error_text, instruction_error
+from ..client.transaction import cause_text, instruction_error
 from ..contracts import instructions as ours
 from ..contracts.errors import ERRORS
 from ..contracts.former import FORMER_CONTRACT_AT
@@ -82,7 +82,7 @@ def failure(view: View, past: PastTransaction) -> str:
         index, code = found
         if past.instructions[index].program == view.program and code in ERRORS:
             return ERRORS[code]
-    return error_text(past.error)
+    return cause_text(past.error)
 
 
 def job_account(view: View, one: PastInstruction) -> bytes:

@@ -14,6 +14,7 @@ import trio
 from libp2p.network.connection.raw_connection import RawConnection
 from libp2p.network.swarm import Swarm
 
+from ...protocol.causes import shortened
 from ...protocol.limits.shared import SHUTDOWN_TIMEOUT_S
 from .connection_limits import ConnectionLimits, host_of
 
@@ -49,7 +50,7 @@ class Admission:
                 await connection.event_closed.wait()
         except Exception as error:
             # Whatever a stranger's handshake provokes in the library ends the connection, never the node.
-            _log.debug("connection_failed", cause=repr(error)[:200])
+            _log.debug("connection_failed", cause=shortened(repr(error), 200))
         finally:
             await self._close(raw)
 
@@ -59,4 +60,4 @@ class Admission:
                 await raw.close()
             except Exception as error:
                 # The socket is gone already, in one of the library's many ways.
-                _log.debug("connection_gone", cause=repr(error)[:200])
+                _log.debug("connection_gone", cause=shortened(repr(error), 200))

@@ -21,7 +21,7 @@ from libp2p.network.stream.net_stream import NetStream
 from libp2p.records.validator import NamespacedValidator
 from libp2p.utils.varint import read_varint_prefixed_bytes_limited
 
-from ...protocol.causes import shortened
+from ...protocol.causes import cause_of, shortened
 from ...protocol.errors import CyxError, PeerUnreachable
 from ...protocol.units import NodeId, base58
 from ..host.host import node_of
@@ -151,7 +151,7 @@ class Dht:
                     await self._ask(node, message)
                     taken += 1
                 except CyxError as error:
-                    _log.info("dht_store_failed", peer=base58(node), cause=str(error)[:200])
+                    _log.info("dht_store_failed", peer=base58(node), cause=cause_of(error, 200))
 
         async with self._visit():
             found = await self._walk(key, Message.FIND_NODE)
@@ -198,7 +198,7 @@ class Dht:
         try:
             answer = await self._ask(node, question)
         except CyxError as error:
-            _log.debug("dht_question_failed", peer=base58(node), cause=str(error)[:200])
+            _log.debug("dht_question_failed", peer=base58(node), cause=cause_of(error, 200))
             found.lookup.failed(node)
             self.table.drop(node)
             return

@@ -25,6 +25,7 @@ from libp2p.io.exceptions import MessageTooLarge
 from libp2p.network.stream.net_stream import NetStream
 from libp2p.utils.varint import read_varint_prefixed_bytes_limited
 
+from ...protocol.causes import shortened
 from ...protocol.limits.shared import PEERS_KNOWN_MAX, SHUTDOWN_TIMEOUT_S
 from ...protocol.units import NodeId, base58
 from ..admission.buckets import Buckets
@@ -97,7 +98,7 @@ class Gate:
         except Exception as error:
             # Whatever a stranger's bytes provoke in the library ends its stream, never the node.
             self.refused["broken"] += 1
-            _log.info("discovery_request_broke", peer=base58(peer), cause=repr(error)[:200])
+            _log.info("discovery_request_broke", peer=base58(peer), cause=shortened(repr(error), 200))
         finally:
             self._open[peer] -= 1
             if not self._open[peer]:

@@ -21,6 +21,7 @@ from libp2p.pubsub.rpc_queue import RpcQueue
 from libp2p.pubsub.validators import PUBSUB_SIGNING_PREFIX
 from libp2p.utils import encode_varint_prefixed
 
+from ...protocol.causes import shortened
 from ...protocol.envelope.identity import verify
 from ...protocol.errors import LocalError, RemoteError
 from ...protocol.limits.shared import SHUTDOWN_TIMEOUT_S
@@ -122,7 +123,7 @@ class FastPubsub(QuietPubsub):
                 self._take(peer, message)
             except Exception as error:
                 # Of any shape: whoever wrote it, its forwarder may be honest, and the node must live on.
-                _log.warning("gossip_message_bad", peer=str(peer), cause=repr(error)[:200])
+                _log.warning("gossip_message_bad", peer=str(peer), cause=shortened(repr(error), 200))
         if len(rpc.subscriptions) <= self.max_subscriptions_per_rpc:
             for subscription in rpc.subscriptions:
                 self.handle_subscription(peer, subscription)
@@ -194,7 +195,7 @@ class FastPubsub(QuietPubsub):
                 await self.host.get_network().close_peer(peer_id)
         except Exception as error:
             # The stream broke, in one of the library's dozen ways.
-            _log.info("gossip_stream_ended", peer=str(peer_id), cause=repr(error)[:200])
+            _log.info("gossip_stream_ended", peer=str(peer_id), cause=shortened(repr(error), 200))
         finally:
             outbox.close()
             if self._outboxes.get(peer_id) is outbox:

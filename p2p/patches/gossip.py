@@ -17,6 +17,7 @@ from libp2p.pubsub.pb import rpc_pb2
 from libp2p.pubsub.pubsub import Pubsub
 from libp2p.pubsub.rpc_queue import RpcQueue
 
+from ...protocol.causes import shortened
 from ..limits.transport import (
     GOSSIP_ANSWER_MAX_BYTES,
     GOSSIP_BACKOFF_MAX_S,
@@ -42,7 +43,7 @@ def contain_rpc_errors(patches: Patches) -> None:
             await handle(self, stream)
         except Exception as error:
             # Any shape of garbage may arrive here; the sender loses its gossip stream for it.
-            _log.warning("gossip_rpc_bad", peer=str(peer), cause=repr(error)[:200])
+            _log.warning("gossip_rpc_bad", peer=str(peer), cause=shortened(repr(error), 200))
             with suppress(Exception):
                 await stream.reset()
             self.add_to_blacklist(peer)
@@ -60,7 +61,7 @@ def contain_message_errors(patches: Patches) -> None:
         except Exception as error:
             if forwarder == self.my_id:
                 raise
-            _log.warning("gossip_message_bad", peer=str(forwarder), cause=repr(error)[:200])
+            _log.warning("gossip_message_bad", peer=str(forwarder), cause=shortened(repr(error), 200))
 
     patches.set(Pubsub, "push_msg", contained_push)
 

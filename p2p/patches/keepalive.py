@@ -23,6 +23,7 @@ from libp2p.network.swarm import Swarm
 from libp2p.security.secure_session import SecureSession
 from libp2p.stream_muxer.yamux import yamux
 
+from ...protocol.causes import shortened
 from ...protocol.limits.shared import SHUTDOWN_TIMEOUT_S
 from ..limits.transport import CONNECTION_SILENCE_MAX_S, PULSE_INTERVAL_S
 
@@ -98,7 +99,7 @@ async def _ask(connection: Any) -> None:
         await connection._write_frame(ping)
     except Exception as error:
         # The connection broke, in one of the library's dozen ways: its reader sees it, too.
-        _log.debug("pulse_failed", peer=str(connection.peer_id), cause=repr(error)[:200])
+        _log.debug("pulse_failed", peer=str(connection.peer_id), cause=shortened(repr(error), 200))
 
 
 async def _hang_up(connection: Any, silent_s: float) -> None:

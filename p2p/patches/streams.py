@@ -27,6 +27,7 @@ from libp2p.stream_muxer.exceptions import MuxedStreamError
 from libp2p.stream_muxer.yamux import yamux
 from libp2p.transport.tcp import tcp
 
+from ...protocol.causes import shortened
 from ...protocol.limits.shared import SHUTDOWN_TIMEOUT_S
 from ..limits.transport import CONNECTION_WRITE_TIMEOUT_S, STREAM_WINDOW_MAX_BYTES, WINDOW_WAIT_S
 
@@ -67,7 +68,7 @@ async def _contained(
         await run()
     except Exception as error:
         # Whatever it was, it belongs to one peer; the host must outlive it.
-        _log.warning("libp2p_contained", what=what, peer=str(peer), cause=repr(error)[:200])
+        _log.warning("libp2p_contained", what=what, peer=str(peer), cause=shortened(repr(error), 200))
         with suppress(Exception):
             await give_up()
 

@@ -24,6 +24,7 @@ from libp2p.network.swarm import Swarm
 from msgspec import Meta
 from multiaddr import Multiaddr
 
+from ...protocol.causes import shortened
 from ...protocol.envelope import codec
 from ...protocol.errors import CyxError, PeerUnreachable, Refusal, RemoteError
 from ...protocol.units import NodeId, base58
@@ -165,7 +166,7 @@ class Upgrade:
                 await upgrade(self._network, await dial_from(0, host, port), peer)
         except Exception as error:
             # The library raises a dozen types here; the relayed connection stays.
-            _log.info("not_dialled_direct", peer=base58(peer), host=host, cause=repr(error)[:200])
+            _log.info("not_dialled_direct", peer=base58(peer), host=host, cause=shortened(repr(error), 200))
             return False
         return True
 
@@ -180,7 +181,7 @@ class Upgrade:
                         return
                     except Exception as error:
                         # Refused while the other's call is not out yet: the next one may cross it.
-                        _log.debug("call_not_crossed", peer=base58(peer), cause=repr(error)[:200])
+                        _log.debug("call_not_crossed", peer=base58(peer), cause=shortened(repr(error), 200))
                         await trio.sleep(UPGRADE_CROSS_S)
 
     async def _upgraded(self, raw: Any, peer: NodeId, host: str, port: int, initiator: bool) -> None:

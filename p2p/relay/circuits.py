@@ -18,6 +18,7 @@ from libp2p.network.connection.raw_connection import RawConnection
 from libp2p.network.swarm import Swarm
 from multiaddr import Multiaddr
 
+from ...protocol.causes import shortened
 from ...protocol.errors import PeerUnreachable, RemoteError
 from ...protocol.limits.shared import SHUTDOWN_TIMEOUT_S
 from ...protocol.units import NodeId, base58
@@ -129,7 +130,7 @@ class Circuits:
             await self._take(relay, stream)
         except Exception as error:
             # A stranger's handshake, as in admission: it ends this circuit, never the node.
-            _log.debug("circuit_failed", peer=base58(relay), cause=repr(error)[:200])
+            _log.debug("circuit_failed", peer=base58(relay), cause=shortened(repr(error), 200))
         finally:
             self._inbound -= 1
             await stream.reset()

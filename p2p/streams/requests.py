@@ -14,7 +14,7 @@ import trio
 
 from ...protocol.causes import shortened
 from ...protocol.errors import CyxError, LocalError, PeerUnreachable, Refusal
-from ...protocol.limits.shared import FRAME_MAX_BYTES, REQUEST_TIMEOUT_S, RESPONSE_MAX_BYTES, TEXT_MAX_CHARS
+from ...protocol.limits.shared import FRAME_MAX_BYTES, REQUEST_TIMEOUT_S, RESPONSE_MAX_BYTES
 from ...protocol.ports.transport import RequestHandler, Stream
 from ...protocol.units import NodeId, base58
 from ..limits.transport import REQUEST_HANDLER_TIMEOUT_S, REQUEST_MAX_BYTES, REQUEST_WATCH_S
@@ -51,7 +51,7 @@ async def ask(
                 await stream.reset()
         if status == _Status.OK:
             return answer
-        text = answer.decode(errors="replace")[:TEXT_MAX_CHARS] if status == _Status.REFUSED else _INTERNAL_TEXT
+        text = shortened(answer.decode(errors="replace")) if status == _Status.REFUSED else _INTERNAL_TEXT
         raise Refusal(text, peer=node)
     raise PeerUnreachable(f"{base58(node)} did not answer {protocol} within {timeout_s:g} s")
 

@@ -15,6 +15,7 @@ from typing import Any, TypeVar
 import msgpack
 import msgspec
 
+from ..causes import cause_of
 from ..errors import RemoteError
 from ..limits.shared import MAX_DEPTH, MAX_ITEMS
 
@@ -47,7 +48,7 @@ def decode(data: bytes, kind: type[T], *, max_bytes: int) -> T:
         message = msgspec.convert(raw, kind, builtin_types=(bytes,))
         canonical = encode(message) == data
     except (ValueError, TypeError, OverflowError, RecursionError, msgspec.MsgspecError, msgpack.UnpackException) as e:
-        raise RemoteError(f"{kind.__name__}: {(str(e) or type(e).__name__)[:200]}") from None
+        raise RemoteError(f"{kind.__name__}: {cause_of(e, 200)}") from None
     if not canonical:
         raise RemoteError(f"{kind.__name__}: not in canonical encoding")
     return message

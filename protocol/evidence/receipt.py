@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from ..causes import shortened
 from ..envelope.codec import read_json
 from ..envelope.identity import KeyPair
 from ..errors import CyxError, LocalError
@@ -72,7 +73,9 @@ def load_receipt(data: bytes) -> dict[str, Any]:
     try:
         receipt = read_json(data)
     except (ValueError, RecursionError) as error:
-        raise LocalError(f"cannot be read: {error}"[:200], field="receipt", fix="fetch the file again") from None
+        raise LocalError(
+            shortened(f"cannot be read: {error}", 200), field="receipt", fix="fetch the file again"
+        ) from None
     receipt = receipt if isinstance(receipt, dict) else {}
     names = (*(receipt1.FIELDS if is_version_1(receipt) else format_of(receipt).fields), "digests", "signature")
     if missing := [name for name in names if name not in receipt]:

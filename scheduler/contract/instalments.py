@@ -8,6 +8,7 @@ from hashlib import sha256
 import msgspec
 from msgspec import UNSET
 
+from ...protocol.causes import cause_of
 from ...protocol.contract.accounts import NO_DIGEST, Contract, Terms
 from ...protocol.contract.money import closing_charge
 from ...protocol.contract.pools import pool_for
@@ -114,7 +115,7 @@ def read_history(data: Buffer, last_digest: bytes) -> tuple[ApprovedClaim, ...]:
     try:
         claims = msgspec.msgpack.decode(data, type=tuple[ApprovedClaim, ...]) if len(data) else ()
     except (msgspec.MsgspecError, ValueError) as error:
-        raise RemoteError(f"the history of claims cannot be read: {str(error)[:200]}") from None
+        raise RemoteError(f"the history of claims cannot be read: {cause_of(error, 200)}") from None
     digest = NO_DIGEST
     for claim in claims:
         if (read_claim(claim.file).previous or NO_DIGEST) != digest:

@@ -11,6 +11,7 @@ import msgspec
 from gguf import GGUFWriter, PoolingType
 from msgspec import Meta
 
+from ....protocol.causes import shortened
 from ....protocol.errors import LocalError
 from ...limits import UNIT_VECTORS_KEY
 from .folder import Count, Shape, read_text
@@ -94,13 +95,15 @@ def describe_vectors(folder: Path, writer: GGUFWriter) -> None:
     names = [module.type.rpartition(".")[2] for module in modules]
     if names not in (["Transformer", "Pooling"], ["Transformer", "Pooling", "Normalize"]):
         raise LocalError(
-            f"its embeddings pass through unsupported modules: {', '.join(names)[:80]}",
+            f"its embeddings pass through unsupported modules: {shortened(', '.join(names), 80)}",
             field="from",
             fix="use a GGUF file",
         )
     said = read_text(folder, f"{PLACE}/config.json", dict[str, Any])
     chosen = [name for name, value in said.items() if name.startswith("pooling_mode_") and value is True]
     if len(chosen) != 1 or chosen[0] not in POOLING:
-        raise LocalError(f"its pooling is {', '.join(chosen)[:80] or 'unknown'}", field="from", fix="use a GGUF file")
+        raise LocalError(
+            f"its pooling is {shortened(', '.join(chosen), 80) or 'unknown'}", field="from", fix="use a GGUF file"
+        )
     writer.add_pooling_type(POOLING[chosen[0]])
     writer.add_bool(UNIT_VECTORS_KEY, len(modules) == 3)

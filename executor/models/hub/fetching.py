@@ -19,6 +19,7 @@ from huggingface_hub.errors import (
 from huggingface_hub.utils.tqdm import disable_progress_bars
 
 from ....common.proxies import route_hugging_face
+from ....protocol.causes import headline_of
 from ....protocol.errors import LocalError, TransientError
 from ...limits import MODEL_FILE_MAX_BYTES
 
@@ -45,7 +46,7 @@ def fetched(repository: str, patterns: list[str], say: Callable[[str], None]) ->
         fix = "correct its name; if it is private: hf auth login"
         raise LocalError(f"huggingface.co has no {repository}", field="from", fix=fix) from None
     except (LocalEntryNotFoundError, HTTPError) as error:
-        reason = " ".join(str(error).removeprefix("Got: ").split("\n", 1)[0].split())[:200]
+        reason = headline_of(error).removeprefix("Got: ")
         raise TransientError(
             f"{repository} is not cached, and cannot be downloaded from huggingface.co: {reason}"
         ) from None

@@ -14,6 +14,7 @@ from pathlib import Path
 import msgspec
 from gguf import GGUFWriter, SpecialVocab, TokenType
 
+from ....protocol.causes import shortened
 from ....protocol.errors import LocalError
 from ...limits import CHAT_FORMAT_KEY
 from .architecture import unsupported
@@ -180,5 +181,5 @@ def _split(tokenizer: _Tokenizer) -> str:
     patterns = tuple(one.pattern.get("Regex", "") for one in stages if one.type == "Split")
     name = SPLITS.get(patterns or tuple(one.type for one in stages))
     if name is None or any(one.add_prefix_space for one in stages):
-        raise unsupported(f"pre-tokenizer {' '.join(patterns or [one.type for one in stages])[:80]!r}")
+        raise unsupported(f"pre-tokenizer {shortened(' '.join(patterns or [one.type for one in stages]), 80)!r}")
     return name

@@ -23,6 +23,7 @@ from gguf import (
     quants,
 )
 
+from ....protocol.causes import shortened
 from ....protocol.errors import LocalError
 from .encoder import PLACE, POSITIONS, TYPES, EncoderShape, describe_vectors
 from .families import read_architecture
@@ -109,7 +110,7 @@ def _unwritable_explained() -> Iterator[None]:
     try:
         yield
     except _UNWRITTEN as error:
-        message = f"its configuration cannot be stored in a GGUF file: {error}"[:200]
+        message = shortened(f"its configuration cannot be stored in a GGUF file: {error}", 200)
         raise LocalError(message, field="from", fix="download or save all its files again") from None
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from ....protocol.causes import shortened
 from ....protocol.errors import ExecutionFailed, LocalError
 from ....protocol.limits.compute import CONTEXT_MAX, MODEL_SERVER_LOAD_S
 from ...backends.ollama import is_ollama, open_ollama
@@ -26,7 +27,7 @@ async def draft_server(name: str, url: str, price: int = 0, *, context: int | No
     model = name if name in found else next(iter(found), "")
     if name not in found and len(found) != 1:
         fix = (
-            f"use one of the server's model names: {', '.join(sorted(found))[:200]}"
+            f"use one of the server's model names: {shortened(', '.join(sorted(found)), 200)}"
             if found
             else "load a model in the server"
         )

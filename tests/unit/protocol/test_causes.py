@@ -1,6 +1,12 @@
 """A cause survives the field that carries it."""
 
-from cyxnode.protocol.causes import shortened
+import re
+from pathlib import Path
+
+import cyxnode
+from cyxnode.ledger.client.rpc import TransactionFault
+from cyxnode.protocol.causes import cause_of, cause_of_exit, headline_of, shortened
+from cyxnode.protocol.errors import DamagedRecord
 from cyxnode.protocol.messages.trade import Reason
 from cyxnode.protocol.units import NodeId, base58
 from cyxnode.scheduler.data.source import FetchCause, NotFetched
@@ -24,3 +30,29 @@ def test_it_fits_and_keeps_both_ends():
 def test_a_failed_download_begins_with_its_cause():
     failure = NotFetched(CID, {NODE: (FetchCause.SLOW, "below 8 Mbit/s")})
     assert "is too slow (below 8 Mbit/s)" in Unfit(Reason.SLOW, str(failure)).hint[:60]
+
+
+def test_no_source_file_cuts_the_end_off_a_cause():
+    """By a slice or by a format's precision. Frozen receipt verifiers never change."""
+    error = r"\b(?:e|error|cause|reason|said|message)\b"
+    cut = re.compile(rf"{error}[^#,=]*(?<=[)\"\w])\[: ?(?:[89]\d|\d{{3,}})\]|{{{error}(?:![rs])?:\.\d+}}")
+    root = Path(cyxnode.__file__).parent
+    files = [file for package in root.iterdir() for file in package.rglob("*.py") if "frozen" not in file.parts]
+    lines = [(file, line) for file in files for line in file.read_text().splitlines() if "[:" in line or ":." in line]
+    assert len(files) > 500 and not [f"{file.name}: {line.strip()}" for file, line in lines if cut.search(line)]
+
+
+def test_errors_of_libraries_keep_their_cause():
+    long = OSError(f"cannot open\n  {'/folder' * 100}: Permission denied")
+    for text in (cause_of(long), str(DamagedRecord("the journal", long))):
+        assert "cannot open /folder" in text and ": Permission denied" in text and len(text) <= 300
+    announced = RuntimeError("\nError(s) in loading:\n\tsize mismatch for w\nframe #0: c10::Error")
+    assert headline_of(announced) == "Error(s) in loading: size mismatch for w"
+    assert headline_of(TimeoutError()) == cause_of(TimeoutError()) == "TimeoutError"
+
+
+def test_codes_come_with_their_meaning():
+    assert cause_of_exit(-9, b"") == "the process was killed by SIGKILL (out of memory?)"
+    assert cause_of_exit(-11, b"loading\n") == "the process was killed by SIGSEGV; its last message: loading"
+    assert cause_of_exit(1, b"Traceback\nValueError: no weights\n") == "ValueError: no weights"
+    assert "too little SOL or CYX" in str(TransactionFault({"InstructionError": [0, {"Custom": 1}]}))
