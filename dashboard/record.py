@@ -25,8 +25,8 @@ from msgspec.structs import replace
 
 from ..protocol import stored
 from ..protocol.errors import LocalError
-from ..protocol.loss_curve import extended
-from .limits import DAYS_SHOWN, JOBS_KEPT, LOCK_TIMEOUT_S
+from ..protocol.loss_curve import Point, extended
+from .limits import DAYS_SHOWN, JOBS_KEPT, JOBS_SHOWN, JOBS_SHOWN_MAX, LOCK_TIMEOUT_S
 from .status import OPEN_STATUSES, Amounts, Balances, Earnings, EarningsDay, JobRow
 
 RECORD_FILE = "earnings.sqlite3"
@@ -192,6 +192,8 @@ class EarningsRecord:
             for row in rows:
                 known = _job(db, account, row.job_id)
                 _put_job(db, account, row if known is None else _continued(known, row))
+                if known is None:
+                    _drop_old_charts(db, account)
 
     def jobs(self, account: int, role: str, limit: int) -> list[JobRow]:
         """Newest first."""
@@ -294,11 +296,24 @@ def _book_job(db: sqlite3.Connection, account: int, change: JobRow) -> None:
 
 def _continued(known: JobRow, row: JobRow) -> JobRow:
     """A node that was restarted knows only what happened since, and nothing of the amounts."""
-    first = row.curve[0][0] if row.curve else math.inf
-    earlier = [point for point in known.curve if point[0] < first]
-    curve = reduce(extended, row.curve, tuple(earlier)) if earlier else row.curve
+    charts = known.charts | {name: _joined(known.charts.get(name, ()), later) for name, later in row.charts.items()}
+    row = replace(row, curve=_joined(known.curve, row.curve), charts=charts)
     progress = row.progress or known.progress
-    return _with_booked(replace(row, curve=curve, progress=progress, metrics=row.metrics or known.metrics), known)
+    return _with_booked(replace(row, progress=progress, metrics=row.metrics or known.metrics), known)
+
+
+def _joined(known: tuple[Point, ...], later: tuple[Point, ...]) -> tuple[Point, ...]:
+    first = later[0][0] if later else math.inf
+    earlier = tuple(point for point in known if point[0] < first)
+    return reduce(extended, later, earlier) if earlier else later
+
+
+def _drop_old_charts(db: sqlite3.Connection, account: int) -> None:
+    """Of the jobs that have just left what the dashboard can list. Charts are most of a row."""
+    query = "SELECT row FROM jobs WHERE account = ? AND role = 'worked' ORDER BY at_ms DESC LIMIT ? OFFSET ?"
+    for (raw,) in db.execute(query, (account, JOBS_SHOWN, JOBS_SHOWN_MAX)).fetchall():
+        if (row := _row(raw)).charts:
+            _put_job(db, account, replace(row, charts={}))
 
 
 def _with_booked(row: JobRow, booked: JobRow) -> JobRow:

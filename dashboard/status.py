@@ -124,7 +124,7 @@ class JobRow(Struct, frozen=True, kw_only=True):
     claim: ClaimRow | None = None  # known while the node runs
     metrics: dict[str, float] = {}
     curve: LossCurve = ()
-    charts: dict[str, tuple[ChartPoint, ...]] = {}  # of a bought job: its other metrics, by name
+    charts: dict[str, tuple[ChartPoint, ...]] = {}  # the metrics besides the loss, by name
     events: tuple[tuple[int, str], ...] = ()
 
 

@@ -1,4 +1,4 @@
-"""Records the jobs that a node works on, with their progress and loss curves."""
+"""Records the jobs that a node works on, with their progress and the curves of their metrics."""
 
 from __future__ import annotations
 
@@ -46,9 +46,10 @@ class WorkedJobs:
         match news:
             case Progress():
                 for moment in news.moments:
-                    metrics = metrics.after(news, moment, ("loss",))
+                    metrics = metrics.after(news, moment, run.progress.metric_names or ("loss",))
                 share = news.moments[-1].progress_ppm / MICRO
-                row = replace(row, progress=share, curve=metrics.curve, metrics=metrics.named(ended=False))
+                row = replace(row, progress=share, metrics=metrics.named(ended=False))
+                row = replace(row, curve=metrics.curve, charts=metrics.charts())
             case Reached(stage="worked"):
                 row = _with_event(row, f"computed {news.detail}")
             case Reached(stage="gave up"):

@@ -13,7 +13,7 @@ LOSS_POINTS_MAX = 128
 LossPoint = tuple[int, int, int | None]  # the step, its batch loss, and the validation loss if measured; scale 10^6
 LossCurve = tuple[LossPoint, ...]
 MetricPoint = tuple[int, int | None, int | None]  # the same for another metric, which may lack either value
-Point = TypeVar("Point", bound=MetricPoint)
+Point = TypeVar("Point", bound=tuple[int, float | None, float | None])
 
 
 def extended(curve: tuple[Point, ...], point: Point) -> tuple[Point, ...]:

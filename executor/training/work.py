@@ -137,6 +137,7 @@ class TrainingWork:
         losses, training, began = bytearray(), trainer.train(units or None, repeating=repeating), time.monotonic()
         last = BatchDone(order.first_step, self._computation.epoch_of(order.first_step), (), 0, 0)
         means: tuple[int, ...] = ()
+        names = self._computation.metrics
 
         def elapsed_ms() -> int:
             return round(1_000 * (time.monotonic() - began))
@@ -156,7 +157,7 @@ class TrainingWork:
                     each_us = round(1e6 * (time.monotonic() - began) / max(1, step - order.first_step))
                     rate = self._computation.optimizer(step - 1).rate
                     last = BatchDone(step, epoch, metrics, each_us, round(1e9 * rate), elapsed_ms=elapsed_ms())
-                    yield replace(last, checkpoint=trainer.saved_checkpoint())
+                    yield replace(last, checkpoint=trainer.saved_checkpoint(), metric_names=names)
                 case events.EpochDone(_, metrics):
                     yield replace(last, validation_micro=metrics, epoch_micro=means, elapsed_ms=elapsed_ms())
         last = replace(last, checkpoint=trainer.saved_checkpoint())
@@ -166,7 +167,6 @@ class TrainingWork:
             draw = secrets.token_bytes(32)
             self._claimed = ClaimedSteps(order, outcome.root, outcome.units, "", False, draw, outcome.reference_entries)
         shown = _thinned(bytes(losses), LOSSES_MAX if outcome.units == order.steps else INSTALMENT_LOSSES_MAX)
-        names = self._computation.metrics
         return WorkDone(
             outcome.units,
             outcome.root,

@@ -81,6 +81,7 @@ class BatchDone:
     epoch_micro: Metrics = ()  # there too: the means of `metrics_micro` over the epoch
     elapsed_ms: int = 0  # since this training process began its steps
     checkpoint: SavedCheckpoint | None = field(default=None, compare=False)  # the latest one
+    metric_names: Annotated[tuple[str, ...], Meta(max_length=METRICS_MAX)] = field(default=(), compare=False)
 
 
 @dataclass(frozen=True, slots=True)

@@ -45,6 +45,7 @@ class ProgressReporter:
     chain: ContractWatcher
     contract: Contract
     order: ClaimedOrder
+    metric_names: tuple[str, ...] = ()  # of a training, once it has made a step
     _now: Moment = NOTHING  # how the work stands: of one that went on elsewhere, the whole
     _heard: Moment = NOTHING  # by the buyer
     _step_time_us: int = 0
@@ -67,7 +68,7 @@ class ProgressReporter:
             learning_rate_nano=_told(event.learning_rate_nano, LEARNING_RATE_NANO_MAX),
             epoch_micro=event.epoch_micro or UNSET, elapsed_ms=_told(self._earlier_ms + event.elapsed_ms) or UNSET,
         )  # fmt: skip
-        self._step_time_us = _told(event.step_time_us)
+        self._step_time_us, self.metric_names = _told(event.step_time_us), self.metric_names or event.metric_names
         if event.validation_micro is not None:  # of one moment the last word counts
             self._ended = [*(one for one in self._ended if one.step < step), now]
             if len(self._ended) == MOMENTS_MAX:

@@ -134,6 +134,17 @@ def test_a_restarted_node_keeps_what_the_chain_has_said_of_its_job(tmp_path):
     assert (row.status, row.earned_micro_cyx, row.paid_units, row.progress) == ("paid", 14, 8, 0.5)
 
 
+def test_charts_continue_after_a_restart_and_go_when_their_job_cannot_be_listed(tmp_path, monkeypatch):
+    monkeypatch.setattr("cyxnode.dashboard.record.JOBS_SHOWN_MAX", 2)
+    record = EarningsRecord(tmp_path)
+    account = record.account((b"genesis", b"program"), b"owner")
+    for job, step in ((1, 1), (2, 1), (2, 5), (3, 1)):
+        row = JobRow(job_id=str(job), role="worked", started_at_ms=job, charts={"accuracy": ((step, 0.5, None),)})
+        record.put_jobs(account, [row])
+    steps = [[point[0] for point in row.charts.get("accuracy", ())] for row in record.jobs(account, "worked", 9)]
+    assert steps == [[1], [1, 5], []]
+
+
 async def test_a_payment_counts_once_on_its_day_whoever_reads_it_and_deposits_do_not_count(tmp_path):
     market = await Market().open(tmp_path)
     await market.job()

@@ -28,6 +28,7 @@ async def test_a_job_that_is_shorter_than_the_save_interval_is_shown_whole(autoj
         await worker.report()
         (row,) = worker.sync.record.jobs(await worker.sync.account(), "worked", 9)
         assert (row.progress, row.what) == (1, f"training of {row.curve[-1][0]} steps")
+        assert row.charts.keys() == {"learning rate", "step time, ms"}
 
 
 @pytest.mark.slow
