@@ -12,11 +12,13 @@ import trio
 from ...protocol.errors import LocalError
 from ...protocol.ports.machine import Blob
 from ...scheduler.buyer.recorder import JobRecorder
+from ...scheduler.buyer.request import Stage
 from .adapter import export_adapter, export_checkpoint
 from .pinning import ANSWERS_FIX, pin_result
 from .result import Result
 from .saved_checkpoints import write_checkpoint
 
+SAVED = "saved"  # the stage after which `JobSession.checkpoints` has one more
 MeasureWeights = Callable[[bytes | memoryview], Mapping[str, float]]
 
 
@@ -69,6 +71,8 @@ async def keep_checkpoint(record: JobRecorder, results: Path, step: int, program
         await trio.to_thread.run_sync(write)
     except OSError as error:
         record.trouble(f"the checkpoint of step {step} is not written yet: {error}")
+    else:
+        record.observe(Stage(SAVED, record.clock.unix_ms(), f"the checkpoint of step {step}"))
 
 
 def warn_of_errors(result: Result) -> Result:

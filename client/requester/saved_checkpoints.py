@@ -38,6 +38,12 @@ def checkpoint_files(results: Path, job: str) -> dict[int, Path]:
     return {step: path for step, path in paths.items() if path.is_file()}
 
 
+def written_checkpoints(results: Path, job: str) -> dict[int, Path]:
+    """By step, of a job that may still run and so have no index."""
+    paths = checkpoints_folder(results, job).glob("checkpoint-*.safetensors")
+    return {int(step): path for path in paths if (step := path.stem.removeprefix("checkpoint-")).isdecimal()}
+
+
 def read_index(results: Path, job: str) -> CheckpointIndex:
     """Raises LocalError if it is damaged."""
     path = checkpoints_folder(results, job) / INDEX

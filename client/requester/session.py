@@ -15,7 +15,7 @@ import trio
 from ...protocol.contract.statements import FLOAT32
 from ...protocol.errors import LocalError
 from ...protocol.order import ProgramOrder
-from ...protocol.units import format_cyx, format_sol
+from ...protocol.units import base58, format_cyx, format_sol
 from ...scheduler.buyer.job_run import JobRun
 from ...scheduler.buyer.log.job_log import JobLog, numbers_kept, numbers_named, read_job_log
 from ...scheduler.buyer.log.phases import JobPhase
@@ -35,6 +35,7 @@ from .integrity import set_aside_damaged
 from .locations import RESULTS_FOLDER, stored_location
 from .result import Result, read_result
 from .results import check_room, save_result, saver, writable
+from .saved_checkpoints import written_checkpoints
 from .summary import JobSummary, summarise
 
 OTHER_PROGRAM_POLL_S = 0.2  # for the end of a job that another program of the identity follows
@@ -134,6 +135,12 @@ class JobSession:
         await self._wait_for_other_program(name)
         job = self._found(name)
         return await job.news(heard) if job is not None else (heard, [])
+
+    def checkpoints(self, name: str) -> dict[int, Path]:
+        """The weights files of the saved steps that are paid so far, under all ids that the job has had."""
+        told = self.book.find(name)
+        results, ids = self.book.results_folder(told), (base58(named.job) for named in told.jobs)
+        return {step: path for job in ids for step, path in written_checkpoints(results, job).items()}
 
     async def cancel(self, name: str) -> None:
         """Buy no more of it. What is done already is claimed and paid."""

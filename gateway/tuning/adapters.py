@@ -6,8 +6,10 @@ import secrets
 import tempfile
 import time
 import zipfile
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
+
+from msgspec.structs import replace
 
 from ...client.local.models import name_of
 from ...client.requester.adapter import CONFIG, WEIGHTS
@@ -57,25 +59,40 @@ def unpack_adapter(file: str, files: Files, folder: Path) -> None:
         raise LocalError(f"its adapter {file} cannot be unpacked: {error}", field="model", fix="restore it") from None
 
 
-def store_checkpoints(job: Tuning, result: Result, events: Iterable[Event], files: Files) -> Iterator[Checkpoint]:
-    """The saved steps, the last first. A job that saves none has its result as its only checkpoint."""
-    folder = Path(result.files["adapter"])
-    stored = {
-        step: store_adapter(folder / f"checkpoint-{step}", f"{job.id}-{step}", files) for step in result.checkpoints
-    }
-    if not stored and result.receipt is not None:
-        stored[result.receipt["total"]["units"]["paid"]] = job.result_files[0]
-    reported = {event.data["step"]: event.data for event in reversed(list(events)) if event.data}
-    for step, file in sorted(stored.items(), reverse=True):
-        metrics = {"step": step, **reported.get(step, {})}
-        if (loss := result.validation_loss.get(step, metrics.get("valid_loss"))) is not None:
+def store_checkpoint(job: Tuning, step: int, folder: Path, files: Files) -> Checkpoint:
+    """Add the adapter of a saved step, which lies below `folder`, to a key's files."""
+    return _checkpoint(job, step, store_adapter(folder / f"checkpoint-{step}", f"{job.id}-{step}", files))
+
+
+def final_checkpoints(job: Tuning, result: Result, known: Iterable[Checkpoint], files: Files) -> list[Checkpoint]:
+    """Those that are `known`, and the other saved steps. A job that saves none has its result as its only one."""
+    found, folder = list(known), Path(result.files["adapter"])
+    new = result.checkpoints.keys() - {one.step_number for one in found}
+    found += [store_checkpoint(job, step, folder, files) for step in sorted(new)]
+    if not found and result.receipt is not None:
+        return [_checkpoint(job, result.receipt["total"]["units"]["paid"], job.result_files[0])]
+    return found
+
+
+def with_metrics(
+    checkpoints: Iterable[Checkpoint], events: Sequence[Event], validation_loss: Mapping[int, float]
+) -> Iterator[Checkpoint]:
+    """The last step first. `events` are the newest first."""
+    reported = {event.data["step"]: event.data for event in reversed(events) if event.data}
+    for one in sorted(checkpoints, key=lambda one: -one.step_number):
+        metrics = {"step": one.step_number, **reported.get(one.step_number, {})}
+        if (loss := validation_loss.get(one.step_number, metrics.get("valid_loss"))) is not None:
             metrics |= {"valid_loss": loss, "full_valid_loss": loss}
-        yield Checkpoint(
-            id=f"ftckpt-{secrets.token_hex(12)}",
-            created_at=int(time.time()),
-            fine_tuned_model_checkpoint=f"{model_name(job)}:ckpt-step-{step}",
-            fine_tuning_job_id=job.id,
-            step_number=step,
-            metrics=metrics,
-            result_file=file,
-        )
+        yield replace(one, metrics=metrics)
+
+
+def _checkpoint(job: Tuning, step: int, file: str) -> Checkpoint:
+    return Checkpoint(
+        id=f"ftckpt-{secrets.token_hex(12)}",
+        created_at=int(time.time()),
+        fine_tuned_model_checkpoint=f"{model_name(job)}:ckpt-step-{step}",
+        fine_tuning_job_id=job.id,
+        step_number=step,
+        metrics={},
+        result_file=file,
+    )

@@ -136,6 +136,6 @@ async def list_events(tuner: Tuner, request: Request) -> Response:
 
 
 async def list_checkpoints(tuner: Tuner, request: Request) -> Response:
-    """List the checkpoints of a fine-tuning job that has ended, the last step first."""
+    """List the checkpoints of a fine-tuning job that are paid so far, the last step first."""
     key: Key = request.scope["key"]
     return paged(tuner.checkpoints(key, tuner.jobs(key).get(request.path_params["name"])), request, shown=10)

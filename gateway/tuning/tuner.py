@@ -8,6 +8,7 @@ from __future__ import annotations
 import dataclasses
 import shutil
 import time
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -17,10 +18,11 @@ import trio
 from msgspec.structs import replace
 
 from ...client.local.models import is_on_shelf, put_on_shelf
-from ...client.requester.adapter import CONFIG, AdapterPlan
+from ...client.requester.adapter import CONFIG, AdapterPlan, export_checkpoint
+from ...client.requester.finishing import SAVED
 from ...client.requester.result import Result
 from ...client.requester.session import JobSession
-from ...common.files import write_atomically
+from ...common.files import read_or_map, write_atomically
 from ...frontend.finetuning.settings import DPO_LEARNING_RATE, EPOCHS, LEARNING_RATE
 from ...protocol.errors import CyxError, ExecutionFailed, LocalError
 from ...protocol.order import TrainOrder
@@ -36,7 +38,16 @@ from ..files.record_store import RecordStore
 from ..limits import EVENTS_MAX
 from ..refusals import Refused
 from ..routing.market import Market
-from .adapters import job_named, model_name, store_adapter, store_checkpoints, stored_adapter, unpack_adapter
+from .adapters import (
+    final_checkpoints,
+    job_named,
+    model_name,
+    store_adapter,
+    store_checkpoint,
+    stored_adapter,
+    unpack_adapter,
+    with_metrics,
+)
 from .tuning import ENDED, Checkpoint, Event, Hyperparameters, Tuning
 
 OFFERED_S = 60  # within which a node must have seen what is new on its shelf
@@ -158,11 +169,12 @@ class Tuner:
                     last[bool(one.validation)] = one.share
                 elif one.name == "started":
                     self._change(key, job, status="running")
+                elif one.name == SAVED:
+                    await trio.to_thread.run_sync(self._list, key, job, folder, self.session.checkpoints(job.contract))
                 self._tell(key, job, _event(one))
             if not news:
                 break
-        plan = AdapterPlan(msgspec.json.decode((folder / CONFIG).read_bytes()), str(folder))
-        result = await self.session.result(job.contract, adapter=plan.encode())
+        result = await self.session.result(job.contract, adapter=_plan(folder))
         if result.weights and not job.result_files:  # a gateway that was restarted may have them
             self._change(key, job, **await trio.to_thread.run_sync(self._store, key, job, result))
         if self.jobs(key).get(job.id).status == "cancelled":
@@ -180,9 +192,25 @@ class Tuner:
             raise result.errors[0]
         files = Files(self.keys.folder_of(key))
         job = replace(job, result_files=[store_adapter(Path(result.files["adapter"]), job.id, files)])
-        checkpoints = list(store_checkpoints(job, result, self.events(key, job), files))
-        write_atomically(self._path(key, job, "checkpoints"), msgspec.json.encode(checkpoints))
+        checkpoints = final_checkpoints(job, result, self.checkpoints(key, job), files)
+        self._put_checkpoints(key, job, checkpoints, result.validation_loss)
         return {"result_files": job.result_files, "best_step": result.best_step}
+
+    def _list(self, key: Key, job: Tuning, folder: Path, paid: Mapping[int, Path]) -> None:
+        """Add the new checkpoints of a running job to the key's files. What fails is tried again with the next."""
+        known, files = self.checkpoints(key, job), Files(self.keys.folder_of(key))
+        for step in sorted(paid.keys() - {one.step_number for one in known}):
+            try:
+                export_checkpoint(_plan(folder), job.id, folder, step, read_or_map(paid[step]))
+                known.append(store_checkpoint(job, step, folder, files))
+                self._put_checkpoints(key, job, known, {})
+            except (OSError, CyxError) as error:
+                message = f"the checkpoint of step {step} is not listed yet: {error}"
+                return self._tell(key, job, Event(created_at=int(time.time()), message=message, level="warn"))
+
+    def _put_checkpoints(self, key: Key, job: Tuning, each: list[Checkpoint], losses: Mapping[int, float]) -> None:
+        listed = list(with_metrics(each, self.events(key, job), losses))
+        write_atomically(self._path(key, job, "checkpoints"), msgspec.json.encode(listed))
 
     async def _serve(self, key: Key, job: Tuning, folder: Path) -> str | None:
         """Have the nodes of this home sell the model with its adapter; None where none does. The adapter is kept in any
@@ -219,6 +247,11 @@ class Tuner:
 
     def _path(self, key: Key, job: Tuning, kind: str) -> Path:
         return self.jobs(key).folder / f"{job.id}.{kind}"
+
+
+def _plan(folder: Path) -> str:
+    """For the adapter whose configuration the capture has left in `folder`."""
+    return AdapterPlan(msgspec.json.decode((folder / CONFIG).read_bytes()), str(folder)).encode()
 
 
 def _event(news: News) -> Event:

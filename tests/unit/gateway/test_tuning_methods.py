@@ -2,20 +2,32 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pytest
 import trio
+from msgspec import structs
 from trio.testing import MockClock
 
-from cyxnode.client.requester.adapter import CONFIG, WEIGHTS
+from cyxnode.client.requester.adapter import CONFIG, WEIGHTS, write_adapter_config
 from cyxnode.client.requester.result import Result
+from cyxnode.client.requester.session import JobSession
+from cyxnode.executor.data.tensors import write_tensors
+from cyxnode.gateway.auth.budgets import Budgets
+from cyxnode.gateway.auth.keys import Keys
 from cyxnode.gateway.auth.orders import Orders
 from cyxnode.gateway.files.files import Files
+from cyxnode.gateway.routing.market import Market
 from cyxnode.gateway.tuning.tuner import Tuner, _wanted
+from cyxnode.gateway.tuning.tuning import Hyperparameters, Tuning
 from cyxnode.scheduler.buyer.terms import TERMS, terms_of
+from cyxnode.scheduler.wire.supervision import plain_nursery
 from gateway_world import opened
+from laptop_world import open_laptop
+from node_world import wish
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:deprecated:DeprecationWarning")]
 
@@ -100,3 +112,42 @@ async def test_terms_are_kept_and_a_key_continues_only_from_its_own_adapters(
         own = await other.files.create(file=("in.jsonl", b"{}"), purpose="fine-tune")
         with pytest.raises(NotFoundError, match="has not fine-tuned"):
             await other.fine_tuning.jobs.create(model=name, training_file=own.id)
+
+
+async def test_a_checkpoint_is_listed_when_its_instalment_is_paid(
+    tmp_path: Path, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def weights_of(_: Any, blob: Any) -> bytes:  # simulated work has no tensors
+        return write_tensors({"q.lora_A.default.weight": np.frombuffer(blob, np.uint8)})
+
+    monkeypatch.setattr("cyxnode.executor.program.document.decode_document", bytes)
+    monkeypatch.setattr("cyxnode.executor.steps.delivery.saved_weights", weights_of)
+    monkeypatch.setattr("cyxnode.client.requester.adapter._peft_weights", bytes)
+    plain, keys = wish(1_800), Keys(tmp_path / "keys")
+    request = replace(plain, order=structs.replace(plain.order, save_steps=250)).with_size(checkpoint_bytes=2_500)
+    async with open_laptop() as laptop, plain_nursery() as nursery:
+        await laptop.world.open_requester(laptop.peer, print)
+        session = JobSession(laptop.peer.service, nursery, tmp_path)
+        tuner, key = Tuner(Market(session.service), Orders(session, Budgets(keys))), keys.opened(keys.add("test"))
+        await trio.sleep(6)
+        name = await session.submit(request.with_terms(instalment_s=30))
+        job = Tuning(
+            id="ftjob-" + 24 * "0", model="me/tiny", training_file="", validation_file=None, created_at=0,
+            hyperparameters=Hyperparameters(), seed=0, contract=name,
+        )  # fmt: skip
+        tuner.jobs(key).add(job)
+        (folder := tuner._path(key, job, "order")).mkdir()
+        write_adapter_config({}, folder)
+        tuner.begin(key, job)
+        while len(early := tuner.checkpoints(key, job)) < 2:  # noqa: ASYNC110
+            await trio.sleep(0.5)
+        assert [one.step_number for one in early] == [500, 250] and tuner.jobs(key).get(job.id).status == "running"
+        assert tuner.adapter_file(key, early[0].fine_tuned_model_checkpoint) == early[0].result_file
+
+        while tuner.jobs(key).get(job.id).status == "running":  # noqa: ASYNC110
+            await trio.sleep(0.5)
+        final = tuner.checkpoints(key, job)
+        assert [one.step_number for one in final] == [1_800, *range(1_750, 0, -250)]
+        assert [one.id for one in final[-2:]] == [one.id for one in early]
+        assert len(Files(keys.folder_of(key)).records.all()) == len(final) + 1, "each is stored once"
+        nursery.cancel_scope.cancel()
