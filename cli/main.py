@@ -133,6 +133,7 @@ class LazyGroup(click.Group):
 def cli(ctx: click.Context, log_level: str, log_format: str) -> None:
     """A peer-to-peer network that sells verified compute."""
     from ..client.config import load_config
+    from ..client.network.locating import follow_moves
     from ..common.files import default_home
     from .logs import configure_logs
     from .options.configured import check_tables, default_map
@@ -140,6 +141,7 @@ def cli(ctx: click.Context, log_level: str, log_format: str) -> None:
     configure_logs(log_level, log_format)
     config = load_config(default_home())
     check_tables(config, COMMANDS)
+    follow_moves(default_home(), config.network.get("rpc", ""))
     called = ctx.invoked_subcommand
     if called is not None and (command := LazyGroup.get_command(ctx.command, ctx, called)) is not None:  # type: ignore[arg-type]
         ctx.default_map = {called: default_map(config, command, (called,))}

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from ..common.files import default_home
 from .config import load_config
+from .network.locating import follow_moves
 from .profile import DEFAULT_RPC, Profile
 from .seeds import SeedSources
 
@@ -71,6 +72,7 @@ def find_account(
 
 def _settled(home: Path, rpc: str | None) -> Account:
     config = load_config(home)
+    follow_moves(home, config.network.get("rpc", ""))
 
     def said(name: str) -> Any:
         return os.environ.get(f"CYXNODE_{name.upper()}") or config.get(COMMAND, name)

@@ -6,7 +6,7 @@ Only these two modules decide that the network is libp2p and the chain an RPC se
 from __future__ import annotations
 
 import shutil
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing
 from dataclasses import dataclass, field
 from functools import partial
@@ -31,12 +31,11 @@ from ..p2p.store.store import file_store
 from ..p2p.transport import Libp2pTransport
 from ..protocol.envelope.gossip import TRADE_KINDS, check_gossip
 from ..protocol.envelope.identity import KeyPair
-from ..protocol.errors import ChainUnreachable, RpcRefused
 from ..protocol.ports.hub import WeightHub
 from ..protocol.ports.ledger import Faucet
 from ..protocol.ports.machine import Journal
 from ..protocol.ports.transport import GossipMessage, GossipVerdict, Transport
-from ..protocol.units import NodeId, base58
+from ..protocol.units import base58
 from ..scheduler.buyer.log.costs import note_endpoint
 from ..scheduler.node import Ports
 from ..scheduler.peers.known import KnownPeers
@@ -61,7 +60,6 @@ if TYPE_CHECKING:
 STORE_QUOTA_BYTES = 50 * 1024**3  # at least; on a larger disk STORE_DISK_SHARE of it
 STORE_DISK_SHARE = 0.75
 CANCEL_POLL_S = 0.25
-PEERS_ASKED_MAX = 32  # for a network that has moved
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,10 +90,7 @@ async def open_client(
     with closing(open_buyer_journal(folder / "journal")) as journal, ProgramFiles(folder).joined() as programs:
         check_peers(folder, place, journal)
         follower = AddressFollower.of(folder.parent, place.rpc, place.program)
-        async with open_ledger(key, place, partial(find_moved_network, follower, journal), faucet=faucet) as (
-            ledger,
-            refill,
-        ):
+        async with open_ledger(key, place, faucet=faucet) as (ledger, refill):
             note_endpoint(journal, place.rpc)
             programs.collect_stores()
             clock = SystemClock()
@@ -148,34 +143,15 @@ def store_quota(folder: Path) -> int:
 
 @asynccontextmanager
 async def open_ledger(
-    key: KeyPair, place: Endpoints, find_moved: Callable[[], Awaitable[bool]], *, faucet: bool
+    key: KeyPair, place: Endpoints, *, faucet: bool
 ) -> AsyncIterator[tuple[LedgerClient, Faucet | None]]:
-    """With `faucet`, also what refills the key's wallet later.
-
-    `find_moved` is awaited if the chain does not answer, and says whether to try again.
-    """
+    """With `faucet`, also what refills the key's wallet later."""
     async with open_http_rpc(place.rpc, place.policy) as rpc:
         ledger = LedgerClient(rpc, key, place.program)
-        try:
-            await ledger.config()
-        except ChainUnreachable as error:
-            if isinstance(error, RpcRefused) or not await find_moved():
-                raise
-            await ledger.config()
+        await ledger.config()
         if faucet:
             await top_up(rpc, ledger, key.node_id)
         yield ledger, faucet_of(rpc, ledger) if faucet else None
-
-
-async def find_moved_network(follower: AddressFollower | None, journal: Journal | None) -> bool:
-    """Ask the peers of earlier runs where the private chain is now, under a throwaway key. Returns whether it moved."""
-    if follower is None or not follower.can_move:
-        return False
-    peers = [] if journal is None else KnownPeers(journal, SystemClock()).latest()[:PEERS_ASKED_MAX]
-    async with Libp2pTransport(KeyPair.generate()).run() as transport:
-        for peer in peers:
-            transport.learn(NodeId(peer.node), peer.addresses)
-        return await follower.recover(transport, [NodeId(peer.node) for peer in peers])
 
 
 def libp2p_transport(key: KeyPair, place: Endpoints, journal: Journal, port: int) -> Libp2pTransport:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import structlog
@@ -11,6 +12,7 @@ from ..bootstrap.dns_seeds import Resolver, is_dnsaddr, resolve_dnsaddr, system_
 from ..bootstrap.seed_list import read_seed_list
 from ..p2p.addresses import parse_address
 from ..protocol.errors import LocalError, TransientError
+from .config import load_config
 from .world import SystemClock
 
 log = structlog.get_logger()
@@ -48,6 +50,29 @@ def seeds(
         else:
             found[checked_address(text)] = None
     return tuple(found)
+
+
+def current_sources(home: Path, rpc: str, sources: SeedSources) -> SeedSources:
+    """For a command that dials the joined network's bootstrap node only once: `sources` with that node's present
+    addresses, if the private chain at `rpc` turns out to have moved. Blocks."""
+    import trio
+
+    from ..ledger.client.locators import locator_of
+
+    async def locate() -> None:
+        from ..ledger.client.http import open_http_rpc
+
+        async with open_http_rpc(rpc):
+            pass
+
+    def published() -> tuple[str, ...]:
+        return tuple(load_config(home).network.get("bootstrap", ()))
+
+    before = published()
+    with suppress(LocalError, ValueError):  # the command reports a bad URL in its own way
+        if locator_of(rpc) is not None:
+            trio.run(locate)
+    return replace(sources, bootstrap=published()) if before and sources.bootstrap == before else sources
 
 
 def checked_address(text: str) -> str:

@@ -4,11 +4,9 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
-from functools import partial
 from pathlib import Path
 
-from ..client.compose import Endpoints, check_peers, find_moved_network, libp2p_transport, open_ledger, store_quota
-from ..client.network.following import AddressFollower
+from ..client.compose import Endpoints, check_peers, libp2p_transport, open_ledger, store_quota
 from ..client.programs import ProgramFiles
 from ..client.world import SystemClock, SystemRandomness
 from ..ledger.client.same_chain import on_one_chain
@@ -20,9 +18,7 @@ from ..scheduler.node import Ports
 
 
 @asynccontextmanager
-async def open_ports(
-    key: KeyPair, folder: Path, place: Endpoints, follower: AddressFollower | None, *, faucet: bool
-) -> AsyncIterator[Ports]:
+async def open_ports(key: KeyPair, folder: Path, place: Endpoints, *, faucet: bool) -> AsyncIterator[Ports]:
     """All real ports of an identity that no other process uses. `faucet` asks the local chain for SOL and CYX where
     they are short."""
     lock = ProgramFiles(folder).host_lock
@@ -31,10 +27,7 @@ async def open_ports(
     try:
         with closing(open_node_journal(folder / "journal")) as journal:
             check_peers(folder, place, journal)
-            async with open_ledger(key, place, partial(find_moved_network, follower, journal), faucet=faucet) as (
-                ledger,
-                refill,
-            ):
+            async with open_ledger(key, place, faucet=faucet) as (ledger, refill):
                 store = file_store(folder / "data", place.store_bytes or store_quota(folder), clock := SystemClock())
                 async with on_one_chain(ledger), libp2p_transport(key, place, journal, place.port).run() as transport:
                     yield Ports(

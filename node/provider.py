@@ -106,7 +106,7 @@ async def open_provider(
         return chosen
 
     async with (
-        open_ports(pair, folder, place, follower, faucet=config.faucet) as ports,
+        open_ports(pair, folder, place, faucet=config.faucet) as ports,
         forward_port(figured(ports.transport), host, config.upnp, say) as forwarding,
         _open_compute(config, say) as (compute, registry),
         open_node(ports, compute, await adjusted(ports, compute), registry, is_audit) as node,

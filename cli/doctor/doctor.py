@@ -9,7 +9,7 @@ import click
 import trio
 
 from ...client.profile import Profile
-from ...client.seeds import SeedSources
+from ...client.seeds import SeedSources, current_sources
 from ...common.options import Heading, option
 from ..options.paying import sends_no_transaction
 from ..options.seeding import IN_HOME, seed_options
@@ -38,6 +38,7 @@ def doctor(profile: Profile, bootstrap: SeedSources, listen: str, as_json: bool)
     from .examination import Examination
     from .fixes import given_options, runnable
 
+    bootstrap = current_sources(profile.home, profile.rpc, bootstrap)
     found = trio.run(examine, Examination(profile, bootstrap, listen).checks())
     options = given_options(click.get_current_context())
     found = [(check, replace(one, fix=runnable(one.fix, options))) for check, one in found]

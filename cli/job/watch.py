@@ -12,7 +12,7 @@ import click
 import msgspec
 import trio
 
-from ...client.seeds import SeedSources, nobody_known, seeds
+from ...client.seeds import SeedSources, current_sources, nobody_known, seeds
 from ...protocol.contract.accounts import Contract
 from ...protocol.envelope.envelope import Signed
 from ...protocol.envelope.gossip import STATUS_KINDS, job_topic
@@ -55,7 +55,7 @@ def watch(
     from ..chain.session import open_wallet
 
     job = JobId(parse_id(job_id, field="job_id"))
-    key, peers = KeyPair.generate(), seeds(home, bootstrap)
+    key, peers = KeyPair.generate(), seeds(home, current_sources(home, rpc, bootstrap))
     if not peers:
         raise nobody_known(home)
 

@@ -14,7 +14,7 @@ import msgspec
 import trio
 
 from ...client.profile import program_id
-from ...client.seeds import SeedSources, nobody_known, seeds
+from ...client.seeds import SeedSources, current_sources, nobody_known, seeds
 from ...common.toml import load_toml
 from ...protocol.errors import LocalError
 from ...protocol.limits.compute import GENERATED_TOKEN_UNITS, PROMPT_TOKEN_UNITS
@@ -91,7 +91,7 @@ def _wait_for_model(
     from ...client.asking import named
     from ..models.market import observe
 
-    if not (peers := seeds(home, bootstrap)):
+    if not (peers := seeds(home, current_sources(home, rpc, bootstrap))):
         raise nobody_known(home)
     deadline = time.monotonic() + wait_seconds
     while (left_s := deadline - time.monotonic()) > 0:

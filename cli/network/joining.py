@@ -64,14 +64,13 @@ def show(invite: Path | None, home: Path, offline: bool, as_json: bool) -> None:
         shown = read_invite(created)
     if shown is None:
         raise LocalError(f"{home} has joined no network", field="home", fix="run `cyxnode network join INVITE`")
-    shown = current_view(home, shown)
-    facts, failure = invite_facts(shown) | {"verified": False}, None
+    failure = None
     if not offline:
         try:
-            trio.run(verify_on_chain, shown)
-            facts["verified"] = True
+            trio.run(verify_on_chain, current_view(home, shown))
         except LocalError as error:
             failure = error
+    facts = invite_facts(current_view(home, shown)) | {"verified": not offline and failure is None}  # it may have moved
     click.echo(json.dumps(facts) if as_json else "\n".join(f"{key:13} {_text(value)}" for key, value in facts.items()))
     if failure is not None:
         raise failure

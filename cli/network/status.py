@@ -12,10 +12,13 @@ import click
 import msgspec
 import trio
 
-from ...client.seeds import SeedSources
+from ...client.config import load_config
+from ...client.network.locating import follow_moves
+from ...client.seeds import SeedSources, current_sources
 from ...common.options import option
 from ...common.text import aligned, plain
 from ...protocol.errors import TransientError
+from ...protocol.units import NodeId
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import home_option, program_option
 
@@ -32,10 +35,19 @@ if TYPE_CHECKING:
 def status(home: Path, rpc: str | None, program: str | None, bootstrap: SeedSources, as_json: bool) -> None:
     """Show the members with their GPUs, who is online, busy, paused or missing, and what your open jobs wait for. It
     needs no running node. The exit code is 4 if the chain or the bootstrap node cannot be reached."""
-    found = trio.run(_survey, home, rpc, program, bootstrap)
+    found = trio.run(_survey, home, rpc, program, _follow_network(home, rpc, bootstrap))
     click.echo(json.dumps(msgspec.to_builtins(found)) if as_json else "\n".join(network_lines(found)))
     if found.problems:
         raise click.exceptions.Exit(TransientError.exit_code)
+
+
+def _follow_network(home: Path, rpc: str | None, bootstrap: SeedSources) -> SeedSources:
+    """A home that has never bought or sold knows members only from earlier surveys."""
+    from ...dashboard.roster import load_roster
+
+    joined = load_config(home).network.get("rpc", "")
+    follow_moves(home, joined, {NodeId(one.node): one.addresses for one in load_roster(home).members if one.addresses})
+    return current_sources(home, rpc or joined, bootstrap)
 
 
 async def _survey(home: Path, rpc: str | None, program: str | None, bootstrap: SeedSources) -> NetworkStatus:

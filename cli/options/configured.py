@@ -23,6 +23,7 @@ from ...client.config import (
     HomeConfig,
     load_config,
 )
+from ...client.network.locating import follow_moves
 from ...client.profile import identity_folder
 from ...common.files import default_home
 from ...common.options import DeclaredOption, FormerOption, key_of
@@ -75,6 +76,7 @@ def select_settings(ctx: click.Context, parameter: click.Parameter, value: Any) 
         assert isinstance(root.command, click.Group)
         check_tables(config, root.command.list_commands(root))
         ctx.default_map = default_map(config, ctx.command, path)
+        follow_moves(home, config.network.get("rpc", ""))
     return value
 
 

@@ -17,7 +17,7 @@ from click.core import ParameterSource
 from ...client.config import SAVED_FILE, UP
 from ...client.network.membership import joined_invite
 from ...client.profile import identity_folder, program_id
-from ...client.seeds import SeedSources, seeds
+from ...client.seeds import SeedSources, current_sources, seeds
 from ...common.listen import parse_listen
 from ...common.options import Heading, options_from, setting, unlisted
 from ...common.systemd import LINGER_ADVICE, lingers, require_systemd
@@ -139,6 +139,7 @@ class Startup:
         if self.options.local:
             self._check_local()
         else:
+            self._follow_network()
             self._choose_listen(self._peers())
             self._forget_local_stake()
         if not (self.options.skip_checks or self.saved.path.exists()):
@@ -175,6 +176,10 @@ class Startup:
 
             self.options = replace(self.options, stake=MicroCyx(NodeSettings().stake))
 
+    def _follow_network(self) -> None:
+        profile = self.options.profile
+        self.options = replace(self.options, bootstrap=current_sources(profile.home, profile.rpc, self.options.bootstrap))
+
     def _peers(self) -> tuple[str, ...]:
         """Raises LocalError if nothing names a network."""
         options = self.options
@@ -203,12 +208,7 @@ class Startup:
     def _agree_on_stake(self) -> None:
         """Afterwards `options.stake` is what the user has agreed to, and the money for it is there."""
         options = self.options
-        try:
-            plan = trio.run(self._plan_stake)
-        except ChainUnreachable:
-            if not trio.run(self._find_moved_network):
-                raise
-            plan = trio.run(self._plan_stake)
+        plan = trio.run(self._plan_stake)
         if options.keep_stake:
             if plan.missing:
                 self.say(f"warning: only {staking.cyx(plan.staked)} is staked; to add more, run `cyxnode up` by hand")
@@ -222,18 +222,6 @@ class Startup:
         staking.confirm(plan, partial(click.echo, err=True), yes=options.yes)
         if options.faucet:
             staking.check_funds(trio.run(partial(self._plan_stake, top_up=True)), faucet=True)
-
-    async def _find_moved_network(self) -> bool:
-        from ...client.compose import find_moved_network
-        from ...client.network.following import AddressFollower
-        from ...ledger.identity_journal import read_journal
-
-        profile = self.options.profile
-        follower = AddressFollower.of(profile.home, profile.rpc, program_id(profile.program))
-        if follower is None or not (self._folder / "journal").exists():
-            return await find_moved_network(follower, None)
-        with read_journal(self._folder / "journal") as journal:
-            return await find_moved_network(follower, journal)
 
     async def _plan_stake(self, *, top_up: bool = False) -> staking.StakePlan:
         from ...client.network import funding

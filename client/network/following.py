@@ -88,7 +88,7 @@ class AddressFollower:
 
     def __init__(self, home: Path, invite: Invite, rpc: str) -> None:
         self._home, self._invite, self._rpc = home, invite, rpc
-        self._bootstrap = invite.bootstrap
+        self._bootstrap = tuple(dict.fromkeys(invite.bootstrap + current_view(home, invite).bootstrap))
         self.view = invite
         """The invite at the addresses that are in use."""
         self.exchange = RecordExchange(invite.genesis, signer_of(invite))

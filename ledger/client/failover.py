@@ -10,13 +10,16 @@ import httpx2
 import trio
 
 from ...common.proxies import async_transport
-from ...protocol.errors import ChainUnreachable, LocalError
+from ...protocol.errors import ChainUnreachable, CyxError, LocalError
 from ..limits import RPC_KEEPALIVE_S
 from .endpoint import origin
+from .locators import locator_of
 from .routes import current_url, pinned_context, routes_of
 from .transport import HttpResponse, RpcTransport
 
 PROBE_STAGGER_S, PROBE_TIMEOUT_S = 0.25, 10.0
+LOCATE_AFTER_S = 2.0  # of silence at a chain's known addresses
+_CHAINS_STATUSES = (200, 401, 429)  # any other is a proxy's, or that of a stranger who has the address now
 _PROBE = b'{"jsonrpc":"2.0","id":0,"method":"getGenesisHash"}'
 
 Connect = Callable[
@@ -49,6 +52,25 @@ class FailoverTransport:
             if isinstance(error, ChainUnreachable) and name != origin(self._given):
                 raise ChainUnreachable(f"at its address {name} {error}") from None
             raise
+
+    async def locate(self) -> None:
+        """Have a chain that does not answer searched for, if it has a locator. The next request reports a failure."""
+        if (search := locator_of(self._given)) is None:
+            return
+
+        async def probe(failed: trio.Event) -> None:
+            with suppress(ChainUnreachable):
+                if (await self.post(_PROBE)).status in _CHAINS_STATUSES:
+                    return nursery.cancel_scope.cancel()
+            failed.set()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(probe, failed := trio.Event())
+            with trio.move_on_after(LOCATE_AFTER_S):
+                await failed.wait()
+            with suppress(CyxError):
+                await search(self._given)
+            nursery.cancel_scope.cancel()
 
     async def aclose(self) -> None:
         """Close all connections."""

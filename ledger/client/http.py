@@ -37,6 +37,7 @@ async def open_http_rpc(url: str, policy: SendPolicy | None = None) -> AsyncIter
     setting = policy.rate_limit or parse_rate_limit(os.environ.get(RATE_LIMIT_VARIABLE) or "auto")
     limiter = RateLimiter(setting, SharedBudgetStore(origin(url)), assume_public=not is_own_validator(url))
     async with aclosing(FailoverTransport(url, HttpTransport)) as transport:
+        await transport.locate()
         yield JsonRpc(transport, origin(url), policy, limiter, secrets=secrets_in(routes_of(url).urls[0]))
 
 

@@ -1,0 +1,83 @@
+"""Finding a private chain that has moved while no program of the home was running.
+
+The RPC client starts a search when the chain does not answer its first request, so every command follows the network.
+Commands load this module at their start, so it imports little until then.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from ...ledger.client.locators import set_locator
+from ...protocol.errors import LocalError
+from ...protocol.units import NodeId, parse_id
+
+PEERS_ASKED_MAX = 32
+SEARCH_PAUSE_S = 30.0  # between two searches of one process, such as a dashboard whose chain is down
+
+Peers = Mapping[NodeId, Sequence[str]]
+
+
+def follow_moves(home: Path, rpc: str, members: Peers | None = None) -> None:
+    """Have this process search for the private chain at `rpc`, which `home` has joined, if it does not answer.
+    `members` are asked too, at these addresses."""
+    set_locator(rpc, NetworkLocator(home, members or {}).search)
+
+
+class NetworkLocator:
+    """Asks the bootstrap node, and the peers that any identity of the home has met, for the newest address record."""
+
+    def __init__(self, home: Path, members: Peers) -> None:
+        self._home, self._members = home, members
+        self._ended_s = -math.inf
+
+    async def search(self, rpc: str) -> None:
+        """Store the record in the home, and redirect `rpc`. It connects under a throwaway key."""
+        if time.monotonic() < self._ended_s + SEARCH_PAUSE_S:
+            return
+        import trio
+
+        from ...ledger.client.routes import current_url
+        from ...protocol.envelope.identity import KeyPair
+        from .following import AddressFollower
+        from .membership import OWN_ADDRESSES_FILE, joined_invite, stored_record
+
+        before, invite = current_url(rpc), joined_invite(self._home)
+        follower = invite and AddressFollower.of(self._home, rpc, parse_id(invite.program, field="program"))
+        if invite is None or follower is None or not follower.can_move or current_url(rpc) != before:
+            return  # the URL is the user's choice, or another process has stored the new one
+        if stored_record(self._home, invite, OWN_ADDRESSES_FILE) is not None:
+            return  # the network runs in this home
+        from ...p2p.transport import Libp2pTransport
+
+        try:
+            peers = await trio.to_thread.run_sync(self._peers)
+            async with Libp2pTransport(KeyPair.generate()).run() as transport:
+                for node, addresses in peers.items():
+                    transport.learn(node, addresses)
+                await follower.recover(transport, peers)
+        finally:
+            self._ended_s = time.monotonic()
+
+    def _peers(self) -> Peers:
+        """The last to answer first."""
+        from ...ledger.identity_journal import read_journal
+        from ...ledger.journal import MemoryJournal
+        from ...scheduler.peers.known import PREFIX, KnownPeer, KnownPeers
+        from ..world import SystemClock
+
+        known: list[KnownPeer] = []
+        for folder in self._home.glob("*/journal"):
+            copy = MemoryJournal()  # KnownPeers deletes what is out of date
+            with suppress(LocalError), read_journal(folder) as journal:  # its own commands report a damaged one
+                for key, value in journal.items(PREFIX):
+                    copy.put(key, value)
+            known += KnownPeers(copy, SystemClock()).latest()
+        peers: dict[NodeId, Sequence[str]] = {}
+        for peer in sorted(known, key=lambda one: -one.seen_at_ms):
+            peers.setdefault(NodeId(peer.node), peer.addresses)
+        return dict(list({**peers, **self._members}.items())[:PEERS_ASKED_MAX])
