@@ -1,0 +1,35 @@
+"""The options of `cyxnode up`."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from ...common.listen import parse_listen
+from ...common.options import Heading, setting
+from ..node.config import NodeConfig
+from ..options.configured import select_settings
+from ..options.settings import BOOTSTRAP_PORT
+
+FIRST_PORT, PORTS_TRIED = BOOTSTRAP_PORT + 1, 100
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UpConfig(NodeConfig):
+    """The options of a node, and those of setting it up."""
+
+    listen: tuple[str, int] = setting(
+        "127.0.0.1:0",
+        "Address for peers.",
+        metavar="HOST:PORT",
+        parse=parse_listen,
+        show_default=f"0.0.0.0 and the first free port from {FIRST_PORT}; loopback for a network on this machine",
+        group=Heading.NETWORK,
+    )
+    local: bool = setting(False, "Run a network of your own on this machine, with test tokens, instead of joining one.")
+    service: bool = setting(False, "Run the node in the background, as a systemd user service.", env=False)
+    yes: bool = setting(False, "Stake without asking.", env=False)
+    skip_checks: bool = setting(False, "Do not check the machine and its connection before the first start.")
+    reset: bool = setting(
+        False, "Forget the saved options and price.", env=False, is_eager=True, callback=select_settings
+    )
+    keep_stake: bool = setting(False, "Start with the stake that there is, and add none.", env=False, hidden=True)
