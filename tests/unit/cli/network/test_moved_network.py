@@ -27,6 +27,7 @@ from cyxnode.protocol.errors import ChainUnreachable
 from cyxnode.protocol.units import base58, parse_id
 from cyxnode.scheduler.peers.known import KnownPeers
 from invite_world import AUTHORITY, invite_to, served, write_invite
+from patience import HANG_S
 from transport_world import key
 
 TOKEN, MEMBER = "0123456789abcdef", key(1)
@@ -105,7 +106,11 @@ def test_show_prints_the_new_addresses(command, network, outdated):
     assert shown["verified"] and tuple(shown["bootstrap"]) == network.now.bootstrap
 
 
-def test_status_asks_the_members_that_it_has_listed_and_dials_the_new_bootstrap_address(command, network, outdated):
+def test_status_asks_the_members_that_it_has_listed_and_dials_the_new_bootstrap_address(
+    command, network, outdated, monkeypatch
+):
+    monkeypatch.setattr("cyxnode.dashboard.survey.SURVEY_TIMEOUT_S", HANG_S)
+    monkeypatch.setattr("cyxnode.dashboard.network.CHAIN_TIMEOUT_S", HANG_S)
     now_ms = SystemClock().unix_ms()
     seen = KnownMember(node=MEMBER.node_id, last_seen_ms=now_ms, addresses=network.member)
     remember(outdated, network.genesis, [seen], now_ms)
