@@ -6,6 +6,8 @@ import ipaddress
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from msgspec.structs import replace
+
 from ...p2p.addresses import parse_address
 from ...p2p.peer_id import peer_id_text
 from ...protocol.callers import is_loopback
@@ -29,16 +31,27 @@ class Address:
 
 
 def advertised_addresses(state: NetworkState, own: Mapping[str, str], router: Address | None) -> list[Address]:
-    """--host, the router's address, and those of the machine's `own` on which the network listens."""
-    hosts = {state.host: _kind_of_host(state.host, own)} if state.host else {}
-    if state.listen in ALL_INTERFACES:
-        hosts |= own
-    elif not hosts:
-        hosts[state.listen] = _kind_of_host(state.listen, own)
-    found = [Address(host, kind, state.rpc_port, state.peer_port) for host, kind in hosts.items()]
+    """--host, the router's address, and those of the machine's `own` on which the network listens.
+
+    A --host that the machine once had and has lost gives way to its present addresses, since plain HTTP uses only the
+    first: a LAN or VPN address is withdrawn, and a public one comes last.
+    """
+    first = {state.host: _kind_of_host(state.host, own)} if state.host else {}
+    others = dict(own) if state.listen in ALL_INTERFACES else {}
+    if state.host_was_own and others and first.get(state.host) == "lost":
+        others |= first if ipaddress.ip_address(state.host).is_global else {}
+        first = {}
+    elif not first and state.listen not in ALL_INTERFACES:
+        others[state.listen] = _kind_of_host(state.listen, own)
+    found = [Address(host, kind, state.rpc_port, state.peer_port) for host, kind in (first | others).items()]
     if router is not None and router not in found:
-        found.insert(1 if state.host else 0, router)
+        found.insert(len(first), router)
     return found
+
+
+def with_host_noted(state: NetworkState, own: Mapping[str, str]) -> NetworkState:
+    """Remember that --host is one of the machine's `own` addresses, and not that of a router which forwards to it."""
+    return replace(state, host_was_own=state.host_was_own or str(_ip(state.host)) in own)
 
 
 def _kind_of_host(host: str, own: Mapping[str, str]) -> str:

@@ -27,8 +27,9 @@ from ...protocol.units import base58
 from ..node.bootstrap import open_bootstrap_node
 from ..node.config import BootstrapConfig
 from ..options.paying import send_policy
-from .addresses import ALL_INTERFACES
+from .addresses import ALL_INTERFACES, with_host_noted
 from .deploying import deploy_on_cluster, deployment_plan
+from .interfaces import read_interfaces, usable_addresses
 from .options import NetworkOptions
 from .publishing import AddressPublisher, has_only_moved
 from .report import StartReport
@@ -38,6 +39,7 @@ from .state import CURRENT_INVITE, NetworkFolder, NetworkState
 async def prepare(folder: NetworkFolder, state: NetworkState, options: NetworkOptions) -> NetworkState:
     """Check the bootstrap node's port and the invite's path; then, on a cluster, finish the deployment."""
     _check_invite_path(folder, state)
+    state = with_host_noted(state, usable_addresses(read_interfaces()))
     listeners = await open_listeners(state.listen, state.peer_port, field="peer-port")
     state = replace(state, peer_port=listeners[0].socket.getsockname()[1])
     for listener in listeners:

@@ -154,6 +154,8 @@ def next_state(options: NetworkOptions, last: NetworkState | None) -> NetworkSta
     changes = _given(options, "name", "host", "listen", "rpc_port", "peer_port", "upnp", "invite_rpc", "min_jurors")
     if options.host is not None and state.listen == default_listen(state.host):
         changes.setdefault("listen", default_listen(options.host))
+    if options.host not in (None, state.host):
+        changes["host_was_own"] = False
     if options.rpc:
         changes["cluster_rpc"] = options.rpc
     if options.out:

@@ -33,6 +33,7 @@ class NetworkState(msgspec.Struct, frozen=True, kw_only=True):
     version: int = FORMAT_VERSION
     name: str
     host: str
+    host_was_own: bool = False  # whether this machine had that address at some start
     listen: str
     rpc_port: int
     peer_port: int

@@ -7,7 +7,7 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from cyxnode.cli.network.addresses import reach_warnings
+from cyxnode.cli.network.addresses import reach_warnings, with_host_noted
 from cyxnode.cli.network.interfaces import Interface, usable_addresses
 from cyxnode.cli.network.publishing import RECORD_FILE, AddressPublisher, has_only_moved
 from cyxnode.cli.network.service import NetworkService
@@ -130,6 +130,26 @@ def test_a_lost_or_private_address_is_named(founder, host, own, said):
     founder.interfaces = [Interface("eth0", (own,))]
     addresses = founder.start(host=host).addresses
     assert [one[: len(said)] for one in reach_warnings(founder.state, addresses)] == [said] * bool(said)
+
+
+@pytest.mark.parametrize(
+    ("host", "before", "after", "advertised"),
+    [
+        ("192.168.1.2", "192.168.1.2", "192.168.1.7", ["192.168.1.7"]),
+        ("11.0.0.1", "11.0.0.1", "11.0.0.11", ["11.0.0.11", "11.0.0.1"]),
+        ("11.0.0.1", "192.168.1.2", "192.168.1.7", ["11.0.0.1", "192.168.1.7"]),
+        ("10.0.0.5", "192.168.1.2", "192.168.1.7", ["10.0.0.5", "192.168.1.7"]),  # an outer router of the LAN
+        ("lab.example.org", "192.168.1.2", "192.168.1.7", ["lab.example.org", "192.168.1.7"]),
+    ],
+)
+def test_a_given_host_gives_way_only_if_the_machine_has_lost_it(founder, host, before, after, advertised):
+    """Release 0.3.0 stored the address that it detected as --host, and its plain HTTP uses only the first address."""
+    for own in (before, after):
+        founder.interfaces = [Interface("eth0", (own,))]
+        founder.state = with_host_noted(replace(founder.state, host=host), usable_addresses(founder.interfaces))
+        publisher = founder.start(certificate="")
+    assert [one.host for one in publisher.addresses] == advertised
+    assert origins(publisher.invite.rpc) == [f"http://{advertised[0]}:8899"]
 
 
 async def test_old_forged_and_oversized_records_change_nothing(founder):
