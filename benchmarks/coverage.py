@@ -28,9 +28,9 @@ from architectures import attention, layers, losses, oddities
 from architectures.catalogue import ARCHITECTURES, CHANGED, Maker
 from torch import Tensor, nn
 
-from cyxnode.executor.program.calls import Calls
+from cyxnode.executor.program.calls import GraphRunner
 from cyxnode.executor.program.check import read_program
-from cyxnode.frontend.capture.capture import Captured, capture
+from cyxnode.frontend.capture.capture import CapturedTraining, capture
 from cyxnode.frontend.capture.index_order import InIndexOrder
 from cyxnode.protocol.errors import LocalError
 
@@ -87,12 +87,12 @@ def _trained(name: str, source: str, maker: Maker, result: str, refusal: str) ->
     )
 
 
-def _by_program(captured: Captured, batch: Any) -> dict[str, Tensor]:
+def _by_program(captured: CapturedTraining, batch: Any) -> dict[str, Tensor]:
     program = read_program(captured.document)
     inputs = dict(batch) if isinstance(batch, Mapping) else {"x": batch[0], "y": batch[1]}
     state = {name: value.clone() for name, value in captured.tensors.items()}
     leaves = [state[name].requires_grad_() for name in program.document.names("trained")]
-    calls = Calls(program.document, program.training.graph, torch.device("cpu"))
+    calls = GraphRunner(program.document, program.training.graph, torch.device("cpu"))
 
     def step() -> Tensor:
         return calls.run(state, {name: value.clone() for name, value in inputs.items()}, None)["loss"]

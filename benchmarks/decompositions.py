@@ -13,9 +13,9 @@ from torch import Tensor, nn
 from torch.nn import functional
 
 from cyxnode.executor.device.determinism import pin_torch
-from cyxnode.executor.program.calls import Calls
+from cyxnode.executor.program.calls import GraphRunner
 from cyxnode.executor.program.check import read_program
-from cyxnode.executor.program.draws import Draws
+from cyxnode.executor.program.draws import RandomStream
 from cyxnode.frontend.capture.capture import capture
 
 REPETITIONS = 3
@@ -51,7 +51,7 @@ def compare(shape: tuple[int, ...], operation: Callable[[Tensor], Tensor]) -> tu
     captured = capture(module, lambda module, _: operation(module[0]).square().mean(), batch)
     document = read_program(captured.document).document
     assert document.training is not None
-    calls, tensors = Calls(document, document.training, torch.device("cpu")), captured.tensors | {"0": module[0]}
+    calls, tensors = GraphRunner(document, document.training, torch.device("cpu")), captured.tensors | {"0": module[0]}
     return (
         least_ms(lambda: torch.autograd.grad(operation(module[0]).square().mean(), module[0])),
         least_ms(lambda: torch.autograd.grad(calls.run(tensors, batch, None)["loss"], module[0])),
@@ -65,7 +65,7 @@ def main() -> None:
     for name, case in CASES.items():
         plain, decomposed = compare(*case)
         print(f"{name:28}{plain:10.1f}{decomposed:10.1f}{decomposed / plain:7.1f}")
-    print(f"dropout mask: {least_ms(lambda: Draws('step', 0).mask((4_000_000,), 0.1)) / 4:.1f} ns a number")
+    print(f"dropout mask: {least_ms(lambda: RandomStream('step', 0).mask((4_000_000,), 0.1)) / 4:.1f} ns a number")
 
 
 if __name__ == "__main__":

@@ -28,7 +28,7 @@ import trio
 from cyxnode.cli.demo.examples import example_order
 from cyxnode.cli.logs import configure_logs
 from cyxnode.client.compose import Endpoints, open_client
-from cyxnode.client.local.network import Network, open_network
+from cyxnode.client.local.network import DemoNetwork, open_network
 from cyxnode.client.profile import identity
 from cyxnode.client.requester.results import saver
 from cyxnode.executor.limits import WARM_IDLE_MAX_S
@@ -68,7 +68,7 @@ def cpu_s(processes: list[psutil.Process]) -> float:
     return float(sum(sum(process.cpu_times()[:2]) for process in processes))
 
 
-async def idle_nodes(network: Network) -> dict[str, dict[str, float]]:
+async def idle_nodes(network: DemoNetwork) -> dict[str, dict[str, float]]:
     """Resident and proportional memory in MB, and CPU in per cent of one core, of each node."""
     await trio.sleep(SETTLE_IN_S)
     families = {name: family(name, network.home) for name in network.nodes}
@@ -86,7 +86,7 @@ async def idle_nodes(network: Network) -> dict[str, dict[str, float]]:
     return result
 
 
-async def run_jobs(network: Network, count: int, echo: Any) -> list[dict[str, Any]]:
+async def run_jobs(network: DemoNetwork, count: int, echo: Any) -> list[dict[str, Any]]:
     """`count` jobs one after another; each with its stages in milliseconds, and how it ended."""
     wish, rows = prepare_request(example_order()), []
     pair, folder = identity(network.home, "requester", None)

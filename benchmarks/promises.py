@@ -30,8 +30,8 @@ import fees
 from cyxnode.simulation.cheaters.recruiting import CHEATS, drawn
 from cyxnode.simulation.plan import TOKEN_CHEATS, JurorVanishes, Plan, schedule
 from cyxnode.simulation.report.report import Report
-from cyxnode.simulation.sweep.process import Worlds
-from cyxnode.simulation.sweep.sweep import play_all
+from cyxnode.simulation.sweep.process import RunProcesses
+from cyxnode.simulation.sweep.sweep import run_all
 
 Play = Callable[[Iterable[Plan]], list[Report]]
 Figures = dict[str, Any]
@@ -117,8 +117,8 @@ PARTS = {"hostile": hostile, "cheats": cheats, "absent": absent, "fees": verific
 
 
 def _play(width: int, spent_s: list[float], plans: Iterable[Plan]) -> list[Report]:
-    with Worlds(quiet=True) as worlds:
-        reports = [report for _, report in play_all(worlds, plans, width)]
+    with RunProcesses(quiet=True) as worlds:
+        reports = [report for _, report in run_all(worlds, plans, width)]
     spent_s += [report.get("cpu_seconds", 0.0) for report in reports]
     return reports
 

@@ -29,11 +29,11 @@ from solders.pubkey import Pubkey
 
 from cyxnode.cli.demo.examples import example_order
 from cyxnode.cli.logs import configure_logs
-from cyxnode.client.local.network import Network, open_network
+from cyxnode.client.local.network import DemoNetwork, open_network
 from cyxnode.client.profile import identity
 from cyxnode.ledger.client.http import open_http_rpc
 from cyxnode.ledger.client.ledger import LedgerClient
-from cyxnode.ledger.client.past_transaction import listed, read_transaction
+from cyxnode.ledger.client.past_transaction import read_transaction, signatures_and_slots
 from cyxnode.ledger.client.rpc import FaucetRpc
 from cyxnode.ledger.contracts.instructions import CONTRACT_AT, START
 from cyxnode.ledger.contracts.layout import LOCAL_PROGRAM_ID, contract_address, purse_address
@@ -52,7 +52,7 @@ def say(line: str) -> None:
     print(line, file=sys.stderr, flush=True)
 
 
-async def submit(network: Network, buyer: str, jobs: list[Job], count: int) -> None:
+async def submit(network: DemoNetwork, buyer: str, jobs: list[Job], count: int) -> None:
     """Run `count` jobs of one buyer, one after another, and add their outcomes to `jobs`."""
     command = [sys.executable, "-m", "cyxnode.cli.main", "submit", "train", str(example_order()), "--json"]
     command += ["--home", str(network.home), "--rpc", network.rpc, "--name", buyer]
@@ -67,7 +67,7 @@ async def submit(network: Network, buyer: str, jobs: list[Job], count: int) -> N
 async def started_contracts(rpc: FaucetRpc, buyer: KeyPair) -> list[bytes]:
     """The address of every contract that was started with the buyer's purse, oldest first."""
     purse, contracts = bytes(purse_address(PROGRAM, buyer.node_id)), []
-    for signature, _ in reversed(listed(await rpc.signatures(purse, limit=SIGNATURES_PAGE_MAX))):
+    for signature, _ in reversed(signatures_and_slots(await rpc.signatures(purse, limit=SIGNATURES_PAGE_MAX))):
         past = await read_transaction(rpc, signature)
         for one in past.instructions if past is not None and past.error is None else ():
             if one.program == LOCAL_PROGRAM_ID and one.data[0] == START:

@@ -13,7 +13,7 @@ import resource
 import sys
 
 from cyxnode.simulation.plan import Plan
-from cyxnode.simulation.sweep.process import Worlds
+from cyxnode.simulation.sweep.process import RunProcesses
 
 CPU_S, MEMORY_MIB = 120, 500
 
@@ -26,7 +26,7 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=1)
     options = parser.parse_args()
     plan = Plan(seed=options.seed, peers=options.peers, minutes=10.0, jobs=20, faults="default")
-    with Worlds(quiet=True) as worlds:
+    with RunProcesses(quiet=True) as worlds:
         report = worlds.play(plan)
     memory_mib = resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss // 1024
     figures = {

@@ -118,12 +118,14 @@ class Discovery:
     async def _register(self) -> bool:
         """At every rendezvous point; who else is there is told by the way."""
         from ..p2p.discovery import rendezvous
-        from ..p2p.discovery.raw_streams import believed
+        from ..p2p.discovery.raw_streams import dialable_addresses
 
         name, done = class_namespace(self._genesis, self.execution_class), False
         for point in sorted(self.presence.exchange.bootstrap_nodes):
             try:
-                if believed(self.raw.addresses(), self.raw.node_id, self.raw.remote_host(point) or "127.0.0.1"):
+                if dialable_addresses(
+                    self.raw.addresses(), self.raw.node_id, self.raw.remote_host(point) or "127.0.0.1"
+                ):
                     await rendezvous.register(self.raw, self._genesis, point, name)
                     done = True  # else it is behind a NAT, and tries again when it may have a relay
                 self._suggest("rendezvous", await rendezvous.discover(self.raw, self._genesis, point, name))

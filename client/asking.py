@@ -40,7 +40,7 @@ Offers = Mapping[NodeId, Capability]  # of live nodes
 
 
 @dataclass(frozen=True, slots=True)
-class Served:
+class ModelProviders:
     """One model, the nodes that serve it, and who of them is asked."""
 
     name: str
@@ -86,7 +86,7 @@ async def find_model(
     judged: bool = False,
     only: frozenset[NodeId] = frozenset(),
     within_s: float = FOUND_WITHIN_S,
-) -> Served:
+) -> ModelProviders:
     """The model of this name or id, once so many nodes serve it, of `only` those if there are any. LocalError when none
     does in time, or it does not answer in words, or in such that can be `judged`."""
     exchange = service.presence.exchange
@@ -94,23 +94,25 @@ async def find_model(
     with trio.move_on_after(within_s):
         while True:
             await exchange.survey()  # who sells nothing hears no gossip of nodes
-            offers = among(service.presence.alive(), only)
-            found = named(name, offers)
+            offers = restrict_to(service.presence.alive(), only)
+            found = model_named(name, offers)
             if found is not None and len(found.nodes) >= nodes:
                 break
             await trio.sleep(LOOK_AGAIN_S)
-    found = named(name, offers)
+    found = model_named(name, offers)
     if found is None:
-        raise LocalError(f"no node serves {plain(name)}", field="model", fix=served_instead(offers))
-    return replace(fitting(found, offers, judged=judged), sellers=Sellers(only=only))
+        raise LocalError(f"no node serves {plain(name)}", field="model", fix=alternative_models(offers))
+    return replace(check_model_kind(found, offers, judged=judged), sellers=Sellers(only=only))
 
 
-def among(offers: Offers, only: frozenset[NodeId]) -> Offers:
+def restrict_to(offers: Offers, only: frozenset[NodeId]) -> Offers:
     """Of `only` those nodes, if there are any."""
     return {node: offer for node, offer in offers.items() if node in only} if only else offers
 
 
-def fitting(served: Served, offers: Offers, *, vectors: bool = False, judged: bool = False) -> Served:
+def check_model_kind(
+    served: ModelProviders, offers: Offers, *, vectors: bool = False, judged: bool = False
+) -> ModelProviders:
     """The same model, if it makes vectors, or answers in words, as it is asked to, and in such that can be `judged`.
     LocalError names those that do."""
     if vectors and not served.dimensions:
@@ -123,21 +125,21 @@ def fitting(served: Served, offers: Offers, *, vectors: bool = False, judged: bo
         )
     else:
         return served
-    fix = served_instead(offers, vectors=vectors, judged=judged)
+    fix = alternative_models(offers, vectors=vectors, judged=judged)
     raise LocalError(f"{plain(served.name)} {problem}", field="model", fix=fix)
 
 
-def named(name: str, offers: Offers, meant: bytes = b"") -> Served | None:
+def model_named(name: str, offers: Offers, meant: bytes = b"") -> ModelProviders | None:
     """What live nodes mean by a name, or by the beginning of an id. LocalError when they mean different models, none of
     which is the one that is `meant`."""
     exact, alias = _matching(name, offers), _matching(latest_alias(name), offers)
     if meant in exact or meant in alias:
-        return Served(name, meant, alias.get(meant, {}) | exact.get(meant, {}))
+        return ModelProviders(name, meant, alias.get(meant, {}) | exact.get(meant, {}))
     found = exact or alias
     if len(found) > 1:
         ids = ", ".join(sorted(model.hex()[:16] for model in found)[:NAMES_SHOWN_MAX])
         raise LocalError(f"{plain(name)} is the name of {len(found)} models", field="model", fix=f"give an id: {ids}")
-    return next((Served(name, model, nodes) for model, nodes in found.items()), None)
+    return next((ModelProviders(name, model, nodes) for model, nodes in found.items()), None)
 
 
 def latest_alias(name: str) -> str:
@@ -155,7 +157,7 @@ def _matching(name: str, offers: Offers) -> dict[bytes, dict[NodeId, ModelOffer]
     return found
 
 
-def served_instead(offers: Offers, *, vectors: bool = False, judged: bool = False) -> str:
+def alternative_models(offers: Offers, *, vectors: bool = False, judged: bool = False) -> str:
     """What live nodes serve, by name, that answers in words, or makes vectors, and can be `judged`."""
     models = [one for offer in offers.values() for one in offer.models if bool(one.dimensions) == vectors]
     names = sorted({one.name for one in models if one.judged or not judged})
@@ -165,7 +167,7 @@ def served_instead(offers: Offers, *, vectors: bool = False, judged: bool = Fals
     return f"choose a model that is served: {', '.join(names[:NAMES_SHOWN_MAX])}{more}"
 
 
-def inference_request(served: Served, task: InferTask, terms: JobTerms) -> JobRequest:
+def inference_request(served: ModelProviders, task: InferTask, terms: JobTerms) -> JobRequest:
     """An order for the answers of one model."""
     order = AnswerOrder(model=served.model, task=task, secret=os.urandom(32))
     work = max(work_mflop(task, offer) for offer in served.nodes.values())
@@ -173,7 +175,7 @@ def inference_request(served: Served, task: InferTask, terms: JobTerms) -> JobRe
     return JobRequest(order, size, replace(terms, sellers=served.sellers), model=served.name)
 
 
-def conversation_with(served: Served, budget: MicroCyx, longest: InferTask | None = None) -> JobRequest:
+def conversation_with(served: ModelProviders, budget: MicroCyx, longest: InferTask | None = None) -> JobRequest:
     """An order for a conversation of CONVERSATION_S of answers, and no less than two like `longest`; or of as many as
     `budget` buys if that is less. Both by what the node in the middle says of itself: one that lies moves nothing."""
     pace = median_low(tokens_per_s(offer) for offer in served.nodes.values())

@@ -6,7 +6,7 @@ from typing import Generic, TypeVar
 
 import trio
 
-from ..protocol.latest import Latest
+from ..protocol.bounded_dict import BoundedDict
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -16,7 +16,7 @@ class Cache(Generic[K, V]):
     """At most `most` values, each for `kept_s` seconds. `hits` and `misses` count how often that helped."""
 
     def __init__(self, most: int, kept_s: float) -> None:
-        self._kept, self._kept_s = Latest[K, tuple[float, V]](most), kept_s
+        self._kept, self._kept_s = BoundedDict[K, tuple[float, V]](most), kept_s
         self.hits = self.misses = 0
 
     def get(self, key: K) -> V | None:

@@ -45,7 +45,7 @@ from .network.funding import faucet_of, top_up
 from .network.membership import least_jury
 from .profile import program_id
 from .programs import ProgramFiles
-from .seeds import nobody_known, seeds
+from .seeds import no_peers_error, seeds
 from .world import SystemClock, SystemRandomness
 
 if TYPE_CHECKING:
@@ -134,7 +134,7 @@ def connection(account: Account) -> tuple[Opened, Path]:
 
 def check_peers(folder: Path, place: Endpoints, journal: Journal) -> None:
     if not place.bootstrap and not place.lan and not KnownPeers(journal, SystemClock()).latest():
-        raise nobody_known(folder.parent)
+        raise no_peers_error(folder.parent)
 
 
 def store_quota(folder: Path) -> int:
@@ -219,7 +219,7 @@ async def _be_reachable(transport: Libp2pTransport, bootstrap: tuple[str, ...]) 
             await transport.reach_changed.wait()
 
 
-def figured(transport: Transport) -> Libp2pTransport:
+def as_measured_transport(transport: Transport) -> Libp2pTransport:
     """The transport of real ports as what it is, for its figures."""
     assert isinstance(transport, Libp2pTransport)
     return transport

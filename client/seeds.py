@@ -84,7 +84,7 @@ def checked_address(text: str) -> str:
     return text
 
 
-def nobody_known(home: Path) -> LocalError:
+def no_peers_error(home: Path) -> LocalError:
     """The error of one who has nobody to dial: no bootstrap address, and no peer of an earlier life."""
     fix = (
         "start one here with `cyxnode demo --keep`, or export the variables that a running one printed; or "

@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 from ..client.requester.explanation import Explanation
-from ..client.requester.summary import Part, Stay
+from ..client.requester.summary import JobPart, PhaseSpan
 from ..protocol.errors import LocalError
 from ..protocol.evidence.frozen.committee1 import CertifiedAward, JobAnnounce
 from ..protocol.stored import FIRST_RELEASE
@@ -37,20 +37,20 @@ def explain(told: JobLog) -> Explanation:
     return Explanation(why, advice=(advice,), state=job.state, since_ms=job.since_ms, notes=notes, money=money)
 
 
-def trace(told: JobLog) -> tuple[JobLog, list[Stay], list[Part]]:
+def trace(told: JobLog) -> tuple[JobLog, list[PhaseSpan], list[JobPart]]:
     """The job log with the old stages and transactions, the job's states, and its parts."""
     job = old_job(told)
     steps = [(1, job.placed_at_ms, "draft", "the order was placed")]
     steps += [(place, at_ms, move.phase, move.cause) for place, at_ms, move in job.moves]
     ends = [*(at_ms for _, at_ms, _, _ in steps[1:]), None if job.ended else job.last_ms]
     stays = [
-        Stay(f"{told.number}.{place}", at_ms, state, cause, None if end is None else max(0, end - at_ms))
+        PhaseSpan(f"{told.number}.{place}", at_ms, state, cause, None if end is None else max(0, end - at_ms))
         for (place, at_ms, state, cause), end in zip(steps, ends, strict=True)
     ]
     begun = [(name, job.stages[stage]) for name, stage in _PARTS.items() if stage in job.stages]
     last_ms = max([job.since_ms, *job.stages.values()]) if job.ended else job.last_ms
     part_ends = [*(at_ms for _, at_ms in begun[1:]), last_ms]
-    parts = [Part(name, at_ms, max(0, end - at_ms)) for (name, at_ms), end in zip(begun, part_ends, strict=False)]
+    parts = [JobPart(name, at_ms, max(0, end - at_ms)) for (name, at_ms), end in zip(begun, part_ends, strict=False)]
     shown = replace(told, stages=job.stages, transactions=job.transactions, damaged=told.damaged + job.damaged)
     return shown, stays, parts
 

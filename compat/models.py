@@ -17,9 +17,9 @@ import msgspec
 from ..common.files import write_atomically
 from ..executor.models.record import (
     NOT_CONVERTED,
-    Fault,
     ModelRecord,
     RegisteredModel,
+    UnreadableRecord,
     locate_file,
     read_registry,
     short_id,
@@ -56,11 +56,11 @@ def migrate_models(folders: Iterable[Path]) -> dict[Path, str]:
     return failed
 
 
-def read_migrated(folders: Sequence[Path]) -> tuple[tuple[RegisteredModel, ...], tuple[Fault, ...]]:
+def read_migrated(folders: Sequence[Path]) -> tuple[tuple[RegisteredModel, ...], tuple[UnreadableRecord, ...]]:
     """`read_registry` after `migrate_models`, whose reasons the faults give."""
     failed = migrate_models(folders)
     models, faults = read_registry(folders)
-    return models, tuple(Fault(one.path, failed.get(one.path, one.reason)) for one in faults)
+    return models, tuple(UnreadableRecord(one.path, failed.get(one.path, one.reason)) for one in faults)
 
 
 def _migrate_record(path: Path, data: bytes) -> None:

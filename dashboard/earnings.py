@@ -18,7 +18,7 @@ import structlog
 import trio
 from solders.pubkey import Pubkey
 
-from ..ledger.client.past_transaction import PastTransaction, listed, read_transaction
+from ..ledger.client.past_transaction import PastTransaction, read_transaction, signatures_and_slots
 from ..ledger.client.rpc import HistoryRpc
 from ..ledger.contracts.layout import purse_address
 from ..ledger.limits import SIGNATURES_PAGE_MAX
@@ -115,7 +115,9 @@ class EarningsSync:
         found: list[Listed] = []
         for limit in (FIRST_PAGE, *[SIGNATURES_PAGE_MAX] * SIGNATURE_PAGES_MAX):
             page = await self.rpc.signatures(address, limit=limit, before=found[-1][0] if found else None)
-            found += [(*one, _unix_s(raw.get("blockTime"))) for one, raw in zip(listed(page), page, strict=True)]
+            found += [
+                (*one, _unix_s(raw.get("blockTime"))) for one, raw in zip(signatures_and_slots(page), page, strict=True)
+            ]
             if len(page) < limit or found[-1][1] < since_slot:
                 break
         return found

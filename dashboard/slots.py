@@ -7,7 +7,7 @@ from typing import Any
 
 import psutil
 
-from ..executor.device.graphics import Card, cards, gpu_minors
+from ..executor.device.gpus import GpuReading, gpu_minors, read_gpus
 from ..protocol.limits.shared import MICRO
 from ..protocol.slots import SlotStatus
 from .status import SlotRow
@@ -18,12 +18,12 @@ CPU_SENSORS = ("coretemp", "k10temp", "zenpower", "cpu_thermal")  # as Linux nam
 def slot_rows(slots: Sequence[SlotStatus]) -> list[SlotRow]:
     """Blocks for some milliseconds. A slot in another machine has no sensor readings."""
     local = {slot.kind for slot in slots if not slot.host}
-    gpus = gpus_by_id(cards(), list(gpu_minors())) if "cuda" in local else {}
+    gpus = gpus_by_id(read_gpus(), list(gpu_minors())) if "cuda" in local else {}
     celsius = _cpu_celsius() if "cpu" in local else None
     return [_row(slot, None if slot.host else gpus.get(slot.gpu_id), None if slot.host else celsius) for slot in slots]
 
 
-def gpus_by_id(found: Sequence[Card], uuids: Sequence[str]) -> dict[str, Card]:
+def gpus_by_id(found: Sequence[GpuReading], uuids: Sequence[str]) -> dict[str, GpuReading]:
     """By what CUDA_VISIBLE_DEVICES may call them. CUDA numbers GPUs of different models in another order than NVML."""
     by_id = dict(zip(uuids, found, strict=True)) if len(uuids) == len(found) else {}
     if len({card.name for card in found}) == 1:
@@ -31,7 +31,7 @@ def gpus_by_id(found: Sequence[Card], uuids: Sequence[str]) -> dict[str, Card]:
     return by_id | ({"": found[0]} if len(found) == 1 else {})
 
 
-def _row(slot: SlotStatus, card: Card | None, cpu_celsius: float | None) -> SlotRow:
+def _row(slot: SlotStatus, card: GpuReading | None, cpu_celsius: float | None) -> SlotRow:
     """Without a reading of the GPU, the memory in use is what jobs have reserved."""
     is_gpu = slot.kind == "cuda"
     used, free = (slot.vram_reserved_mb, slot.vram_free_mb) if is_gpu else (slot.ram_reserved_mb, slot.ram_free_mb)

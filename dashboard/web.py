@@ -20,7 +20,7 @@ from starlette.routing import Route
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from ..common.http_server import HttpLimits
-from ..protocol.callers import why_not
+from ..protocol.callers import refusal_reason
 from ..protocol.errors import CyxError, LocalError
 from .home import HomeReader
 from .limits import JOBS_SHOWN, JOBS_SHOWN_MAX
@@ -89,7 +89,7 @@ def loopback_app(routes: Sequence[Route]) -> ASGIApp:
         if scope["type"] != "http":
             return await send({"type": "websocket.close"})
         headers = Headers(scope=scope)
-        reason = why_not(headers.get("host", ""), headers.get("origin", ""))
+        reason = refusal_reason(headers.get("host", ""), headers.get("origin", ""))
         await (PlainTextResponse(f"{reason}\n", 403) if reason else app)(scope, receive, send)
 
     return guarded

@@ -8,9 +8,9 @@ from typing import Literal
 import trio
 from msgspec.structs import replace
 
+from ..protocol.bounded_dict import BoundedDict
 from ..protocol.contract.accounts import Contract
 from ..protocol.contract.money import claim_price, deposit
-from ..protocol.latest import Latest
 from ..protocol.limits.shared import MICRO
 from ..protocol.messages.deal import Progress
 from ..protocol.order import AnswerOrder, PredictOrder, TrainOrder, decode_order
@@ -32,8 +32,10 @@ class WorkedJobs:
     """`hear` only changes memory, since it runs on the node's event loop; `save` writes what has changed."""
 
     node: Node
-    _rows: Latest[JobId, tuple[JobRow, TrainingMetrics]] = field(default_factory=lambda: Latest(JOBS_FOLLOWED_MAX))
-    _obstacles: Latest[JobId, tuple[int, str]] = field(default_factory=lambda: Latest(JOBS_FOLLOWED_MAX))
+    _rows: BoundedDict[JobId, tuple[JobRow, TrainingMetrics]] = field(
+        default_factory=lambda: BoundedDict(JOBS_FOLLOWED_MAX)
+    )
+    _obstacles: BoundedDict[JobId, tuple[int, str]] = field(default_factory=lambda: BoundedDict(JOBS_FOLLOWED_MAX))
     """How many claims a contract had when its next one was held up, and by what."""
     _changed: set[JobId] = field(default_factory=set)
     _saving: trio.Lock = field(default_factory=trio.Lock)

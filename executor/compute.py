@@ -8,7 +8,7 @@ from contextlib import AbstractAsyncContextManager
 from ..protocol.contract.statements import FLOAT32
 from ..protocol.messages.presence import ModelOffer
 from ..protocol.order import ProgramOrder, decode_order
-from ..protocol.ports.compute import Finding, JudgingTask, Models, Order, Show, WorkSession
+from ..protocol.ports.compute import Finding, JudgingTask, Models, Order, RevealState, WorkSession
 from ..protocol.slots import DeviceSlot, main_slot
 from ..protocol.units import Buffer
 from .answers.compute import AnswerCompute
@@ -64,7 +64,7 @@ class NodeCompute:
     def work(self, order: Order) -> AbstractAsyncContextManager[WorkSession]:
         return self._slots.work(order) if self._is_program(order) else self._answering().work(order)
 
-    async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: Show) -> Finding:
+    async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: RevealState) -> Finding:
         judging = self._slots if self._is_program(order) else self._answering()
         return await judging.judge(order, task, result, show)
 

@@ -15,7 +15,7 @@ from ..protocol.errors import LocalError
 from ..protocol.limits.shared import MICRO
 from ..protocol.slots import SLOT_MEMORY_MIN_MB, DeviceSlot
 from .device.cores import CoreGroups, split_cores
-from .device.determinism import Arithmetic, DeviceChoice, Instructions
+from .device.determinism import CpuSettings, DeviceChoice, Instructions
 from .slot_set import SlotSet
 from .worker.budget import HostBudget
 from .worker.capacity import default_memory_bytes
@@ -53,7 +53,7 @@ async def open_local_slots(plan: SlotPlan) -> AsyncIterator[tuple[SlotSet, list[
     cores = None if plan.cpu_slots is None else _core_groups(plan, plan.cpu_slots)
     budget = HostBudget(plan.memory_bytes or default_memory_bytes(), 1, plan.scratch, plan.scratch_bytes)
     sandbox = await trio.to_thread.run_sync(choose_sandbox, plan.sandbox)
-    arithmetic = Arithmetic(plan.instructions, plan.threads or 1)
+    arithmetic = CpuSettings(plan.instructions, plan.threads or 1)
     on_cpu = WorkerSettings(sandbox, budget.memory_bytes, "cpu", arithmetic, scratch=plan.scratch)
     runners, unusable, problems = list[ProcessRunner](), list[DeviceSlot](), list[LocalError]()
     async with AsyncExitStack() as stack:

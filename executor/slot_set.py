@@ -8,7 +8,7 @@ from typing import Protocol, Self
 
 from ..protocol.contract.pools import precision_of
 from ..protocol.errors import DeviceFailed
-from ..protocol.ports.compute import Finding, JudgingTask, Order, Show, WorkSession
+from ..protocol.ports.compute import Finding, JudgingTask, Order, RevealState, WorkSession
 from ..protocol.slots import DeviceSlot
 from ..protocol.units import Buffer
 
@@ -39,7 +39,7 @@ class SlotRunner(Protocol):
     def work(self, order: Order, others: Sequence[Self] = ()) -> AbstractAsyncContextManager[WorkSession]:
         """A session on this slot, together with `others` of the same fingerprint and host."""
 
-    async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: Show) -> Finding:
+    async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: RevealState) -> Finding:
         """See the port Compute. Judging takes no lease."""
 
 
@@ -107,7 +107,7 @@ class SlotSet:
                     first, others = spare, []
             yield await stack.enter_async_context(first.work(order, others))
 
-    async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: Show) -> Finding:
+    async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: RevealState) -> Finding:
         """On the working GPU with the most free memory, else on a CPU. Raises DeviceFailed without any slot."""
         precision = precision_of(task.pool)
 

@@ -19,7 +19,7 @@ from ..scheduler.buyer.request import JobRequest
 from ..scheduler.buyer.terms import JobTerms, terms_of
 
 if TYPE_CHECKING:
-    from .jobs.job import Job, Prepared
+    from .jobs.job import Job, PreparedJob
     from .jobs.predictions import PredictJob
 
     Orderable = JobRequest | Job | PredictJob | str | PathLike[str]
@@ -39,10 +39,10 @@ def prepare_request(job: Orderable, **given: Any) -> JobRequest:
         return training_request(prepared, terms)
 
     from .jobs.job import load_named, prepare
-    from .jobs.predictions import PredictJob, fed, prediction_request
+    from .jobs.predictions import PredictJob, model_inputs, prediction_request
 
     if isinstance(job, PredictJob):
-        examples = fed(job.model, load_named(job.data, size=job.size))
+        examples = model_inputs(job.model, load_named(job.data, size=job.size))
         return prediction_request(job.model, examples, job.batch_size, terms, job.precision)
     return training_request(prepare(job), terms)
 
@@ -53,7 +53,7 @@ def read_training(
     precision: Precision | None = None,
     gpus: int | None = None,
     recipe: Mapping[str, Any] | None = None,
-) -> tuple[Prepared, JobTerms]:
+) -> tuple[PreparedJob, JobTerms]:
     """Run a job file and capture its training. The terms that are `given`, `precision`, `gpus` and the fields of
     `recipe` replace its own."""
     import torch
@@ -71,7 +71,7 @@ def read_training(
         return prepare(job, attach), terms.updated(given or {})
 
 
-def training_request(prepared: Prepared, terms: JobTerms, *, quiet: bool = False) -> JobRequest:
+def training_request(prepared: PreparedJob, terms: JobTerms, *, quiet: bool = False) -> JobRequest:
     """Of a training that is captured. Unless it is `quiet`, it tells the user what was changed in the data."""
     from .jobs.order import request_of
 

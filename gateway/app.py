@@ -116,7 +116,7 @@ FREE = frozenset({"/", "/api/version", "/openapi.json", *FILES})  # paths that t
 
 
 @dataclass(frozen=True, slots=True)
-class Office:
+class GatewayContext:
     """What all dialects stand on."""
 
     market: Market
@@ -155,53 +155,56 @@ class Office:
         return await endpoint(Files(self.keys.folder_of(request.scope["key"])), request)
 
 
-def gateway(office: Office, *, local: bool = True, open_door: bool = False) -> ASGIApp:
-    """The whole application. `local` and `open_door` are those of `AuthMiddleware`. Unfinished batches resume."""
+def gateway(context: GatewayContext, *, local: bool = True, no_key: bool = False) -> ASGIApp:
+    """The whole application. `local` and `no_key` are those of `AuthMiddleware`. Unfinished batches resume."""
 
     def answering(endpoint: Answering) -> Callable[[Request], Awaitable[ASGIApp]]:
         async def respond(request: Request) -> ASGIApp:
-            return await endpoint(partial(office.answer, request.scope["key"]), request)
+            return await endpoint(partial(context.answer, request.scope["key"]), request)
 
         return respond
 
-    orders, own = Orders(office.session, office.budgets), OwnNodes(office.session)
-    tuner = Tuner(office.market, orders)
+    orders, own = Orders(context.session, context.budgets), OwnNodes(context.session)
+    tuner = Tuner(context.market, orders)
     routes = [Route(path, answering(endpoint), methods=["POST"]) for path, endpoint in ANSWERING.items()]
     routes += [
-        Route(path, answering(partial(endpoint, office.market)), methods=["POST"]) for path, endpoint in FINDING.items()
+        Route(path, answering(partial(endpoint, context.market)), methods=["POST"])
+        for path, endpoint in FINDING.items()
     ]
-    routes += [Route(path, partial(tell, office.market), methods=[how]) for (how, path), tell in TELLING.items()]
-    routes += [Route(path, partial(office.work, work), methods=[how]) for (how, path), work in WORKING.items()]
-    routes += [Route(path, partial(office.file, serve), methods=[how]) for (how, path), serve in FILING.items()]
+    routes += [Route(path, partial(tell, context.market), methods=[how]) for (how, path), tell in TELLING.items()]
+    routes += [Route(path, partial(context.work, work), methods=[how]) for (how, path), work in WORKING.items()]
+    routes += [Route(path, partial(context.file, serve), methods=[how]) for (how, path), serve in FILING.items()]
     routes += [Route(path, partial(serve, tuner), methods=[how]) for (how, path), serve in TUNING.items()]
-    routes.append(Route("/v1/jobs", partial(submit, office.market, orders, GraphPacker()), methods=["POST"]))
-    routes.append(Route("/v1/answers", office.answers.show))
-    routes.append(Route("/v1/network", partial(network, office.market, own, office.budgets)))
+    routes.append(Route("/v1/jobs", partial(submit, context.market, orders, GraphPacker()), methods=["POST"]))
+    routes.append(Route("/v1/answers", context.answers.show))
+    routes.append(Route("/v1/network", partial(network, context.market, own, context.budgets)))
     routes.append(Route("/openapi.json", _describe))
     routes.append(Route("/", greet))
     routes += [Route(path, static_file) for path in FILES]
-    service, folder = office.session.service, office.session.folder
+    service, folder = context.session.service, context.session.folder
     watcher = NetworkWatcher(folder.parent, presence=service.presence, ledger=service.party.ledger)
-    home = HomeReader(folder.parent, office.session.nursery, network=watcher)
-    routes.append(Route(STATUS_PATH, partial(office.work, partial(status, home))))
+    home = HomeReader(folder.parent, context.session.nursery, network=watcher)
+    routes.append(Route(STATUS_PATH, partial(context.work, partial(status, home))))
     handlers = {CyxError: _refused, 404: _unknown, 405: _unknown}
     app = Starlette(routes=routes, exception_handlers=handlers)
-    clerk = BatchRunner(app, office.keys, office.session.nursery)
-    app.routes.extend(Route(path, partial(serve, clerk), methods=[how]) for (how, path), serve in BATCHING.items())
-    clerk.resume()
+    batch_runner = BatchRunner(app, context.keys, context.session.nursery)
+    app.routes.extend(
+        Route(path, partial(serve, batch_runner), methods=[how]) for (how, path), serve in BATCHING.items()
+    )
+    batch_runner.resume()
     tuner.resume()
     orders.resume()
-    door = AuthMiddleware(app, office.keys, refusal, FREE, local=local, open=open_door)
+    auth = AuthMiddleware(app, context.keys, refusal, FREE, local=local, open=no_key)
     caches: dict[str, Cache[Any, Any]]
     caches = {
-        "job": office.session.statuses,
+        "job": context.session.statuses,
         "node": own.kept,
-        "session": door.sessions,
-        "metrics": office.session.metrics,
+        "session": auth.sessions,
+        "metrics": context.session.metrics,
     }
-    app.routes.append(Route("/metrics", partial(metrics, office.answers, caches)))
+    app.routes.append(Route("/metrics", partial(metrics, context.answers, caches)))
     # pages that this machine serves may read what they get; `AuthMiddleware` refuses all others
-    return CORSMiddleware(door, allow_origin_regex=OWN_PAGES, allow_methods=["*"], allow_headers=["*"])
+    return CORSMiddleware(auth, allow_origin_regex=OWN_PAGES, allow_methods=["*"], allow_headers=["*"])
 
 
 def refusal(path: str, error: CyxError) -> Response:

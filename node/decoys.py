@@ -55,7 +55,7 @@ def is_marked(folder: Path, encoded: bytes) -> bool:
 
 
 @contextmanager
-def marked(folder: Path, encoded: bytes) -> Iterator[None]:
+def marked_as_decoy(folder: Path, encoded: bytes) -> Iterator[None]:
     """While the context is open, the node with this folder works falsely at this order."""
     mark = folder / FOLDER / _name(encoded)
     mark.parent.mkdir(parents=True, exist_ok=True)

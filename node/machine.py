@@ -7,13 +7,13 @@ from typing import Any
 
 import psutil
 
-from ..executor.device.graphics import Card, cards
+from ..executor.device.gpus import GpuReading, read_gpus
 
 Samples = dict[str, dict[tuple[str, ...], float]]  # by metric, then by the values of its labels
 CORE_SENSORS = ("coretemp", "k10temp", "zenpower", "cpu_thermal")  # Linux' names for those of processors
 
 
-def read_machine(seen: Callable[[], tuple[Card, ...]] = cards) -> Samples:
+def read_machine(seen: Callable[[], tuple[GpuReading, ...]] = read_gpus) -> Samples:
     """Blocks for some milliseconds."""
     cores, memory, swap = psutil.cpu_times(percpu=True), psutil.virtual_memory(), psutil.swap_memory()
     sent = psutil.net_io_counters()
@@ -42,7 +42,7 @@ def _celsius() -> dict[tuple[str, ...], float]:
     return {(one.label or str(number),): one.current for number, one in enumerate(read)}
 
 
-def _of_cards(found: tuple[Card, ...]) -> Samples:
+def _of_cards(found: tuple[GpuReading, ...]) -> Samples:
     memory: dict[tuple[str, ...], float | None] = {}
     for at, card in enumerate(found):
         memory |= {(str(at), "total"): card.memory_bytes, (str(at), "used"): card.memory_used_bytes}

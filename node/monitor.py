@@ -11,7 +11,7 @@ from starlette.responses import Response
 from starlette.routing import Route
 
 from ..bootstrap.discovery import Discovery
-from ..client.compose import Endpoints, figured
+from ..client.compose import Endpoints, as_measured_transport
 from ..dashboard.earnings import EarningsSync
 from ..dashboard.home import HomeReader
 from ..dashboard.network import NetworkWatcher
@@ -54,7 +54,9 @@ async def open_monitor(
         watcher = NetworkWatcher(folder.parent, presence=node.presence, ledger=party.ledger)
         nursery.start_soon(supervised, NO_JOB, watcher.record_members)
         reader = HomeReader(folder.parent, nursery, own={folder.name: observer.report}, network=watcher)
-        gauges = Gauges(figured(party.wire.transport), node.presence, node, discovery, read_machine, observer)
+        gauges = Gauges(
+            as_measured_transport(party.wire.transport), node.presence, node, discovery, read_machine, observer
+        )
         routes = [*dashboard_routes(reader), Route(NODE_PATH, report)]
         async with open_metrics(listen or ANY_PORT, gauges, routes) as url:
             with published(folder, url):

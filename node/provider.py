@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 import structlog
 
 from ..bootstrap.discovery import DiscoveryModes, open_discovery
-from ..client.compose import Endpoints, figured
+from ..client.compose import Endpoints, as_measured_transport
 from ..client.local.models import registry_folders
 from ..client.network.following import AddressFollower
 from ..client.profile import program_id
@@ -17,7 +17,7 @@ from ..client.seeds import seeds
 from ..common.options import filled_from
 from ..compat.wallet import affordable_stake
 from ..executor.compute import NodeCompute
-from ..executor.device.determinism import Arithmetic
+from ..executor.device.determinism import CpuSettings
 from ..executor.device.sensors import Sensors
 from ..executor.inprocess.simulated import SimulatedCompute
 from ..executor.local_slots import SlotPlan, open_local_slots
@@ -25,7 +25,7 @@ from ..executor.models.registry import ModelRegistry
 from ..executor.worker.capacity import default_memory_bytes
 from ..ledger.client.policy import SendPolicy
 from ..ledger.journal_migration import FIRST_RELEASE_KEY
-from ..p2p.upnp import Forwarding
+from ..p2p.upnp import PortForwarding
 from ..protocol.errors import LocalError
 from ..protocol.limits.shared import MICRO
 from ..protocol.ports.compute import Compute
@@ -58,7 +58,7 @@ class Provider:
     ports: Ports
     models: ModelRegistry | None
     url: str
-    forwarding: Forwarding  # at the start
+    forwarding: PortForwarding  # at the start
 
 
 @asynccontextmanager
@@ -107,15 +107,17 @@ async def open_provider(
 
     async with (
         open_ports(pair, folder, place, faucet=config.faucet) as ports,
-        forward_port(figured(ports.transport), host, config.upnp, say) as forwarding,
+        forward_port(as_measured_transport(ports.transport), host, config.upnp, say) as forwarding,
         _open_compute(config, say) as (compute, registry),
         open_node(ports, compute, await adjusted(ports, compute), registry, is_audit) as node,
         RuleEnforcer(node, compute if isinstance(compute, NodeCompute) else None, rules, say).running(),
-        open_discovery(figured(ports.transport), node.presence, ways, compute.pools[0]) as discovery,
+        open_discovery(as_measured_transport(ports.transport), node.presence, ways, compute.pools[0]) as discovery,
         open_monitor(node, discovery, folder, place, config.metrics, say) as url,
         plain_nursery() as nursery,
     ):
-        nursery.start_soon(tell_changes, figured(ports.transport), say, node.presence.announce_capability, port)
+        nursery.start_soon(
+            tell_changes, as_measured_transport(ports.transport), say, node.presence.announce_capability, port
+        )
         if follower is not None:
             nursery.start_soon(follower.run, node.presence)
         cpu = next((slot for slot in compute.slots if slot.kind == "cpu"), None)
@@ -146,9 +148,9 @@ def _settings(config: ProviderConfig, peers: tuple[str, ...]) -> NodeSettings:
     )
 
 
-def arithmetic_of(config: ProviderConfig) -> Arithmetic:
+def arithmetic_of(config: ProviderConfig) -> CpuSettings:
 
-    return Arithmetic(config.instructions, config.threads or 1)
+    return CpuSettings(config.instructions, config.threads or 1)
 
 
 @asynccontextmanager

@@ -14,7 +14,7 @@ import structlog
 import trio
 
 from .. import __version__
-from ..executor.device.determinism import Arithmetic
+from ..executor.device.determinism import CpuSettings
 from ..executor.worker.capacity import SlotCapacity
 from ..executor.worker.runner import ProcessRunner
 from ..protocol.causes import cause_of_exit
@@ -46,7 +46,7 @@ def slot_lines(slots: Sequence[DeviceSlot], about: Mapping[str, str]) -> list[st
 
 
 async def qualify_gpus(
-    runners: Sequence[ProcessRunner], arithmetic: Arithmetic, folder: Path, say: Callable[[str], None]
+    runners: Sequence[ProcessRunner], arithmetic: CpuSettings, folder: Path, say: Callable[[str], None]
 ) -> None:
     """Keep a worker warm on each GPU, and qualify it. One that fails loses its slot; if no slot is left, this raises
     its LocalError."""
@@ -60,7 +60,9 @@ async def qualify_gpus(
                 raise
 
 
-async def qualify_gpu(capacity: SlotCapacity, arithmetic: Arithmetic, folder: Path, say: Callable[[str], None]) -> None:
+async def qualify_gpu(
+    capacity: SlotCapacity, arithmetic: CpuSettings, folder: Path, say: Callable[[str], None]
+) -> None:
     """Before a GPU node takes work: compare GPU and CPU, once for this hardware and version, and measure throughput.
     A GPU that fails in bf16 works in float32 only; for one that fails in float32 this raises LocalError."""
     slot = capacity.slot()
@@ -82,7 +84,7 @@ async def qualify_gpu(capacity: SlotCapacity, arithmetic: Arithmetic, folder: Pa
 
 
 async def measure_cpu(
-    bidder: Bidder, slot: DeviceSlot, arithmetic: Arithmetic, is_paused: Callable[[], bool] = bool
+    bidder: Bidder, slot: DeviceSlot, arithmetic: CpuSettings, is_paused: Callable[[], bool] = bool
 ) -> None:
     """Measure a CPU node once it and its machine are idle. Until then it bids by what it knew before."""
     while True:
@@ -103,14 +105,14 @@ async def measure_cpu(
         return
 
 
-async def measure_throughput(slot: DeviceSlot, arithmetic: Arithmetic) -> int:
+async def measure_throughput(slot: DeviceSlot, arithmetic: CpuSettings) -> int:
     """MFLOP/s of a slot in float32, measured now unless it is known. Raises DeviceFailed or TransientError."""
     if slot.failure or (slot.host and not slot.mflop_per_s):
         raise DeviceFailed(slot.failure or f"machine {slot.host} was too busy")
     return slot.mflop_per_s.get("float32") or (await _run("throughput", int, slot, arithmetic, ["float32"]))["float32"]
 
 
-async def measure_slot(slot: DeviceSlot, arithmetic: Arithmetic) -> dict[str, int]:
+async def measure_slot(slot: DeviceSlot, arithmetic: CpuSettings) -> dict[str, int]:
     """MFLOP/s of a slot of this machine by precision. Raises DeviceFailed or TransientError."""
     return await _run("throughput", int, slot, arithmetic, slot.precisions)
 
@@ -120,7 +122,7 @@ def _marker(folder: Path, slot: DeviceSlot, precision: str) -> Path:
 
 
 async def _required(
-    task: str, kind: type[T], slot: DeviceSlot, arithmetic: Arithmetic, precisions: Sequence[str]
+    task: str, kind: type[T], slot: DeviceSlot, arithmetic: CpuSettings, precisions: Sequence[str]
 ) -> dict[str, T]:
     try:
         return await _run(task, kind, slot, arithmetic, precisions)
@@ -130,7 +132,7 @@ async def _required(
 
 
 async def _run(
-    task: str, kind: type[T], slot: DeviceSlot, arithmetic: Arithmetic, precisions: Sequence[str]
+    task: str, kind: type[T], slot: DeviceSlot, arithmetic: CpuSettings, precisions: Sequence[str]
 ) -> dict[str, T]:
     """By precision. Raises DeviceFailed, or TransientError when it takes too long."""
     arguments = [task, slot.kind, arithmetic.instructions, str(slot.threads), *precisions]

@@ -24,7 +24,7 @@ import msgspec
 import trio
 
 from .. import __version__
-from ..executor.device.determinism import Arithmetic
+from ..executor.device.determinism import CpuSettings
 from ..executor.local_slots import SlotPlan, open_local_slots
 from ..executor.ray_cluster.agent import MachineAgent
 from ..executor.ray_cluster.blob_cache import BlobCache
@@ -74,7 +74,7 @@ async def _serve(control: socket.socket, plan: SlotPlan, home: Path, folder: Pat
         await wait_for_hangup(control.fileno())
         nursery.cancel_scope.cancel()
 
-    scratch, arithmetic = folder / "scratch", Arithmetic(plan.instructions, plan.threads or 1)
+    scratch, arithmetic = folder / "scratch", CpuSettings(plan.instructions, plan.threads or 1)
     async with plain_nursery() as nursery:
         nursery.start_soon(end_with_actor)
         async with open_local_slots(replace(plan, scratch=scratch)) as (slots, runners):
@@ -89,7 +89,7 @@ async def _serve(control: socket.socket, plan: SlotPlan, home: Path, folder: Pat
         nursery.cancel_scope.cancel()
 
 
-async def _measure_cpu(runners: list[ProcessRunner], arithmetic: Arithmetic, done: trio.Event) -> None:
+async def _measure_cpu(runners: list[ProcessRunner], arithmetic: CpuSettings, done: trio.Event) -> None:
     """The slots are alike, so one stands for all. Without a figure the node bids by what its jobs show."""
     with suppress(DeviceFailed, TransientError):
         figures = await measure_slot(runners[0].slot, arithmetic)

@@ -11,17 +11,17 @@ import trio
 
 from ..p2p.limits.reach import REACH_SETTLES_S
 from ..p2p.reach.figures import ReachReport
-from ..p2p.reach.reachability import Mapping, ReachVerdict, is_public
-from ..p2p.upnp import Forwarding, forward_ports
+from ..p2p.reach.reachability import NatMapping, ReachVerdict, is_public
+from ..p2p.upnp import PortForwarding, forward_ports
 
 if TYPE_CHECKING:
     from ..p2p.transport import Libp2pTransport
 
 MAPPINGS = {
-    Mapping.UNKNOWN: "it is not known yet whether this machine is behind a NAT",
-    Mapping.NONE: "no NAT: peers see this machine's own address",
-    Mapping.STEADY: "behind a NAT with endpoint-independent mapping: hole punching can make direct connections",
-    Mapping.CHANGING: "behind a NAT with endpoint-dependent mapping (symmetric): connections to "
+    NatMapping.UNKNOWN: "it is not known yet whether this machine is behind a NAT",
+    NatMapping.NONE: "no NAT: peers see this machine's own address",
+    NatMapping.STEADY: "behind a NAT with endpoint-independent mapping: hole punching can make direct connections",
+    NatMapping.CHANGING: "behind a NAT with endpoint-dependent mapping (symmetric): connections to "
     "other peers behind NATs stay relayed",
 }
 
@@ -35,7 +35,7 @@ class ReachableTransport(Protocol):
     def reach_changed(self) -> trio.Event: ...
 
 
-def where(report: ReachReport) -> str:
+def reach_scope(report: ReachReport) -> str:
     """Who can dial, by the address that peers see."""
     hosts = report.seen_as
     if any(is_public(host) for host in hosts):
@@ -51,7 +51,7 @@ def port_fix(port: int) -> str:
     return "forward a TCP port on your router to this machine, and listen on it (--listen 0.0.0.0:4002)"
 
 
-def told(report: ReachReport, port: int = 0) -> str:
+def reachability_line(report: ReachReport, port: int = 0) -> str:
     """One line for the operator of a node that listens on `port`."""
     certain = "" if report.verdict is report.leaning else ", according to the one peer that has tried"
     match report.leaning:
@@ -59,9 +59,9 @@ def told(report: ReachReport, port: int = 0) -> str:
             return "reachability is not known yet: fewer than two peers have tried to dial this node"
         case ReachVerdict.REACHABLE:
             who = "every peer" if any(map(is_public, report.seen_as)) else "peers there"
-            return f"reachable {where(report)} at {report.seen_as[0]}{certain}: {who} can give it work"
+            return f"reachable {reach_scope(report)} at {report.seen_as[0]}{certain}: {who} can give it work"
         case ReachVerdict.UNREACHABLE:
-            return f"not reachable {where(report)}{certain}; {_relayed(len(report.relays))}; {port_fix(port)}"
+            return f"not reachable {reach_scope(report)}{certain}; {_relayed(len(report.relays))}; {port_fix(port)}"
 
 
 def _relayed(count: int) -> str:
@@ -75,10 +75,10 @@ def _relayed(count: int) -> str:
 @asynccontextmanager
 async def forward_port(
     transport: Libp2pTransport, listen_host: str, upnp: bool | None, say: Callable[[str], None]
-) -> AsyncIterator[Forwarding]:
+) -> AsyncIterator[PortForwarding]:
     """Have the router forward a running transport's port, and announce that address. `say` hears of later changes."""
 
-    def changed(forwarding: Forwarding) -> None:
+    def changed(forwarding: PortForwarding) -> None:
         transport.announce_forwarding(forwarding)
         say(str(forwarding))
 
@@ -92,7 +92,7 @@ async def tell_changes(
 ) -> None:
     """`announce` our addresses anew when they change, and say so once nothing has changed for a moment: no relay can
     have been found yet when one is first needed. Until cancelled."""
-    said, relays = told(transport.reach_report, port), transport.reach_report.relays
+    said, relays = reachability_line(transport.reach_report, port), transport.reach_report.relays
     while True:
         changed = transport.reach_changed
         if transport.reach_report.relays != relays:
@@ -101,7 +101,7 @@ async def tell_changes(
         with trio.move_on_after(REACH_SETTLES_S):
             await changed.wait()
             continue
-        if (line := told(transport.reach_report, port)) != said:
+        if (line := reachability_line(transport.reach_report, port)) != said:
             say(line)
             said = line
         await changed.wait()

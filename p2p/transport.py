@@ -54,7 +54,7 @@ from .reach.reaching import Reaching
 from .streams import requests
 from .streams.inbound import Inbound
 from .streams.open_streams import OpenStreams
-from .upnp import Forwarding
+from .upnp import PortForwarding
 
 _log = structlog.get_logger()
 
@@ -150,7 +150,7 @@ class Libp2pTransport:
         """The one that we listen on, while running."""
         return int(str(next(iter(self._network.listeners.values())).get_addrs()[0]).split("/")[4])
 
-    def announce_forwarding(self, forwarding: Forwarding) -> None:
+    def announce_forwarding(self, forwarding: PortForwarding) -> None:
         """Tell peers the router's address before our own, while it forwards our port."""
         port = forwarding.ports.get(self.port)
         self._forwarded = () if port is None else (str(PeerAddress("ip4", forwarding.host, port, self._node_id)),)
@@ -200,8 +200,8 @@ class Libp2pTransport:
         return TransportFigures(
             connected=len(self.connected()),
             addresses_known=len(self._dialler.book),
-            inbound_open=self._admission.doors.open,
-            inbound_refused=dict(self._admission.doors.refused),
+            inbound_open=self._admission.limits.open,
+            inbound_refused=dict(self._admission.limits.refused),
             streams_open=self._inbound.open,
             streams_served=dict(self._inbound.served),
             streams_refused=dict(self._inbound.refused),
@@ -212,7 +212,7 @@ class Libp2pTransport:
 
     async def drain(self) -> None:
         """Let nobody in any more, and finish what is being served, within DRAIN_TIMEOUT_S. Connections stay open."""
-        self._admission.doors.draining = True
+        self._admission.limits.draining = True
         with trio.move_on_after(DRAIN_TIMEOUT_S):
             while self._inbound.open:  # noqa: ASYNC110 -- it ends once in a process, within seconds
                 await trio.sleep(0.02)
@@ -220,7 +220,7 @@ class Libp2pTransport:
     @property
     def draining(self) -> bool:
         """Whether `drain` was called."""
-        return self._admission.doors.draining
+        return self._admission.limits.draining
 
     async def disconnect(self, node: NodeId) -> None:
         """Close all connections to `node`; streams to it break. A relay through which others reach us is kept."""

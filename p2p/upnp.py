@@ -28,7 +28,7 @@ _log = structlog.get_logger()
 
 
 @dataclass(frozen=True, slots=True)
-class Forwarding:
+class PortForwarding:
     """The router's public address and its port for each of ours; or why there is none. Empty where nothing is asked."""
 
     host: str = ""
@@ -46,21 +46,21 @@ class Forwarding:
 async def forward_ports(
     listen_host: str,
     ports: Sequence[int],
-    on_change: Callable[[Forwarding], None],
+    on_change: Callable[[PortForwarding], None],
     *,
     enabled: bool | None = None,
     same_ports: bool = False,
-) -> AsyncIterator[Forwarding]:
+) -> AsyncIterator[PortForwarding]:
     """Keep all of `ports` forwarded while the context is open, or none of them.
 
     Yields what is known after UPNP_START_S at most; `on_change` hears of everything later. `enabled` None leaves the
     choice to CYXNODE_UPNP. With `same_ports` the router may not use other numbers where ours are taken.
     """
     if not (_switched_on() if enabled is None else enabled) or not _may_be_behind_router(listen_host):
-        yield Forwarding()
+        yield PortForwarding()
         return
     router = _Router(listen_host, ports, 1 if same_ports else limits.UPNP_PORTS_TRIED)
-    known, asked, is_open = Forwarding(problem=NO_ROUTER), trio.Event(), False
+    known, asked, is_open = PortForwarding(problem=NO_ROUTER), trio.Event(), False
 
     async def keep() -> None:
         nonlocal known
@@ -119,11 +119,11 @@ class _Router:
         self._lock, self._closed = threading.Lock(), False
         self.has_answered = False
 
-    def refresh(self) -> Forwarding:
+    def refresh(self) -> PortForwarding:
         """Make or renew what is due. A router that has restarted may answer at another URL, so it is searched anew."""
         with self._lock:
             if self._closed:
-                return Forwarding()
+                return PortForwarding()
             if self._gateway is not None:
                 with suppress(Exception):
                     return self._forward()
@@ -134,8 +134,8 @@ class _Router:
             except Exception as error:
                 self._remove_all()
                 if isinstance(error, TransientError):
-                    return Forwarding(problem=str(error))
-                return Forwarding(problem=f"the router refused ({error})")
+                    return PortForwarding(problem=str(error))
+                return PortForwarding(problem=f"the router refused ({error})")
 
     def close(self) -> None:
         self._closed = True
@@ -159,7 +159,7 @@ class _Router:
             raise TransientError(f"the router knows this machine as {gateway.lanaddr}, where nothing listens")
         return gateway
 
-    def _forward(self) -> Forwarding:
+    def _forward(self) -> PortForwarding:
         try:
             host = ipaddress.IPv4Address(self._gateway.externalipaddress())
         except ValueError:
@@ -167,7 +167,7 @@ class _Router:
         if host is None or not host.is_global:
             own = "it has no public address" if host is None else f"its own address {host} is not public"
             raise TransientError(f"the router is behind a carrier's NAT or another router, or offline ({own})")
-        return Forwarding(str(host), {port: self._map(port) for port in self._ports})
+        return PortForwarding(str(host), {port: self._map(port) for port in self._ports})
 
     def _map(self, port: int) -> int:
         """The external port that leads to `port`."""

@@ -26,7 +26,7 @@ def address_group(host: str) -> str:
     return str(address)
 
 
-def why_not(host: str, origin: str) -> str:
+def refusal_reason(host: str, origin: str) -> str:
     """Why a request with these headers is not served, or ''. No `origin`: it comes from a program."""
     if not is_loopback(_host(f"//{host}")):
         return "this port accepts only local requests: use 127.0.0.1 or localhost"

@@ -31,7 +31,7 @@ class LocalError(CyxError):
         super().__init__(f"{text} (fix: {fix})" if fix else text)
 
 
-class ChainBegunAnew(LocalError):
+class ChainReset(LocalError):
     """The chain that answers is another one than at the start: a local chain lost its disk, or the RPC server moved."""
 
     def __init__(self) -> None:

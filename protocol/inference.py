@@ -82,17 +82,17 @@ class InferTask(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
         return (*system, *self.turns, Turn("user", self.prompts[index]))
 
 
-def prompt_tokens_most(task: InferTask) -> int:
+def max_prompt_tokens(task: InferTask) -> int:
     """Most tokens that are read for all prompts: one a byte, and some for the model's own framing of each."""
     turns = sum(len(turn.text.encode()) + limits.TURN_TOKENS_MAX for turn in task.turns)
     each = len(task.system.encode()) + turns + len(task.begun.encode()) + limits.FRAMING_TOKENS_MAX
     return sum(len(prompt.encode()) + each for prompt in task.prompts)
 
 
-def weighed_most(task: InferTask) -> int:
+def max_billable_tokens(task: InferTask) -> int:
     """Tokens of the longest answers to all prompts, as contracts weigh them: a token that is read counts for less."""
     written = 0 if task.dimensions else len(task.prompts) * task.num_predict
-    return prompt_tokens_most(task) * limits.PROMPT_TOKEN_UNITS + written * limits.GENERATED_TOKEN_UNITS
+    return max_prompt_tokens(task) * limits.PROMPT_TOKEN_UNITS + written * limits.GENERATED_TOKEN_UNITS
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from .causes import cause_of
 from .errors import RemoteError
 from .hub import HubFile, HubFiles
-from .inference import InferTask, prompt_tokens_most
+from .inference import InferTask, max_prompt_tokens
 from .limits.compute import (
     ACCUMULATION_MAX,
     EVALUATIONS_MAX,
@@ -217,7 +217,7 @@ class ConversationOrder(_Order, frozen=True, kw_only=True, tag="conversation"):
 
     def units_most(self, task: InferTask) -> int:
         """What the longest answer to a task counts for."""
-        return self.units_of(prompt_tokens_most(task), 0 if task.dimensions else task.num_predict)
+        return self.units_of(max_prompt_tokens(task), 0 if task.dimensions else task.num_predict)
 
 
 ProgramOrder = TrainOrder | PredictOrder  # what any machine can compute and judge that computes in float32

@@ -33,7 +33,7 @@ from .promises import JUROR_PROMISE, PAYMENT_PROMISE, ContractChange, NoticeWatc
 from .world.buyers import MarketJob
 from .world.world import World
 
-LAWS = {
+INVARIANTS = {
     0: "the simulation runs to completion",
     1: "tokens are conserved",
     2: "a worker loses at most two instalments, and one deposit per failed claim",

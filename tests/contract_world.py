@@ -20,7 +20,7 @@ from cyxnode.ledger.contracts import layout
 from cyxnode.ledger.contracts.instructions import InstructionEncoder, choose_place, deposit, initialise
 from cyxnode.ledger.runtime.addresses import LOADER_PROGRAM, program_data_address
 from cyxnode.protocol.contract import instructions as ix
-from cyxnode.protocol.contract.accounts import Config, Contract, Purse, Roll, Terms, Waits
+from cyxnode.protocol.contract.accounts import Config, Contract, JurorRegistry, Purse, Terms, Waits
 from cyxnode.protocol.contract.draw import majority
 from cyxnode.protocol.contract.statements import acceptance_message, approval_message, award_message, job_id, pool_id
 from cyxnode.protocol.envelope.identity import KeyPair
@@ -104,9 +104,9 @@ class World(Cluster):
         beyond = account.lamports - self.svm.minimum_balance_for_rent_exemption(layout.PURSE_BYTES)
         return layout.decode_purse(bytes(account.data), self.config, slot=self.slot, lamports=beyond)
 
-    def roll(self, pool: bytes = POOL) -> Roll:
-        data = self.data(layout.roll_address(PROGRAM, pool))
-        return layout.decode_roll(data) if data else Roll(pool, ())
+    def roll(self, pool: bytes = POOL) -> JurorRegistry:
+        data = self.data(layout.registry_address(PROGRAM, pool))
+        return layout.decode_registry(data) if data else JurorRegistry(pool, ())
 
     def find(self, job: JobId) -> Contract | None:
         data = self.data(layout.contract_address(PROGRAM, job))

@@ -12,7 +12,7 @@ import httpx
 
 from cyxnode.client.requester.session import JobSession
 from cyxnode.executor.text.model import ModelManifest
-from cyxnode.gateway.app import Office, gateway
+from cyxnode.gateway.app import GatewayContext, gateway
 from cyxnode.gateway.auth.budgets import Budgets
 from cyxnode.gateway.auth.keys import Keys
 from cyxnode.gateway.routing.market import Market
@@ -28,7 +28,7 @@ class Gateway:
 
     url: str
     key: str
-    office: Office
+    office: GatewayContext
     world: Talkers
 
     def client(self, key: str = "") -> httpx.AsyncClient:
@@ -39,7 +39,7 @@ class Gateway:
 async def opened(folder: Path, *models: ModelManifest, usd_per_cyx: float = 0.0) -> AsyncIterator[Gateway]:
     async with talkers(*models) as world, plain_nursery() as nursery:
         market, keys = Market(world.service, usd_per_cyx=usd_per_cyx), Keys(folder / "keys")
-        office = Office(
+        office = GatewayContext(
             market,
             Router(world.service, market, nursery),
             Budgets(keys),

@@ -17,11 +17,11 @@ from cyxnode.executor.predicting.work import PredictionWork
 from cyxnode.executor.steps.predictions import OUTPUTS, BatchPredictor
 from cyxnode.executor.training.case import case_of
 from cyxnode.frontend.jobs.job import load_named
-from cyxnode.frontend.jobs.predictions import fed, prediction_request
+from cyxnode.frontend.jobs.predictions import model_inputs, prediction_request
 from cyxnode.protocol.contract.statements import FLOAT32
 from cyxnode.protocol.messages.presence import ModelOffer
 from cyxnode.protocol.order import encode_order
-from cyxnode.protocol.ports.compute import BatchDone, Finding, JudgingTask, Order, Show, TrialResult, WorkDone
+from cyxnode.protocol.ports.compute import BatchDone, Finding, JudgingTask, Order, RevealState, TrialResult, WorkDone
 from cyxnode.protocol.slots import cpu_slot
 from cyxnode.protocol.tree import Part, ShownState
 from cyxnode.scheduler.buyer.request import JobRequest
@@ -37,7 +37,7 @@ def asked(module: nn.Module | None = None, data: Any = None, batch: int = BATCH)
     torch.manual_seed(5)
     module = module or small_module()
     columns = load_named(torch.randn(ROWS, 1, 4, 4) if data is None else data)
-    examples = fed(module, columns)
+    examples = model_inputs(module, columns)
     with torch.no_grad():
         found = examples.use(module.eval(), {name: torch.from_numpy(one) for name, one in examples.columns.items()})
     return prediction_request(module, examples, batch, JobTerms()), found
@@ -148,7 +148,7 @@ class PredictCompute:
             working.predictions.spoil = self.spoil
         yield Work(working, self.quits)
 
-    async def judge(self, order: Order, task: JudgingTask, result: bytes, show: Show) -> Finding:
+    async def judge(self, order: Order, task: JudgingTask, result: bytes, show: RevealState) -> Finding:
         await trio.lowlevel.checkpoint()
         self.judged += 1
         found: Finding = result_of(judge(order, case_of(task, result)))

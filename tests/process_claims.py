@@ -17,7 +17,7 @@ from cyxnode.protocol.contract.statements import FLOAT32
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.messages.deal import ClaimFile
 from cyxnode.protocol.order import order_hash
-from cyxnode.protocol.ports.compute import Finding, JudgingTask, Order, Show, WorkDone, WorkSession
+from cyxnode.protocol.ports.compute import Finding, JudgingTask, Order, RevealState, WorkDone, WorkSession
 from cyxnode.protocol.tree import Part, ShownState
 from cyxnode.protocol.units import JobId
 from training_orders import result_of
@@ -38,7 +38,7 @@ def task_of(order: Order, done: WorkDone, **changes: Any) -> JudgingTask:
     )
 
 
-def shown_by(work: WorkSession) -> Show:
+def shown_by(work: WorkSession) -> RevealState:
     """Without a network between them."""
 
     async def show(leaf: int, parts: Collection[Part], slices: bytes = b"") -> ShownState:

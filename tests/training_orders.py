@@ -17,7 +17,7 @@ from cyxnode.executor.device.determinism import pin_torch
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import CheckedOrder, check_order
 from cyxnode.executor.steps.trainer import Trainer
-from cyxnode.frontend.capture.capture import Captured, capture
+from cyxnode.frontend.capture.capture import CapturedTraining, capture
 from cyxnode.frontend.jobs.metrics import accuracy
 from cyxnode.frontend.jobs.order import Recipe, order_of
 from cyxnode.protocol.envelope.cid import cid_of
@@ -51,10 +51,10 @@ def classified(module: nn.Module, batch: dict[str, torch.Tensor]) -> dict[str, t
     return {"loss": nn.functional.cross_entropy(flat, labels), "accuracy": accuracy(flat, labels)}
 
 
-_CAPTURED: dict[tuple[object, ...], Captured] = {}
+_CAPTURED: dict[tuple[object, ...], CapturedTraining] = {}
 
 
-def captured(make: Callable[[], nn.Module], train: Columns, validation: Columns, batch: int) -> Captured:
+def captured(make: Callable[[], nn.Module], train: Columns, validation: Columns, batch: int) -> CapturedTraining:
     """Once for each module and size of batch; torch's generator decides about its first weights."""
     key = make, batch, validation.rows
     if key not in _CAPTURED:

@@ -20,7 +20,7 @@ from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.steps.predictions import BatchPredictor, check_predictions
 from cyxnode.frontend.capture.capture import capture
 from cyxnode.frontend.jobs.order import Recipe, order_of
-from cyxnode.frontend.jobs.predictions import fed, prediction_request
+from cyxnode.frontend.jobs.predictions import model_inputs, prediction_request
 from cyxnode.protocol.units import Precision
 from cyxnode.scheduler.buyer.terms import JobTerms
 
@@ -105,7 +105,7 @@ class Job:
         """An order for the trained model's scores, and its blobs."""
         examples = Columns({"x": self._data["x"][: self.plan.batches * self._rows]}, as_tuple=True)
         self._module.gate.fill_(not skipping)
-        wish = prediction_request(self._module, fed(self._module, examples), self._rows, JobTerms(), "bf16")
+        wish = prediction_request(self._module, model_inputs(self._module, examples), self._rows, JobTerms(), "bf16")
         return wish.order, {cid: bytes(blob) for cid, blob in wish.blobs.items()}
 
 

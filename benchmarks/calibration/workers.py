@@ -11,7 +11,7 @@ from torch import Tensor
 from torch.nn import functional
 from torch.utils._python_dispatch import TorchDispatchMode
 
-from cyxnode.executor.device.determinism import Arithmetic
+from cyxnode.executor.device.determinism import CpuSettings
 from cyxnode.executor.judging.bf16_tolerance import unfused_attention
 
 aten = torch.ops.aten
@@ -95,14 +95,14 @@ def int8(x: Tensor, sides: tuple[int, ...]) -> Tensor:
 
 
 Kernel = Callable[[], AbstractContextManager[Any]]
-JUROR = Arithmetic("avx2").environment
+JUROR = CpuSettings("avx2").environment
 MACHINES: dict[str, tuple[Mapping[str, str], dict[str, Kernel]]] = {
     "native": (
         {"ATEN_CPU_CAPABILITY": "", "ONEDNN_MAX_CPU_ISA": "ALL", "MKL_CBWR": "AUTO"},
         {"native bf16": nullcontext, "native, unfused attention": unfused_attention, "split sums": SplitSums},
     ),
-    "avx512": (Arithmetic("avx512").environment, {"AVX-512": nullcontext}),
-    "default": (Arithmetic("default").environment, {"SSE": nullcontext}),
+    "avx512": (CpuSettings("avx512").environment, {"AVX-512": nullcontext}),
+    "default": (CpuSettings("default").environment, {"SSE": nullcontext}),
 }
 """The environment of each process, and the kernels that it runs. The juror multiplies through float32 on AVX2."""
 

@@ -12,7 +12,7 @@ from ...protocol.contract.accounts import Contract, Purse, Wallet
 from ...protocol.units import base58, format_cyx, format_sol
 
 if TYPE_CHECKING:
-    from ...ledger.wallet.history import Entry
+    from ...ledger.wallet.history import HistoryEntry
     from ...scheduler.buyer.log.account import Money
 
 
@@ -87,7 +87,7 @@ def balance_lines(
     return [f"{name:12} {value}" for name, value in rows]
 
 
-def entry_json(entry: Entry, jobs: Mapping[bytes, Money]) -> dict[str, Any]:
+def entry_json(entry: HistoryEntry, jobs: Mapping[bytes, Money]) -> dict[str, Any]:
     """One transaction. `jobs` has the account of the whole job, by the id of each contract that the journal knows."""
     whole = next((jobs[one.finished] for one in entry.moved if one.finished in jobs), None)
     fields = {
@@ -105,7 +105,7 @@ def entry_json(entry: Entry, jobs: Mapping[bytes, Money]) -> dict[str, Any]:
     return with_standard_keys(fields)
 
 
-def entry_lines(entry: Entry, jobs: Mapping[bytes, Money]) -> list[str]:
+def entry_lines(entry: HistoryEntry, jobs: Mapping[bytes, Money]) -> list[str]:
     """The same for people: when and how much, what, and the name of the transaction."""
     when = utc_text(entry.unix_s) if entry.unix_s is not None else f"slot {entry.slot}"
     amounts = [f"{'+' if amount > 0 else ''}{text} {unit}" for amount, text, unit in _amounts(entry) if amount]
@@ -120,7 +120,7 @@ def entry_lines(entry: Entry, jobs: Mapping[bytes, Money]) -> list[str]:
     return ["  ".join([when, *amounts, *fee]), *what, *failed, f"  {entry.signature}"]
 
 
-def _amounts(entry: Entry) -> list[tuple[int, str, str]]:
+def _amounts(entry: HistoryEntry) -> list[tuple[int, str, str]]:
     purse, stake = _moved(entry, "purse") or 0, _moved(entry, "stake") or 0
     return [
         (entry.micro_cyx, format_cyx(entry.micro_cyx), "CYX"),
@@ -130,5 +130,5 @@ def _amounts(entry: Entry) -> list[tuple[int, str, str]]:
     ]
 
 
-def _moved(entry: Entry, name: str) -> int | None:
+def _moved(entry: HistoryEntry, name: str) -> int | None:
     return sum(getattr(one, name) for one in entry.moved) if all(one.known for one in entry.moved) else None

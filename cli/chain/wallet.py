@@ -25,7 +25,7 @@ from .session import ask, open_wallet, say_done, yes_option
 from .text import balance_json, balance_lines, entry_json, entry_lines
 
 if TYPE_CHECKING:
-    from ...ledger.wallet.history import Entry
+    from ...ledger.wallet.history import HistoryEntry
     from ...scheduler.buyer.log.account import Money
 
 HISTORY_PAGE = 10
@@ -129,7 +129,7 @@ def history(address: str | None, profile: Profile, limit: int, before: str | Non
     if before is not None:
         _check_signature(before)
 
-    async def read() -> tuple[list[Entry], Mapping[bytes, Money]]:
+    async def read() -> tuple[list[HistoryEntry], Mapping[bytes, Money]]:
         from ...ledger.wallet.history import read_history
         from ...ledger.wallet.movements import ContractHistory
 

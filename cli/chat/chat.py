@@ -24,7 +24,7 @@ from .history import ChatHistory
 from .terminal import END_OF_INPUT, InputLines
 
 if TYPE_CHECKING:
-    from ...client.asking import Served
+    from ...client.asking import ModelProviders
     from ...protocol.inference import InferTask, Turn
     from ...scheduler.buyer.conversation import Conversation
     from ...scheduler.buyer.service import BuyerService
@@ -46,8 +46,8 @@ class ChatOptions(BuyerOptions):
 
     def task(self, prompt: str, turns: tuple[Turn, ...] = ()) -> InferTask:
         """One prompt after what was said before, with the law of the options."""
-        law = {"top_k": self.top_k, "num_predict": self.num_predict, "seed": self.seed}
-        return make_task((prompt,), system=self.system, turns=turns, temperature=self.temperature, **law)
+        sampling = {"top_k": self.top_k, "num_predict": self.num_predict, "seed": self.seed}
+        return make_task((prompt,), system=self.system, turns=turns, temperature=self.temperature, **sampling)
 
 
 @click.command("chat")
@@ -87,12 +87,14 @@ class _Chat:
         from rich.console import Console
 
         from ...client.asking import ADDED_FOUND_WITHIN_S, FOUND_WITHIN_S, find_model
-        from ...client.local.models import is_on_shelf
+        from ...client.local.models import is_model_registered
         from ..submit.render import JobView
 
         opened, _ = self.options.join()
         within_s = (
-            ADDED_FOUND_WITHIN_S if is_on_shelf(self.options.profile.home, self.options.model) else FOUND_WITHIN_S
+            ADDED_FOUND_WITHIN_S
+            if is_model_registered(self.options.profile.home, self.options.model)
+            else FOUND_WITHIN_S
         )
         async with opened(JobView(Console(stderr=True)).observe) as service, trio.open_nursery() as nursery:
             served = await find_model(service, self.options.model, only=self.options.node, within_s=within_s)
@@ -106,7 +108,7 @@ class _Chat:
                     self._say_cost()
             nursery.cancel_scope.cancel()
 
-    async def _under_one_contract(self, service: BuyerService, served: Served, history: ChatHistory) -> bool:
+    async def _under_one_contract(self, service: BuyerService, served: ModelProviders, history: ChatHistory) -> bool:
         """Whether the person has nothing more to ask. A worker that is asked nothing for a while gives its place away,
         and may fail: then another one is asked the same."""
         from ...client.asking import conversation_with

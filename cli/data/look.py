@@ -9,7 +9,7 @@ import msgspec
 
 from ...client.json_keys import with_standard_keys
 from ...common.text import aligned, plain
-from ...executor.data.tensors import Array, countable
+from ...executor.data.tensors import Array, as_numeric
 from ...frontend.datasets import store
 from ...frontend.datasets.dataset import Dataset
 from ...frontend.datasets.manifest import Column
@@ -97,7 +97,7 @@ def first_rows(dataset: Dataset, count: int) -> list[tuple[str, ...]]:
 
 def _value(value: Array) -> str:
     """A number as it is, nothing for one that is missing, the first of many."""
-    flat = countable(value).reshape(-1)[: _NUMBERS_SHOWN + 1].tolist()
+    flat = as_numeric(value).reshape(-1)[: _NUMBERS_SHOWN + 1].tolist()
     if len(flat) == 1 and flat[0] != flat[0]:
         return ""
     text = " ".join(f"{one:.6g}" if isinstance(one, float) else str(one) for one in flat[:_NUMBERS_SHOWN])

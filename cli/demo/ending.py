@@ -6,7 +6,7 @@ from typing import Any
 
 import trio
 
-from ...client.local.network import RATES, Network
+from ...client.local.network import RATES, DemoNetwork
 from ...common.text import unmarked
 from ...protocol.units import format_cyx, parse_cyx
 
@@ -61,7 +61,7 @@ def show_checks(console: Any, receipt: dict[str, Any]) -> None:
         console.print("[green]ok[/] ", unmarked(line), highlight=False, soft_wrap=True)
 
 
-async def stay(console: Any, network: Network, command: str) -> None:
+async def stay(console: Any, network: DemoNetwork, command: str) -> None:
     """Until Ctrl-C. `command` is what to try first in another terminal."""
     console.print(
         (

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from ...client.local.network import Network
+from ...client.local.network import DemoNetwork
 from ...protocol.errors import ExecutionFailed
 from ...scheduler.buyer.terms import JobTerms
 from ..submit.prompts import make_task, read_prompts
@@ -31,7 +31,7 @@ def demo_task(prompt: str | None) -> InferTask:
 
 
 async def taught(
-    network: Network, service: BuyerService, training: JobRequest, task: InferTask, say: Callable[[str], None]
+    network: DemoNetwork, service: BuyerService, training: JobRequest, task: InferTask, say: Callable[[str], None]
 ) -> JobRequest:
     """A paid job makes the weights; then all nodes of this home serve them, and can be asked `task`."""
     from ...client.asking import find_model, inference_request

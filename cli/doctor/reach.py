@@ -12,9 +12,9 @@ from typing import Protocol
 
 import trio
 
-from ...node.reachability import MAPPINGS, ReachableTransport, port_fix, where
+from ...node.reachability import MAPPINGS, ReachableTransport, port_fix, reach_scope
 from ...p2p.reach.figures import ReachReport
-from ...p2p.reach.reachability import Mapping, ReachVerdict
+from ...p2p.reach.reachability import NatMapping, ReachVerdict
 from ...protocol.errors import CyxError, LocalError
 from .checkup import CheckResult, fine, warning
 
@@ -72,7 +72,7 @@ class ReachChecks:
         seen = report.seen_as[0]
         if report.leaning is ReachVerdict.UNREACHABLE:
             return warning(f"{by} {self.listen} at {seen}, and did not get through: not reachable", port_fix(self.port))
-        text = f"{by} back and got through at {seen}: reachable {where(report)}"
+        text = f"{by} back and got through at {seen}: reachable {reach_scope(report)}"
         if not self.port:
             return warning(f"{text}, but the port changes at each start", "choose one: --listen 0.0.0.0:4002")
         return fine(text)
@@ -80,7 +80,7 @@ class ReachChecks:
 
 def _between(report: ReachReport, fix: str) -> CheckResult:
     text = MAPPINGS[report.mapping]
-    if report.mapping is Mapping.CHANGING and report.leaning is ReachVerdict.UNREACHABLE:
+    if report.mapping is NatMapping.CHANGING and report.leaning is ReachVerdict.UNREACHABLE:
         return warning(text, fix)
     return fine(text)
 

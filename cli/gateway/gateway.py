@@ -130,7 +130,7 @@ gateway.add_command(keys)
 def _local_models(options: GatewayOptions) -> list[LocalModel]:
     """What --local serves, once it is here."""
     from ...client.local.models import name_of
-    from ...executor.models.hub.place import FILES, is_server
+    from ...executor.models.hub.location import FILES, is_server
     from ...frontend.exporting.export import servable_gguf
     from .local import LocalModel
 
@@ -149,7 +149,7 @@ def _local_models(options: GatewayOptions) -> list[LocalModel]:
 async def _serve(options: GatewayOptions, models: list[LocalModel], budget: MicroCyx, told_to_stop: trio.Event) -> None:
     """Until told to stop; then it says goodbye to all workers, whose contracts end at once."""
     from ...client.requester.session import JobSession
-    from ...gateway.app import Office
+    from ...gateway.app import GatewayContext
     from ...gateway.app import gateway as gateway_app
     from ...gateway.auth.budgets import Budgets
     from ...gateway.auth.keys import Keys
@@ -163,8 +163,8 @@ async def _serve(options: GatewayOptions, models: list[LocalModel], budget: Micr
         market = Market(service, options.node, options.prefer == "fastest", options.usd_per_cyx)
         budgets = Budgets(kept, options.daily_budget)
         board = Router(service, market, nursery, budget, partial(budgets.spend, budgets.whole))
-        office = Office(market, board, budgets, JobSession(service, nursery, folder))
-        app = gateway_app(office, local=is_loopback(options.listen[0]), open_door=options.no_key)
+        context = GatewayContext(market, board, budgets, JobSession(service, nursery, folder))
+        app = gateway_app(context, local=is_loopback(options.listen[0]), no_key=options.no_key)
         url = await nursery.start(partial(serve_app, app, *options.listen))
         key = _session_key(kept)
         try:

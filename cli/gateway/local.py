@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from ...client.local.models import put_on_shelf
+from ...client.local.models import register_model
 from ...client.local.network import open_network
 from ...client.profile import Profile
 from ...client.seeds import SeedSources
@@ -35,7 +35,7 @@ async def open_local(models: Iterable[LocalModel]) -> AsyncIterator[tuple[Profil
     try:
         for model in models:
             say(f"measuring the throughput of {model.name} on this machine")
-            await put_on_shelf(home, model.name, model.place, model.context)
+            await register_model(home, model.name, model.place, model.context)
         async with open_network(home, NODES, say) as network:
             yield Profile(home, "requester", None, network.rpc, None), SeedSources(network.bootstrap)
     finally:

@@ -21,7 +21,7 @@ from ..options.paying import send_policy
 from ..options.settings import Command, program_option
 
 if TYPE_CHECKING:
-    from ...client.requester.book import Book
+    from ...client.requester.job_index import JobIndex
     from ...client.requester.result import Result
     from ...client.requester.session import JobSession
     from ...scheduler.buyer.log.job_log import JobLog
@@ -40,23 +40,23 @@ def given_rpc(rpc: str) -> str | None:
 
 
 @contextmanager
-def updated_book(
+def updated_job_index(
     home: Path,
     name: str,
     rpc: str | None,
     program: str | None,
-    select: Callable[[Book], list[JobLog]],
+    select: Callable[[JobIndex], list[JobLog]],
     *,
     asks_itself: bool = False,
-) -> Iterator[tuple[Book, list[JobLog]]]:
+) -> Iterator[tuple[JobIndex, list[JobLog]]]:
     """The book and the jobs that `select` takes from it, with their accounts as the chain has them. If the chain cannot
     be asked, standard error says so. A job that another program follows is kept up to date by that program.
     `asks_itself`: the command asks the chain about a job that has not ended, and reports if that fails."""
     from ...client.network.membership import current_rpc
-    from ...client.requester.book import open_book
+    from ...client.requester.job_index import open_job_index
     from ...scheduler.buyer.log.costs import last_endpoint
 
-    with open_book(home, name) as book:
+    with open_job_index(home, name) as book:
         jobs = select(book)
         behind = [told for told in jobs if not told.account.is_final and (told.ended or not book.running(told))]
         if not behind or book.journal is None:
@@ -76,7 +76,7 @@ def updated_book(
         fault = trio.run(update_jobs, book.folder, rpc, program, behind)
     if fault and any(told.account.started and (told.ended or not asks_itself) for told in behind):
         click.echo(f"open contracts are shown as they were last read from the chain: {plain(fault)}", err=True)
-    with open_book(home, name) as book:
+    with open_job_index(home, name) as book:
         yield book, select(book)
 
 

@@ -29,9 +29,9 @@ def cancel(job_id: str, profile: Profile, bootstrap: SeedSources) -> None:
     """Cancel JOB_ID. The worker is paid for the work done so far. For a detached job, the command waits for
     the partial result and saves it."""
     from ...client.programs import ProgramFiles
-    from ...client.requester.book import open_book
+    from ...client.requester.job_index import open_job_index
 
-    with open_book(profile.home, profile.name) as book:
+    with open_job_index(profile.home, profile.name) as book:
         told = book.find(job_id)
         running = book.running(told)
     process = told.placed.process if told.placed is not None else 0

@@ -37,12 +37,12 @@ UNITS = {"train": "steps", "predict": "batches"}
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def checkpoint(job_id: str, output: Path, profile: Profile, bootstrap: SeedSources, as_json: bool) -> int:
     """Save the weights (or predictions) of the last paid instalment of the running job JOB_ID. The job continues."""
-    from ...client.requester.book import open_book
     from ...client.requester.checkpoint import last_checkpoint
+    from ...client.requester.job_index import open_job_index
     from ...client.requester.results import writable
     from ...client.requester.session import open_session
 
-    with open_book(profile.home, profile.name) as book:
+    with open_job_index(profile.home, profile.name) as book:
         told = book.find(job_id)
     if told.ended or told.archived is not None:
         raise LocalError(f"has ended: {told.phase.value}", field="job_id", fix=f"cyxnode job result {told.name}")

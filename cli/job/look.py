@@ -20,7 +20,7 @@ from ...client.json_keys import with_standard_keys
 from ...client.limits import JOBS_LISTED_MAX
 from ...protocol.errors import LocalError
 from ..options.settings import Command, home_option, name_option, program_option, rpc_option
-from .accounts import endpoint_options, given_rpc, updated_book
+from .accounts import endpoint_options, given_rpc, updated_job_index
 
 if TYPE_CHECKING:
     from ...client.requester.explanation import OnChain
@@ -59,7 +59,7 @@ def list_jobs(home: Path, name: str, as_json: bool, limit: int, rpc: str | None,
     from ...client.requester.summary import summarise
     from .text import show_list, wide_console
 
-    with updated_book(home, name, rpc, program, lambda book: book.latest(limit)) as (book, jobs):
+    with updated_job_index(home, name, rpc, program, lambda book: book.latest(limit)) as (book, jobs):
         found = [summarise(told, running=book.running(told)) for told in jobs]
     if as_json:
         for one in found:
@@ -78,11 +78,11 @@ def list_jobs(home: Path, name: str, as_json: bool, limit: int, rpc: str | None,
 @endpoint_options
 def status(job_id: str, home: Path, name: str, as_json: bool, rpc: str | None, program: str | None) -> None:
     """Show a job's status, result, receipt and cost. JOB_ID may be a prefix of the id."""
-    from ...client.requester.book import RESULT_FILES
+    from ...client.requester.job_index import RESULT_FILES
     from ...client.requester.summary import summarise
     from .text import status_lines
 
-    with updated_book(home, name, rpc, program, lambda book: [book.find(job_id)]) as (book, (told,)):
+    with updated_job_index(home, name, rpc, program, lambda book: [book.find(job_id)]) as (book, (told,)):
         running, files = book.running(told), book.results(told)
     one = summarise(told, running=running)
     if as_json:
@@ -103,7 +103,9 @@ def explain(job_id: str, home: Path, name: str, as_json: bool, rpc: str, program
     from ...client.requester.explanation import explain as explained
     from .text import explanation_json, explanation_lines
 
-    with updated_book(home, name, given_rpc(rpc), program, lambda book: [book.find(job_id)], asks_itself=True) as found:
+    with updated_job_index(
+        home, name, given_rpc(rpc), program, lambda book: [book.find(job_id)], asks_itself=True
+    ) as found:
         book, (told,) = found
         running = book.running(told)
     chain, now_ms = _left_to_chain(told, running, rpc, program), now_unix_ms()
@@ -121,7 +123,7 @@ def explain(job_id: str, home: Path, name: str, as_json: bool, rpc: str, program
 
 def _left_to_chain(told: JobLog, running: bool, rpc: str, program: str | None) -> OnChain | None:
     """Of a job whose `submit` is gone before its end, what the chain says."""
-    from ...client.requester.book import ask_chain
+    from ...client.requester.job_index import ask_chain
 
     return None if told.ended or running else trio.run(ask_chain, rpc, program, told)
 
@@ -131,14 +133,14 @@ def _left_to_chain(told: JobLog, running: bool, rpc: str, program: str | None) -
 @job_options()
 def trace(job_id: str, home: Path, name: str, as_json: bool) -> None:
     """Show the timeline of JOB_ID: each state change with its cause, and the duration of each phase."""
-    from ...client.requester.book import open_book
-    from ...client.requester.summary import parts, stays
+    from ...client.requester.job_index import open_job_index
+    from ...client.requester.summary import parts, phase_spans
     from .text import show_trace, trace_json, wide_console
 
-    with open_book(home, name) as book:
+    with open_job_index(home, name) as book:
         told = book.find(job_id)
         now_ms = now_unix_ms() if book.running(told) else told.last_ms
-    steps, way = stays(told, now_ms), parts(told, now_ms)
+    steps, way = phase_spans(told, now_ms), parts(told, now_ms)
     if told.archived is not None:
         from ...compat import jobs
 
@@ -156,7 +158,7 @@ def trace(job_id: str, home: Path, name: str, as_json: bool) -> None:
 @job_options()
 def audit(job_id: str, home: Path, name: str, as_json: bool) -> None:
     """Recompute a job's auction from its signed bids. Give the JOB_ID of one of your jobs, or a RECEIPT file."""
-    from ...client.requester.book import open_book
+    from ...client.requester.job_index import open_job_index
     from ...protocol.evidence.receipt import NEWEST, is_version_1, load_receipt, open_receipt, verify_receipt
     from .receipt import read_receipt
     from .text import audit_json, show_audit, wide_console
@@ -170,7 +172,7 @@ def audit(job_id: str, home: Path, name: str, as_json: bool) -> None:
             return _show_first_release_audit(receipts.audit(loaded), as_json)
         one = open_receipt(loaded).award
     else:
-        with open_book(home, name) as book:
+        with open_job_index(home, name) as book:
             told = book.find(job_id)
         if told.archived is not None:
             from ...compat import jobs

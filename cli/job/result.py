@@ -14,7 +14,7 @@ from ...common.text import plain
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import profile_options
 from ..submit.options import pin_option
-from .accounts import account_for, given_rpc, show_session, updated_book
+from .accounts import account_for, given_rpc, show_session, updated_job_index
 
 if TYPE_CHECKING:
     from ...scheduler.buyer.log.account import Money
@@ -40,7 +40,9 @@ def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool,
 
     check_pin(pin)
     home, name, rpc = profile.home, profile.name, given_rpc(profile.rpc)
-    with updated_book(home, name, rpc, profile.program, lambda book: [book.find(job_id)], asks_itself=True) as found:
+    with updated_job_index(
+        home, name, rpc, profile.program, lambda book: [book.find(job_id)], asks_itself=True
+    ) as found:
         book, (told,) = found
         running, files = book.running(told), book.results(told)
         folder, damage = book.results_folder(told), [] if running else set_aside_damaged(files)
@@ -77,7 +79,7 @@ def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool,
 
 def _say(name: str, state: str, reason: str, files: dict[str, str], money: Money, *, as_json: bool) -> int:
     """The files, and why one is missing."""
-    from ...client.requester.book import RESULT_FILES, RESULTS
+    from ...client.requester.job_index import RESULT_FILES, RESULTS
     from ...client.requester.results import money_json
     from ...client.requester.saved_checkpoints import checkpoints_json
     from ...client.requester.worker_figures import saved_worker_figures

@@ -9,9 +9,9 @@ from rich.console import Console
 from rich.table import Table
 
 from ...client.json_keys import with_standard_keys
-from ...client.requester.book import RESULTS
 from ...client.requester.explanation import Explanation
-from ...client.requester.summary import ID_SHOWN, JobSummary, Part, Stay
+from ...client.requester.job_index import RESULTS
+from ...client.requester.summary import ID_SHOWN, JobPart, JobSummary, PhaseSpan
 from ...common.text import plain, unmarked, utc_text
 from ...protocol.evidence.frozen.protocol1 import AuditedAward
 from ...protocol.units import base58, format_cyx
@@ -156,7 +156,7 @@ def explanation_json(name: str, one: Explanation) -> dict[str, Any]:
     }
 
 
-def show_trace(console: Console, told: JobLog, steps: list[Stay], way: list[Part]) -> None:
+def show_trace(console: Console, told: JobLog, steps: list[PhaseSpan], way: list[JobPart]) -> None:
     """Each state as a bar on one time axis, then the parts of the way."""
     ends = [part.began_ms + part.lasted_ms for part in way]
     total_ms = max(1, max([step.at_ms + (step.lasted_ms or 0) for step in steps] + ends) - told.placed_at_ms)
@@ -180,7 +180,7 @@ def show_trace(console: Console, told: JobLog, steps: list[Stay], way: list[Part
     console.print(totals)
 
 
-def trace_json(told: JobLog, steps: list[Stay], way: list[Part]) -> dict[str, Any]:
+def trace_json(told: JobLog, steps: list[PhaseSpan], way: list[JobPart]) -> dict[str, Any]:
     """The same for a program, with every stage and transaction."""
     return {
         "job_id": told.name,

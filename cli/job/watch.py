@@ -12,7 +12,7 @@ import click
 import msgspec
 import trio
 
-from ...client.seeds import SeedSources, current_sources, nobody_known, seeds
+from ...client.seeds import SeedSources, current_sources, no_peers_error, seeds
 from ...protocol.contract.accounts import Contract
 from ...protocol.envelope.envelope import Signed
 from ...protocol.envelope.gossip import STATUS_KINDS, job_topic
@@ -57,7 +57,7 @@ def watch(
     job = JobId(parse_id(job_id, field="job_id"))
     key, peers = KeyPair.generate(), seeds(home, current_sources(home, rpc, bootstrap))
     if not peers:
-        raise nobody_known(home)
+        raise no_peers_error(home)
 
     def say(text: str, facts: dict[str, Any]) -> None:
         click.echo(json.dumps({"job": base58(job), **facts}) if as_json else text)

@@ -11,7 +11,7 @@ import trio
 
 from ...client.profile import DEFAULT_RPC, Profile
 from ...common.text import plain
-from ...protocol.limits.job import CHRONICLES_MAX
+from ...protocol.limits.job import JOB_LOGS_MAX
 from ...protocol.limits.shared import MICRO
 from ...protocol.units import base58, format_cyx
 from ..chain.session import open_wallet
@@ -66,20 +66,20 @@ async def _reclaim(profile: Profile) -> dict[str, str]:
 
 
 async def _conclude_old_jobs(profile: Profile) -> dict[str, str]:
-    from ...client.requester.book import open_book
+    from ...client.requester.job_index import open_job_index
     from ...compat.jobs import old_job
     from ...compat.unfinished_jobs import conclude_jobs
 
     if not (profile.identity()[1] / "journal").exists():
         return {}
-    with open_book(profile.home, profile.name) as book:
-        archived = [told for told in book.latest(CHRONICLES_MAX) if told.archived is not None]
+    with open_job_index(profile.home, profile.name) as book:
+        archived = [told for told in book.latest(JOB_LOGS_MAX) if told.archived is not None]
     left = [told for told in archived if not (job := old_job(told)).ended and job.job is not None]
     if not left:
         return {}
     if fault := await conclude_jobs(book.folder, profile.rpc, left):
         warn(plain(fault))
-    with open_book(profile.home, profile.name) as book:
+    with open_job_index(profile.home, profile.name) as book:
         jobs = {told.name: old_job(book.find(told.name)) for told in left}
     return {
         name: "open" if not job.ended else "closed" if job.state == "settled" else "refunded"
@@ -120,12 +120,12 @@ def _audit_keys(printed: Json) -> Json:
 
 
 def _award(job_id: str, home: Path, name: str, **_: object) -> AuditedAward:
-    from ...client.requester.book import open_book
+    from ...client.requester.job_index import open_job_index
     from ...protocol.evidence.receipt import NEWEST, load_receipt, open_receipt
 
     if Path(job_id).is_file():
         return open_receipt(load_receipt(Path(job_id).read_bytes())).award
-    with open_book(home, name) as book:
+    with open_job_index(home, name) as book:
         told = book.find(job_id)
     award, named = told.evidence["award"], told.jobs[-1]
     return NEWEST.rules_of(award).audit(award, named.genesis, named.program)

@@ -9,7 +9,7 @@ import click
 
 from ...client.local.models import registry_folders
 from ...compat.models import read_migrated
-from ...executor.models.record import find
+from ...executor.models.record import find_registered
 from ...protocol.errors import LocalError
 from ...protocol.units import format_cyx, parse_cyx
 from .extending import Callback, Json, add_keys, add_option, is_given, make_optional, subcommand, warn, wrap
@@ -54,7 +54,7 @@ def _price(proceed: Callback, prompt_price: str | None, generated_price: str | N
     elif prompt_price is not None:
         if parameters["price"] is None:
             registered = read_migrated(registry_folders(parameters["home"], parameters["name"]))[0]
-            parameters["price"] = format_cyx(find(registered, parameters["model"]).record.price)
+            parameters["price"] = format_cyx(find_registered(registered, parameters["model"]).record.price)
         _check_prompt_price(prompt_price, parse_cyx(parameters["price"], field="price"))
     elif parameters["price"] is None:
         raise LocalError("is missing", field="price", fix="give the CYX for 1,000 tokens after the model's name")

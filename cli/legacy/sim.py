@@ -117,12 +117,12 @@ def _report_keys(printed: Json) -> Json:
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON array on standard output.")
 def compare(seeds: int, first: int, plan_of: Callable[..., Plan], as_json: bool) -> None:
     """Simulate many seeds, and total their latency and cost."""
-    from ...simulation.sweep.process import Worlds
-    from ...simulation.sweep.sweep import cores, play_all
+    from ...simulation.sweep.process import RunProcesses
+    from ...simulation.sweep.sweep import cores, run_all
 
     warn(f"the models of other matchers that release {FIRST_RELEASE} had are gone: there is only the row of cyxnode")
-    with Worlds(quiet=True) as worlds:
-        row = _row([report for _, report in play_all(worlds, map(plan_of, range(first, first + seeds)), cores())])
+    with RunProcesses(quiet=True) as worlds:
+        row = _row([report for _, report in run_all(worlds, map(plan_of, range(first, first + seeds)), cores())])
     click.echo(json.dumps([row]) if as_json else "\n".join(f"{name:16} {value}" for name, value in row.items()))
 
 

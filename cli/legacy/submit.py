@@ -14,7 +14,7 @@ import msgspec
 import trio
 
 from ...client.profile import program_id
-from ...client.seeds import SeedSources, current_sources, nobody_known, seeds
+from ...client.seeds import SeedSources, current_sources, no_peers_error, seeds
 from ...common.toml import load_toml
 from ...protocol.errors import LocalError
 from ...protocol.limits.compute import GENERATED_TOKEN_UNITS, PROMPT_TOKEN_UNITS
@@ -88,14 +88,14 @@ def _infer(proceed: Callback, work_seconds: int | None, wait_seconds: int, **par
 def _wait_for_model(
     model: str, wait_seconds: int, home: Path, rpc: str, program: str | None, bootstrap: SeedSources, **_: Any
 ) -> bool:
-    from ...client.asking import named
+    from ...client.asking import model_named
     from ..models.market import observe
 
     if not (peers := seeds(home, current_sources(home, rpc, bootstrap))):
-        raise nobody_known(home)
+        raise no_peers_error(home)
     deadline = time.monotonic() + wait_seconds
     while (left_s := deadline - time.monotonic()) > 0:
-        if named(model, trio.run(observe, rpc, program_id(program), peers, min(LOOK_S, left_s))) is not None:
+        if model_named(model, trio.run(observe, rpc, program_id(program), peers, min(LOOK_S, left_s))) is not None:
             return True
     return False
 

@@ -17,7 +17,7 @@ import trio
 from ...common.options import Heading, option
 from ...common.platforms import is_linux, needs_linux
 from ...common.text import plain
-from ...executor.models.hub.place import FILES, QUANTISATIONS
+from ...executor.models.hub.location import FILES, QUANTISATIONS
 from ...frontend.exporting.export import servable_gguf
 from ...protocol.errors import LocalError
 from ...protocol.limits.conversation import TALKS_MAX
@@ -25,7 +25,7 @@ from ...protocol.units import parse_cyx
 from ..options.settings import Command, bundled, home_option
 
 if TYPE_CHECKING:
-    from ...executor.models.adding import Draft
+    from ...executor.models.adding import ModelDraft
 
 
 def place_options(command: Command) -> Command:
@@ -136,7 +136,7 @@ def add(options: AddOptions) -> None:
     folder, said = own_folder(options.home, options.name), list[str]()
     _check_free(folder, options.model)
 
-    async def work() -> Draft:
+    async def work() -> ModelDraft:
         draft = await _draft(options, price)
         if options.at_once is not None:
             draft = replace(draft, record=msgspec.structs.replace(draft.record, at_once=options.at_once))
@@ -173,7 +173,7 @@ def _check_free(folder: Path, model: str) -> None:
         raise LocalError(f"{plain(model)} is already registered", field="model", fix=fix)
 
 
-async def _draft(options: AddOptions, price: int) -> Draft:
+async def _draft(options: AddOptions, price: int) -> ModelDraft:
     from ...executor.models.kinds.captured import draft_torch
     from ...executor.models.kinds.llama import draft_gguf
     from ...executor.models.kinds.ollama import draft_ollama
@@ -193,7 +193,7 @@ async def _draft(options: AddOptions, price: int) -> Draft:
     return await draft_ollama(options.model, *options.ollama, price, context=options.context)
 
 
-async def _tried(draft: Draft, say: Callable[[str], None]) -> Draft:
+async def _tried(draft: ModelDraft, say: Callable[[str], None]) -> ModelDraft:
     from ...executor.models.adding import try_draft
     from ...executor.models.kinds.table import BACKENDS
 

@@ -14,7 +14,7 @@ import click
 import trio
 
 from ...client.profile import program_id
-from ...client.seeds import SeedSources, current_sources, nobody_known, seeds
+from ...client.seeds import SeedSources, current_sources, no_peers_error, seeds
 from ...common.text import aligned, plain
 from ...protocol.limits.shared import MICRO
 from ...protocol.messages.presence import Capability, ModelOffer
@@ -183,7 +183,7 @@ def _observed(
     home: Path, rpc: str, program: str | None, bootstrap: SeedSources, wait: float
 ) -> dict[NodeId, Capability]:
     if not (peers := seeds(home, current_sources(home, rpc, bootstrap))):
-        raise nobody_known(home)
+        raise no_peers_error(home)
     return trio.run(observe, rpc, program_id(program), peers, wait)
 
 

@@ -11,7 +11,7 @@ import msgspec
 from ...client.local.models import registry_folders
 from ...common.text import aligned, plain
 from ...compat.models import read_migrated
-from ...executor.models.record import Fault, RegisteredModel, find, remove_record, write_record
+from ...executor.models.record import RegisteredModel, UnreadableRecord, find_registered, remove_record, write_record
 from ...protocol.units import format_cyx
 from .add import add, parse_price, place_options
 from .text import facts, missing, price_text, size_text, speed_text, where
@@ -55,7 +55,7 @@ def _table(registered: tuple[RegisteredModel, ...]) -> list[str]:
     return aligned(rows)
 
 
-def _fault_line(fault: Fault) -> str:
+def _fault_line(fault: UnreadableRecord) -> str:
     return f"{fault.path}: {plain(fault.reason)}"
 
 
@@ -64,7 +64,7 @@ def _fault_line(fault: Fault) -> str:
 @place_options
 def show(model: str, home: Path, name: str | None, as_json: bool) -> None:
     """Show the details of a registered model. MODEL is its name or a prefix of its id."""
-    one = find(read_migrated(registry_folders(home, name))[0], model)
+    one = find_registered(read_migrated(registry_folders(home, name))[0], model)
     if as_json:
         click.echo(json.dumps({**facts(one), "missing": missing(one)}))
         return
@@ -92,7 +92,7 @@ def show(model: str, home: Path, name: str | None, as_json: bool) -> None:
 def remove(model: str, home: Path, name: str | None, as_json: bool) -> None:
     """Remove MODEL from the local registry. Running nodes finish their current requests, and a GGUF file is not
     deleted."""
-    one = find(read_migrated(registry_folders(home, name))[0], model)
+    one = find_registered(read_migrated(registry_folders(home, name))[0], model)
     remove_record(one)
     click.echo(json.dumps({"removed": one.id.hex()}) if as_json else f"removed {one.record.manifest.name}")
 
@@ -104,7 +104,7 @@ def remove(model: str, home: Path, name: str | None, as_json: bool) -> None:
 def price(model: str, price: str, home: Path, name: str | None, as_json: bool) -> None:
     """Set the price of MODEL. PRICE is in CYX per 1,000 tokens; 0 derives it from the throughput. Running nodes
     apply it within seconds, and open contracts keep their price."""
-    one = find(read_migrated(registry_folders(home, name))[0], model)
+    one = find_registered(read_migrated(registry_folders(home, name))[0], model)
     changed = write_record(one.folder, msgspec.structs.replace(one.record, price=parse_price(price)))
     click.echo(
         json.dumps(facts(changed)) if as_json else f"{changed.record.manifest.name}: {price_text(changed.record)}"

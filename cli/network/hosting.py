@@ -20,7 +20,7 @@ from ...ledger.deployment.deploy import program_data
 from ...ledger.deployment.founding import read_config
 from ...ledger.private.chain import CHAIN_FOLDER, open_private_chain
 from ...ledger.private.tls import load_certificate
-from ...p2p.upnp import Forwarding, forward_ports
+from ...p2p.upnp import PortForwarding, forward_ports
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import LocalError
 from ...protocol.units import base58
@@ -102,10 +102,10 @@ async def open_network(
 
 
 @asynccontextmanager
-async def _forward_ports(state: NetworkState, publisher: AddressPublisher) -> AsyncIterator[Forwarding]:
+async def _forward_ports(state: NetworkState, publisher: AddressPublisher) -> AsyncIterator[PortForwarding]:
     """Have the router forward the ports, and advertise its address. The numbers stay, since old invites hold them."""
 
-    def changed(forwarding: Forwarding) -> None:
+    def changed(forwarding: PortForwarding) -> None:
         publisher.set_router_address(forwarding.host or None)
         click.echo(str(forwarding), err=True)
 

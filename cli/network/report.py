@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 
 from ...client.network.invite import Invite
 from ...ledger.client.endpoint import origin, secrets_in
-from ...p2p.upnp import Forwarding
+from ...p2p.upnp import PortForwarding
 from ...protocol.callers import is_loopback
 from ..options.serving import say_ready
 from .addresses import Address, reach_warnings
@@ -28,7 +28,7 @@ class StartReport:
     warnings: list[str]
     has_joined: bool
     metrics_url: str
-    forwarding: Forwarding
+    forwarding: PortForwarding
 
     def say(self, *, as_json: bool, service: str = "") -> None:
         """`service` is the systemd unit, if the network runs as one."""

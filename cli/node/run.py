@@ -14,7 +14,7 @@ import trio
 
 from ...common.options import options_from
 from ...node.process import NodeProcess
-from ...node.reachability import told
+from ...node.reachability import reachability_line
 from ...p2p.limits.transport import STOP_TIMEOUT_S
 from ...protocol.contract.footprint import mbit_text
 from ...protocol.limits.deal import LEAVING_S
@@ -90,14 +90,17 @@ async def _why_no_sales(node: Node) -> str:
 
 def greet(options: NodeConfig, provider: Provider, cannot_sell: str = "") -> None:
     """Say that the node is ready: who it is, what it offers at which price, and how it can be reached."""
-    from ...client.compose import figured
+    from ...client.compose import as_measured_transport
     from ...executor.worker.sandbox import NO_SANDBOX
     from ...node.qualification import slot_lines
     from ..models.text import registry_facts, registry_lines
 
     ports, running, registry, url = provider.ports, provider.node, provider.models, provider.url
     node, about = base58(ports.key.node_id), running.compute.description
-    addresses, reach = ports.transport.addresses(), told(figured(ports.transport).reach_report, options.listen[1])
+    addresses, reach = (
+        ports.transport.addresses(),
+        reachability_line(as_measured_transport(ports.transport).reach_report, options.listen[1]),
+    )
     rate = running.settings.rate_micro_per_s
     lines = [
         f"node {node} {'started' if cannot_sell or running.offers.paused else 'ready'}",

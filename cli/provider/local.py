@@ -13,8 +13,8 @@ from urllib.parse import urlsplit
 
 from ...client.config import NETWORK_FILE, load_config
 from ...client.local.models import FOLDER as MODELS_FOLDER
-from ...client.local.network import Network, start_nodes
-from ...client.local.processes import Child, open_child
+from ...client.local.network import DemoNetwork, start_nodes
+from ...client.local.processes import ChildProcess, open_child
 from ...client.network.invite import toml_lines
 from ...client.network.membership import joined_invite
 from ...common.files import write_atomically
@@ -36,14 +36,14 @@ def check_no_other_network(home: Path) -> None:
         raise LocalError(f'{home} belongs to the network "{invite.name}"', field="local", fix=fix)
 
 
-def open_local_chain(home: Path, port: int = 0) -> AbstractAsyncContextManager[Child]:
+def open_local_chain(home: Path, port: int = 0) -> AbstractAsyncContextManager[ChildProcess]:
     """The stored chain alone."""
     own = (home / FOLDER).absolute()
     return open_child("chain", ["chain", "run", "--home", str(own), "--port", str(port)], own, isolated=True)
 
 
 @asynccontextmanager
-async def open_local_network(home: Path, juror_options: Sequence[str]) -> AsyncIterator[Network]:
+async def open_local_network(home: Path, juror_options: Sequence[str]) -> AsyncIterator[DemoNetwork]:
     """Run the home's own network while the context is open, on the ports of last time if they are free."""
     own = (home / FOLDER).absolute()
     own.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -69,7 +69,7 @@ async def open_local_network(home: Path, juror_options: Sequence[str]) -> AsyncI
         jurors = await start_nodes(stack, own, options)
         write_atomically(home / NETWORK_FILE, text)
         stack.callback(forget_local_settings, home)
-        yield Network(own, rpc, tuple(addresses), {child.name: child.facts["node"] for child in jurors})
+        yield DemoNetwork(own, rpc, tuple(addresses), {child.name: child.facts["node"] for child in jurors})
 
 
 def is_running(home: Path) -> bool:

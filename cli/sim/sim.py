@@ -22,7 +22,7 @@ from ...ledger.endpoint.behavior import parse_behavior
 from ...protocol.errors import LocalError
 from ...simulation.plan import IDEAL_ENDPOINT, PROFILES, Plan
 
-LAW_BROKEN = 8
+INVARIANT_VIOLATED = 8
 PEERS_MAX = 5_000
 SEEDS_MAX = 1_000_000
 SEED_MAX = 2**53
@@ -281,14 +281,14 @@ def run_world(seed: int, plan_of: Callable[..., Plan], drop: tuple[int, ...], ht
     from ...simulation.report.html import html_of
     from ...simulation.report.report import brief
     from ...simulation.report.terminal import show_report, show_violations
-    from ...simulation.sweep.process import Worlds
+    from ...simulation.sweep.process import RunProcesses
 
     if html is not None and not html.absolute().parent.is_dir():
         raise LocalError(f"{html.parent} is not a folder", field="html", fix="create it, or choose another path")
     plan = plan_of(seed, drop)
     _interruptible()
     progress = ProgressLine(plan.minutes * 60)
-    with Worlds() as worlds:
+    with RunProcesses() as worlds:
         report = worlds.play(plan, progress.world)
     progress.end()
     if html is not None and "details" in report:
@@ -301,7 +301,7 @@ def run_world(seed: int, plan_of: Callable[..., Plan], drop: tuple[int, ...], ht
             show_violations(Console(stderr=True), report)
     else:
         show_report(Console(), report)
-    return LAW_BROKEN if violated else 0
+    return INVARIANT_VIOLATED if violated else 0
 
 
 @sim.command("sweep")
@@ -331,7 +331,7 @@ def sweep_seeds(seeds: int, first: int, plan_of: Callable[..., Plan], trials: in
     from rich.console import Console
 
     from ...simulation.report.terminal import show_sweep
-    from ...simulation.sweep.process import Worlds
+    from ...simulation.sweep.process import RunProcesses
     from ...simulation.sweep.sweep import sweep, totals
 
     _interruptible()
@@ -344,7 +344,7 @@ def sweep_seeds(seeds: int, first: int, plan_of: Callable[..., Plan], trials: in
         what = f"seed {plan.seed}" if played <= seeds else f"shrinking: {len(plan.drop)} events dropped"
         progress.tell(f"{played} runs done   {what} {verdict}")
 
-    with Worlds(quiet=True) as worlds:
+    with RunProcesses(quiet=True) as worlds:
         result = sweep(worlds, map(plan_of, range(first, first + seeds)), observe, trials_max=trials, width=at_once)
     progress.end()
     said = totals(result)
@@ -352,4 +352,4 @@ def sweep_seeds(seeds: int, first: int, plan_of: Callable[..., Plan], trials: in
         click.echo(json.dumps(said))
     else:
         show_sweep(Console(), said)
-    return LAW_BROKEN if result.failed is not None or said["against"] else 0
+    return INVARIANT_VIOLATED if result.failed is not None or said["against"] else 0

@@ -91,7 +91,7 @@ def submit_predict(job: Path, options: PredictOptions) -> int:
     JOB is a Python file that defines `model` and `data`, as for `submit train`; it is executed only on this machine.
     The worker and seven jurors can read the model, inputs and outputs, and so can their replacements after a failover.
     """
-    from ...client.requester.results import check_room, writable
+    from ...client.requester.results import check_free_space, writable
     from ...frontend.jobs.predictions import read_predictions
 
     if options.detach and options.output is not None and options.output.suffix in FORMATS:
@@ -107,5 +107,5 @@ def submit_predict(job: Path, options: PredictOptions) -> int:
     file = options.output
     if file is None or file.suffix not in FORMATS:
         return place(options, request)
-    check_room(writable(file.parent), request.size.state_bytes)
+    check_free_space(writable(file.parent), request.size.state_bytes)
     return place(replace(options, output=None), request, file=file)

@@ -67,12 +67,12 @@ def parse_temperature(text: str) -> int:
 
 
 def make_task(
-    prompts: tuple[str, ...], *, system: str, temperature: str, turns: tuple[Turn, ...] = (), **law: int
+    prompts: tuple[str, ...], *, system: str, temperature: str, turns: tuple[Turn, ...] = (), **sampling: int
 ) -> InferTask:
-    """All of it together. `law`: top_k, num_predict and seed, within their bounds."""
+    """All of it together. `sampling`: top_k, num_predict and seed, within their bounds."""
     if system:
         _check(system, "system")
-    fields = {"prompts": prompts, "system": system, "turns": turns, **law}
+    fields = {"prompts": prompts, "system": system, "turns": turns, **sampling}
     fields["temperature_micro"] = parse_temperature(temperature)
     try:
         task = msgspec.convert(fields, InferTask)

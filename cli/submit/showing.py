@@ -11,14 +11,14 @@ import click
 from ...common.text import plain, unmarked
 from ...executor.program.check import read_program
 from ...executor.program.outline import Layer, outline
-from ...frontend.jobs.job import Prepared
+from ...frontend.jobs.job import PreparedJob
 from ...protocol.errors import LocalError
 from .picture import brief, draw, sides
 
 LAYERS_MOST = 40  # inner modules are taken together beyond
 
 
-def show(prepared: Prepared, title: str, picture: Path | None, *, as_json: bool) -> int:
+def show(prepared: PreparedJob, title: str, picture: Path | None, *, as_json: bool) -> int:
     """Print the layers of a training step, and draw them into a file. Nothing is sent."""
     program = read_program(prepared.captured.document)
     layers = outline(program.document, program.training, LAYERS_MOST)

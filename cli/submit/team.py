@@ -8,9 +8,9 @@ import click
 
 from ...client.json_keys import with_standard_keys
 from ...client.requester.client import Client
-from ...client.requester.results import check_room, money_json, save_combined
+from ...client.requester.results import check_free_space, money_json, save_combined
 from ...client.training.chart import HELD_OUT
-from ...client.training.following import Diary, end_metrics
+from ...client.training.following import ProgressTracker, end_metrics
 from ...client.training.reporters import Record
 from ...client.training.training import Training
 from ...common.screen import progress_bar
@@ -51,9 +51,9 @@ def estimate_team(options: SubmitOptions, training: Training) -> int:
 
 def train_team(options: SubmitOptions, training: Training, record: Record) -> int:
     """Run all rounds, and save the combined weights with each job's receipt."""
-    check_room(folder := options.results_folder(), training.request.size.state_bytes)
+    check_free_space(folder := options.results_folder(), training.request.size.state_bytes)
     with (client := _client(options)), progress_bar("training") as show:
-        result, jobs = training.run(client, diary := Diary(show, record))
+        result, jobs = training.run(client, diary := ProgressTracker(show, record))
     assert result.weights is not None
     by_job = {job.job: job.receipt for job in jobs if job.receipt is not None}
     weights, receipts = save_combined(result.job, result.weights, by_job, folder)

@@ -23,7 +23,7 @@ from .placing import conclude, place, show_job
 from .predict import submit_predict
 
 if TYPE_CHECKING:
-    from ...frontend.jobs.job import Prepared
+    from ...frontend.jobs.job import PreparedJob
     from ...scheduler.buyer.terms import JobTerms
 
 
@@ -182,10 +182,12 @@ def submit_train(job: Path, options: TrainOptions) -> int:
     return submit_training(options, job.name, prepared, terms)
 
 
-def submit_training(options: TrainOptions, title: str, prepared: Prepared, terms: JobTerms, adapter: str = "") -> int:
+def submit_training(
+    options: TrainOptions, title: str, prepared: PreparedJob, terms: JobTerms, adapter: str = ""
+) -> int:
     """Show, try or submit a captured training, as the options say; returns the exit code."""
     from ...client.requester.finishing import finish
-    from ...client.training.following import Diary
+    from ...client.training.following import ProgressTracker
     from ...client.training.reporters import open_reporters
     from ...client.training.training import Training
     from ...frontend.jobs.hub_upload import upload_instead
@@ -213,7 +215,7 @@ def submit_training(options: TrainOptions, title: str, prepared: Prepared, terms
     with open_reporters(terms.report_to or (), name=terms.name, output=options.output) as record:
         if team is not None:
             return train_team(options, training, record)
-        diary = Diary(lambda share, text: None, record, warns=False)
+        diary = ProgressTracker(lambda share, text: None, record, warns=False)
         result = show_job(options, request, view := JobView(), diary.hear)
         if result is not None and not result.is_there and (other := upload_instead(request, result.reason)):
             result = show_job(options, other, view := JobView(), diary.hear)

@@ -44,7 +44,7 @@ def decoy(job: Path, worker: str, options: BuyerOptions) -> int:
     A known buyer gives the decoy away, so use a new --name each time, with funds that cannot be traced to you.
     """
     from ...frontend.request import prepare_request
-    from ...node.decoys import marked
+    from ...node.decoys import marked_as_decoy
     from ...scheduler.buyer.auction.auction import Unsold
 
     request = prepare_request(job, budget=options.budget)
@@ -52,7 +52,7 @@ def decoy(job: Path, worker: str, options: BuyerOptions) -> int:
     opened, _ = options.join()
 
     async def work() -> DecoyReport | Unsold:
-        with marked(folder, encode_order(request.order)):
+        with marked_as_decoy(folder, encode_order(request.order)):
             async with opened(lambda news: None) as service:
                 return await service.set_decoy(request, node.node_id)
 

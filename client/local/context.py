@@ -19,7 +19,7 @@ from ..account import NAME, Account, surrounding
 from ..loop import OpenContext, call, call_async, close_shared, keep
 from ..profile import Profile
 from ..seeds import SeedSources
-from .network import Network, open_network
+from .network import DemoNetwork, open_network
 
 NODES_MIN, NODES_MAX = 4, 32  # one works, three judge
 
@@ -29,7 +29,7 @@ class LocalNetwork:
 
     def __init__(self, nodes: int, say: Callable[[str], None], endpoint: str | None = None) -> None:
         self._count, self._say, self._endpoint = nodes, say, endpoint
-        self._network: OpenContext[Network] | None = None
+        self._network: OpenContext[DemoNetwork] | None = None
 
     @property
     def home(self) -> Path:
@@ -68,7 +68,7 @@ class LocalNetwork:
         await call_async(self._stop)
 
     @property
-    def _open(self) -> Network:
+    def _open(self) -> DemoNetwork:
         if self._network is None:
             raise LocalError("is not running", field="network", fix="use it inside `with`, or call start()")
         return self._network.value

@@ -1,4 +1,4 @@
-"""Puts a model onto the shelf that all nodes of a home share, from where they sell it within seconds."""
+"""Registers a model in the registry that all nodes of a home share. They sell it within seconds."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ def registry_folders(home: Path, name: str | None) -> list[Path]:
     return [shared] if name is None else [home / name / FOLDER, shared]
 
 
-def is_on_shelf(home: Path, model: str) -> bool:
+def is_model_registered(home: Path, model: str) -> bool:
     """Whether every node of this home may sell a model of that name."""
     return any(one.record.manifest.name == model for one in read_registry(registry_folders(home, None))[0])
 
 
-async def put_on_shelf(home: Path, name: str, place: str | Path, context: int = 0) -> None:
+async def register_model(home: Path, name: str, place: str | Path, context: int = 0) -> None:
     """`place` is a GGUF file, a folder of `transformers` or PEFT, or the URL of a model server. It is tried first,
     in a process of its own, since that loads torch. `context`: how many tokens it may have, 0 for as many as usual."""
     command = [sys.executable, "-m", "cyxnode.cli.main", "models", "add", name, "--from", str(place)]

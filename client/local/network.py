@@ -12,7 +12,7 @@ import trio
 
 from ...common.platforms import is_linux, needs_linux
 from ...protocol.units import NodeId, parse_id
-from .processes import Child, open_child
+from .processes import ChildProcess, open_child
 
 NODE = ("--faucet", "--min-jurors", "3", "--stake", "500")
 """The stake registers a node as a juror for float32, bf16 and two more pools (models, or large jobs on a GPU)."""
@@ -20,7 +20,7 @@ RATES = ("0.02", "0.025", "0.03", "0.035", "0.04")
 
 
 @dataclass(slots=True)
-class Network:
+class DemoNetwork:
     """Addresses of a running demo network."""
 
     home: Path
@@ -31,7 +31,7 @@ class Network:
 
 
 @asynccontextmanager
-async def open_network(home: Path, nodes: int, say: Any, endpoint: str | None = None) -> AsyncIterator[Network]:
+async def open_network(home: Path, nodes: int, say: Any, endpoint: str | None = None) -> AsyncIterator[DemoNetwork]:
     """Chain, bootstrap node and `nodes` staked nodes as processes, while the context is open.
 
     `endpoint` makes the chain behave like a public RPC endpoint, as `cyxnode chain run --endpoint` does.
@@ -60,7 +60,7 @@ async def open_network(home: Path, nodes: int, say: Any, endpoint: str | None = 
             open_child("bootstrap", ["bootstrap", "run", *common], home, isolated=True)
         )
         say(f"bootstrap  {boot.facts['addresses'][0]}")
-        network = Network(home, rpc, tuple(boot.facts["addresses"]))
+        network = DemoNetwork(home, rpc, tuple(boot.facts["addresses"]))
 
         options = {f"node{i + 1}": [*common, "--rate", RATES[i % len(RATES)]] for i in range(nodes)}
         for child in await start_nodes(stack, home, options):
@@ -70,13 +70,13 @@ async def open_network(home: Path, nodes: int, say: Any, endpoint: str | None = 
         yield network
 
 
-async def start_nodes(stack: AsyncExitStack, home: Path, options: Mapping[str, list[str]]) -> list[Child]:
+async def start_nodes(stack: AsyncExitStack, home: Path, options: Mapping[str, list[str]]) -> list[ChildProcess]:
     """Start a node for each name, with its options, concurrently. All are told to stop before any is waited for."""
     contexts = {
         name: open_child(name, ["run", *NODE, "--allow-battery", "--name", name, *own], home, isolated=True)
         for name, own in options.items()
     }
-    children: dict[str, Child] = {}
+    children: dict[str, ChildProcess] = {}
 
     async def start(name: str) -> None:
         children[name] = await stack.enter_async_context(contexts[name])
@@ -89,7 +89,7 @@ async def start_nodes(stack: AsyncExitStack, home: Path, options: Mapping[str, l
     return [children[name] for name in contexts]
 
 
-async def balances(network: Network, requester: bytes) -> dict[str, dict[str, int]]:
+async def balances(network: DemoNetwork, requester: bytes) -> dict[str, dict[str, int]]:
     """What every party has in wallet and purse, its stake, and what its work has earned, in micro-CYX."""
     from ...ledger.client.http import open_http_rpc
     from ...ledger.client.ledger import LedgerClient

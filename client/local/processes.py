@@ -36,7 +36,7 @@ INHERITED_VARIABLES = (
 
 
 @dataclass(frozen=True, slots=True)
-class Child:
+class ChildProcess:
     """A running command. `facts` is its ready line; its log is at `log`."""
 
     name: str
@@ -52,7 +52,7 @@ class ChildFailed(CyxError):
 @asynccontextmanager
 async def open_child(
     name: str, arguments: list[str], home: Path, log_level: str = "info", *, isolated: bool = False
-) -> AsyncIterator[Child]:
+) -> AsyncIterator[ChildProcess]:
     """Run `cyxnode ARGUMENTS --json --until-stdin-closes` while the context is open; entered once it is ready. It leads
     a process group of its own, which can be killed or stopped as one. An `isolated` child gets none of the variables
     that set options, which are meant for the user's own node and network."""
@@ -74,7 +74,7 @@ async def open_child(
             start_new_session=True,
         )
     try:
-        yield Child(name, process, await _ready_line(name, process, log), log)
+        yield ChildProcess(name, process, await _ready_line(name, process, log), log)
     finally:
         with trio.CancelScope(shield=True):
             await stop(process)

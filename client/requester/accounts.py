@@ -14,7 +14,7 @@ from ...ledger.identity_journal import open_buyer_journal
 from ...protocol.contract.accounts import Contract
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import CyxError
-from ...protocol.limits.job import CHRONICLES_MAX
+from ...protocol.limits.job import JOB_LOGS_MAX
 from ...protocol.ports.ledger import Ledger
 from ...scheduler.buyer.bookkeeper import Bookkeeper
 from ...scheduler.buyer.log.account import Money
@@ -55,7 +55,7 @@ async def update_accounts(folder: Path, ledger: Ledger) -> tuple[list[Contract],
         still_open = await books.settle_abandoned()
         await books.update_pending()
         found = []
-        for told in read_job_logs(journal, CHRONICLES_MAX):
+        for told in read_job_logs(journal, JOB_LOGS_MAX):
             if not told.jobs or told.jobs[-1].genesis != genesis:
                 continue
             if any(one.job not in told.costs.contracts for one in told.account.started if one.status != "ended"):

@@ -21,7 +21,7 @@ from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import LocalError, RemoteError
 from ...protocol.limits.data import STORED_MAX_BYTES
 from ...protocol.limits.trade import INSTALMENT_S
-from ...protocol.messages.fields import Amount, Count, Millis, Word
+from ...protocol.messages.fields import Amount, Count, UInt53, Word
 from ...protocol.order import TrainOrder, decode_order, encode_order
 from ...protocol.stored import refuse_newer
 from ...scheduler.buyer.request import JobRequest
@@ -43,7 +43,7 @@ _FIELDS_OF_VERSION_1 = frozenset([
 class _Terms(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """Of `JobRequest.flat`, within what an announce can say."""
 
-    work_mflop: Millis
+    work_mflop: UInt53
     state_bytes: Annotated[int, Meta(ge=0, le=STORED_MAX_BYTES)]
     judged_bytes: Annotated[int, Meta(ge=0, le=2**50)]
     budget: Amount
@@ -64,7 +64,7 @@ class _Head(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaul
     order: bytes
     sizes: tuple[Annotated[int, Meta(ge=0)], ...]  # bytes of each blob, as the order lists them
     terms: _Terms  # a 16th field there would change the encoding of all packed jobs
-    evaluation_mflop: Millis = 0
+    evaluation_mflop: UInt53 = 0
     checkpoint_bytes: Annotated[int, Meta(ge=0, le=STORED_MAX_BYTES)] = 0
 
 

@@ -22,7 +22,7 @@ from ...protocol.units import JobKind
 from ...scheduler.buyer.log.account import Money
 from ...scheduler.buyer.request import JobResult
 from ..json_keys import with_standard_keys
-from .book import RESULT_FILES, RESULTS
+from .job_index import RESULT_FILES, RESULTS
 from .result import Result
 from .saved_checkpoints import checkpoints_json, write_checkpoints
 
@@ -39,7 +39,7 @@ def writable(folder: Path) -> Path:
     return folder
 
 
-def check_room(folder: Path, needed_bytes: int) -> None:
+def check_free_space(folder: Path, needed_bytes: int) -> None:
     """LocalError when a result of this size would not fit: said before money moves."""
     free = shutil.disk_usage(folder).free
     if free < needed_bytes:

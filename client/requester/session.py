@@ -27,14 +27,14 @@ from ..account import Account
 from ..cache import Cache
 from ..compose import connection
 from ..limits import ACCOUNTS_READ_S, FOLLOWED_MAX, JOBS_LISTED_MAX, STATUS_KEPT_S
-from .book import RESULTS, Book
 from .estimate import Estimate, estimate_of
 from .finishing import finish, keep_checkpoint
 from .followed import Followed
 from .integrity import set_aside_damaged
+from .job_index import RESULTS, JobIndex
 from .locations import RESULTS_FOLDER, stored_location
 from .result import Result, read_result
-from .results import check_room, save_result, saver, writable
+from .results import check_free_space, save_result, saver, writable
 from .saved_checkpoints import written_checkpoints
 from .summary import JobSummary, summarise
 
@@ -92,7 +92,7 @@ class JobSession:
         """Place an order; returns the job's id when it is about to be announced. Raises what keeps it from that.
         Its files go to `results`. With `detach` it is followed only until a worker is bound."""
         folder = writable(results or self.folder / RESULTS_FOLDER)
-        check_room(folder, Quote.of(job).request.result_bytes)
+        check_free_space(folder, Quote.of(job).request.result_bytes)
 
         async def work(run: JobRun) -> JobResult:
             return await run.run(await self.service.priced(job), stored_location(folder, self.folder), detach=detach)
@@ -191,9 +191,9 @@ class JobSession:
         return Balance(wallet.micro_cyx + (purse.balance if purse is not None else 0), wallet.lamports, locked)
 
     @property
-    def book(self) -> Book:
+    def book(self) -> JobIndex:
         """All jobs, as the journal has them."""
-        return Book(self.folder, self.service.party.journal)
+        return JobIndex(self.folder, self.service.party.journal)
 
     def _found(self, name: str, *, cancel: bool = False) -> Followed | None:
         """A job of this life, or an earlier one that is taken up again; None when that had ended, and for a

@@ -129,7 +129,7 @@ def _progress(told: JobLog) -> dict[str, int]:
 
 
 @dataclass(frozen=True, slots=True)
-class Stay:
+class PhaseSpan:
     """A job in one phase: `id` names the record that led to it. `lasted_ms` is None for the last state."""
 
     id: str
@@ -140,7 +140,7 @@ class Stay:
 
 
 @dataclass(frozen=True, slots=True)
-class Part:
+class JobPart:
     """A part of a job's way; it began at a Unix time."""
 
     name: str
@@ -148,19 +148,19 @@ class Part:
     lasted_ms: int
 
 
-def stays(told: JobLog, now_ms: int) -> list[Stay]:
+def phase_spans(told: JobLog, now_ms: int) -> list[PhaseSpan]:
     """Each phase with its cause, and how long the job stayed: in its present one, until `now_ms`."""
     steps = [(f"{told.number}.1", told.placed_at_ms, JobPhase.DRAFT.value, "the order was placed")]
     steps += [(f"{told.number}.{place}", at_ms, phase.value, cause) for place, at_ms, phase, cause in told.moves]
     ends: list[int | None] = [at_ms for _, at_ms, _, _ in steps[1:]]
     ends.append(None if told.ended else now_ms)
     return [
-        Stay(name, at_ms, state, cause, max(0, end - at_ms) if end is not None else None)
+        PhaseSpan(name, at_ms, state, cause, max(0, end - at_ms) if end is not None else None)
         for (name, at_ms, state, cause), end in zip(steps, ends, strict=True)
     ]
 
 
-def parts(told: JobLog, now_ms: int) -> list[Part]:
+def parts(told: JobLog, now_ms: int) -> list[JobPart]:
     """The parts of its way that a job has begun. The worker computes on while an instalment is verified, so the work
     lasts until the last claim."""
     times = dict(told.stages)
@@ -175,7 +175,7 @@ def parts(told: JobLog, now_ms: int) -> list[Part]:
     begun = [(name, times[stage]) for name, stage in PARTS if stage in times]
     last_ms = max([told.ended_at_ms, *told.stages.values()]) if told.ended else now_ms
     ends = [at_ms for _, at_ms in begun[1:]] + [last_ms]
-    return [Part(name, at_ms, max(0, end - at_ms)) for (name, at_ms), end in zip(begun, ends, strict=False)]
+    return [JobPart(name, at_ms, max(0, end - at_ms)) for (name, at_ms), end in zip(begun, ends, strict=False)]
 
 
 def _complete_summary(summary: JobSummary, told: JobLog) -> JobSummary:

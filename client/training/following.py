@@ -31,7 +31,7 @@ PHASES = {
 """What a job does after each stage."""
 
 
-def follow(client: Client, job: str, diary: Diary) -> Result:
+def follow(client: Client, job: str, diary: ProgressTracker) -> Result:
     """Hear all news of a job until it has ended. Whatever breaks that off cancels the job, and is raised when that is
     done; but an interruption that brings a result has got what it wanted. Raises ExecutionFailed when nothing came."""
     heard = 0
@@ -58,7 +58,7 @@ def follow(client: Client, job: str, diary: Diary) -> Result:
 
 
 def end_metrics(rows: Sequence[Mapping[str, float]], best_step: int | None = None) -> dict[str, float]:
-    """From the rows of a `Diary`, by the rules of `TrainingMetrics.named`; also of several nodes' averaged weights."""
+    """From a tracker's rows, by the rules of `TrainingMetrics.named`; also of several nodes' averaged weights."""
     times = [row["total_time_ms"] for row in rows if "total_time_ms" in row]
     found = {"total_time_ms": times[-1]} if times else {}
     prefix = HELD_OUT if any(f"{HELD_OUT}loss" in row for row in rows) else "epoch_"
@@ -70,7 +70,7 @@ def end_metrics(rows: Sequence[Mapping[str, float]], best_step: int | None = Non
 
 
 @dataclass(slots=True)
-class Diary:
+class ProgressTracker:
     """How a job goes: on a bar, and the metrics of a training as rows, told to all who want them."""
 
     show: Show

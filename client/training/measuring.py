@@ -16,15 +16,15 @@ from ...frontend.capture.placeholders import is_shapes_only
 from ...frontend.capture.untouched import untouched
 from ...frontend.jobs.class_loss import counting_items
 from ...frontend.jobs.fitting import Step, tensors_of
-from ...frontend.jobs.job import Prepared
+from ...frontend.jobs.job import PreparedJob
 from ...frontend.jobs.metrics import PERPLEXITY
-from ...frontend.jobs.module import beside, mixing_types, weighing
-from ...frontend.jobs.predictions import fed
+from ...frontend.jobs.module import mixing_types, on_model_device, using_weights
+from ...frontend.jobs.predictions import model_inputs
 from ..limits import EVALUATION_BATCH
 from .predict import outputs
 
 
-def measured_whole(prepared: Prepared, weights: bytes | memoryview) -> dict[str, float]:
+def measured_whole(prepared: PreparedJob, weights: bytes | memoryview) -> dict[str, float]:
     """By name; `weights` are what came back. Empty when nothing was held out, and with a warning when the module fails:
     a result that is paid is not lost for its metrics."""
     if prepared.held_out is None or not prepared.whole_metrics:
@@ -36,23 +36,23 @@ def measured_whole(prepared: Prepared, weights: bytes | memoryview) -> dict[str,
         return {}
 
 
-def _measured(prepared: Prepared, held_out: Columns, weights: bytes | memoryview) -> dict[str, float]:
+def _measured(prepared: PreparedJob, held_out: Columns, weights: bytes | memoryview) -> dict[str, float]:
     found, module = dict[str, float](), prepared.model
-    with weighing(module, read_tensors(weights)):
+    with using_weights(module, read_tensors(weights)):
         if PERPLEXITY in prepared.whole_metrics:
             found[PERPLEXITY] = math.exp(mean_metrics(prepared.step, module, held_out)["loss"])
         if compared := {name: measure for name, measure in prepared.whole_metrics.items() if measure is not None}:
-            output, target = outputs(module, fed(module, held_out)), tensors_of(held_out, slice(None))["y"]
+            output, target = outputs(module, model_inputs(module, held_out)), tensors_of(held_out, slice(None))["y"]
             found |= {name: float(measure(output, target)) for name, measure in compared.items()}
     return found
 
 
-def measured_means(prepared: Prepared, weights: Mapping[str, Array]) -> dict[str, float]:
+def measured_means(prepared: PreparedJob, weights: Mapping[str, Array]) -> dict[str, float]:
     """Loss and metrics of a step with these weights, as means over all held-out examples; empty without any, and
     where the model cannot run on this machine."""
     if prepared.held_out is None or is_shapes_only(prepared.model):
         return {}
-    with weighing(prepared.model, weights):
+    with using_weights(prepared.model, weights):
         return mean_metrics(prepared.step, prepared.model, prepared.held_out)
 
 
@@ -63,7 +63,7 @@ def mean_metrics(step: Step, module: nn.Module, columns: Columns) -> dict[str, f
         module.eval()
         for first in range(0, columns.rows, EVALUATION_BATCH):
             batch = tensors_of(columns, slice(first, first + EVALUATION_BATCH))
-            found = counted(module, beside(module, batch))
+            found = counted(module, on_model_device(module, batch))
             figures = {"loss": found} if isinstance(found, Tensor) else dict(found)
             weight = float(figures.pop(LOSS_ITEMS, len(next(iter(batch.values())))))
             items += weight

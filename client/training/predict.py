@@ -14,13 +14,13 @@ from torch import Tensor, nn
 
 from ...common.screen import progress_bar
 from ...executor.data.tensors import read_tensors
-from ...executor.steps.layout import place
+from ...executor.steps.layout import aligned_copy
 from ...executor.steps.predictions import OUTPUTS
 from ...frontend.capture.untouched import untouched
 from ...frontend.jobs.data import load_named
 from ...frontend.jobs.fitting import tensors_of
-from ...frontend.jobs.module import beside, mixing_types
-from ...frontend.jobs.predictions import BATCH, Fed, fed, prediction_request
+from ...frontend.jobs.module import mixing_types, on_model_device
+from ...frontend.jobs.predictions import BATCH, ModelInputs, model_inputs, prediction_request
 from ...protocol.errors import LocalError
 from ...protocol.units import Precision
 from ...scheduler.buyer.request import JobRequest, News
@@ -30,7 +30,7 @@ from ..requester.client import Client
 from ..requester.finishing import finish, warn_of_errors
 from ..requester.pinning import check_pin
 from ..requester.result import Result
-from .following import Diary, follow
+from .following import ProgressTracker, follow
 
 
 class Buying(TermKeywords, total=False):
@@ -48,7 +48,7 @@ class Predictions:
 
     def __init__(self, result: Result) -> None:
         assert result.outputs is not None
-        self.outputs = place(read_tensors(result.outputs)[OUTPUTS], torch.device("cpu"))
+        self.outputs = aligned_copy(read_tensors(result.outputs)[OUTPUTS], torch.device("cpu"))
         """A row for each example, in their order; of a job that was cancelled, of the first ones."""
         self.job, self.status, self.reason = result.job, result.status, result.reason
         """'settled', or 'cancelled'; and why there are fewer outputs than examples, if so."""
@@ -86,7 +86,7 @@ def predict(
     `run.predict` uses the weights and input columns of a training run instead.
     """
     check_local(budget, more)
-    examples = fed(module, load_named(data, size=size))
+    examples = model_inputs(module, load_named(data, size=size))
     if budget is None:
         return outputs(module, examples)
     return buy(wanted(module, examples, budget, more), examples.columns.rows, more)
@@ -99,18 +99,18 @@ def check_local(budget: str | float | None, more: Buying) -> None:
             raise LocalError("applies only to predictions on the network", field=name, fix="give a budget too")
 
 
-def outputs(module: nn.Module, examples: Fed) -> Tensor:
+def outputs(module: nn.Module, examples: ModelInputs) -> Tensor:
     """On this machine."""
     found = []
     with untouched(module), mixing_types(module), torch.no_grad():
         module.eval()
         for first in range(0, examples.columns.rows, EVALUATION_BATCH):
             batch = tensors_of(examples.columns, slice(first, first + EVALUATION_BATCH))
-            found.append(examples.try_out(module, beside(module, batch)).cpu())
+            found.append(examples.try_out(module, on_model_device(module, batch)).cpu())
     return torch.cat(found)
 
 
-def wanted(module: nn.Module, examples: Fed, budget: str | float, more: Buying) -> JobRequest:
+def wanted(module: nn.Module, examples: ModelInputs, budget: str | float, more: Buying) -> JobRequest:
     """The order for the same. Raises LocalError for what no node would take."""
     try:
         return prediction_request(
@@ -131,7 +131,9 @@ def buy(request: JobRequest, rows: int, more: Buying) -> Predictions:
     with ExitStack() as stack:
         network = more.get("client") or stack.enter_context(Client())
         show = stack.enter_context(progress_bar("predicting"))
-        result = follow(network, network.submit(request, wait=False), Diary(show, lambda row: None, more.get("watch")))
+        result = follow(
+            network, network.submit(request, wait=False), ProgressTracker(show, lambda row: None, more.get("watch"))
+        )
     found = Predictions(warn_of_errors(finish(result, pin=more.get("pin", False))))
     if len(found.outputs) < rows:
         message = f"there are outputs for the first {len(found.outputs)} of {rows} examples: {found.reason}"

@@ -18,8 +18,8 @@ from ...frontend.capture.placeholders import has_numbers
 from ...frontend.datasets.encoding import encoding_of
 from ...frontend.jobs.data import load_like, load_named
 from ...frontend.jobs.hub_weights import pin_base_revision
-from ...frontend.jobs.module import set_unsaved, unsaved_tensors, weighing
-from ...frontend.jobs.predictions import fed
+from ...frontend.jobs.module import set_unsaved, unsaved_tensors, using_weights
+from ...frontend.jobs.predictions import model_inputs
 from ..requester.result import Result
 from .chart import DERIVED, draw
 from .following import end_metrics
@@ -127,7 +127,7 @@ class Run:
             columns = (
                 load_named(data, size=size) if train is None else load_like(data, train, with_target=False, size=size)
             )
-            examples = fed(module, columns, train)
+            examples = model_inputs(module, columns, train)
             if budget is None:
                 return outputs(module, examples)
             request = wanted(module, examples, budget, more)
@@ -136,7 +136,7 @@ class Run:
     @contextmanager
     def trained(self) -> Iterator[nn.Module]:
         """A context manager that yields the submitted module with the trained weights temporarily loaded."""
-        with weighing(self._module, self._trained):
+        with using_weights(self._module, self._trained):
             yield self._module
 
     def plot(self) -> Any:

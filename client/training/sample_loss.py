@@ -10,14 +10,14 @@ import torch
 from torch.nn.modules.batchnorm import _BatchNorm
 
 from ...executor.data.columns import Columns
-from ...executor.program.check import Pass
+from ...executor.program.check import CheckedGraph
 from ...executor.steps.layout import array_of
 from ...executor.steps.order import pass_mflop
 from ...frontend.capture.placeholders import is_shapes_only
 from ...frontend.capture.untouched import untouched
 from ...frontend.jobs.fitting import tensors_of
-from ...frontend.jobs.job import Prepared
-from ...frontend.jobs.module import beside, mixing_types, weighing
+from ...frontend.jobs.job import PreparedJob
+from ...frontend.jobs.module import mixing_types, on_model_device, using_weights
 from .measuring import mean_metrics
 from .outer_step import TryWeights, Weights
 
@@ -25,7 +25,7 @@ SAMPLE_MFLOP = 10_000  # of one forward pass over the sample: about two seconds 
 SAMPLE_ROWS_MIN, SAMPLE_ROWS_MAX = 64, 512
 
 
-def sample_loss(prepared: Prepared, training: Pass) -> TryWeights | None:
+def sample_loss(prepared: PreparedJob, training: CheckedGraph) -> TryWeights | None:
     """None if the model cannot run here, or a useful sample would take too long."""
     rows = min(SAMPLE_ROWS_MAX, int(SAMPLE_MFLOP * training.rows / pass_mflop(training)))
     if rows < SAMPLE_ROWS_MIN or is_shapes_only(prepared.model) or _is_padded(prepared):
@@ -35,9 +35,9 @@ def sample_loss(prepared: Prepared, training: Pass) -> TryWeights | None:
 
     def try_weights(weights: Weights) -> tuple[float, Weights]:
         try:
-            with weighing(prepared.model, weights):
+            with using_weights(prepared.model, weights):
                 weights = weights | _norm_statistics(prepared, sample, weights)
-            with weighing(prepared.model, weights):
+            with using_weights(prepared.model, weights):
                 return mean_metrics(prepared.step, prepared.model, sample)["loss"], weights
         except Exception as error:  # the user's code may need its own batch size; a paid round must not be lost
             warnings.warn(f"the outer step could not be checked, so weights are only averaged: {error}", stacklevel=1)
@@ -46,13 +46,13 @@ def sample_loss(prepared: Prepared, training: Pass) -> TryWeights | None:
     return try_weights
 
 
-def _is_padded(prepared: Prepared) -> bool:
+def _is_padded(prepared: PreparedJob) -> bool:
     """Whether stored examples are longer than their batches take them."""
     shapes = () if prepared.plan is None else prepared.plan.shapes
     return len({tuple(column[1:] for column in shape) for shape in shapes}) > 1
 
 
-def _norm_statistics(prepared: Prepared, sample: Columns, weights: Weights) -> Weights:
+def _norm_statistics(prepared: PreparedJob, sample: Columns, weights: Weights) -> Weights:
     """Running means and variances for the loaded weights, of those batch norms that the training updates."""
     model = prepared.model
     norms = {
@@ -66,7 +66,7 @@ def _norm_statistics(prepared: Prepared, sample: Columns, weights: Weights) -> W
         model.eval()
         for norm in norms.values():
             norm.train().momentum = 1.0
-        prepared.step(model, beside(model, tensors_of(sample, slice(None))))
+        prepared.step(model, on_model_device(model, tensors_of(sample, slice(None))))
         return {
             prefix + name: array_of(norm.get_buffer(name).clone())
             for prefix, norm in norms.items()

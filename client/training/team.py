@@ -27,7 +27,7 @@ from ...executor.steps.optimizer import table_of
 from ...executor.steps.optimizer_table import OptimizerTable, read_table
 from ...executor.steps.order import check_order, steps_of
 from ...frontend.capture.placeholders import stays_shapes_only
-from ...frontend.jobs.job import Prepared
+from ...frontend.jobs.job import PreparedJob
 from ...frontend.jobs.order import request_of
 from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import ExecutionFailed, LocalError
@@ -40,7 +40,7 @@ from ...scheduler.buyer.terms import JobTerms
 from ..requester.client import Client
 from ..requester.result import Result
 from .chart import HELD_OUT
-from .following import Diary, end_metrics
+from .following import ProgressTracker, end_metrics
 from .measuring import measured_means
 from .outer_step import OuterOptimizer
 from .sample_loss import sample_loss
@@ -49,7 +49,7 @@ from .sample_loss import sample_loss
 class Team:
     """A training on `nodes` nodes, whose weights are combined `rounds` times: by default after each epoch."""
 
-    def __init__(self, prepared: Prepared, terms: JobTerms) -> None:
+    def __init__(self, prepared: PreparedJob, terms: JobTerms) -> None:
         """Raises LocalError when the work cannot be divided so."""
         for name in filter(partial(getattr, prepared.order), ("result", "save_steps", "eval_steps")):
             message, fix = "does not work with nodes: no worker has the combined weights", "leave it out, or use gpus"
@@ -80,7 +80,7 @@ class Team:
         self._table = _schedule_of(prepared, len(self._program.document.names("trained")))
         self.first_round = self._round(0, [prepared.blobs[prepared.order.first_state]] * nodes)
 
-    def run(self, client: Client, diary: Diary) -> tuple[Result, list[Result]]:
+    def run(self, client: Client, diary: ProgressTracker) -> tuple[Result, list[Result]]:
         """The whole training, and the jobs that it was made of. Ctrl-C cancels those of the present round, and what
         they bring counts. Raises ExecutionFailed when a round brings nothing."""
         patience = None if self._terms.patience is None else EarlyStopping(self._terms.patience)
@@ -169,7 +169,7 @@ class Team:
         ]
 
 
-def _schedule_of(prepared: Prepared, tensors: int) -> OptimizerTable | None:
+def _schedule_of(prepared: PreparedJob, tensors: int) -> OptimizerTable | None:
     """The optimizer's settings over the whole training; None if the order's own fields hold for every step."""
     order = prepared.order
     if isinstance(order.optimizer_table, str):
@@ -188,7 +188,7 @@ def _steps_of_round(
 class _Heard:
     """What the first node of a round tells, as news of the whole training."""
 
-    def __init__(self, diary: Diary, number: int, rounds: int, steps_before: int, steps: int) -> None:
+    def __init__(self, diary: ProgressTracker, number: int, rounds: int, steps_before: int, steps: int) -> None:
         self._diary, self._before, self._rounds, self._steps_before = diary, number, rounds, steps_before
         self._ms_before = end_metrics(diary.rows).get("total_time_ms", 0)
         self._last = Measured((number + 1) / rounds, steps_before + steps, number, {}, {}, 0.0, 0.0)

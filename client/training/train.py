@@ -29,7 +29,7 @@ from ...scheduler.buyer.request import News
 from ...scheduler.buyer.terms import TermKeywords
 from ..requester.client import Client
 from ..requester.finishing import warn_of_errors
-from .following import Diary
+from .following import ProgressTracker
 from .reporters import open_reporters
 from .run import Run
 from .training import Training, checked_terms
@@ -150,7 +150,7 @@ def run_job(
     with ExitStack() as stack:
         record = stack.enter_context(open_reporters(terms.report_to, tensorboard, name=terms.name, output=output))
         network = client or stack.enter_context(Client())
-        diary = Diary(stack.enter_context(progress_bar("training")), record, watch)
+        diary = ProgressTracker(stack.enter_context(progress_bar("training")), record, watch)
         result, jobs = training.run(network, diary, pin=rest.get("pin", False))
     if adapter and "adapter" not in result.files:
         raise result.errors[0]

@@ -14,7 +14,7 @@ from ...frontend.capture.tracing import quietly_exporting
 from ...frontend.finetuning.loss import with_chunked_loss
 from ...frontend.jobs.hub_upload import upload_instead
 from ...frontend.jobs.hub_weights import check_upload_size
-from ...frontend.jobs.job import Job, Prepared, prepare
+from ...frontend.jobs.job import Job, PreparedJob, prepare
 from ...frontend.jobs.recipe import flag, warn
 from ...frontend.request import training_request
 from ...protocol.errors import ExecutionFailed, LocalError
@@ -25,7 +25,7 @@ from ..requester.finishing import finish
 from ..requester.locations import RESULTS_FOLDER
 from ..requester.pinning import check_pin
 from ..requester.result import Result
-from .following import Diary, follow
+from .following import ProgressTracker, follow
 from .measuring import measured_whole
 from .reporters import check_reporters
 from .team import Team
@@ -36,7 +36,7 @@ _NARROWEST_BYTES = 2  # of an uploaded weight
 class Training:
     """`request` is for all of it. With `nodes` among its terms, `team` divides it into many jobs."""
 
-    def __init__(self, prepared: Prepared, terms: JobTerms, adapter: str = "", *, quiet: bool = False) -> None:
+    def __init__(self, prepared: PreparedJob, terms: JobTerms, adapter: str = "", *, quiet: bool = False) -> None:
         """Raises LocalError for whatever no node would take. `adapter`: see `JobRequest`."""
         if terms.rounds and not terms.nodes and not quiet:
             warn("rounds has no effect without nodes")
@@ -49,7 +49,7 @@ class Training:
             return client.estimate(self.request)
         return repeated(client.estimate(self.team.first_round[0]), self.team.jobs, self.team.rounds)
 
-    def run(self, client: Client, diary: Diary, *, pin: bool = False) -> tuple[Result, list[Result]]:
+    def run(self, client: Client, diary: ProgressTracker, *, pin: bool = False) -> tuple[Result, list[Result]]:
         """The finished result, and the jobs that it was made of. See `follow`."""
         if self.team is None:
             jobs = [result := self._run_one(client, diary)]
@@ -61,7 +61,7 @@ class Training:
         diary.conclude(result, self.prepared.order.steps)
         return result, jobs
 
-    def _run_one(self, client: Client, diary: Diary) -> Result:
+    def _run_one(self, client: Client, diary: ProgressTracker) -> Result:
         try:
             return follow(client, client.submit(self.request, wait=False), diary)
         except ExecutionFailed as error:

@@ -10,13 +10,13 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
 
+from ...protocol.bounded_dict import BoundedDict
 from ...protocol.contract.statements import model_pool
 from ...protocol.errors import ExecutionFailed, LocalError
 from ...protocol.evidence.replies import Reply
 from ...protocol.inference import InferTask
-from ...protocol.latest import Latest
 from ...protocol.order import AnswerOrder, ConversationOrder, decode_order, order_hash
-from ...protocol.ports.compute import Finding, InferenceSession, JudgingTask, Models, Order, Show
+from ...protocol.ports.compute import Finding, InferenceSession, JudgingTask, Models, Order, RevealState
 from ...protocol.units import Buffer
 from ..text.model import check_task
 from .judge import AnswerJudge
@@ -31,7 +31,7 @@ class AnswerCompute:
     def __init__(self, models: Models) -> None:
         self._models = models
         self._working = list[AnswerWork]()
-        self._written: Latest[tuple[bytes, bytes], list[Reply]] = Latest(_JOBS_KEPT)  # by job and order hash
+        self._written: BoundedDict[tuple[bytes, bytes], list[Reply]] = BoundedDict(_JOBS_KEPT)  # by job and order hash
 
     @property
     def pools(self) -> tuple[bytes, ...]:
@@ -62,7 +62,7 @@ class AnswerCompute:
         shows when it is needed: ExecutionFailed."""
         return self._work(order)
 
-    async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: Show) -> Finding:
+    async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: RevealState) -> Finding:
         """See the port; raises the same."""
         asked = _answer_order(order)
         return await AnswerJudge(partial(self._session, asked), asked.task).judge(task, bytes(result))

@@ -15,7 +15,7 @@ from msgspec import UNSET
 
 from ...protocol.contract.draw import drawn_units
 from ...protocol.errors import RemoteError
-from ...protocol.evidence.replies import Reply, claimed_of, read_replies
+from ...protocol.evidence.replies import Reply, claimed_response, read_replies
 from ...protocol.inference import InferTask
 from ...protocol.ports.compute import ClaimStatus, Finding, InferenceSession, JudgingTask
 from ...protocol.units import JobId
@@ -42,7 +42,7 @@ class AnswerJudge:
             return Finding(ClaimStatus.INVALID, str(error))
         async with self._open(self._task) as session:
             for unit in dict.fromkeys((*task.drawn, *_drawn_by_tokens(replies, task))):
-                check = await session.check(claimed_of(replies[unit - 1], unit - 1))
+                check = await session.check(claimed_response(replies[unit - 1], unit - 1))
                 if not check.ok:
                     return Finding(ClaimStatus.INVALID, f"response {unit}: {check.reason}")
         return Finding(ClaimStatus.VALID)

@@ -18,7 +18,7 @@ import trio
 from ...protocol.envelope.codec import encode
 from ...protocol.errors import CyxError, ExecutionFailed, LocalError, TransientError
 from ...protocol.evidence.replies import Replies, Reply, shown, tree_of
-from ...protocol.inference import InferTask, TokensGenerated, weighed_most
+from ...protocol.inference import InferTask, TokensGenerated, max_billable_tokens
 from ...protocol.limits.conversation import MODEL_TRIAL_LOAD_S
 from ...protocol.order import ConversationOrder
 from ...protocol.ports.compute import BatchDone, InferenceSession, TrialResult, WorkDone
@@ -69,7 +69,7 @@ class AnswerWork:
                 return TrialResult(0, 0, 0, str(error))
         each_s = (last_s - first_s) / max(1, tokens - 1)
         whole_s = first_s + each_s * (self._task.num_predict - 1)
-        size, tokens = 4 * self._task.num_predict, weighed_most(self._task)
+        size, tokens = 4 * self._task.num_predict, max_billable_tokens(self._task)
         return TrialResult(max(1, round(1000 * whole_s)), size, 0, "", tokens=tokens)
 
     async def work(self, emit: Emit, units: int = 0) -> WorkDone:

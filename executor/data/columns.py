@@ -14,9 +14,9 @@ import numpy as np
 
 from ...protocol.errors import LocalError
 from ..limits import COLUMNS_MAX, DATASET_MAX_BYTES, EXAMPLES_MAX, LOADED_MAX_BYTES, TENSOR_NAME_MAX_CHARS
-from .scratch import in_pieces, spread, taken
+from .scratch import in_pieces, spooled_tensors, taken
 from .shuffle import permutation
-from .tensors import TYPES, Array, BadTensors, countable, read_tensors, type_name, write_tensors
+from .tensors import TYPES, Array, BadTensors, as_numeric, read_tensors, type_name, write_tensors
 
 HELD_OUT = 0.2
 IGNORED = -100  # the target that cross_entropy ignores by default
@@ -108,7 +108,7 @@ class Columns(Mapping[str, Array]):
 
     def named(self, name: str, numbers: Array) -> Array:
         """Class numbers as their names; nothing for a number that has none, as hubs mark what is not told."""
-        labels, numbers = self.classes[name], countable(numbers)
+        labels, numbers = self.classes[name], as_numeric(numbers)
         known = (numbers >= 0) & (numbers < len(labels))
         return np.array([*labels, ""])[np.where(known, numbers, len(labels)).astype(np.int64)]
 
@@ -178,15 +178,15 @@ def check_finite(
     """Raises LocalError for the first number that is missing, or beyond `largest`: models compute in float32."""
     for name in columns if names is None else names:
         array = columns[name]
-        if not array.size or countable(array[:1]).dtype.kind not in "fc":
+        if not array.size or as_numeric(array[:1]).dtype.kind not in "fc":
             continue
-        pieces = (np.abs(countable(array[piece])) <= largest for piece in in_pieces(array))  # false for NaN
+        pieces = (np.abs(as_numeric(array[piece])) <= largest for piece in in_pieces(array))  # false for NaN
         bad = np.flatnonzero(~np.concatenate([piece.reshape(len(piece), -1).all(axis=1) for piece in pieces]))
         if not len(bad):
             continue
         more = f" (and {len(bad) - 1} more)" if len(bad) > 1 else ""
         where = f"{columns.place(int(bad[0]))}{more}"
-        if np.isnan(countable(array[bad[0] : bad[0] + 1])).any():
+        if np.isnan(as_numeric(array[bad[0] : bad[0] + 1])).any():
             fix = "fill it in, or remove the example or the column"
             raise columns.refusal(f"column {name!r} has a missing value in {where}", fix)
         message = f"column {name!r} has a number that is infinite or too large for float32 in {where}"
@@ -201,7 +201,7 @@ def blob(columns: Columns, **more: Array) -> bytes | memoryview:
     if size > DATASET_MAX_BYTES:
         raise columns.refusal(f"has {size >> 20} MiB", f"at most {DATASET_MAX_BYTES >> 20} MiB")
     try:
-        return write_tensors(tensors) if size <= LOADED_MAX_BYTES else spread(tensors)
+        return write_tensors(tensors) if size <= LOADED_MAX_BYTES else spooled_tensors(tensors)
     except BadTensors as error:
         raise columns.refusal(str(error), "convert it to another dtype") from None
 

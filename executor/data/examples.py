@@ -21,7 +21,7 @@ from ...protocol.envelope.cid import CHUNK_BYTES
 from ...protocol.errors import LocalError
 from ...protocol.limits.compute import TENSOR_HEADER_MAX_BYTES
 from ..limits import DATASET_MAX_BYTES, EXAMPLES_MAX
-from ..program.document import Document, Graph, Input
+from ..program.document import Graph, Input, ProgramDocument
 from ..program.ranges import Range, input_ranges
 from .columns import PLAN
 from .scratch import in_pieces
@@ -105,7 +105,7 @@ def _first(wrong: Array) -> int:
 
 def read_examples(
     blob: bytes | memoryview,
-    document: Document,
+    document: ProgramDocument,
     graph: Graph,
     *,
     part: Literal["train", "validation", ""],

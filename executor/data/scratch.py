@@ -40,10 +40,10 @@ def scratch(size: int) -> NDArray[np.uint8]:
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
             return np.memmap(file, np.uint8, "r+", shape=(size,))
     except OSError as error:
-        raise no_room(error, size) from None
+        raise no_space_error(error, size) from None
 
 
-def no_room(error: OSError, size: int) -> LocalError:
+def no_space_error(error: OSError, size: int) -> LocalError:
     """The error for `size` bytes that could not be written or mapped."""
     fix = f"free {size >> 20} MiB there, or set TMPDIR"
     if error.errno == errno.ENOMEM:
@@ -87,7 +87,7 @@ def taken(arrays: Mapping[str, Array], rows: Array) -> dict[str, Array]:
     return dict(zip(arrays, found, strict=True))
 
 
-def spread(tensors: Mapping[str, Array]) -> memoryview:
+def spooled_tensors(tensors: Mapping[str, Array]) -> memoryview:
     """What `write_tensors` gives, of any size."""
     head, names = head_of(layout_of(tensors))
     return joined([tensors[name] for name in names], head)

@@ -53,7 +53,7 @@ def type_name(array: Array) -> str:
     return "bfloat16" if array.dtype == BFLOAT16 else array.dtype.name
 
 
-def countable(array: Array) -> Array:
+def as_numeric(array: Array) -> Array:
     """An array that numpy can count with: bfloat16 as the float32 of the same value."""
     return (array.view("<u2").astype(np.uint32) << 16).view(np.float32) if array.dtype == BFLOAT16 else array
 

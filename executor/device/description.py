@@ -10,7 +10,7 @@ from pathlib import Path
 import torch
 
 from .determinism import BIT_VARIABLES
-from .graphics import driver_version
+from .gpus import driver_version
 
 CPU = torch.device("cpu")
 

@@ -43,13 +43,13 @@ ENVIRONMENT = {
     "MALLOC_TRIM_THRESHOLD_": str(1024**3),
     "THP_MEM_ALLOC_ENABLE": "1",
 }
-"""Set before torch is imported, most of it before the process begins, with what `Arithmetic` adds."""
+"""Set before torch is imported, most of it before the process begins, with what `CpuSettings` adds."""
 
 BIT_VARIABLES = ("ATEN_CPU_CAPABILITY", "ONEDNN_MAX_CPU_ISA", "MKL_CBWR", "CUBLAS_WORKSPACE_CONFIG")
 
 
 @dataclass(frozen=True, slots=True)
-class Arithmetic:
+class CpuSettings:
     """What an operator may choose for a processor. Threads start in workers only: their parent could not fork any
     more."""
 
@@ -64,7 +64,7 @@ class Arithmetic:
         return ENVIRONMENT | chosen
 
     @property
-    def other(self) -> Arithmetic:
+    def other(self) -> CpuSettings:
         """Other code for the same operations, which rounds, overflows and cancels elsewhere."""
         return replace(self, instructions="avx2" if self.instructions == "default" else "default")
 
@@ -81,10 +81,10 @@ class Arithmetic:
             )
 
 
-USUAL = Arithmetic()  # every x86 machine of the last ten years can do it
+USUAL = CpuSettings()  # every x86 machine of the last ten years can do it
 
 
-def configure_environment(environment: MutableMapping[str, str] = os.environ, arithmetic: Arithmetic = USUAL) -> None:
+def configure_environment(environment: MutableMapping[str, str] = os.environ, arithmetic: CpuSettings = USUAL) -> None:
     """Write all that decides about bits into `environment`, whatever was there."""
     environment.update(arithmetic.environment)
 

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 import psutil
 
-from .graphics import used_by_others
+from .gpus import used_by_others
 
 
 class Usage(NamedTuple):
@@ -25,7 +25,7 @@ class Usage(NamedTuple):
     card: float
 
 
-class Others:
+class ForeignUsage:
     """Looks at this machine time and again. `card`: see `used_by_others`."""
 
     def __init__(self, card: Callable[[Collection[int], int], float] = used_by_others) -> None:

@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 import msgspec
 import trio
 
+from ...protocol.bounded_dict import BoundedDict
 from ...protocol.contract.footprint import computing_ms
-from ...protocol.latest import Latest
 from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import STATES_JUDGED, STEPS_CHECKED, UNITS_COMPUTED
 from ...protocol.limits.verification import CHECKPOINTS_MAX, REBUILT_KEPT, SLICE_SHARE, SLICED_FROM_BYTES
@@ -132,7 +132,7 @@ class StoredStates:
 
     spacing: int
     units: int
-    _rebuilt: Latest[int, None] = field(default_factory=lambda: Latest(REBUILT_KEPT))
+    _rebuilt: BoundedDict[int, None] = field(default_factory=lambda: BoundedDict(REBUILT_KEPT))
     _gradients: set[int] = field(default_factory=set)
     _device: trio.Lock = field(default_factory=trio.Lock)
 

@@ -1,7 +1,7 @@
 """The port Compute without a computation: states that follow from one another by hashes, with real trees and proofs.
 
 A machine takes `unit_s` for a unit of one batch, and claims, shows and judges as a real one does. Its data may break
-an order on the way (`broken_data`), and it may lie (`Lies`). Replays and, for an order with a `Workload`, steps,
+an order on the way (`broken_data`), and it may lie (`Misbehavior`). Replays and, for an order with a `Workload`, steps,
 uploads and judging take the time that `costs.py` gives them. For simulated worlds, tests, and trying a network.
 """
 
@@ -25,7 +25,16 @@ from ...protocol.limits.shared import MICRO, SPEC_MAX_BYTES
 from ...protocol.limits.trade import STEPS_CHECKED
 from ...protocol.messages.presence import ModelOffer
 from ...protocol.order import TrainOrder
-from ...protocol.ports.compute import BatchDone, ClaimStatus, Finding, JudgingTask, Order, Show, TrialResult, WorkDone
+from ...protocol.ports.compute import (
+    BatchDone,
+    ClaimStatus,
+    Finding,
+    JudgingTask,
+    Order,
+    RevealState,
+    TrialResult,
+    WorkDone,
+)
 from ...protocol.probe import PROBE_BINS, PROBE_BYTES
 from ...protocol.slots import DeviceSlot
 from ...protocol.tree import LOSS_BYTES, STATE, Part, PartHashes, ShownState, Tree, leaf_hash, part_hash
@@ -46,7 +55,7 @@ Says = Callable[[JudgingTask], Awaitable[Finding]]
 
 
 @dataclass(frozen=True, slots=True)
-class Lies:
+class Misbehavior:
     """What a worker does wrong, in each instalment: units count from the instalment's start. Its states before and
     after a false unit are as they should be."""
 
@@ -69,7 +78,7 @@ class Lies:
         return _step(weights)
 
 
-HONEST = Lies()
+HONEST = Misbehavior()
 
 
 def _step(weights: bytes) -> bytes:
@@ -77,7 +86,7 @@ def _step(weights: bytes) -> bytes:
     return weights if weights == _LOST else sha256(weights).digest()
 
 
-def states(order: bytes, units: int, lies: Lies = HONEST, first: bytes = b"") -> list[bytes]:
+def states(order: bytes, units: int, lies: Misbehavior = HONEST, first: bytes = b"") -> list[bytes]:
     """The weights at each leaf, 32 bytes. They begin with `first` where the order goes on from an earlier one."""
     found = [first or sha256(order).digest()]
     for unit in range(1, units + 1):
@@ -305,13 +314,13 @@ class _Refused(Exception):
     """A juror's status and reason for a claim that it does not approve."""
 
 
-async def _fetch(show: Show, leaf: int, *parts: Part) -> ShownState:
+async def _fetch(show: RevealState, leaf: int, *parts: Part) -> ShownState:
     if (shown := await show(leaf, parts)) is None:
         raise _Refused(ClaimStatus.UNAVAILABLE, f"the checkpoint of leaf {leaf} was not provided")
     return shown
 
 
-async def _check_unit(order: Order, unit: int, show: Show) -> bytes:
+async def _check_unit(order: Order, unit: int, show: RevealState) -> bytes:
     """Raises _Refused unless this unit is right, and was work. Returns the weights before it."""
     before = _first_weights(order)
     if unit > 1:
@@ -325,7 +334,7 @@ async def _check_unit(order: Order, unit: int, show: Show) -> bytes:
     return before
 
 
-async def _check_claim(order: Order, task: JudgingTask, result: Buffer, show: Show) -> bytes:
+async def _check_claim(order: Order, task: JudgingTask, result: Buffer, show: RevealState) -> bytes:
     """Raises _Refused. Returns the probe."""
     claim = task.claim
     if (await _fetch(show, 0, Part.BUFFERS)).hashes != hashes_of(_first_weights(order)):
@@ -349,7 +358,7 @@ class SimulatedCompute:
     unit_s: float = 1.0
     judge_s: float = 2.0
     memory_mb: int = 64_000
-    lies: Lies = HONEST
+    lies: Misbehavior = HONEST
     says: Says | None = None
     dies_at: int = 0
     dies_always: bool = False
@@ -396,7 +405,7 @@ class SimulatedCompute:
         finally:
             self.sessions -= 1
 
-    async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: Show) -> Finding:
+    async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: RevealState) -> Finding:
         """See the port."""
         self.judged += 1
         if self.says is not None:
@@ -417,7 +426,7 @@ class SimulatedCompute:
         return self.judge_s if workload is None else self.hardware.judging_s(workload)
 
 
-def always(status: ClaimStatus) -> Says:
+def fixed_verdict(status: ClaimStatus) -> Says:
     """A juror who says the same of every claim, without a look. So its probe is wrong."""
 
     async def say(task: JudgingTask) -> Finding:

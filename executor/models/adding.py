@@ -1,7 +1,7 @@
 """From what an operator has (files, or a model of a server) to a record for the registry, and the proof that it works.
 
 What decides about the answers is read from the files and the server and not asked of a person, so that two nodes with
-the same model name it alike. Each Draft passes the same checks that a registry makes again at every look.
+the same model name it alike. Each draft passes the same checks that a registry makes again at every look.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from .sources import ModelSource
 
 
 @dataclass(frozen=True, slots=True)
-class Draft:
+class ModelDraft:
     """A record that is in no registry yet, with the blobs of a torch model."""
 
     record: ModelRecord
@@ -61,7 +61,7 @@ def context_length(wanted: int | None, trained: int) -> int:
     return wanted
 
 
-async def try_draft(draft: Draft, source: ModelSource, say: Callable[[str], None]) -> Draft:
+async def try_draft(draft: ModelDraft, source: ModelSource, say: Callable[[str], None]) -> ModelDraft:
     """Load the model as a registry would, and test it. Returns the draft with its measured speed. Pieces of text go
     to `say`. Raises ExecutionFailed when it could not, and what sessions raise."""
     with TemporaryDirectory(prefix="cyxnode-model-") as folder:
@@ -72,7 +72,7 @@ async def try_draft(draft: Draft, source: ModelSource, say: Callable[[str], None
             answer = await prove(loaded, draft.record.manifest.kind, found.dimensions, say)
         finally:
             await loaded.free()
-    return Draft(_measured(draft.record, answer), draft.program, draft.weights)
+    return ModelDraft(_measured(draft.record, answer), draft.program, draft.weights)
 
 
 def _measured(record: ModelRecord, answer: Generated) -> ModelRecord:

@@ -28,7 +28,7 @@ from ...protocol.messages.fields import Amount
 from ...protocol.units import MicroCyx
 from ..limits import MODEL_RECORD_MAX_BYTES, REGISTERED_MODELS_MAX
 from ..text.model import ModelManifest, check_manifest, model_id
-from .hub.place import FILES
+from .hub.location import FILES
 
 SHORT_ID_CHARS = 16
 NOT_CONVERTED = "is a record of release 0.1.0 (fix: `cyxnode models list` converts it, or says why it cannot)"
@@ -95,7 +95,7 @@ class RegisteredModel:
 
 
 @dataclass(frozen=True, slots=True)
-class Fault:
+class UnreadableRecord:
     """A file of the folder that is no record, and why."""
 
     path: Path
@@ -107,7 +107,7 @@ def short_id(model: bytes) -> str:
     return model.hex()[:SHORT_ID_CHARS]
 
 
-def read_registry(folders: Iterable[Path]) -> tuple[tuple[RegisteredModel, ...], tuple[Fault, ...]]:
+def read_registry(folders: Iterable[Path]) -> tuple[tuple[RegisteredModel, ...], tuple[UnreadableRecord, ...]]:
     """All records by name, and what is none. Of two records of one model, that of the earlier folder counts."""
     found: dict[bytes, RegisteredModel] = {}
     faults = []
@@ -117,16 +117,17 @@ def read_registry(folders: Iterable[Path]) -> tuple[tuple[RegisteredModel, ...],
         except FileNotFoundError:
             continue
         except OSError as error:
-            faults.append(Fault(folder, error.strerror or "cannot be read"))
+            faults.append(UnreadableRecord(folder, error.strerror or "cannot be read"))
             continue
         faults += [
-            Fault(path, f"the folder has more than {REGISTERED_MODELS_MAX}") for path in paths[REGISTERED_MODELS_MAX:]
+            UnreadableRecord(path, f"the folder has more than {REGISTERED_MODELS_MAX}")
+            for path in paths[REGISTERED_MODELS_MAX:]
         ]
         for path in paths[:REGISTERED_MODELS_MAX]:
             try:
                 one = RegisteredModel(_read_record(path), folder)
             except (LocalError, OSError, ValueError) as error:
-                faults.append(Fault(path, cause_of(error)))
+                faults.append(UnreadableRecord(path, cause_of(error)))
             else:
                 found.setdefault(one.id, one)
     return tuple(sorted(found.values(), key=lambda one: (one.record.manifest.name, one.id))), tuple(faults)
@@ -238,7 +239,7 @@ def remove_record(registered: RegisteredModel) -> None:
         ) from None
 
 
-def find(registered: Iterable[RegisteredModel], text: str) -> RegisteredModel:
+def find_registered(registered: Iterable[RegisteredModel], text: str) -> RegisteredModel:
     """The one model with this name, or whose id begins so, with at least 6 digits. Raises LocalError, field 'model'."""
     everything = tuple(registered)
     begins = text.lower() if len(text) >= 6 else "-"

@@ -32,7 +32,7 @@ from ..limits import MODEL_FAILURES_MAX, MODEL_LOOK_S, MODEL_RETRY_S
 from ..text.model import check_task
 from .loaded import LoadedModels
 from .proof import prove
-from .record import Fault, read_registry, short_id
+from .record import UnreadableRecord, read_registry, short_id
 from .served import BackgroundLoad, ServedModel
 from .session import MeasuredSession, Speed
 from .sources import Evictable, Found, Loaded, ModelSource
@@ -57,7 +57,7 @@ class ModelRegistry:
         self._nursery, self._folders, self._sources = nursery, tuple(folders), sources
         self._room = LoadedModels(sources, budget)
         self._served: dict[bytes, ServedModel] = {}
-        self._faults: tuple[Fault, ...] = ()
+        self._faults: tuple[UnreadableRecord, ...] = ()
 
     # what is served -------------------------------------------------------------------------------------------------
 
@@ -67,7 +67,7 @@ class ModelRegistry:
         return tuple(self._served.values())
 
     @property
-    def faults(self) -> tuple[Fault, ...]:
+    def faults(self) -> tuple[UnreadableRecord, ...]:
         """Files of the registry that are no records."""
         return self._faults
 

@@ -14,7 +14,7 @@ from ..data.tensors import Array
 from ..judging.finding import StepFinding as Compared
 from ..judging.outputs import judge_batch
 from ..judging.perturbation import REPETITIONS, failures
-from ..steps.layout import place
+from ..steps.layout import aligned_copy
 from ..steps.predictions import BatchPredictor
 
 
@@ -49,7 +49,7 @@ class BatchJuror:
         except OrderAtFault:
             failed = yield from failures(attempt, self._seed)
             return Compared(math.inf, "this batch fails when it is recomputed", unclear=failed < REPETITIONS)
-        shown = place(self._outputs[rows], own.device)
+        shown = aligned_copy(self._outputs[rows], own.device)
         return (yield from judge_batch(self._predictions, self._before + unit, shown, own, self._seed))
 
     def fails(self, unit: int) -> Generator[None, None, bool]:

@@ -15,7 +15,7 @@ from numpy.typing import NDArray
 from ..limits import NF4_PIECE
 from .check import form_bytes
 from .dataflow import CASTS, Dataflow, deferred_casts, family_of, is_product, mutable_values, operands, result_forms
-from .document import Document, Form, Graph, GraphNode
+from .document import Graph, GraphNode, ProgramDocument, TensorSpec
 from .edges import EDGES, POOL, TOP_K
 from .fused import (
     DROPOUT_MAX,
@@ -45,7 +45,7 @@ _TEMPORARIES = {"pow": 2, "div": 2, "rms_norm": 3, "cosine_similarity": 3}
 """Temporaries of a backward pass, in units of the largest operand, where that is more than one."""
 _EDGE_TEMPORARIES = 4  # with which a juror finds and moves the numbers near an edge, in units of the operand
 _ATTENTION_MATRICES = 3  # probabilities, dropout mask and their product, where attention cannot be fused
-_EMPTY = Form("bool", (0,))
+_EMPTY = TensorSpec("bool", (0,))
 _LAYERS_COUNTED = 64  # of a stacked recurrent operator, whose argument may be any number
 _DEQUANTIZING_BYTES = 10  # for each number of a piece: its index, its level, and their product
 
@@ -68,7 +68,13 @@ class Activations:
     """
 
     def __init__(
-        self, document: Document, graph: Graph, stored: Collection[str] = (), *, training: bool, perturbed: bool = False
+        self,
+        document: ProgramDocument,
+        graph: Graph,
+        stored: Collection[str] = (),
+        *,
+        training: bool,
+        perturbed: bool = False,
     ) -> None:
         self.length = len(graph.nodes)
         walk = _Walk(document, graph, stored, training=training, perturbed=perturbed)
@@ -99,7 +105,7 @@ class _Walk:
     """Along the nodes of a graph."""
 
     def __init__(
-        self, document: Document, graph: Graph, stored: Collection[str], *, training: bool, perturbed: bool
+        self, document: ProgramDocument, graph: Graph, stored: Collection[str], *, training: bool, perturbed: bool
     ) -> None:
         self._flow = flow = Dataflow(document.tensors, graph)
         self._end, self._perturbed = len(graph.nodes), perturbed
@@ -153,7 +159,7 @@ class _Walk:
         if node.grad is not False and name != "detach" and floats and not self._differentiable.isdisjoint(read):
             self._add_backward(place, node, read, made)
 
-    def _form(self, slot: int) -> Form:
+    def _form(self, slot: int) -> TensorSpec:
         """An empty one for a value that is several tensors: only `getitem` reads those."""
         return self._flow.forms[slot] or _EMPTY
 
@@ -222,7 +228,7 @@ class _Walk:
         return [*read, slot] if family in ("attention", "recurrent") else read
 
 
-def _attention_bytes(node: GraphNode, forms: list[Form], perturbed: bool) -> tuple[int, int]:
+def _attention_bytes(node: GraphNode, forms: list[TensorSpec], perturbed: bool) -> tuple[int, int]:
     """What `scaled_dot_product_attention` saves beside its operands and result, and its scratch memory."""
     if len(forms) < 3 or min(len(form.shape) for form in forms[:2]) < 2:
         return 0, 0
@@ -240,7 +246,7 @@ def _attention_bytes(node: GraphNode, forms: list[Form], perturbed: bool) -> tup
     return mask + repeated, 4 * 4 * math.prod(query.shape) + unfused_attention_bytes(scores, perturbed)
 
 
-def _uncut_ranges(document: Document, graph: Graph, flow: Dataflow) -> list[tuple[int, int]]:
+def _uncut_ranges(document: ProgramDocument, graph: Graph, flow: Dataflow) -> list[tuple[int, int]]:
     """Places before which no segment may begin: its inputs must be single tensors that keep their numbers. Buffers
     and batch columns themselves are copied, but a view of one would no longer follow its copy."""
     groups = list(range(len(flow.forms)))  # of values that may share memory
@@ -281,7 +287,7 @@ def _may_alias(node: GraphNode) -> list[int]:
     return operands(node)[:1] if returns_operand or name.endswith("_") or family_of(node) in ("view", "write") else []
 
 
-def _is_float(form: Form) -> bool:
+def _is_float(form: TensorSpec) -> bool:
     return form.dtype.startswith(("float", "bfloat", "complex"))
 
 

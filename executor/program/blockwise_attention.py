@@ -21,7 +21,7 @@ from torch.backends import cuda
 from torch.nn import functional
 from torch.utils._python_dispatch import _disable_current_modes
 
-from .draws import Draws
+from .draws import RandomStream
 from .fused import QUERIES_MAX, SCORES_MAX, is_regular_attention
 
 _Index = tuple[slice, ...]
@@ -62,7 +62,7 @@ def blockwise_attention(
     *,
     mask: Tensor | None = None,
     sequence: Tensor | None = None,
-    draws: Draws | None = None,
+    draws: RandomStream | None = None,
 ) -> Tensor:
     """Operands and result are [rows, heads, tokens, width]. Attention is either causal or has a `mask`, or neither.
     With `sequence` [rows, tokens], a query of causal attention sees only keys with its own number.
@@ -70,7 +70,7 @@ def blockwise_attention(
     if not scoring.dropout:
         draws = None
     elif draws is None:
-        draws = Draws("step", int(torch.randint(2**62, ())))
+        draws = RandomStream("step", int(torch.randint(2**62, ())))
     mask = None if mask is None else mask[(None,) * (4 - mask.dim())]
     mixed: Tensor = _Function.apply(scoring, draws, sequence, query, key, value, mask)  # type: ignore[no-untyped-call]
     return mixed
@@ -146,7 +146,9 @@ def _blocks(query: Tensor, key: Tensor, value: Tensor, mask: Tensor | None, scor
         )
 
 
-def _attend(block: _Block, scoring: Scoring, draws: Draws | None, sequence: Tensor | None, pieces: list[Any]) -> Tensor:
+def _attend(
+    block: _Block, scoring: Scoring, draws: RandomStream | None, sequence: Tensor | None, pieces: list[Any]
+) -> Tensor:
     query: Tensor = pieces[0]
     key, value, mask = _repeated(pieces[1], query), _repeated(pieces[2], query), pieces[3]
     if scoring.causal:
@@ -180,7 +182,9 @@ def masked_softmax(scores: Tensor, mask: Tensor | None) -> Tensor:
 
 class _Function(torch.autograd.Function):
     @staticmethod
-    def forward(ctx: Any, scoring: Scoring, draws: Draws | None, sequence: Tensor | None, *operands: Any) -> Tensor:
+    def forward(
+        ctx: Any, scoring: Scoring, draws: RandomStream | None, sequence: Tensor | None, *operands: Any
+    ) -> Tensor:
         ctx.save_for_backward(sequence, *operands)
         ctx.scoring, ctx.draws = scoring, draws and draws.fork()
         query, _, value, _ = operands

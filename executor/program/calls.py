@@ -20,9 +20,9 @@ from torch.autograd.graph import saved_tensors_hooks
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from .dataflow import Dataflow, deferred_casts, mutable_values, operands
-from .document import Document, Form, Graph, GraphNode
+from .document import Graph, GraphNode, ProgramDocument, TensorSpec
 from .drawn import DRAWN
-from .draws import Draws
+from .draws import RandomStream
 from .edges import EDGES, POOL, TOP_K, Edges, top_k
 from .embedding_bag import EMBEDDING_BAG, embedding_bag
 from .fused import EXPERT_LINEAR, LINEAR_CROSS_ENTROPY
@@ -115,10 +115,10 @@ class _Call:
         return materialized(args) if self.converts else args
 
 
-class Calls:
+class GraphRunner:
     """One graph of a document on one device."""
 
-    def __init__(self, document: Document, graph: Graph, device: torch.device) -> None:
+    def __init__(self, document: ProgramDocument, graph: Graph, device: torch.device) -> None:
         self._graph = graph
         self._held = document.tensors
         self._names = [held.name for held in document.tensors]
@@ -162,7 +162,7 @@ class Calls:
         self,
         tensors: Mapping[str, Weight],
         batch: Mapping[str, Tensor],
-        draws: Draws | None,
+        draws: RandomStream | None,
         edges: Edges | None = None,
         recomputed: Groups = (),
         tap: Tap | None = None,
@@ -288,10 +288,10 @@ def _confirm(node: GraphNode, result: Any, place: int) -> None:
         raise LocalError(shortened(message, 300), field="program.nodes", fix="capture it again")
 
 
-def forms_of(result: Any) -> tuple[Form | None, tuple[Form | None, ...] | None]:
+def forms_of(result: Any) -> tuple[TensorSpec | None, tuple[TensorSpec | None, ...] | None]:
     """`result` and `results` of a node that gave this."""
     if isinstance(result, (list, tuple)):
         return None, tuple(forms_of(one)[0] for one in result)
     if not isinstance(result, Tensor | StoredWeight):
         return None, None
-    return Form(str(result.dtype).removeprefix("torch."), tuple(result.shape)), None  # type: ignore[arg-type]
+    return TensorSpec(str(result.dtype).removeprefix("torch."), tuple(result.shape)), None  # type: ignore[arg-type]

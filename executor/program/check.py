@@ -16,7 +16,7 @@ from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ...protocol.limits.compute import METRICS_MAX
 from ..limits import ACTIVATION_MAX_BYTES, ELEMENTS_MAX, LIST_MAX, OPERATIONS_MAX, SHAPES_NODES_MAX
-from .document import Document, Form, Graph, GraphNode, Input, ModelTensor, decode_document
+from .document import Graph, GraphNode, Input, ModelTensor, ProgramDocument, TensorSpec, decode_document
 from .fused import FUSED
 from .operations import SIZES, Operation, fits, operations, references
 
@@ -33,7 +33,7 @@ EMPTY_ALLOWED = ("view", "write", "create", "map", "random")
 
 
 @dataclass(frozen=True, slots=True)
-class Pass:
+class CheckedGraph:
     """A checked graph, and what one pass from a batch to its outputs costs, as claimed."""
 
     graph: Graph
@@ -41,7 +41,7 @@ class Pass:
     operations: int  # the same of the whole pass
     activation_bytes: int
     metrics: tuple[str, ...]  # outputs that are one number for each batch, the loss first
-    results: Mapping[str, Form]  # type and shape of each output
+    results: Mapping[str, TensorSpec]  # type and shape of each output
 
     @property
     def rows(self) -> int:
@@ -58,13 +58,13 @@ class Pass:
 class Program:
     """A checked document that can be trained. All of its passes have the same metrics."""
 
-    document: Document
-    training: Pass
-    evaluation: Pass
-    other_shapes: tuple[Pass, ...] = ()
+    document: ProgramDocument
+    training: CheckedGraph
+    evaluation: CheckedGraph
+    other_shapes: tuple[CheckedGraph, ...] = ()
 
     @property
-    def passes(self) -> tuple[Pass, ...]:
+    def passes(self) -> tuple[CheckedGraph, ...]:
         """The training pass for each shape of batch, by the number that a batch plan gives it."""
         return self.training, *self.other_shapes
 
@@ -72,7 +72,7 @@ class Program:
     def counts_items(self) -> bool:
         """Whether every graph has the outputs ITEMS, by which batches are then weighted."""
         passes = *self.passes, self.evaluation
-        return all(one.results.get(name) == Form("float32", ()) for one in passes for name in ITEMS)
+        return all(one.results.get(name) == TensorSpec("float32", ()) for one in passes for name in ITEMS)
 
     def bytes_of(self, *kinds: str) -> int:
         """Size of the tensors of these kinds."""
@@ -98,7 +98,7 @@ def read_program(blob: bytes | memoryview) -> Program:
     return Program(document, training, evaluation, others)
 
 
-def _check_other_shapes(document: Document, training: Pass) -> tuple[Pass, ...]:
+def _check_other_shapes(document: ProgramDocument, training: CheckedGraph) -> tuple[CheckedGraph, ...]:
     graphs = document.other_shapes or ()
     if (nodes := sum(len(graph.nodes) for graph in graphs)) > SHAPES_NODES_MAX:
         _refuse("other_shapes", f"has {nodes} operations, and {SHAPES_NODES_MAX} are allowed", "pad to fewer lengths")
@@ -111,13 +111,13 @@ def _check_other_shapes(document: Document, training: Pass) -> tuple[Pass, ...]:
     return others
 
 
-def read_model(blob: bytes | memoryview) -> tuple[Document, Pass]:
+def read_model(blob: bytes | memoryview) -> tuple[ProgramDocument, CheckedGraph]:
     """A model that is only used, likewise."""
     document = _read(blob)
     return document, _check_graph(document.evaluation, document, "evaluation")
 
 
-def _read(blob: bytes | memoryview) -> Document:
+def _read(blob: bytes | memoryview) -> ProgramDocument:
     """A document whose parts fit one another, its graphs still unchecked."""
     document = decode_document(blob)
     kinds: dict[str, ModelTensor] = {}
@@ -143,12 +143,12 @@ def _refuse(place: str, message: str, fix: str = "capture it again") -> NoReturn
     raise LocalError(message, field=f"program.{place}", fix=fix)
 
 
-def form_bytes(form: Form | ModelTensor | Input) -> int:
+def form_bytes(form: TensorSpec | ModelTensor | Input) -> int:
     """Size of a tensor."""
     return math.prod(form.shape) * SIZES[form.dtype]
 
 
-def _check_graph(graph: Graph, document: Document, name: str) -> Pass:
+def _check_graph(graph: Graph, document: ProgramDocument, name: str) -> CheckedGraph:
     names = [one.name for one in graph.inputs]
     if len(set(names)) != len(names):
         _refuse(f"{name}.inputs", "has a duplicate name")
@@ -161,25 +161,27 @@ def _check_graph(graph: Graph, document: Document, name: str) -> Pass:
         before = walk.operations
         walk.add(place, node)
         costs.append(walk.operations - before)
-    results = dict[str, Form]()
+    results = dict[str, TensorSpec]()
     for output, slot in graph.outputs.items():
         form = walk.known[slot] if slot < len(walk.known) else None
-        if not isinstance(form, Form):
+        if not isinstance(form, TensorSpec):
             _refuse(f"{name}.outputs", f"{output!a} is not a tensor of the graph")
         results[output] = form
-    single = [output for output, form in results.items() if form == Form("float32", ()) and output not in ITEMS]
+    single = [output for output, form in results.items() if form == TensorSpec("float32", ()) and output not in ITEMS]
     if len(single) > METRICS_MAX:
         _refuse(f"{name}.outputs", f"has {len(single)} metrics", f"at most {METRICS_MAX}")
     metrics = tuple(sorted(single, key=lambda one: one != "loss"))
-    return Pass(graph, tuple(costs), walk.operations, walk.activation_bytes, metrics, results)
+    return CheckedGraph(graph, tuple(costs), walk.operations, walk.activation_bytes, metrics, results)
 
 
 class _Walk:
     """Along the nodes, with the claimed form of each value so far."""
 
     def __init__(self, tensors: Sequence[ModelTensor], inputs: Sequence[Input], place: str) -> None:
-        self.known: list[Form | tuple[Form | None, ...] | None] = [Form(one.dtype, one.shape) for one in tensors]
-        self.known += [Form(one.dtype, one.shape) for one in inputs]
+        self.known: list[TensorSpec | tuple[TensorSpec | None, ...] | None] = [
+            TensorSpec(one.dtype, one.shape) for one in tensors
+        ]
+        self.known += [TensorSpec(one.dtype, one.shape) for one in inputs]
         self._written = {slot for slot, held in enumerate(tensors) if held.kind == "written"}
         self._place = place
         self.operations = self.activation_bytes = 0
@@ -224,9 +226,9 @@ class _Walk:
         except ValueError as error:
             _refuse(self._place + where, f"needs {error}")
 
-    def _form(self, slot: int, where: str) -> Form:
+    def _form(self, slot: int, where: str) -> TensorSpec:
         form = self.known[slot]
-        if not isinstance(form, Form):
+        if not isinstance(form, TensorSpec):
             _refuse(self._place + where, "refers to a value that is not a tensor")
         return form
 
@@ -279,7 +281,7 @@ class _Walk:
         if len(forms) < 2 or not 0 <= dim < len(forms[0].shape):
             return False
         rows, lengths = forms
-        return lengths == Form(rows.dtype, tuple(side if at == dim else 1 for at, side in enumerate(rows.shape)))
+        return lengths == TensorSpec(rows.dtype, tuple(side if at == dim else 1 for at, side in enumerate(rows.shape)))
 
     def _fits_lstm(self, node: GraphNode, where: str) -> bool:
         """Whether each state and weight has the shape that its place wants: torch does not look, and writes beyond
@@ -296,9 +298,9 @@ class _Walk:
         for layer in range(layers):
             gates = (4 * cell, ways * hidden if layer else x.shape[2]), (4 * cell, hidden)
             wanted += ways * [*gates, *2 * biases * [(4 * cell,)], *(hidden != cell) * [(hidden, cell)]]
-        return held == [Form(x.dtype, shape) for shape in wanted]
+        return held == [TensorSpec(x.dtype, shape) for shape in wanted]
 
-    def _measure(self, slot: int, where: str) -> list[Form]:
+    def _measure(self, slot: int, where: str) -> list[TensorSpec]:
         """The forms of a value, each within the limits."""
         found = self.known[slot]
         forms = [form for form in (found if isinstance(found, tuple) else [found]) if form is not None]
@@ -308,7 +310,7 @@ class _Walk:
         return forms
 
 
-def _pieces(node: GraphNode, form: Form) -> int:
+def _pieces(node: GraphNode, form: TensorSpec) -> int:
     """How many results a division of a tensor has."""
     if node.operation in _COUNTED:
         return int(node.args[1])

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from .document import Form, Graph, GraphNode, ModelTensor
+from .document import Graph, GraphNode, ModelTensor, TensorSpec
 from .operations import operations, references
 
 CASTS = ("_to_copy.default", "to.device", "to.dtype", "to.dtype_layout", "type_as.default")
@@ -39,7 +39,7 @@ def operands(node: GraphNode) -> list[int]:
     return references([node.args, *node.named.values()])
 
 
-def result_forms(node: GraphNode) -> list[Form]:
+def result_forms(node: GraphNode) -> list[TensorSpec]:
     """The tensors that it gives."""
     return [form for form in (node.result, *(node.results or ())) if form is not None]
 
@@ -53,7 +53,7 @@ def renumbered(value: Any, number: Callable[[int], int]) -> Any:
     return [renumbered(one, number) for one in value] if isinstance(value, list) else value
 
 
-def cast_node(source: int, form: Form, grad: bool | None) -> GraphNode:
+def cast_node(source: int, form: TensorSpec, grad: bool | None) -> GraphNode:
     """A copy of value `source` in the type of `form`."""
     return GraphNode("_to_copy.default", [{"v": source}], {"dtype": {"dtype": form.dtype}}, grad, form)
 
@@ -62,8 +62,8 @@ class Dataflow:
     """The values of one checked graph, by number: the model's tensors, the inputs, then one for each node."""
 
     def __init__(self, tensors: Sequence[ModelTensor], graph: Graph) -> None:
-        self.forms: list[Form | None] = [Form(held.dtype, held.shape) for held in tensors]
-        self.forms += [Form(one.dtype, one.shape) for one in graph.inputs]
+        self.forms: list[TensorSpec | None] = [TensorSpec(held.dtype, held.shape) for held in tensors]
+        self.forms += [TensorSpec(one.dtype, one.shape) for one in graph.inputs]
         self.first = len(self.forms)
         """The number of the first node's value."""
         self.owners = list(range(self.first))

@@ -37,7 +37,7 @@ Type = Literal[
 ]
 
 
-class Form(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class TensorSpec(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """Type and shape of a tensor."""
 
     dtype: Type
@@ -62,7 +62,7 @@ class Input(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
     shape: Shape
 
 
-class Still(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class ZeroGradientSpan(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """Numbers of a trained tensor, counted flat, without effect on the loss: their gradient would be rounding only."""
 
     name: Name
@@ -77,8 +77,8 @@ class GraphNode(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fie
     args: Annotated[list[Any], Meta(max_length=LIST_MAX)]
     named: Annotated[dict[Name, Any], Meta(max_length=INPUTS_MAX)]
     grad: bool | None  # of `torch.no_grad` and `torch.enable_grad` around it; None outside of both
-    result: Form | None  # what it gives, as the buyer's machine saw it
-    results: Annotated[tuple[Form | None, ...], Meta(max_length=LIST_MAX)] | None = None
+    result: TensorSpec | None  # what it gives, as the buyer's machine saw it
+    results: Annotated[tuple[TensorSpec | None, ...], Meta(max_length=LIST_MAX)] | None = None
     """The same of an operation that gives several tensors, which `getitem` takes apart."""
 
 
@@ -90,7 +90,7 @@ class Graph(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     outputs: Annotated[dict[Name, Side], Meta(min_length=1, max_length=OUTPUTS_MAX)]
 
 
-class Document(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class ProgramDocument(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """All of a model that decides about its training, but for numbers."""
 
     version: Literal[1]
@@ -99,7 +99,7 @@ class Document(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     tensors: Annotated[tuple[ModelTensor, ...], Meta(max_length=HELD_MAX)]
     evaluation: Graph
     training: Graph | None = None
-    still: Annotated[tuple[Still, ...], Meta(max_length=HELD_MAX)] = ()
+    still: Annotated[tuple[ZeroGradientSpan, ...], Meta(max_length=HELD_MAX)] = ()
     aliases: Annotated[dict[Name, Name], Meta(max_length=HELD_MAX)] = {}
     """Further names of tensors that the module has in several places."""
     other_shapes: Annotated[tuple[Graph, ...], Meta(min_length=1, max_length=SHAPES_MAX - 1)] | UnsetType = UNSET
@@ -117,17 +117,17 @@ class Document(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return [held.name for held in self.tensors if held.kind == kind]
 
 
-_DECODER = msgspec.json.Decoder(Document)
+_DECODER = msgspec.json.Decoder(ProgramDocument)
 _DECODED_BYTES = {b"{": 200, b"[": 70, b",": 50, b":": 50}  # at most, of what each character of JSON introduces
 _DECODED_MAX_BYTES = 512 * 1024**2  # an operation counts about 2 kB
 
 
-def encode_document(document: Document) -> bytes:
+def encode_document(document: ProgramDocument) -> bytes:
     """The blob that an order names."""
     return msgspec.json.encode(document)
 
 
-def decode_document(blob: bytes | memoryview) -> Document:
+def decode_document(blob: bytes | memoryview) -> ProgramDocument:
     """A document from hostile bytes, its graphs still unchecked. Raises LocalError."""
     if len(blob) > PROGRAM_MAX_BYTES:
         fix = f"at most {PROGRAM_MAX_BYTES >> 20} MiB; keep large constants in the module as buffers"

@@ -15,7 +15,7 @@ from torch import Tensor
 from torch.nn import functional
 
 from .blockwise_attention import Scoring, attention, blockwise_attention, is_large, masked_softmax
-from .draws import CPU, Draws
+from .draws import CPU, RandomStream
 from .fused import DROPOUT_MAX, PACKED_ATTENTION
 from .packed_attention import packed_attention
 
@@ -23,28 +23,28 @@ _ALPHA = 1.7580993408473766
 """What SELU tends to for very negative numbers, with its sign changed: alpha dropout sets units to that."""
 
 
-def _mask(draws: Draws, x: Tensor, shape: Sequence[int], dropped: float) -> Tensor:
+def _mask(draws: RandomStream, x: Tensor, shape: Sequence[int], dropped: float) -> Tensor:
     return draws.mask(shape, dropped, x.device).to(x.dtype)
 
 
-def _dropout(draws: Draws, x: Tensor, p: float, train: bool) -> Tensor:
+def _dropout(draws: RandomStream, x: Tensor, p: float, train: bool) -> Tensor:
     if not train or p == 0:
         return x
     return draws.dropout(x, p) if p < 1 else torch.zeros_like(x)
 
 
-def _dropout_(draws: Draws, x: Tensor, p: float, train: bool) -> Tensor:
+def _dropout_(draws: RandomStream, x: Tensor, p: float, train: bool) -> Tensor:
     return x if not train or p == 0 else x.mul_(_mask(draws, x, x.shape, p)) if p < 1 else x.zero_()
 
 
-def _feature_dropout(draws: Draws, x: Tensor, p: float, train: bool) -> Tensor:
+def _feature_dropout(draws: RandomStream, x: Tensor, p: float, train: bool) -> Tensor:
     if not train or p == 0:
         return x
     shape = (*x.shape[:2], *[1] * (x.dim() - 2))
     return x * _mask(draws, x, shape, p) if p < 1 else torch.zeros_like(x)
 
 
-def _alpha_dropout(draws: Draws, x: Tensor, p: float, train: bool) -> Tensor:
+def _alpha_dropout(draws: RandomStream, x: Tensor, p: float, train: bool) -> Tensor:
     if not train or p == 0:
         return x
     if p == 1:
@@ -54,59 +54,59 @@ def _alpha_dropout(draws: Draws, x: Tensor, p: float, train: bool) -> Tensor:
     return x * (kept * scale) + (kept - 1) * (_ALPHA * scale) + _ALPHA * scale * p
 
 
-def _rand(draws: Draws, size: Sequence[int], *, dtype: Any = None, device: Any = None) -> Tensor:
+def _rand(draws: RandomStream, size: Sequence[int], *, dtype: Any = None, device: Any = None) -> Tensor:
     return draws.share(size, device or CPU).to(dtype or torch.float32)
 
 
-def _randn(draws: Draws, size: Sequence[int], *, dtype: Any = None, device: Any = None) -> Tensor:
+def _randn(draws: RandomStream, size: Sequence[int], *, dtype: Any = None, device: Any = None) -> Tensor:
     return draws.normal(size, device or CPU).to(dtype or torch.float32)
 
 
-def _rand_like(draws: Draws, x: Tensor, **options: Any) -> Tensor:
+def _rand_like(draws: RandomStream, x: Tensor, **options: Any) -> Tensor:
     return draws.share(x.shape, x.device).to(options.get("dtype") or x.dtype)
 
 
-def _randn_like(draws: Draws, x: Tensor, **options: Any) -> Tensor:
+def _randn_like(draws: RandomStream, x: Tensor, **options: Any) -> Tensor:
     return draws.normal(x.shape, x.device).to(options.get("dtype") or x.dtype)
 
 
 def _randint(
-    draws: Draws, low: int, high: int, size: Sequence[int], *, dtype: Any = None, device: Any = None
+    draws: RandomStream, low: int, high: int, size: Sequence[int], *, dtype: Any = None, device: Any = None
 ) -> Tensor:
     return draws.integers(low, high, size, device or CPU).to(dtype or torch.int64)
 
 
-def _randint_like(draws: Draws, x: Tensor, low: int, high: int, **options: Any) -> Tensor:
+def _randint_like(draws: RandomStream, x: Tensor, low: int, high: int, **options: Any) -> Tensor:
     return draws.integers(low, high, x.shape, x.device).to(options.get("dtype") or x.dtype)
 
 
-def _randperm(draws: Draws, n: int, *, dtype: Any = None, device: Any = None) -> Tensor:
+def _randperm(draws: RandomStream, n: int, *, dtype: Any = None, device: Any = None) -> Tensor:
     return draws.permutation(n, device or CPU).to(dtype or torch.int64)
 
 
-def _bernoulli(draws: Draws, p: Tensor) -> Tensor:
+def _bernoulli(draws: RandomStream, p: Tensor) -> Tensor:
     return (draws.share(p.shape, p.device) < p).to(p.dtype)
 
 
-def _bernoulli_(draws: Draws, x: Tensor, p: Tensor | float = 0.5) -> Tensor:
+def _bernoulli_(draws: RandomStream, x: Tensor, p: Tensor | float = 0.5) -> Tensor:
     return x.copy_(draws.share(x.shape, x.device) < p)
 
 
-def _normal(draws: Draws, mean: Tensor | float, spread: Tensor | float = 1.0) -> Tensor:
+def _normal(draws: RandomStream, mean: Tensor | float, spread: Tensor | float = 1.0) -> Tensor:
     both = mean + spread
     assert isinstance(both, Tensor)
     return mean + spread * draws.normal(both.shape, both.device).to(both.dtype)
 
 
-def _normal_(draws: Draws, x: Tensor, mean: float = 0.0, spread: float = 1.0) -> Tensor:
+def _normal_(draws: RandomStream, x: Tensor, mean: float = 0.0, spread: float = 1.0) -> Tensor:
     return x.copy_(mean + spread * draws.normal(x.shape, x.device))
 
 
-def _uniform_(draws: Draws, x: Tensor, low: float = 0.0, high: float = 1.0) -> Tensor:
+def _uniform_(draws: RandomStream, x: Tensor, low: float = 0.0, high: float = 1.0) -> Tensor:
     return x.copy_(low + (high - low) * draws.share(x.shape, x.device))
 
 
-def _multinomial(draws: Draws, weights: Tensor, count: int, replacement: bool = False) -> Tensor:
+def _multinomial(draws: RandomStream, weights: Tensor, count: int, replacement: bool = False) -> Tensor:
     """Whoever comes first of those that wait for exponential times, each as fast as its weight."""
     shape = (*weights.shape[:-1], count, weights.shape[-1]) if replacement else weights.shape
     speeds = weights.unsqueeze(-2) if replacement else weights
@@ -114,7 +114,7 @@ def _multinomial(draws: Draws, weights: Tensor, count: int, replacement: bool = 
     return first.argmax(-1) if replacement else first.topk(count).indices
 
 
-def _exponential_(draws: Draws, x: Tensor, rate: float = 1.0) -> Tensor:
+def _exponential_(draws: RandomStream, x: Tensor, rate: float = 1.0) -> Tensor:
     return x.copy_(-torch.log1p(-draws.share(x.shape, x.device)) / rate)
 
 
@@ -124,7 +124,12 @@ def _in_place(function: Callable[..., Tensor]) -> Callable[..., Tensor]:
 
 
 def _rrelu(
-    draws: Draws, x: Tensor, lower: float = 1 / 8, upper: float = 1 / 3, training: bool = False, generator: None = None
+    draws: RandomStream,
+    x: Tensor,
+    lower: float = 1 / 8,
+    upper: float = 1 / 3,
+    training: bool = False,
+    generator: None = None,
 ) -> Tensor:
     if not training:
         return functional.leaky_relu(x, (lower + upper) / 2)
@@ -133,7 +138,7 @@ def _rrelu(
 
 
 def _attention(
-    draws: Draws,
+    draws: RandomStream,
     query: Tensor,
     key: Tensor,
     value: Tensor,
@@ -164,7 +169,7 @@ def _recurrent(name: str) -> Callable[..., tuple[Tensor, ...]]:
     single = name != "lstm"
 
     def run(
-        draws: Draws,
+        draws: RandomStream,
         x: Tensor,
         hidden: Any,
         weights: Sequence[Tensor],

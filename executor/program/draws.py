@@ -23,7 +23,7 @@ from ..kernels.registry import kernels_for
 CPU = torch.device("cpu")
 
 
-class Draws:
+class RandomStream:
     """The random stream of one place in a training job. `PhiloxStream` defines the distributions."""
 
     def __init__(self, place: Literal["step", "evaluation"], *numbers: int) -> None:
@@ -34,14 +34,14 @@ class Draws:
         """Made at the first draw: many graphs have none."""
         return PhiloxStream(int.from_bytes(sha256(self._name).digest()[:16], "little"))
 
-    def fork(self) -> Draws:
+    def fork(self) -> RandomStream:
         """An independent copy that draws the same numbers from here on."""
         other = copy(self)
         other._stream = self._stream.fork()
         return other
 
     @classmethod
-    def from_device(cls, origin: Tensor) -> Draws:
+    def from_device(cls, origin: Tensor) -> RandomStream:
         """For a CUDA graph: each replay continues the stream whose `origin` this tensor holds by then."""
         draws = cls("step")
         draws._stream = PhiloxStream(origin)

@@ -167,9 +167,9 @@ class Sides:
         self._runs.append(run := Swayed(self._noted))
         return run
 
-    def settled(self) -> Settled:
+    def settled(self) -> ImposedSides:
         """For one run of the step."""
-        return Settled(self._noted, [run.found for run in self._runs])
+        return ImposedSides(self._noted, [run.found for run in self._runs])
 
 
 class _Told:
@@ -214,7 +214,7 @@ class Swayed(_Told):
         return pooled
 
 
-class Settled(_Told):
+class ImposedSides(_Told):
     """Has numbers near an edge fall on the side where they fell elsewhere. All others stay as they are, whatever a
     stranger says of them."""
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from ..limits import LIST_MAX
-from .document import Form, GraphNode
+from .document import GraphNode, TensorSpec
 from .operations import SIZES, is_integer, references
 
 LINEAR_CROSS_ENTROPY = "cyxnode::linear_cross_entropy.default"
@@ -67,7 +67,7 @@ class LinearCrossEntropy:
     classes: int
     width: int  # of all terms together
     capped: bool
-    differentiable: Mapping[int, Form]  # the inputs and the weights, by their numbers
+    differentiable: Mapping[int, TensorSpec]  # the inputs and the weights, by their numbers
     weights_in_backward: tuple[int, ...]  # those whose gradient, if they need one, only the backward pass computes
 
     @classmethod
@@ -129,7 +129,9 @@ class PackedAttention:
         _require(query.dtype == key.dtype == value.dtype in _COMPUTED, "operands all in float32 or all in bf16")
         matches = key.shape == (rows, key.shape[1], tokens, width) and value.shape[:3] == key.shape[:3]
         _require(matches and heads % key.shape[1] == 0, "query, key and value of [rows, heads, tokens, width]")
-        _require(_form(node.args[3], forms, 2) == Form("int64", (rows, tokens)), "positions of int64 [rows, tokens]")
+        _require(
+            _form(node.args[3], forms, 2) == TensorSpec("int64", (rows, tokens)), "positions of int64 [rows, tokens]"
+        )
         sequences, window = node.named.get("sequences"), node.named.get("window")
         counted = is_integer(sequences, 1) and rows * node.named["sequences"] <= LIST_MAX
         _require(counted, f"from 1 to {LIST_MAX} sequences in all rows together")
@@ -199,7 +201,7 @@ class ExpertLinear:
         x, weight, chosen = (_form(one, forms, dims) for one, dims in zip(node.args, (2, 3, 1), strict=True))
         _require(x.dtype in _COMPUTED and weight.dtype in _STORED, "an input in float32 or bf16, and a float weight")
         _require(weight.shape[2] == x.shape[1], "an input [rows, width] and a weight [experts, outputs, width]")
-        _require(chosen == Form("int64", x.shape[:1]), "an int64 expert for each row")
+        _require(chosen == TensorSpec("int64", x.shape[:1]), "an int64 expert for each row")
         _require(weight.shape[0] <= LIST_MAX, f"at most {LIST_MAX} experts")
         return cls(x.dtype, x.shape[0], *weight.shape)
 
@@ -236,7 +238,7 @@ class GatedDeltaRule:
         _require(all(one.dtype == "float32" for one in floats), "operands in float32")
         matches = key == query and all(one.shape[:3] == (rows, heads, tokens) for one in others)
         _require(matches, "query, key and value of [rows, heads, tokens, width], and gates of [rows, heads, tokens]")
-        _require(positions == Form("int64", (rows, tokens)), "positions of int64 [rows, tokens]")
+        _require(positions == TensorSpec("int64", (rows, tokens)), "positions of int64 [rows, tokens]")
         _require(tokens <= LIST_MAX * DELTA_CHUNK, f"at most {LIST_MAX * DELTA_CHUNK} tokens in a row")
         return cls(rows * heads, -(-tokens // DELTA_CHUNK), width, others[0].shape[3])
 
@@ -273,9 +275,9 @@ def converted_by_operator(node: GraphNode) -> list[int]:
     return [one["v"] for one in node.args[1]] if node.operation == LINEAR_CROSS_ENTROPY else []
 
 
-def _form(argument: Any, forms: Sequence[Any], dims: int) -> Form:
+def _form(argument: Any, forms: Sequence[Any], dims: int) -> TensorSpec:
     form = forms[argument["v"]] if isinstance(argument, dict) and "v" in argument else None
-    if not isinstance(form, Form) or len(form.shape) != dims or 0 in form.shape:
+    if not isinstance(form, TensorSpec) or len(form.shape) != dims or 0 in form.shape:
         raise ValueError(f"a tensor of {dims} dimensions where it has {ascii(argument)[:40]}")
     return form
 

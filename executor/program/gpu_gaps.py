@@ -10,7 +10,7 @@ from torch import Tensor
 from torch.utils._pytree import tree_map, tree_map_only
 
 from .dataflow import Dataflow, family_of, operands, result_forms
-from .document import Document, Graph, GraphNode
+from .document import Graph, GraphNode, ProgramDocument
 
 ALIGNMENT_BYTES = 16
 _FLOAT_ONLY_FAMILIES = ("convolution", "einsum", "image", "matmul")
@@ -37,7 +37,7 @@ def with_cpu_fallback(function: Callable[..., Any], device: torch.device) -> Cal
     return run
 
 
-def alignment_sensitive(document: Document, graphs: Iterable[Graph]) -> set[str]:
+def alignment_sensitive(document: ProgramDocument, graphs: Iterable[Graph]) -> set[str]:
     """The model's tensors that reach, directly or as a view, an operation which refuses an unaligned address."""
     slots = set[int]()
     for graph in graphs:

@@ -9,8 +9,8 @@ import math
 from dataclasses import dataclass
 from itertools import pairwise
 
-from .check import Pass
-from .document import Document, Form, GraphNode
+from .check import CheckedGraph
+from .document import GraphNode, ProgramDocument, TensorSpec
 from .operations import operations, references
 
 INPUT, LOSS = "(input)", "(loss)"
@@ -29,7 +29,7 @@ class Layer:
     sources: tuple[int, ...]  # earlier layers whose results it reads, by their places
 
 
-def outline(document: Document, whole: Pass, most: int) -> list[Layer]:
+def outline(document: ProgramDocument, whole: CheckedGraph, most: int) -> list[Layer]:
     """The layers of one pass. Inner modules are taken together as long as there are more than `most`."""
     paths = _paths(document, whole)
     for depth in range(max(path.count(".") for path in paths) + 1, 0, -1):
@@ -39,7 +39,7 @@ def outline(document: Document, whole: Pass, most: int) -> list[Layer]:
     return _layers(document, whole, cut)
 
 
-def _paths(document: Document, whole: Pass) -> list[str]:
+def _paths(document: ProgramDocument, whole: CheckedGraph) -> list[str]:
     """The module of each operation."""
     found, path = [], INPUT
     for node in whole.graph.nodes:
@@ -52,7 +52,7 @@ def _paths(document: Document, whole: Pass) -> list[str]:
     return found
 
 
-def _layers(document: Document, whole: Pass, paths: list[str]) -> list[Layer]:
+def _layers(document: ProgramDocument, whole: CheckedGraph, paths: list[str]) -> list[Layer]:
     layers, held = list[Layer](), len(document.tensors)
     made: dict[int, int] = {}
     counted = set[int]()
@@ -68,7 +68,7 @@ def _layers(document: Document, whole: Pass, paths: list[str]) -> list[Layer]:
             Layer(
                 name=paths[first],
                 operations=tuple(_name(node) for node in nodes if operations()[node.operation].family not in _UNSEEN),
-                shape=next((one.result.shape for one in reversed(nodes) if isinstance(one.result, Form)), ()),
+                shape=next((one.result.shape for one in reversed(nodes) if isinstance(one.result, TensorSpec)), ()),
                 trained=sum(math.prod(document.tensors[slot].shape) for slot in trained),
                 cost=sum(whole.costs[first:end]),
                 sources=tuple(sorted({made[slot] for slot in read if slot in made})),

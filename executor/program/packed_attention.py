@@ -14,7 +14,7 @@ from torch import Tensor
 from torch.backends import cuda
 
 from .blockwise_attention import Scoring, attention, blockwise_attention
-from .draws import Draws
+from .draws import RandomStream
 
 
 def packed_attention(
@@ -28,7 +28,7 @@ def packed_attention(
     window: int | None = None,
     softcap: float | None = None,
     dropout: float = 0.0,
-    draws: Draws | None = None,
+    draws: RandomStream | None = None,
 ) -> Tensor:
     """From operands of [rows, heads, tokens, width] to [rows, tokens, heads, width]. Heads may share keys and values.
 

@@ -10,7 +10,7 @@ from itertools import pairwise
 import numpy as np
 
 from .activations import Activations
-from .document import Document, Graph
+from .document import Graph, ProgramDocument
 
 _SEGMENT_COUNTS = tuple(1.5**power for power in range(1, 16))  # that are tried, roughly
 _PARTIAL_STEPS = 8  # in which the recomputed share of a graph grows
@@ -34,7 +34,7 @@ class RecomputePlan:
 class ActivationBudget:
     """The memory that the training passes of one model may take. `stored` and `perturbed`: see `Activations`."""
 
-    document: Document
+    document: ProgramDocument
     stored: Collection[str]
     limit_bytes: float
     perturbed: bool = True
@@ -50,7 +50,7 @@ class ActivationBudget:
         return min(tried, key=lambda plan: plan.peak_bytes)
 
 
-def peak_bytes(document: Document, graph: Graph, stored: Collection[str] = ()) -> int:
+def peak_bytes(document: ProgramDocument, graph: Graph, stored: Collection[str] = ()) -> int:
     """Of a pass without gradients. `stored`: see `Activations`."""
     memory = Activations(document, graph, stored, training=False)
     return int((memory.unsaved + memory.scratch).max(initial=0))

@@ -13,19 +13,19 @@ from ...protocol.errors import LocalError
 from ...protocol.units import Precision
 from .check import Program, read_program
 from .dataflow import is_product, result_forms
-from .document import Document, Form, encode_document
+from .document import ProgramDocument, TensorSpec, encode_document
 from .fused import FUSED
 from .variants import HALF_TYPES, variant_graph
 
 
-def product_types(document: Document) -> set[str]:
+def product_types(document: ProgramDocument) -> set[str]:
     """The types in which its graphs multiply matrices."""
     nodes = [node for graph in document.graphs for node in graph.nodes]
     types: set[str] = {form.dtype for node in nodes if is_product(node) for form in result_forms(node)}
     for graph in document.graphs:
         if fused := [node for node in graph.nodes if node.operation in FUSED]:  # a loss is float32 in any case
-            forms = [Form(one.dtype, one.shape) for one in document.tensors]
-            forms += [Form(one.dtype, one.shape) for one in graph.inputs]
+            forms = [TensorSpec(one.dtype, one.shape) for one in document.tensors]
+            forms += [TensorSpec(one.dtype, one.shape) for one in graph.inputs]
             known = [*forms, *(node.result for node in graph.nodes)]
             types |= {FUSED[node.operation](node, known).product_type for node in fused}
     return types
@@ -44,7 +44,7 @@ def program_in(program: Program, precision: Precision) -> Program:
     return program
 
 
-def check_precision(document: Document, precision: Precision) -> None:
+def check_precision(document: ProgramDocument, precision: Precision) -> None:
     """Raises LocalError if the program multiplies in a type that jurors of `precision` do not allow for."""
     types = product_types(document)
     if "float16" in types:

@@ -11,7 +11,7 @@ import math
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
-from .document import Document, Form, Graph, GraphNode
+from .document import Graph, GraphNode, ProgramDocument, TensorSpec
 from .fused import LINEAR_CROSS_ENTROPY
 from .operations import operations, references
 
@@ -39,10 +39,10 @@ class _Origin:
     sides: tuple[int, ...] | None
 
 
-def input_ranges(document: Document, graph: Graph) -> Mapping[str, tuple[Range, ...]]:
+def input_ranges(document: ProgramDocument, graph: Graph) -> Mapping[str, tuple[Range, ...]]:
     """The ranges of each input that has some; of the same numbers the narrowest."""
-    forms: list[Form | None] = [Form(one.dtype, one.shape) for one in document.tensors]
-    forms += [Form(one.dtype, one.shape) for one in graph.inputs]
+    forms: list[TensorSpec | None] = [TensorSpec(one.dtype, one.shape) for one in document.tensors]
+    forms += [TensorSpec(one.dtype, one.shape) for one in graph.inputs]
     origins = {
         len(document.tensors) + place: _Origin(one.name, (slice(None),) * len(one.shape[1:]), (*range(len(one.shape)),))
         for place, one in enumerate(graph.inputs)
@@ -68,7 +68,7 @@ def _passes(node: GraphNode) -> bool:
     return node.operation in _AS_IT_IS or operations()[node.operation].family == "view"
 
 
-def _shown(node: GraphNode, origin: _Origin, before: Form | None) -> _Origin | None:
+def _shown(node: GraphNode, origin: _Origin, before: TensorSpec | None) -> _Origin | None:
     """What of an input can be seen behind a view; None when that is not known."""
     after = node.result
     if before is None or after is None:
@@ -89,7 +89,7 @@ def _shown(node: GraphNode, origin: _Origin, before: Form | None) -> _Origin | N
     return replace(origin, picked=(*origin.picked[: side - 1], picked, *origin.picked[side:]), sides=kept)
 
 
-def _limits(node: GraphNode, forms: list[Form | None]) -> list[tuple[int, Range]]:
+def _limits(node: GraphNode, forms: list[TensorSpec | None]) -> list[tuple[int, Range]]:
     if node.operation == LINEAR_CROSS_ENTROPY:
         weight = forms[node.args[1][0]["v"]]
         return [] if weight is None else [(node.args[2]["v"], Range(weight.shape[0], _IGNORED, "classes"))]

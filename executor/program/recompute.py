@@ -17,7 +17,7 @@ from torch import Tensor
 from torch.autograd.graph import saved_tensors_hooks
 
 from ...protocol.errors import DeviceFailed
-from .draws import Draws
+from .draws import RandomStream
 from .edges import Edges
 from .stored_weights import Packed, pack
 
@@ -35,7 +35,7 @@ class PassState:
     """All that changes during a pass through a graph."""
 
     values: dict[int, Any]  # by number
-    draws: Draws | None
+    draws: RandomStream | None
     edges: Edges | None
     tap: Tap | None = None
 

@@ -12,7 +12,7 @@ from typing import Any, Literal
 
 from .check import Program
 from .dataflow import CASTS, Dataflow, cast_node, operands, renumbered
-from .document import Form, Graph, GraphNode, ModelTensor
+from .document import Graph, GraphNode, ModelTensor, TensorSpec
 
 Variant = Literal["float32", "half batch"]
 HALF_TYPES = "bfloat16", "float16"
@@ -55,7 +55,7 @@ def _in_float32(new: _Rewrite) -> Graph:
         form = flow.forms[slot]
         if slot >= flow.first or form is None or form.dtype not in HALF_TYPES:
             return new.numbers[slot]
-        copy = new.add(cast_node(slot, Form("float32", form.shape), None))
+        copy = new.add(cast_node(slot, TensorSpec("float32", form.shape), None))
         if not flow.is_written(slot):
             return copy
         flow.forms[slot], new.numbers[slot] = None, copy  # an input that the graph writes to is converted once
@@ -79,8 +79,8 @@ def _in_float32(new: _Rewrite) -> Graph:
     return new.done()
 
 
-def _wide(form: Form | None) -> Form | None:
-    return Form("float32", form.shape) if form is not None and form.dtype in HALF_TYPES else form
+def _wide(form: TensorSpec | None) -> TensorSpec | None:
+    return TensorSpec("float32", form.shape) if form is not None and form.dtype in HALF_TYPES else form
 
 
 def _wide_types(value: Any) -> Any:
@@ -102,9 +102,11 @@ def _half_batch(new: _Rewrite) -> Graph:
         length = one.shape[side]
         halves = []
         for kept in (length - length // 2, length // 2):
-            form = Form(one.dtype, (*one.shape[:side], kept, *one.shape[side + 1 :]))
+            form = TensorSpec(one.dtype, (*one.shape[:side], kept, *one.shape[side + 1 :]))
             halves.append({"v": new.add(GraphNode("narrow.default", [{"v": slot}, side, 0, kept], {}, None, form))})
-        new.numbers[slot] = new.add(GraphNode("cat.default", [halves, side], {}, None, Form(one.dtype, one.shape)))
+        new.numbers[slot] = new.add(
+            GraphNode("cat.default", [halves, side], {}, None, TensorSpec(one.dtype, one.shape))
+        )
     for node in new.graph.nodes:
         args, named = (renumbered(one, new.numbers.__getitem__) for one in (node.args, node.named))
         new.numbers.append(new.add(GraphNode(node.operation, args, named, node.grad, node.result, node.results)))

@@ -7,7 +7,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcon
 from dataclasses import replace
 
 from ...protocol.errors import SlotLost
-from ...protocol.ports.compute import Finding, JudgingTask, Order, Show, WorkSession
+from ...protocol.ports.compute import Finding, JudgingTask, Order, RevealState, WorkSession
 from ...protocol.slots import DeviceSlot
 from ...protocol.units import Buffer
 from ..slot_set import SlotRunner, SlotSet
@@ -41,7 +41,7 @@ class RemoteSlot:
         fingerprint = wanted if wanted and self.slot.reproduces(wanted) else self.slot.fingerprint
         return open_remote_work(self.link, replace(order, placement=placement), fingerprint)
 
-    async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: Show) -> Finding:
+    async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: RevealState) -> Finding:
         return await judge_remotely(self.link, order, task, result, show)
 
 
@@ -124,7 +124,7 @@ class ClusterSlots(SlotSet):
         async with opening as session:
             yield session
 
-    async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: Show) -> Finding:
+    async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: RevealState) -> Finding:
         if self.runners:
             with suppress(SlotLost):
                 return await super().judge(order, task, result, show)

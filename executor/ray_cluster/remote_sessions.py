@@ -12,7 +12,7 @@ import trio
 
 from ...protocol.envelope.cid import CHUNK_BYTES
 from ...protocol.errors import ExecutionFailed
-from ...protocol.ports.compute import BatchDone, Finding, JudgingTask, Order, Show, TrialResult, WorkDone
+from ...protocol.ports.compute import BatchDone, Finding, JudgingTask, Order, RevealState, TrialResult, WorkDone
 from ...protocol.ports.machine import Blob, BlobFile
 from ...protocol.tree import Part, ShownState
 from ...protocol.units import Buffer, base58
@@ -121,7 +121,9 @@ async def open_remote_work(link: MachineLink, order: Order, fingerprint: bytes) 
                 nursery.cancel_scope.cancel()
 
 
-async def judge_remotely(link: MachineLink, order: Order, task: JudgingTask, result: Buffer, show: Show) -> Finding:
+async def judge_remotely(
+    link: MachineLink, order: Order, task: JudgingTask, result: Buffer, show: RevealState
+) -> Finding:
     """See the port Compute. The node fetches what the machine's juror asks for."""
     async with link.request(RunJudge(_header(order), task)) as channel:
         await _send_blobs(channel, order)

@@ -33,7 +33,7 @@ from ..kernels.registry import kernels_for
 from ..limits import METRIC_MICRO_MAX
 from ..optimizers.registry import OPTIMIZERS
 from ..program.check import LOSS_ITEMS, METRIC_ITEMS, Program
-from ..program.draws import Draws
+from ..program.draws import RandomStream
 from ..program.edges import Edges, Sides, Watched
 from ..program.fused import EXPERT_LINEAR
 from ..program.variants import Variant, variant_of
@@ -120,7 +120,7 @@ class Computation:
                 graphs.close()
 
     def _attempt_batch(
-        self, state: State, batch: Batch, draws: Draws, share: float | None, edges: Edges | None
+        self, state: State, batch: Batch, draws: RandomStream, share: float | None, edges: Edges | None
     ) -> Result:
         if self._graphs is None or edges is not None:
             return self._model.attempt(state, batch, draws, share, edges)
@@ -327,13 +327,13 @@ class Computation:
         factor = torch.div(self._max_norm, torch.maximum(norm, self._max_norm), out=gradients[0].new_empty(()))
         return list(torch._foreach_mul(gradients, factor))
 
-    def _batches_of(self, step: int, rank: int) -> Iterator[tuple[Batch, Draws]]:
+    def _batches_of(self, step: int, rank: int) -> Iterator[tuple[Batch, RandomStream]]:
         """A rank's batches with their random numbers. On one device they share a stream; with several ranks each has
         its own, since no rank knows how many numbers the others draw."""
         order = self.order
-        shared = Draws("step", order.seed, step)
+        shared = RandomStream("step", order.seed, step)
         for part in range(rank, order.accumulation, order.ranks):
-            draws = shared if order.ranks == 1 else Draws("step", order.seed, step, part)
+            draws = shared if order.ranks == 1 else RandomStream("step", order.seed, step, part)
             yield self._batch(step, part), draws
 
     def _batch(self, step: int, part: int) -> Batch:
@@ -413,7 +413,7 @@ class Computation:
         if self._graphs is not None:
             self._graphs.release()
         try:
-            return self._model.evaluate(state, batch, Draws("evaluation", self.order.seed, number))
+            return self._model.evaluate(state, batch, RandomStream("evaluation", self.order.seed, number))
         except REFUSALS as error:
             raise at_fault(error, "the evaluation", self.device) from None
 

@@ -21,7 +21,7 @@ from torch import Tensor
 from ...protocol.causes import headline_of
 from ..device.transfers import transfers_for
 from ..kernels.device import DeviceKernels
-from ..program.draws import Draws
+from ..program.draws import RandomStream
 from ..program.interruption import INTERRUPTION, Interrupted
 from .model import REFUSALS, Model, State
 from .packing import copies, copy_into, packed_copies
@@ -82,11 +82,11 @@ class BatchGraphs:
         self._graphs: dict[object, _Graph] = {}
         self._buffers: dict[str, Tensor] = {}
         self._gradients: dict[str, Tensor] = {}
-        self._origin = torch.empty(3, dtype=torch.int64, device=self._device)  # see `Draws.origin`
+        self._origin = torch.empty(3, dtype=torch.int64, device=self._device)  # see `RandomStream.origin`
         self._failed_pool: Any = None
         self._queued_ms, self._last_event = 0.0, None
 
-    def attempt(self, state: State, batch: Mapping[str, Tensor], draws: Draws, share: float | None) -> Result:
+    def attempt(self, state: State, batch: Mapping[str, Tensor], draws: RandomStream, share: float | None) -> Result:
         """See `Model.attempt`. The next call may overwrite the gradients."""
         if not self.fallback_reason:
             key, before = (share, *(column.shape for column in batch.values())), draws.position
@@ -117,7 +117,7 @@ class BatchGraphs:
         self.close()
         if shape is not None and not INTERRUPTION.requested:
             with suppress(torch.OutOfMemoryError):
-                self._model.attempt(state, shape.inputs, Draws("step"), shape.share)
+                self._model.attempt(state, shape.inputs, RandomStream("step"), shape.share)
 
     def _largest(self) -> object:
         return max(self._shapes, key=lambda key: sum(map(torch.numel, self._shapes[key].inputs.values())))
@@ -136,7 +136,7 @@ class BatchGraphs:
             _empty_cache()
 
     def _first_attempt(
-        self, key: object, state: State, batch: Mapping[str, Tensor], draws: Draws, share: float | None
+        self, key: object, state: State, batch: Mapping[str, Tensor], draws: RandomStream, share: float | None
     ) -> Result:
         """The eager run also makes all that a capture must not: library handles, plans and cached tensors."""
         self.release()
@@ -185,7 +185,7 @@ class BatchGraphs:
         tensors = [table[name] for table in result for name in sorted(table)]
         return self._kernels.blake3([tensor.detach() for tensor in tensors]).cpu().numpy().tobytes()
 
-    def _replay(self, key: object, state: State, batch: Mapping[str, Tensor], draws: Draws) -> Result:
+    def _replay(self, key: object, state: State, batch: Mapping[str, Tensor], draws: RandomStream) -> Result:
         if not self._graphs:  # smaller shapes fit into the blocks of the largest, but not the other way round
             self._capture(self._largest(), state)
         if key not in self._graphs:
@@ -219,7 +219,7 @@ class BatchGraphs:
         if self.captures >= CAPTURES_PER_SHAPE * len(self._shapes) + self.replays // REPLAYS_PER_CAPTURE:
             raise _NoGraph("evaluations come so often that capturing again after each costs more than it saves")
         self.captures += 1
-        shape, draws, graph = self._shapes[key], Draws.from_device(self._origin), torch.cuda.CUDAGraph()
+        shape, draws, graph = self._shapes[key], RandomStream.from_device(self._origin), torch.cuda.CUDAGraph()
         pool = next(iter(self._graphs.values())).graph.pool() if self._graphs else torch.cuda.graph_pool_handle()
         _empty_cache()
         stream = _capture_stream(self._device)

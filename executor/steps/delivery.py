@@ -15,7 +15,7 @@ from ...protocol.saved_weights import HEAD_MAX_BYTES
 from ...protocol.tree import STATE, Part
 from ..data.tensors import TYPES, Array, read_tensors, write_tensors
 from ..limits import TENSOR_NAME_MAX_CHARS, TENSORS_MAX
-from ..program.document import Document
+from ..program.document import ProgramDocument
 
 OPTIMIZER_STATE: Final = "optimizer_state"
 _PREFIXES = {Part.MOMENTS: "optimizer:exp_avg:", Part.SQUARES: "optimizer:exp_avg_sq:"}
@@ -31,7 +31,7 @@ def delivered_name(part: Part, name: str) -> str:
     return _PREFIXES.get(part, "") + name[2:]
 
 
-def check_deliverable(order: TrainOrder, document: Document) -> None:
+def check_deliverable(order: TrainOrder, document: ProgramDocument) -> None:
     """Raises LocalError if the optimizer state makes a result that cannot be written or read, after all the work."""
     if order.also_deliver is UNSET:
         return
@@ -42,7 +42,7 @@ def check_deliverable(order: TrainOrder, document: Document) -> None:
         raise LocalError(f"a result with optimizer state has at most {limits}", field="model", fix="train on one node")
 
 
-def split_result(document: Document, result: bytes | memoryview) -> tuple[dict[str, Array], list[Array]]:
+def split_result(document: ProgramDocument, result: bytes | memoryview) -> tuple[dict[str, Array], list[Array]]:
     """Weights and buffers by name, and the optimizer state in the order in which a state holds it."""
     tensors, trained = read_tensors(result), document.names("trained")
     moments = (prefix + name for prefix in _PREFIXES.values() for name in trained)
@@ -50,7 +50,7 @@ def split_result(document: Document, result: bytes | memoryview) -> tuple[dict[s
     return weights, [tensors[name] for name in moments if name in tensors]
 
 
-def saved_weights(document: Document, blob: bytes | memoryview) -> bytes:
+def saved_weights(document: ProgramDocument, blob: bytes | memoryview) -> bytes:
     """A checked blob of `protocol/saved_weights.py` as safetensors, like the result of a job that ends at its step.
     Raises RemoteError if it is too short for the model."""
     held = [tensor for kind in ("trained", "written") for tensor in document.tensors if tensor.kind == kind]
@@ -64,7 +64,7 @@ def saved_weights(document: Document, blob: bytes | memoryview) -> bytes:
     return write_tensors(tensors)
 
 
-def first_weights(document: Document, state: bytes | memoryview) -> dict[str, Array]:
+def first_weights(document: ProgramDocument, state: bytes | memoryview) -> dict[str, Array]:
     """The trained tensors of a state, which stand at its start."""
     weights, offset = dict[str, Array](), 0
     for tensor in document.tensors:

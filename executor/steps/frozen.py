@@ -20,11 +20,11 @@ from ..data.mapped import release_pages
 from ..data.tensors import BFLOAT16, TYPES, Array, BadTensors, layout_of, read_tensors
 from ..limits import NF4_BLOCK
 from ..program.dataflow import FLOAT_TYPES
-from ..program.document import Document, ModelTensor
+from ..program.document import ModelTensor, ProgramDocument
 from ..program.nf4 import quantize
 from ..program.operations import SIZES
 from ..program.stored_weights import StoredWeight, Weight
-from .layout import place
+from .layout import aligned_copy
 
 _QUANTIZED_AT_ONCE = 1 << 21  # numbers
 
@@ -63,7 +63,7 @@ class FrozenTensor:
         assert array is not None, "its file is here"
         if self.nf4:
             return StoredWeight(quantize(_pieces(array), torch.Size(self.held.shape), dtype, device), dtype)
-        tensor = shared_tensor(array) if self.on_hub and device.type == "cpu" else place(array, device)
+        tensor = shared_tensor(array) if self.on_hub and device.type == "cpu" else aligned_copy(array, device)
         if not tensor.is_cpu or not self.on_hub:
             release_pages(array.ctypes.data, array.nbytes)
         return StoredWeight(tensor, dtype) if self.is_converted else tensor.to(dtype)
@@ -106,7 +106,9 @@ class FrozenWeights:
         return {one.held.name: one.on(device) for one in self.tensors}
 
 
-def read_frozen(order: ProgramOrder, document: Document, blobs: Mapping[str, bytes | memoryview]) -> FrozenWeights:
+def read_frozen(
+    order: ProgramOrder, document: ProgramDocument, blobs: Mapping[str, bytes | memoryview]
+) -> FrozenWeights:
     """Raises LocalError unless every frozen tensor of the graph has exactly one source."""
     left = {index: held for index, held in enumerate(document.tensors) if held.kind == "fixed"}
     tensors, nf4 = list[FrozenTensor](), _quantized_names(document)
@@ -158,7 +160,7 @@ def _from_hub(held: ModelTensor, parts: _Parts, blobs: Mapping[str, bytes | memo
     return FrozenTensor(held, dtype, None, on_hub=True, nf4=nf4, parts=arrays)
 
 
-def _quantized_names(document: Document) -> set[str]:
+def _quantized_names(document: ProgramDocument) -> set[str]:
     frozen = (held for held in document.tensors if held.kind == "fixed" and held.dtype in FLOAT_TYPES)
     names = set(document.nf4 or ())
     if odd := names - {held.name for held in frozen if math.prod(held.shape)}:

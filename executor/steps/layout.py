@@ -108,12 +108,12 @@ class Layout:
         if len(data) != self._sizes[part]:
             raise RemoteError(f"{part.name.lower()} of this model have {self._sizes[part]} bytes, not {len(data)}")
         if part is not Part.BUFFERS:
-            return self.split(part, place(np.frombuffer(data, "<f4"), self._device))
+            return self.split(part, aligned_copy(np.frombuffer(data, "<f4"), self._device))
         found, first = {}, 0
         for name, example in self._examples[part].items():
             kind = TYPES[str(example.dtype).removeprefix("torch.")]
             numbers = np.frombuffer(data, kind, example.numel(), first).reshape(example.shape)
-            found[name] = place(numbers, self._device)
+            found[name] = aligned_copy(numbers, self._device)
             first += example.nbytes
         return found
 
@@ -195,15 +195,15 @@ def hash_pieces(pieces: Iterable[memoryview], threads: int) -> bytes:
     return (hasher or blake3()).digest()
 
 
-def place(array: Array, device: torch.device) -> Tensor:
+def aligned_copy(array: Array, device: torch.device) -> Tensor:
     """Copy into memory that torch has allocated and aligned: kernels may choose by alignment."""
     if array.dtype == BFLOAT16:
-        return place(array.view(np.int16), device).view(torch.bfloat16)
+        return aligned_copy(array.view(np.int16), device).view(torch.bfloat16)
     kind = torch.from_numpy(np.empty(0, array.dtype.newbyteorder("=")))
     if device.type != "cpu" and array.nbytes > PIECE_MAX_BYTES and len(array) > 1:
         tensor = torch.empty(array.shape, dtype=kind.dtype, device=device)
         for rows in in_pieces(array):  # the host never holds a second copy of the whole
-            tensor[rows].copy_(place(array[rows], kind.device))
+            tensor[rows].copy_(aligned_copy(array[rows], kind.device))
         return tensor
     tensor = kind.new_empty(array.shape)
     tensor.numpy()[...] = array

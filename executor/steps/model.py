@@ -11,9 +11,9 @@ from torch import Tensor
 from torch.autograd.graph import GradientEdge, get_gradient_edge
 
 from ...protocol.errors import LocalError, OrderAtFault
-from ..program.calls import Calls
+from ..program.calls import GraphRunner
 from ..program.check import LOSS_ITEMS, Program
-from ..program.draws import Draws
+from ..program.draws import RandomStream
 from ..program.edges import Edges
 from ..program.gpu_gaps import aligned, alignment_sensitive
 from ..program.interruption import INTERRUPTION
@@ -49,9 +49,9 @@ class Model:
         self._held = document.tensors
         self._graphs = {one.shapes: one.graph for one in program.passes}
         self._budget, self._recomputed = budget, dict[Shapes, Groups]()
-        self._training = {one.shapes: Calls(document, one.graph, device) for one in program.passes}
+        self._training = {one.shapes: GraphRunner(document, one.graph, device) for one in program.passes}
         self._inputs = [one.name for one in program.training.graph.inputs]
-        self._evaluation = Calls(document, program.evaluation.graph, device)
+        self._evaluation = GraphRunner(document, program.evaluation.graph, device)
         self._fixed = dict(fixed)
         self._aligned = alignment_sensitive(document, [one.graph for one in (*program.passes, program.evaluation)])
         self.names, self.buffers = document.names("trained"), document.names("written")
@@ -72,7 +72,12 @@ class Model:
         return other
 
     def attempt(
-        self, state: State, batch: Mapping[str, Tensor], draws: Draws, share: float | None, edges: Edges | None = None
+        self,
+        state: State,
+        batch: Mapping[str, Tensor],
+        draws: RandomStream,
+        share: float | None,
+        edges: Edges | None = None,
     ) -> tuple[dict[str, Tensor], dict[str, Tensor]]:
         """Outputs of a batch; and gradients `g.*` of `share` of its loss, with the buffers `b.*` after it. Without a
         share, the loss counts as often as the batch has items."""
@@ -94,11 +99,11 @@ class Model:
             torch._foreach_zero_([gradients[still.name].view(-1)[still.first : still.end] for still in self._still])
         return outputs, {f"g.{name}": value for name, value in gradients.items()} | buffers
 
-    def meet(self, state: State, batch: Mapping[str, Tensor], draws: Draws, edges: Edges) -> State:
+    def meet(self, state: State, batch: Mapping[str, Tensor], draws: RandomStream, edges: Edges) -> State:
         """Have `edges` meet a batch, without the way back. Returns the buffers after it."""
         return self._forth(state, batch, draws, edges)[2]
 
-    def activation_gradient(self, state: State, batch: Mapping[str, Tensor], draws: Draws) -> Tensor | None:
+    def activation_gradient(self, state: State, batch: Mapping[str, Tensor], draws: RandomStream) -> Tensor | None:
         """The gradient of a batch's loss by the output of the middle trained layer; None if there is no such layer."""
         place, seen = middle_trained_layer(self._held, self._graphs[self._shapes(batch)]), list[GradientEdge]()
         if place is None:
@@ -117,7 +122,12 @@ class Model:
         return tuple(tuple(batch[name].shape) for name in self._inputs)
 
     def _forth(
-        self, state: State, batch: Mapping[str, Tensor], draws: Draws, edges: Edges | None, tap: Tap | None = None
+        self,
+        state: State,
+        batch: Mapping[str, Tensor],
+        draws: RandomStream,
+        edges: Edges | None,
+        tap: Tap | None = None,
     ) -> tuple[dict[str, Tensor], list[Tensor], dict[str, Tensor]]:
         leaves = {name: state[f"w.{name}"].detach().requires_grad_() for name in self.names}
         buffers = self._buffers_of(state)
@@ -129,7 +139,7 @@ class Model:
         self,
         tensors: Mapping[str, Weight],
         batch: Mapping[str, Tensor],
-        draws: Draws,
+        draws: RandomStream,
         edges: Edges | None,
         tap: Tap | None,
     ) -> dict[str, Tensor]:
@@ -151,7 +161,7 @@ class Model:
         return aligned(dict(zip(self.buffers, found, strict=True)), self._aligned)
 
     @torch.no_grad()
-    def evaluate(self, state: State, batch: Mapping[str, Tensor], draws: Draws) -> dict[str, Tensor]:
+    def evaluate(self, state: State, batch: Mapping[str, Tensor], draws: RandomStream) -> dict[str, Tensor]:
         """Outputs of the trained model: no dropout, and norms use their buffers."""
         tensors = aligned({name: state[f"w.{name}"] for name in self.names}, self._aligned)
         tensors |= self._buffers_of(state)

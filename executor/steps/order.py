@@ -23,7 +23,7 @@ from ..data.examples import Bring, Examples, read_examples
 from ..data.scratch import in_pieces
 from ..limits import BATCH_COST_SPREAD_MAX
 from ..optimizers.registry import OPTIMIZERS
-from ..program.check import Pass, Program, form_bytes, read_program
+from ..program.check import CheckedGraph, Program, form_bytes, read_program
 from ..program.peak import ActivationBudget, peak_bytes
 from ..program.precision import program_in
 from ..program.variants import variant_graph
@@ -110,7 +110,7 @@ def steps_of(order: TrainOrder, batches_per_epoch: int) -> int:
     return order.epochs * (batches_per_epoch // order.accumulation)
 
 
-def pass_mflop(one: Pass) -> float:
+def pass_mflop(one: CheckedGraph) -> float:
     """10^6 floating-point operations of a pass from a batch to its outputs, weighed by the time that they take."""
     small = sum(min(cost, LARGE_FLOP) for cost in one.costs)
     return (small + (one.operations - small) / LARGE_QUICKER) / MICRO + NODE_MFLOP / 3 * len(one.graph.nodes)

@@ -22,11 +22,11 @@ from ...protocol.units import Precision
 from ..data.examples import Bring, Examples, read_examples
 from ..data.tensors import TYPES, Array, BadTensors, bytes_of_array, head_of, layout_of, read_tensors
 from ..device.failures import at_fault
-from ..program.calls import Calls
-from ..program.check import Pass, form_bytes, read_model
+from ..program.calls import GraphRunner
+from ..program.check import CheckedGraph, form_bytes, read_model
 from ..program.dataflow import result_forms
-from ..program.document import Document, Form
-from ..program.draws import Draws
+from ..program.document import ProgramDocument, TensorSpec
+from ..program.draws import RandomStream
 from ..program.peak import peak_bytes
 from ..program.precision import check_precision
 from ..program.probed_node import middle_activation
@@ -48,16 +48,16 @@ class CheckedPredictions:
     """What a batch may trust."""
 
     order: PredictOrder
-    document: Document
-    used: Pass
+    document: ProgramDocument
+    used: CheckedGraph
     frozen: FrozenWeights
     data: Examples
 
     @property
-    def form(self) -> Form:
+    def form(self) -> TensorSpec:
         """Of all outputs together."""
         one = self.used.results[OUTPUTS]
-        return Form(one.dtype, (len(self.data), *one.shape[1:]))
+        return TensorSpec(one.dtype, (len(self.data), *one.shape[1:]))
 
     @property
     def result_bytes(self) -> int:
@@ -129,7 +129,7 @@ def check_predictions(
     return checked
 
 
-def _check_program(document: Document, used: Pass) -> None:
+def _check_program(document: ProgramDocument, used: CheckedGraph) -> None:
     """Whether batches can be judged one by one."""
     if any(held.kind != "fixed" for held in document.tensors):
         raise LocalError("has tensors that change", field="program", fix="capture it again")
@@ -139,7 +139,7 @@ def _check_program(document: Document, used: Pass) -> None:
         raise LocalError(message, field="model", fix="return one tensor whose first dimension is the batch dimension")
 
 
-def _check_types(document: Document, used: Pass, precision: Precision) -> None:
+def _check_types(document: ProgramDocument, used: CheckedGraph, precision: Precision) -> None:
     """Whether jurors of this precision can compare the outputs."""
     check_precision(document, precision)
     output = used.results[OUTPUTS].dtype
@@ -162,7 +162,7 @@ class BatchPredictor:
     def __init__(self, checked: CheckedPredictions, device: torch.device) -> None:
         self.checked, self._device = checked, device
         self._fixed = checked.frozen.on(device)
-        self._calls = Calls(checked.document, checked.used.graph, device)
+        self._calls = GraphRunner(checked.document, checked.used.graph, device)
 
     @property
     def precision(self) -> Precision:
@@ -172,7 +172,9 @@ class BatchPredictor:
     def variant(self, name: Variant) -> BatchPredictor:
         """The same batches, computed in another way; weights and data are shared."""
         document, other = self.checked.document, copy(self)
-        other._calls = Calls(document, variant_graph(document.tensors, self.checked.used.graph, name), self._device)
+        other._calls = GraphRunner(
+            document, variant_graph(document.tensors, self.checked.used.graph, name), self._device
+        )
         return other
 
     def probes(self, batch: int, keys: Sequence[bytes]) -> tuple[bytes, ...]:
@@ -197,12 +199,12 @@ class BatchPredictor:
         chosen = np.arange(first, first + whole)
         examples = upload(gather(checked.data, chosen, self._device), self._device)
         try:
-            found = self._calls.run(self._fixed, examples, Draws("evaluation", 0, batch), tap=tap)[OUTPUTS]
+            found = self._calls.run(self._fixed, examples, RandomStream("evaluation", 0, batch), tap=tap)[OUTPUTS]
         except REFUSALS as error:
             raise at_fault(error, f"batch {batch}", self._device) from None
         return found[wanted.start - first :]
 
 
-def empty_outputs(form: Form) -> Array:
+def empty_outputs(form: TensorSpec) -> Array:
     """Room for them."""
     return np.empty(form.shape, TYPES[form.dtype])

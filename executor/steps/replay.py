@@ -11,10 +11,10 @@ from collections.abc import Collection, Generator, Iterator, Sequence
 import numpy as np
 from blake3 import blake3
 
+from ...protocol.bounded_dict import BoundedDict
 from ...protocol.errors import ExecutionFailed, RemoteError
 from ...protocol.evidence.slices import open_slices
 from ...protocol.evidence.subtrees import Words
-from ...protocol.latest import Latest
 from ...protocol.limits.verification import PIECE_BYTES, REBUILT_KEPT
 from ...protocol.tree import STATE, Part, PartHashes, ShownState, Tree, leaf_hash, part_hash
 from ...protocol.units import Buffer
@@ -22,7 +22,7 @@ from ..device.gradients import flatten, gradients_of
 from ..kernels.registry import kernels_for
 from .checkpoints import Checkpoints
 from .computation import Computation
-from .layout import Layout, bytes_of, place
+from .layout import Layout, aligned_copy, bytes_of
 from .model import State
 from .step_journal import StepDigest
 
@@ -68,8 +68,8 @@ class Replay:
         self._digests = digests
         self._computation, self._checkpoints, self._leaves = computation, checkpoints, leaves
         self._first, self._tree = computation.order.first_step, Tree(leaves)
-        self._hashes: Latest[int, PartHashes] = Latest(4 * REBUILT_KEPT)
-        self._openings: Latest[tuple[int, Part, bytes], Buffer] = Latest(_OPENINGS_KEPT)
+        self._hashes: BoundedDict[int, PartHashes] = BoundedDict(4 * REBUILT_KEPT)
+        self._openings: BoundedDict[tuple[int, Part, bytes], Buffer] = BoundedDict(_OPENINGS_KEPT)
         self.replayed = 0
         """Steps that were computed again."""
 
@@ -143,7 +143,7 @@ class Replay:
         kernels = kernels_for(device)
         if kernels is None:
             return None
-        values: Words = kernels.subtree_values(place(np.frombuffer(data, np.uint8), device)).cpu().numpy()
+        values: Words = kernels.subtree_values(aligned_copy(np.frombuffer(data, np.uint8), device)).cpu().numpy()
         return values
 
     def _stored(self, step: int) -> Generator[None, None, dict[Part, memoryview]]:

@@ -17,11 +17,11 @@ from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import ExecutionFailed, LocalError
 from ..data.tensors import BadTensors, layout_of, read_tensors
 from ..data.tokens import END, VOCABULARY, encode_prompt, spell
-from ..program.calls import Calls
+from ..program.calls import GraphRunner
 from ..program.check import read_model
-from ..program.document import Document
-from ..program.draws import Draws
-from ..steps.layout import place
+from ..program.document import ProgramDocument
+from ..program.draws import RandomStream
+from ..steps.layout import aligned_copy
 from .engine import FLOAT32
 from .model import ModelFiles, check_manifest
 
@@ -29,7 +29,7 @@ LOGITS = "logits"
 _PADDINGS = 0, END
 
 
-def check_text_program(blob: bytes) -> tuple[Document, int]:
+def check_text_program(blob: bytes) -> tuple[ProgramDocument, int]:
     """The document of a model of text, and its context in tokens. Raises LocalError."""
     document, used = read_model(blob)
     inputs, outputs = used.graph.inputs, used.graph.outputs
@@ -40,7 +40,7 @@ def check_text_program(blob: bytes) -> tuple[Document, int]:
     return document, inputs[0].shape[1]
 
 
-def check_model(model: ModelFiles) -> tuple[Document, int]:
+def check_model(model: ModelFiles) -> tuple[ProgramDocument, int]:
     """The same of a torch model whose manifest, program and weights belong together. Raises LocalError."""
     manifest = model.manifest
     check_manifest(manifest)
@@ -62,11 +62,11 @@ class Decoder:
     vocabulary, tolerance, repeats = VOCABULARY, FLOAT32, True
     encode, spell = staticmethod(encode_prompt), staticmethod(spell)
 
-    def __init__(self, document: Document, context: int, weights: bytes, device: torch.device) -> None:
+    def __init__(self, document: ProgramDocument, context: int, weights: bytes, device: torch.device) -> None:
         self._device, self._context = device, context
-        self._calls = Calls(document, document.evaluation, device)
+        self._calls = GraphRunner(document, document.evaluation, device)
         self._input = document.evaluation.inputs[0].name
-        self._tensors = {name: place(array, device) for name, array in _read_weights(document, weights).items()}
+        self._tensors = {name: aligned_copy(array, device) for name, array in _read_weights(document, weights).items()}
         self._tokens: list[int] = []
         self._look_back_only()
 
@@ -101,7 +101,7 @@ class Decoder:
         """One pass: logits, shape (len(tokens), vocabulary)."""
         window = [*tokens, *[padding] * (self._context - len(tokens))]
         batch = {self._input: torch.tensor([window], dtype=torch.int64).to(self._device)}
-        logits = self._calls.run(self._tensors, batch, Draws("evaluation", 0))[LOGITS]
+        logits = self._calls.run(self._tensors, batch, RandomStream("evaluation", 0))[LOGITS]
         rows: NDArray[np.float32] = logits[0, : len(tokens), :VOCABULARY].float().cpu().numpy()
         if not np.isfinite(rows).all():
             raise ExecutionFailed("the model returns NaN or infinity for this text")
@@ -117,7 +117,7 @@ class Decoder:
             raise LocalError("attends to future tokens", field="model.program", fix="use a causal attention mask")
 
 
-def _read_weights(document: Document, weights: bytes) -> dict[str, NDArray[np.generic]]:
+def _read_weights(document: ProgramDocument, weights: bytes) -> dict[str, NDArray[np.generic]]:
     """The model's own tensors: names, types and shapes must be exactly those of the document."""
     try:
         arrays = read_tensors(weights)

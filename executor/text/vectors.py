@@ -31,7 +31,7 @@ class Embedder(Protocol):
     def vector(self, tokens: Sequence[int]) -> NDArray[np.float32]: ...
 
 
-def check_wish(task: InferTask, dimensions: int) -> None:
+def check_dimensions(task: InferTask, dimensions: int) -> None:
     """Raises LocalError unless a task asks for what a model of these dimensions makes; 0: it writes."""
     if task.dimensions == dimensions:
         return
@@ -47,7 +47,7 @@ class Reader:
     def __init__(self, engine: Embedder, task: InferTask) -> None:
         """Raises LocalError when they do not fit."""
         check_task(task)
-        check_wish(task, engine.dimensions)
+        check_dimensions(task, engine.dimensions)
         self.engine = engine
         self.texts = [self._fitting(text, index, task.cut) for index, text in enumerate(task.prompts)]
 

@@ -24,7 +24,7 @@ from ...protocol.ports.compute import BatchDone, Order, TrialResult
 from ...protocol.tree import Part, ShownState
 from ...protocol.units import Buffer
 from ..data.mapped import map_file
-from ..device.determinism import Arithmetic, Instructions, configure_environment
+from ..device.determinism import CpuSettings, Instructions, configure_environment
 from ..device.failures import OUT_OF_MEMORY, failures_named
 from ..text.model import ModelFiles
 from ..training.case import WantedChunks
@@ -100,9 +100,9 @@ def main(arguments: list[str]) -> None:
         os._exit(0)
 
 
-def read_arguments(arguments: list[str]) -> tuple[Arithmetic, int, bool, list[str]]:
+def read_arguments(arguments: list[str]) -> tuple[CpuSettings, int, bool, list[str]]:
     """Arithmetic, bytes of memory, whether it computes on a GPU, and options."""
-    arithmetic = Arithmetic(cast(Instructions, arguments[2]), int(arguments[3]))
+    arithmetic = CpuSettings(cast(Instructions, arguments[2]), int(arguments[3]))
     return arithmetic, int(arguments[1]), arguments[0] != "cpu", arguments[4:]
 
 
@@ -121,7 +121,7 @@ def end_with_input(wanted: bool) -> None:
 class WorkerService(Service):
     """One order, or one torch model with one task."""
 
-    def __init__(self, arithmetic: Arithmetic, memory_bytes: int, *, gpu: bool, ranks: int = 1) -> None:
+    def __init__(self, arithmetic: CpuSettings, memory_bytes: int, *, gpu: bool, ranks: int = 1) -> None:
         super().__init__()
         self._ranks = ranks
         self._arithmetic, self._memory_bytes, self._gpu = arithmetic, memory_bytes, gpu
@@ -129,7 +129,7 @@ class WorkerService(Service):
         self._lease: MemoryLease | None = None
 
     @staticmethod
-    def load_torch(arithmetic: Arithmetic) -> None:
+    def load_torch(arithmetic: CpuSettings) -> None:
         """Import it, without starting a thread or CUDA."""
         configure_environment(arithmetic=arithmetic)
         # torch takes this pickler along where it is installed, and that wants a folder for temporary files
@@ -161,7 +161,7 @@ class WorkerService(Service):
                 self._ready, gpu=startup.gpu_memory(self._device), kernel_fallback=shortened(fallback, 300)
             )
             return
-        forks, filters = parent.try_walls() if self._ranks == 1 else (False, False)
+        forks, filters = parent.try_sandbox() if self._ranks == 1 else (False, False)
         if forks:
             self._ready = replace(self._ready, seccomp="yes" if filters else "no", forks=True)
             self._send(self._ready)

@@ -15,7 +15,7 @@ from ...protocol.limits.shared import MICRO
 from ...protocol.precision import PRECISIONS
 from ...protocol.slots import DeviceSlot
 from ..device.class_digest import class_digest
-from ..device.graphics import free_vram_bytes, gpu_utilization
+from ..device.gpus import free_vram_bytes, gpu_utilization
 from ..device.memory import host_memory
 from ..limits import SLOT_THREADS_MAX
 from .budget import HostBudget

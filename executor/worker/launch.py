@@ -12,8 +12,8 @@ import trio
 
 from ...protocol.errors import ExecutionFailed, LocalError
 from ..device.availability import find_gpu
-from ..device.determinism import USUAL, Arithmetic, DeviceChoice
-from ..device.graphics import gpu_minors, visible_gpus
+from ..device.determinism import USUAL, CpuSettings, DeviceChoice
+from ..device.gpus import gpu_minors, visible_gpus
 from ..limits import WORKER_SILENCE_MAX_S, WORKER_START_MAX_S, WORKER_TIME_MAX_S
 from .pipes import WorkerPipe
 from .pool import first_frame, fork
@@ -30,7 +30,7 @@ class WorkerSettings:
     sandbox: Sandbox
     memory_bytes: int  # of RAM, beyond what torch itself takes
     device: DeviceChoice = "auto"
-    arithmetic: Arithmetic = USUAL
+    arithmetic: CpuSettings = USUAL
     silence_max_s: float = WORKER_SILENCE_MAX_S
     time_max_s: float = WORKER_TIME_MAX_S  # per command of a session
     other_kernels: bool = False  # see `startup.use_other_kernels`

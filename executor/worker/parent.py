@@ -32,11 +32,11 @@ _READ_ONLY, _NO_SETUID, _NO_DEVICES, _NO_PROGRAMS = 1, 2, 4, 8
 _WALLED, _WALLED_AND_FILTERED = 64, 65  # exit codes that no failure has
 
 
-def try_walls() -> tuple[bool, bool]:
+def try_sandbox() -> tuple[bool, bool]:
     """Whether workers can be forked behind walls of their own here, and whether these can filter system calls."""
     trial = os.fork()
     if trial == 0:
-        worker = _fork_behind_walls()
+        worker = _fork_into_sandbox()
         if worker == 0:
             os._exit(_WALLED_AND_FILTERED if seccomp.confine() else _WALLED)
         os.close(os.pidfd_open(worker))
@@ -72,7 +72,7 @@ def _become_worker(commands: int, reports: int, errors: int, line: int) -> None:
         os.dup2(source, target)
     os.closerange(_KEEPER + 1, WORKER_FILES_MAX)
     os.write(_KEEPER, b"k")  # the kernel adds our pid, by which the node finds the worker to pin or suspend it
-    worker = _fork_behind_walls()
+    worker = _fork_into_sandbox()
     if worker:
         _keep(worker)
     os.close(_KEEPER)
@@ -92,7 +92,7 @@ def _keep(worker: int) -> NoReturn:
     os._exit(0)
 
 
-def _fork_behind_walls() -> int:
+def _fork_into_sandbox() -> int:
     """Fork into new namespaces: 0 in the worker, who has closed the door behind itself, and its pid in the caller."""
     namespaces.unshare(_NAMESPACES)
     worker = os.fork()

@@ -18,12 +18,12 @@ from ...protocol.errors import LocalError
 from ...protocol.inference import InferTask
 from ...protocol.limits.data import LOAD_MB_PER_S
 from ...protocol.limits.shared import MICRO
-from ...protocol.ports.compute import Finding, JudgingTask, Order, Show
+from ...protocol.ports.compute import Finding, JudgingTask, Order, RevealState
 from ...protocol.ports.machine import BlobFile
 from ...protocol.slots import DeviceSlot
 from ...protocol.units import Buffer
 from ..device.class_digest import class_digest
-from ..device.determinism import USUAL, Arithmetic, DeviceChoice
+from ..device.determinism import USUAL, CpuSettings, DeviceChoice
 from ..limits import WORKER_SILENCE_MAX_S, WORKER_TIME_MAX_S, WORKERS_MAX
 from ..text.model import ModelFiles, check_manifest, check_task
 from .budget import HostBudget
@@ -132,7 +132,7 @@ class ProcessRunner:
         """A training or predictions in a warm worker if there is one; at most WORKERS_MAX at a time."""
         return self._work(order, (self, *others))
 
-    async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: Show) -> Finding:
+    async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: RevealState) -> Finding:
         """See the port, and `code_paths.py`. Raises DeviceFailed when this node's hardware gives no verdict."""
 
         async def look(path: WorkerSettings) -> Finding:
@@ -225,7 +225,7 @@ async def open_runner(
     *,
     sandbox: SandboxChoice = "auto",
     device: DeviceChoice = "auto",
-    arithmetic: Arithmetic = USUAL,
+    arithmetic: CpuSettings = USUAL,
     warm: int = 1,
     memory_bytes: int | None = None,
     silence_max_s: float = WORKER_SILENCE_MAX_S,

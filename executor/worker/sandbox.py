@@ -23,7 +23,7 @@ from ...common.hints import bubblewrap_fix
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ...protocol.limits.data import STORED_MAX_BYTES
-from ..device.graphics import gpu_minors
+from ..device.gpus import gpu_minors
 from ..limits import (
     ORDER_BLOBS_MAX,
     WORKER_FILE_BYTES_MAX,

@@ -12,7 +12,7 @@ import trio
 from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import ExecutionFailed
 from ...protocol.limits.shared import STATE_MAX_BYTES
-from ...protocol.ports.compute import BatchDone, ClaimStatus, Finding, JudgingTask, Show, TrialResult, WorkDone
+from ...protocol.ports.compute import BatchDone, ClaimStatus, Finding, JudgingTask, RevealState, TrialResult, WorkDone
 from ...protocol.tree import Part, ShownState
 from ...protocol.units import Buffer
 from ..training.case import StateRequest, WantedChunks, case_of
@@ -123,7 +123,7 @@ class ProcessJudge:
     def __init__(self, talk: WorkerExchange, bring: Bring | None) -> None:
         self._talk, self._bring = talk, bring
 
-    async def judge(self, task: JudgingTask, result: Buffer, show: Show) -> Finding:
+    async def judge(self, task: JudgingTask, result: Buffer, show: RevealState) -> Finding:
         """See the port."""
         if await trio.to_thread.run_sync(cid_of, result) != task.claim.result:
             return Finding(ClaimStatus.UNAVAILABLE, "the result does not match the claim")

@@ -15,7 +15,7 @@ import torch
 from torch import Tensor, nn
 
 from ...executor.program.check import read_program
-from ...executor.program.document import Document, encode_document
+from ...executor.program.document import ProgramDocument, encode_document
 from ...protocol.errors import LocalError
 from ...protocol.units import Precision
 from .autocast import following_autocast
@@ -28,7 +28,7 @@ from .flattening import FlatGraph, flatten
 from .folding import fold
 from .holding import Holding, check_here
 from .placeholders import has_numbers, is_shapes_only
-from .reference_run import evaluate, rehearse, rehearse_shapes
+from .reference_run import evaluate, run_on_shapes, run_reference
 from .step import Batch, Loss, TrainingStep, columns, program_name, single_numbers
 from .substitution import traceable
 from .traced import Traced
@@ -45,7 +45,7 @@ Attach = Callable[[Mapping[str, Tensor]], Mapping[str, Tensor]]
 
 
 @dataclass(frozen=True, slots=True)
-class Captured:
+class CapturedTraining:
     """A training as data."""
 
     document: bytes  # for `read_program`
@@ -66,7 +66,7 @@ def capture(
     other_shapes: Sequence[Batch] = (),
     train_loss: bool = False,
     attach: Attach | None = None,
-) -> Captured:
+) -> CapturedTraining:
     """The program that trains `module` on batches like this one; evaluation may take another size of batch.
 
     A batch is a dictionary of tensors, and `loss(module, batch)` returns the loss, or a dictionary with "loss", metrics
@@ -95,7 +95,7 @@ def capture(
 
         begin()
         watch = StateWatch(step)
-        rehearsal = (rehearse_shapes if shapes_only else rehearse)(step, examples)
+        rehearsal = (run_on_shapes if shapes_only else run_reference)(step, examples)
         watch.check(examples, begin)
         begin()
         training = trace(step, examples, rehearsal.answers)
@@ -122,7 +122,7 @@ def capture(
             compare_evaluation(document, tensors, held_out, results)
         if document.other_shapes and not shapes_only:
             begin()
-            rehearsal = rehearse(step, others[-1])
+            rehearsal = run_reference(step, others[-1])
             restore()
             last = msgspec.structs.replace(document, training=document.other_shapes[-1])
             compare_training(last, tensors, others[-1], rehearsal)
@@ -135,11 +135,15 @@ def capture(
     return captured_of(step, blob, tensors, precision)
 
 
-def captured_of(step: TrainingStep, document: bytes, tensors: dict[str, Tensor], precision: Precision) -> Captured:
+def captured_of(
+    step: TrainingStep, document: bytes, tensors: dict[str, Tensor], precision: Precision
+) -> CapturedTraining:
     """The result of a capture, once the step has its own tensors back."""
     if is_shapes_only(step):
         warnings.warn_explicit(NOT_REHEARSED, UserWarning, "cyxnode", 0)  # no line of anybody's code is at fault
-    return Captured(document, tensors, precision, {program_name(path): one for path, one in step.named_parameters()})
+    return CapturedTraining(
+        document, tensors, precision, {program_name(path): one for path, one in step.named_parameters()}
+    )
 
 
 def begin_training(module: nn.Module) -> None:
@@ -159,7 +163,7 @@ def _assemble(
     attach: Attach | None,
     *,
     decomposed: bool = False,
-) -> tuple[Document, dict[str, Tensor], list[FlatGraph]]:
+) -> tuple[ProgramDocument, dict[str, Tensor], list[FlatGraph]]:
     """All graphs over one set of tensors: training, evaluation, and training for other shapes."""
     flat, names = list[FlatGraph](), list[dict[str, str]]()
     for (graph, batch), wanted in zip(traced, outputs, strict=True):
@@ -182,7 +186,7 @@ def _assemble(
         encode(one, batch, {target: slots[name] for target, name in own.items()}, len(slots))
         for one, (_, batch), own in zip(flat, traced, names, strict=True)
     )
-    document = Document(
+    document = ProgramDocument(
         version=1,
         torch=".".join(torch.__version__.split(".")[:2]),
         tensors=tuple(holding.listed(trained, written)),

@@ -12,7 +12,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from ...executor.program.dataflow import CASTS, Dataflow, cast_node, is_view, is_write, operands, renumbered
-from ...executor.program.document import Document, Form, Graph, GraphNode, ModelTensor, Type
+from ...executor.program.document import Graph, GraphNode, ModelTensor, ProgramDocument, TensorSpec, Type
 from ...executor.program.fused import LINEAR_CROSS_ENTROPY, converted_by_operator
 from ...executor.program.precision import check_precision
 from ...protocol.units import Precision
@@ -27,13 +27,13 @@ _BF16_MAX = (2 - 2**-7) * 2.0**127
 
 
 def in_precision(
-    document: Document,
+    document: ProgramDocument,
     autocast: Autocast,
     *,
     evaluation: FlatGraph,
     training: FlatGraph | None = None,
     other_shapes: Sequence[FlatGraph] = (),
-) -> tuple[Document, Precision]:
+) -> tuple[ProgramDocument, Precision]:
     """A traced document as nodes run it, and its precision. The flat graphs are those that it was encoded from.
 
     Without autocast, a training with frozen half-precision weights stays float32: nodes widen it. Raises LocalError.
@@ -69,14 +69,14 @@ class _Caster:
     def __init__(self, flow: Dataflow) -> None:
         self.flow, self.nodes = flow, list[GraphNode]()
         self._numbers = list(range(flow.first))
-        self._results: list[Form | tuple[Form | None, ...] | None] = [*flow.forms[: flow.first]]
+        self._results: list[TensorSpec | tuple[TensorSpec | None, ...] | None] = [*flow.forms[: flow.first]]
         self._casts: dict[tuple[int, Type, bool | None], int] = {}
         """Casts of values that never change, so that each is made once."""
 
-    def _form(self, slot: int) -> Form | None:
+    def _form(self, slot: int) -> TensorSpec | None:
         """Its present form, if it has a type that autocast changes."""
         form = self._results[self._numbers[slot]]
-        return form if isinstance(form, Form) and form.dtype in _CAST_TYPES else None
+        return form if isinstance(form, TensorSpec) and form.dtype in _CAST_TYPES else None
 
     def _append(self, node: GraphNode) -> int:
         self.nodes.append(node)
@@ -88,7 +88,7 @@ class _Caster:
         form, number = self._form(slot), self._numbers[slot]
         if form is None or dtype == form.dtype or dtype not in _CAST_TYPES:
             return number
-        wanted = Form(dtype, form.shape)
+        wanted = TensorSpec(dtype, form.shape)
         if self.flow.is_written(slot):
             return self._append(cast_node(number, wanted, grad))
         if (number, dtype, grad) not in self._casts:
@@ -130,7 +130,7 @@ class _Caster:
         else:
             self._copy(node, "traced", None)
 
-    def _add_cast(self, node: GraphNode, source: int, form: Form) -> None:
+    def _add_cast(self, node: GraphNode, source: int, form: TensorSpec) -> None:
         """A cast in the user's code. It may have done nothing in the trace and do something now, or the reverse."""
         slot, flow = len(self._numbers), self.flow
         dtype = flow.dtype(slot)
@@ -147,7 +147,7 @@ class _Caster:
         elif did_nothing and flow.is_written(source):
             self._numbers.append(self._numbers[source])
         elif flow.is_written(slot) or flow.is_written(source) or (grad is False and dtype == form.dtype):
-            self._numbers.append(self._append(cast_node(self._numbers[source], Form(dtype, form.shape), grad)))
+            self._numbers.append(self._append(cast_node(self._numbers[source], TensorSpec(dtype, form.shape), grad)))
         else:
             number = self.as_type(source, dtype, grad)
             if (form.dtype, dtype, grad) == ("bfloat16", "float32", node.grad):
@@ -163,10 +163,10 @@ class _Caster:
         numbers |= {slot: self._numbers[slot] for slot in converted_by_operator(node)}
         args, named = (renumbered(one, numbers.__getitem__) for one in (node.args, node.named))
 
-        def retyped(form: Form | None) -> Form | None:
+        def retyped(form: TensorSpec | None) -> TensorSpec | None:
             if form is None or form.dtype not in _CAST_TYPES or result_type not in _CAST_TYPES:
                 return form
-            return Form(result_type, form.shape)
+            return TensorSpec(result_type, form.shape)
 
         results = node.results and tuple(map(retyped, node.results))
         self._numbers.append(
@@ -186,7 +186,7 @@ def _copies(node: GraphNode) -> bool:
     return bool(node.named.get("copy") or (place < len(node.args) and node.args[place]))
 
 
-def _can_follow(node: GraphNode, forms: Sequence[Form]) -> bool:
+def _can_follow(node: GraphNode, forms: Sequence[TensorSpec]) -> bool:
     """Whether it runs in the type of its first operand: a float32 number such as `finfo.min` does not fit into bf16."""
     if _names_type(node) or any(isinstance(arg, float) and abs(arg) > _BF16_MAX for arg in node.args):
         return False

@@ -13,8 +13,8 @@ from collections.abc import Mapping
 import torch
 from torch import Tensor
 
-from ...executor.program.calls import Calls
-from ...executor.program.document import Document
+from ...executor.program.calls import GraphRunner
+from ...executor.program.document import ProgramDocument
 from ...executor.program.precision import product_types
 from ...protocol.errors import LocalError
 from .index_order import InIndexOrder
@@ -27,14 +27,14 @@ _BF16_COARSER = 200  # than both, where frozen weights make a step multiply in b
 
 
 def compare_training(
-    document: Document, tensors: Mapping[str, Tensor], batch: Mapping[str, Tensor], rehearsal: ReferenceRun
+    document: ProgramDocument, tensors: Mapping[str, Tensor], batch: Mapping[str, Tensor], rehearsal: ReferenceRun
 ) -> None:
     """Raises LocalError, with the reason as far as it can be known."""
     trained, written = document.names("trained"), document.names("written")
     own = {**tensors} | {name: tensors[name].clone() for name in written}
     own |= {name: tensors[name].clone().requires_grad_() for name in trained}
     assert document.training is not None
-    calls = Calls(document, document.training, torch.device("cpu"))
+    calls = GraphRunner(document, document.training, torch.device("cpu"))
     torch.default_generator.manual_seed(SEED)
     for _ in range(STEPS):
         with InIndexOrder():
@@ -50,20 +50,20 @@ def compare_training(
 
 
 def compare_evaluation(
-    document: Document, tensors: Mapping[str, Tensor], batch: Mapping[str, Tensor], wanted: Mapping[str, Tensor]
+    document: ProgramDocument, tensors: Mapping[str, Tensor], batch: Mapping[str, Tensor], wanted: Mapping[str, Tensor]
 ) -> None:
     """Raises LocalError if the module in `eval()` gives other results."""
     own = {**tensors} | {name: tensors[name].clone() for name in document.names("written")}
     torch.default_generator.manual_seed(SEED)
     with torch.no_grad(), InIndexOrder():
-        results = Calls(document, document.evaluation, torch.device("cpu")).run(own, batch, None)
+        results = GraphRunner(document, document.evaluation, torch.device("cpu")).run(own, batch, None)
     if apart := _apart(document, results, {name: wanted[name] for name in results}):
         name, share = max(apart.items(), key=lambda item: item[1])
         message = f"gives a different {name} in eval() than its captured graph, by {share:.1%}"
         raise LocalError(message, field="module", fix="look for state that is neither a parameter nor a buffer")
 
 
-def _apart(document: Document, found: Mapping[str, Tensor], wanted: Mapping[str, Tensor]) -> dict[str, float]:
+def _apart(document: ProgramDocument, found: Mapping[str, Tensor], wanted: Mapping[str, Tensor]) -> dict[str, float]:
     """How far what was found is from what was wanted, relative, where rounding does not explain it."""
     sizes = {name: _norm(value) for name, value in wanted.items()}
     largest = max(sizes.values(), default=0.0)

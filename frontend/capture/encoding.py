@@ -9,11 +9,11 @@ from typing import Any
 import torch
 from torch import Tensor
 
-from ...executor.program.document import Form, Graph, GraphNode, Input
+from ...executor.program.document import Graph, GraphNode, Input, TensorSpec
 from ...executor.program.operations import SIZES, operations
 from ...protocol.errors import LocalError
 from .flattening import FlatGraph, GraphInput, OperatorCall
-from .operator_hints import CURES, cure
+from .operator_hints import HINTS, hint_for
 
 _FILLED = {
     "empty.memory_format": "zeros.default", "empty_like.default": "zeros_like.default",
@@ -44,9 +44,9 @@ def _check_known(given: Sequence[OperatorCall]) -> None:
         if name not in operations() and not _is_number(operation):
             unknown.setdefault(operation.name, operation.place)
     if unknown:
-        (name, where), *others = sorted(unknown.items(), key=lambda one: one[0].partition(".")[0] not in CURES)
+        (name, where), *others = sorted(unknown.items(), key=lambda one: one[0].partition(".")[0] not in HINTS)
         more = "".join(f", nor {_short(name)} ({place})" for name, place in others[:3])
-        raise LocalError(f"nodes do not support the operator {_short(name)}{more}", field=where, fix=cure(name))
+        raise LocalError(f"nodes do not support the operator {_short(name)}{more}", field=where, fix=hint_for(name))
 
 
 def _short(name: str) -> str:
@@ -82,8 +82,8 @@ def _node(operation: OperatorCall, slots: Mapping[Any, int]) -> GraphNode:
     return GraphNode(name, args, encoded, operation.grad, _results(result, operation.place))
 
 
-def _results(value: Any, place: str) -> Form | None:
-    return Form(*form_of(value, place)) if isinstance(value, Tensor) else None
+def _results(value: Any, place: str) -> TensorSpec | None:
+    return TensorSpec(*form_of(value, place)) if isinstance(value, Tensor) else None
 
 
 def form_of(value: Tensor, place: str) -> tuple[Any, tuple[int, ...]]:

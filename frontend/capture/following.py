@@ -13,7 +13,7 @@ from torch.overrides import TorchFunctionMode
 
 from ...protocol.errors import LocalError
 from .autocast import autocast_enabled
-from .operator_hints import UNTRACEABLE, cure
+from .operator_hints import UNTRACEABLE, hint_for
 from .places import parts_of, place_here
 from .questions import Answers, Steady
 from .replacing import REPLACED
@@ -62,7 +62,7 @@ class _Following(TorchFunctionMode):
         # above autograd the graph itself says where it is off, but for inference mode
         grad = not torch.is_inference_mode_enabled() if self._above else torch.is_grad_enabled()
         if name in UNTRACEABLE:
-            raise LocalError(f"nodes do not support the operator {name.strip('_')}", field=line, fix=cure(name))
+            raise LocalError(f"nodes do not support the operator {name.strip('_')}", field=line, fix=hint_for(name))
         if self._above and (func is torch.autograd.grad or getattr(func, "__module__", "") == _TRANSFORMS):
             raise AsksForGradients
         if func is torch.autograd.grad:

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from ...protocol.errors import LocalError
 
-CURES: Mapping[str, str] = {
+HINTS: Mapping[str, str] = {
     "_pack_padded_sequence": "run the padded batch, and take each output at its length - 1; one direction only",
     "ctc_loss": "give F.ctc_loss padded targets, one row for each example",
     "item": "replace .item() with x.detach()",
@@ -25,6 +25,6 @@ def data_dependent(place: str) -> LocalError:
     return LocalError(message, field=place, fix=fix)
 
 
-def cure(name: str) -> str:
+def hint_for(name: str) -> str:
     """For an operation, with or without its overload."""
-    return CURES.get(name.partition(".")[0], "write it with other PyTorch functions")
+    return HINTS.get(name.partition(".")[0], "write it with other PyTorch functions")

@@ -44,7 +44,7 @@ class ReferenceRun:
     answers: Answers
 
 
-def rehearse(step: TrainingStep, batch: dict[str, Tensor]) -> ReferenceRun:
+def run_reference(step: TrainingStep, batch: dict[str, Tensor]) -> ReferenceRun:
     """Train without an optimizer. Raises LocalError with the line at which the user's code fails."""
     torch.default_generator.manual_seed(SEED)
     before = _chance()
@@ -70,7 +70,7 @@ def rehearse(step: TrainingStep, batch: dict[str, Tensor]) -> ReferenceRun:
     )
 
 
-def rehearse_shapes(step: TrainingStep, batch: dict[str, Tensor]) -> ReferenceRun:
+def run_on_shapes(step: TrainingStep, batch: dict[str, Tensor]) -> ReferenceRun:
     """One forward pass of a module whose frozen weights are fake tensors. Its gradients only name what is trained.
 
     No numbers can show afterwards that the graph does the same, so whatever a trace is known to lose is refused here.

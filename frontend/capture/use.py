@@ -8,11 +8,11 @@ import torch
 from torch import Tensor, nn
 
 from ...executor.program.check import read_model
-from ...executor.program.document import Document, encode_document
+from ...executor.program.document import ProgramDocument, encode_document
 from ...protocol.errors import LocalError
 from ...protocol.units import Precision
 from .autocast import following_autocast
-from .capture import Captured, captured_of
+from .capture import CapturedTraining, captured_of
 from .carried_state import StateWatch
 from .casting import in_precision
 from .comparison import compare_evaluation
@@ -31,14 +31,14 @@ from .untouched import untouched
 Use = Callable[[nn.Module, Mapping[str, Tensor]], Tensor]
 
 
-def capture_model(module: nn.Module, x: Tensor, result: str) -> Captured:
+def capture_model(module: nn.Module, x: Tensor, result: str) -> CapturedTraining:
     """What `module` makes of `x` in `eval()`, called `result`. Raises LocalError with the user's line."""
     return capture_use(module, {"x": x}, lambda module, batch: module(batch["x"]), result)
 
 
 def capture_use(
     module: nn.Module, batch: Mapping[str, Tensor], use: Use, result: str, precision: Precision | None = None
-) -> Captured:
+) -> CapturedTraining:
     """What `use` makes of a batch and `module` in `eval()`. Raises the same."""
     check_here(module)
     batch = {name: value.cpu() for name, value in batch.items()}
@@ -67,7 +67,7 @@ def capture_use(
         own = holding.add(held, flat.used())
         slots = {name: slot for slot, name in enumerate(holding.tensors)}
         graph = encode(flat, batch, {target: slots[name] for target, name in own.items()}, len(slots))
-        document = Document(
+        document = ProgramDocument(
             version=1,
             torch=".".join(torch.__version__.split(".")[:2]),
             tensors=tuple(holding.listed(set(), {})),

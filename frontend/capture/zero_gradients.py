@@ -16,16 +16,18 @@ from typing import Any
 import torch
 from torch import Tensor
 
-from ...executor.program.calls import Calls
-from ...executor.program.document import Document, Form, Graph, GraphNode, Input, Still
-from ...executor.program.draws import Draws
+from ...executor.program.calls import GraphRunner
+from ...executor.program.document import Graph, GraphNode, Input, ProgramDocument, TensorSpec, ZeroGradientSpan
+from ...executor.program.draws import RandomStream
 
 _SHRUNK = 1e-4
 _NOTHING = 1e-13  # of the largest gradient, in double precision
 _WIDER = {"float32": "float64", "bfloat16": "float64", "float16": "float64", "complex64": "complex128"}
 
 
-def still_numbers(document: Document, tensors: Mapping[str, Tensor], batch: Mapping[str, Tensor]) -> tuple[Still, ...]:
+def still_numbers(
+    document: ProgramDocument, tensors: Mapping[str, Tensor], batch: Mapping[str, Tensor]
+) -> tuple[ZeroGradientSpan, ...]:
     """Their ranges, in the order of the tensors."""
     trained = document.names("trained")
     vectors = [name for name in trained if max(tensors[name].shape, default=1) == tensors[name].numel()]
@@ -45,7 +47,7 @@ def still_numbers(document: Document, tensors: Mapping[str, Tensor], batch: Mapp
     for name, rounded, exact in zip(vectors, single, double, strict=True):
         for first, end in _runs(exact.abs() <= _SHRUNK * rounded.abs() + floor):
             if exact[first:end].norm() < _SHRUNK * rounded[first:end].norm():
-                found.append(Still(name, first, end))
+                found.append(ZeroGradientSpan(name, first, end))
     return tuple(found)
 
 
@@ -55,12 +57,16 @@ def _moved(value: Tensor, source: torch.Generator) -> Tensor:
 
 
 def _gradients(
-    document: Document, graph: Graph, tensors: Mapping[str, Tensor], batch: Mapping[str, Tensor], names: Sequence[str]
+    document: ProgramDocument,
+    graph: Graph,
+    tensors: Mapping[str, Tensor],
+    batch: Mapping[str, Tensor],
+    names: Sequence[str],
 ) -> list[Tensor]:
     """Flat. The same chance for every precision."""
     own = {**tensors} | {name: tensors[name].clone() for name in document.names("written")}
     own |= {name: tensors[name].detach().requires_grad_() for name in document.names("trained")}
-    results = Calls(document, graph, torch.device("cpu")).run(own, batch, Draws("step", 0))
+    results = GraphRunner(document, graph, torch.device("cpu")).run(own, batch, RandomStream("step", 0))
     found = torch.autograd.grad(results["loss"], [own[name] for name in names], materialize_grads=True)
     return [value.flatten() for value in found]
 
@@ -79,8 +85,8 @@ def _wide(tensors: Mapping[str, Tensor]) -> dict[str, Tensor]:
 def _widened(graph: Graph) -> Graph:
     """The same graph in double precision throughout, with its own casts to float32."""
 
-    def form(one: Form | None) -> Form | None:
-        return one and Form(_WIDER.get(one.dtype, one.dtype), one.shape)  # type: ignore[arg-type]
+    def form(one: TensorSpec | None) -> TensorSpec | None:
+        return one and TensorSpec(_WIDER.get(one.dtype, one.dtype), one.shape)  # type: ignore[arg-type]
 
     def node(one: GraphNode) -> GraphNode:
         results = one.results and tuple(map(form, one.results))

@@ -22,7 +22,7 @@ from ...protocol.causes import shortened
 from ...protocol.envelope.cid import CHUNK_BYTES, cid_of_leaves, leaf_of
 from ...protocol.errors import ExecutionFailed, LocalError
 from .manifest import Column, Manifest, decode_manifest, encode_manifest
-from .statistics import Tally
+from .statistics import RunningMoments
 
 MANIFEST = "manifest.json"
 
@@ -45,7 +45,7 @@ def write_dataset(folder: Path, pieces: Iterable[Columns]) -> Manifest:
 
 def _write(folder: Path, pieces: Iterable[Columns]) -> Manifest:
     first: Columns | None = None
-    tallies, rows, size, held_out = dict[str, Tally](), 0, 0, 0
+    tallies, rows, size, held_out = dict[str, RunningMoments](), 0, 0, 0
     notes = dict[str, None]()
     for piece in pieces:
         first = first or piece
@@ -62,7 +62,7 @@ def _write(folder: Path, pieces: Iterable[Columns]) -> Manifest:
             raise piece.refusal("is too large", f"at most {EXAMPLES_MAX} examples, and {DATASET_MAX_BYTES >> 30} GiB")
         held_out += piece.held_out
         for number, (name, array) in enumerate(piece.items()):
-            tallies.setdefault(name, Tally()).add(array)
+            tallies.setdefault(name, RunningMoments()).add(array)
             with (folder / _file(number)).open("ab") as file:
                 file.write(bytes_of_array(array))
     if first is None:

@@ -12,7 +12,7 @@ from typing import IO, Any
 import numpy as np
 
 from ...executor.data.columns import Columns, blob
-from ...executor.data.tensors import Array, countable
+from ...executor.data.tensors import Array, as_numeric
 from ...protocol.errors import LocalError
 from .dataset import Dataset
 from .manifest import Column
@@ -41,7 +41,7 @@ def export(dataset: Dataset, path: Path) -> None:
 def _spoken(columns: Columns) -> dict[str, Array]:
     """Columns as others understand them: names for classes, and no types of ours."""
     return {
-        name: columns.named(name, array) if name in columns.classes else countable(array)
+        name: columns.named(name, array) if name in columns.classes else as_numeric(array)
         for name, array in columns.items()
     }
 

@@ -13,7 +13,7 @@ from typing import IO
 import numpy as np
 
 from ...executor.data.columns import Columns
-from ...executor.data.scratch import allocated, folder, no_room
+from ...executor.data.scratch import allocated, folder, no_space_error
 from ...executor.data.tensors import TYPES, Array, bytes_of_array, type_name
 from ...executor.limits import DATASET_MAX_BYTES, EXAMPLES_MAX, LOADED_MAX_BYTES
 from ...protocol.errors import LocalError
@@ -137,7 +137,7 @@ class Spool:
                 array = self._classes[name].add(piece, name) if name in self._classes else piece[name]
                 self._file.write(bytes_of_array(array))
         except OSError as error:
-            raise no_room(error, 2 * self.rows * self.row_bytes) from None
+            raise no_space_error(error, 2 * self.rows * self.row_bytes) from None
 
     def _widen(self, first: Columns, layout: _Layout) -> None:
         widest = []

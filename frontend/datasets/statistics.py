@@ -6,13 +6,13 @@ import math
 
 import numpy as np
 
-from ...executor.data.tensors import Array, countable
+from ...executor.data.tensors import Array, as_numeric
 from .manifest import Statistics
 
 _TOGETHER = 1 << 20  # numbers that are widened at a time
 
 
-class Tally:
+class RunningMoments:
     """Counts the numbers of one column; the pieces are put together as Chan, Golub and LeVeque do it."""
 
     def __init__(self) -> None:
@@ -21,7 +21,7 @@ class Tally:
 
     def add(self, array: Array) -> None:
         """More of the column."""
-        flat = countable(np.ascontiguousarray(array)).reshape(-1)
+        flat = as_numeric(np.ascontiguousarray(array)).reshape(-1)
         if flat.dtype.kind == "c":
             return
         for first in range(0, len(flat), _TOGETHER):

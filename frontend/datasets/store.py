@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from ...executor.data.columns import Columns
-from ...executor.limits import DATASET_NAME_MAX_CHARS, DATASETS_SHELVED_MAX
+from ...executor.limits import DATASET_NAME_MAX_CHARS, DATASETS_STORED_MAX
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ..ipfs.uri import is_ipfs, parse_uri
@@ -60,9 +60,9 @@ def keep(home: Path, name: str, pieces: Iterable[Columns]) -> Dataset:
     if folder.exists():
         fix = f"choose another with --name, or: cyxnode data rm {name}"
         raise LocalError(f"a dataset named {name!r} already exists", field="name", fix=fix)
-    if len(names(home)) >= DATASETS_SHELVED_MAX:
+    if len(names(home)) >= DATASETS_STORED_MAX:
         raise LocalError(
-            f"the dataset store is full: it has {DATASETS_SHELVED_MAX} datasets", field="name", fix="cyxnode data rm"
+            f"the dataset store is full: it has {DATASETS_STORED_MAX} datasets", field="name", fix="cyxnode data rm"
         )
     write_dataset(folder, pieces)
     return Dataset(folder)

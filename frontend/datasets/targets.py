@@ -14,7 +14,7 @@ import numpy as np
 
 from ...executor.data.columns import IGNORED, Columns, check_finite
 from ...executor.data.scratch import computed, converted, in_pieces
-from ...executor.data.tensors import Array, countable
+from ...executor.data.tensors import Array, as_numeric
 from ...protocol.causes import shortened
 from .class_checks import NOT_AVAILABLE, date_fix, first_date, is_perhaps_missing
 from .notes import warn
@@ -104,7 +104,7 @@ def side_by_side(columns: Columns, names: list[str]) -> Array:
             message = f"column {name!r} has examples of shape {list(columns[name].shape[1:])}, not scalars"
             raise columns.refusal(message, f"use it as the only input: inputs=[{name!r}]")
     return computed(
-        columns.rows, lambda rows: np.stack([countable(columns[name][rows]).astype(np.float32) for name in names], 1)
+        columns.rows, lambda rows: np.stack([as_numeric(columns[name][rows]).astype(np.float32) for name in names], 1)
     )
 
 

@@ -14,7 +14,7 @@ from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any, Literal
 
 from ...common.hints import extra_command
-from ...executor.models.hub.place import QUANTISATIONS, gguf_file
+from ...executor.models.hub.location import QUANTISATIONS, gguf_file
 from ...install import shell_line
 from ...protocol.errors import LocalError
 from .modelfile import is_plain, modelfile

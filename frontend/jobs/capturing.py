@@ -10,7 +10,7 @@ from torch import Tensor, nn
 
 from ...executor.data.columns import Columns
 from ...executor.data.scratch import in_pieces
-from ..capture.capture import Captured, capture
+from ..capture.capture import CapturedTraining, capture
 from ..capture.step import TrainingStep as CapturedStep
 from .class_loss import ClassLossCall, Step, counting_items
 from .optimizers import optimizer_object, training_only, warn_of_unused
@@ -24,7 +24,7 @@ def capture_training(
     data: Sequence[Columns | None],
     batch: Mapping[str, Tensor],
     **more: Any,
-) -> Captured:
+) -> CapturedTraining:
     """`data` are the training and validation examples; `batch` and `more` go to `capture`. Raises LocalError."""
     optimizer = optimizer_object(recipe)
     warn_of_unused(recipe)

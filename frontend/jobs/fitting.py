@@ -16,7 +16,7 @@ from torch.nn import functional
 from ...executor.data.columns import IGNORED, Columns
 from ...executor.data.scratch import converted
 from ...executor.data.tensors import Array
-from ...executor.steps.layout import place
+from ...executor.steps.layout import aligned_copy
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ..datasets.targets import Aim, fit_targets, rows_where
@@ -45,7 +45,7 @@ class Fitted:
 
 def tensors_of(columns: Mapping[str, Array], rows: slice) -> dict[str, Tensor]:
     """Some examples, as a step gets them."""
-    return {name: place(array[rows], torch.device("cpu")) for name, array in columns.items()}
+    return {name: aligned_copy(array[rows], torch.device("cpu")) for name, array in columns.items()}
 
 
 def fitted(

@@ -12,7 +12,7 @@ from msgspec.structs import replace as altered
 
 from ...common.screen import tell
 from ...common.text import size_text
-from ...executor.data.scratch import joined, spread
+from ...executor.data.scratch import joined, spooled_tensors
 from ...executor.data.tensors import Array
 from ...executor.program.operations import SIZES
 from ...executor.steps.frozen import FrozenTensor, shared_tensor
@@ -49,7 +49,7 @@ def with_weights_uploaded(request: JobRequest) -> JobRequest:
     tell([f"no node with access to {repository} took the job: downloading its {size} of weights, to upload them"])
     files = {file.cid: verified_file(file).data for file in order.hub_files}
     tensors = check_order(order, {**request.blobs, **files}).frozen.tensors
-    weights = spread({one.held.name: _as_uploaded(one) for one in tensors})
+    weights = spooled_tensors({one.held.name: _as_uploaded(one) for one in tensors})
     order = altered(order, fixed=cid_of(weights), hub=UNSET)
     blobs = {cid: weights if cid == order.fixed else request.blobs[cid] for cid in order.blobs}
     uploaded = replace(request, order=order, blobs=blobs, access_key=b"")

@@ -16,9 +16,9 @@ import torch
 from msgspec import UNSET, UnsetType, msgpack
 from torch import Tensor, nn
 
-from ...executor.data.scratch import spread
+from ...executor.data.scratch import spooled_tensors
 from ...executor.data.tensors import TYPES, bytes_of_array
-from ...executor.program.document import Document
+from ...executor.program.document import ProgramDocument
 from ...executor.steps.frozen import shared_tensor
 from ...executor.steps.layout import array_of
 from ...protocol.errors import LocalError
@@ -46,7 +46,7 @@ class FrozenSources:
 
 
 def frozen_sources(
-    document: Document, tensors: Mapping[str, Tensor], parameters: Mapping[str, nn.Parameter]
+    document: ProgramDocument, tensors: Mapping[str, Tensor], parameters: Mapping[str, nn.Parameter]
 ) -> FrozenSources:
     """Raises LocalError, or TransientError when a file is needed for comparison and the hub does not answer."""
     frozen = {held.name: index for index, held in enumerate(document.tensors) if held.kind == "fixed"}
@@ -78,7 +78,7 @@ def frozen_sources(
     own = {name: tensors[name] for name in frozen if name not in remote}
     arrays = {name: array_of(_narrowed(one) if name in parameters else one) for name, one in own.items()}
     check_upload_size(sum(one.nbytes for one in arrays.values()))
-    return FrozenSources(spread(arrays) if arrays else None, files or UNSET)
+    return FrozenSources(spooled_tensors(arrays) if arrays else None, files or UNSET)
 
 
 def check_upload_size(size_bytes: int) -> None:

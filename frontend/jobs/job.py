@@ -13,7 +13,7 @@ from ...executor.steps.order import check_order
 from ...protocol.errors import LocalError
 from ...protocol.order import TrainOrder
 from ..capture.autocast import following_autocast
-from ..capture.capture import Attach, Captured
+from ..capture.capture import Attach, CapturedTraining
 from ..capture.holding import check_here
 from ..capture.placeholders import stays_shapes_only
 from ..capture.step import TrainingStep as CapturedStep
@@ -36,11 +36,11 @@ from .verifiability import check_training
 
 
 @dataclass(frozen=True, slots=True)
-class Prepared:
+class PreparedJob:
     """All that nodes get of a job, and what this machine needs to measure and use what comes back."""
 
     model: nn.Module
-    captured: Captured
+    captured: CapturedTraining
     order: TrainOrder
     blobs: Mapping[str, bytes | memoryview]
     step: Step
@@ -52,7 +52,7 @@ class Prepared:
     preview: Preview | None = None  # of conversations: one of them
 
 
-def prepare(job: Job, attach: Attach | None = None) -> Prepared:
+def prepare(job: Job, attach: Attach | None = None) -> PreparedJob:
     """Capture one step, and pack everything. Raises LocalError for whatever could not be trained as it is.
     `attach`: see `capture`."""
     if not isinstance(job.model, nn.Module):
@@ -90,7 +90,7 @@ def prepare(job: Job, attach: Attach | None = None) -> Prepared:
     order, blobs = order_of(captured, train, held_out, job.recipe, plan)
     if order.precision == "bf16" and not order.hub_files:  # else the worker's trial finds out
         check_training(check_order(order, blobs))
-    return Prepared(
+    return PreparedJob(
         job.model, captured, order, blobs, fit.step, train, held_out, fit.whole_metrics, plan, tuple(notes), preview
     )
 

@@ -9,7 +9,7 @@ from typing import Any
 from torch import nn
 
 from ...executor.program.document import decode_document
-from ..capture.capture import Captured, begin_training
+from ..capture.capture import CapturedTraining, begin_training
 from ..capture.placeholders import Placeholder
 from ..capture.places import is_users
 from ..capture.untouched import untouched
@@ -74,7 +74,7 @@ def warn_of_trainer_methods(job: Job) -> None:
         warn(f"the model's {' and '.join(counters)} will stay 0: count steps in a buffer")
 
 
-def warn_of_incomplete_adapter(model: nn.Module, captured: Captured) -> None:
+def warn_of_incomplete_adapter(model: nn.Module, captured: CapturedTraining) -> None:
     """What PEFT's `save_pretrained` would leave out although the trained model needs it, or could not write."""
     peft = sys.modules.get("peft")
     if peft is None or not isinstance(model, peft.PeftModel):

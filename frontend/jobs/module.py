@@ -42,7 +42,7 @@ def set_unsaved(model: nn.Module, tensors: Mapping[str, Tensor]) -> None:
 
 
 @contextmanager
-def weighing(model: nn.Module, weights: Mapping[str, Array]) -> Iterator[None]:
+def using_weights(model: nn.Module, weights: Mapping[str, Array]) -> Iterator[None]:
     """While the context is open the model has these weights, by their names in a result."""
     own, unsaved = model.state_dict(), unsaved_tensors(model)
     kept = {name: own[name].clone() for name in weights if name in own}
@@ -90,7 +90,7 @@ def _misfit_weights(path: Path, error: Exception) -> LocalError:
     return LocalError(message, field="weights", fix="give the weights file that this job produced")
 
 
-def beside(model: nn.Module, batch: Mapping[str, Tensor]) -> dict[str, Tensor]:
+def on_model_device(model: nn.Module, batch: Mapping[str, Tensor]) -> dict[str, Tensor]:
     """A batch on the device of the model's first weight."""
     device = next((one.device for one in model.parameters()), torch.device("cpu"))
     return {name: value.to(device) for name, value in batch.items()}

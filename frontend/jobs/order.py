@@ -15,7 +15,7 @@ from ...executor.data.plan import BatchPlan, training_blob
 from ...executor.data.scratch import joined
 from ...executor.data.tensors import Array
 from ...executor.program.check import read_program
-from ...executor.program.document import Document
+from ...executor.program.document import ProgramDocument
 from ...executor.steps.layout import array_of
 from ...executor.steps.order import (
     check_order,
@@ -33,7 +33,7 @@ from ...protocol.limits.shared import MICRO
 from ...protocol.order import TrainOrder, mixed_precision_of
 from ...scheduler.buyer.request import JobRequest, OrderSize
 from ...scheduler.buyer.terms import EPOCHS_MAX, JobTerms
-from ..capture.capture import Captured
+from ..capture.capture import CapturedTraining
 from .gpus import gpus_of
 from .hub_weights import access_key_of, frozen_sources
 from .intervals import intervals_of
@@ -45,7 +45,11 @@ MEMORY_LEAST_MB = 1_024
 
 
 def order_of(
-    captured: Captured, train: Columns, validation: Columns | None, recipe: Recipe, plan: BatchPlan | None = None
+    captured: CapturedTraining,
+    train: Columns,
+    validation: Columns | None,
+    recipe: Recipe,
+    plan: BatchPlan | None = None,
 ) -> tuple[TrainOrder, dict[str, bytes | memoryview]]:
     """The order and its blobs, by CID; not yet checked as a whole. Raises LocalError with the recipe's field."""
     program = read_program(captured.document)
@@ -122,7 +126,7 @@ def memory_of(needed_bytes: int, terms: JobTerms) -> dict[str, int]:
     }
 
 
-def state_of(document: Document, named: Mapping[str, Array]) -> memoryview:
+def state_of(document: ProgramDocument, named: Mapping[str, Array]) -> memoryview:
     """What a training begins with, from its tensors by name: without moments, which are zero."""
     return joined([named[name] for name in (*document.names("trained"), *document.names("written"))])
 

@@ -60,19 +60,19 @@ def read_predictions(
     brought. The terms that are `given` replace its own. Raises LocalError."""
     job, terms = read_job(path, precision) if weights is None else read_trained_job(path, weights, precision)
     if data is None:
-        examples = fed(job.model, load_job_data(job))
+        examples = model_inputs(job.model, load_job_data(job))
     else:
         train = training_encoding(job)
         choices = {"size": size or job.size, **text_options(job)}
         columns = load_named(data, **choices) if train is None else load_like(data, train, with_target=False, **choices)
-        examples = fed(job.model, columns, train)
+        examples = model_inputs(job.model, columns, train)
     terms = terms.updated(given)
     batch_size = job.batch_size if job.gives_batch_size else BATCH
     return prediction_request(job.model, examples, batch_size, terms, job.recipe.precision)
 
 
 @dataclass(frozen=True, slots=True)
-class Fed:
+class ModelInputs:
     """Examples as a module takes them: column by column for the parameters of its `forward`, or one `x`."""
 
     columns: Columns
@@ -87,23 +87,23 @@ class Fed:
         return self.use(module, batch) if self.seen is None else _tensor(output_of(module, self.seen(batch["x"])))
 
 
-def fed(module: nn.Module, columns: Columns, train: Columns | None = None) -> Fed:
+def model_inputs(module: nn.Module, columns: Columns, train: Columns | None = None) -> ModelInputs:
     """How a module gets these examples. `train`: what it was trained on, or `encoding_of` that."""
     if not isinstance(module, nn.Module):
         raise LocalError(f"is {type(module).__name__}", field="model", fix="give a torch.nn.Module")
     is_table = train is not None and bool(train.inputs) and not columns.as_tuple
     if not columns.as_tuple and not is_table and takes(module, columns):
         if train is None:
-            return Fed(columns, None)
+            return ModelInputs(columns, None)
         known = columns.keys() & train.keys()
         arrays = {name: column_like(columns, name, train.classes.get(name, ()), train[name]) for name in known}
-        return Fed(replace(columns, arrays={**columns, **arrays}), None)
+        return ModelInputs(replace(columns, arrays={**columns, **arrays}), None)
     x = inputs_like(columns, train) if train is not None and is_table else _inputs(columns, train)
     taken = replace(columns, arrays={"x": x}, classes={}, inputs={})
     pixels = (columns if train is None else train).pixels
     with traceable(module):
         first = tensors_of(taken, slice(1))["x"]
-        return Fed(taken, seen_by(module, first, pixels=are_pixels(x) if pixels is None else pixels))
+        return ModelInputs(taken, seen_by(module, first, pixels=are_pixels(x) if pixels is None else pixels))
 
 
 def _inputs(columns: Columns, train: Columns | None) -> Any:
@@ -125,7 +125,7 @@ def _tensor(output: Any) -> Tensor:
 
 
 def prediction_request(
-    module: nn.Module, examples: Fed, batch_size: int, terms: JobTerms, precision: Precision | None = None
+    module: nn.Module, examples: ModelInputs, batch_size: int, terms: JobTerms, precision: Precision | None = None
 ) -> JobRequest:
     """What a buyer asks the market for. Captures the module, and checks the order as nodes do."""
     if type(batch_size) is not int or batch_size < 1:

@@ -8,7 +8,7 @@ import msgspec
 from torch import Tensor
 
 from ...executor.program.document import decode_document, encode_document
-from ..capture.capture import Captured
+from ..capture.capture import CapturedTraining
 
 _NF4 = "_cyxnode_nf4"  # attribute of a parameter
 
@@ -18,7 +18,7 @@ def mark_nf4(weight: Tensor) -> None:
     setattr(weight, _NF4, True)
 
 
-def with_quantization(captured: Captured) -> Captured:
+def with_quantization(captured: CapturedTraining) -> CapturedTraining:
     """With the marked weights named in its document."""
     marked = {name for name, parameter in captured.parameters.items() if hasattr(parameter, _NF4)}
     if not marked:

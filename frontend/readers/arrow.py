@@ -22,7 +22,7 @@ from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ..datasets.class_checks import HEADER_FIX, date_note
 from .labels import MISSING, PLAIN_NUMBER, are_quantities, not_a_number, spelling_note
-from .pictures import PictureReader
+from .pictures import ImageReader
 from .reading import Reading
 from .values import LEAVE_OUT, Classes, class_names, numbers
 
@@ -44,7 +44,7 @@ def chosen_columns(schema: Any, keep: Sequence[str] | None, source: str) -> list
         raise LocalError(f"has {len(names)} columns", field=source, fix=f"at most {COLUMNS_MAX}; store arrays as lists")
     for name in names:
         kind = schema.field(name).type
-        if not (is_text(kind) or is_picture(kind) or _is_numeric(kind)):
+        if not (is_text(kind) or is_image(kind) or _is_numeric(kind)):
             message = shortened(f"column {name!r} holds {kind}", 200)
             raise LocalError(message, field=source, fix=f"convert it to numbers or text, or {LEAVE_OUT}")
     return names
@@ -87,7 +87,7 @@ class ArrowSource:
                 values[name] = {text: math.nan if _is_missing(text) else _number(text) for text in found}
                 notes.append(f"column {name!r} holds numbers as text, and is read as numbers")
             values.setdefault(name, {label: number for number, label in enumerate(classes.get(name, ()))})
-        readers = {name: self._picture_reader(name, reading) for name in names if is_picture(kinds[name])}
+        readers = {name: self._image_reader(name, reading) for name in names if is_image(kinds[name])}
         size = next((reader.resized for reader in readers.values()), None)
         row = 0
         for batch in filter(len, self.read(names)):
@@ -138,12 +138,12 @@ class ArrowSource:
                 break
         return f"row {row}"
 
-    def _picture_reader(self, name: str, reading: Reading) -> PictureReader:
+    def _image_reader(self, name: str, reading: Reading) -> ImageReader:
         files = (file for batch in self.read([name]) for file in self._files(batch.column(name)))
-        return PictureReader(files, self.source, reading.size)
+        return ImageReader(files, self.source, reading.size)
 
     def _files(self, column: Any) -> Iterator[Path | bytes]:
-        """What `is_picture` describes, one at a time."""
+        """What `is_image` describes, one at a time."""
         for scalar in column:
             picture = scalar.as_py() or {}
             data, path = picture.get("bytes"), picture.get("path")
@@ -213,7 +213,7 @@ def is_text(kind: Any) -> bool:
     return bool(types.is_string(inner) or types.is_large_string(inner) or types.is_string_view(inner))
 
 
-def is_picture(kind: Any) -> bool:
+def is_image(kind: Any) -> bool:
     """As Hugging Face stores them: the bytes of a file, or its path."""
     from pyarrow import types
 

@@ -15,7 +15,7 @@ from ...executor.limits import EXAMPLES_MAX
 from ...protocol.errors import LocalError
 from ..datasets.notes import some_of
 from .parts import part_of
-from .pictures import SUFFIXES, PictureReader, Size
+from .pictures import SUFFIXES, ImageReader, Size
 from .values import class_names
 
 _SYSTEM_FILES = frozenset({"thumbs.db", "desktop.ini", "__macosx"})
@@ -48,7 +48,7 @@ class _Listing:
                 pictures.append(path)
         return pictures, folders
 
-    def pictures_below(self, top: Path) -> list[Path]:
+    def images_below(self, top: Path) -> list[Path]:
         """All pictures at any depth. A folder that links lead to twice is read once, which also ends loops."""
         found, waiting, seen = dict[str, list[Path]](), [top], {self.root.resolve(), top.parent.resolve()}
         while waiting:
@@ -64,7 +64,7 @@ class _Listing:
     def classes(self, folder: Path) -> dict[str, list[Path]]:
         """The pictures of each class; under "" if there are no classes."""
         loose, folders = self.entries(folder)
-        found = {one.name: self.pictures_below(one) for one in folders}
+        found = {one.name: self.images_below(one) for one in folders}
         self.skipped += [f"{one.relative_to(self.root)}/" for one in folders if not found[one.name]]
         found = {name: pictures for name, pictures in found.items() if pictures}
         if bool(loose) == bool(found):
@@ -93,7 +93,7 @@ def folder_pieces(folder: Path, size: Size | None = None) -> Iterator[Columns]:
         raise LocalError(f"has {len(paths)} images", field=source, fix=f"at most {EXAMPLES_MAX}")
     if listing.skipped:
         notes.append(f"left out as hidden, empty, linked twice or not an image: {some_of(listing.skipped)}")
-    reader = PictureReader(paths, source, size)
+    reader = ImageReader(paths, source, size)
     first_held = sum(map(len, train.values()))
     for first in range(0, len(paths), reader.rows_per_piece):
         end = min(len(paths), first + reader.rows_per_piece)

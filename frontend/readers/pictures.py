@@ -37,7 +37,7 @@ _SIDEWAYS = 5  # from this orientation on, a camera held its picture upright and
 _ORIENTATION = 0x0112
 
 
-class PictureReader:
+class ImageReader:
     """Decides colours and size from the headers of all pictures, then decodes them a few at a time."""
 
     def __init__(self, pictures: Iterable[Path | bytes], source: str, size: Size | None) -> None:

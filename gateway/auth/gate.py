@@ -10,7 +10,7 @@ from starlette.datastructures import Headers
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from ...client.cache import Cache
-from ...protocol.callers import why_not
+from ...protocol.callers import refusal_reason
 from ..limits import GATEWAY_REQUESTS_MAX, KEYS_MAX, SESSION_KEPT_S
 from ..refusals import Refused
 from .keys import Key, Keys, digest_of
@@ -54,7 +54,7 @@ class AuthMiddleware:
             self._inside -= 1
 
     def _pass(self, path: str, headers: Headers) -> Key:
-        if self.local and (reason := why_not(headers.get("host", ""), headers.get("origin", ""))):
+        if self.local and (reason := refusal_reason(headers.get("host", ""), headers.get("origin", ""))):
             raise Refused(403, reason)
         if self._inside > GATEWAY_REQUESTS_MAX:
             raise Refused(503, f"{GATEWAY_REQUESTS_MAX} requests are already in progress", fix="try again later")

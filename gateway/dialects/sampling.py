@@ -52,7 +52,7 @@ class SamplingFields(msgspec.Struct, kw_only=True):
     repeat_last_n: int = -1  # tokens that count for the repetition; -1: all, 0: none
 
     @property
-    def law(self) -> SamplingOptions:
+    def sampling(self) -> SamplingOptions:
         """Without a seed, or with -1 as Ollama and llama.cpp write that, every answer differs. Raises LocalError."""
         temperature = TEMPERATURE if self.temperature is None else self.temperature
         seed, top_k = self.seed, TOP_K if self.top_k is None else self.top_k

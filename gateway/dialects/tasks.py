@@ -30,7 +30,7 @@ Text = Annotated[str, Meta(extra_json_schema={"minLength": 1})]
 Content = str | list[dict[str, Any]] | None
 
 
-class Message(msgspec.Struct, kw_only=True):
+class DialogueMessage(msgspec.Struct, kw_only=True):
     """One message of a dialogue, as OpenAI, Anthropic and Ollama write it."""
 
     role: Literal["system", "developer", "user", "assistant", "tool", "function"]
@@ -42,7 +42,7 @@ class Message(msgspec.Struct, kw_only=True):
     refusal: str | None = None  # what the assistant said instead of a content
 
 
-Messages = Annotated[list[Message], Meta(extra_json_schema={"minItems": 1})]
+Messages = Annotated[list[DialogueMessage], Meta(extra_json_schema={"minItems": 1})]
 
 
 class Function(msgspec.Struct):
@@ -74,7 +74,7 @@ class ToolCall(msgspec.Struct):
         return self.function
 
 
-def turn_of(message: Message, where: str) -> Turn:
+def turn_of(message: DialogueMessage, where: str) -> Turn:
     """Its text, for what it is."""
     text = text_of(message.content, f"{where}.content") or message.refusal or ""
     if message.images:
@@ -108,7 +108,7 @@ def task_of(
     *,
     tokens: int | None = None,
     tools: Tools = Tools(),  # noqa: B008 - frozen
-    law: SamplingOptions,
+    sampling: SamplingOptions,
     logprobs: int | None = None,
     thinking: bool | UnsetType = UNSET,
 ) -> InferTask:
@@ -131,7 +131,7 @@ def task_of(
             form=tools.form,
             logprobs=logprobs,
             thinking=thinking,
-            **law,
+            **sampling,
         )
     )
 

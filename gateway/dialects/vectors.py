@@ -11,7 +11,7 @@ import trio
 from msgspec import Meta
 from starlette.types import Receive, Scope, Send
 
-from ...client.asking import Served
+from ...client.asking import ModelProviders
 from ...executor.text.model import check_task
 from ...protocol.errors import LocalError, TransientError
 from ...protocol.inference import InferTask
@@ -49,7 +49,7 @@ def texts_of(given: str | list[Any], field: str, *, cut: bool = False) -> Texts:
     return Texts(tuple(texts), field, cut)
 
 
-def fits(model: Served, dimensions: int | None) -> None:
+def fits(model: ModelProviders, dimensions: int | None) -> None:
     """Raises LocalError when a vector is to have other dimensions than the model gives it."""
     if dimensions not in (None, model.dimensions):
         message = f"are {dimensions}, but embeddings of {model.name} have {model.dimensions}"
@@ -63,7 +63,7 @@ class EmbeddingsApp:
 
     answer: Answer
     name: str  # of the model, as the client calls it
-    model: Served
+    model: ModelProviders
     wanted: Texts
     write: Callable[[Sequence[bytes], int], object]
 

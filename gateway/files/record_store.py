@@ -13,14 +13,14 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from ...common.files import replace_file
+from ...protocol.bounded_dict import BoundedDict
 from ...protocol.errors import LocalError
-from ...protocol.latest import Latest
 from ..dialects.reply import written
 from ..limits import PAGE_MAX, RECORDS_MAX
 from ..refusals import Refused
 
 _ID = re.compile(r"[a-z]+[-_][0-9a-f]{24}")
-_CURSORS = Latest[str, int](4_096)
+_CURSORS = BoundedDict[str, int](4_096)
 """When the last record of each recent page was created. A client may delete it before it asks for the next page."""
 
 

@@ -15,7 +15,7 @@ from starlette.types import Receive, Scope, Send
 
 from ...client.json_keys import with_standard_keys
 from ...client.limits import JOBS_LISTED_MAX
-from ...client.requester.book import RESULTS
+from ...client.requester.job_index import RESULTS
 from ...client.requester.session import JobSession
 from ...client.requester.summary import JobSummary
 from ...client.requester.worker_figures import saved_worker_figures

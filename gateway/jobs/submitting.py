@@ -103,7 +103,7 @@ async def _answers(market: Market, asked: JobFields) -> JobRequest:
         system=asked.system,
         form=form_of(asked.response_format, "response_format"),
         num_predict=tokens_of(asked.max_tokens),
-        **asked.law,
+        **asked.sampling,
     )
     served = await market.find(asked.model, vectors=False, judged=True)
     return inference_request(served, checked(task, "prompt"), terms_of(terms_given(asked)))

@@ -7,7 +7,7 @@ from heapq import nsmallest
 from starlette.requests import Request
 from starlette.responses import Response
 
-from ...client.asking import Served
+from ...client.asking import ModelProviders
 from ...protocol.limits.shared import MICRO
 from ...protocol.messages.presence import Capability, ModelOffer
 from ...protocol.units import MicroCyx, NodeId, base58, format_cyx
@@ -40,7 +40,7 @@ async def network(market: Market, own: OwnNodes, budgets: Budgets, request: Requ
     )
 
 
-def _model(served: Served, paces: LatencyHistory) -> dict[str, object]:
+def _model(served: ModelProviders, paces: LatencyHistory) -> dict[str, object]:
     """At the cheapest node, and the pace of the fastest; then the cheapest nodes one by one."""
     cheapest = nsmallest(OFFERS_LISTED_MAX, served.nodes.items(), key=lambda one: one[1].price)
     return {

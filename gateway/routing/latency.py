@@ -9,8 +9,8 @@ from typing import NamedTuple
 
 import trio
 
-from ...client.asking import Served, tokens_per_s
-from ...protocol.latest import Latest
+from ...client.asking import ModelProviders, tokens_per_s
+from ...protocol.bounded_dict import BoundedDict
 from ...protocol.units import NodeId
 from ..limits import PACE_ANSWERS, PACE_KEPT_S, PACE_TOKENS_MIN, PACES_MAX
 
@@ -26,11 +26,11 @@ class Latency(NamedTuple):
 class LatencyHistory:
     """Of the last answers of each node with each model, and when they came."""
 
-    _heard: Latest[tuple[bytes, NodeId], deque[tuple[float, Latency]]] = field(
-        default_factory=lambda: Latest(PACES_MAX)
+    _heard: BoundedDict[tuple[bytes, NodeId], deque[tuple[float, Latency]]] = field(
+        default_factory=lambda: BoundedDict(PACES_MAX)
     )
 
-    def learn(self, served: Served, node: NodeId, pace: Latency) -> bool:
+    def learn(self, served: ModelProviders, node: NodeId, pace: Latency) -> bool:
         """One more answer. Whether the node turns out to be less than half as fast as it was thought to be."""
         before, key = self._believed(served, node), (served.model, node)
         kept = self._heard.get(key) or deque(maxlen=PACE_ANSWERS)
@@ -46,11 +46,11 @@ class LatencyHistory:
         speeds = [pace.tokens_per_s for pace in paces if pace.tokens_per_s is not None]
         return Latency(median(firsts) if firsts else None, median(speeds) if speeds else None)
 
-    def fastest(self, served: Served) -> tuple[NodeId, ...]:
+    def fastest(self, served: ModelProviders) -> tuple[NodeId, ...]:
         """All nodes that serve a model, the fastest first."""
         return tuple(sorted(served.nodes, key=lambda node: -self._believed(served, node)))
 
-    def _believed(self, served: Served, node: NodeId) -> float:
+    def _believed(self, served: ModelProviders, node: NodeId) -> float:
         measured = self.of(served.model, node).tokens_per_s
         if measured is not None:
             return measured

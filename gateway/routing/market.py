@@ -10,7 +10,15 @@ from statistics import mode
 
 import trio
 
-from ...client.asking import Offers, Served, among, fitting, latest_alias, named, served_instead
+from ...client.asking import (
+    ModelProviders,
+    Offers,
+    alternative_models,
+    check_model_kind,
+    latest_alias,
+    model_named,
+    restrict_to,
+)
 from ...client.cache import Cache
 from ...protocol.errors import LocalError
 from ...protocol.messages.presence import ModelOffer
@@ -35,7 +43,7 @@ class Market:
     only: frozenset[NodeId] = frozenset()
     fastest: bool = False
     usd_per_cyx: float = 0.0
-    yardstick: TokenEstimator = field(default_factory=TokenEstimator)
+    token_estimator: TokenEstimator = field(default_factory=TokenEstimator)
     paces: LatencyHistory = field(default_factory=LatencyHistory)
     _seeking: trio.Lock = field(default_factory=trio.Lock)
     _sought: Cache[None, bool] = field(default_factory=lambda: Cache(1, SOUGHT_AGAIN_S))
@@ -45,12 +53,12 @@ class Market:
         if not self.service.presence.exchange.is_fresh(b""):
             await self.service.presence.exchange.survey()
 
-    async def models(self) -> tuple[Served, ...]:
+    async def models(self) -> tuple[ModelProviders, ...]:
         """All that can be asked, by name."""
         await self.look()
         return served(self._offers())
 
-    async def find(self, name: str, *, vectors: bool | None = None, judged: bool = False) -> Served:
+    async def find(self, name: str, *, vectors: bool | None = None, judged: bool = False) -> ModelProviders:
         """The model of this name or id, and who is to answer. Refused with the names that there are; LocalError for a
         name of several, and for a model that answers in words where `vectors` are wanted, or the other way round, or
         cannot be `judged`."""
@@ -63,9 +71,9 @@ class Market:
                 404,
                 f"no node serves {name[:96]!r}",
                 field="model",
-                fix=served_instead(self._offers(), vectors=bool(vectors)),
+                fix=alternative_models(self._offers(), vectors=bool(vectors)),
             )
-        return found if vectors is None else fitting(found, self._offers(), vectors=vectors, judged=judged)
+        return found if vectors is None else check_model_kind(found, self._offers(), vectors=vectors, judged=judged)
 
     async def _seek(self) -> None:
         """Ask who is there, once for all who want to know just now: nodes slow down whoever asks without a pause."""
@@ -74,7 +82,7 @@ class Market:
                 await self.service.presence.exchange.survey()
                 self._sought.put(None, True)
 
-    def _wanted(self, name: str) -> Served | None:
+    def _wanted(self, name: str) -> ModelProviders | None:
         offers = self._offers()
         if (found := self._named(name, offers)) is not None:
             return self._sold(found, fastest=self.fastest)
@@ -83,37 +91,37 @@ class Market:
             found = self._named(name, offers)
             return None if found is None else self._sold(found, fastest=way == "fastest")
         node = _node(way)
-        found = named(name, {node: offers[node]}) if node in offers else None
+        found = model_named(name, {node: offers[node]}) if node in offers else None
         return None if found is None else replace(found, sellers=Sellers(only=frozenset(found.nodes)))
 
-    def _named(self, name: str, offers: Offers) -> Served | None:
+    def _named(self, name: str, offers: Offers) -> ModelProviders | None:
         """As at the first time, also after a restart: who serves something else by the same name takes nobody in, and
         keeps nobody from the model."""
         journal, key = self.service.party.journal, MEANT + name.encode(errors="replace")
         meant, alias = journal.get(key), latest_alias(name)
         exact = any(one.name == name for offer in offers.values() for one in offer.models)
         inherited = None if exact else journal.get(MEANT + alias.encode(errors="replace"))
-        found = named(name, offers, meant or inherited or b"")
+        found = model_named(name, offers, meant or inherited or b"")
         if found is not None and meant is None and any(one.name in (name, alias) for one in found.nodes.values()):
             journal.put(key, found.model)
         return found
 
-    def _sold(self, found: Served, *, fastest: bool) -> Served:
+    def _sold(self, found: ModelProviders, *, fastest: bool) -> ModelProviders:
         first = self.paces.fastest(found)[:FASTEST_ASKED] if fastest else ()
         return replace(found, sellers=Sellers(only=self.only, first=first))
 
     def _offers(self) -> Offers:
-        return among(self.service.presence.alive(), self.only)
+        return restrict_to(self.service.presence.alive(), self.only)
 
 
-def served(offers: Offers) -> tuple[Served, ...]:
+def served(offers: Offers) -> tuple[ModelProviders, ...]:
     """Models with their nodes, by name."""
     found = dict[bytes, dict[NodeId, ModelOffer]]()
     for node, offer in offers.items():
         for one in offer.models:
             found.setdefault(one.model, {})[node] = one
     # by what most call it
-    models = [Served(mode(one.name for one in nodes.values()), model, nodes) for model, nodes in found.items()]
+    models = [ModelProviders(mode(one.name for one in nodes.values()), model, nodes) for model, nodes in found.items()]
     return tuple(sorted(models, key=lambda model: (model.name, model.model)))
 
 

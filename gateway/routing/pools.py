@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
 
-from ...client.asking import Served
+from ...client.asking import ModelProviders
 from ...protocol.inference import InferTask
 from ...protocol.units import NodeId
 from ...scheduler.buyer.auction.sellers import Sellers
@@ -21,7 +21,7 @@ class ModelConnections:
         """For this choice."""
         return self._by_choice.setdefault((sellers.only, bool(sellers.first)), ConnectionPool())
 
-    def take(self, task: InferTask, served: Served) -> WorkerConnection | None:
+    def take(self, task: InferTask, served: ModelProviders) -> WorkerConnection | None:
         """A free connection to the chosen worker. One of another choice will do if it leads to the same worker,
         or if every node that serves the model has a connection: who keeps a place for us may have no other to sell."""
         pool, sellers = self.of(served.sellers), served.sellers

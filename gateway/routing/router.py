@@ -14,13 +14,13 @@ import msgspec
 import structlog
 import trio
 
-from ...client.asking import Served, conversation_with
+from ...client.asking import ModelProviders, conversation_with
 from ...protocol.contract.money import earned
 from ...protocol.errors import CyxError, ExecutionFailed, LocalError, RemoteError, TransientError
-from ...protocol.inference import InferTask, weighed_most
+from ...protocol.inference import InferTask, max_billable_tokens
 from ...protocol.limits.trade import IGNORED_S
 from ...protocol.units import JobId, MicroCyx, NodeId, base58
-from ...scheduler.buyer.conversation import Ended
+from ...scheduler.buyer.conversation import ConversationEnded
 from ...scheduler.buyer.request import JobRequest
 from ...scheduler.buyer.service import BuyerService
 from ...scheduler.contract.usage import MeteredResponse
@@ -66,10 +66,10 @@ class Router:
         served = await self.market.find(asked.model, vectors=bool(asked.task.dimensions))
         whole = msgspec.structs.replace(asked.task, num_predict=min(asked.task.num_predict, served.context))
         # who has to wait for money keeps nobody else waiting for a connection
-        async with spoken.buying(served.cost(weighed_most(whole))):
+        async with spoken.buying(served.cost(max_billable_tokens(whole))):
             return await self._answer(served, whole, spoken)
 
-    async def _answer(self, served: Served, whole: InferTask, spoken: ResponseStream) -> CompletedResponse:
+    async def _answer(self, served: ModelProviders, whole: InferTask, spoken: ResponseStream) -> CompletedResponse:
         """By one worker after the other, until there is nothing left to say."""
         tried, cause = 0, CyxError()
         while tried < WORKERS_TRIED_MAX:
@@ -94,7 +94,7 @@ class Router:
                 cause = error
                 connection.hang_up()
                 blamed = fresh or spoken.tokens > before  # an old connection may have ended without anybody's fault
-                tried += blamed or not isinstance(error, Ended)
+                tried += blamed or not isinstance(error, ConversationEnded)
                 if blamed:
                     at_fault = isinstance(error, RemoteError)
                     self.service.avoid(connection.worker, IGNORED_S if at_fault else FAILED_S)
@@ -109,7 +109,7 @@ class Router:
                     self._put_back(served, connection)
                 spoken.finish()
                 if not served.dimensions:
-                    self.market.yardstick.learn(served.model, task, answer.prompt_tokens)
+                    self.market.token_estimator.learn(served.model, task, answer.prompt_tokens)
                 if self.service.party.randomness.bytes(1)[0] % SCORED_SHARE == 0:
                     worker = connection.worker
                     self.nursery.start_soon(
@@ -118,7 +118,7 @@ class Router:
                 return _said(connection, answer, spoken, self.market.usd_per_cyx)
         raise TransientError(f"{WORKERS_TRIED_MAX} workers have failed; the last error: {cause}")
 
-    async def _score(self, served: Served, worker: NodeId, task: InferTask, answer: MeteredResponse) -> None:
+    async def _score(self, served: ModelProviders, worker: NodeId, task: InferTask, answer: MeteredResponse) -> None:
         """Ask another worker whether an answer is what the model says. If it denies that, ask a third one, and leave
         whoever of the two is alone. The gateway's owner pays: to read costs much less than to write."""
         try:
@@ -155,18 +155,18 @@ class Router:
             self.service.avoid(alone)
             pool.leave(alone)
 
-    def _put_back(self, served: Served, connection: WorkerConnection) -> None:
+    def _put_back(self, served: ModelProviders, connection: WorkerConnection) -> None:
         connection.put_back()
         self._pools[served.model].tell()
 
-    def _pool_of(self, served: Served) -> ConnectionPool:
+    def _pool_of(self, served: ModelProviders) -> ConnectionPool:
         return self._pools.setdefault(served.model, ModelConnections()).of(served.sellers)
 
-    async def _free_connection(self, served: Served, task: InferTask) -> WorkerConnection:
+    async def _free_connection(self, served: ModelProviders, task: InferTask) -> WorkerConnection:
         """Take a connection. A spare one is kept ready while there is a node for it, the first to another node:
         whoever has to replace a worker finds one that has loaded the model."""
         pool, request = self._pool_of(served), conversation_with(served, self.budget, task)
-        if request.size.weighed_tokens < weighed_most(task):
+        if request.size.weighed_tokens < max_billable_tokens(task):
             fix = "request fewer tokens, or start the gateway with a higher --budget"
             raise LocalError("could cost more than the budget of one contract", field="max_tokens", fix=fix)
         with trio.move_on_after(CONNECTION_WAIT_S):

@@ -17,7 +17,7 @@ from ...client.requester.result import Result
 from ...protocol.errors import LocalError
 from ..files.files import Files
 from ..refusals import Refused
-from .tuning import Checkpoint, Event, Tuning
+from .tuning import Event, Tuning, TuningCheckpoint
 
 PREFIX = "ft:"
 
@@ -59,12 +59,14 @@ def unpack_adapter(file: str, files: Files, folder: Path) -> None:
         raise LocalError(f"its adapter {file} cannot be unpacked: {error}", field="model", fix="restore it") from None
 
 
-def store_checkpoint(job: Tuning, step: int, folder: Path, files: Files) -> Checkpoint:
+def store_checkpoint(job: Tuning, step: int, folder: Path, files: Files) -> TuningCheckpoint:
     """Add the adapter of a saved step, which lies below `folder`, to a key's files."""
     return _checkpoint(job, step, store_adapter(folder / f"checkpoint-{step}", f"{job.id}-{step}", files))
 
 
-def final_checkpoints(job: Tuning, result: Result, known: Iterable[Checkpoint], files: Files) -> list[Checkpoint]:
+def final_checkpoints(
+    job: Tuning, result: Result, known: Iterable[TuningCheckpoint], files: Files
+) -> list[TuningCheckpoint]:
     """Those that are `known`, and the other saved steps. A job that saves none has its result as its only one."""
     found, folder = list(known), Path(result.files["adapter"])
     new = result.checkpoints.keys() - {one.step_number for one in found}
@@ -75,8 +77,8 @@ def final_checkpoints(job: Tuning, result: Result, known: Iterable[Checkpoint], 
 
 
 def with_metrics(
-    checkpoints: Iterable[Checkpoint], events: Sequence[Event], validation_loss: Mapping[int, float]
-) -> Iterator[Checkpoint]:
+    checkpoints: Iterable[TuningCheckpoint], events: Sequence[Event], validation_loss: Mapping[int, float]
+) -> Iterator[TuningCheckpoint]:
     """The last step first. `events` are the newest first."""
     reported = {event.data["step"]: event.data for event in reversed(events) if event.data}
     for one in sorted(checkpoints, key=lambda one: -one.step_number):
@@ -86,8 +88,8 @@ def with_metrics(
         yield replace(one, metrics=metrics)
 
 
-def _checkpoint(job: Tuning, step: int, file: str) -> Checkpoint:
-    return Checkpoint(
+def _checkpoint(job: Tuning, step: int, file: str) -> TuningCheckpoint:
+    return TuningCheckpoint(
         id=f"ftckpt-{secrets.token_hex(12)}",
         created_at=int(time.time()),
         fine_tuned_model_checkpoint=f"{model_name(job)}:ckpt-step-{step}",

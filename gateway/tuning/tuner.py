@@ -17,7 +17,7 @@ import msgspec
 import trio
 from msgspec.structs import replace
 
-from ...client.local.models import is_on_shelf, put_on_shelf
+from ...client.local.models import is_model_registered, register_model
 from ...client.requester.adapter import CONFIG, AdapterPlan, export_checkpoint
 from ...client.requester.finishing import SAVED
 from ...client.requester.result import Result
@@ -48,7 +48,7 @@ from .adapters import (
     unpack_adapter,
     with_metrics,
 )
-from .tuning import ENDED, Checkpoint, Event, Hyperparameters, Tuning
+from .tuning import ENDED, Event, Hyperparameters, Tuning, TuningCheckpoint
 
 OFFERED_S = 60  # within which a node must have seen what is new on its shelf
 
@@ -106,10 +106,10 @@ class Tuner:
             return []
         return [msgspec.json.decode(line, type=Event) for line in reversed(lines)]
 
-    def checkpoints(self, key: Key, job: Tuning) -> list[Checkpoint]:
+    def checkpoints(self, key: Key, job: Tuning) -> list[TuningCheckpoint]:
         """The last step first."""
         try:
-            return msgspec.json.decode(self._path(key, job, "checkpoints").read_bytes(), type=list[Checkpoint])
+            return msgspec.json.decode(self._path(key, job, "checkpoints").read_bytes(), type=list[TuningCheckpoint])
         except FileNotFoundError:
             return []
 
@@ -208,7 +208,9 @@ class Tuner:
                 message = f"the checkpoint of step {step} is not listed yet: {error}"
                 return self._tell(key, job, Event(created_at=int(time.time()), message=message, level="warn"))
 
-    def _put_checkpoints(self, key: Key, job: Tuning, each: list[Checkpoint], losses: Mapping[int, float]) -> None:
+    def _put_checkpoints(
+        self, key: Key, job: Tuning, each: list[TuningCheckpoint], losses: Mapping[int, float]
+    ) -> None:
         listed = list(with_metrics(each, self.events(key, job), losses))
         write_atomically(self._path(key, job, "checkpoints"), msgspec.json.encode(listed))
 
@@ -219,9 +221,9 @@ class Tuner:
         self._tell(key, job, Event(created_at=int(time.time()), message=f"adding {name} to the local model registry"))
         try:
             home = self.session.folder.parent
-            if not is_on_shelf(home, name):  # a gateway that began anew may find it there
+            if not is_model_registered(home, name):  # a gateway that began anew may find it there
                 async with self._memory:
-                    await put_on_shelf(home, name, folder)
+                    await register_model(home, name, folder)
             for _ in range(OFFERED_S):
                 if any(one.name == name for one in await self.market.models()):
                     return name

@@ -88,7 +88,7 @@ class Tuning(msgspec.Struct, frozen=True, kw_only=True):
     precision: Precision | None = "float32"  # None until the model and the data have decided it
 
 
-class Checkpoint(msgspec.Struct, frozen=True, kw_only=True):
+class TuningCheckpoint(msgspec.Struct, frozen=True, kw_only=True):
     """The adapter after one step, as OpenAI's clients know it. `result_file` is the id of its ZIP file."""
 
     id: str

@@ -8,7 +8,7 @@ from ...protocol.units import NodeId
 from ..limits import CONTRACT_PAGES_MAX, SIGNATURES_PAGE_MAX
 from ..runtime.addresses import ED25519_PRECOMPILE
 from ..runtime.precompile import statements_in
-from .past_transaction import PastInstruction, PastTransaction, listed, read_transaction
+from .past_transaction import PastInstruction, PastTransaction, read_transaction, signatures_and_slots
 from .rpc import HistoryRpc
 
 
@@ -82,7 +82,7 @@ class ContractCalls:
         found, before = list[str](), None
         for _ in range(CONTRACT_PAGES_MAX):
             page = await self.rpc.signatures(self.account, limit=SIGNATURES_PAGE_MAX, before=before)
-            for (before, _), answer in zip(listed(page), page, strict=True):
+            for (before, _), answer in zip(signatures_and_slots(page), page, strict=True):
                 if before in self._read:
                     return found[::-1]
                 if answer.get("err") is None:

@@ -15,7 +15,7 @@ from ...protocol.stored import FIRST_RELEASE
 from ..contracts.layout import FIRST_LOCAL_PROGRAM_ID
 from ..limits import JOB_TRANSACTIONS_MAX
 from ..runtime.precompile import statements_in
-from .past_transaction import PastInstruction, listed, read_transaction
+from .past_transaction import PastInstruction, read_transaction, signatures_and_slots
 from .rpc import HistoryRpc
 
 LOCAL_PROGRAM: Final = FIRST_LOCAL_PROGRAM_ID
@@ -71,7 +71,7 @@ class EscrowHistory:
 async def read_history(rpc: HistoryRpc, program: bytes, job: bytes) -> EscrowHistory:
     """Raises RemoteError when the server's answer is malformed."""
     account, history = bytes(address(program, b"job", job)), EscrowHistory()
-    for signature, _ in reversed(listed(await rpc.signatures(account, limit=JOB_TRANSACTIONS_MAX))):
+    for signature, _ in reversed(signatures_and_slots(await rpc.signatures(account, limit=JOB_TRANSACTIONS_MAX))):
         past = await read_transaction(rpc, signature)
         if past is None or past.error is not None:
             continue

@@ -15,8 +15,8 @@ from typing import Any, TypeVar
 
 import trio
 
+from ...protocol.bounded_dict import BoundedDict
 from ...protocol.errors import ChainUnreachable, LocalError
-from ...protocol.latest import Latest
 from ...protocol.units import base58, parse_id
 from .. import limits
 from ..runtime.addresses import CLOCK_SYSVAR
@@ -74,7 +74,7 @@ class JsonRpc:
         self._accounts = Batcher(self._fetch_accounts, limits.RPC_ACCOUNTS_MAX)
         self._statuses = Batcher(self._fetch_statuses, limits.SIGNATURE_STATUSES_MAX)
         self._genesis = b""
-        self._seen_slots = Latest[bytes, int](limits.CHAINS_KNOWN_MAX)
+        self._seen_slots = BoundedDict[bytes, int](limits.CHAINS_KNOWN_MAX)
         self._timer = SlotTimer()
         self._rents: dict[int, tuple[float, int]] = {}
         self._fees: list[int] = []

@@ -11,7 +11,8 @@ from solders.instruction import Instruction as SolanaInstruction
 from solders.keypair import Keypair
 from solders.pubkey import Pubkey
 
-from ...protocol.contract.accounts import Config, Contract, Purse, Roll, Wallet
+from ...protocol.bounded_dict import BoundedDict
+from ...protocol.contract.accounts import Config, Contract, JurorRegistry, Purse, Wallet
 from ...protocol.contract.instructions import (
     CancelAwards,
     CheckIn,
@@ -26,7 +27,6 @@ from ...protocol.contract.instructions import (
 from ...protocol.contract.statements import job_id
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import ChainRejected, LocalError, RemoteError, RpcRefused
-from ...protocol.latest import Latest
 from ...protocol.limits.shared import SLOT_MS_UNMEASURED
 from ...protocol.ports.machine import Journal
 from ...protocol.units import JobId, MicroCyx, NodeId, base58
@@ -44,9 +44,9 @@ from ..contracts.layout import (
     decode_config,
     decode_contract,
     decode_purse,
-    decode_roll,
+    decode_registry,
     purse_address,
-    roll_address,
+    registry_address,
 )
 from ..limits import (
     BLOCKHASHES_MAX,
@@ -88,10 +88,10 @@ class LedgerClient:
         self._signer = key.node_id
         self._program = Pubkey.from_bytes(program)
         self._config: Config | None = None
-        self._signed = Latest[str, int](SIGNED_KNOWN_MAX)
+        self._signed = BoundedDict[str, int](SIGNED_KNOWN_MAX)
         self._slot_ms = SLOT_MS_UNMEASURED
         self._memory = ChainMemory()
-        self._strangers = Latest[JobId, None](RPC_ACCOUNTS_MAX)  # other parties' contracts that were read lately
+        self._strangers = BoundedDict[JobId, None](RPC_ACCOUNTS_MAX)  # other parties' contracts that were read lately
         self._listing_refused = False
 
     @property
@@ -163,12 +163,12 @@ class LedgerClient:
         slot, rent = self._rpc.seen_slot, await self._rpc.rent(PURSE_BYTES)
         return decode_purse(account.data, config, slot=slot, lamports=max(0, account.lamports - rent))
 
-    async def roll(self, pool: bytes) -> Roll:
+    async def roll(self, pool: bytes) -> JurorRegistry:
         """See the port."""
-        account = await self._rpc.get_account(bytes(roll_address(self._program, pool)))
+        account = await self._rpc.get_account(bytes(registry_address(self._program, pool)))
         if account is None or account.owner != self.program:
-            return Roll(pool, ())
-        return decode_roll(account.data)
+            return JurorRegistry(pool, ())
+        return decode_registry(account.data)
 
     async def contract(self, job: JobId) -> Contract | None:
         """See the port."""

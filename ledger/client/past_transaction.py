@@ -99,7 +99,7 @@ async def read_transaction(rpc: HistoryRpc, signature: str) -> PastTransaction |
     return decode_transaction(signature, answer) if answer is not None else None
 
 
-def listed(answers: list[dict[str, object]]) -> list[tuple[str, int]]:
+def signatures_and_slots(answers: list[dict[str, object]]) -> list[tuple[str, int]]:
     """Signatures and slots of what `HistoryRpc.signatures` answers."""
     found = []
     for answer in answers:

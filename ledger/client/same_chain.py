@@ -7,14 +7,14 @@ from contextlib import asynccontextmanager, suppress
 
 import trio
 
-from ...protocol.errors import ChainBegunAnew, TransientError
+from ...protocol.errors import ChainReset, TransientError
 from ..limits import GENESIS_LOOKS, GENESIS_READ_S
 from .ledger import LedgerClient
 
 
 @asynccontextmanager
 async def on_one_chain(ledger: LedgerClient) -> AsyncIterator[bytes]:
-    """Yields the genesis. Raises ChainBegunAnew as soon as another chain has answered GENESIS_LOOKS times in a row; one
+    """Yields the genesis. Raises ChainReset as soon as another chain has answered GENESIS_LOOKS times in a row; one
     that does not answer is waited for."""
     genesis = (await ledger.config()).genesis
 
@@ -24,7 +24,7 @@ async def on_one_chain(ledger: LedgerClient) -> AsyncIterator[bytes]:
             await trio.sleep(GENESIS_READ_S)
             with suppress(TransientError):
                 others = others + 1 if await ledger.genesis() != genesis else 0
-        raise ChainBegunAnew
+        raise ChainReset
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(watch)

@@ -22,8 +22,8 @@ from solders.keypair import Keypair
 from solders.message import Message
 from solders.transaction import VersionedTransaction
 
+from ...protocol.bounded_dict import BoundedDict
 from ...protocol.errors import ChainRejected, ChainUnreachable, LocalError, RpcRefused, TransactionUnknown
-from ...protocol.latest import Latest
 from ..limits import (
     CHAIN_RETRY_MAX_S,
     CONFIRM_POLL_MAX_S,
@@ -66,7 +66,10 @@ class _Signed:
 
 
 async def send_and_confirm(
-    rpc: Rpc, instructions: Sequence[Instruction], signers: Sequence[Keypair], before: Latest[str, int] | None = None
+    rpc: Rpc,
+    instructions: Sequence[Instruction],
+    signers: Sequence[Keypair],
+    before: BoundedDict[str, int] | None = None,
 ) -> str:
     """Land one transaction at `confirmed`; returns its signature. It is another one than those `before`, and joins
     them with its fee in lamports.

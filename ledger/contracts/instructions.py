@@ -15,7 +15,7 @@ from solders.instruction import AccountMeta, Instruction
 from solders.pubkey import Pubkey
 
 from ...protocol.contract import instructions as wishes
-from ...protocol.contract.accounts import Config, Contract, Roll
+from ...protocol.contract.accounts import Config, Contract, JurorRegistry
 from ...protocol.contract.statements import acceptance_message, approval_message, award_message, job_id, terms_bytes
 from ...protocol.errors import LocalError
 from ...protocol.units import JobId, NodeId
@@ -29,7 +29,7 @@ from ..runtime.addresses import (
 )
 from ..runtime.parts import create_associated, key_bytes, meta, pack
 from ..runtime.precompile import SignedMessage, ed25519
-from .layout import config_address, contract_address, purse_address, roll_address, vault_address
+from .layout import config_address, contract_address, purse_address, registry_address, vault_address
 
 DEPOSIT, WITHDRAW, STAKE, CHECK_IN, SEAT, CANCEL_AWARDS = 1, 2, 3, 4, 7, 17  # the others below 18: see `former.py`
 INITIALISE, START, CLAIM, JUDGE, ACCEPT, NOTICE, CLOSE, RELEASE, CONVERT = range(18, 27)
@@ -105,7 +105,7 @@ class InstructionEncoder:
         return meta(contract_address(self.program, key_bytes(job, "job")), writable=True)
 
     def _roll(self, job: JobId) -> AccountMeta:
-        return meta(roll_address(self.program, self.contracts[job].terms.pool))
+        return meta(registry_address(self.program, self.contracts[job].terms.pool))
 
     def _deal(self, job: JobId) -> tuple[AccountMeta, ...]:
         """The first accounts of every instruction that can end a claim. None of them depends on the contract's state,
@@ -128,7 +128,7 @@ class InstructionEncoder:
     def _check_in(self, wish: wishes.CheckIn) -> Instruction:
         pool = key_bytes(wish.pool, "pool")
         data = pack("<B3xII32s", CHECK_IN, self.places.get(pool, NEW_PLACE), wish.memory_mb, pool)
-        roll = meta(roll_address(self.program, pool), writable=True)
+        roll = meta(registry_address(self.program, pool), writable=True)
         return self._make(data, self._signs(), self._purse(self.signer), roll, self._config(), meta(SYSTEM_PROGRAM))
 
     def _start(self, wish: wishes.Start) -> list[Instruction]:
@@ -201,7 +201,7 @@ def initialise(program: Pubkey, authority: Pubkey, config: Config) -> Instructio
     return Instruction(program, data, accounts)
 
 
-def choose_place(roll: Roll | None, key: NodeId, config: Config, slot: int) -> int:
+def choose_place(roll: JurorRegistry | None, key: NodeId, config: Config, slot: int) -> int:
     """The key's own place, else one that nobody holds any more, else a new one."""
     places = roll.places if roll else ()
     own = (at for at, place in enumerate(places) if place.key == key)

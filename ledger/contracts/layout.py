@@ -16,10 +16,10 @@ from solders.pubkey import Pubkey
 from ...protocol.contract.accounts import (
     Config,
     Contract,
+    JurorRegistry,
     OpenClaim,
-    Place,
     Purse,
-    Roll,
+    Registration,
     Terms,
     Waits,
 )
@@ -70,7 +70,7 @@ def purse_address(program: Pubkey, owner: bytes) -> Pubkey:
     return _address(program, b"purse", owner)
 
 
-def roll_address(program: Pubkey, pool: bytes) -> Pubkey:
+def registry_address(program: Pubkey, pool: bytes) -> Pubkey:
     """Roll of a pool's id."""
     return _address(program, b"roll", pool)
 
@@ -119,15 +119,15 @@ def decode_purse(data: bytes, config: Config, *, slot: int, lamports: int) -> Pu
     )  # fmt: skip
 
 
-def decode_roll(data: bytes) -> Roll:
+def decode_registry(data: bytes) -> JurorRegistry:
     """Read a Roll; RemoteError when it is not one."""
     length = (len(data) - ROLL_HEAD_BYTES) // PLACE_BYTES
     check_header("Roll", data, ROLL_HEAD_BYTES + max(0, length) * PLACE_BYTES, ROLL_TAG)
     said, pool = _ROLL.unpack_from(data)
     if said != length:
         raise RemoteError(f"the juror registry (Roll) account has {length} entries, but declares {said}")
-    places = (Place(NodeId(key), *rest) for key, *rest in _PLACE.iter_unpack(data[ROLL_HEAD_BYTES:]))
-    return Roll(pool, tuple(places))
+    places = (Registration(NodeId(key), *rest) for key, *rest in _PLACE.iter_unpack(data[ROLL_HEAD_BYTES:]))
+    return JurorRegistry(pool, tuple(places))
 
 
 def decode_terms(data: bytes) -> Terms:

@@ -17,8 +17,8 @@ import msgspec
 import trio
 
 from ...common.http_server import HttpLimits
+from ...protocol.bounded_dict import BoundedDict
 from ...protocol.callers import address_group
-from ...protocol.latest import Latest
 from ..client.endpoint import PRIVATE_CHAIN_PATH
 from ..client.rate_limit import CALLS_HEADER, METHOD_CALLS_HEADER
 from ..json_encoding.params import RpcFault
@@ -45,7 +45,7 @@ class TimeBudget:
     """A token bucket of server seconds for each address. A request is paid for afterwards, and may leave a debt."""
 
     def __init__(self) -> None:
-        self._full_at = Latest[str, float](ADDRESSES_MAX)
+        self._full_at = BoundedDict[str, float](ADDRESSES_MAX)
 
     def wait_s(self, address: str, now_s: float) -> float:
         """How long `address` has to wait; 0 if it may call."""

@@ -12,7 +12,7 @@ from ...protocol.errors import Refusal
 from ...protocol.units import NodeId
 from ..client.sender import sign
 from ..client.transaction import TransactionRefused
-from ..contracts.layout import ROLL_TAG, decode_roll
+from ..contracts.layout import ROLL_TAG, decode_registry
 from ..deployment.grant import grant_instructions
 from ..json_encoding.params import INVALID_PARAMS, METHOD_NOT_FOUND, Params, RpcFault
 from ..local.chain import LocalChain
@@ -99,4 +99,4 @@ class PrivateMethods:
         """Those who can be selected now, if the account is a juror registry."""
         if account is None or account.owner != self._program or account.data[:1] != bytes([ROLL_TAG]):
             return set()
-        return {place.key for place in decode_roll(account.data).places if place.until >= self._cluster.slot}
+        return {place.key for place in decode_registry(account.data).places if place.until >= self._cluster.slot}

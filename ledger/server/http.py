@@ -20,7 +20,7 @@ from starlette.responses import PlainTextResponse, Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from ...common.http_server import HttpLimits, serve_asgi
-from ...protocol.callers import is_loopback, why_not
+from ...protocol.callers import is_loopback, refusal_reason
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ..client.transport import HttpResponse
@@ -167,7 +167,7 @@ def _require_loopback(host: str) -> None:
 
 async def _respond(request: Request, post: Post, durable: Durable) -> Response:
     origin = request.headers.get("origin", "")
-    if reason := why_not(request.headers.get("host", ""), origin):
+    if reason := refusal_reason(request.headers.get("host", ""), origin):
         return _refusal(403, reason, {})
     cors = {"access-control-allow-origin": origin, "vary": "Origin", **_CORS} if origin else {}
     if request.method == "OPTIONS" and origin:

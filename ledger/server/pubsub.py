@@ -19,7 +19,7 @@ from starlette.responses import PlainTextResponse
 from starlette.types import Receive, Scope, Send
 
 from ...common.http_server import serve_asgi
-from ...protocol.callers import why_not
+from ...protocol.callers import refusal_reason
 from ..limits import OUTBOX_MESSAGES_MAX, SOCKETS_MAX
 from .http import Durable, answer, http_limits
 from .outbox import Outbox
@@ -46,7 +46,7 @@ class PubSubServer:
     async def handler(self, scope: Scope, receive: Receive, send: Send) -> None:
         """The ASGI application."""
         headers = Headers(scope=scope)
-        if reason := why_not(headers.get("host", ""), headers.get("origin", "")):
+        if reason := refusal_reason(headers.get("host", ""), headers.get("origin", "")):
             return await PlainTextResponse(f"{reason}\n", 403)(scope, receive, send)
         if scope["type"] != "websocket":
             text, upgrade = "this port serves websockets only\n", {"upgrade": "websocket", "connection": "close"}

@@ -13,7 +13,7 @@ from solders.pubkey import Pubkey
 
 from ...protocol.contract.accounts import Config
 from ...protocol.units import JobId, NodeId
-from ..client.past_transaction import PastTransaction, listed, read_transaction
+from ..client.past_transaction import PastTransaction, read_transaction, signatures_and_slots
 from ..contracts.layout import purse_address
 from ..runtime.addresses import associated_token_address
 from .movements import ContractHistory, Movement, movements
@@ -21,7 +21,7 @@ from .words import View, failure, job_account, words
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class HistoryEntry:
     """One transaction as the wallet's owner sees it.
 
     `micro_cyx` and `lamports` are what the wallet has more afterwards, fee included; `fee` is 0 where another paid it;
@@ -41,7 +41,7 @@ class Entry:
 
 async def read_history(
     history: ContractHistory, wallet: bytes, config: Config, *, limit: int, before: str | None = None
-) -> list[Entry]:
+) -> list[HistoryEntry]:
     """At most `limit` entries, newest first, older than the transaction `before`.
 
     Costs three requests, one for each entry, and one for each further transaction of a contract that an entry
@@ -51,7 +51,7 @@ async def read_history(
     owner, key = Pubkey.from_bytes(wallet), Pubkey.from_bytes(program)
     tokens, purse = associated_token_address(owner, Pubkey.from_bytes(mint)), purse_address(key, wallet)
     lists = [
-        listed(await rpc.signatures(address, limit=limit, before=before))
+        signatures_and_slots(await rpc.signatures(address, limit=limit, before=before))
         for address in (wallet, bytes(tokens), bytes(purse))
     ]
     found = [await read_transaction(rpc, signature) for signature in merged(lists)[:limit]]
@@ -86,10 +86,10 @@ async def _job_ids(history: ContractHistory, view: View, past: list[PastTransact
     return {account: contract.job for account, contract in starts.items() if contract is not None}
 
 
-def _entry(view: View, past: PastTransaction, moved: list[Movement]) -> Entry:
+def _entry(view: View, past: PastTransaction, moved: list[Movement]) -> HistoryEntry:
     before, after = past.lamports.get(view.wallet, (0, 0))
     mine = [one for one in past.tokens.values() if one.owner == view.wallet and one.mint == view.mint]
-    return Entry(
+    return HistoryEntry(
         signature=past.signature,
         slot=past.slot,
         unix_s=past.unix_s,

@@ -12,8 +12,8 @@ from typing import Any, cast
 
 from solders.pubkey import Pubkey
 
+from ...protocol.bounded_dict import BoundedDict
 from ...protocol.contract.accounts import Config, Contract
-from ...protocol.latest import Latest
 from ...protocol.units import NodeId, format_cyx
 from ..client import former_history
 from ..client.contract_calls import ContractCalls, ProgramCall, calls_in
@@ -62,9 +62,9 @@ class ContractHistory:
 
     def __init__(self, rpc: HistoryRpc, program: bytes) -> None:
         self.rpc, self.program = rpc, program
-        self._transactions = Latest[str, dict[str, Any]](TRANSACTIONS_CACHED_MAX)
-        self._contracts = Latest[bytes, ContractCalls](CONTRACTS_CACHED_MAX)
-        self._starts = Latest[bytes, Contract](CONTRACTS_CACHED_MAX)
+        self._transactions = BoundedDict[str, dict[str, Any]](TRANSACTIONS_CACHED_MAX)
+        self._contracts = BoundedDict[bytes, ContractCalls](CONTRACTS_CACHED_MAX)
+        self._starts = BoundedDict[bytes, Contract](CONTRACTS_CACHED_MAX)
 
     async def signatures(self, address: bytes, *, limit: int, before: str | None = None) -> list[dict[str, Any]]:
         return await self.rpc.signatures(address, limit=limit, before=before)

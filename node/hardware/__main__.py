@@ -11,7 +11,7 @@ import sys
 from typing import cast
 
 from ...executor.device.determinism import (
-    Arithmetic,
+    CpuSettings,
     DeviceChoice,
     Instructions,
     choose_device,
@@ -25,7 +25,7 @@ from ...protocol.precision import parse_precision
 def main(task: str, wanted: str, instructions: str, threads: str, *names: str) -> None:
     """By precision: MFLOP per second, or why the device and the CPU disagree (empty if they agree)."""
     os.nice(WORKER_NICENESS)
-    configure_environment(arithmetic=Arithmetic(cast(Instructions, instructions)))
+    configure_environment(arithmetic=CpuSettings(cast(Instructions, instructions)))
     pin_torch()
     import torch
 

@@ -13,11 +13,19 @@ import numpy as np
 import torch
 
 from ...executor.data.columns import Columns
-from ...executor.program.document import Document, Form, Graph, GraphNode, Input, ModelTensor, encode_document
+from ...executor.program.document import (
+    Graph,
+    GraphNode,
+    Input,
+    ModelTensor,
+    ProgramDocument,
+    TensorSpec,
+    encode_document,
+)
 from ...executor.steps.computation import Computation
 from ...executor.steps.order import CheckedOrder, check_order, work_mflop
 from ...executor.training.trial import first_leaf, time_unit
-from ...frontend.capture.capture import Captured
+from ...frontend.capture.capture import CapturedTraining
 from ...frontend.capture.casting import with_casts
 from ...frontend.jobs.order import Recipe, order_of
 from ...protocol.units import Precision
@@ -44,18 +52,18 @@ def reference_order(rows: int, width: int, precision: Precision) -> CheckedOrder
     if precision == "bf16":
         graph = with_casts(held, graph, [True] * len(graph.nodes))
     version = ".".join(torch.__version__.split(".")[:2])
-    document = encode_document(Document(1, version, held, evaluation=graph, training=graph))
+    document = encode_document(ProgramDocument(1, version, held, evaluation=graph, training=graph))
     source = torch.Generator().manual_seed(0)
     weights = {one.name: torch.randn(one.shape, generator=source) / math.sqrt(width) for one in held}
     data = Columns({"tokens": np.arange(rows, dtype=np.int64) % TOKENS})
-    return check_order(*order_of(Captured(document, weights, precision), data, None, Recipe()))
+    return check_order(*order_of(CapturedTraining(document, weights, precision), data, None, Recipe()))
 
 
 def _graph(weights: int, rows: int, width: int) -> Graph:
     nodes, tokens = list[GraphNode](), {"v": weights}
 
     def call(operation: str, *args: Any, shape: tuple[int, ...] = (rows, width)) -> dict[str, int]:
-        nodes.append(GraphNode(f"{operation}.default", list(args), {}, None, Form("float32", shape)))
+        nodes.append(GraphNode(f"{operation}.default", list(args), {}, None, TensorSpec("float32", shape)))
         return {"v": weights + len(nodes)}
 
     hidden = call("embedding", {"v": 0}, tokens)

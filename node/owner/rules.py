@@ -12,7 +12,7 @@ from pathlib import Path
 from statistics import fmean
 
 from ...executor.device.sensors import Sensors
-from ...executor.device.usage import Others, Usage, family_memory_bytes
+from ...executor.device.usage import ForeignUsage, Usage, family_memory_bytes
 from ...protocol.errors import LocalError
 from ...protocol.limits.shared import MICRO
 from ...protocol.slots import DeviceSlot
@@ -179,7 +179,7 @@ def rules_for(config: OwnerConfig, folder: Path, slots: Sequence[DeviceSlot], se
     if config.max_memory is not None:
         rules.append(MemoryRule(config.max_memory))
     if config.when_idle is not None:
-        rules.append(IdleRule(60 * config.when_idle, Others().look))
+        rules.append(IdleRule(60 * config.when_idle, ForeignUsage().look))
     return rules
 
 

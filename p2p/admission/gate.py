@@ -1,4 +1,4 @@
-"""Lets connections in by the rules of doors.py, in place of the library.
+"""Lets connections in by the rules of connection_limits.py, in place of the library.
 
 The library bounds inbound connections by their number since the start, not by those that stand: its handler waits for
 the end of the network, not of the connection, and after 128 of them a node accepts nobody any more. This handler
@@ -26,13 +26,13 @@ class Admission:
 
     def __init__(self, network: Swarm) -> None:
         self._network = network
-        self.doors = ConnectionLimits()
+        self.limits = ConnectionLimits()
         network._handle_inbound_connection = self.handle  # type: ignore[assignment,method-assign]
 
     async def handle(self, raw: Any, listened: Any) -> None:
         """Serve one accepted socket until its connection ends; raises nothing but cancellation."""
         host = host_of(raw.get_remote_address())
-        cause = self.doors.enter(host, trio.current_time())
+        cause = self.limits.enter(host, trio.current_time())
         if cause:
             _log.info("connection_refused", host=host, cause=cause)
             await self._close(raw)
@@ -40,7 +40,7 @@ class Admission:
         try:
             await self._serve(raw, listened)
         finally:
-            self.doors.leave(host)
+            self.limits.leave(host)
 
     async def _serve(self, raw: Any, listened: Any) -> None:
         try:

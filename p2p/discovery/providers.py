@@ -25,7 +25,7 @@ from .lookup import distance
 
 
 @dataclass(frozen=True, slots=True)
-class Provider:
+class ProviderRecord:
     """One entry: where it can be dialled, from which subnet it came, until when it holds."""
 
     addresses: tuple[str, ...]
@@ -39,7 +39,7 @@ class Providers:
 
     me: NodeId
     rng: Random = field(default_factory=Random)
-    _keys: dict[bytes, dict[NodeId, Provider]] = field(default_factory=dict)
+    _keys: dict[bytes, dict[NodeId, ProviderRecord]] = field(default_factory=dict)
     _of: Counter[NodeId] = field(default_factory=Counter)
 
     def __len__(self) -> int:
@@ -55,7 +55,9 @@ class Providers:
                 return False
         if node not in entries:
             self._of[node] += 1
-        self._keys.setdefault(key, {})[node] = Provider(addresses, subnet_of(host), now_s + DHT_PROVIDER_EXPIRES_S)
+        self._keys.setdefault(key, {})[node] = ProviderRecord(
+            addresses, subnet_of(host), now_s + DHT_PROVIDER_EXPIRES_S
+        )
         return True
 
     def of(self, key: bytes, now_s: float) -> dict[NodeId, tuple[str, ...]]:
@@ -70,7 +72,7 @@ class Providers:
             for node in [node for node, one in entries.items() if one.expires_s <= now_s]:
                 self._forget(key, node)
 
-    def _fits(self, key: bytes, entries: dict[NodeId, Provider], node: NodeId, host: str) -> bool:
+    def _fits(self, key: bytes, entries: dict[NodeId, ProviderRecord], node: NodeId, host: str) -> bool:
         if self._of[node] >= DHT_KEYS_PER_PROVIDER_MAX or len(entries) >= DHT_PROVIDERS_PER_KEY_MAX:
             return False
         subnet = subnet_of(host)

@@ -21,7 +21,7 @@ from ..addresses import parse_address
 from ..limits.discovery import DHT_BUCKET_SIZE, DHT_PROVIDERS_TOLD_MAX
 from ..peer_id import node_of_bytes, peer_id_bytes
 from .gate import DiscoveryRefusal, Passed
-from .raw_streams import believed, in_text, with_peer
+from .raw_streams import dialable_addresses, in_text, with_peer
 
 KINDS = {kind: name.lower() for name, kind in Message.MessageType.items()}
 _KEY_BYTES_OF_A_LOOKUP = (2, 50)  # what the library's handler accepts: peer ids, and keys of classes
@@ -134,6 +134,6 @@ def _contacts(peers: Iterable[Message.Peer], most: int, told_from: str) -> tuple
         if count >= most:
             break
         node = node_of_bytes(peer.id)
-        if node is not None and (addresses := believed(_addresses(node, peer.addrs), node, told_from)):
+        if node is not None and (addresses := dialable_addresses(_addresses(node, peer.addrs), node, told_from)):
             found[node] = Contact(node, addresses)
     return tuple(found.values())

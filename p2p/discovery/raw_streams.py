@@ -126,7 +126,7 @@ def in_text(raws: Iterable[bytes]) -> list[str]:
     return texts
 
 
-def believed(addresses: Sequence[str], node: NodeId, told_from: str) -> tuple[str, ...]:
+def dialable_addresses(addresses: Sequence[str], node: NodeId, told_from: str) -> tuple[str, ...]:
     """Which of the addresses that a peer tells of another one are worth dialling: well-formed ones of that node, and no
     private ones when the teller (`told_from`: its host) is not private itself, since it cannot know ours."""
     fit: list[str] = []

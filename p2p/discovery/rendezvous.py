@@ -47,7 +47,7 @@ from ..peer_id import peer_id_bytes
 from .gate import DiscoveryRefusal, Gate, Passed
 from .names import namespace_prefix, rendezvous_protocol
 from .providers import subnet_of
-from .raw_streams import RawStreams, believed, in_text
+from .raw_streams import RawStreams, dialable_addresses, in_text
 
 _REGISTER, _UNREGISTER, _DISCOVER = Message.REGISTER, Message.UNREGISTER, Message.DISCOVER
 
@@ -122,11 +122,11 @@ class RendezvousPoint:
         if not RENDEZVOUS_TTL_MIN_S <= entry.ttl <= RENDEZVOUS_TTL_S:
             return DiscoveryRefusal("ttl", malformed=False)
         told = in_text(entry.peer.addrs)
-        fit = believed(told, peer, self._raw.remote_host(peer) or "127.0.0.1")
+        fit = dialable_addresses(told, peer, self._raw.remote_host(peer) or "127.0.0.1")
         del entry.peer.addrs[:]
         entry.peer.addrs.extend(Multiaddr(text).to_bytes() for text in fit)
         if not fit:  # an honest node behind a NAT has only private addresses until it finds a relay
-            return DiscoveryRefusal("address", malformed=not believed(told, peer, "127.0.0.1"))
+            return DiscoveryRefusal("address", malformed=not dialable_addresses(told, peer, "127.0.0.1"))
         return None if self._has_room(libp2p_id(peer), entry.ns) else DiscoveryRefusal("full", malformed=False)
 
     def _has_room(self, peer: ID, name: str) -> bool:
@@ -170,7 +170,7 @@ async def discover(raw: RawStreams, genesis: bytes, point: NodeId, namespace: st
         node = node_of(peer.peer_id)
         if node is not None and node != raw.node_id:
             told = [str(address) for address in peer.addrs[: 2 * ADDRESSES_MAX]]
-            if addresses := believed(told, node, raw.remote_host(point)):
+            if addresses := dialable_addresses(told, node, raw.remote_host(point)):
                 found[node] = addresses
     return found
 

@@ -37,8 +37,8 @@ from libp2p.transport.tcp.tcp import TCP
 from libp2p.transport.upgrader import TransportUpgrader
 from multiaddr import Multiaddr
 
+from ...protocol.bounded_dict import BoundedDict
 from ...protocol.envelope.identity import KeyPair
-from ...protocol.latest import Latest
 from ...protocol.limits.shared import SHUTDOWN_TIMEOUT_S
 from ...protocol.units import NodeId
 from ..limits.reach import DIAL_TIMEOUT_S
@@ -84,7 +84,7 @@ def build_host(key: KeyPair, announce: Sequence[str], *, fast: bool = False) -> 
         disable_identify_address_discovery=True,
     )
     pings: Any = host.multiselect.handlers[PING_ID]
-    pings.__self__._inbound_streams = Latest(PEERS_REMEMBERED_MAX)  # it would remember whoever has ever asked
+    pings.__self__._inbound_streams = BoundedDict(PEERS_REMEMBERED_MAX)  # it would remember whoever has ever asked
     return host, network
 
 

@@ -59,7 +59,7 @@ class MemoryTransport:
         self.address: PeerAddress = network.address_of(node_id)
         self._book, self._inbound = AddressBook(), Inbound()
         self._subscriptions, self._misbehaviour = TopicSubscriptions(), Misbehaviour()
-        self._doors, self._bans = ConnectionLimits(), Bans(now_ms=lambda: round(1000 * trio.current_time()))
+        self._connection_limits, self._bans = ConnectionLimits(), Bans(now_ms=lambda: round(1000 * trio.current_time()))
         self._links: dict[NodeId, Link[MemoryTransport]] = {}
         self._picks: dict[str, frozenset[NodeId]] = {}
         self._meshes: dict[str, _Ears] = {}
@@ -203,7 +203,7 @@ class MemoryTransport:
 
     def lets_in(self, host: str) -> bool:
         """Whether one more connection may come from a host; it leaves when the connection ends."""
-        return not self._doors.enter(host, trio.current_time())
+        return not self._connection_limits.enter(host, trio.current_time())
 
     def remember_link(self, node: NodeId, link: Link[MemoryTransport]) -> None:
         """A connection to `node` stands."""
@@ -216,7 +216,7 @@ class MemoryTransport:
         if self._links.get(node) is link:
             del self._links[node]
             if link.dialled_by != self._node_id:
-                self._doors.leave(link.other(self._node_id).address.host)
+                self._connection_limits.leave(link.other(self._node_id).address.host)
             if self._subscriptions and link.other(self._node_id)._subscriptions:
                 self._forget_meshes()
 

@@ -39,7 +39,7 @@ class LibraryPatch:
     install: Callable[[Patches], None]
 
 
-CURES = (
+PATCHES = (
     LibraryPatch("stream_errors", "an exception in a stream handler ends the host", hardening_streams.contain_errors),
     LibraryPatch(
         "whole_writes", "a cancelled write leaves half an encrypted frame on the wire", hardening_streams.whole_writes
@@ -80,16 +80,16 @@ def apply(*, without: Collection[str] = ()) -> None:
     global _applied
     if _applied is not None:
         return
-    unknown = set(without) - {cure.name for cure in CURES}
+    unknown = set(without) - {patch.name for patch in PATCHES}
     if unknown:
         raise LocalError(f"unknown patches: {sorted(unknown)}", field="without")
     found = version("libp2p")
     if found != KNOWN_VERSION:
-        _log.warning("libp2p_version_unknown", found=found, cures_written_for=KNOWN_VERSION)
+        _log.warning("libp2p_version_unknown", found=found, patches_written_for=KNOWN_VERSION)
     _applied = Patches()
-    for cure in CURES:
-        if cure.name not in without:
-            cure.install(_applied)
+    for patch in PATCHES:
+        if patch.name not in without:
+            patch.install(_applied)
 
 
 def original(owner: type, name: str) -> Any:

@@ -16,10 +16,10 @@ from libp2p.network.swarm import Swarm
 from libp2p.rcmgr import Direction
 from multiaddr import Multiaddr
 
+from ...protocol.bounded_dict import BoundedDict
 from ...protocol.callers import is_loopback
 from ...protocol.causes import ID_SHOWN_CHARS, shortened
 from ...protocol.errors import CyxError, PeerUnreachable
-from ...protocol.latest import Latest
 from ...protocol.units import NodeId, base58
 from ..addresses import AddressBook, PeerAddress
 from ..host.host import libp2p_id
@@ -45,7 +45,7 @@ class Dialler:
         self.from_source: set[NodeId] = set()
         self._under_way: dict[NodeId, trio.Lock] = {}
         self._given = AddressBook()  # every address that a person gave
-        self._raced_at_s = Latest[NodeId, float](NAMED_PEERS_MAX)
+        self._raced_at_s = BoundedDict[NodeId, float](NAMED_PEERS_MAX)
 
     async def connect(self, target: PeerAddress, *, named: bool = False) -> None:
         """Dial an address, unless its node is connected already. PeerUnreachable when nobody answers.

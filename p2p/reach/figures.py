@@ -6,7 +6,7 @@ from collections.abc import Mapping as Map
 from dataclasses import dataclass, field
 
 from ...protocol.units import NodeId
-from .reachability import Mapping, ReachVerdict
+from .reachability import NatMapping, ReachVerdict
 
 
 @dataclass(frozen=True, slots=True)
@@ -15,7 +15,7 @@ class ReachReport:
 
     verdict: ReachVerdict = ReachVerdict.UNKNOWN
     leaning: ReachVerdict = ReachVerdict.UNKNOWN
-    mapping: Mapping = Mapping.UNKNOWN
+    mapping: NatMapping = NatMapping.UNKNOWN
     relays: tuple[NodeId, ...] = ()
     seen_as: tuple[str, ...] = ()
 

@@ -27,7 +27,7 @@ class ReachVerdict(Enum):
     UNREACHABLE = "unreachable"
 
 
-class Mapping(Enum):
+class NatMapping(Enum):
     """What stands between us and the peers, as far as two of them can tell."""
 
     UNKNOWN = "unknown"
@@ -74,14 +74,14 @@ class Reachability:
         """The hosts that peers see us at, the latest first."""
         return tuple(dict.fromkeys(one.host for one in sorted(self.counted(), key=lambda one: -one.at_s)))
 
-    def mapping(self, own_hosts: frozenset[str]) -> Mapping:
+    def mapping(self, own_hosts: frozenset[str]) -> NatMapping:
         """How the peers that can be compared see the one port that we dialled them from."""
         seen = {(one.host, one.port) for one in self.counted() if one.same_source}
         if self.counted() and all(one.host in own_hosts for one in self.counted()):
-            return Mapping.NONE
+            return NatMapping.NONE
         if len({one.peer for one in self.counted() if one.same_source}) < 2:
-            return Mapping.UNKNOWN
-        return Mapping.STEADY if len(seen) == 1 else Mapping.CHANGING
+            return NatMapping.UNKNOWN
+        return NatMapping.STEADY if len(seen) == 1 else NatMapping.CHANGING
 
 
 def heard(known: Reachability, answers: Sequence[ReachAnswer], now_s: float) -> Reachability:

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import trio
 
+from ...protocol.bounded_dict import BoundedDict
 from ...protocol.errors import PeerUnreachable
-from ...protocol.latest import Latest
 from ...protocol.limits.shared import ADDRESSES_MAX, PEERS_KNOWN_MAX
 from ...protocol.ports.transport import GossipMessage, GossipValidator, Stream
 from ...protocol.units import NodeId, base58
@@ -32,7 +32,7 @@ class Guest:
     jobs: Jobs
     own_addresses: tuple[str, ...] = ()
     peers: frozenset[NodeId] = frozenset()
-    book: Latest[NodeId, tuple[str, ...]] = field(default_factory=lambda: Latest(PEERS_KNOWN_MAX))
+    book: BoundedDict[NodeId, tuple[str, ...]] = field(default_factory=lambda: BoundedDict(PEERS_KNOWN_MAX))
     _unsent: set[NodeId] = field(default_factory=set)
 
     async def attach(self) -> Channel:

@@ -60,7 +60,7 @@ class Purse:
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class Registration:
     """One juror registration. It counts for claims made after slot `since`, up to slot `until`, and never moves."""
 
     key: NodeId
@@ -70,11 +70,11 @@ class Place:
 
 
 @dataclass(frozen=True, slots=True)
-class Roll:
+class JurorRegistry:
     """The juror registry of a pool. `pool` is the hash of its name (`statements.pool_id`)."""
 
     pool: bytes
-    places: tuple[Place, ...]
+    places: tuple[Registration, ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -93,7 +93,7 @@ class Terms:
     judging_slots: int  # after a claim, before its buyer may close the contract
     last_slot: int  # in which the contract can start
 
-    # The program only stores the rest. The fee follows from it: see `pricing.least_fee`.
+    # The program only stores the rest. The fee follows from it: see `pricing.min_fee`.
     work_price: MicroCyx  # the bid: the price without what the fees add
     work_slots: int  # the time that was bid for all units
     judged_mflop: int  # of the units that a juror computes for one claim

@@ -10,7 +10,7 @@ from hashlib import sha256
 from ..limits.shared import SLOT_HASHES_MAX
 from ..limits.trade import STEPS_CHECKED
 from ..units import JobId, NodeId
-from .accounts import Contract, OpenClaim, Roll
+from .accounts import Contract, JurorRegistry, OpenClaim
 
 JURORS_MAX = 7
 JURORS_MIN = 3  # the least jury, unless the buyer signs another
@@ -23,13 +23,13 @@ def majority(jurors: int) -> int:
     return jurors // 2 + 1
 
 
-def capable_jurors(roll: Roll, slot: int, memory_mb: int, *parties: NodeId) -> set[NodeId]:
+def capable_jurors(roll: JurorRegistry, slot: int, memory_mb: int, *parties: NodeId) -> set[NodeId]:
     """The keys that can be drawn for a claim made in `slot`."""
     fitting = {one.key for one in roll.places if one.since < slot <= one.until and one.memory_mb >= memory_mb}
     return fitting.difference(parties)
 
 
-def jury(slot_hash: bytes, contract: Contract, roll: Roll) -> tuple[NodeId, ...]:
+def jury(slot_hash: bytes, contract: Contract, roll: JurorRegistry) -> tuple[NodeId, ...]:
     """The jurors of the open claim: the capable keys with the lowest lots, in that order. Empty if they are fewer than
     the least jury."""
     claim, terms, lots = contract.claim, contract.terms, dict[NodeId, int]()

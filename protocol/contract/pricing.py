@@ -60,7 +60,7 @@ class JobSize:
         return -(-self.units // -(-self.units // count))
 
 
-def least_fee(terms: Terms) -> MicroCyx:
+def min_fee(terms: Terms) -> MicroCyx:
     """The fee that a contract's terms call for. A juror refuses a lower one."""
     return _fee(terms.pool, terms.fetch_mb, terms.judged_mflop, _judged_share(terms.work_price, terms.units))
 
@@ -70,7 +70,7 @@ def price_with_fees(work_price: int, fee: int, instalments: int) -> MicroCyx:
     return MicroCyx(max(work_price, -(-(90 * work_price + 100 * instalments * SIGNERS_MAX * fee) // 99)))
 
 
-def judging_most_s(fee: int, rate_micro_per_s: int = limits.REFERENCE_MICRO_PER_S) -> float:
+def max_judging_s(fee: int, rate_micro_per_s: int = limits.REFERENCE_MICRO_PER_S) -> float:
     """For how long a juror that sells its seconds at this rate computes under a fee. A machine that is ten times slower
     than others still gets through; one that is given away counts as a CPU core."""
     rate = max(rate_micro_per_s, limits.REFERENCE_MICRO_PER_S)

@@ -15,7 +15,7 @@ from msgspec import Meta
 
 from ..envelope import codec
 from ..errors import RemoteError
-from ..inference import Generated, StopReason, weighed_most
+from ..inference import Generated, StopReason, max_billable_tokens
 from ..limits.compute import (
     ANSWERS_MAX_BYTES,
     CONTEXT_MAX,
@@ -52,7 +52,7 @@ class Replies(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     replies: Annotated[tuple[Reply, ...], Meta(max_length=PROMPTS_MAX)]
 
 
-def claimed_of(reply: Reply, prompt_index: int) -> Generated:
+def claimed_response(reply: Reply, prompt_index: int) -> Generated:
     """A reply as what a juror's model judges."""
     tokens = struct.unpack(f"<{len(reply.tokens) // 4}I", reply.tokens)
     return Generated(
@@ -80,12 +80,12 @@ def open_replies(data: bytes) -> tuple[Reply, ...]:
     return codec.decode(data, Replies, max_bytes=ANSWERS_MAX_BYTES).replies
 
 
-def charged(order: AnyOrder, units: int, result: bytes | memoryview) -> int:
+def billable_units(order: AnyOrder, units: int, result: bytes | memoryview) -> int:
     """What `units` of an order and their `result` come to in the contract's own: as many; for answers, their weighed
     tokens, as far as the order has left room for them. Raises RemoteError."""
     if not isinstance(order, AnswerOrder):
         return units
-    return min(sum(reply.weighed for reply in open_replies(bytes(result))), weighed_most(order.task))
+    return min(sum(reply.weighed for reply in open_replies(bytes(result))), max_billable_tokens(order.task))
 
 
 def read_replies(data: bytes, root: bytes, units: int) -> tuple[Reply, ...]:

@@ -15,7 +15,7 @@ from ..inference import InferTask, Odds
 from ..limits.compute import CONTEXT_MAX, DIMENSIONS_MAX, PREDICT_MAX, PROMPTS_MAX
 from ..limits.conversation import PIECE_MAX_CHARS, PIECES_MAX, REPLY_MAX_BYTES
 from ..units import Bytes32
-from .fields import Count, JobMessage, Millis, Text
+from .fields import Count, JobMessage, Text, UInt53
 
 Number = Annotated[int, Meta(ge=1, le=2**31 - 1)]
 Outcome = Literal["end", "length", "context", "stopped", "judged", "refused", "failed"]
@@ -65,5 +65,5 @@ class Answered(JobMessage, frozen=True):
     generated_tokens: Annotated[int, Meta(ge=0, le=PREDICT_MAX)]
     units: Count  # of the contract, for this answer and all before it
     digest: Bytes32  # sha256 of all text in UTF-8, and all vectors: so this message alone tells what was sold
-    excess_ppm: Millis  # of a judged answer: how far it lies from honest; beyond 10^6 it is false
+    excess_ppm: UInt53  # of a judged answer: how far it lies from honest; beyond 10^6 it is false
     reason: Text

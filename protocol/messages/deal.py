@@ -18,7 +18,7 @@ from ..limits.trade import UNITS_MAX
 from ..limits.verification import SLICES_MAX
 from ..probe import PROBE_BYTES
 from ..units import Bytes32, CidText
-from .fields import Count, Evidence, JobMessage, Message, Micro, Millis, Ppm, Sig, Text
+from .fields import Count, Evidence, JobMessage, Message, Micro, Ppm, Sig, Text, UInt53
 
 Leaf = Annotated[int, Meta(ge=0, le=UNITS_MAX)]  # 0 is the first state; unit n leads from leaf n - 1 to leaf n
 PartName = Literal["w", "m", "v", "b", "g", "s"]
@@ -55,14 +55,14 @@ class Moment(Message, frozen=True):
     validation_micro: Metrics  # held out; only where an evaluation was due
     learning_rate_nano: Annotated[int, Meta(ge=0, le=LEARNING_RATE_NANO_MAX)]
     epoch_micro: Metrics | UnsetType = UNSET  # means over the epoch's steps, where an epoch or a training ended
-    elapsed_ms: Millis | UnsetType = UNSET  # the worker's training time so far
+    elapsed_ms: UInt53 | UnsetType = UNSET  # the worker's training time so far
 
 
 class Progress(JobMessage, frozen=True):
     """How the work goes: from the worker to the buyer, and now and then to whoever listens on the job's topic. The ends
     of epochs that the buyer has not heard of, and how it stands now."""
 
-    sent_at_ms: Millis
+    sent_at_ms: UInt53
     step_time_us: Count
     moments: Annotated[tuple[Moment, ...], Meta(min_length=1, max_length=MOMENTS_MAX)]
 
@@ -89,11 +89,11 @@ class ClaimFile(Message, frozen=True):
     root: Bytes32  # Merkle root of all leaves (`tree.Tree`), from the first state to the last unit
     losses: Annotated[bytes, Meta(max_length=4 * LOSSES_MAX)]  # float32, little-endian, at evenly spread leaves
     result: CidText  # weights, outputs, or answers
-    result_bytes: Millis
+    result_bytes: UInt53
     ended: Text  # why it stopped before the instalment's last unit; else empty
     report: Annotated[bytes, Meta(max_length=WORK_REPORT_MAX_BYTES)] | UnsetType = UNSET  # an encoded WorkReport
     report_signature: Sig | UnsetType = UNSET  # the worker's, over `receipt3.report_statement`
-    reference_entries: Millis | UnsetType = UNSET
+    reference_entries: UInt53 | UnsetType = UNSET
     """Of a training, see `dead_steps.py`."""
     previous: Bytes32 | UnsetType = UNSET  # the digest of the paid claim that it continues
     state: CidText | UnsetType = UNSET  # of a training that has steps left: the parts of its last state, joined

@@ -1,6 +1,6 @@
 """The bounded types of which messages are made, and the root of all messages.
 
-Money is micro-CYX; `Micro` and `Ppm` are fixed point with scale 10^6; `Millis` are Unix ms unless a name says `_s`.
+Money is micro-CYX; `Micro` and `Ppm` are fixed point with scale 10^6; `UInt53` are Unix ms unless a name says `_s`.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ COUNT_MAX = 2**31 - 1
 Count = Annotated[int, Meta(ge=0, le=COUNT_MAX)]
 Ppm = Annotated[int, Meta(ge=0, le=limits.MICRO)]
 Amount = Annotated[int, Meta(ge=0, le=limits.AMOUNT_MAX)]
-Millis = Annotated[int, Meta(ge=0, le=2**53)]
+UInt53 = Annotated[int, Meta(ge=0, le=2**53)]
 Micro = Annotated[int, Meta(ge=-(2**53), le=2**53)]
 Text = Annotated[str, Meta(max_length=limits.TEXT_MAX_CHARS)]
 Word = Annotated[str, Meta(max_length=64)]

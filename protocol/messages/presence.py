@@ -20,16 +20,16 @@ from ..limits.conversation import TALKS_MAX
 from ..limits.presence import DISPLAY_NAME_MAX_CHARS, PEERS_ASKED_MAX, RECORDS_MAX, SLOT_GROUPS_MAX
 from ..limits.shared import ID_BYTES
 from ..units import Bytes32, Precision
-from .fields import Addresses, Amount, Count, Evidence, Message, Millis, Word
+from .fields import Addresses, Amount, Count, Evidence, Message, UInt53, Word
 
 
 class Heartbeat(Message, frozen=True):
     """A node lives. `sequence` only rises (Unix ms); `membership_digest` names the node itself and those of its cell,
     one of the `shards` of its class, that it hears by gossip."""
 
-    sequence: Millis
-    sent_at_ms: Millis
-    since_ms: Millis  # when the process began that says it: two at a time under one key are told apart by it
+    sequence: UInt53
+    sent_at_ms: UInt53
+    since_ms: UInt53  # when the process began that says it: two at a time under one key are told apart by it
     shards: Annotated[int, Meta(ge=1, le=2**31 - 1)]
     membership_digest: Bytes32
 
@@ -50,7 +50,7 @@ class ModelOffer(Message, frozen=True):
     quantisation: Annotated[str, Meta(max_length=16)]
     context_length: Annotated[int, Meta(ge=2, le=CONTEXT_MAX)]
     price: Amount  # Micro-CYX for 1,000 tokens that are written, or read for a vector
-    tokens_per_s_micro: Millis
+    tokens_per_s_micro: UInt53
     """Tokens that the node writes in a second, as it measured them, scale 10^6; 0: not measured yet. Of a model that
     makes vectors, those that it reads."""
     warm: bool  # loaded, so that an answer begins at once
@@ -80,8 +80,8 @@ class SlotGroup(Message, frozen=True):
 
 
 class Capability(Message, frozen=True):
-    sequence: Millis
-    sent_at_ms: Millis
+    sequence: UInt53
+    sent_at_ms: UInt53
     execution_class: Bytes32
     device: Literal["cpu", "cuda"]
     memory_mb: Count
@@ -92,7 +92,7 @@ class Capability(Message, frozen=True):
     version: Word
     addresses: Addresses
     models: Annotated[tuple[ModelOffer, ...], Meta(max_length=MODELS_OFFERED_MAX)] = ()
-    free_at_ms: Millis = 0  # when it should be done with the long work that it is at; 0: it is at none
+    free_at_ms: UInt53 = 0  # when it should be done with the long work that it is at; 0: it is at none
     bf16_mflop_per_s: Count = 0  # as mflop_per_s, which is for float32; 0: it does not compute in bf16
     disk_mb: Count = 0  # free for a job's data and checkpoints
     uplink_kb_per_s: Count = 0

@@ -23,7 +23,7 @@ from ..limits.trade import (
     UNITS_MAX,
 )
 from ..units import Bytes32, JobKind
-from .fields import Addresses, Amount, Count, JobMessage, Message, Millis, Sig, Word
+from .fields import Addresses, Amount, Count, JobMessage, Message, Sig, UInt53, Word
 
 Number = Annotated[int, Meta(ge=1, le=2**53)]
 Units = Annotated[int, Meta(ge=1, le=UNITS_MAX)]
@@ -35,12 +35,12 @@ class Announce(Message, frozen=True):
 
     number: Number
     repetition: Annotated[int, Meta(ge=0, le=255)]
-    sent_at_ms: Millis
+    sent_at_ms: UInt53
     kind: JobKind
     pool: Bytes32
     spec_hash: Bytes32
     units: Units  # steps of a training, batches of predictions, answers, weighed tokens of a conversation
-    work_mflop: Millis  # the whole work in 10^6 floating-point operations: the winner finds out before it is bound
+    work_mflop: UInt53  # the whole work in 10^6 floating-point operations: the winner finds out before it is bound
     data_mb: Count  # to fetch before the first step
     state_mb: Count  # of one state: see `contract/footprint.py`; of predictions the whole result
     judged_mb: Count  # of the data: what a juror fetches beside it, at most
@@ -55,7 +55,7 @@ class Announce(Message, frozen=True):
     judging_slots: Annotated[int, Meta(ge=1, le=SLOTS_MAX)]  # before the estimated transfers and computing are added
     worth_micro_per_s: Amount  # what a second is worth to the buyer: 0 to take the cheapest, however slow
     addresses: Addresses
-    tokens: Millis = 0  # weighed, of the longest answers to all prompts, or of a conversation
+    tokens: UInt53 = 0  # weighed, of the longest answers to all prompts, or of a conversation
     hub_mb: Count = 0  # the part of data_mb and of judged_mb that any node can fetch from a model hub
     slot_ms: Annotated[int, Meta(ge=SLOT_MS_MIN, lt=SLOT_MS)] | UnsetType = UNSET
     """The slot time that the buyer has measured, by which the award's times become slots. Absent for SLOT_MS."""
@@ -104,10 +104,10 @@ class Bid(JobMessage, frozen=True):
 
     price: Amount  # for the work; the jurors' fees follow from it and are added (`ranking.terms_of`)
     starts_in_ms: Count  # until it could begin to fetch: 0 when idle
-    work_ms: Millis  # for fetching, computing and the last upload
+    work_ms: UInt53  # for fetching, computing and the last upload
     done: Amount
     failed: Amount  # its record as its purse on the chain says it; the buyer looks that up for whom it awards
-    upload_ms: Millis = 0  # of one claim's states, to jurors and buyer
+    upload_ms: UInt53 = 0  # of one claim's states, to jurors and buyer
 
 
 class Award(JobMessage, frozen=True):
@@ -117,7 +117,7 @@ class Award(JobMessage, frozen=True):
     announce: Annotated[bytes, Meta(max_length=ANNOUNCE_MAX_BYTES)]  # the envelope of one of its repetitions
     worker: Bytes32
     turn: Annotated[int, Meta(ge=0, lt=BIDS_COUNTED_MAX)]  # how many were passed over before: place in the ranking
-    last_slot: Millis
+    last_slot: UInt53
     signature: Sig
     bids: Annotated[
         tuple[Annotated[bytes, Meta(max_length=BID_MAX_BYTES)], ...], Meta(min_length=1, max_length=BIDS_COUNTED_MAX)

@@ -129,7 +129,7 @@ class Finding:
     state_sizes: Annotated[tuple[FileOffset, ...], Meta(max_length=4)] = ()
 
 
-class Show(Protocol):
+class RevealState(Protocol):
     """Parts of the state at a leaf, whole or as openings of `slices` (`evidence/slices.py`); None: not shown."""
 
     async def __call__(self, leaf: int, parts: Collection[Part], slices: bytes = b"", /) -> ShownState | None: ...
@@ -188,7 +188,7 @@ class Compute(Protocol):
         """Delete what sessions have left on disk for the jobs of which this is true."""
 
     def work(self, order: Order) -> AbstractAsyncContextManager[WorkSession]: ...
-    async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: Show) -> Finding:
+    async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: RevealState) -> Finding:
         """Check the drawn units of an instalment's order, and `result` against the claim. Only the first and the last
         leaf are asked for, and both ends of the drawn units and of the last one. Hostile states are a finding, not an
         error."""

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from typing import Protocol
 
 from ..contract import instructions
-from ..contract.accounts import Config, Contract, Purse, Roll, Wallet
+from ..contract.accounts import Config, Contract, JurorRegistry, Purse, Wallet
 from ..units import JobId, NodeId
 from .machine import Journal
 
@@ -48,7 +48,7 @@ class Ledger(Protocol):
 
     async def slot(self) -> int: ...
     async def purse(self, owner: NodeId) -> Purse | None: ...
-    async def roll(self, pool: bytes) -> Roll:
+    async def roll(self, pool: bytes) -> JurorRegistry:
         """Who may be drawn as a juror of `pool`; without places when nobody ever checked in."""
 
     async def contract(self, job: JobId) -> Contract | None:

@@ -35,7 +35,7 @@ GOODBYE_S = 2.0
 log = structlog.get_logger()
 
 
-class Ended(TransientError):
+class ConversationEnded(TransientError):
     """Another contract is needed. Before an answer has begun that is nobody's fault: the worker had others to serve."""
 
 
@@ -177,7 +177,7 @@ class Conversation:
         with trio.move_on_after(ANSWER_SILENT_S):
             frame = await stream.receive()
             if frame is None:
-                raise Ended("the worker has ended the conversation")
+                raise ConversationEnded("the worker has ended the conversation")
             signed = open_any(frame, self.chain.party.wire.genesis, max_bytes=FRAME_MAX_BYTES)
             if signed.sender != self.contract.worker:
                 raise RemoteError("a response chunk is not signed by the worker", peer=self.contract.worker)

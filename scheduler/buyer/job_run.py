@@ -76,7 +76,7 @@ class JobRun:
         """From draft to receipt, or with `detach` until a worker is bound. Raises LocalError and chain errors while
         nothing is announced; later only those after which `resume` can go on."""
         await self.place(quote, results)
-        forget_plan(self.record.journal, max(0, self.record.told.number - limits.CHRONICLES_MAX))
+        forget_plan(self.record.journal, max(0, self.record.told.number - limits.JOB_LOGS_MAX))
         self._keep(JobPlan(quote))
         self._patience = _patience_of(quote.request)
         first = await self._offer(quote)

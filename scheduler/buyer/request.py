@@ -12,7 +12,7 @@ from ...protocol.contract.footprint import computing_ms, fetch_s, saving_price, 
 from ...protocol.contract.pools import PROGRAM_POOLS
 from ...protocol.contract.pricing import JobSize, price_with_fees
 from ...protocol.contract.statements import FLOAT32
-from ...protocol.inference import weighed_most
+from ...protocol.inference import max_billable_tokens
 from ...protocol.limits.shared import MICRO
 from ...protocol.messages.presence import Capability
 from ...protocol.order import (
@@ -118,7 +118,7 @@ class JobRequest:
     @property
     def tokens(self) -> int:
         """Of text, weighed: what its price is for."""
-        return weighed_most(self.order.task) if isinstance(self.order, AnswerOrder) else self.size.weighed_tokens
+        return max_billable_tokens(self.order.task) if isinstance(self.order, AnswerOrder) else self.size.weighed_tokens
 
     @property
     def what(self) -> str:

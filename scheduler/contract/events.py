@@ -12,9 +12,9 @@ from msgspec import Meta
 
 from ...protocol.causes import shortened
 from ...protocol.contract.accounts import Contract
-from ...protocol.limits.job import CHRONICLE_RECORD_MAX_BYTES
+from ...protocol.limits.job import JOB_LOG_RECORD_MAX_BYTES
 from ...protocol.limits.shared import ID_BYTES
-from ...protocol.messages.fields import Amount, Count, Micro, Millis, Ppm, Text, Word
+from ...protocol.messages.fields import Amount, Count, Micro, Ppm, Text, UInt53, Word
 from ...protocol.training_metrics import TrainingMetrics
 from ...protocol.units import Bytes32, JobKind, base58, format_cyx
 
@@ -55,7 +55,7 @@ class Bound(Fact, frozen=True, kw_only=True, tag="bound"):
 
     worker: Bytes32
     price: Amount
-    deadline_ms: Millis  # by which the work should be done, by this machine's clock
+    deadline_ms: UInt53  # by which the work should be done, by this machine's clock
 
 
 class Reached(Fact, frozen=True, tag="reached"):
@@ -85,7 +85,7 @@ class Kept(Fact, frozen=True, tag="kept"):
     """A signed envelope, as evidence; the newest of its kind counts, and of opinions the newest of each juror."""
 
     what: Literal["award", "claim", "opinion", "order"]
-    raw: Annotated[bytes, Meta(max_length=CHRONICLE_RECORD_MAX_BYTES)]
+    raw: Annotated[bytes, Meta(max_length=JOB_LOG_RECORD_MAX_BYTES)]
     by: Annotated[bytes, Meta(max_length=ID_BYTES)] = b""  # the juror whose opinion it is
 
 
@@ -118,7 +118,7 @@ JobEvent = Placed | Named | Bound | Reached | Troubled | Declined | Kept | Sent 
 class Record(msgspec.Struct, frozen=True):
     """One record: when (Unix ms), and what."""
 
-    at_ms: Millis
+    at_ms: UInt53
     fact: JobEvent
 
 

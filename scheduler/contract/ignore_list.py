@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Collection
 from dataclasses import dataclass, field
 
-from ...protocol.latest import Latest
+from ...protocol.bounded_dict import BoundedDict
 from ...protocol.limits.trade import EMPTY_AWARDS_MAX, IGNORED_MAX, IGNORED_S
 from ...protocol.units import NodeId
 
 
 @dataclass(slots=True)
 class IgnoreList:
-    _until_ms: Latest[NodeId, int] = field(default_factory=lambda: Latest(IGNORED_MAX))
-    _empty: Latest[NodeId, tuple[int, int]] = field(default_factory=lambda: Latest(IGNORED_MAX))
+    _until_ms: BoundedDict[NodeId, int] = field(default_factory=lambda: BoundedDict(IGNORED_MAX))
+    _empty: BoundedDict[NodeId, tuple[int, int]] = field(default_factory=lambda: BoundedDict(IGNORED_MAX))
 
     def left_s(self, node: NodeId, now_ms: int) -> int:
         return max(0, -(-(self._until_ms.get(node, now_ms) - now_ms) // 1_000))

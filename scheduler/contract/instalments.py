@@ -16,7 +16,7 @@ from ...protocol.contract.statements import approval_message, model_pool
 from ...protocol.envelope import codec
 from ...protocol.envelope.identity import verify
 from ...protocol.errors import RemoteError
-from ...protocol.evidence.replies import charged
+from ...protocol.evidence.replies import billable_units
 from ...protocol.limits.deal import CLAIM_MAX_BYTES
 from ...protocol.messages.deal import Approval, ApprovedClaim, ClaimFile
 from ...protocol.order import (
@@ -94,7 +94,7 @@ def units_charged(
 ) -> int:
     """What the chain pays for `units` of an instalment: as many, or the weighed tokens of answers. A claim that ends
     the order before the contract's last unit also carries the rest of its fees. Raises RemoteError."""
-    worked = charged(instalment, units, result)
+    worked = billable_units(instalment, units, result)
     ends_early = fault or (isinstance(instalment, AnswerOrder) and units == instalment.units)
     return closing_charge(terms, paid_units, worked) if ends_early else worked
 

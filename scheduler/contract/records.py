@@ -18,11 +18,11 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from ...protocol import stored
+from ...protocol.bounded_dict import BoundedDict
 from ...protocol.contract.accounts import NO_DIGEST, Contract
 from ...protocol.envelope.envelope import Signed
 from ...protocol.errors import LocalError, Refusal
 from ...protocol.hub import GATED
-from ...protocol.latest import Latest
 from ...protocol.limits.deal import CONTRACTS_KNOWN_MAX, RESULTS_KEPT_S
 from ...protocol.messages.deal import (
     Approval,
@@ -137,8 +137,8 @@ class ContractStore:
 
     chain: ContractWatcher
     data: DataService
-    _used_s: Latest[JobId, float] = field(default_factory=lambda: Latest(CONTRACTS_KNOWN_MAX))
-    _needed: Latest[JobId, frozenset[str]] = field(default_factory=lambda: Latest(CONTRACTS_KNOWN_MAX))
+    _used_s: BoundedDict[JobId, float] = field(default_factory=lambda: BoundedDict(CONTRACTS_KNOWN_MAX))
+    _needed: BoundedDict[JobId, frozenset[str]] = field(default_factory=lambda: BoundedDict(CONTRACTS_KNOWN_MAX))
 
     def start(self) -> None:
         """Begin to answer, also for what is left from before a restart."""

@@ -13,7 +13,7 @@ from hashlib import sha256
 
 from ...protocol.errors import LocalError, RemoteError
 from ...protocol.evidence.replies import Reply
-from ...protocol.inference import InferTask, Odds, prompt_tokens_most
+from ...protocol.inference import InferTask, Odds, max_prompt_tokens
 from ...protocol.limits.compute import PREDICT_MAX, TOKEN_TEXT_MAX_BYTES
 from ...protocol.limits.conversation import SILENT_TOKENS_MAX
 from ...protocol.messages.conversation import Answered, Outcome, Piece, Prompt
@@ -38,7 +38,7 @@ class UsageMeter:
     def most(self, task: InferTask, reply: bytes = b"") -> int:
         """What an answer may cost at most, in units; with a `reply`, to judge that."""
         if reply:
-            return self.order.units_of(prompt_tokens_most(task) + task.num_predict, 0)
+            return self.order.units_of(max_prompt_tokens(task) + task.num_predict, 0)
         return self.order.units_most(task)
 
     def covers(self, task: InferTask, reply: bytes = b"") -> bool:

@@ -13,10 +13,10 @@ from typing import Any, TypeVar
 import structlog
 import trio
 
+from ...protocol.bounded_dict import BoundedDict
 from ...protocol.contract.accounts import Config, Contract
 from ...protocol.contract.instructions import Instruction
-from ...protocol.errors import ChainBegunAnew, ChainRejected, TransactionUnknown, TransientError
-from ...protocol.latest import Latest
+from ...protocol.errors import ChainRejected, ChainReset, TransactionUnknown, TransientError
 from ...protocol.limits import deal as limits
 from ...protocol.messages.deal import Progress
 from ...protocol.units import JobId, base58
@@ -51,8 +51,8 @@ class ContractWatcher:
     config: Config
     tell: Tell
     released: Callable[[JobId], Contract | None] = lambda job: None
-    _unanswered: Latest[JobId, None] = field(default_factory=lambda: Latest(limits.CONTRACTS_KNOWN_MAX))
-    _readings: Latest[JobId, _Reading] = field(default_factory=lambda: Latest(limits.CONTRACTS_KNOWN_MAX))
+    _unanswered: BoundedDict[JobId, None] = field(default_factory=lambda: BoundedDict(limits.CONTRACTS_KNOWN_MAX))
+    _readings: BoundedDict[JobId, _Reading] = field(default_factory=lambda: BoundedDict(limits.CONTRACTS_KNOWN_MAX))
 
     @property
     def network(self) -> tuple[bytes, bytes]:
@@ -71,10 +71,10 @@ class ContractWatcher:
         self.tell(job, Troubled(clipped(detail)))
 
     async def read(self, job: JobId) -> Contract | None:
-        """The contract as it stands now; for all but its buyer, None once it is released. Raises ChainBegunAnew."""
+        """The contract as it stands now; for all but its buyer, None once it is released. Raises ChainReset."""
         contract = await self.ask(self.party.ledger.contract, job, job=job)
         if contract is None and await self.ask(self.party.ledger.genesis, job=job) != self.config.genesis:
-            raise ChainBegunAnew
+            raise ChainReset
         contract = contract or self.released(job)
         self._readings[job] = trio.current_time(), contract
         return contract
@@ -138,7 +138,7 @@ class FollowedContract:
         self._changed, self._hinted, self._reading = trio.Event(), trio.Event(), trio.Lock()
 
     async def run(self) -> None:
-        """Poll until the contract is closed, less and less often unless there is a hint. Raises ChainBegunAnew."""
+        """Poll until the contract is closed, less and less often unless there is a hint. Raises ChainReset."""
         pauses = backoff(limits.CONTRACT_READ_S)
         while not self.contract.closed:
             with trio.move_on_after(next(pauses)):

@@ -11,10 +11,10 @@ from weakref import WeakValueDictionary
 
 import trio
 
+from ...protocol.bounded_dict import BoundedDict
 from ...protocol.contract.accounts import Contract
-from ...protocol.contract.pricing import least_fee
+from ...protocol.contract.pricing import min_fee
 from ...protocol.errors import Refusal, RemoteError
-from ...protocol.latest import Latest
 from ...protocol.limits import deal as limits
 from ...protocol.limits.shared import REQUEST_TIMEOUT_S
 from ...protocol.limits.trade import REFERENCE_MICRO_PER_S
@@ -44,9 +44,13 @@ class Juror:
     compute: Compute
     rate_micro_per_s: int = REFERENCE_MICRO_PER_S  # what a second of our slot is worth
     verifications: dict[ClaimId, Verification] = field(default_factory=dict)
-    _ended: Latest[ClaimId, tuple[Opinion, int]] = field(default_factory=lambda: Latest(limits.VERIFICATIONS_MAX))
+    _ended: BoundedDict[ClaimId, tuple[Opinion, int]] = field(
+        default_factory=lambda: BoundedDict(limits.VERIFICATIONS_MAX)
+    )
     """The opinion on each claim, and how often it was verified."""
-    _passing_on: Latest[JobId, Verification] = field(default_factory=lambda: Latest(2 * limits.JUDGED_AT_ONCE))
+    _passing_on: BoundedDict[JobId, Verification] = field(
+        default_factory=lambda: BoundedDict(2 * limits.JUDGED_AT_ONCE)
+    )
     _turns: WeakValueDictionary[NodeId, trio.Lock] = field(default_factory=WeakValueDictionary)  # by worker
     _places: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(limits.JUDGED_AT_ONCE))
 
@@ -88,8 +92,8 @@ class Juror:
     def _known_opinion(self, contract: Contract, summons: Summons) -> Opinion | None:
         """The answer, if it takes no further verification."""
         job, number, terms = contract.job, summons.number, contract.terms
-        if terms.fee < least_fee(terms):
-            reason = f"the fee is below the {format_cyx(least_fee(terms))} CYX that the terms call for"
+        if terms.fee < min_fee(terms):
+            reason = f"the fee is below the {format_cyx(min_fee(terms))} CYX that the terms call for"
             return Opinion(job=job, number=number, status="invalid", reason=reason)
         record = self.records.get(job)
         held = record.find(digest_of(summons.file)) if record is not None else None

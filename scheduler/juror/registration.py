@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 
 import trio
 
-from ...protocol.contract.accounts import Place, Roll
+from ...protocol.contract.accounts import JurorRegistry, Registration
 from ...protocol.contract.draw import JURORS_MIN, capable_jurors
 from ...protocol.contract.instructions import CheckIn
 from ...protocol.contract.pools import PROGRAM_POOLS, precision_of
@@ -37,7 +37,7 @@ def affordable(wanted: Sequence[bytes], held: Collection[bytes], elsewhere: int,
     return chosen + [pool for pool in wanted if pool not in chosen][: max(0, room)]
 
 
-def is_dispensable(juror: NodeId, roll: Roll, slot: int, memory_mb: int) -> bool:
+def is_dispensable(juror: NodeId, roll: JurorRegistry, slot: int, memory_mb: int) -> bool:
     """Whether every job that a juror could judge finds a worker and a jury without it."""
     return len(capable_jurors(roll, slot + 1, memory_mb, juror)) > JURORS_MIN
 
@@ -163,7 +163,7 @@ class JurorRegistrar:
         price = self.rate_micro_per_s * INSTALMENT_S * len(self.compute.slots)
         return price * limits.USUAL_DEPOSIT_PERCENT // (100 * self.chain.config.deposit_divisor)
 
-    async def _read(self, pool: bytes) -> tuple[Roll, int, Place | None]:
+    async def _read(self, pool: bytes) -> tuple[JurorRegistry, int, Registration | None]:
         """The registry, the slot, and our registration if it counts for later claims."""
         roll, slot = await self.chain.ask(self.chain.party.ledger.roll, pool), await self.chain.slot()
         return (

@@ -17,7 +17,7 @@ from msgspec import UNSET
 from ...protocol.causes import shortened
 from ...protocol.contract.accounts import NO_DIGEST, Contract, OpenClaim
 from ...protocol.contract.draw import drawn_units
-from ...protocol.contract.pricing import judging_most_s
+from ...protocol.contract.pricing import max_judging_s
 from ...protocol.contract.statements import approval_message
 from ...protocol.errors import CyxError, RemoteError
 from ...protocol.limits.data import HUB_BYTES_PER_MEMORY_BYTE
@@ -98,7 +98,7 @@ class Verification:
     async def _verify(self, judging_s: float) -> Finding:
         contract, data, wire = self.contract, self.records.data, self.records.chain.party.wire
         terms, parties = contract.terms, (contract.worker, contract.requester)
-        turns = ComputingTurns(self.places, judging_most_s(terms.fee, self.rate_micro_per_s))
+        turns = ComputingTurns(self.places, max_judging_s(terms.fee, self.rate_micro_per_s))
         claim, instalment = await self._read_instalment()
         if instalment.hub_bytes > HUB_BYTES_PER_MEMORY_BYTE * terms.memory_mb * MICRO:
             raise _Invalid("the order references more bytes on a hub than the contract's memory allows")

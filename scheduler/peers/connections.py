@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 
 import trio
 
-from ...protocol.latest import Latest
+from ...protocol.bounded_dict import BoundedDict
 from ...protocol.limits import presence as limits
 from ...protocol.limits.shared import PEERS_KNOWN_MAX
 from ...protocol.units import NodeId
@@ -32,7 +32,7 @@ class Connections:
     """Set when the next round should not wait: we can be dialled elsewhere now."""
     seeking: Callable[[], bool] = lambda: False
     """Whether a buyer waits for an answer. It then asks for new nodes often: one may have just joined."""
-    _sought_at_s: Latest[NodeId, float] = field(default_factory=lambda: Latest(PEERS_KNOWN_MAX))
+    _sought_at_s: BoundedDict[NodeId, float] = field(default_factory=lambda: BoundedDict(PEERS_KNOWN_MAX))
 
     async def keep_connected(self) -> None:
         self._recall()

@@ -15,9 +15,9 @@ import msgspec
 import structlog
 import trio
 
+from ...protocol.bounded_dict import BoundedDict
 from ...protocol.envelope.envelope import PROTOCOL_VERSION, Signed, open_as
 from ...protocol.errors import CyxError, RemoteError, VersionMismatch
-from ...protocol.latest import Latest
 from ...protocol.limits.presence import PROBE_TIMEOUT_S
 from ...protocol.limits.shared import HEARTBEAT_INTERVAL_MS, PEERS_KNOWN_MAX, REQUEST_TIMEOUT_S
 from ...protocol.messages.presence import Capability, Heartbeat, PeersAnswer, PeersRequest
@@ -41,7 +41,7 @@ class PeerExchange:
     """Of one node. `candidates` are nodes that we can dial, by their class, as they or others say it."""
 
     presence: Sight
-    candidates: Latest[NodeId, bytes] = field(default_factory=lambda: Latest(PEERS_KNOWN_MAX))
+    candidates: BoundedDict[NodeId, bytes] = field(default_factory=lambda: BoundedDict(PEERS_KNOWN_MAX))
     bootstrap_nodes: set[NodeId] = field(default_factory=set)  # the nodes of the bootstrap list that answered
     _silent: set[str] = field(default_factory=set)  # bootstrap addresses that did not answer, and were complained of
     _surveyed_at_s: dict[bytes, float] = field(default_factory=dict)

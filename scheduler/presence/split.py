@@ -20,7 +20,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from ...protocol.latest import Latest
+from ...protocol.bounded_dict import BoundedDict
 from ...protocol.limits import presence as limits
 from ...protocol.limits.shared import DEAD_AFTER_MS, PEERS_KNOWN_MAX
 from ...protocol.messages.presence import membership_digest
@@ -46,7 +46,7 @@ class Split:
     alarmed_ms: int = 0  # when the last one was raised
     alarms: int = 0  # that were raised since the start
     voices: dict[NodeId, int] = field(default_factory=dict)  # who is heard by gossip, and when it was
-    views: Latest[bytes, int] = field(default_factory=lambda: Latest(limits.SPLIT_VIEWS_MAX))
+    views: BoundedDict[bytes, int] = field(default_factory=lambda: BoundedDict(limits.SPLIT_VIEWS_MAX))
     """Our digests, and until when we had them."""
     opinions: dict[NodeId, PresenceReport] = field(default_factory=dict)
     fallen: dict[NodeId, int] = field(default_factory=dict)  # who fell silent, and when

@@ -17,11 +17,11 @@ import msgspec
 import structlog
 import trio
 
+from ...protocol.bounded_dict import BoundedDict
 from ...protocol.envelope.envelope import Opener, Signed, open_any, open_as, seal
 from ...protocol.envelope.gossip import bundles, check_gossip
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import PeerUnreachable, Refusal, RemoteError
-from ...protocol.latest import Latest
 from ...protocol.limits.shared import (
     GOSSIP_RECORDS_KNOWN_MAX,
     REQUEST_TIMEOUT_S,
@@ -160,7 +160,7 @@ class Wire:
     ) -> AbstractAsyncContextManager[object]:
         """Join a topic while the context is open; `hear` is called once with each message that the gossip rules accept.
         Nothing waits in a queue, and no task wakes."""
-        known = Latest[bytes, None](GOSSIP_RECORDS_KNOWN_MAX)
+        known = BoundedDict[bytes, None](GOSSIP_RECORDS_KNOWN_MAX)
 
         def validate(message: GossipMessage) -> GossipVerdict:
             now_ms = self.clock.unix_ms()

@@ -18,6 +18,7 @@ import msgspec
 import structlog
 import trio
 
+from ...protocol.bounded_dict import BoundedDict
 from ...protocol.contract.accounts import Contract
 from ...protocol.contract.instructions import Start
 from ...protocol.envelope.envelope import Signed, open_as
@@ -41,7 +42,6 @@ from ...protocol.evidence.ranking import (
     slow_upload_ms,
 )
 from ...protocol.hub import access_proof
-from ...protocol.latest import Latest
 from ...protocol.limits.data import HUB_BYTES_PER_MEMORY_BYTE
 from ...protocol.limits.trade import (
     BID_MAX_BYTES,
@@ -85,7 +85,7 @@ class AwardHandler:
     market: MarketTopics
     data: DataService
     engage: Callable[[Contract, Order, HeldSession], Awaitable[None]]
-    _tried: Latest[tuple[JobId, int | None], None] = field(default_factory=lambda: Latest(2 * JOBS_HEARD_MAX))
+    _tried: BoundedDict[tuple[JobId, int | None], None] = field(default_factory=lambda: BoundedDict(2 * JOBS_HEARD_MAX))
     """By the `starts_in_ms` of the bid. None stands for all bids, unless the last award found this node busy."""
     _trials: dict[JobId, trio.CancelScope] = field(default_factory=dict)  # of awards that do not bind us yet
 

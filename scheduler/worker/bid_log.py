@@ -7,9 +7,9 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Literal
 
+from ...protocol.bounded_dict import BoundedDict
 from ...protocol.envelope.envelope import Signed, open_as
 from ...protocol.errors import RemoteError
-from ...protocol.latest import Latest
 from ...protocol.limits.trade import BID_MAX_BYTES
 from ...protocol.messages.trade import Award, Bid, NoBid, Reason
 from ...protocol.units import JobId, NodeId
@@ -34,7 +34,7 @@ class BidOutcome:
 class BidLog:
     """`counts` are since the start, by outcome."""
 
-    latest: Latest[JobId, BidOutcome] = field(default_factory=lambda: Latest(OUTCOMES_KEPT))
+    latest: BoundedDict[JobId, BidOutcome] = field(default_factory=lambda: BoundedDict(OUTCOMES_KEPT))
     counts: Counter[str] = field(default_factory=Counter)
     announced: int = 0  # jobs that we have answered
 

@@ -17,8 +17,9 @@ import msgspec
 import structlog
 import trio
 
+from ...protocol.bounded_dict import BoundedDict
 from ...protocol.causes import shortened
-from ...protocol.contract.accounts import Config, Purse, Roll, Terms
+from ...protocol.contract.accounts import Config, JurorRegistry, Purse, Terms
 from ...protocol.contract.footprint import disk_mb
 from ...protocol.contract.money import largest_deposit
 from ...protocol.contract.pools import PROGRAM_POOLS, pools_for, precision_of
@@ -26,7 +27,6 @@ from ...protocol.contract.statements import job_id
 from ...protocol.envelope.envelope import Signed
 from ...protocol.envelope.gossip import trade_topic
 from ...protocol.evidence.ranking import AwardAudit, asked, terms_of
-from ...protocol.latest import Latest
 from ...protocol.limits import trade as limits
 from ...protocol.limits.deal import LEAVING_S
 from ...protocol.limits.shared import AMOUNT_MAX
@@ -46,7 +46,7 @@ from .leases import Group, Lease, Leases, slots_needed
 from .quoting import Offer, Situation, quote
 from .throughput import Throughput
 
-ROLL_FRESH_S = 60.0  # for which a Roll that was long enough is not read again
+REGISTRY_FRESH_S = 60.0  # for which a Roll that was long enough is not read again
 PURSES_KEPT_MAX = 64
 OPERATORS = (Reason.DISK, Reason.STAKE)  # reasons that only the node's operator can mend
 STAKE_LIMITS = "a slot is free, but stake is the limit"
@@ -80,10 +80,10 @@ class Bidder:
     seconds_left: Callable[[], float] = lambda: math.inf  # of the node's working hours
     leases: Leases = field(default_factory=Leases)
     bid_log: BidLog = field(default_factory=BidLog)
-    heard: Latest[JobId, _Heard] = field(default_factory=lambda: Latest(limits.JOBS_HEARD_MAX))
+    heard: BoundedDict[JobId, _Heard] = field(default_factory=lambda: BoundedDict(limits.JOBS_HEARD_MAX))
     _answering: set[JobId] = field(default_factory=set)
-    _rolls: dict[bytes, tuple[float, int, Roll]] = field(default_factory=dict)
-    _purses: Latest[NodeId, tuple[float, Purse]] = field(default_factory=lambda: Latest(PURSES_KEPT_MAX))
+    _rolls: dict[bytes, tuple[float, int, JurorRegistry]] = field(default_factory=dict)
+    _purses: BoundedDict[NodeId, tuple[float, Purse]] = field(default_factory=lambda: BoundedDict(PURSES_KEPT_MAX))
     _paces: dict[tuple[SlotKind, bytes], Throughput] = field(default_factory=dict)
     _measurements: dict[tuple[bytes, Precision], int] = field(default_factory=dict)
 
@@ -236,7 +236,7 @@ class Bidder:
 
     async def _say(self, job: JobId, signed: Signed[Announce], known: _Heard, repetition: int) -> None:
         party, announce = self.party, signed.message
-        _, roll = await self._roll(announce.pool, ROLL_FRESH_S)
+        _, roll = await self._roll(announce.pool, REGISTRY_FRESH_S)
         if not asked(job, party.me, repetition, len(roll.places)):
             return
         said = await self.quote(job, announce, signed.sender)
@@ -266,7 +266,7 @@ class Bidder:
 
     # what decides ---------------------------------------------------------------------------------------------------
 
-    async def _roll(self, pool: bytes, fresh_s: float) -> tuple[int, Roll]:
+    async def _roll(self, pool: bytes, fresh_s: float) -> tuple[int, JurorRegistry]:
         """With the slot in which it was read."""
         known = self._rolls.get(pool)
         if known is None or trio.current_time() - known[0] >= fresh_s:
@@ -284,7 +284,7 @@ class Bidder:
         if purse is None:
             return None
         own, ignored_s = await self._purse(self.party.me), self.ignored[announce.kind].left_s(buyer, self.now_ms())
-        for fresh_s in ROLL_FRESH_S, limits.LOOK_AGAIN_S:  # somebody may have checked in by now
+        for fresh_s in REGISTRY_FRESH_S, limits.LOOK_AGAIN_S:  # somebody may have checked in by now
             jurors = partial(self._count_jurors, *await self._roll(announce.pool, fresh_s), buyer)
             free_in_s = max(0, self.free_at_ms - self.party.wire.clock.unix_ms()) // 1_000
             now = Situation(purse, own, self.config, jurors, self.judges_least, False, ignored_s, free_in_s)
@@ -315,7 +315,7 @@ class Bidder:
                 return await self._purse(self.party.me)
         return None
 
-    def _count_jurors(self, slot: int, roll: Roll, buyer: NodeId, terms: Terms) -> JurorCount:
+    def _count_jurors(self, slot: int, roll: JurorRegistry, buyer: NodeId, terms: Terms) -> JurorCount:
         return count_jurors(roll, slot, terms, self.is_live, buyer, self.party.me)
 
     def _quote_on(

@@ -16,7 +16,7 @@ from ...protocol.contract.accounts import NO_DIGEST, Contract
 from ...protocol.contract.draw import can_seat, drawn_units, majority
 from ...protocol.contract.instructions import Claim, Close, Instruction, Judge, Seat
 from ...protocol.contract.money import break_even_units, claim_price, may_claim
-from ...protocol.errors import ChainBegunAnew, CyxError, ExecutionFailed, LocalError
+from ...protocol.errors import ChainReset, CyxError, ExecutionFailed, LocalError
 from ...protocol.limits import deal as limits
 from ...protocol.limits.verification import DRAWN_SAVED_AFTER_S
 from ...protocol.messages.deal import Approval
@@ -86,7 +86,7 @@ class ContractRun:
             self.runner.stop()
 
     async def run(self) -> None:
-        """Until the contract is closed. Raises ChainBegunAnew."""
+        """Until the contract is closed. Raises ChainReset."""
         async with plain_nursery() as nursery:
             nursery.start_soon(self.followed.run)
             nursery.start_soon(self.progress.run)
@@ -114,7 +114,7 @@ class ContractRun:
     async def _work_and_close(self) -> None:
         try:
             await self._work()
-        except ChainBegunAnew:
+        except ChainReset:
             raise
         except (_GiveUp, CyxError) as error:
             self.evidence = None

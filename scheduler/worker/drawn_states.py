@@ -13,8 +13,8 @@ import msgspec
 import trio
 
 from ...protocol import stored
+from ...protocol.bounded_dict import BoundedDict
 from ...protocol.envelope.cid import CHUNK_BYTES
-from ...protocol.latest import Latest
 from ...protocol.limits.shared import ID_BYTES
 from ...protocol.ports.machine import Journal, Store
 from ...protocol.tree import HASHED, STATE, Part, PartHashes, ShownState
@@ -48,7 +48,7 @@ class DrawnStates:
     store: Store
     job: JobId
     digest: bytes
-    _openings: Latest[tuple[int, Part, bytes], bytes] = field(default_factory=lambda: Latest(OPENINGS_KEPT))
+    _openings: BoundedDict[tuple[int, Part, bytes], bytes] = field(default_factory=lambda: BoundedDict(OPENINGS_KEPT))
 
     def has(self, leaf: int, part: Part) -> bool:
         return self._find(leaf, part) is not None

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from ...protocol.contract.accounts import Roll, Terms
+from ...protocol.contract.accounts import JurorRegistry, Terms
 from ...protocol.contract.draw import capable_jurors
 from ...protocol.units import NodeId
 
@@ -30,7 +30,7 @@ class JurorCount:
         return f"{self.live} of {self.registered} capable jurors are online"
 
 
-def count_jurors(roll: Roll, slot: int, terms: Terms, is_live: IsLive, *parties: NodeId) -> JurorCount:
+def count_jurors(roll: JurorRegistry, slot: int, terms: Terms, is_live: IsLive, *parties: NodeId) -> JurorCount:
     """For a claim after `slot`."""
     capable = capable_jurors(roll, slot + 1, terms.memory_mb, *parties)
     lasting = {one.key for one in roll.places if one.until > slot + LANDS_WITHIN_SLOTS} & capable

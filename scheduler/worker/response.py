@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from ...protocol.causes import shortened
 from ...protocol.errors import CyxError, LocalError
-from ...protocol.evidence.replies import claimed_of, read_reply
+from ...protocol.evidence.replies import claimed_response, read_reply
 from ...protocol.inference import TokensGenerated
 from ...protocol.limits.conversation import (
     LOADING_HEARTBEAT_S,
@@ -73,7 +73,7 @@ class PendingResponse:
         self.end(next((one.stop_reason for one in answers if one.stop_reason != "end"), "end"))
 
     async def _judge(self, session: InferenceSession) -> None:
-        claimed = claimed_of(read_reply(self.prompt.reply), 0)
+        claimed = claimed_response(read_reply(self.prompt.reply), 0)
         check = await session.check(claimed)
         self._read = claimed.prompt_tokens + len(claimed.tokens)
         self.end("judged", check.excess_ppm, check.reason)

@@ -13,7 +13,7 @@ from typing import cast
 
 import trio
 
-from ...executor.inprocess.simulated import HONEST, Lies, Says, always
+from ...executor.inprocess.simulated import HONEST, Misbehavior, Says, fixed_verdict
 from ...protocol.contract.instructions import Claim, Instruction
 from ...protocol.errors import LocalError
 from ...protocol.ports.compute import ClaimStatus, Finding, JudgingTask
@@ -39,18 +39,18 @@ async def look_for_ever(task: JudgingTask) -> Finding:
     raise AssertionError("unreachable")
 
 
-class DelayedJump(Lies):
+class DelayedJump(Misbehavior):
     """Some right steps, and only then the jump to a dead state."""
 
     def next_to(self, weights: bytes, order: bytes, unit: int) -> bytes:
-        return (Lies(jumps=True) if unit > JUMP_DELAY else HONEST).next_to(weights, order, unit)
+        return (Misbehavior(jumps=True) if unit > JUMP_DELAY else HONEST).next_to(weights, order, unit)
 
 
 @dataclass(frozen=True, slots=True)
 class Cheat:
     """One kind, by what differs from an honest node or buyer."""
 
-    lies: Lies = HONEST
+    lies: Misbehavior = HONEST
     says: Says | None = None
     colludes: bool = False  # it approves the claims of its own kind unseen
     pads: bool = False
@@ -63,16 +63,16 @@ class Cheat:
     ears: Callable[[World, Peer], Callable[[GossipMessage], None]] | None = None
 
 
-INVENTED = Lies(false_share=1.0, costs=0.0)
+INVENTED = Misbehavior(false_share=1.0, costs=0.0)
 CHEATS: dict[str, Cheat] = {
     # workers
-    "faker": Cheat(Lies(false_share=0.5, costs=0.5)),
-    "nibbler": Cheat(Lies(false_share=0.05, costs=0.95)),
-    "jumper": Cheat(Lies(jumps=True, costs=0.01)),
+    "faker": Cheat(Misbehavior(false_share=0.5, costs=0.5)),
+    "nibbler": Cheat(Misbehavior(false_share=0.05, costs=0.95)),
+    "jumper": Cheat(Misbehavior(jumps=True, costs=0.01)),
     "delayed-jumper": Cheat(DelayedJump(costs=0.04)),
-    "cheap-arithmetic": Cheat(Lies(false_share=1.0, costs=0.4)),
+    "cheap-arithmetic": Cheat(Misbehavior(false_share=1.0, costs=0.4)),
     "rubbish": Cheat(replace(INVENTED, other_result=True)),
-    "hider": Cheat(Lies(false_share=0.5, costs=0.5, hides=lambda leaf: leaf % 2 == 1)),
+    "hider": Cheat(Misbehavior(false_share=0.5, costs=0.5, hides=lambda leaf: leaf % 2 == 1)),
     "withholder": Cheat(INVENTED, network=Obstruction(deaf_to=(SHOW,))),
     "staller": Cheat(INVENTED, network=Obstruction(stalls=(SHOW,))),
     "colluder": Cheat(INVENTED, colludes=True),
@@ -86,8 +86,8 @@ CHEATS: dict[str, Cheat] = {
     "self-dealer": Cheat(act=acts.buy_from_oneself),
     "jury-blocker": Cheat(network=Obstruction(stalls=(SHOW,)), act=acts.occupy_jurors),
     # jurors
-    "blind-juror": Cheat(says=always(ClaimStatus.VALID)),
-    "false-accuser": Cheat(says=always(ClaimStatus.INVALID)),
+    "blind-juror": Cheat(says=fixed_verdict(ClaimStatus.VALID)),
+    "false-accuser": Cheat(says=fixed_verdict(ClaimStatus.INVALID)),
     "silent-juror": Cheat(network=Obstruction(deaf_to=(SUMMONS,))),
     "endless-juror": Cheat(says=look_for_ever),
     # buyers

@@ -8,7 +8,7 @@ from rich.console import Console
 from rich.markup import escape
 from rich.table import Table
 
-from ..invariants import LAWS
+from ..invariants import INVARIANTS
 from .report import Report
 
 _MARKS = ("p50", "p90", "p99")
@@ -43,7 +43,7 @@ def show_sweep(console: Console, totals: Report) -> None:
     )
     _show_profits(console, totals["profits"], totals["nodes"])
     for said in totals["against"]:
-        console.print(f"[red]violated[/]  6: {LAWS[6]}: {escape(said)}", highlight=False, soft_wrap=True)
+        console.print(f"[red]violated[/]  6: {INVARIANTS[6]}: {escape(said)}", highlight=False, soft_wrap=True)
     if totals["failed_seed"] is None:
         if not totals["against"]:
             console.print("[green]ok[/]  all invariants held for every seed", highlight=False)
@@ -60,9 +60,11 @@ def _list_violations(console: Console, violations: list[dict[str, Any]]) -> None
     for violation in violations:
         number, at_s = violation["number"], violation["at_s"]
         when = "" if at_s is None else f" at {at_s:.3f} s"
-        law = LAWS.get(number, "")
+        invariant = INVARIANTS.get(number, "")
         console.print(
-            f"[red]violated[/]  {number}: {law}{when}: {escape(violation['text'])}", highlight=False, soft_wrap=True
+            f"[red]violated[/]  {number}: {invariant}{when}: {escape(violation['text'])}",
+            highlight=False,
+            soft_wrap=True,
         )
 
 

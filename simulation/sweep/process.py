@@ -38,7 +38,7 @@ def plan_from_json(text: str) -> Plan:
 
 
 @dataclass(slots=True)
-class Worlds:
+class RunProcesses:
     """Starts processes, and leaves none behind. `module` is what they run; `quiet` hides their standard error."""
 
     module: str = MODULE
@@ -46,7 +46,7 @@ class Worlds:
     _live: set[subprocess.Popen[str]] = field(default_factory=set)
     _closed: bool = False
 
-    def __enter__(self) -> Worlds:
+    def __enter__(self) -> RunProcesses:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -15,7 +15,7 @@ from ...protocol.errors import ExecutionFailed
 from ..plan import Plan
 from ..profits import against, mean, summed
 from ..report.report import Report, crashed
-from .process import Worlds
+from .process import RunProcesses
 from .shrink import TRIALS_MAX, shrink
 
 COUNTED = ("jobs", "paid", "refunded", "cpu_seconds")
@@ -40,7 +40,7 @@ def cores() -> int:
     return os.cpu_count() or 1
 
 
-def play_all(worlds: Worlds, plans: Iterable[Plan], width: int) -> Iterator[tuple[Plan, Report]]:
+def run_all(worlds: RunProcesses, plans: Iterable[Plan], width: int) -> Iterator[tuple[Plan, Report]]:
     """All plans, `width` at a time, in their order."""
     with ThreadPoolExecutor(max_workers=width) as pool:
         waiting: list[tuple[Plan, Future[Report]]] = []
@@ -58,26 +58,26 @@ def play_all(worlds: Worlds, plans: Iterable[Plan], width: int) -> Iterator[tupl
             worlds.interrupt()
 
 
-def _play(worlds: Worlds, plan: Plan) -> Report:
+def _play(worlds: RunProcesses, plan: Plan) -> Report:
     try:
         return worlds.play(plan)
     except ExecutionFailed as error:  # killed, or out of memory: a find as well
         return crashed(plan.seed, plan.command(), str(error))
 
 
-def broken_laws(report: Report) -> set[int]:
+def violated_invariants(report: Report) -> set[int]:
     """Numbers of the violated laws."""
     return {violation["number"] for violation in report["invariants_violated"]}
 
 
 def sweep(
-    worlds: Worlds, plans: Iterable[Plan], observe: Observe, *, trials_max: int = TRIALS_MAX, width: int = 0
+    worlds: RunProcesses, plans: Iterable[Plan], observe: Observe, *, trials_max: int = TRIALS_MAX, width: int = 0
 ) -> Sweep:
     """Play plans, `width` at a time or one for each core, until one breaks a law; then shrink it as far as it breaks
     the same one."""
     result = Sweep()
     failing: Plan | None = None
-    for plan, report in play_all(worlds, plans, width or cores()):
+    for plan, report in run_all(worlds, plans, width or cores()):
         result.reports.append({name: report.get(name, 0) for name in KEPT})
         observe(plan, report)
         if report["invariants_violated"]:
@@ -85,14 +85,14 @@ def sweep(
             break
     if failing is None or result.failed is None:
         return result
-    law = result.failed["invariants_violated"][0]["number"]
+    invariant = result.failed["invariants_violated"][0]["number"]
     result.shrunk = result.failed
 
     def fails(candidate: Plan) -> bool:
         result.trials += 1
         report = _play(worlds, candidate)
         observe(candidate, report)
-        if law not in broken_laws(report):
+        if invariant not in violated_invariants(report):
             return False
         result.shrunk = report
         return True

@@ -16,13 +16,13 @@ import trio
 
 from ...executor.answers.compute import AnswerCompute
 from ...executor.inprocess.simulated import SimulatedCompute
-from ...protocol.inference import Generated, InferenceCheck, InferTask, TokensGenerated, weighed_most
+from ...protocol.inference import Generated, InferenceCheck, InferTask, TokensGenerated, max_billable_tokens
 from ...protocol.limits.compute import PREDICT_MAX
 from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import PREFILL_SAVES, REFERENCE_MFLOP_PER_S
 from ...protocol.messages.presence import ModelOffer
 from ...protocol.order import AnswerOrder, decode_order
-from ...protocol.ports.compute import Finding, JudgingTask, Order, Show, WorkSession
+from ...protocol.ports.compute import Finding, JudgingTask, Order, RevealState, WorkSession
 from ...protocol.units import Buffer
 from ...scheduler.buyer.request import JobRequest, OrderSize
 
@@ -62,7 +62,7 @@ class SimulatedSession:
         for index, prompt in enumerate(self.task.prompts):
             tokens, read = _answer(prompt), len(prompt)
             if self.model.pads and index == len(self.task.prompts) - 1:
-                read += min(PREDICT_MAX, weighed_most(self.task))
+                read += min(PREDICT_MAX, max_billable_tokens(self.task))
             for at in range(0, len(tokens), PIECE_TOKENS):
                 piece, last = tokens[at : at + PIECE_TOKENS], at + PIECE_TOKENS >= len(tokens)
                 self.model.machine.worked_s += len(piece) / TOKENS_PER_S
@@ -126,7 +126,7 @@ class AnsweringCompute:
     def work(self, order: Order) -> AbstractAsyncContextManager[WorkSession]:
         return self._answers.work(order) if _has_prompts(order) else self._machine.work(order)
 
-    async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: Show) -> Finding:
+    async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: RevealState) -> Finding:
         looks = _has_prompts(order) and self._machine.says is None  # a juror that cheats says the same of every claim
         return await (self._answers if looks else self._machine).judge(order, task, result, show)
 

@@ -7,9 +7,9 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 
 from ...executor.inprocess.costs import Workload
-from ...executor.inprocess.simulated import Lies, SimulatedCompute, SimulatedWork, always
+from ...executor.inprocess.simulated import Misbehavior, SimulatedCompute, SimulatedWork, fixed_verdict
 from ...protocol.envelope.cid import cid_of
-from ...protocol.ports.compute import ClaimStatus, Finding, JudgingTask, Order, Show
+from ...protocol.ports.compute import ClaimStatus, Finding, JudgingTask, Order, RevealState
 from ...protocol.units import Buffer
 
 TRAP = b"data whose steps depend on the last bits of a sum"
@@ -38,12 +38,12 @@ class WorldCompute(SimulatedCompute):
                 session = _UntimedUploads(self, order)
                 self.workloads[order.job[:32]] = session.workload
             if order.encoded in self.decoys:
-                session.compute = replace(self, lies=Lies(false_share=1.0, costs=0.0))
+                session.compute = replace(self, lies=Misbehavior(false_share=1.0, costs=0.0))
             yield session
 
-    async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: Show) -> Finding:
+    async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: RevealState) -> Finding:
         if self.is_ally is not None and await self.is_ally(task):
-            return await always(ClaimStatus.VALID)(task)
+            return await fixed_verdict(ClaimStatus.VALID)(task)
         finding = await super().judge(order, task, result, show)
         if _TRAP_CID in order.blobs and self.says is None:
             return Finding(ClaimStatus.INVALID, f"unit {task.drawn[0]} is invalid")

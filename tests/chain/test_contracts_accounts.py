@@ -166,7 +166,7 @@ def test_lamports_sent_beforehand_block_nobody() -> None:
     text = pool_id("text")
     newcomer = KeyPair(b"n" * 32)
     for address in (
-        layout.purse_address(PROGRAM, newcomer.node_id), layout.roll_address(PROGRAM, text),
+        layout.purse_address(PROGRAM, newcomer.node_id), layout.registry_address(PROGRAM, text),
         layout.contract_address(PROGRAM, job_id(world.buyer.node_id, 1)),
     ):  # fmt: skip
         _gift(world, address)

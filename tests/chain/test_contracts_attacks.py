@@ -212,7 +212,7 @@ def test_money_that_is_bound_does_not_leave() -> None:
 def test_a_roll_grows_to_its_last_place_and_all_of_it_is_drawn_from() -> None:
     """Each place is as good as any other, and seating needs no more than the default compute units."""
     world = World(1)
-    address, (place,) = layout.roll_address(PROGRAM, POOL), world.roll().places
+    address, (place,) = layout.registry_address(PROGRAM, POOL), world.roll().places
     data = world.data(address)
     assert data is not None
     strangers = b"".join(at.to_bytes(32, "big") + data[72:96] for at in range(1, 4_095))

@@ -199,7 +199,7 @@ def test_a_claim_can_be_seated_for_512_slots_and_then_only_replaced() -> None:
 def test_places_of_nobody_keep_no_claim_from_its_jury() -> None:
     """A Roll never shrinks, and a place costs little more than its rent."""
     world = World(5)
-    address, places = layout.roll_address(PROGRAM, POOL), world.roll().places
+    address, places = layout.registry_address(PROGRAM, POOL), world.roll().places
     data = world.data(address)
     assert data is not None
     left = b"".join(at.to_bytes(32, "big") + bytes(8) + (1).to_bytes(8, "little") + bytes(8) for at in range(1, 4_092))

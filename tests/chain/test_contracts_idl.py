@@ -84,7 +84,7 @@ def test_the_account_table_is_what_the_encoder_sends() -> None:
     assert sent.keys() == program_accounts.ACCOUNTS.keys()
     places = {
         "config": layout.config_address(PROGRAM), "vault": layout.vault_address(PROGRAM), "mint": world.mint,
-        "program_data": program_data_address(PROGRAM), "roll": layout.roll_address(PROGRAM, POOL),
+        "program_data": program_data_address(PROGRAM), "roll": layout.registry_address(PROGRAM, POOL),
         "treasury_purse": layout.purse_address(PROGRAM, world.treasury.node_id),
         **{name: Pubkey.from_string(address) for name, address in program_idl.WELL_KNOWN.items()},
     }  # fmt: skip
@@ -118,7 +118,7 @@ def test_a_generated_client_reads_and_writes_the_same(node: str, tmp_path: Path)
     start = world.encode(world.worker, world.award(contract.terms))[-1]
     places = {
         "config": layout.config_address(PROGRAM), "purse": layout.purse_address(PROGRAM, world.worker.node_id),
-        "roll": layout.roll_address(PROGRAM, POOL), "contract": layout.contract_address(PROGRAM, contract.job),
+        "roll": layout.registry_address(PROGRAM, POOL), "contract": layout.contract_address(PROGRAM, contract.job),
     }  # fmt: skip
     terms = contract.terms
     said = {

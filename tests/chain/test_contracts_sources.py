@@ -119,7 +119,7 @@ def test_decoders_refuse_foreign_bytes(kind: str) -> None:
             layout.purse_address(PROGRAM, world.buyer.node_id),
             lambda data: layout.decode_purse(data, world.config, slot=1, lamports=0),
         ),
-        "roll": (layout.roll_address(PROGRAM, POOL), layout.decode_roll),
+        "roll": (layout.registry_address(PROGRAM, POOL), layout.decode_registry),
         "contract": (layout.contract_address(PROGRAM, contract.job), layout.decode_contract),
     }[kind]
     data = world.data(address)

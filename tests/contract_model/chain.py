@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 import trio
 
-from cyxnode.protocol.contract.accounts import Config, Contract, Purse, Roll, Waits, Wallet
+from cyxnode.protocol.contract.accounts import Config, Contract, JurorRegistry, Purse, Waits, Wallet
 from cyxnode.protocol.contract.instructions import CheckIn, Deposit, Instruction, Stake
 from cyxnode.protocol.errors import ChainRejected
 from cyxnode.protocol.units import JobId, Lamports, MicroCyx, NodeId
@@ -74,7 +74,7 @@ class ModelLedger:
         await self.slot()
         return self.chain.program.purse(owner)
 
-    async def roll(self, pool: bytes) -> Roll:
+    async def roll(self, pool: bytes) -> JurorRegistry:
         await self.slot()
         return self.chain.program.roll(pool)
 

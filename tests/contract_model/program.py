@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from hashlib import sha256
 
 from cyxnode.protocol.contract import instructions as ix
-from cyxnode.protocol.contract.accounts import Config, Contract, OpenClaim, Place, Purse, Roll
+from cyxnode.protocol.contract.accounts import Config, Contract, JurorRegistry, OpenClaim, Purse, Registration
 from cyxnode.protocol.contract.draw import jury
 from cyxnode.protocol.contract.statements import acceptance_message, approval_message, award_message, job_id
 from cyxnode.protocol.envelope.identity import verify
@@ -58,7 +58,7 @@ class Program:
     program: bytes = bytes(32)
     now: int = 1_000
     purses: defaultdict[NodeId, Owned] = field(default_factory=lambda: defaultdict(Owned))
-    rolls: defaultdict[bytes, list[Place]] = field(default_factory=lambda: defaultdict(list))
+    rolls: defaultdict[bytes, list[Registration]] = field(default_factory=lambda: defaultdict(list))
     contracts: dict[JobId, Contract] = field(default_factory=dict)
     released: dict[JobId, Contract] = field(default_factory=dict)  # as they stood when their accounts were deleted
     verify: Callable[[NodeId, bytes, bytes], bool] = field(default=verify, repr=False)
@@ -112,7 +112,7 @@ class Program:
 
     # purses and places ----------------------------------------------------------------------------------------------
 
-    def places(self, key: NodeId) -> list[Place]:
+    def places(self, key: NodeId) -> list[Registration]:
         """Those that bind stake: until three days after the last check-in ran out."""
         kept = self.config.waits.place_kept
         return [
@@ -151,7 +151,7 @@ class Program:
         old = roll[at] if at < len(roll) else None
         in_time = old is not None and old.key == signer and old.until >= self.now and one.memory_mb <= old.memory_mb
         since = old.since if old is not None and in_time else self.now
-        roll[at : at + 1] = [Place(signer, since, self.now + self.config.waits.check_in, one.memory_mb)]
+        roll[at : at + 1] = [Registration(signer, since, self.now + self.config.waits.check_in, one.memory_mb)]
 
     # contracts ------------------------------------------------------------------------------------------------------
 
@@ -298,8 +298,8 @@ class Program:
 
     # as the port shows them -----------------------------------------------------------------------------------------
 
-    def roll(self, pool: bytes) -> Roll:
-        return Roll(pool, tuple(self.rolls.get(pool, ())))
+    def roll(self, pool: bytes) -> JurorRegistry:
+        return JurorRegistry(pool, tuple(self.rolls.get(pool, ())))
 
     def purse(self, owner: NodeId) -> Purse | None:
         if owner not in self.purses:

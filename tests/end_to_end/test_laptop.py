@@ -12,8 +12,8 @@ from types import SimpleNamespace
 import pytest
 
 from commands import LOGGED, environment, events, in_process, job_file, processes, ready_line, started, until
-from cyxnode.client.requester.book import open_book
 from cyxnode.client.requester.client import Client
+from cyxnode.client.requester.job_index import open_job_index
 from cyxnode.executor.data.tensors import read_tensors
 from patience import HANG_S
 
@@ -134,7 +134,7 @@ def test_a_job_of_instalments_without_its_buyer_and_with_a_killed_worker_gives_t
     receipt = assert_bought_once(network, end, epochs)
     assert len(receipt["instalments"]) >= 3
     assert (end["job_id"], len(receipt["stages"])) == (job, 1), "one contract"
-    with open_book(network.home, "requester") as book:
+    with open_job_index(network.home, "requester") as book:
         curve = book.find(job).worked[1].metrics.curve
     assert (curve[0][0], curve[-1][0]) == (1, epochs * STEPS_PER_EPOCH) and curve[-1][1] < curve[0][1]
     early = weights_of({"weights": saved["output"]})

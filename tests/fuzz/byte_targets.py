@@ -15,7 +15,7 @@ from cyxnode.executor.data.tensors import BadTensors, read_tensors
 from cyxnode.executor.program.check import read_program
 from cyxnode.executor.program.ranges import input_ranges
 from cyxnode.ledger.client.past_transaction import decode_transaction
-from cyxnode.ledger.contracts.layout import decode_config, decode_contract, decode_purse, decode_roll
+from cyxnode.ledger.contracts.layout import decode_config, decode_contract, decode_purse, decode_registry
 from cyxnode.ledger.runtime.precompile import statements_in
 from cyxnode.ledger.runtime.slot_hashes import find_slot_hash
 from cyxnode.p2p.addresses import parse_address
@@ -188,7 +188,7 @@ def tensors(data: bytes) -> None:
 
 def accounts(data: bytes) -> None:
     """What an RPC server says an account holds, what slots' hashes are, and a precompile's data."""
-    for decode in (decode_config, decode_roll, decode_contract, statements_in):
+    for decode in (decode_config, decode_registry, decode_contract, statements_in):
         refused(lambda decode=decode: decode(data), RemoteError)
     refused(lambda: decode_purse(data, CONFIG, slot=5, lamports=0), RemoteError)
     refused(lambda: find_slot_hash(data, 5), ChainUnreachable)

@@ -22,9 +22,9 @@ from pathlib import Path
 import psutil
 import torch
 
-from cyxnode.executor.program.calls import Calls
+from cyxnode.executor.program.calls import GraphRunner
 from cyxnode.executor.program.check import read_model
-from cyxnode.executor.program.draws import Draws
+from cyxnode.executor.program.draws import RandomStream
 from cyxnode.executor.program.operations import operations
 from cyxnode.executor.steps.model import REFUSALS
 from cyxnode.protocol.errors import LocalError
@@ -52,9 +52,9 @@ def call(program: bytes, seed: int) -> str:
         for place, held in enumerate(document.tensors)
     }
     try:
-        calls = Calls(document, document.evaluation, CPU)
+        calls = GraphRunner(document, document.evaluation, CPU)
         calls._confirmed = True  # as if all claims were right
-        outputs = calls.run(tensors, {"x": torch.ones(1)}, Draws("step", seed, 1))
+        outputs = calls.run(tensors, {"x": torch.ones(1)}, RandomStream("step", seed, 1))
         found = outputs["loss"]
         results = [one for one in (found if isinstance(found, (list, tuple)) else [found]) if torch.is_tensor(one)]
         if moved := [one for one in results if one.requires_grad]:

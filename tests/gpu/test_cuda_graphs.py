@@ -12,7 +12,7 @@ from torch import nn
 from torch.utils.data import DataLoader
 
 import mock_cuda
-from cyxnode.executor.program.calls import Calls
+from cyxnode.executor.program.calls import GraphRunner
 from cyxnode.executor.program.interruption import INTERRUPTION, REASON
 from cyxnode.executor.program.recompute import _Segment
 from cyxnode.executor.steps import computation, cuda_graphs
@@ -201,8 +201,8 @@ def test_the_pool_takes_the_place_of_the_eager_memory(device, opened, monkeypatc
         train(checked, device)
         return torch.cuda.max_memory_reserved()
 
-    real = Calls.run
-    monkeypatch.setattr(Calls, "run", run)
+    real = GraphRunner.run
+    monkeypatch.setattr(GraphRunner, "run", run)
     for checked in (three_shapes(), small_order(epochs=2)):
         assert peak(eager_root, checked) + cuda_graphs.SEGMENTS_BYTES >= peak(root, checked)
         assert torch.cuda.memory_reserved() > 200 * MB, "it stays reserved for the jurors' replays"
@@ -247,7 +247,7 @@ def test_a_pause_drops_the_step(device, opened, monkeypatch, replays):
             INTERRUPTION.request()
         return real(*arguments)
 
-    owner, name = (cuda_graphs.BatchGraphs, "attempt") if replays else (Calls, "run")
+    owner, name = (cuda_graphs.BatchGraphs, "attempt") if replays else (GraphRunner, "run")
     real = getattr(owner, name)
     monkeypatch.setattr(INTERRUPTION, "requested", False)
     monkeypatch.setattr(owner, name, pausing)

@@ -85,7 +85,7 @@ def test_a_weakness_is_there_without_its_cure(scenario: str, cure: str, path: st
 
 
 def test_every_cure_has_a_scenario() -> None:
-    assert {cure.name for cure in hardening.CURES} == set(CASES.values())
+    assert {cure.name for cure in hardening.PATCHES} == set(CASES.values())
 
 
 def test_unknown_cures_are_refused() -> None:

@@ -11,7 +11,7 @@ import torch
 from torch import Tensor, nn
 
 from cyxnode.executor.data.columns import Columns
-from cyxnode.executor.device.determinism import Arithmetic
+from cyxnode.executor.device.determinism import CpuSettings
 from cyxnode.ledger.journal import MemoryJournal
 from cyxnode.p2p.store.store import memory_store
 from cyxnode.protocol.envelope.cid import CHUNK_BYTES, chunks_in
@@ -143,9 +143,9 @@ def trapped() -> Order:
 
 
 async def test_what_machines_compute_differently_is_not_rejected() -> None:
-    order, ours = trapped(), Arithmetic()
+    order, ours = trapped(), CpuSettings()
 
-    async def judged(arithmetic: Arithmetic, unit: int) -> WorkDone:
+    async def judged(arithmetic: CpuSettings, unit: int) -> WorkDone:
         """Work, and have one that computes otherwise judge it, in this unit or the last one."""
         async with runner_without_leaks(arithmetic=arithmetic) as worker, worker.work(order) as work:
             done = await work.work(ignore)

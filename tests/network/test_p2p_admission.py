@@ -19,8 +19,7 @@ with warnings.catch_warnings():
     warnings.simplefilter("ignore")
     from libp2p.host.ping import ID as PING_ID
 
-    from cyxnode.p2p.admission import bans
-    from cyxnode.p2p.admission import connection_limits as doors
+    from cyxnode.p2p.admission import bans, connection_limits
     from cyxnode.p2p.admission.connection_limits import host_of, is_own_machine
     from cyxnode.p2p.host import host, resources
     from cyxnode.p2p.streams import inbound
@@ -48,12 +47,12 @@ async def echo(_peer: bytes, payload: bytes) -> bytes:
 @pytest.fixture
 def bounded_host(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """Loopback counts as any other host."""
-    monkeypatch.setattr(doors, "is_own_machine", lambda host: False)
+    monkeypatch.setattr(connection_limits, "is_own_machine", lambda host: False)
     yield
 
 
 async def test_a_place_comes_free_when_its_connection_ends(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(doors, "INBOUND_CONNECTIONS_MAX", 2)
+    monkeypatch.setattr(connection_limits, "INBOUND_CONNECTIONS_MAX", 2)
     async with Libp2pTransport(SERVER).run() as server:
         for number in range(2, 8):
             async with client(number).run() as one:
@@ -73,7 +72,7 @@ async def test_the_library_alone_never_frees_a_place() -> None:
 
 
 async def test_all_together_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(doors, "INBOUND_CONNECTIONS_MAX", 1)
+    monkeypatch.setattr(connection_limits, "INBOUND_CONNECTIONS_MAX", 1)
     async with Libp2pTransport(SERVER).run() as server, client(2).run() as first:
         await first.connect(server.addresses()[0])
         await refuses(server, 3)
@@ -81,7 +80,7 @@ async def test_all_together_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None
 
 
 async def test_a_host_is_bounded(bounded_host: None, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(doors, "CONNECTIONS_SHARE", 10**6)  # so one for each
+    monkeypatch.setattr(connection_limits, "CONNECTIONS_SHARE", 10**6)  # so one for each
     async with Libp2pTransport(SERVER).run() as server:
         async with client(2).run() as first:
             await first.connect(server.addresses()[0])
@@ -93,7 +92,7 @@ async def test_a_host_is_bounded(bounded_host: None, monkeypatch: pytest.MonkeyP
 
 
 async def test_a_host_may_not_knock_all_the_time(bounded_host: None, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(doors, "CONNECTIONS_PER_HOST", (0.001, 2))
+    monkeypatch.setattr(connection_limits, "CONNECTIONS_PER_HOST", (0.001, 2))
     async with Libp2pTransport(SERVER).run() as server:
         for number in (2, 3):
             async with client(number).run() as one:

@@ -11,7 +11,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from cyxnode.p2p.admission import connection_limits as doors
+from cyxnode.p2p.admission import connection_limits
 from cyxnode.p2p.limits.transport import BAN_FIRST_MS, GOSSIP_REJECTS_MAX
 from cyxnode.p2p.memory.network import MemoryNetwork, constant_latency
 from cyxnode.p2p.memory.transport import MemoryTransport
@@ -209,8 +209,8 @@ def test_the_in_memory_transport_does_not_load_libp2p() -> None:
 async def test_a_node_lets_in_so_many_and_a_host_may_not_knock_all_the_time(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(doors, "INBOUND_CONNECTIONS_MAX", 2)
-    monkeypatch.setattr(doors, "CONNECTIONS_PER_HOST", (1.0, 3))
+    monkeypatch.setattr(connection_limits, "INBOUND_CONNECTIONS_MAX", 2)
+    monkeypatch.setattr(connection_limits, "CONNECTIONS_PER_HOST", (1.0, 3))
     async with MemoryNetwork(random.Random(1)).run() as network, AsyncExitStack() as stack:
         near, second, third, far = nodes_of(network, 4)
         for node in (near, second, third, far):
@@ -229,7 +229,7 @@ async def test_a_node_lets_in_so_many_and_a_host_may_not_knock_all_the_time(
             await near.connect(far.addresses()[0])
         await trio.sleep(1)
         await near.connect(far.addresses()[0])
-        assert far._doors.refused == {"total": 1, "rate": 1}
+        assert far._connection_limits.refused == {"total": 1, "rate": 1}
 
 
 async def test_a_ban_ends_by_itself(autojump_clock: MockClock) -> None:

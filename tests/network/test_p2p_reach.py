@@ -10,7 +10,7 @@ import pytest
 import trio
 import trio.testing
 
-from cyxnode.p2p.reach.reachability import Mapping, ReachVerdict
+from cyxnode.p2p.reach.reachability import NatMapping, ReachVerdict
 from cyxnode.protocol.errors import PeerUnreachable
 from cyxnode.protocol.ports.transport import GossipMessage, GossipVerdict, Stream
 from patience import HANG_S, until
@@ -30,7 +30,7 @@ async def test_a_node_that_cannot_be_dialled_is_called_through_a_relay_and_calls
     async with reach_world(public=1, hidden=1) as (relays, (public,), (hidden,)):
         await until(lambda: public.reach_report.verdict is ReachVerdict.REACHABLE)
         assert hidden.reach_report.verdict is ReachVerdict.UNREACHABLE
-        assert hidden.reach_report.mapping is Mapping.STEADY
+        assert hidden.reach_report.mapping is NatMapping.STEADY
         assert set(hidden.reach_report.relays) == {relay.node_id for relay in relays}
         assert list(hidden.addresses()[:2]) == through(hidden) and len(through(public)) == 0
         public.learn(hidden.node_id, through(hidden))

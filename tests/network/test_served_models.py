@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from cyxnode.executor.limits import MODEL_CONTEXT_DEFAULT, MODEL_IDLE_MAX_S
-from cyxnode.executor.models.adding import Draft, try_draft
+from cyxnode.executor.models.adding import ModelDraft, try_draft
 from cyxnode.executor.models.gguf import read_gguf_header
 from cyxnode.executor.models.kinds.captured import TorchSource, draft_torch
 from cyxnode.executor.models.kinds.llama import LlamaSource, draft_gguf
@@ -33,7 +33,7 @@ PRICE = 2_000
 GIB = 1024**3
 
 
-def stored(folder: Path, draft: Draft) -> RegisteredModel:
+def stored(folder: Path, draft: ModelDraft) -> RegisteredModel:
     return write_record(folder, draft.record, program=draft.program, weights=draft.weights)
 
 

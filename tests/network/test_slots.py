@@ -12,7 +12,7 @@ import psutil
 import pytest
 import trio
 
-from cyxnode.executor.device import graphics
+from cyxnode.executor.device import gpus
 from cyxnode.executor.local_slots import SlotPlan, open_local_slots
 from cyxnode.executor.worker import launch, pool, sandbox
 from cyxnode.executor.worker.budget import HostBudget
@@ -133,15 +133,15 @@ async def test_each_gpu_is_a_slot_and_one_that_fails_takes_only_its_own_out(monk
 
 
 @pytest.mark.parametrize(
-    ("listed", "gpus"),
+    ("listed", "visible"),
     [(None, ["GPU-a", "GPU-b"]), ("1, 0", ["1", "0"]), ("GPU-b", ["GPU-b"]), ("0,-1,1", ["0"]), ("none", [])],
 )
-def test_cuda_visible_devices_selects_the_gpus(monkeypatch, listed, gpus):
-    monkeypatch.setattr(graphics, "gpu_minors", lambda: {"GPU-a": 0, "GPU-b": 1})
+def test_cuda_visible_devices_selects_the_gpus(monkeypatch, listed, visible):
+    monkeypatch.setattr(gpus, "gpu_minors", lambda: {"GPU-a": 0, "GPU-b": 1})
     monkeypatch.delenv("CUDA_VISIBLE_DEVICES", raising=False)
     if listed is not None:
         monkeypatch.setenv("CUDA_VISIBLE_DEVICES", listed)
-    assert graphics.visible_gpus() == gpus
+    assert gpus.visible_gpus() == visible
 
 
 def test_a_sandbox_has_the_device_file_of_its_own_gpu_only(monkeypatch):

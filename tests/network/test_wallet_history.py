@@ -22,7 +22,7 @@ from cyxnode.ledger.runtime.addresses import LOCAL_MINT
 from cyxnode.ledger.server.http import open_rpc_listeners, serve_rpc
 from cyxnode.ledger.server.methods import RpcMethods
 from cyxnode.ledger.wallet.faucet import request_tokens, transfer_tokens
-from cyxnode.ledger.wallet.history import Entry, read_history
+from cyxnode.ledger.wallet.history import HistoryEntry, read_history
 from cyxnode.ledger.wallet.movements import ContractHistory
 from cyxnode.protocol.contract import instructions as ix
 from cyxnode.protocol.contract.accounts import Contract
@@ -40,7 +40,7 @@ class Town:
         self.cluster, self.rpc = cluster, rpc
         self.reader = LedgerClient(rpc, BUYER, LOCAL_PROGRAM_ID)
 
-    async def history(self, address: bytes, **page: Any) -> list[Entry]:
+    async def history(self, address: bytes, **page: Any) -> list[HistoryEntry]:
         config = await LedgerClient(self.rpc, KeyPair.generate(), LOCAL_PROGRAM_ID).config()
         return await read_history(ContractHistory(self.rpc, LOCAL_PROGRAM_ID), address, config, **{"limit": 50, **page})
 
@@ -84,7 +84,7 @@ async def town(nursery: trio.Nursery) -> AsyncIterator[Town]:
     nursery.cancel_scope.cancel()
 
 
-def told(entries: list[Entry]) -> list[str]:
+def told(entries: list[HistoryEntry]) -> list[str]:
     """All lines, oldest first."""
     return [line for entry in reversed(entries) for line in entry.what]
 

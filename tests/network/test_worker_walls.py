@@ -38,7 +38,7 @@ def say(message):
 
 os.dup2(1, parent.REPORTS)
 os.dup2(2, 1)
-assert parent.try_walls() == (True, True)
+assert parent.try_sandbox() == (True, True)
 say(Ready({}, "", "", "", forks=True))
 parent.serve_requests()
 if FILTERED:

@@ -149,7 +149,7 @@ def _(world: World) -> None:
 def _(world: World) -> None:
     """A Roll of another pool."""
     made = own(world, ix.CheckIn(pool_id("text"), 1), world.worker)
-    send(world, world.worker, other(made, 2, layout.roll_address(PROGRAM, POOL)))
+    send(world, world.worker, other(made, 2, layout.registry_address(PROGRAM, POOL)))
 
 
 @refuses(180)
@@ -162,7 +162,7 @@ def _(world: World) -> None:
 
 @refuses(181, 1)
 def _(world: World) -> None:
-    address = layout.roll_address(PROGRAM, POOL)
+    address = layout.registry_address(PROGRAM, POOL)
     account = world.svm.get_account(address)
     assert account is not None
     head, place = bytes(account.data[:40]), bytes(account.data[40:])

@@ -16,7 +16,7 @@ import trio
 import commands
 from archives import DATA_ONLY
 from cyxnode.client.profile import load_key
-from cyxnode.client.requester.book import open_book
+from cyxnode.client.requester.job_index import open_job_index
 from cyxnode.client.requester.summary import summarise
 from cyxnode.compat.models import read_migrated
 from cyxnode.executor.models.record import NOT_CONVERTED, read_registry, remove_record
@@ -70,7 +70,7 @@ def listed_in_a_copy(home):
 
 
 def listed(home, name="requester"):
-    with open_book(home, name) as book:
+    with open_job_index(home, name) as book:
         return [json.loads(json.dumps(asdict(summarise(told, running=False)))) for told in book.latest(99)]
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from cyxnode.client.requester.book import open_book
+from cyxnode.client.requester.job_index import open_job_index
 from cyxnode.ledger.identity_journal import has_sqlite, open_buyer_journal, open_node_journal, read_journal
 from cyxnode.ledger.journal import JournalInUse, LevelJournal, has_leveldb
 from cyxnode.ledger.sqlite_journal import DATABASE_FILE
@@ -39,7 +39,7 @@ def test_listing_jobs_moves_every_record_of_a_buyer_and_leaves_a_node_alone(rele
     buyers = {}
     for folder in (tmp_path / "home").glob("*/journal"):
         before = records(folder)
-        with open_book(tmp_path / "home", folder.parent.name) as book:
+        with open_job_index(tmp_path / "home", folder.parent.name) as book:
             jobs = [told.name for told in book.latest(99)]
         assert (has_sqlite(folder), has_leveldb(folder), records(folder)) == (bool(jobs), not jobs, before)
         if jobs:
@@ -47,7 +47,7 @@ def test_listing_jobs_moves_every_record_of_a_buyer_and_leaves_a_node_alone(rele
     assert buyers
     monkeypatch.setattr("cyxnode.ledger.journal.plyvel", None)
     for name, jobs in buyers.items():
-        with open_book(tmp_path / "home", name) as book:
+        with open_job_index(tmp_path / "home", name) as book:
             assert [told.name for told in book.latest(99)] == jobs
 
 

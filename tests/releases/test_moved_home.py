@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from cyxnode.client.requester.book import open_book
+from cyxnode.client.requester.job_index import open_job_index
 from cyxnode.client.requester.locations import resolve_location, stored_location
 from cyxnode.executor.models.record import ModelRecord, read_registry, write_record
 from cyxnode.executor.text.model import ModelManifest
@@ -15,7 +15,7 @@ from releases.stored_home import unpack
 @pytest.mark.parametrize("release", ["145b2eb", "156f1690"])
 def test_a_copied_home_of_a_release_uses_its_own_results(release, tmp_path, monkeypatch):
     def files(home):
-        with open_book(home, "requester") as book:
+        with open_job_index(home, "requester") as book:
             return [Path(path).relative_to(home) for told in book.latest(99) for path in book.results(told).values()]
 
     unpack(Path(__file__).parent / release, tmp_path)

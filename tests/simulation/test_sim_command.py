@@ -22,7 +22,7 @@ from cyxnode.protocol.errors import LocalError
 from cyxnode.simulation.plan import Plan
 from cyxnode.simulation.report.report import crashed
 from cyxnode.simulation.sweep import process
-from cyxnode.simulation.sweep.process import Worlds
+from cyxnode.simulation.sweep.process import RunProcesses
 from patience import HANG_S
 
 TINY = ["--peers", "4", "--minutes", "0.5", "--jobs", "1", "--requesters", "1"]
@@ -44,7 +44,7 @@ def test_one_world_as_json_and_as_a_page(tmp_path: Path) -> None:
     assert json.loads(again.stdout)["trace_hash"] == report["trace_hash"]
 
 
-class Played(Worlds):
+class Played(RunProcesses):
     """Remembers what it was asked to play."""
 
     plans: list[Plan]
@@ -66,14 +66,14 @@ class Played(Worlds):
 )
 def test_the_printed_command_plays_the_same_plan(plan: Plan, monkeypatch: pytest.MonkeyPatch) -> None:
     Played.plans = []
-    monkeypatch.setattr(process, "Worlds", Played)
+    monkeypatch.setattr(process, "RunProcesses", Played)
     assert asked(*shlex.split(plan.command())[2:]).return_value == 8
     assert Played.plans == [plan]
 
 
 def test_a_cheat_whose_mechanism_is_gone_is_replaced_with_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
     Played.plans = []
-    monkeypatch.setattr(process, "Worlds", Played)
+    monkeypatch.setattr(process, "RunProcesses", Played)
     end = CliRunner().invoke(main.cli, ["sim", "run", "--cheat", "objector", "--cheat", "withdrawer"])
     assert [plan.cheats for plan in Played.plans] == [("early-closer", "withholder")]
     assert end.stderr.count("no longer allow the cheat") == 2
@@ -88,7 +88,7 @@ def test_an_unknown_cheat_is_answered_with_the_known() -> None:
 def test_a_bug_is_found_made_small_and_replayed(monkeypatch: pytest.MonkeyPatch) -> None:
     """The planted bug breaks a law wherever a node crashes: the shrunk command still shows it."""
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parent.parent))
-    monkeypatch.setattr(process, "Worlds", functools.partial(Worlds, module="planted_world"))
+    monkeypatch.setattr(process, "RunProcesses", functools.partial(RunProcesses, module="planted_world"))
     trouble = ["--faults", "harsh", "--haste", "40", "--endpoint", "none"]
     end = asked("sweep", "--max-concurrency", "1", "--seeds", "30", "--shrink", "6", *TINY, *trouble, "--json")
     found = json.loads(end.stdout)

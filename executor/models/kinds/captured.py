@@ -16,12 +16,12 @@ from ....protocol.ports.compute import InferenceSession
 from ...data.tokens import encode_prompt
 from ...text.model import ModelFiles, ModelManifest
 from ...text.writing import encode_prompts
-from ..adding import Draft, checked_record
+from ..adding import ModelDraft, checked_record
 from ..record import RegisteredModel
 from ..sources import Found, Loaded, TorchRunner, stat_files
 
 
-def draft_torch(name: str, program: bytes, weights: bytes, price: int = 0) -> Draft:
+def draft_torch(name: str, program: bytes, weights: bytes, price: int = 0) -> ModelDraft:
     """A captured model of text, and all its tensors as safetensors. `price`: micro-CYX for 1,000 tokens. Raises
     LocalError with field and fix."""
     from ...text.decoder import check_model, check_text_program  # loads torch, which a node must not
@@ -38,7 +38,7 @@ def draft_torch(name: str, program: bytes, weights: bytes, price: int = 0) -> Dr
         context_length=context,
     )
     check_model(ModelFiles(manifest, program, weights))
-    return Draft(checked_record(manifest, price), program, weights)
+    return ModelDraft(checked_record(manifest, price), program, weights)
 
 
 class TorchSource:

@@ -12,7 +12,7 @@ from ...backends.llama import LlamaInference, LlamaModel
 from ...limits import MODEL_FILE_MAX_BYTES
 from ...text.model import ModelFiles, ModelManifest
 from ...worker.sandbox import SandboxChoice
-from ..adding import Draft, checked_record, context_length, known_quantisation
+from ..adding import ModelDraft, checked_record, context_length, known_quantisation
 from ..gguf import GgufHeader, read_gguf_header
 from ..record import RegisteredModel
 from ..sources import Found, stat_files
@@ -20,7 +20,7 @@ from ..sources import Found, stat_files
 _READ_BYTES = 1 << 20
 
 
-def draft_gguf(name: str, path: Path, price: int = 0, *, context: int | None = None) -> Draft:
+def draft_gguf(name: str, path: Path, price: int = 0, *, context: int | None = None) -> ModelDraft:
     """A GGUF file, read once from end to end for its digest. `context`: None for what the file says, bounded."""
     header = read_gguf_header(path)
     manifest = ModelManifest(
@@ -31,7 +31,7 @@ def draft_gguf(name: str, path: Path, price: int = 0, *, context: int | None = N
         quantisation=known_quantisation(header.quantisation),
         context_length=context_length(context, header.context_length),
     )
-    return Draft(checked_record(manifest, price, path=str(path.resolve())))
+    return ModelDraft(checked_record(manifest, price, path=str(path.resolve())))
 
 
 def _digest(path: Path) -> bytes:

@@ -9,13 +9,13 @@ from ....protocol.limits.compute import MODEL_SERVER_LOAD_S
 from ...backends.ollama import OllamaInference, num_ctx_of, open_ollama
 from ...limits import MODEL_LOOK_PATIENCE_S
 from ...text.model import ModelManifest
-from ..adding import Draft, checked_record, context_length, known_quantisation
+from ..adding import ModelDraft, checked_record, context_length, known_quantisation
 from ..record import RegisteredModel
 from ..sources import Found, Loaded
 from .remote import ServerLoaded
 
 
-async def draft_ollama(name: str, server: str, model: str, price: int = 0, *, context: int | None = None) -> Draft:
+async def draft_ollama(name: str, server: str, model: str, price: int = 0, *, context: int | None = None) -> ModelDraft:
     """A model that a server has. Raises TransientError when the server does not answer."""
     if not re.fullmatch(r"https?://[^\s/]+/?", server):
         raise LocalError(f"{server[:80]!r} is not a URL", field="ollama", fix="write it like http://127.0.0.1:11434")
@@ -33,7 +33,7 @@ async def draft_ollama(name: str, server: str, model: str, price: int = 0, *, co
         quantisation=known_quantisation(quantisation),
         context_length=context_length(context, trained),
     )
-    return Draft(checked_record(manifest, price, server=server, server_model=model))
+    return ModelDraft(checked_record(manifest, price, server=server, server_model=model))
 
 
 class OllamaSource:

@@ -12,7 +12,7 @@ from ....protocol.errors import TransientError
 from ....protocol.inference import InferTask
 from ....protocol.ports.compute import InferenceSession
 from ...text.model import Inference, ModelFiles
-from ...text.vectors import check_wish
+from ...text.vectors import check_dimensions
 from ..record import RegisteredModel
 
 Open = Callable[[str], AbstractAsyncContextManager[Inference]]  # connects to the server at a URL
@@ -35,7 +35,7 @@ class ServerLoaded:
     @asynccontextmanager
     async def _session(self, task: InferTask) -> AsyncIterator[InferenceSession]:
         record = self._registered.record
-        check_wish(task, record.dimensions)
+        check_dimensions(task, record.dimensions)
         files = ModelFiles(msgspec.structs.replace(record.manifest, name=record.server_model))
         async with self._open(record.server) as backend:
             if self._class not in (None, backend.execution_class):

@@ -13,14 +13,14 @@ from ...limits import (
     SERVER_AT_ONCE,
 )
 from ...text.model import ModelManifest
-from ..adding import Draft, checked_record, context_length
+from ..adding import ModelDraft, checked_record, context_length
 from ..record import RegisteredModel
 from ..sources import Found, Loaded
 from .ollama import OllamaLoaded
 from .remote import ServerLoaded
 
 
-async def draft_server(name: str, url: str, price: int = 0, *, context: int | None = None) -> Draft:
+async def draft_server(name: str, url: str, price: int = 0, *, context: int | None = None) -> ModelDraft:
     """The model of a server that speaks OpenAI's API: its only one, or the one of this name. Raises TransientError when
     the server does not answer."""
     found = await models_at(url)
@@ -43,7 +43,7 @@ async def draft_server(name: str, url: str, price: int = 0, *, context: int | No
         quantisation="unknown",
         context_length=context_length(context, min(found[model], CONTEXT_MAX)),
     )
-    return Draft(
+    return ModelDraft(
         checked_record(manifest, price, server=url, server_model=model, dimensions=dimensions, at_once=SERVER_AT_ONCE)
     )
 

@@ -8,8 +8,8 @@ from typing import Protocol
 
 from ....protocol.inference import ModelKind
 from ...worker.sandbox import SandboxChoice
-from ..adding import Draft
-from ..hub.place import is_server
+from ..adding import ModelDraft
+from ..hub.location import is_server
 from ..sources import ModelSource, TorchRunner
 from .captured import TorchSource
 from .llama import LlamaSource
@@ -20,7 +20,7 @@ from .server import ServerSource, draft_server
 class Drafter(Protocol):
     """Makes the record of a model from the SOURCE of `models add --from`."""
 
-    async def __call__(self, name: str, source: str, price: int, /, *, context: int | None) -> Draft: ...
+    async def __call__(self, name: str, source: str, price: int, /, *, context: int | None) -> ModelDraft: ...
 
 
 @dataclass(frozen=True, slots=True)

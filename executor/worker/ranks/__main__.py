@@ -21,9 +21,9 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from ....protocol.errors import CyxError, DeviceFailed, ExecutionFailed, LocalError, OrderAtFault
 from ....protocol.order import decode_order
-from ...device.determinism import Arithmetic
+from ...device.determinism import CpuSettings
 from ...device.failures import failures_named
-from ...device.graphics import nvml_refuses_a_gpu
+from ...device.gpus import nvml_refuses_a_gpu
 from ...program.interruption import INTERRUPTION
 from ..__main__ import WorkerService, end_with_input, read_arguments
 from ..namespaces import die_with_parent
@@ -102,7 +102,7 @@ def _exit_with(cause: str) -> NoReturn:
 class RankProcess(WorkerService):
     """What all ranks have in common."""
 
-    def __init__(self, arithmetic: Arithmetic, memory_bytes: int, gpu: bool, rank: int, size: int) -> None:
+    def __init__(self, arithmetic: CpuSettings, memory_bytes: int, gpu: bool, rank: int, size: int) -> None:
         super().__init__(arithmetic, memory_bytes, gpu=gpu, ranks=size)
         self._rank = rank
 
@@ -122,7 +122,7 @@ class LeaderProcess(RankProcess):
     """Rank 0."""
 
     def __init__(
-        self, arithmetic: Arithmetic, memory_bytes: int, gpu: bool, rank: int, size: int, links: Sequence[RankLink]
+        self, arithmetic: CpuSettings, memory_bytes: int, gpu: bool, rank: int, size: int, links: Sequence[RankLink]
     ) -> None:
         super().__init__(arithmetic, memory_bytes, gpu, rank, size)
         self._links = links

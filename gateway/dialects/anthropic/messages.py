@@ -16,7 +16,7 @@ from ...routing.response_stream import InferenceRequest
 from ..fields import Body
 from ..reply import Answer, ReplyApp, Voice, written
 from ..sampling import SamplingFields, SamplingOptions, Share, Temperature
-from ..tasks import Content, Message, Messages, form_of, stop_words, task_of, text_of, turn_of
+from ..tasks import Content, DialogueMessage, Messages, form_of, stop_words, task_of, text_of, turn_of
 from ..thinking import Switch, thinking_of
 from ..tools import Tool, Tools, call_text, result_text, tools_of, unsupported_tool
 from .message_script import MessageScript
@@ -113,12 +113,12 @@ class Dialogue(msgspec.Struct, kw_only=True):
             answer=form_of(self.output_config.format, "output_config.format"),
         )
 
-    def task(self, tokens: int, law: SamplingOptions) -> InferTask:
+    def task(self, tokens: int, sampling: SamplingOptions) -> InferTask:
         """Of the longest answer."""
         system = text_of(self.system, "system")
         said = [Turn("system", system)] if system else []
         said += [_turn(one, f"messages[{index}]") for index, one in enumerate(self.messages)]
-        return task_of(said, tokens=tokens, tools=self.offered, law=law, thinking=thinking_of(self.thinking))
+        return task_of(said, tokens=tokens, tools=self.offered, sampling=sampling, thinking=thinking_of(self.thinking))
 
 
 class MessageFields(Dialogue, kw_only=True):
@@ -139,8 +139,8 @@ MESSAGE = Body(MessageFields, NEUTRAL, HARMLESS)
 async def message(answer: Answer, request: Request) -> ReplyApp:
     """Create a message (Anthropic API)."""
     asked = await MESSAGE.read(request)
-    law = SamplingFields(temperature=asked.temperature, top_p=asked.top_p, top_k=asked.top_k).law
-    task = asked.task(asked.max_tokens, law)
+    sampling = SamplingFields(temperature=asked.temperature, top_p=asked.top_p, top_k=asked.top_k).sampling
+    task = asked.task(asked.max_tokens, sampling)
     prompt = InferenceRequest(asked.model, task, stop_words(asked.stop_sequences, "stop_sequences"))
     return ReplyApp(answer, [Voice(prompt, MessageScript(asked.model))], asked.stream, asked.offered)
 
@@ -149,10 +149,12 @@ async def count_tokens(market: Market, request: Request) -> Response:
     """Estimate the number of input tokens from earlier requests, since only nodes have the tokenizer."""
     asked = await COUNTED.read(request)
     served = await market.find(asked.model)
-    return written({"input_tokens": market.yardstick.measure(served.model, asked.task(1, SamplingFields().law))})
+    return written(
+        {"input_tokens": market.token_estimator.measure(served.model, asked.task(1, SamplingFields().sampling))}
+    )
 
 
-def _turn(message: Message, where: str) -> Turn:
+def _turn(message: DialogueMessage, where: str) -> Turn:
     """Its text, where calls of tools and what they have brought stand among the blocks."""
     if isinstance(message.content, list):
         blocks = [

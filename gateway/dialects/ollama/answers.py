@@ -21,7 +21,7 @@ from ..fields import Body
 from ..logprobs import beside, entries, wanted
 from ..reply import Answer, ReplyApp, Voice, written
 from ..sampling import SamplingFields
-from ..tasks import Message, checked, form_of, stop_words, task_of, tokens_of, turn_of
+from ..tasks import DialogueMessage, checked, form_of, stop_words, task_of, tokens_of, turn_of
 from ..thinking import Switch, thinking_of
 from ..tools import Tool, tools_of
 from .errors import error_body
@@ -66,7 +66,7 @@ _OPTIONS_HARMLESS = frozenset(
 """Of the machine that computes, or without effect while the neutral ones are neutral."""
 
 
-class FunctionTool(msgspec.Struct):
+class OllamaTool(msgspec.Struct):
     """A tool, which is always a function."""
 
     function: Tool
@@ -76,14 +76,14 @@ Given = Annotated[dict[str, Any], Meta(extra_json_schema={"$ref": "#/components/
 """What OPTIONS reads."""
 
 
-class ChatFields(msgspec.Struct, kw_only=True):
+class OllamaChatFields(msgspec.Struct, kw_only=True):
     """An Ollama chat request."""
 
     logprobs: bool = False
     top_logprobs: int | None = None
     model: str
-    messages: list[Message] = []
-    tools: list[FunctionTool] = []
+    messages: list[DialogueMessage] = []
+    tools: list[OllamaTool] = []
     format: str | dict[str, Any] = ""
     options: Given = {}
     stream: bool = True
@@ -118,7 +118,7 @@ class Options(SamplingFields, kw_only=True):
         return self.num_predict if self.num_predict > 0 else None
 
 
-CHAT = Body(ChatFields, NEUTRAL, HARMLESS)
+CHAT = Body(OllamaChatFields, NEUTRAL, HARMLESS)
 GENERATE = Body(GenerateFields, NEUTRAL, HARMLESS)
 OPTIONS = Body(Options, _OPTIONS_NEUTRAL, _OPTIONS_HARMLESS)
 
@@ -135,7 +135,9 @@ async def chat(market: Market, answer: Answer, request: Request) -> ASGIApp:
     tools = tools_of([tool.function for tool in asked.tools], "auto", answer=_form(asked.format))
     odds = wanted(asked.logprobs, asked.top_logprobs)
     thinking = thinking_of(asked.think)
-    task = task_of(turns, tokens=options.tokens, tools=tools, law=options.law, logprobs=odds, thinking=thinking)
+    task = task_of(
+        turns, tokens=options.tokens, tools=tools, sampling=options.sampling, logprobs=odds, thinking=thinking
+    )
     return ReplyApp(answer, [_voice(asked.model, task, options, script)], asked.stream, tools)
 
 
@@ -155,7 +157,7 @@ async def generate(market: Market, answer: Answer, request: Request) -> ASGIApp:
         num_predict=tokens_of(options.tokens),
         logprobs=wanted(asked.logprobs, asked.top_logprobs),
         thinking=thinking_of(asked.think),
-        **options.law,
+        **options.sampling,
     )
     return ReplyApp(answer, [_voice(asked.model, checked(task), options, script)], asked.stream)
 

@@ -8,7 +8,7 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
-from ....client.asking import Served
+from ....client.asking import ModelProviders
 from ....executor.limits import MODEL_IDLE_MAX_S
 from ....protocol.errors import LocalError
 from ...routing.market import Market
@@ -64,7 +64,7 @@ async def show(market: Market, request: Request) -> Response:
     )
 
 
-def _card(served: Served) -> dict[str, object]:
+def _card(served: ModelProviders) -> dict[str, object]:
     """Sizes are not known here."""
     offer = served.offer
     details: dict[str, object] = {

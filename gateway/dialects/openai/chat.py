@@ -130,7 +130,7 @@ async def chat(answer: Answer, request: Request) -> ReplyApp:
     odds = wanted(asked.logprobs, asked.top_logprobs)
     switches = asked.enable_thinking, asked.think, asked.thinking, asked.reasoning, asked.reasoning_effort
     thinking = thinking_of(*switches, template_arguments=asked.chat_template_kwargs)
-    task = task_of(turns, tokens=tokens, tools=tools, law=asked.law, logprobs=odds, thinking=thinking)
+    task = task_of(turns, tokens=tokens, tools=tools, sampling=asked.sampling, logprobs=odds, thinking=thinking)
     prompt = InferenceRequest(asked.model, task, stop_words(asked.stop))
     first = ChatScript(asked.model, ChoiceStream(asked.n, asked.stream_options.include_usage))
     voices = [Voice(one, replace(first, index=index)) for index, one in enumerate(several(prompt, asked.n))]

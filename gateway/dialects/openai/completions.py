@@ -60,12 +60,14 @@ async def complete(answer: Answer, request: Request) -> ReplyApp:
         raise LocalError(
             "are available only for output tokens, not for the prompt", field="logprobs", fix="leave echo out"
         )
-    law, odds = asked.law, wanted(asked.logprobs is not None, asked.logprobs)
+    sampling, odds = asked.sampling, wanted(asked.logprobs is not None, asked.logprobs)
     tokens, stop = tokens_of(asked.max_tokens), stop_words(asked.stop)
     first = CompletionScript(asked.model, ChoiceStream(count, asked.stream_options.include_usage))
     voices = list[Voice]()
     for prompt in prompts:
-        task = checked(InferTask(prompts=(prompt,), plain=True, num_predict=tokens, logprobs=odds, **law), "prompt")
+        task = checked(
+            InferTask(prompts=(prompt,), plain=True, num_predict=tokens, logprobs=odds, **sampling), "prompt"
+        )
         for one in several(InferenceRequest(asked.model, task, stop), asked.n):
             script = replace(first, index=len(voices), echo=prompt if asked.echo else "")
             voices.append(Voice(one, script))

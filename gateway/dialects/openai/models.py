@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 from starlette.requests import Request
 from starlette.responses import Response
 
-from ....client.asking import Served
+from ....client.asking import ModelProviders
 from ....protocol.limits.compute import GENERATED_TOKEN_UNITS, PROMPT_TOKEN_UNITS
 from ....protocol.limits.shared import MICRO
 from ...routing.market import Market
@@ -26,7 +26,7 @@ async def show_model(market: Market, request: Request) -> Response:
     return written(_card(await market.find(request.path_params["name"]), market.usd_per_cyx))
 
 
-def _card(served: Served, usd_per_cyx: float) -> dict[str, object]:
+def _card(served: ModelProviders, usd_per_cyx: float) -> dict[str, object]:
     """`context_window` and `nodes` are fields of nobody else; `pricing`, in dollars a token, is one of OpenRouter's."""
     now = datetime.now(UTC)
     read, wrote = (served.cost(units * MICRO) / MICRO**2 for units in (PROMPT_TOKEN_UNITS, GENERATED_TOKEN_UNITS))

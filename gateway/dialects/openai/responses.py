@@ -15,7 +15,7 @@ from ..fields import Body
 from ..logprobs import wanted
 from ..reply import Answer, ReplyApp, Voice
 from ..sampling import SamplingFields, Share, Temperature
-from ..tasks import Content, Message, Text, form_of, task_of, text_of, turn_of
+from ..tasks import Content, DialogueMessage, Text, form_of, task_of, text_of, turn_of
 from ..thinking import Switch, thinking_of
 from ..tools import Tools, allowed_tools, call_text, result_text, tools_of, unsupported_tool
 from .response_script import ResponseScript
@@ -83,7 +83,7 @@ class Item(msgspec.Struct, kw_only=True):
         kind = "item_reference" if self.type == "message" and self.id and self.content is None else self.type
         match kind:
             case "message":
-                return turn_of(Message(role=self.role, content=self.content), where)
+                return turn_of(DialogueMessage(role=self.role, content=self.content), where)
             case "function_call" | "custom_tool_call" | "tool_search_call":
                 name = tools.shown_name("tool_search" if kind == "tool_search_call" else self.name, self.namespace)
                 arguments = {"input": self.input} if kind == "custom_tool_call" else self.arguments
@@ -98,7 +98,7 @@ class Item(msgspec.Struct, kw_only=True):
         raise LocalError(f"{kind[:64]!r} is not a supported type of item", field=where, fix=fix)
 
 
-class ChosenTool(msgspec.Struct, omit_defaults=True):
+class ResponseToolChoice(msgspec.Struct, omit_defaults=True):
     """The tool that the model must call, or the tools that it may call."""
 
     type: str = ""
@@ -147,7 +147,7 @@ class ResponseFields(msgspec.Struct, kw_only=True):
     top_p: Share | None = None
     text: TextOptions = TextOptions()
     tools: list[FunctionOrOther] = []
-    tool_choice: str | ChosenTool = "auto"
+    tool_choice: str | ResponseToolChoice = "auto"
     parallel_tool_calls: bool = True
     include: list[str] = []
     top_logprobs: int | None = None
@@ -163,9 +163,9 @@ def _tools(asked: ResponseFields, offered: ResponseTools) -> Tools:
     match asked.tool_choice:
         case str() as choice:
             pass
-        case ChosenTool(type="" | "function" | "custom", name=name) if name:
+        case ResponseToolChoice(type="" | "function" | "custom", name=name) if name:
             choice, only = "required", offered.shown_name(name)
-        case ChosenTool(type="allowed_tools", mode=choice, tools=allowed):
+        case ResponseToolChoice(type="allowed_tools", mode=choice, tools=allowed):
             names = [offered.shown_name(str(one.get("name")), str(one.get("namespace") or "")) for one in allowed]
             functions = allowed_tools(functions, names)
         case other:
@@ -186,10 +186,12 @@ async def respond(answer: Answer, request: Request) -> ReplyApp:
     said = [Turn("system", asked.instructions)] if asked.instructions else []
     said += [item.turn(f"input[{at}]", offered) for at, item in enumerate(items) if item.type not in _IGNORED_ITEMS]
     tools = _tools(asked, offered)
-    law = SamplingFields(temperature=asked.temperature, top_p=asked.top_p).law
+    sampling = SamplingFields(temperature=asked.temperature, top_p=asked.top_p).sampling
     odds = wanted(LOGPROBS in asked.include or bool(asked.top_logprobs), asked.top_logprobs)
     thinking = thinking_of(*(item.reasoning for item in reversed(items)), asked.reasoning)
-    task = task_of(said, tokens=asked.max_output_tokens, tools=tools, law=law, logprobs=odds, thinking=thinking)
+    task = task_of(
+        said, tokens=asked.max_output_tokens, tools=tools, sampling=sampling, logprobs=odds, thinking=thinking
+    )
     told: dict[str, object] = {
         "instructions": asked.instructions or None,
         "max_output_tokens": asked.max_output_tokens,

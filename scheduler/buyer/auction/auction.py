@@ -18,7 +18,7 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass, field
 
-from ....protocol.contract.accounts import Contract, Purse, Roll, Terms
+from ....protocol.contract.accounts import Contract, JurorRegistry, Purse, Terms
 from ....protocol.envelope.envelope import Signed
 from ....protocol.evidence.ranking import asked, slow_upload_ms, terms_of, trial_ms
 from ....protocol.limits import trade as limits
@@ -300,7 +300,7 @@ class Auction:
         self.outcome = Unsold(why_unsold(why, reasons, self.declines, cancelled=self.cancelled))
 
 
-def first_asked(job: JobId, roll: Roll, slot: int) -> frozenset[NodeId]:
+def first_asked(job: JobId, roll: JurorRegistry, slot: int) -> frozenset[NodeId]:
     """Nodes of a pool that answer the first announce, by bid or reason."""
     present = (place.key for place in roll.places if place.since <= slot <= place.until)
     return frozenset(node for node in present if asked(job, node, 0, len(roll.places)))

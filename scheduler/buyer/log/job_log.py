@@ -15,7 +15,7 @@ from itertools import islice
 
 from ....protocol import stored
 from ....protocol.errors import DamagedRecord, LocalError
-from ....protocol.limits.job import CHRONICLE_NOTES_MAX, CHRONICLES_MAX
+from ....protocol.limits.job import JOB_LOG_NOTES_MAX, JOB_LOGS_MAX
 from ....protocol.ports.machine import Journal
 from ....protocol.units import JobId, base58, parse_id
 from ...contract.events import (
@@ -132,14 +132,14 @@ class JobLog:
     @property
     def shortened(self) -> bool:
         """Whether notes may have been left out."""
-        return self.notes >= CHRONICLE_NOTES_MAX
+        return self.notes >= JOB_LOG_NOTES_MAX
 
     def needs(self, fact: JobEvent) -> bool:
         """Whether the job neither begins nor goes on before this is on disk, and all before it."""
         return isinstance(fact, Placed | Named) or phase_after(self.phase, stage_of(fact)[0]) is not None
 
     def write(self, at_ms: int, fact: JobEvent) -> None:
-        """Append a record, or write over the last progress. Of what may come again and again CHRONICLE_NOTES_MAX are
+        """Append a record, or write over the last progress. Of what may come again and again JOB_LOG_NOTES_MAX are
         kept, and the reader can tell. LocalError when the disk is full."""
         if isinstance(fact, Troubled | Declined) and self.shortened:
             return
@@ -219,11 +219,11 @@ class JobLog:
 
 
 def begin_job_log(journal: Journal) -> JobLog:
-    """The next number; the chronicle that is CHRONICLES_MAX older is emptied."""
+    """The next number; the chronicle that is JOB_LOGS_MAX older is emptied."""
     with journal.exclusive():
         number = last_number(journal) + 1
         journal.note(LAST, number.to_bytes(NUMBER_BYTES, "big"))
-    if number > CHRONICLES_MAX and (old := read_job_log(journal, number - CHRONICLES_MAX)) is not None:
+    if number > JOB_LOGS_MAX and (old := read_job_log(journal, number - JOB_LOGS_MAX)) is not None:
         for named in old.jobs:
             journal.note(BY_ID + named.job, b"")
         for key, _ in list(journal.items(_prefix(old.number))):
@@ -241,7 +241,7 @@ def last_number(journal: Journal) -> int:
 def numbers_kept(journal: Journal) -> range:
     """Of all chronicles that are not emptied, newest first."""
     last = last_number(journal)
-    return range(last, max(0, last - CHRONICLES_MAX), -1)
+    return range(last, max(0, last - JOB_LOGS_MAX), -1)
 
 
 def read_job_log(journal: Journal, number: int) -> JobLog | None:

@@ -106,7 +106,7 @@ class Purchase:
         return self.contract.job
 
     async def result_or_rest(self) -> Outcome:
-        """Raises ResultUnavailable, ResultLost, ChainBegunAnew, or LocalError when the result cannot be saved."""
+        """Raises ResultUnavailable, ResultLost, ChainReset, or LocalError when the result cannot be saved."""
         await self.concluded.wait()
         if self.outcome is None:
             raise self.failure or LocalError("the purchase was aborted", field="job", fix="see the log for the cause")

@@ -7,7 +7,14 @@ from typing import Any
 import msgspec
 import pytest
 
-from cyxnode.client.asking import NAMES_SHOWN_MAX, Offers, fitting, inference_request, named, served_instead
+from cyxnode.client.asking import (
+    NAMES_SHOWN_MAX,
+    Offers,
+    alternative_models,
+    check_model_kind,
+    inference_request,
+    model_named,
+)
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.limits.compute import TOKENS_PER_S_ASSUMED
@@ -41,42 +48,42 @@ def offer(name: str = "tiny", model: int = 1, **changes: Any) -> ModelOffer:
 
 def test_a_model_is_found_by_its_name_and_by_its_id() -> None:
     offers = nodes(node(offer(), offer("other", 2)), node(offer("renamed")), node())
-    by_name, by_id = named("tiny", offers), named("01" * 4, offers)
+    by_name, by_id = model_named("tiny", offers), model_named("01" * 4, offers)
     assert by_name is not None and by_id is not None
     assert (by_name.model, len(by_name.nodes)) == (bytes([1]) * 32, 1)
     assert (by_id.model, len(by_id.nodes)) == (bytes([1]) * 32, 2)
-    assert named("01" * 3, offers) is None, "too few digits"
+    assert model_named("01" * 3, offers) is None, "too few digits"
 
 
 def test_a_name_of_two_models_is_refused_with_their_ids() -> None:
     with pytest.raises(LocalError, match="2 models") as error:
-        named("tiny", nodes(node(offer()), node(offer(model=2))))
+        model_named("tiny", nodes(node(offer()), node(offer(model=2))))
     assert "01" * 8 in error.value.fix and "02" * 8 in error.value.fix
 
 
 def test_a_node_that_lies_about_a_model_keeps_nobody_from_it() -> None:
-    served = named("tiny", nodes(node(offer(dimensions=8, kind="server")), node(offer()), node(offer())))
+    served = model_named("tiny", nodes(node(offer(dimensions=8, kind="server")), node(offer()), node(offer())))
     assert served and served.judged and not served.dimensions
 
 
 def test_what_a_model_cannot_do_is_said_with_those_that_can() -> None:
     offers = nodes(node(offer("server", 1, kind="server"), offer("words", 2), offer("vectors", 3, dimensions=8)))
-    server, words, vectors = (named(name, offers) for name in ("server", "words", "vectors"))
+    server, words, vectors = (model_named(name, offers) for name in ("server", "words", "vectors"))
     assert server and words and vectors
-    assert fitting(server, offers) is server and fitting(vectors, offers, vectors=True) is vectors
+    assert check_model_kind(server, offers) is server and check_model_kind(vectors, offers, vectors=True) is vectors
     for served, wanted, problem, fix in (
         (server, {"judged": True}, "jurors cannot verify it", "served: words"),
         (words, {"vectors": True}, "not an embedding model", "served: vectors"),
         (vectors, {}, "cannot generate text", "served: server, words"),
     ):
         with pytest.raises(LocalError, match=problem) as caught:
-            fitting(served, offers, **wanted)
+            check_model_kind(served, offers, **wanted)
         assert caught.value.fix.endswith(fix)
 
 
 def test_who_asks_in_vain_hears_what_is_served() -> None:
-    assert "cyxnode models add" in served_instead(nodes(node()))
-    text = served_instead(nodes(*(node(offer(f"model{number}")) for number in range(NAMES_SHOWN_MAX + 2))))
+    assert "cyxnode models add" in alternative_models(nodes(node()))
+    text = alternative_models(nodes(*(node(offer(f"model{number}")) for number in range(NAMES_SHOWN_MAX + 2))))
     assert "model0, model1" in text and text.endswith("and 2 more") and "model9" not in text
 
 
@@ -85,7 +92,7 @@ def test_the_slowest_node_decides_how_much_work_it_is() -> None:
     unmeasured = node(offer())
     work = []
     for alive in ((fast,), (fast, slow), (fast, slow, unmeasured)):
-        served = named("tiny", nodes(*alive))
+        served = model_named("tiny", nodes(*alive))
         assert served is not None
         wish = inference_request(served, TASK, JobTerms())
         assert all(wish.fits(one) for one in alive) and not wish.fits(node(offer(model=2)))

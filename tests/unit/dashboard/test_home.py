@@ -15,7 +15,7 @@ from cyxnode.dashboard.running import node_url, published
 from cyxnode.dashboard.slots import gpus_by_id, slot_rows
 from cyxnode.dashboard.status import Balances, JobRow
 from cyxnode.dashboard.web import FILES, STATIC, dashboard_routes, loopback_app
-from cyxnode.executor.device.graphics import Card
+from cyxnode.executor.device.gpus import GpuReading
 from cyxnode.ledger.identity_journal import open_buyer_journal
 from cyxnode.protocol.slots import SlotStatus
 from cyxnode.scheduler.buyer.log.job_log import begin_job_log
@@ -95,8 +95,8 @@ def test_a_url_counts_only_while_its_node_lives(tmp_path):
 
 
 def test_a_gpu_slot_gets_the_sensors_of_its_own_gpu(monkeypatch):
-    gpus = (Card("A", 8 * 10**9, 10**9, 0.1, 40, 20), Card("B", 24 * 10**9, 9 * 10**9, 0.9, 71, 310))
-    monkeypatch.setattr("cyxnode.dashboard.slots.cards", lambda: gpus)
+    gpus = (GpuReading("A", 8 * 10**9, 10**9, 0.1, 40, 20), GpuReading("B", 24 * 10**9, 9 * 10**9, 0.9, 71, 310))
+    monkeypatch.setattr("cyxnode.dashboard.slots.read_gpus", lambda: gpus)
     monkeypatch.setattr("cyxnode.dashboard.slots.gpu_minors", lambda: {"GPU-a": 0, "GPU-b": 1})
     own, remote = slot_rows(
         [SlotStatus("gpu1", "cuda", "B", "GPU-b", (), host, 0, 0, 3, 1, 10**7, (), None, "") for host in ("", "far")]

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from cyxnode.executor.training.work import TrainingWork
-from cyxnode.node.decoys import DecoyCompute, is_marked, marked, spoiled
+from cyxnode.node.decoys import DecoyCompute, is_marked, marked_as_decoy, spoiled
 from cyxnode.protocol.order import continued, decode_order, encode_order
 from cyxnode.protocol.ports.compute import ClaimStatus, Order
 from process_claims import judged_here, task_of
@@ -29,7 +29,7 @@ def test_each_instalment_of_a_marked_order_is_spoiled_and_nothing_else(tmp_path:
     asked = decode_order(order.encoded)
     rest = Order(encode_order(continued(asked, 8, asked.train, 100)), order.blobs)
     others = [posted(secret=b"s" * 32), Order(b"no order", {})]
-    with marked(tmp_path, order.encoded):
+    with marked_as_decoy(tmp_path, order.encoded):
         assert list(map(compute.work, [order, rest, *others])) == [spoiled(order), spoiled(rest), *others]
         assert is_marked(tmp_path, order.encoded)
     assert compute.work(order) == order

@@ -7,11 +7,11 @@ from types import SimpleNamespace
 import psutil
 import pytest
 
-from cyxnode.executor.device.graphics import Card
+from cyxnode.executor.device.gpus import GpuReading
 from cyxnode.node.machine import read_machine
 from cyxnode.node.metric_table import CURRENT_METRICS as METRICS
 
-CARDS = (Card("first", 16 << 30, 4 << 30, 0.5, 61.0, 120.0), Card("shy", None, None, None, None, None))
+CARDS = (GpuReading("first", 16 << 30, 4 << 30, 0.5, 61.0, 120.0), GpuReading("shy", None, None, None, None, None))
 
 
 def test_what_can_be_read_is_told_under_its_name(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -10,9 +10,9 @@ import trio.testing
 
 from cyxnode.cli.doctor.checkup import Level
 from cyxnode.cli.doctor.reach import ReachChecks
-from cyxnode.node.reachability import tell_changes, told
+from cyxnode.node.reachability import reachability_line, tell_changes
 from cyxnode.p2p.reach.figures import ReachReport
-from cyxnode.p2p.reach.reachability import Mapping, ReachVerdict
+from cyxnode.p2p.reach.reachability import NatMapping, ReachVerdict
 from cyxnode.protocol.units import NodeId
 
 YES, NO, MAYBE = ReachVerdict.REACHABLE, ReachVerdict.UNREACHABLE, ReachVerdict.UNKNOWN
@@ -24,7 +24,7 @@ def report(
     leaning: ReachVerdict | None = None,
     relays: int = 0,
     seen: str = "11.0.0.9",
-    mapping: Mapping = Mapping.STEADY,
+    mapping: NatMapping = NatMapping.STEADY,
 ) -> ReachReport:
     return ReachReport(verdict, leaning or verdict, mapping, (RELAY,) * relays, (seen,))
 
@@ -43,8 +43,8 @@ def report(
     ],
 )
 def test_the_line_says_who_can_dial_and_what_that_means(given: ReachReport, words: str) -> None:
-    assert words in told(given)
-    assert "\n" not in told(given)
+    assert words in reachability_line(given)
+    assert "\n" not in reachability_line(given)
 
 
 class Changing:
@@ -75,22 +75,22 @@ async def test_a_change_is_said_once_and_new_addresses_are_announced(autojump_cl
             transport.change(now)
             await trio.testing.wait_all_tasks_blocked()
         assert (said, announced) == ([], 1)
-        for now in (report(NO, relays=1, mapping=Mapping.CHANGING), report(YES)):
+        for now in (report(NO, relays=1, mapping=NatMapping.CHANGING), report(YES)):
             transport.change(now)
             await trio.sleep(10)
         nursery.cancel_scope.cancel()
-    assert [line.split(";")[0] for line in said] == ["not reachable from the internet", told(report(YES))]
+    assert [line.split(";")[0] for line in said] == ["not reachable from the internet", reachability_line(report(YES))]
     assert announced == 2
 
 
 @pytest.mark.parametrize(
     ("given", "port", "levels", "words"),
     [
-        (report(YES, mapping=Mapping.NONE), 4001, ["ok", "ok"], "reachable from the internet"),
+        (report(YES, mapping=NatMapping.NONE), 4001, ["ok", "ok"], "reachable from the internet"),
         (report(YES), 0, ["warning", "ok"], "the port changes at each start"),
         (report(NO, relays=1), 4001, ["warning", "ok", "ok"], "did not get through"),
         (
-            report(NO, mapping=Mapping.CHANGING),
+            report(NO, mapping=NatMapping.CHANGING),
             4001,
             ["warning", "warning", "warning"],
             "no relay accepted a reservation",
@@ -110,9 +110,9 @@ def test_the_doctor_names_a_fix_for_whatever_is_not_well(
 
 
 def test_the_advice_names_the_port_on_which_the_node_listens() -> None:
-    assert told(report(NO), 4007).count("4007") == 2 and "4001" not in told(report(NO))
+    assert reachability_line(report(NO), 4007).count("4007") == 2 and "4001" not in reachability_line(report(NO))
 
 
 def test_a_dial_from_this_machine_proves_nothing_about_other_peers():
-    said = told(replace(report(YES), seen_as=("127.0.0.1",)))
+    said = reachability_line(replace(report(YES), seen_as=("127.0.0.1",)))
     assert said == "reachable on this machine at 127.0.0.1: peers there can give it work"

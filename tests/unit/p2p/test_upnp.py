@@ -10,7 +10,7 @@ import pytest
 
 from cyxnode.p2p import upnp
 from cyxnode.p2p.limits import reach as limits
-from cyxnode.p2p.upnp import Forwarding, forward_ports
+from cyxnode.p2p.upnp import PortForwarding, forward_ports
 from cyxnode.protocol.errors import LocalError
 from patience import HANG_S, until
 
@@ -61,11 +61,11 @@ async def test_leases_are_renewed_follow_the_routers_address_and_end_with_the_co
     monkeypatch.setattr(limits, "UPNP_LEASE_S", 0.02)
     changes = []
     async with forwarded(4001, 8899, on_change=changes.append) as found:
-        assert found == Forwarding(OUTSIDE, {4001: 4001, 8899: 8899})
+        assert found == PortForwarding(OUTSIDE, {4001: 4001, 8899: 8899})
         await until(lambda: gateway.added > 4)
         gateway.outside = "11.0.0.11"
         await until(lambda: changes)
-    assert changes == [Forwarding("11.0.0.11", found.ports)] and not gateway.mappings
+    assert changes == [PortForwarding("11.0.0.11", found.ports)] and not gateway.mappings
 
 
 async def test_the_mappings_of_others_are_left_alone(gateway):

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from cyxnode.protocol.callers import why_not
+from cyxnode.protocol.callers import refusal_reason
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1:8899", "localhost", "[::1]:80", "127.0.0.2"])
 @pytest.mark.parametrize("origin", ["", "http://localhost:3000", "https://127.0.0.1", "http://[::1]:5173"])
 def test_this_machine_is_served(host: str, origin: str) -> None:
-    assert why_not(host, origin) == ""
+    assert refusal_reason(host, origin) == ""
 
 
 @pytest.mark.parametrize(
@@ -32,4 +32,4 @@ def test_this_machine_is_served(host: str, origin: str) -> None:
     ],
 )
 def test_pages_of_other_sites_are_not(host: str, origin: str) -> None:
-    assert why_not(host, origin)
+    assert refusal_reason(host, origin)

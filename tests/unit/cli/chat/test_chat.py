@@ -15,7 +15,7 @@ from command_line import Command
 from cyxnode.cli.chat.chat import ChatOptions, _Chat
 from cyxnode.cli.chat.history import ChatHistory
 from cyxnode.cli.chat.terminal import InputLines
-from cyxnode.client.asking import CONVERSATION_S, Served, conversation_with, find_model
+from cyxnode.client.asking import CONVERSATION_S, ModelProviders, conversation_with, find_model
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import Turn
 from cyxnode.protocol.limits.compute import FRAMING_TOKENS_MAX, PROMPT_MAX_BYTES
@@ -65,10 +65,10 @@ async def test_a_line_that_is_no_prompt_is_refused(line: bytes) -> None:
         await lines.next()
 
 
-def served(*prices: int) -> Served:
+def served(*prices: int) -> ModelProviders:
     """By nodes that ask this for 1,000 tokens."""
     offers = [msgspec.structs.replace(OFFER, price=price) for price in prices]
-    return Served("tiny", bytes(32), {NodeId(bytes([number])): offer for number, offer in enumerate(offers)})
+    return ModelProviders("tiny", bytes(32), {NodeId(bytes([number])): offer for number, offer in enumerate(offers)})
 
 
 def test_a_budget_limits_the_whole_conversation() -> None:

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from chronicles import AT_MS, CONTRACT, ENDED, NAMED, PLACED, QUEUED, STATES, TROUBLED, WORKED, told
 from cyxnode.client.requester.explanation import Explanation, OnChain, explain
-from cyxnode.protocol.limits.job import CHRONICLE_NOTES_MAX
+from cyxnode.protocol.limits.job import JOB_LOG_NOTES_MAX
 from cyxnode.scheduler.buyer.log.phases import FINAL
 from cyxnode.scheduler.contract.events import Reached
 
@@ -102,5 +102,5 @@ def test_paid_instalments_and_a_notice_are_told() -> None:
 def test_the_latest_trouble_and_a_shortened_chronicle_are_noted() -> None:
     read = told((*STATES["running"], TROUBLED))
     assert any("the chain is away" in note for note in explain(read, NOW_MS, running=True).notes)
-    read.notes = CHRONICLE_NOTES_MAX
+    read.notes = JOB_LOG_NOTES_MAX
     assert any("event log is full" in note for note in explain(read, NOW_MS, running=True).notes)

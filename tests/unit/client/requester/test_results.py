@@ -13,7 +13,7 @@ import trio
 
 from chronicles import CLAIMED, told
 from cyxnode.client.requester.result import read_result
-from cyxnode.client.requester.results import check_room, save_result, saver, writable
+from cyxnode.client.requester.results import check_free_space, save_result, saver, writable
 from cyxnode.protocol.envelope.codec import encode
 from cyxnode.protocol.errors import LocalError, Refusal
 from cyxnode.protocol.evidence.replies import Replies, Reply
@@ -37,9 +37,9 @@ def test_a_folder_that_cannot_be_written_is_refused_at_once(tmp_path: Path, plac
 
 
 def test_a_result_that_would_not_fit_is_refused_at_once(tmp_path: Path) -> None:
-    check_room(tmp_path, 1)
+    check_free_space(tmp_path, 1)
     with pytest.raises(LocalError, match="the result takes 1000000000000"):
-        check_room(tmp_path, 10**18)
+        check_free_space(tmp_path, 10**18)
 
 
 def test_jobs_side_by_side_each_find_their_own_result(tmp_path: Path) -> None:

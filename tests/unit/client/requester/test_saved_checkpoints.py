@@ -12,7 +12,7 @@ from cyxnode.client.requester.integrity import set_aside_damaged
 from cyxnode.client.requester.result import Result
 from cyxnode.client.requester.results import save_result
 from cyxnode.client.requester.saved_checkpoints import read_index
-from cyxnode.client.training.following import Diary, end_metrics
+from cyxnode.client.training.following import ProgressTracker, end_metrics
 from cyxnode.client.training.team import Team
 from cyxnode.executor.training.work import TrainingWork
 from cyxnode.frontend.finetuning.settings import FinetuneSettings
@@ -74,7 +74,10 @@ def test_checkpoints_and_losses_are_those_of_a_plain_loop_and_the_best_is_the_re
     assert index.validation_loss == pytest.approx(losses, abs=1e-5)
     assert index.best_step == min(losses, key=losses.get) != 7
     assert (adapter / WEIGHTS).read_bytes() == (adapter / f"checkpoint-{index.best_step}" / WEIGHTS).read_bytes()
-    diary, result = Diary(lambda share, text: None, lambda row: None), Result("job", "settled", "", 0, b"", (), None)
+    diary, result = (
+        ProgressTracker(lambda share, text: None, lambda row: None),
+        Result("job", "settled", "", 0, b"", (), None),
+    )
     diary.conclude(replace(result, validation_loss=index.validation_loss, best_step=index.best_step), 7)
     final = end_metrics(diary.rows, index.best_step)
     assert (final["best_step"], final["final_loss"]) == (index.best_step, min(index.validation_loss.values()))

@@ -7,7 +7,7 @@ from itertools import pairwise
 import pytest
 
 from chronicles import AT_MS, BOUND, ENDED, JOB, JURORS, SETTLED, STATES, WORKED, WORKER, told
-from cyxnode.client.requester.summary import PARTS, parts, stays, summarise
+from cyxnode.client.requester.summary import PARTS, parts, phase_spans, summarise
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.contract.events import Reached
 from sample_messages import CLAIM_FILE
@@ -64,10 +64,10 @@ def test_an_unfinished_way_lasts_until_now() -> None:
 
 def test_each_transition_has_its_cause_its_record_and_how_long_the_job_stayed() -> None:
     read = told(SETTLED)
-    steps = stays(read, NOW_MS)
+    steps = phase_spans(read, NOW_MS)
     assert [one.state for one in steps] == ["draft", *(phase.value for _, _, phase, _ in read.moves)]
     assert all(one.cause and one.id.startswith("1.") for one in steps)
     assert steps[-1].lasted_ms is None
     assert sum(one.lasted_ms or 0 for one in steps) == read.ended_at_ms - AT_MS
-    unfinished = stays(told(STATES["running"]), NOW_MS)
+    unfinished = phase_spans(told(STATES["running"]), NOW_MS)
     assert unfinished[-1].state == "running" and unfinished[-1].at_ms + (unfinished[-1].lasted_ms or 0) == NOW_MS

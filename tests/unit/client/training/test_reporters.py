@@ -14,7 +14,7 @@ import torch
 
 import cyxnode
 from commands import in_process
-from cyxnode.client.training.following import Diary
+from cyxnode.client.training.following import ProgressTracker
 from cyxnode.client.training.reporters import open_reporters
 from cyxnode.protocol.errors import LocalError
 from cyxnode.scheduler.buyer.request import Measured
@@ -66,7 +66,7 @@ def test_tensorboard_that_is_missing_is_named(monkeypatch: pytest.MonkeyPatch) -
 
 def play(record):
     """Step 2 comes in two parts, as the end of an epoch does."""
-    diary = Diary(lambda share, text: None, record)
+    diary = ProgressTracker(lambda share, text: None, record)
     for step, loss, held_out in [(1, 0.5, {}), (2, 0.25, {}), (2, 0.25, {"loss": 0.75})]:
         diary.hear(Measured(step / 2, step, 0, {"loss": loss}, held_out, 0.1, 0.125))
     diary.add({"r2": 1.0}, 2)

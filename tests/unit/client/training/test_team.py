@@ -21,7 +21,7 @@ import cyxnode
 from cyxnode.client.requester.client import Client
 from cyxnode.client.requester.estimate import estimate_of
 from cyxnode.client.requester.result import Result
-from cyxnode.client.training.following import Diary
+from cyxnode.client.training.following import ProgressTracker
 from cyxnode.client.training.outer_step import OuterOptimizer, mean_of
 from cyxnode.client.training.team import Team
 from cyxnode.executor.data.tensors import read_tensors
@@ -90,9 +90,9 @@ def team_of(nodes: int = NODES, rounds: int | None = None, **terms: Any) -> Team
     return Team(prepare(job_of()), terms_of({**terms, "nodes": nodes, "rounds": rounds}))
 
 
-def run(team: Team, market: Market) -> tuple[Result, list[Result], Diary, list[float]]:
+def run(team: Team, market: Market) -> tuple[Result, list[Result], ProgressTracker, list[float]]:
     bar = list[float]()
-    diary = Diary(lambda share, text: bar.append(share), lambda row: None)
+    diary = ProgressTracker(lambda share, text: bar.append(share), lambda row: None)
     return *team.run(cast(Client, market), diary), diary, bar
 
 

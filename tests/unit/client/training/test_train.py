@@ -9,7 +9,7 @@ import pytest
 
 from cyxnode.client.requester.client import Client
 from cyxnode.client.requester.result import Result
-from cyxnode.client.training.following import Diary, follow
+from cyxnode.client.training.following import ProgressTracker, follow
 from cyxnode.scheduler.buyer.request import Measured, News, Stage
 
 NEWS: list[News] = [
@@ -37,14 +37,14 @@ class Market:
         return Result(job, "cancelled" if self.cancelled else "settled", "", 0, self.weights, (), None)
 
 
-def followed(market: Market, error: BaseException | None = None) -> tuple[Result, Diary, list[Any]]:
+def followed(market: Market, error: BaseException | None = None) -> tuple[Result, ProgressTracker, list[Any]]:
     shown: list[Any] = []
 
     def watch(news: News) -> None:
         if isinstance(news, Measured) and error is not None:
             raise error
 
-    diary = Diary(lambda share, text: shown.append((share, text)), lambda row: None, watch)
+    diary = ProgressTracker(lambda share, text: shown.append((share, text)), lambda row: None, watch)
     return follow(cast(Client, market), "job", diary), diary, shown
 
 
@@ -57,7 +57,7 @@ def test_news_become_rows_and_a_bar() -> None:
 
 
 def test_rows_tell_each_step_once_and_forget_what_was_done_again() -> None:
-    diary = Diary(lambda share, text: None, lambda row: recorded.append(dict(row)))
+    diary = ProgressTracker(lambda share, text: None, lambda row: recorded.append(dict(row)))
     recorded: list[dict[str, float]] = []
     for step, held_out in [
         (4, {"loss": 0.7}),

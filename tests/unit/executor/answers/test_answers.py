@@ -19,8 +19,8 @@ from cyxnode.executor.text.model import ModelFiles, model_id
 from cyxnode.protocol.contract.statements import model_pool
 from cyxnode.protocol.envelope.codec import encode
 from cyxnode.protocol.errors import ExecutionFailed, LocalError, RemoteError
-from cyxnode.protocol.evidence.replies import Replies, Reply, charged, read_replies, tree_of
-from cyxnode.protocol.inference import InferTask, weighed_most
+from cyxnode.protocol.evidence.replies import Replies, Reply, billable_units, read_replies, tree_of
+from cyxnode.protocol.inference import InferTask, max_billable_tokens
 from cyxnode.protocol.order import ConversationOrder, decode_order, encode_order
 from cyxnode.protocol.ports.compute import BatchDone, ClaimStatus, Finding, Models, Order, WorkDone
 from cyxnode.protocol.tree import Part, ShownState
@@ -134,7 +134,7 @@ async def test_one_answer_of_many_that_charges_for_all_is_found(autojump_clock: 
 def test_no_more_is_charged_than_a_contract_has_room_for() -> None:
     """A tokenizer may make several tokens of a byte; the program would refuse the claim."""
     result = encode(Replies(replies=(Reply(text="", tokens=bytes(4), prompt_tokens=7_000, stop_reason="end"),)))
-    assert charged(decode_order(our_order().encoded), 1, result) == weighed_most(TASK)
+    assert billable_units(decode_order(our_order().encoded), 1, result) == max_billable_tokens(TASK)
 
 
 async def test_the_order_is_at_fault_only_when_all_is_answered() -> None:

@@ -12,7 +12,7 @@ from typing import Any
 import psutil
 import pytest
 
-from cyxnode.executor.device import graphics, usage
+from cyxnode.executor.device import gpus, usage
 
 
 def test_others_are_told_from_ourselves(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -25,7 +25,7 @@ def test_others_are_told_from_ourselves(monkeypatch: pytest.MonkeyPatch) -> None
         asked.append((ours, since_us))
         return 0.25
 
-    others, began_s = usage.Others(card), time.monotonic()
+    others, began_s = usage.ForeignUsage(card), time.monotonic()
     with subprocess.Popen([sys.executable, "-c", "while 1: pass"]) as child:
         while sum(psutil.Process(child.pid).cpu_times()[:2]) < 0.5:
             time.sleep(0.01)
@@ -79,14 +79,14 @@ class Nvml:
 def test_cards_tell_what_they_can(monkeypatch: pytest.MonkeyPatch) -> None:
     driver = Nvml(2)
     monkeypatch.setitem(sys.modules, "pynvml", driver)
-    first, second = graphics.cards()
-    assert first == graphics.Card("card 0", 100, 40, 0.75, 60, 90.0)
+    first, second = gpus.read_gpus()
+    assert first == gpus.GpuReading("card 0", 100, 40, 0.75, 60, 90.0)
     assert (second.celsius, second.watts, second.memory_bytes) == (None, None, 100)
-    assert graphics.driver_version() == "550.1"
-    assert graphics.used_by_others({1}, 5) == 0.3 and graphics.used_by_others({1, 2}, 5) == 0.0
+    assert gpus.driver_version() == "550.1"
+    assert gpus.used_by_others({1}, 5) == 0.3 and gpus.used_by_others({1, 2}, 5) == 0.0
     assert not driver.opened
 
 
 def test_without_a_driver_there_are_no_cards(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "pynvml", Nvml(0))
-    assert (graphics.cards(), graphics.driver_version(), graphics.used_by_others((), 5)) == ((), "unknown", 0.0)
+    assert (gpus.read_gpus(), gpus.driver_version(), gpus.used_by_others((), 5)) == ((), "unknown", 0.0)

@@ -8,7 +8,7 @@ import sys
 import trio
 from trio.testing import MockClock
 
-from cyxnode.executor.inprocess.simulated import Lies, SimulatedCompute, broken_data, simulated_order
+from cyxnode.executor.inprocess.simulated import Misbehavior, SimulatedCompute, broken_data, simulated_order
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.order import continued, decode_order, encode_order
 from cyxnode.protocol.ports.compute import BatchDone, ClaimStatus, Order
@@ -64,7 +64,7 @@ async def test_instalments_give_the_uncut_result_and_jurors_have_the_workers_pro
 
 async def test_a_recheck_finds_faulty_hardware_and_no_lie(autojump_clock: MockClock) -> None:
     for faulty in False, True:
-        async with SimulatedCompute(lies=Lies(frozenset({3}), faulty_hardware=faulty)).work(order(5)) as session:
+        async with SimulatedCompute(lies=Misbehavior(frozenset({3}), faulty_hardware=faulty)).work(order(5)) as session:
             await session.work(ignore)
             assert (await session.recheck([2, 4]), bool(await session.recheck([3]))) == ("", faulty)
 

@@ -1,4 +1,4 @@
-"""Loading, the self-test and the fallback, through `Draws` on the mock GPU."""
+"""Loading, the self-test and the fallback, through `RandomStream` on the mock GPU."""
 
 import pytest
 import torch
@@ -9,11 +9,11 @@ from cyxnode.executor.kernels import registry
 from cyxnode.executor.kernels.host import HostLauncher
 from cyxnode.executor.kernels.launcher import KernelError
 from cyxnode.executor.kernels.registry import fallback_reason, kernels_for
-from cyxnode.executor.program.draws import Draws
+from cyxnode.executor.program.draws import RandomStream
 
 
 def draw_all(device):
-    draws, x = Draws("step", 3, 4), torch.ones(7, 11, device=device, requires_grad=True)
+    draws, x = RandomStream("step", 3, 4), torch.ones(7, 11, device=device, requires_grad=True)
     found = [draws.share((5,), device), draws.mask((3, 7), 0.2, device), draws.normal((9,), device)]
     found += [draws.integers(-3, 9, (6,), device), draws.dropout(x, 0.4), draws.permutation(50, device)]
     return [*found, *torch.autograd.grad(found[4].sum(), x)]
@@ -85,7 +85,7 @@ def test_a_jurors_perturbation_reaches_dropout_but_not_the_self_test(device, mon
     monkeypatch.setattr(registry, "_LOADED", {})
     x = torch.ones(1000, device=device)
     with Shaken(Noise(1)):
-        shaken = Draws("step", 1).dropout(x, 0.5)
-    plain = Draws("step", 1).dropout(x, 0.5)
+        shaken = RandomStream("step", 1).dropout(x, 0.5)
+    plain = RandomStream("step", 1).dropout(x, 0.5)
     assert fallback_reason(device) is None
     assert torch.allclose(shaken.cpu(), plain.cpu()) and not torch.equal(shaken, plain)

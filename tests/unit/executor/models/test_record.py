@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from cyxnode.executor.limits import MODEL_RECORD_MAX_BYTES
-from cyxnode.executor.models.record import find, read_registry, remove_record, short_id, write_record
+from cyxnode.executor.models.record import find_registered, read_registry, remove_record, short_id, write_record
 from cyxnode.executor.text.model import model_id
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.limits.shared import MICRO
@@ -79,16 +79,16 @@ def test_files_that_are_no_records(tmp_path: Path) -> None:
 def test_a_model_is_found_by_name_and_by_id(tmp_path: Path) -> None:
     ids = register_models(tmp_path, ["a", "b"])
     registered, _ = read_registry([tmp_path])
-    assert find(registered, "b").id == ids["b"]
-    assert find(registered, ids["a"].hex()[:6]).id == ids["a"]
-    assert find(registered, short_id(ids["a"]).upper()).id == ids["a"]
+    assert find_registered(registered, "b").id == ids["b"]
+    assert find_registered(registered, ids["a"].hex()[:6]).id == ids["a"]
+    assert find_registered(registered, short_id(ids["a"]).upper()).id == ids["a"]
     for text, fix in (("c", "the registered models are a, b"), (ids["a"].hex()[:5], "the registered models")):
         with pytest.raises(LocalError, match=fix):
-            find(registered, text)
+            find_registered(registered, text)
     other = msgspec.structs.replace(gguf_record("b").manifest, context_length=128)
     write_record(tmp_path, gguf_record("b", manifest=other))
     with pytest.raises(LocalError, match=f"it matches .*{short_id(model_id(other))}"):
-        find(read_registry([tmp_path])[0], "b")
+        find_registered(read_registry([tmp_path])[0], "b")
     for one in read_registry([tmp_path])[0]:
         remove_record(one)
     assert list(tmp_path.iterdir()) == []

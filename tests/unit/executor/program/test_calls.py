@@ -7,7 +7,7 @@ import math
 import pytest
 import torch
 
-from cyxnode.executor.program.calls import Calls
+from cyxnode.executor.program.calls import GraphRunner
 from cyxnode.executor.program.check import read_model, read_program
 from cyxnode.protocol.errors import LocalError
 from small_programs import graph, line_document, node, packed, value
@@ -31,7 +31,7 @@ def test_nothing_is_written_that_is_said_to_stay(kind: str, through_view: bool, 
     tensors = [["w", "float32", [1, 2], "trained"], ["count", "float32", [1], kind]]
     document = read_program(packed(line_document(tensors=tensors, training=one, evaluation=one))).document
     calls, batch = (
-        Calls(document, document.evaluation, torch.device("cpu")),
+        GraphRunner(document, document.evaluation, torch.device("cpu")),
         {"x": torch.ones(4, 2), "y": torch.ones(4, 1)},
     )
     held = {"w": torch.ones(1, 2), "count": torch.zeros(1)}
@@ -53,7 +53,7 @@ def test_a_buffer_keeps_its_shape(operation: str) -> None:
     one = graph(nodes, 5, x=["float32", [4, 1]], y=["float32", [4, 1]])
     tensors = [["w", "float32", [1, 2], "trained"], ["b", "float32", [1, 3], "written"]]
     document = read_program(packed(line_document(tensors=tensors, training=one, evaluation=one))).document
-    calls = Calls(document, document.evaluation, torch.device("cpu"))
+    calls = GraphRunner(document, document.evaluation, torch.device("cpu"))
     with pytest.raises(LocalError, match="changes the shape of 'b'"):
         calls.run({"w": torch.ones(1, 2), "b": torch.ones(1, 3)}, dict.fromkeys("xy", torch.ones(4, 1)), None)
 
@@ -68,7 +68,7 @@ def test_what_is_no_number_has_no_sign(sign: float) -> None:
     one = graph(nodes, 3, x=["float32", [4]]) | {"outputs": {"bit": 2, "copied": 3}}
     document = {"version": 1, "torch": "2.13", "tensors": [["w", "float32", [4], "fixed"]], "evaluation": one}
     checked, _ = read_model(packed(document))
-    calls = Calls(checked, checked.evaluation, torch.device("cpu"))
+    calls = GraphRunner(checked, checked.evaluation, torch.device("cpu"))
     x = torch.tensor([sign] * 4)
     assert torch.signbit(x).all() == (math.copysign(1, sign) < 0)
     found = calls.run({"w": torch.ones(4)}, {"x": x}, None)
@@ -86,6 +86,6 @@ def test_a_norm_has_the_same_variance_however_its_numbers_lie() -> None:
     document = {"version": 1, "torch": "2.13", "tensors": [["w", "float32", [4], "fixed"]], "evaluation": one}
     checked, _ = read_model(packed(document))
     x = 7.3 + 1e-4 * torch.randn(8, 5, 5, 3, generator=torch.Generator().manual_seed(1))
-    found = Calls(checked, checked.evaluation, torch.device("cpu")).run({"w": torch.ones(4)}, {"x": x}, None)
+    found = GraphRunner(checked, checked.evaluation, torch.device("cpu")).run({"w": torch.ones(4)}, {"x": x}, None)
     exact = torch.nn.functional.batch_norm(x.permute(0, 3, 1, 2).double(), None, None, training=True, eps=1e-12)
     torch.testing.assert_close(found["normed"].double(), exact, rtol=0.01, atol=0.01)

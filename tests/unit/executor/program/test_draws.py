@@ -7,7 +7,7 @@ from hashlib import sha256
 import pytest
 import torch
 
-from cyxnode.executor.program.draws import Draws
+from cyxnode.executor.program.draws import RandomStream
 
 
 def digest(*values: torch.Tensor) -> str:
@@ -16,20 +16,20 @@ def digest(*values: torch.Tensor) -> str:
 
 def test_the_bits_that_all_machines_draw() -> None:
     """Frozen: whoever changes them makes each machine judge every other wrong."""
-    draws = Draws("step", 7, 3)
+    draws = RandomStream("step", 7, 3)
     values = draws.share((3, 5)), draws.normal((7,)), draws.mask((4, 3), 0.25)
     assert digest(*values) == "4d238c1551e7cba4d9f6fab0658adfd8"
 
 
 def test_a_place_has_its_own_numbers_and_always_the_same() -> None:
-    first = Draws("step", 7, 3).share((8,))
-    assert torch.equal(first, Draws("step", 7, 3).share((8,)))
-    for other in (Draws("step", 7, 4), Draws("step", 8, 3), Draws("evaluation", 7, 3)):
+    first = RandomStream("step", 7, 3).share((8,))
+    assert torch.equal(first, RandomStream("step", 7, 3).share((8,)))
+    for other in (RandomStream("step", 7, 4), RandomStream("step", 8, 3), RandomStream("evaluation", 7, 3)):
         assert not torch.equal(first, other.share((8,)))
 
 
 def test_distributions() -> None:
-    draws = Draws("step", 1)
+    draws = RandomStream("step", 1)
     share, normal = draws.share((200_000,)).double(), draws.normal((200_000,)).double()
     assert 0 <= float(share.min()) < float(share.max()) < 1
     assert float(share.mean()) == pytest.approx(0.5, abs=0.003)
@@ -41,14 +41,14 @@ def test_distributions() -> None:
 
 @pytest.mark.parametrize("dropped", [0.0, 0.1, 0.5, 0.95])
 def test_a_mask_drops_its_share_and_keeps_the_mean(dropped: float) -> None:
-    mask = Draws("step", 1, 2).mask((500, 400), dropped)
+    mask = RandomStream("step", 1, 2).mask((500, 400), dropped)
     assert float((mask == 0).double().mean()) == pytest.approx(dropped, abs=0.005)
     assert float(mask.double().mean()) == pytest.approx(1, abs=0.03)
     assert len(mask.unique()) <= 2
 
 
 def test_whole_numbers_and_orders() -> None:
-    draws = Draws("step", 1)
+    draws = RandomStream("step", 1)
     numbers = draws.integers(-3, 4, (70_000,))
     assert [int(one) for one in numbers.unique()] == [-3, -2, -1, 0, 1, 2, 3]
     assert float((numbers == 0).double().mean()) == pytest.approx(1 / 7, abs=0.005)
@@ -56,8 +56,8 @@ def test_whole_numbers_and_orders() -> None:
 
 
 def test_a_fork_draws_the_same_numbers_and_leaves_the_original_where_it_was() -> None:
-    draws = Draws("step", 1, 2)
+    draws = RandomStream("step", 1, 2)
     draws.share((5,))
     fork = draws.fork()
     assert torch.equal(fork.normal((7,)), draws.normal((7,)))
-    assert not torch.equal(fork.share((5,)), Draws("step", 1, 2).share((5,)))
+    assert not torch.equal(fork.share((5,)), RandomStream("step", 1, 2).share((5,)))

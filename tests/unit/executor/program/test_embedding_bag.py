@@ -4,8 +4,8 @@ import pytest
 import torch
 from torch import nn
 
-from cyxnode.executor.program.calls import Calls
-from cyxnode.executor.program.document import Form, GraphNode, decode_document
+from cyxnode.executor.program.calls import GraphRunner
+from cyxnode.executor.program.document import GraphNode, TensorSpec, decode_document
 from cyxnode.executor.program.embedding_bag import EMBEDDING_BAG, embedding_bag
 from cyxnode.frontend.capture.capture import capture
 
@@ -33,7 +33,7 @@ def assert_trains_as_torch(mode, last_offset, device):
     document = decode_document(captured.document)
     tensors = {name: value.detach().to(device) for name, value in captured.tensors.items()}
     table = tensors["bag.weight"].requires_grad_()
-    loss = Calls(document, document.training, device).run(tensors, {"x": batch["x"].to(device)}, None)["loss"]
+    loss = GraphRunner(document, document.training, device).run(tensors, {"x": batch["x"].to(device)}, None)["loss"]
     expected = torch.autograd.grad(loss_of(module, batch), module.bag.weight)
     torch.testing.assert_close(torch.autograd.grad(loss, table), expected, check_device=False)
 
@@ -53,7 +53,12 @@ def test_it_trains_on_a_gpu(device, mode, last_offset):
 
 @pytest.mark.parametrize("mode", range(3))
 def test_a_graph_cannot_read_what_differs_between_devices(mode):
-    forms = Form("float32", (3, 1)), Form("int64", (4,)), Form("int64", (3,)), Form("int64", (3, 1))
+    forms = (
+        TensorSpec("float32", (3, 1)),
+        TensorSpec("int64", (4,)),
+        TensorSpec("int64", (3,)),
+        TensorSpec("int64", (3, 1)),
+    )
     run = embedding_bag(GraphNode(EMBEDDING_BAG, [], {}, None, None, forms))
     table, indices, offsets = torch.arange(5.0)[:, None], torch.tensor([1, 4, 3, 2]), torch.tensor([0, 2, 2])
     _, bag_of_index, sizes, rows = run(table, indices, offsets, False, mode, False, None, False, None)

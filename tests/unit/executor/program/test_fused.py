@@ -15,7 +15,7 @@ from cyxnode.executor.judging.perturbation import Dithered
 from cyxnode.executor.program import blockwise_attention, fused, linear_cross_entropy
 from cyxnode.executor.program.check import read_model
 from cyxnode.executor.program.drawn import DRAWN
-from cyxnode.executor.program.draws import Draws
+from cyxnode.executor.program.draws import RandomStream
 from cyxnode.executor.program.fused import IGNORED, LINEAR_CROSS_ENTROPY, PACKED_ATTENTION
 from cyxnode.executor.program.operators import fused_linear_cross_entropy, fused_packed_attention
 from cyxnode.executor.program.peak import peak_bytes
@@ -163,16 +163,16 @@ def test_attention_with_dropout_holds_one_block_and_both_passes_have_one_mask(sm
         scores = query @ key.repeat_interleave(group, 1).mT * query.shape[3] ** -0.5
         return scores.masked_fill(~seen, -math.inf).softmax(-1)
 
-    draws, identity = Draws("step", 1), torch.eye(tokens).expand(*key.shape[:2], -1, -1)
+    draws, identity = RandomStream("step", 1), torch.eye(tokens).expand(*key.shape[:2], -1, -1)
     kept, again = (with_dropout(kind, draws)(query, key, identity) != 0 for _ in range(2))
     assert kept.sum() / seen.expand_as(kept).sum() == pytest.approx(0.75, abs=0.03)
     assert not torch.equal(kept, again) and not torch.equal(kept[:, 0], kept[:, -1])
     with Largest() as largest:  # a dispatch mode does not see into the blocks, so they are measured where they draw
-        sizes, draws = [], Draws("step", 1)
+        sizes, draws = [], RandomStream("step", 1)
         draws.dropout = lambda x, dropped: sizes.append(x.numel()) or x
         with_dropout(kind, draws)(*operands)
     assert max(sizes) <= 400 and largest.elements <= query.numel() < kept.numel()
-    found = with_gradients(with_dropout(kind, Draws("step", 1)), operands)
+    found = with_gradients(with_dropout(kind, RandomStream("step", 1)), operands)
     wanted = with_gradients(lambda q, k, v: (shares(q, k) * kept / 0.75) @ v.repeat_interleave(group, 1), operands)
     torch.testing.assert_close(found, wanted, rtol=1e-4, atol=1e-5)
 
@@ -181,7 +181,7 @@ def test_attention_with_dropout_holds_one_block_and_both_passes_have_one_mask(sm
 def test_with_dropout_a_query_that_sees_no_key_gets_zeros_as_in_pytorch(small_pieces, tokens):
     operands, mask = [torch.randn(2, 2, tokens, 4) for _ in range(3)], torch.ones(tokens, tokens).tril(-1).bool()
     own = DRAWN["scaled_dot_product_attention.default"]
-    found = with_gradients(lambda *qkv: own(Draws("step", 1), *qkv, mask, 1e-9), operands)
+    found = with_gradients(lambda *qkv: own(RandomStream("step", 1), *qkv, mask, 1e-9), operands)
     wanted = with_gradients(lambda *qkv: functional.scaled_dot_product_attention(*qkv, mask), operands)
     torch.testing.assert_close(found, wanted, rtol=1e-4, atol=1e-5)
 
@@ -240,8 +240,8 @@ def test_packed_attention_on_a_gpu_takes_the_best_kernel(device, small_pieces, d
 @pytest.mark.parametrize("kind", ["packed", "sdpa"])
 def test_a_gpu_draws_the_cpus_masks_for_attention(device, small_pieces, kind):
     operands = attention_operands(LENGTHS)
-    found = with_gradients(with_dropout(kind, Draws("step", 1), device), [one.to(device) for one in operands])
-    wanted = with_gradients(with_dropout(kind, Draws("step", 1)), operands)
+    found = with_gradients(with_dropout(kind, RandomStream("step", 1), device), [one.to(device) for one in operands])
+    wanted = with_gradients(with_dropout(kind, RandomStream("step", 1)), operands)
     torch.testing.assert_close(found, wanted, rtol=1e-4, atol=1e-4, check_device=False)
 
 

@@ -3,7 +3,7 @@
 import pytest
 import torch
 
-from cyxnode.executor.program.document import Form, GraphNode
+from cyxnode.executor.program.document import GraphNode, TensorSpec
 from cyxnode.executor.program.expert_linear import expert_linear
 from cyxnode.executor.program.fused import EXPERT_LINEAR, FUSED, GATED_DELTA_RULE
 from cyxnode.executor.program.gated_delta_rule import gated_delta_rule
@@ -69,11 +69,11 @@ def test_a_row_without_an_expert_is_no_number() -> None:
     ],
 )
 def test_operands_that_do_not_match_are_refused(operation, shapes) -> None:
-    forms = [*(Form("float32", shape) for shape in shapes[:-1]), Form("int64", shapes[-1])]
+    forms = [*(TensorSpec("float32", shape) for shape in shapes[:-1]), TensorSpec("int64", shapes[-1])]
     node = GraphNode(operation, [{"v": at} for at in range(len(forms))], {}, None, None)
     assert FUSED[operation](node, forms).operations > 0
     for at, form in enumerate(forms):
-        for wrong in Form("int8", form.shape), Form(form.dtype, tuple(side + 1 for side in form.shape)):
+        for wrong in TensorSpec("int8", form.shape), TensorSpec(form.dtype, tuple(side + 1 for side in form.shape)):
             with pytest.raises(ValueError, match=r"float|int64|\["):
                 FUSED[operation](node, [*forms[:at], wrong, *forms[at + 1 :]])
 

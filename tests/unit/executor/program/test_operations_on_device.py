@@ -9,9 +9,9 @@ from torch.utils._pytree import tree_leaves
 
 import mock_cuda
 from cyxnode.executor.device.failures import device_failure
-from cyxnode.executor.program.calls import Calls, forms_of
+from cyxnode.executor.program.calls import GraphRunner, forms_of
 from cyxnode.executor.program.document import decode_document
-from cyxnode.executor.program.draws import Draws
+from cyxnode.executor.program.draws import RandomStream
 from cyxnode.executor.program.operations import operations
 from cyxnode.executor.steps.model import REFUSALS
 from cyxnode.frontend.capture.decompositions import BACKWARD, FORWARD
@@ -44,9 +44,9 @@ def run(name, call, device, differentiated):
     floats = [one for one in leaves.values() if one.is_floating_point() or one.is_complex()]
     wanted = [one.requires_grad_() for one in floats[:differentiated]]
     tensors = {key: one.clone() for key, one in leaves.items()}  # so that they may be written to
-    calls = Calls(document, document.evaluation, device)
+    calls = GraphRunner(document, document.evaluation, device)
     calls._confirmed = True  # the document claims no shapes
-    result = calls.run(tensors, {"x": torch.ones(1, device=device)}, Draws("step", 1))["loss"]
+    result = calls.run(tensors, {"x": torch.ones(1, device=device)}, RandomStream("step", 1))["loss"]
     found = [one for one in tree_leaves(result) if torch.is_tensor(one)]
     assert all(one.device == device for one in found), "a result left the device"
     moved = [one for one in found if one.requires_grad]
@@ -108,5 +108,5 @@ def test_a_view_copies_where_the_layout_demands_it_unless_a_write_would_be_lost(
     one = graph(nodes, 2, x=["float32", [2, 3]])
     document = decode_document(packed({"version": 1, "torch": "2.13", "tensors": [], "evaluation": one}))
     with pytest.raises(RuntimeError, match="view size") if written else contextlib.nullcontext():
-        found = Calls(document, document.evaluation, CPU).run({}, {"x": torch.arange(6.0).view(2, 3)}, None)
+        found = GraphRunner(document, document.evaluation, CPU).run({}, {"x": torch.arange(6.0).view(2, 3)}, None)
         assert found["loss"].tolist() == [0, 3, 1, 4, 2, 5]

@@ -12,9 +12,9 @@ from torch import nn
 from torch.nn import functional
 
 from cyxnode.executor.program.activations import Activations
-from cyxnode.executor.program.calls import Calls
+from cyxnode.executor.program.calls import GraphRunner
 from cyxnode.executor.program.check import read_program
-from cyxnode.executor.program.draws import Draws
+from cyxnode.executor.program.draws import RandomStream
 from cyxnode.executor.program.edges import Sides, Watched
 from cyxnode.executor.program.peak import ActivationBudget, recompute_plans
 from cyxnode.frontend.capture.capture import capture
@@ -79,9 +79,9 @@ def step(build, recomputed, edges=None, device=CPU):
     document, graph, held, batch = captured(build)
     tensors = {name: one.detach().to(device, copy=True) for name, one in held.items()}
     leaves = [tensors[name].requires_grad_() for name in document.names("trained")]
-    calls, batch = Calls(document, graph, device), {name: one.to(device) for name, one in batch.items()}
+    calls, batch = GraphRunner(document, graph, device), {name: one.to(device) for name, one in batch.items()}
     with TensorMeter() as meter:
-        loss = calls.run(tensors, batch, Draws("step", 1, 2), edges, recomputed)["loss"]
+        loss = calls.run(tensors, batch, RandomStream("step", 1, 2), edges, recomputed)["loss"]
         gradients = torch.autograd.grad(loss, leaves)
     found = [loss, *gradients, *(tensors[name] for name in document.names("written"))]
     return [one.detach().cpu().numpy().tobytes() for one in found], meter.peak - sum(one.nbytes for one in leaves)

@@ -12,7 +12,7 @@ from torch.nn import functional
 from torch.utils._python_dispatch import TorchDispatchMode
 
 from cyxnode.executor.program import upcasting
-from cyxnode.executor.program.calls import Calls
+from cyxnode.executor.program.calls import GraphRunner
 from cyxnode.executor.program.check import read_program
 from cyxnode.executor.program.variants import variant_of
 from cyxnode.frontend.capture.capture import capture
@@ -37,7 +37,7 @@ def gradient(captured, batch, variant=None):
     program = read_program(captured.document)
     program = variant_of(program, variant) if variant else program
     tensors = captured.tensors | {"0.weight": captured.tensors["0.weight"].clone().requires_grad_()}
-    found = Calls(program.document, program.training.graph, CPU).run(tensors, batch, None)["loss"]
+    found = GraphRunner(program.document, program.training.graph, CPU).run(tensors, batch, None)["loss"]
     return torch.autograd.grad(found, tensors["0.weight"])[0]
 
 

@@ -26,7 +26,11 @@ SCHEMA = {
     "properties": {"ok": {"type": "boolean"}, "why": {"enum": ["rain", "snow"]}, "n": {"type": "integer"}},
     "required": ["ok", "why", "n"],
 }
-LAWS: list[dict[str, int]] = [{}, {"temperature_micro": 900_000, "seed": 3}, {"temperature_micro": 900_000, "top_k": 3}]
+INVARIANTS: list[dict[str, int]] = [
+    {},
+    {"temperature_micro": 900_000, "seed": 3},
+    {"temperature_micro": 900_000, "top_k": 3},
+]
 
 
 class Babbler:
@@ -69,7 +73,7 @@ def author(**fields: Any) -> Author:
     return Author(Babbler(), InferTask(**task | fields))
 
 
-@pytest.mark.parametrize("law", LAWS)
+@pytest.mark.parametrize("law", INVARIANTS)
 def test_an_answer_is_a_document_and_stands_before_a_judge(law: dict[str, int]) -> None:
     for prompt in ("Hello", "Good day", "Who?"):
         (said,) = last(generate(author(prompts=(prompt,), **law)))
@@ -88,7 +92,7 @@ def test_a_forbidden_token_is_found() -> None:
     assert not last(check(author(), replace(said, tokens=lie, text=text))).ok
 
 
-@pytest.mark.parametrize("law", LAWS)
+@pytest.mark.parametrize("law", INVARIANTS)
 @pytest.mark.parametrize("form", [json.dumps(SCHEMA), ""])
 def test_penalties_change_an_answer_and_stand_before_a_judge(law: dict[str, int], form: str) -> None:
     free = last(generate(author(form=form, **law)))[0]

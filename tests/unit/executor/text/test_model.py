@@ -9,7 +9,7 @@ import pytest
 from cyxnode.executor.text.model import ModelManifest, check_manifest, check_task
 from cyxnode.protocol.envelope.codec import decode, encode
 from cyxnode.protocol.errors import LocalError, RemoteError
-from cyxnode.protocol.inference import InferTask, Turn, prompt_tokens_most
+from cyxnode.protocol.inference import InferTask, Turn, max_prompt_tokens
 from cyxnode.protocol.limits.compute import PROMPT_MAX_BYTES, PROMPTS_MAX, TURNS_MAX
 
 TORCH: dict[str, Any] = {
@@ -95,7 +95,7 @@ def test_a_dialogue_has_all_that_an_answer_follows() -> None:
     said = (Turn("user", "Hello"), Turn("assistant", "Good day"))
     task = InferTask(prompts=("Who?", "Why?"), system="Be kind.", turns=said)
     assert task.dialogue(1) == (Turn("system", "Be kind."), *said, Turn("user", "Why?"))
-    assert prompt_tokens_most(task) > sum(len(turn.text) for index in (0, 1) for turn in task.dialogue(index))
+    assert max_prompt_tokens(task) > sum(len(turn.text) for index in (0, 1) for turn in task.dialogue(index))
 
 
 def test_a_peers_bytes_meet_the_same_bounds() -> None:

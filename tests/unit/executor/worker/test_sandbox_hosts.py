@@ -8,7 +8,7 @@ from contextlib import nullcontext
 import pynvml
 import pytest
 
-from cyxnode.executor.device import graphics
+from cyxnode.executor.device import gpus
 from cyxnode.executor.worker import landlock, sandbox
 from cyxnode.executor.worker.launch import WorkerSettings
 from cyxnode.executor.worker.ranks import launch
@@ -66,7 +66,7 @@ def test_a_gpu_that_nvml_counts_and_cannot_open_is_noticed(monkeypatch, opened, 
     answers = {"nvmlInit": int, "nvmlShutdown": int, "nvmlDeviceGetCount": lambda: 3}
     for name, answer in (answers | {"nvmlDeviceGetHandleByIndex": handle}).items():
         monkeypatch.setattr(pynvml, name, answer)
-    assert graphics.nvml_refuses_a_gpu() is refuses
+    assert gpus.nvml_refuses_a_gpu() is refuses
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ from torch import nn
 from torch._subclasses.fake_tensor import FakeTensorMode
 from torch.nn import functional
 
-from cyxnode.executor.program.calls import Calls
+from cyxnode.executor.program.calls import GraphRunner
 from cyxnode.executor.program.check import read_model, read_program
 from cyxnode.executor.program.dataflow import operands
 from cyxnode.executor.program.operations import operations
@@ -43,7 +43,7 @@ def gradients(captured):
     program = read_program(captured.document)
     trained = program.document.names("trained")
     tensors = {name: one.clone().requires_grad_(name in trained) for name, one in captured.tensors.items()}
-    loss = Calls(program.document, program.training.graph, CPU).run(tensors, BATCH, None)["loss"]
+    loss = GraphRunner(program.document, program.training.graph, CPU).run(tensors, BATCH, None)["loss"]
     return dict(zip(trained, torch.autograd.grad(loss, [tensors[name] for name in trained]), strict=True))
 
 

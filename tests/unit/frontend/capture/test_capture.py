@@ -14,10 +14,10 @@ from torch._subclasses.fake_tensor import FakeTensor
 from torch.func import functional_call, grad, jacrev, vmap
 from torch.nn import functional
 
-from cyxnode.executor.program.calls import Calls
+from cyxnode.executor.program.calls import GraphRunner
 from cyxnode.executor.program.check import read_program
-from cyxnode.executor.program.document import Document, decode_document
-from cyxnode.frontend.capture.capture import Captured, capture
+from cyxnode.executor.program.document import ProgramDocument, decode_document
+from cyxnode.frontend.capture.capture import CapturedTraining, capture
 
 CPU = torch.device("cpu")
 
@@ -194,14 +194,14 @@ CASES: dict[str, Callable[[], tuple[nn.Module, Callable[..., Any], Any]]] = {
 }
 
 
-def _trained(captured: Captured, batch: Any, steps: int = 3) -> dict[str, Tensor]:
+def _trained(captured: CapturedTraining, batch: Any, steps: int = 3) -> dict[str, Tensor]:
     """The tensors after some plain steps of the program."""
     program = read_program(captured.document)
     document = program.document
     inputs = batch if isinstance(batch, dict) else {"x": batch[0], "y": batch[1]}
     state = {name: value.clone() for name, value in captured.tensors.items()}
     leaves = [state[name].requires_grad_() for name in document.names("trained")]
-    calls = Calls(document, program.training.graph, CPU)
+    calls = GraphRunner(document, program.training.graph, CPU)
     optimizer = torch.optim.SGD(leaves, 0.1)
     for _ in range(steps):
         optimizer.zero_grad()
@@ -244,7 +244,7 @@ def test_a_program_trains_as_the_module_does(name: str) -> None:
         torch.testing.assert_close(found[document.aliases.get(key, key)], value, rtol=1e-6, atol=1e-6)
 
 
-def _document(name: str) -> Document:
+def _document(name: str) -> ProgramDocument:
     return decode_document(capture(*CASES[name]()).document)
 
 

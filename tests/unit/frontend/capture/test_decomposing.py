@@ -10,7 +10,7 @@ from torch import nn
 from torch.nn import functional as F
 
 from cyxnode.executor.judging.perturbation import Noise, Shaken
-from cyxnode.executor.program.calls import Calls
+from cyxnode.executor.program.calls import GraphRunner
 from cyxnode.executor.program.check import read_model, read_program
 from cyxnode.executor.program.operations import operations
 from cyxnode.executor.program.ranges import input_ranges
@@ -182,8 +182,8 @@ def loss_and_gradients(captured, batch, device):
     tensors = {name: value.clone().to(device) for name, value in captured.tensors.items()}
     leaves = {name: tensors[name].requires_grad_() for name in document.names("trained")}
     placed = {name: value.to(device) for name, value in batch.items()}
-    loss = Calls(document, document.training, device).run(tensors, placed, None)["loss"]
-    Calls(document, document.evaluation, device).run({n: v.detach() for n, v in tensors.items()}, placed, None)
+    loss = GraphRunner(document, document.training, device).run(tensors, placed, None)["loss"]
+    GraphRunner(document, document.evaluation, device).run({n: v.detach() for n, v in tensors.items()}, placed, None)
     gradients = torch.autograd.grad(loss, list(leaves.values()))
     return loss.detach().cpu(), {name: value.cpu() for name, value in zip(leaves, gradients, strict=True)}
 

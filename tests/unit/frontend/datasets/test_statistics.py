@@ -9,14 +9,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cyxnode.frontend.datasets.statistics import Tally
+from cyxnode.frontend.datasets.statistics import RunningMoments
 
 NUMBERS = st.lists(st.floats(-1e6, 1e6, width=32), max_size=20)
 
 
 @given(st.lists(NUMBERS, min_size=1, max_size=5))
 def test_pieces_count_as_one(pieces: list[list[float]]) -> None:
-    tally = Tally()
+    tally = RunningMoments()
     for piece in pieces:
         tally.add(np.array([*piece, np.nan], np.float32))
     found, numbers = tally.statistics(), np.array(list(chain(*pieces)), np.float64)

@@ -40,7 +40,7 @@ def test_names_follow_from_sources(source: str, name: str) -> None:
 
 
 def test_a_shelf_is_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(shelf, "DATASETS_SHELVED_MAX", 1)
+    monkeypatch.setattr(shelf, "DATASETS_STORED_MAX", 1)
     shelf.keep(tmp_path, "one", [COLUMNS])
     with pytest.raises(LocalError, match="the dataset store is full: it has 1 datasets"):
         shelf.keep(tmp_path, "two", [COLUMNS])

@@ -12,7 +12,7 @@ from tiny_model import TEMPLATE, save_tiny_model
 
 pytest.importorskip("transformers", reason="needs the extra finetune")
 pytest.importorskip("gguf", reason="needs the extra llama")
-from cyxnode.executor.models.hub.place import gguf_file
+from cyxnode.executor.models.hub.location import gguf_file
 from cyxnode.frontend.exporting.templates import NoChatFormat, Template, end_tokens
 
 SYSTEM = {"role": "system", "content": "Answer in {{ .Prompt }} French."}

@@ -24,7 +24,7 @@ from cyxnode.frontend.jobs.data import load_like, training_data
 from cyxnode.frontend.jobs.job import prepare
 from cyxnode.frontend.jobs.job_file import read_job
 from cyxnode.frontend.jobs.metrics import accuracy, auc, f1, ignoring
-from cyxnode.frontend.jobs.predictions import fed
+from cyxnode.frontend.jobs.predictions import model_inputs
 from cyxnode.frontend.readers.load import Reading, pieces
 from cyxnode.frontend.request import training_request
 from cyxnode.protocol.errors import LocalError
@@ -62,7 +62,7 @@ def test_a_row_is_encoded_alike_wherever_it_stands(tmp_path_factory, rows, order
     other = SAVED[forms[1]](TREES.iloc[rows][order].assign(remark="new"), folder / "other")
     found = data_of(SAVED[forms[0]](TREES, folder / "train"), target="kind", validation=other)
     assert found.held_out == found.train.take(np.array(rows))
-    predicted = fed(nn.Linear(3, 3), load_like(other, found.train, with_target=False), found.train)
+    predicted = model_inputs(nn.Linear(3, 3), load_like(other, found.train, with_target=False), found.train)
     assert predicted.columns["x"].tolist() == found.train["x"][rows].tolist()
 
 
@@ -149,7 +149,7 @@ def test_a_dark_picture_is_scaled_as_in_training_and_scaled_twice_never() -> Non
     pictures, y = np.full((10, 8, 8), 200, np.uint8), np.arange(10) % 2
     train = data_of((pictures, y)).train
     model = nn.Sequential(nn.Flatten(), nn.Linear(64, 2))
-    assert fed(model, load_like(pictures // 200, train, with_target=False), train).seen.divisor == 255
+    assert model_inputs(model, load_like(pictures // 200, train, with_target=False), train).seen.divisor == 255
     with pytest.raises(LocalError, match="float32, and the training data of uint8"):
         data_of((pictures, y), validation=(pictures / 255, y))
 

@@ -11,7 +11,7 @@ import pytest
 from cyxnode.ledger.client.compute_budget import going_price
 from cyxnode.ledger.client.contract_calls import calls_in
 from cyxnode.ledger.client.json_rpc import JsonRpc
-from cyxnode.ledger.client.past_transaction import listed, read_transaction
+from cyxnode.ledger.client.past_transaction import read_transaction, signatures_and_slots
 from cyxnode.ledger.client.replay import started_by
 from cyxnode.ledger.client.rpc import Blockhash, RpcBehind, TransactionFault, TransactionStatus
 from cyxnode.ledger.client.token import read_mint, read_token_account
@@ -125,7 +125,7 @@ async def test_statuses(index, status):
 
 async def test_signatures():
     assert await replaying("getSignaturesForAddress")[0].signatures(PROGRAM, limit=9) == []
-    found = listed(await replaying("getSignaturesForAddress", 1)[0].signatures(PROGRAM, limit=9))
+    found = signatures_and_slots(await replaying("getSignaturesForAddress", 1)[0].signatures(PROGRAM, limit=9))
     assert [slot for _, slot in found] == [190, 186, 184, 179]
 
 

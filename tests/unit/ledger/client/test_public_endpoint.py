@@ -27,7 +27,7 @@ from cyxnode.ledger.wallet.movements import ContractHistory
 from cyxnode.protocol.contract import instructions as ix
 from cyxnode.protocol.contract.statements import job_id, pool_id
 from cyxnode.protocol.envelope.identity import KeyPair
-from cyxnode.protocol.errors import ChainBegunAnew, ChainUnreachable, NotFinalYet, TransactionUnknown, first_error
+from cyxnode.protocol.errors import ChainReset, ChainUnreachable, NotFinalYet, TransactionUnknown, first_error
 from ledger_town import start
 from ledger_world import CYX, SOL, START_S, founded, lamports_of, open_ledger, wallet
 
@@ -141,7 +141,7 @@ async def test_a_chain_that_was_reset_is_recognised_although_its_slots_are_lower
     with trio.fail_after(60), pytest.raises(ExceptionGroup) as caught:
         async with on_one_chain(worker):
             await trio.sleep_forever()
-    assert isinstance(first_error(caught.value), ChainBegunAnew)
+    assert isinstance(first_error(caught.value), ChainReset)
     with trio.fail_after(1):
         assert await (await net.ledger(WORKER, journal)).contracts(WORKER.node_id) == ()
 

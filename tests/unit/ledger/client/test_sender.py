@@ -29,8 +29,8 @@ from cyxnode.ledger.limits import (
 from cyxnode.ledger.local.chain import LocalChain
 from cyxnode.ledger.runtime.addresses import MEMO_PROGRAM
 from cyxnode.ledger.server.direct import DirectRpc
+from cyxnode.protocol.bounded_dict import BoundedDict
 from cyxnode.protocol.errors import ChainRejected, ChainUnreachable, LocalError, RpcRefused, TransactionUnknown
-from cyxnode.protocol.latest import Latest
 from ledger_world import SOL, START_S, lamports_of, make_cluster, wallet
 
 ALICE = wallet("alice").pubkey()
@@ -262,7 +262,7 @@ async def test_the_limit_is_set_also_where_no_price_is_paid(autojump_clock: Mock
 
 @pytest.mark.parametrize(("maximum", "fees"), [(0, [0] * 4), (100, [0, 24, 96, 100]), (1_000, [0, 24, 96, 384])])
 async def test_the_price_rises_after_each_miss_within_the_maximum(maximum, fees, autojump_clock) -> None:
-    line, signed = Market(make_cluster()), Latest(10)
+    line, signed = Market(make_cluster()), BoundedDict(10)
     line.fees, line.policy = (0,), SendPolicy(priority_fee_max_lamports=maximum)
     line.before = [expire(line.cluster)] * 3
     signature = await send_and_confirm(line, gift(line.cluster), [line.cluster.faucet], signed)

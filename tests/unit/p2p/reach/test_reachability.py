@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cyxnode.p2p.limits.reach import REACH_ANSWER_AGE_S, REACH_ANSWERS_MAX, REACH_DOUBTS_MAX
-from cyxnode.p2p.reach.reachability import Mapping, Reachability, ReachAnswer, ReachVerdict, heard
+from cyxnode.p2p.reach.reachability import NatMapping, Reachability, ReachAnswer, ReachVerdict, heard
 from cyxnode.protocol.units import NodeId
 
 OUTSIDE, INSIDE = "11.0.0.9", "10.0.0.9"
@@ -88,15 +88,15 @@ def test_what_is_remembered_is_bounded_and_each_peer_counts_once(answers: list[R
 @pytest.mark.parametrize(
     ("answers", "mapping"),
     [
-        ([answer(1, False)], Mapping.UNKNOWN),
-        ([answer(1, False), answer(2, False)], Mapping.STEADY),
-        ([answer(1, False), answer(2, False, port=10)], Mapping.CHANGING),
-        ([answer(1, False), answer(2, False, host="11.0.0.10")], Mapping.CHANGING),
-        ([answer(1, False), answer(2, False, port=10, same=False)], Mapping.UNKNOWN),
-        ([answer(1, True, host="192.168.1.7"), answer(2, True, host="192.168.1.7")], Mapping.NONE),
+        ([answer(1, False)], NatMapping.UNKNOWN),
+        ([answer(1, False), answer(2, False)], NatMapping.STEADY),
+        ([answer(1, False), answer(2, False, port=10)], NatMapping.CHANGING),
+        ([answer(1, False), answer(2, False, host="11.0.0.10")], NatMapping.CHANGING),
+        ([answer(1, False), answer(2, False, port=10, same=False)], NatMapping.UNKNOWN),
+        ([answer(1, True, host="192.168.1.7"), answer(2, True, host="192.168.1.7")], NatMapping.NONE),
     ],
 )
 def test_the_kind_of_nat_is_told_from_connections_that_leave_from_one_port(
-    answers: list[ReachAnswer], mapping: Mapping
+    answers: list[ReachAnswer], mapping: NatMapping
 ) -> None:
     assert after(answers).mapping(frozenset({"192.168.1.7"})) is mapping

@@ -8,19 +8,19 @@ from hashlib import sha256
 
 import pytest
 
-from cyxnode.protocol.contract.accounts import OpenClaim, Place, Roll
+from cyxnode.protocol.contract.accounts import JurorRegistry, OpenClaim, Registration
 from cyxnode.protocol.contract.draw import can_seat, capable_jurors, drawn_units, jury
 from fuzz.sample_receipt import awarded
 
 CLAIM = OpenClaim(number=1, units=2, digest=bytes(32), slot=900, roll_length=100)
 CONTRACT = replace(awarded().contract, claim=CLAIM)
 MEMORY_MB = CONTRACT.terms.memory_mb
-PLACES = [Place(bytes([number]) * 32, 899, 900, MEMORY_MB) for number in range(20)]
+PLACES = [Registration(bytes([number]) * 32, 899, 900, MEMORY_MB) for number in range(20)]
 SEEDS = [sha256(b"%d" % number).digest() for number in range(600)]
 
 
 def roll(*places):
-    return Roll(CONTRACT.terms.pool, places)
+    return JurorRegistry(CONTRACT.terms.pool, places)
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ from msgspec import structs
 from cyxnode.protocol.contract import money
 from cyxnode.protocol.contract.draw import SIGNERS_MAX
 from cyxnode.protocol.contract.pools import PROGRAM_POOLS
-from cyxnode.protocol.contract.pricing import JobSize, judging_most_s, least_fee, price_with_fees
+from cyxnode.protocol.contract.pricing import JobSize, max_judging_s, min_fee, price_with_fees
 from cyxnode.protocol.contract.statements import FLOAT32, model_pool, pool_id
 from cyxnode.protocol.evidence.ranking import terms_of
 from cyxnode.protocol.limits import trade as limits
@@ -70,14 +70,14 @@ def test_all_instalments_together_leave_the_worker_90_percent(terms):
 @given(offers().filter(lambda offer: offer[0].kind != "infer"))
 def test_a_juror_computes_the_fee_that_was_signed(offer):
     terms = terms_of(*offer, 0)
-    assert least_fee(terms) == terms.fee
+    assert min_fee(terms) == terms.fee
 
 
 @examples
 @given(offers().filter(lambda offer: offer[0].kind == "infer"))
 def test_a_juror_computes_the_fee_that_was_signed_for_answers(offer):
     terms = terms_of(structs.replace(offer[0], pool=model_pool(bytes(32))), offer[1], 0)
-    assert least_fee(terms) == terms.fee
+    assert min_fee(terms) == terms.fee
 
 
 @examples
@@ -131,7 +131,7 @@ def test_a_juror_is_paid_for_what_it_fetches(changes, instalments, paid_mb):
 def test_judging_costs_less_than_it_pays_however_long_a_step_is(unit_s):
     fee = replace(SIZE, work_mflop=round(SIZE.units * unit_s * limits.REFERENCE_MFLOP_PER_S)).fee(0, 1)
     assert fee > limits.STEPS_CHECKED * unit_s * limits.REFERENCE_MICRO_PER_S
-    assert judging_most_s(fee) > 10 * limits.UNITS_COMPUTED * unit_s, "slower machines get through, too"
+    assert max_judging_s(fee) > 10 * limits.UNITS_COMPUTED * unit_s, "slower machines get through, too"
 
 
 def test_nobody_computes_more_units_than_there_are_and_answers_are_only_read():
@@ -157,4 +157,4 @@ def test_a_fee_follows_the_price_of_the_job(pool, price, for_steps):
 
 
 def test_a_juror_computes_for_as_long_as_the_fee_pays_at_its_own_rate():
-    assert [judging_most_s(4 * 10**6, rate) for rate in (0, 20_000, 400_000)] == [2_600, 2_600, 700]
+    assert [max_judging_s(4 * 10**6, rate) for rate in (0, 20_000, 400_000)] == [2_600, 2_600, 700]

@@ -10,7 +10,7 @@ from trio.testing import MockClock
 from cyxnode.client.asking import find_model, inference_request
 from cyxnode.protocol.evidence.receipt import open_receipt, verify_receipt
 from cyxnode.protocol.evidence.replies import open_replies
-from cyxnode.protocol.inference import InferTask, weighed_most
+from cyxnode.protocol.inference import InferTask, max_billable_tokens
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.scheduler.buyer.request import JobResult
@@ -34,8 +34,8 @@ async def test_short_answers_pay_for_their_tokens_and_the_whole_fees(autojump_cl
     assert done.phase is JobPhase.SETTLED and done.result and done.receipt and verify_receipt(done.receipt)
     replies, terms = open_replies(done.result), open_receipt(done.receipt).award.terms
     came = sum(reply.prompt_tokens + len(reply.tokens) for reply in replies)  # four bytes a token, as it counts
-    assert len(replies) == 3 and came < weighed_most(TASK) / 5
-    price, fees = terms.work_price * came / weighed_most(TASK), terms.price - terms.work_price
+    assert len(replies) == 3 and came < max_billable_tokens(TASK) / 5
+    price, fees = terms.work_price * came / max_billable_tokens(TASK), terms.price - terms.work_price
     assert price < done.money.cost_micro_cyx <= max(price + fees, 4.05 * terms.fee) + terms.price / terms.units
     assert gains[done.receipt["worker"]] >= 0.9 * price
     assert [gains[juror] for juror in done.receipt["verified_by"]] == [terms.fee] * 3

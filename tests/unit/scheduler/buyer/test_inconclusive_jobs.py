@@ -9,7 +9,7 @@ import trio
 from msgspec.structs import replace as altered
 
 from cyxnode.client.requester.explanation import explain
-from cyxnode.executor.inprocess.simulated import SimulatedCompute, always
+from cyxnode.executor.inprocess.simulated import SimulatedCompute, fixed_verdict
 from cyxnode.protocol.ports.compute import ClaimStatus, Finding
 from cyxnode.protocol.slots import cpu_slot
 from cyxnode.scheduler.buyer.auction.sellers import Sellers
@@ -49,7 +49,7 @@ async def submit(says, *, one_seller=False):
 async def test_a_job_that_stays_inconclusive_costs_nothing_and_names_float32(
     autojump_clock, one_seller, phase, workers
 ):
-    result, told, lost = await submit(always(ClaimStatus.INCONCLUSIVE), one_seller=one_seller)
+    result, told, lost = await submit(fixed_verdict(ClaimStatus.INCONCLUSIVE), one_seller=one_seller)
     assert (result.phase, result.result, lost) == (phase, None, 0) and 'precision="float32"' in result.reason
     assert [one.status for one in result.money.contracts] == ["refunded"] * workers
     said = explain(told, told.ended_at_ms, running=False)

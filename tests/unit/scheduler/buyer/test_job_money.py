@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from cyxnode.client.requester.summary import summarise
-from cyxnode.executor.inprocess.simulated import Lies, broken_data, simulated_order
+from cyxnode.executor.inprocess.simulated import Misbehavior, broken_data, simulated_order
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.evidence.receipt import verify_receipt
 from cyxnode.scheduler.buyer.bookkeeper import Bookkeeper
@@ -126,7 +126,7 @@ async def test_nodes_at_any_rates_agree_on_the_fee(autojump_clock):
 async def test_a_worker_that_quits_after_part_of_the_work_is_paid_for_that_part(autojump_clock):
     async with open_laptop() as laptop:
         await add_nodes(laptop.world, 1, replace(MACHINE, rate=MACHINE.rate // 2))
-        laptop.world.peers[-1].compute.lies = Lies(quits=300)
+        laptop.world.peers[-1].compute.lies = Misbehavior(quits=300)
         laptop.submit(JOB)
         ended = await laptop.result()
         assert [stage["units"]["paid"] for stage in ended.receipt["stages"]] == [300, 100]

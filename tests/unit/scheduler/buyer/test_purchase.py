@@ -8,7 +8,7 @@ import trio
 from contract_model.program import Program
 from cyxnode.executor.inprocess.simulated import SimulatedCompute
 from cyxnode.protocol.contract.instructions import Notice
-from cyxnode.protocol.errors import ChainBegunAnew, CyxError, LocalError
+from cyxnode.protocol.errors import ChainReset, CyxError, LocalError
 from cyxnode.protocol.messages.deal import Claimed, ClaimRequest
 from cyxnode.scheduler.buyer.purchase.checkpoints import ResultLost, ResultUnavailable
 from cyxnode.scheduler.buyer.purchase.purchase import Delivered, JobRules, Unfinished
@@ -169,5 +169,5 @@ async def test_a_chain_that_was_reset_is_said_in_words(autojump_clock):
         deal = await world.start()
         await trio.sleep(5)
         world.chain.program = Program(replace(world.chain.program.config, genesis=b"N" * 32))
-        with pytest.raises(ChainBegunAnew, match="the chain was reset"):
+        with pytest.raises(ChainReset, match="the chain was reset"):
             await deal.outcome()

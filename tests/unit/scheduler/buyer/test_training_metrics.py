@@ -10,7 +10,7 @@ from chronicles import PLACED
 from cyxnode.client.requester.result import read_result
 from cyxnode.client.requester.results import summary
 from cyxnode.client.requester.summary import summarise
-from cyxnode.client.training.following import Diary, end_metrics
+from cyxnode.client.training.following import ProgressTracker, end_metrics
 from cyxnode.executor.training.work import TrainingWork
 from cyxnode.ledger.journal import MemoryJournal
 from cyxnode.protocol.envelope import codec
@@ -31,7 +31,7 @@ END = {"final_loss", "final_accuracy", "best_epoch"}
 
 async def test_all_names_reach_the_buyer_its_run_and_its_journal():
     order, journal, heard = posted(), MemoryJournal(), []
-    diary = Diary(lambda share, text: None, lambda row: None, heard.append)
+    diary = ProgressTracker(lambda share, text: None, lambda row: None, heard.append)
     record = JobRecorder(CLOCK, journal, diary.hear, NAMES)
     record.told = begin_job_log(journal)
     record.tell(PLACED)

@@ -6,7 +6,7 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from cyxnode.executor.inprocess.simulated import Lies, SimulatedCompute, SimulatedWork, simulated_order
+from cyxnode.executor.inprocess.simulated import Misbehavior, SimulatedCompute, SimulatedWork, simulated_order
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.errors import CyxError
 from cyxnode.protocol.messages.deal import ByStep, ClaimFile, Summons
@@ -40,7 +40,7 @@ async def refusal(world, **terms):
 )
 async def test_a_forged_claim_is_refused(autojump_clock, monkeypatch, forge, said):
     monkeypatch.setattr(claim_writer, "ClaimFile", lambda **claim: ClaimFile(**claim | forge(claim)))
-    async with open_deals(worker=SimulatedCompute(lies=Lies(quits=8))) as world:
+    async with open_deals(worker=SimulatedCompute(lies=Misbehavior(quits=8))) as world:
         reason, paid = await refusal(world)
         assert said in reason and not paid
 

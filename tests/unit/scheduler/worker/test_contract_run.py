@@ -4,7 +4,13 @@ import pytest
 import trio
 
 from contract_model.chain import SLOT_S
-from cyxnode.executor.inprocess.simulated import Lies, SimulatedCompute, SimulatedWork, always, broken_data
+from cyxnode.executor.inprocess.simulated import (
+    Misbehavior,
+    SimulatedCompute,
+    SimulatedWork,
+    broken_data,
+    fixed_verdict,
+)
 from cyxnode.protocol.contract.instructions import Claim, Seat
 from cyxnode.protocol.errors import ChainUnreachable, LocalError, TransactionUnknown
 from cyxnode.protocol.ports.compute import ClaimStatus
@@ -93,7 +99,9 @@ async def test_a_claim_that_lands_late_is_not_replaced_by_its_repetition(autojum
         assert not world.sent(Claim) and deal.contract.claims == 1 and world.gains("worker") == (PAY,)
 
 
-@pytest.mark.parametrize("lies", [Lies(false_share=1.0), Lies(jumps=True), Lies(other_result=True)])
+@pytest.mark.parametrize(
+    "lies", [Misbehavior(false_share=1.0), Misbehavior(jumps=True), Misbehavior(other_result=True)]
+)
 async def test_a_failed_claim_is_replaced_once_and_then_the_contract_closes(autojump_clock, lies):
     async with open_deals(worker=SimulatedCompute(lies=lies)) as world:
         deal = await world.start(instalments=3)
@@ -108,7 +116,7 @@ async def test_failed_claims_count_only_in_a_row(autojump_clock):
         deal = await world.start(instalments=3)
         for number in range(1, 7):
             for name in world.jurors:
-                world[name].compute.says = always(ClaimStatus.INCONCLUSIVE) if number % 2 else None
+                world[name].compute.says = fixed_verdict(ClaimStatus.INCONCLUSIVE) if number % 2 else None
             await deal.until(lambda now, number=number: now.claims > number or now.closed)
         await deal.outcome()
         assert deal.saved == [deal.weights()] and world.gains("worker") == (PAY - 3 * deposit_of(PRICE // 3),)
@@ -195,7 +203,7 @@ async def test_a_worker_that_is_paused_is_paid_for_what_it_has(autojump_clock):
 
 
 async def test_steps_that_the_workers_own_recheck_disputes_are_not_claimed(autojump_clock):
-    async with open_deals(worker=SimulatedCompute(lies=Lies(false_share=1.0, faulty_hardware=True))) as world:
+    async with open_deals(worker=SimulatedCompute(lies=Misbehavior(false_share=1.0, faulty_hardware=True))) as world:
         deal = await world.start(unit_s=3)
         assert "jurors could not approve the work" in (await deal.outcome()).cause
         assert not deal.contract.claims and world.gains("worker") == (0,)
@@ -230,9 +238,9 @@ async def test_a_full_disk_does_not_keep_approvals_from_being_submitted(autojump
 
 
 async def test_an_audit_reports_every_juror_and_is_never_paid(autojump_clock):
-    async with open_deals(5, juror0=SimulatedCompute(says=always(ClaimStatus.VALID))) as world:
+    async with open_deals(5, juror0=SimulatedCompute(says=fixed_verdict(ClaimStatus.VALID))) as world:
         world["worker"].node.worker.is_audit = lambda order: True
-        world["worker"].compute.lies = Lies(false_share=1.0)
+        world["worker"].compute.lies = Misbehavior(false_share=1.0)
         deal = await world.start()
         await deal.until(lambda now: now.claim)
         purchase = world["buyer"].purchases.running[deal.job]

@@ -5,7 +5,7 @@ import math
 import pytest
 import trio
 
-from cyxnode.executor.inprocess.simulated import Lies, SimulatedCompute
+from cyxnode.executor.inprocess.simulated import Misbehavior, SimulatedCompute
 from cyxnode.scheduler.contract.events import Troubled
 from deal_world import PAY, PRICE, deposit_of, is_seated, open_deals
 from failing_devices import FailingCompute
@@ -58,7 +58,7 @@ async def test_a_replay_that_differs_leaves_time_to_restart_on_the_right_hardwar
     async with open_deals() as world:
         deal, device = await world.start(follow=False), world["worker"].compute
         await deal.until(lambda now: now.claim)
-        for device.lies in Lies(frozenset({3})), Lies():
+        for device.lies in Misbehavior(frozenset({3})), Misbehavior():
             world.kill("worker")
             await world.restart("worker")
             await trio.sleep(60)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from cyxnode.executor.inprocess.simulated import SimulatedCompute, always
+from cyxnode.executor.inprocess.simulated import SimulatedCompute, fixed_verdict
 from cyxnode.protocol.limits.deal import JUROR_AGAIN_S, JUROR_SILENT_S
 from cyxnode.protocol.ports.compute import ClaimStatus
 from cyxnode.scheduler.worker.quorum import QuorumTracker
@@ -45,7 +45,7 @@ def test_a_juror_without_a_verdict_is_asked_again_ever_later():
 @pytest.mark.parametrize(("lazy", "fees"), [(3, 0), (5, 2)])
 async def test_lazy_jurors_earn_only_what_honest_ones_leave(autojump_clock, lazy, fees):
     """They answer at once, without a look."""
-    computes = {f"juror{number}": SimulatedCompute(says=always(ClaimStatus.VALID)) for number in range(lazy)}
+    computes = {f"juror{number}": SimulatedCompute(says=fixed_verdict(ClaimStatus.VALID)) for number in range(lazy)}
     async with open_deals(7, **computes) as world:
         await (await world.start(instalments=2)).outcome(within_s=120)
         assert any(compute.judged for compute in computes.values())
@@ -58,7 +58,7 @@ async def test_three_bad_jurors_of_seven_keep_nobody_from_being_paid(autojump_cl
         deal = await world.start()
         bad = world.names((await deal.until(lambda now: now.claim and now.claim.jury)).claim.jury)[:3]
         for name in bad:
-            world[name].compute.says = always(ClaimStatus.INVALID) if how == "refuses" else None
+            world[name].compute.says = fixed_verdict(ClaimStatus.INVALID) if how == "refuses" else None
             world[name].compute.judge_s = 10**6
         world.kill(*bad if how == "is absent" else ())
         await deal.outcome(within_s=60)

@@ -8,9 +8,9 @@ import pytest
 from msgspec.structs import replace as altered
 
 from contract_model.chain import CONFIG, CYX
-from cyxnode.protocol.contract.accounts import Place, Purse, Roll
+from cyxnode.protocol.contract.accounts import JurorRegistry, Purse, Registration
 from cyxnode.protocol.contract.money import largest_deposit
-from cyxnode.protocol.contract.pricing import least_fee
+from cyxnode.protocol.contract.pricing import min_fee
 from cyxnode.protocol.evidence.ranking import fetch_ms, least_upload_bytes_per_s, slow_upload_ms, terms_of, trial_ms
 from cyxnode.protocol.limits.trade import JUROR_COST_MICRO_PER_MB
 from cyxnode.protocol.messages.trade import Bid, NoBid, Reason
@@ -116,7 +116,9 @@ def test_only_registered_nodes_with_the_memory_that_are_no_party_count_and_only_
         b"live": (0, 900, 100), b"dead": (0, 900, 100), b"expiring": (0, 9, 100), b"full disk": (0, 900, 100),
         b"small": (0, 900, 99), b"later": (7, 900, 100), b"expired": (0, 4, 100), b"party": (0, 900, 200),
     }  # fmt: skip
-    roll = Roll(b"", tuple(Place(NodeId(key), *rest) for key, rest in [*places.items(), (b"live", (0, 900, 100))]))
+    roll = JurorRegistry(
+        b"", tuple(Registration(NodeId(key), *rest) for key, rest in [*places.items(), (b"live", (0, 900, 100))])
+    )
 
     def is_live(node: NodeId, disk_mb: int) -> bool:
         return node != b"dead" and (node != b"full disk" or not disk_mb)
@@ -131,7 +133,7 @@ def test_the_fee_suits_worker_and_jurors_at_any_rate(rate: int, mflop_per_s: int
     bid = quote(JOB, asked, replace(OFFER, rate_micro_per_s=rate, mflop_per_s=mflop_per_s), situation(rich, rich))
     assert isinstance(bid, Bid)
     terms = terms_of(asked, bid, 0)
-    assert terms.fee == least_fee(terms) > 0
+    assert terms.fee == min_fee(terms) > 0
     assert overstated(asked, terms, TrialResult(1, 1_000_000, 100_000, "", memory_bytes=10**8)) == ""
 
 

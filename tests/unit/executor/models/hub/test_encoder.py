@@ -13,7 +13,7 @@ import pytest
 
 from cyxnode.executor.backends.llama import LlamaInference
 from cyxnode.executor.models.adding import try_draft
-from cyxnode.executor.models.hub.place import gguf_file
+from cyxnode.executor.models.hub.location import gguf_file
 from cyxnode.executor.models.kinds.llama import LlamaSource, draft_gguf
 from cyxnode.executor.text.model import ModelFiles
 from cyxnode.protocol.errors import LocalError

@@ -14,7 +14,7 @@ import httpx
 import pytest
 
 from cyxnode.executor.backends.llama import LlamaInference
-from cyxnode.executor.models.hub.place import gguf_file
+from cyxnode.executor.models.hub.location import gguf_file
 from cyxnode.executor.text.model import ModelFiles
 from cyxnode.protocol.errors import LocalError
 from inference_models import EXAMPLES, Heard, ask

@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from contract_model.chain import CONFIG, CYX, ModelLedger
-from cyxnode.protocol.contract.accounts import Contract, Place, Purse
+from cyxnode.protocol.contract.accounts import Contract, Purse, Registration
 from cyxnode.protocol.contract.instructions import Start
 from cyxnode.protocol.contract.statements import award_message, job_id
 from cyxnode.protocol.envelope import codec
@@ -349,7 +349,7 @@ async def test_a_flood_of_announces_holds_a_few_looks_and_names_and_honest_buyer
 async def test_a_buyer_cannot_have_a_large_pool_answer_at_once(autojump_clock: object) -> None:
     async with world() as made:
         sellers, buyer = [await made.seller() for _ in range(4)], (await made.buyer()).party
-        made.chain.program.rolls[POOL] += [Place(NodeId(bytes(32)), 0, 0, 0)] * 100_000
+        made.chain.program.rolls[POOL] += [Registration(NodeId(bytes(32)), 0, 0, 0)] * 100_000
         heard = await hear(made, 100)
         for seconds in range(10):
             said = announce(repetition=200 + seconds, addresses=("x",), sent_at_ms=now_ms(buyer))

@@ -29,7 +29,7 @@ from cyxnode.client.world import SystemClock
 from cyxnode.ledger.journal import LevelJournal, MemoryJournal
 from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.errors import LocalError
-from cyxnode.protocol.limits.job import CHRONICLE_NOTES_MAX
+from cyxnode.protocol.limits.job import JOB_LOG_NOTES_MAX
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.buyer.log import job_log as chronicle
 from cyxnode.scheduler.buyer.log.job_log import (
@@ -120,18 +120,18 @@ def test_progress_is_written_over(tmp_path: Path) -> None:
 def test_notes_are_bounded_and_nothing_else_is(monkeypatch: pytest.MonkeyPatch) -> None:
     journal = MemoryJournal()
     chronicler = begin_job_log(journal)
-    for number in range(CHRONICLE_NOTES_MAX + 9):
+    for number in range(JOB_LOG_NOTES_MAX + 9):
         tell(chronicler, AT_MS, msgspec.structs.replace(TROUBLED, detail=str(number)))
     tell(chronicler, AT_MS, Reached("cancelled", "no bid"))
     tell(chronicler, AT_MS, Reached("going on"))
     read = read_job_log(journal, 1)
     assert read is not None and read.phase is JobPhase.CANCELLED and "going on" in read.stages
-    assert read.notes == CHRONICLE_NOTES_MAX and read.shortened
+    assert read.notes == JOB_LOG_NOTES_MAX and read.shortened
     assert not told(SETTLED).shortened
 
 
 def test_the_oldest_chronicle_makes_place(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(chronicle, "CHRONICLES_MAX", 2)
+    monkeypatch.setattr(chronicle, "JOB_LOGS_MAX", 2)
     journal = MemoryJournal()
     for _ in range(2):
         write(journal, NAMED_ONLY)

@@ -24,7 +24,7 @@ FIX_ID = "see cyxnode job list; --home and --name select the buyer; cyxnode job 
 
 
 @dataclass(frozen=True, slots=True)
-class Book:
+class JobIndex:
     """The jobs of one identity. `journal` is None when it never placed one."""
 
     folder: Path
@@ -74,18 +74,18 @@ RESULT_FILES = {**RESULTS, "receipt": "receipt.json"}
 
 
 @contextmanager
-def open_book(home: Path, name: str) -> Iterator[Book]:
+def open_job_index(home: Path, name: str) -> Iterator[JobIndex]:
     """A LevelDB that holds jobs is moved to SQLite on the way. LocalError when the journal is damaged."""
     folder = identity_folder(home, name)
     path = folder / "journal"
     if not path.is_dir():
-        yield Book(folder, None)
+        yield JobIndex(folder, None)
         return
     with read_journal(path) as journal:
         if not has_sqlite(path) and any(journal.items(RECORDS)):
             with suppress(LocalError):  # a node has it open, or the disk is read-only
                 open_buyer_journal(path).close()
-        yield Book(folder, journal)
+        yield JobIndex(folder, journal)
 
 
 async def ask_chain(rpc: str, program: str | None, told: JobLog) -> OnChain | None:

@@ -1,4 +1,4 @@
-"""What strangers can make us remember, bounded: the latest of it."""
+"""A bounded mapping, for what untrusted peers can make a node remember."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 
-class Latest(OrderedDict[K, V]):
+class BoundedDict(OrderedDict[K, V]):
     """A mapping of at most `most` entries: the one that was written the longest ago makes room."""
 
     def __init__(self, most: int) -> None:

@@ -13,7 +13,7 @@ T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
-class Card:
+class GpuReading:
     """What a card does not tell is None. `used` is the share of the last second in which it computed."""
 
     name: str
@@ -56,7 +56,7 @@ def driver_version() -> str:
         return _text(nvml.nvmlSystemGetDriverVersion()) if handles else "unknown"
 
 
-def cards() -> tuple[Card, ...]:
+def read_gpus() -> tuple[GpuReading, ...]:
     """All of this machine."""
     with _opened() as (nvml, handles):
 
@@ -71,7 +71,7 @@ def cards() -> tuple[Card, ...]:
             memory, used = told(nvml.nvmlDeviceGetMemoryInfo, handle), told(nvml.nvmlDeviceGetUtilizationRates, handle)
             watts = told(nvml.nvmlDeviceGetPowerUsage, handle)
             found.append(
-                Card(
+                GpuReading(
                     name=_text(nvml.nvmlDeviceGetName(handle)),
                     memory_bytes=None if memory is None else int(memory.total),
                     memory_used_bytes=None if memory is None else int(memory.used),
