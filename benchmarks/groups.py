@@ -1,4 +1,4 @@
-"""Two figures of a group of friends, on real processes in network namespaces. It needs root, iproute2 and nftables.
+"""Three figures of a group of friends, on real processes in network namespaces. It needs root, iproute2 and nftables.
 
 commands: A founder who provides and a friend who buys, each behind a NAT. The founder's router forwards the network's
 two ports and has no NAT loopback. Counts the commands from empty homes to trained weights; the target is 4.
@@ -7,7 +7,11 @@ move: The founder has one public address, a juror has another, and a worker and 
 address is replaced while all but the buyer run. Measures the seconds until both nodes have stored the new address, and
 until a job that the buyer orders then, from its outdated home, is settled. The target is 120 s.
 
-    .venv/bin/python benchmarks/groups.py [commands | move]
+off: The founder, four providers and a buyer each have a home behind a NAT. After a job that warms the nodes up, the
+same job is timed twice: with all four, and right after the last job's worker has lost its link and been killed, so that
+no connection is reset. The target is at most 60 s longer.
+
+    .venv/bin/python benchmarks/groups.py [commands | move | off]
 """
 
 from __future__ import annotations
@@ -16,6 +20,7 @@ import argparse
 import json
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -29,7 +34,7 @@ sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
 from commands import LOGGED, job_file, ready_line, started, until
 from nat_world import NatWorld, why_not
 
-COMMANDS_TARGET, MOVE_TARGET_S, GIVE_UP_S = 4, 120.0, 600.0
+COMMANDS_TARGET, MOVE_TARGET_S, OFF_TARGET_S, GIVE_UP_S = 4, 120.0, 60.0, 600.0
 
 
 class Group:
@@ -39,9 +44,23 @@ class Group:
         self.folder, self._stack, self.typed = folder, stack, list[str]()
         self.world = stack.enter_context(closing(NatWorld()))
         self._job = str(job_file(folder, epochs="1"))
+        self._served: dict[str, subprocess.Popen[bytes]] = {}
 
     def serve(self, host: str, *arguments: str) -> dict[str, Any]:
-        return ready_line(self._start(host, *arguments))
+        self._served[host] = self._start(host, *arguments)
+        return ready_line(self._served[host])
+
+    def found_at_home(self) -> str:
+        """Create a network behind a router that forwards its ports. Returns the invite's path."""
+        self.world.home("founder", "11.0.0.10", "10.1.0")
+        for port in (8899, 4001):
+            self.world.forward("founder", port, "10.1.0")
+        return str(self.serve("founder", "network", "create", "--host", "11.0.0.10")["invite"])
+
+    def switch_off(self, host: str) -> None:
+        """As by a power cut: its peers are told nothing."""
+        subprocess.run(self.world.command(host, "ip", "link", "set", "eth0", "down"), check=True)
+        os.killpg(self._served[host].pid, signal.SIGKILL)
 
     def run(self, host: str, *arguments: str) -> dict[str, Any]:
         process = self._start(host, *arguments)
@@ -50,13 +69,13 @@ class Group:
             raise SystemExit(f"`cyxnode {' '.join(arguments)}` failed; the logs are in {self.folder / host}")
         return dict(json.loads(out.splitlines()[-1]))
 
-    def train(self, host: str) -> float:
-        """Seconds until a job is settled and its weights are saved."""
+    def train(self, host: str) -> tuple[float, dict[str, Any]]:
+        """Seconds until a job is settled and its weights are saved, and its receipt."""
         began = time.monotonic()
         end = self.run(host, "submit", "train", self._job, "--wait")
         if end["status"] != "settled" or not Path(end["weights"]).is_file():
             raise SystemExit(f"the job gave no weights: {end}")
-        return round(time.monotonic() - began, 1)
+        return round(time.monotonic() - began, 1), json.loads(Path(end["receipt"]).read_text())
 
     def _start(self, host: str, *arguments: str) -> subprocess.Popen[bytes]:
         (home := self.folder / host).mkdir(exist_ok=True)
@@ -66,14 +85,11 @@ class Group:
 
 
 def count_commands(group: Group) -> dict[str, Any]:
-    group.world.home("founder", "11.0.0.10", "10.1.0")
     group.world.home("friend", "11.0.0.11", "10.2.0")
-    for port in (8899, 4001):
-        group.world.forward("founder", port, "10.1.0")
-    invite = group.serve("founder", "network", "create", "--host", "11.0.0.10")["invite"]
+    invite = group.found_at_home()
     group.serve("founder", "up", "--yes")
     group.run("friend", "network", "join", invite)
-    job_s = group.train("friend")
+    job_s, _ = group.train("friend")
     return {"commands": group.typed, "job_s": job_s, "met": len(group.typed) <= COMMANDS_TARGET}
 
 
@@ -87,7 +103,7 @@ def time_move(group: Group) -> dict[str, Any]:
     group.serve("juror", "up", invite, "--yes", "--judge-only", "--skip-checks")
     group.serve("worker", "up", invite, "--yes", "--skip-checks")
     group.run("buyer", "network", "join", invite)
-    job_before_s = group.train("buyer")
+    job_before_s, _ = group.train("buyer")
 
     began = time.monotonic()
     for change in (("del", f"{old}/24"), ("add", f"{new}/24")):
@@ -105,8 +121,29 @@ def time_move(group: Group) -> dict[str, Any]:
     }
 
 
+def time_switch_off(group: Group) -> dict[str, Any]:
+    invite, hosts = group.found_at_home(), {}
+    for number in range(2, 6):
+        group.world.home(host := f"pc{number}", f"11.0.0.1{number}", f"10.{number}.0")
+        hosts[group.serve(host, "up", invite, "--yes", "--skip-checks")["node"]] = host
+    group.world.home("buyer", "11.0.0.16", "10.6.0")
+    group.run("buyer", "network", "join", invite)
+    warm_up_s, _ = group.train("buyer")
+    before_s, before = group.train("buyer")
+    group.switch_off(hosts[before["worker"]])
+    after_s, after = group.train("buyer")
+    return {
+        "warm_up_s": warm_up_s,
+        "job_before_s": before_s,
+        "job_after_s": after_s,
+        "longer_s": round(after_s - before_s, 1),
+        "approvals": [len(receipt["verified_by"]) for receipt in (before, after)],
+        "met": after_s - before_s <= OFF_TARGET_S and bool(after["verified_by"]),
+    }
+
+
 def main() -> int:
-    figures = {"commands": count_commands, "move": time_move}
+    figures = {"commands": count_commands, "move": time_move, "off": time_switch_off}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("figure", nargs="?", choices=figures, help="Measure only this one.")
     parser.add_argument("--keep", action="store_true", help="Keep the homes and logs.")
