@@ -12,7 +12,6 @@ from ..bootstrap.dns_seeds import Resolver, is_dnsaddr, resolve_dnsaddr, system_
 from ..bootstrap.seed_list import read_seed_list
 from ..p2p.addresses import parse_address
 from ..protocol.errors import LocalError, TransientError
-from .config import load_config
 from .world import SystemClock
 
 log = structlog.get_logger()
@@ -58,6 +57,7 @@ def current_sources(home: Path, rpc: str, sources: SeedSources) -> SeedSources:
     import trio
 
     from ..ledger.client.locators import locator_of
+    from .network.membership import current_view, joined_invite
 
     async def locate() -> None:
         from ..ledger.client.http import open_http_rpc
@@ -65,14 +65,13 @@ def current_sources(home: Path, rpc: str, sources: SeedSources) -> SeedSources:
         async with open_http_rpc(rpc):
             pass
 
-    def published() -> tuple[str, ...]:
-        return tuple(load_config(home).network.get("bootstrap", ()))
-
-    before = published()
     with suppress(LocalError, ValueError):  # the command reports a bad URL in its own way
-        if locator_of(rpc) is not None:
+        if locator_of(rpc) is not None and (invite := joined_invite(home)) is not None:
+            before = current_view(home, invite).bootstrap
             trio.run(locate)
-    return replace(sources, bootstrap=published()) if before and sources.bootstrap == before else sources
+            if sources.bootstrap == before:  # else they are the user's choice
+                return replace(sources, bootstrap=current_view(home, invite).bootstrap)
+    return sources
 
 
 def checked_address(text: str) -> str:

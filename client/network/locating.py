@@ -47,11 +47,11 @@ class NetworkLocator:
         from .membership import OWN_ADDRESSES_FILE, joined_invite, stored_record
 
         before, invite = current_url(rpc), joined_invite(self._home)
-        follower = invite and AddressFollower.of(self._home, rpc, parse_id(invite.program, field="program"))
-        if invite is None or follower is None or not follower.can_move or current_url(rpc) != before:
+        if invite is None or stored_record(self._home, invite, OWN_ADDRESSES_FILE) is not None:
+            return  # the home has left the network, or runs it
+        follower = AddressFollower.of(self._home, rpc, parse_id(invite.program, field="program"))
+        if follower is None or not follower.can_move or current_url(rpc) != before:
             return  # the URL is the user's choice, or another process has stored the new one
-        if stored_record(self._home, invite, OWN_ADDRESSES_FILE) is not None:
-            return  # the network runs in this home
         from ...p2p.transport import Libp2pTransport
 
         try:
