@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
-from cyxnode.executor.inprocess.simulated import STATE_BYTES, simulated_order
+from cyxnode.executor.inprocess.hash_chain import STATE_BYTES
+from cyxnode.executor.inprocess.simulated import simulated_order
 from cyxnode.scheduler.buyer.request import JobRequest
 from cyxnode.simulation.cheaters.recruiting import corrupt
 from cyxnode.simulation.plan import MFLOP_PER_STEP, Machine, Plan

@@ -16,7 +16,8 @@ import structlog
 import trio
 
 from contract_model.chain import CYX, SLOT_S, ModelChain, ModelLedger
-from cyxnode.executor.inprocess.simulated import POOL, SimulatedCompute, simulated_order, states
+from cyxnode.executor.inprocess.hash_chain import states
+from cyxnode.executor.inprocess.simulated import POOL, SimulatedCompute, simulated_order
 from cyxnode.ledger.journal import MemoryJournal
 from cyxnode.p2p.memory.network import MemoryNetwork
 from cyxnode.p2p.memory.transport import MemoryTransport

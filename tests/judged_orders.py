@@ -210,7 +210,7 @@ class Cheating(Computation):
         super().__init__(checked, CPU)
         self._spoil = spoil
 
-    def update(self, state: Any, gradient: Any, step: int, *, spend: bool = False) -> State:
+    def update(self, state: Any, gradient: Any, step: int, *, inplace: bool = False) -> State:
         return self._spoil(step, state, super().update(state, gradient, step))
 
 

@@ -3,21 +3,19 @@
 Nothing is remembered between two calls, and a state changes in place only where nobody needs it any more. The batches
 follow from the step's number, as do all random numbers.
 
-`attempt` and `update(spend=True)` only launch work and never wait for the device, so they cannot know whether the
+`attempt` and `update(inplace=True)` only launch work and never wait for the device, so they cannot know whether the
 numbers are finite. The trainer learns that later, from its `StepRecorder`. `gradient` and a plain `update` check.
 """
 
 from __future__ import annotations
 
 import math
-import operator
 from collections.abc import Generator, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from copy import copy
 from dataclasses import dataclass, replace
 from typing import Protocol
 
-import numpy as np
 import torch
 from torch import Tensor
 
@@ -28,16 +26,14 @@ from ...protocol.tree import Part
 from ...protocol.units import Precision
 from ..data.tensors import write_tensors
 from ..device.failures import at_fault
-from ..device.readback import Readback
 from ..kernels.registry import kernels_for
-from ..limits import METRIC_MICRO_MAX
 from ..optimizers.registry import OPTIMIZERS
 from ..program.check import LOSS_ITEMS, METRIC_ITEMS, Program
 from ..program.draws import RandomStream
 from ..program.edges import Edges, Sides, Watched
 from ..program.fused import EXPERT_LINEAR
 from ..program.variants import Variant, variant_of
-from .batches import Batch, TrainingBatches, gather, upload
+from .batches import Batch, TrainingBatches
 from .cuda_graphs import STEPS_MIN, BatchGraphs, Result
 from .delivery import delivered_name, delivered_parts
 from .layout import Layout, array_of, is_finite
@@ -66,8 +62,8 @@ class OtherRanks(Protocol):
     def step_sum(self, state: State, step: int) -> tuple[Tensor, State]:
         """Every `Computation.rank_sum`, added from the last rank to the first, and the buffers of rank 0."""
 
-    def evaluation_sums(self, state: State) -> Generator[None, None, list[float]]:
-        """`Computation.evaluation_sums` of all held-out batches."""
+    def validation_sums(self, state: State) -> Generator[None, None, list[float]]:
+        """`validation.validation_sums` of all validation batches."""
 
 
 class Computation:
@@ -89,7 +85,6 @@ class Computation:
         self._available_bytes = max(self.announced_bytes, available_bytes)
         own_budget = activation_budget(checked, self._available_bytes)
         self._model = Model(program, self._fixed, device, own_budget)
-        self._evaluated = program.evaluation.rows
         self.batches = TrainingBatches(checked, device)
         self.layout = Layout(_example(checked), device)
         self._first: list[State] = []
@@ -97,7 +92,7 @@ class Computation:
         self._first.append(self.new_first())
         self._max_norm = torch.full((), self.order.clip_micro / MICRO, dtype=torch.float64, device=device)
         self._schedule = OptimizerSchedule(self.order, self._model.names, checked.optimizer_table)
-        self._items = (LOSS_ITEMS, *[METRIC_ITEMS] * (len(self.metrics) - 1)) if program.counts_items else ()
+        self.item_outputs = (LOSS_ITEMS, *[METRIC_ITEMS] * (len(self.metrics) - 1)) if program.counts_items else ()
         """For each metric, the output by which batches are weighted."""
         self._sides: Sides | None = None
         self.other_ranks: OtherRanks | None = None
@@ -141,7 +136,7 @@ class Computation:
         return self._first[0]
 
     def new_first(self) -> State:
-        """A first state that the caller may spend. The cached one is released, so that only one takes memory."""
+        """A first state that the caller may change. The cached one is released, so that only one takes memory."""
         self._first.clear()
         return self.layout.load(
             self.checked.first_state, fresh=not (self.order.first_step or self.order.optimizer_steps)
@@ -221,7 +216,11 @@ class Computation:
         metrics: list[Tensor] = []
         gradients: list[Tensor] = []
         items: list[Tensor] = []
-        by_items, rows, usual_rows = count > 1 and bool(self._items), 0, count * self.checked.program.training.rows
+        by_items, rows, usual_rows = (
+            count > 1 and bool(self.item_outputs),
+            0,
+            count * self.checked.program.training.rows,
+        )
         for part, (batch, draws) in enumerate(self._batches_of(step, 0)):
             rows += (own_rows := len(next(iter(batch.values()))))
             share = None if by_items else own_rows / usual_rows if count > 1 else 1.0
@@ -230,14 +229,14 @@ class Computation:
             except REFUSALS as error:
                 raise at_fault(error, f"step {step}", self.device) from None
             metrics += [outputs[name].detach().reshape(()) for name in self.metrics]
-            items += [outputs[name].detach() for name in self._items if by_items]
+            items += [outputs[name].detach() for name in self.item_outputs if by_items]
             if part:
                 torch._foreach_add_(gradients, [found.pop(name) for name in names])
             else:
                 gradients = [found.pop(name) for name in names]
                 gradients = copies(gradients) if count > 1 else gradients
             state = {**state, **found}  # the buffers
-        counted = outputs[LOSS_ITEMS].detach() if self._items else None
+        counted = outputs[LOSS_ITEMS].detach() if self.item_outputs else None
         if by_items:  # the mean over all items, as if they had been one batch
             values, weights = torch.stack(metrics + items).view(2, count, -1).unbind()
             totals = weights.sum(0)
@@ -270,7 +269,9 @@ class Computation:
         if self.order.clip_micro:
             gradients = self._clipped(gradients)
         named = {f"g.{name}": gradient for name, gradient in zip(self._model.names, gradients, strict=True)}
-        return StepGradient((values * inverse).unbind(), {**named, **buffers}, weights[0] if self._items else None)
+        return StepGradient(
+            (values * inverse).unbind(), {**named, **buffers}, weights[0] if self.item_outputs else None
+        )
 
     @property
     def rank_sum_length(self) -> int:
@@ -286,14 +287,14 @@ class Computation:
         total: Tensor | None = None
         buffers: State = {}
         for batch, draws in self._batches_of(step, rank):
-            share = None if self._items else len(next(iter(batch.values()))) / usual_rows
+            share = None if self.item_outputs else len(next(iter(batch.values()))) / usual_rows
             try:
                 outputs, found = self._attempt_batch({**state, **buffers}, batch, draws, share, edges)
             except REFUSALS as error:
                 raise at_fault(error, f"step {step}", self.device) from None
             values = torch.stack([outputs[name].detach().reshape(()) for name in self.metrics]).float()
             if share is None:
-                weights = torch.stack([outputs[name].detach() for name in self._items])
+                weights = torch.stack([outputs[name].detach() for name in self.item_outputs])
             else:
                 weights = torch.full_like(values, share)
             pieces = [*(found.pop(f"g.{name}").view(-1) for name in self._model.names), values * weights, weights]
@@ -319,7 +320,7 @@ class Computation:
 
     def has_no_items(self, state: State, step: int) -> bool:
         """Whether the loss of `step` is a mean of nothing, as in a batch without labels. Raises OrderAtFault."""
-        return bool(self._items) and not self.attempt(state, step).items
+        return bool(self.item_outputs) and not self.attempt(state, step).items
 
     def _clipped(self, gradients: list[Tensor]) -> list[Tensor]:
         """Scaled down to the order's maximum gradient norm. Below it the factor, a device scalar, is exactly 1."""
@@ -339,12 +340,12 @@ class Computation:
     def _batch(self, step: int, part: int) -> Batch:
         return self.batches.get(step * self.order.accumulation + part)
 
-    def update(self, state: State, gradient: State, step: int, *, spend: bool = False) -> State:
+    def update(self, state: State, gradient: State, step: int, *, inplace: bool = False) -> State:
         """The state after `step`, from the one before it and its gradient. Raises OrderAtFault if that is not finite.
 
-        With `spend` the state is updated in place, and the caller checks `finite_if` itself."""
+        With `inplace` the state is updated in place, and the caller checks `finite_if` itself."""
         parts = Part.WEIGHTS, Part.MOMENTS, Part.SQUARES
-        if spend:
+        if inplace:
             tables = [self.layout.own(state, part) for part in parts]
         else:
             tables = [self.layout.split(part, self.layout.join(state, part).clone()) for part in parts]
@@ -352,7 +353,7 @@ class Computation:
         gradients = [gradient[f"g.{name}"].contiguous() for name in self._model.names]
         self.optimizer(step).update(weights, moments, squares, gradients)
         after = {name: gradient[name] for name in self.layout.names(Part.BUFFERS)} | tables[0] | tables[1] | tables[2]
-        if not spend and not all(map(is_finite, self.finite_if(after, step))):
+        if not inplace and not all(map(is_finite, self.finite_if(after, step))):
             raise not_finite("the training state after", step)
         return after
 
@@ -367,46 +368,6 @@ class Computation:
         """The result, as safetensors: see `delivery.py`."""
         names = [(part, name) for part in delivered_parts(self.order) for name in self.layout.names(part)]
         return write_tensors({delivered_name(part, name): array_of(state[name]) for part, name in names})
-
-    @property
-    def held_out(self) -> int:
-        """Batches of one evaluation."""
-        return 0 if self.checked.validation is None else len(self.checked.validation) // self._evaluated
-
-    def look(self, state: State, number: int) -> list[float]:
-        """The metrics of one held-out batch. Raises OrderAtFault."""
-        return [float(value) for value in self._launch_look(state, number)[: len(self.metrics)]]
-
-    def _launch_look(self, state: State, number: int) -> list[Tensor]:
-        """The metrics, and their numbers of items if the program counts them."""
-        assert self.checked.validation is not None, "nothing was held out"
-        rows = np.arange(number * self._evaluated, (number + 1) * self._evaluated)
-        outputs = self.predict(state, upload(gather(self.checked.validation, rows, self.device), self.device), number)
-        return [outputs[name] for name in (*self.metrics, *self._items)]
-
-    def evaluate(self, state: State) -> Generator[None, None, tuple[int, ...]]:
-        """Held-out metrics, scale 10^6, the loss first; yields between batches. Means over whole batches, weighted by
-        their items: what is left over at the end is not counted. Empty without held-out data."""
-        if self.other_ranks is not None and self.held_out > 1:
-            sums = yield from self.other_ranks.evaluation_sums(state)
-        else:
-            sums = yield from self.evaluation_sums(state, range(self.held_out))
-        totals, items = sums[: len(self.metrics)], sums[len(self.metrics) :]
-        return tuple(map(to_micro, map(operator.truediv, totals, items))) if all(items) else ()
-
-    def evaluation_sums(self, state: State, numbers: range) -> Generator[None, None, list[float]]:
-        """Over some held-out batches: the weighted sum of each metric, then the sums of the weights."""
-        count, results = len(self.metrics), Readback[int](self.device)
-        totals, items = [0.0] * count, [0.0] * count
-        for number in numbers:
-            results.put(number, self._launch_look(state, number))
-            for _, metrics in results.take(wait=number == numbers[-1]):
-                for at in range(count):
-                    weight = float(metrics[count + at]) if self._items else 1.0
-                    totals[at] += weight * float(metrics[at])
-                    items[at] += weight
-            yield
-        return totals + items
 
     def predict(self, state: State, batch: Mapping[str, Tensor], number: int) -> dict[str, Tensor]:
         """All outputs of the trained model for batch `number`. Raises OrderAtFault."""
@@ -440,8 +401,3 @@ def _example(checked: CheckedOrder) -> dict[str, Tensor]:
         elif held.kind == "written":
             found[f"b.{held.name}"] = empty
     return found
-
-
-def to_micro(value: float) -> int:
-    """A metric with scale 10^6; what is not finite counts as the largest."""
-    return max(-METRIC_MICRO_MAX, round(min(value * MICRO, METRIC_MICRO_MAX))) if value == value else METRIC_MICRO_MAX

@@ -45,7 +45,7 @@ def rebuild(computation: Computation, checkpoints: Checkpoints, step: int) -> Ge
         at, state = start, {name: one for part in STATE for name, one in layout.read(part, stored.pop(part)).items()}
     with computation.graphed(step - at):
         while at < step:
-            state = computation.update(state, computation.attempt(state, at).tensors, at, spend=True)
+            state = computation.update(state, computation.attempt(state, at).tensors, at, inplace=True)
             at += 1
             yield
     return state

@@ -27,12 +27,13 @@ from ...protocol.tree import STATE, Part, PartHashes, ShownState, part_hash, sta
 from ..device.gradients import count_active, gradients_of
 from ..program.interruption import INTERRUPTION, REASON, Interrupted
 from .checkpoints import Checkpoints, Scratch
-from .computation import Computation, to_micro
+from .computation import Computation
 from .events import EpochDone, Event, Leaves, StepProgress, TrainingOutcome
 from .model import State
 from .recorder import StepRecord, open_recorder
 from .replay import Replay, pieces_of, rebuild
 from .step_journal import StepDigest, StepJournal, journal_bytes
+from .validation import evaluate, to_micro
 
 LAST_LOOK_S = 20.0  # for held-out examples, once it was told to stop: its deadline may be a minute away
 
@@ -101,7 +102,7 @@ class Trainer:
                     with INTERRUPTION.allowed(not repeating):
                         attempt = compute.attempt(state, step)  # forward, backward and clipping: `state` is only read
                     recorder.release_state()
-                    state = compute.update(state, attempt.tensors, step, spend=True)
+                    state = compute.update(state, attempt.tensors, step, inplace=True)
                 except OrderAtFault as error:
                     refusal = error
                     break
@@ -185,7 +186,7 @@ class Trainer:
         there in time, there are none."""
         if self._figures[0] == step:
             return self._figures[1]
-        self._figures, looking = (step, ()), self._computation.evaluate(state)
+        self._figures, looking = (step, ()), evaluate(self._computation, state)
         while time.monotonic() < self._looks_until_s and not INTERRUPTION.requested:
             try:
                 next(looking)

@@ -32,6 +32,7 @@ from ..steps.computation import Computation
 from ..steps.layout import bytes_of, hash_pieces
 from ..steps.model import State
 from ..steps.order import checkpoint_bytes, held_out_batches, judged_bytes, memory_bytes, step_mflop, work_mflop
+from ..steps.validation import batch_metrics, validation_batches
 
 TIMED_RUNS = 2  # after the warm-up; one only if a second would take more than TIMING_SHARE of the time that is left
 TIMING_SHARE = 0.2
@@ -104,9 +105,9 @@ def try_training(compute: Computation, device: torch.device, deadline: float) ->
             unit_s = max(min(unit_s, timed.device_s), timed.device_s * float(costs.mean() / costs.max()))
         if device == CPU and step.wall_s < LATER_STEPS_MAX_S:
             unit_s = yield from _time_later_steps(compute, unit_s, deadline)
-        if compute.held_out:  # each step's share of the evaluations; repr, because a metric may be NaN
-            batch = yield from time_unit(lambda: repr(compute.look(compute.first, 0)), device, deadline)
-            unit_s += batch.device_s * held_out_batches(checked) / min(devices, compute.held_out) / order.units
+        if batches := validation_batches(compute):  # each step's share of them; repr, because a metric may be NaN
+            batch = yield from time_unit(lambda: repr(batch_metrics(compute, compute.first, 0)), device, deadline)
+            unit_s += batch.device_s * held_out_batches(checked) / min(devices, batches) / order.units
     except OrderAtFault as fault:
         return replace(sizes, objection=str(fault))
     except DeviceFailed:
@@ -178,5 +179,5 @@ def _leaf_after(compute: Computation, step: int, reference: int = 0) -> bytes:
 
 def _first_unit(compute: Computation) -> None:
     compute.gradient(compute.first, compute.order.first_step)
-    if compute.held_out:
-        compute.look(compute.first, 0)
+    if validation_batches(compute):
+        batch_metrics(compute, compute.first, 0)

@@ -30,5 +30,5 @@ def compare_graphs(device: torch.device, precision: Precision) -> tuple[bool, st
 def _trained(compute: Computation) -> PartHashes:
     state = compute.new_first()
     for step in range(min(STEPS_MIN, compute.order.steps)):
-        state = compute.update(state, compute.attempt(state, step).tensors, step, spend=True)
+        state = compute.update(state, compute.attempt(state, step).tensors, step, inplace=True)
     return compute.layout.hashes(state)

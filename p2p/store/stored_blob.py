@@ -1,4 +1,4 @@
-"""One blob on a shelf, as an array: its bytes, its leaves (`envelope/cid.py`), until when it is needed and until when
+"""One blob in a storage, as an array: its bytes, its leaves (`envelope/cid.py`), until when it is needed and until when
 it is welcome, its size.
 """
 
@@ -36,7 +36,7 @@ class StoredBlob:
 
     @property
     def bytes(self) -> int:
-        """On the shelf, when all of it is there."""
+        """In the storage, when all of it is there."""
         return length_of(self.size)
 
     def chunk_bytes(self, index: int) -> int:
@@ -57,5 +57,5 @@ def belong(leaves: bytes, size: int, cid: str) -> bool:
 
 
 def length_of(size: int) -> int:
-    """Bytes that a blob of `size` takes on the shelf."""
+    """Bytes that a blob of `size` takes in the storage."""
     return size + LEAF_BYTES * chunks_in(size) + END.size

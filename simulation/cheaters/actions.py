@@ -9,7 +9,8 @@ from hashlib import sha256
 import msgspec
 import trio
 
-from ...executor.inprocess.simulated import POOL, STATE_BYTES, simulated_order
+from ...executor.inprocess.hash_chain import STATE_BYTES
+from ...executor.inprocess.simulated import POOL, simulated_order
 from ...ledger.contracts.layout import LOCAL_PROGRAM_ID
 from ...ledger.local.faucet import fund_purse
 from ...protocol.contract.accounts import Contract, Terms

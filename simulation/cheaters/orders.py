@@ -7,7 +7,7 @@ from dataclasses import replace
 import msgspec
 
 from ...executor.inprocess.costs import Workload
-from ...executor.inprocess.simulated import broken_data
+from ...executor.inprocess.hash_chain import broken_data
 from ...protocol.envelope.cid import cid_of
 from ...protocol.limits.shared import MICRO
 from ...scheduler.buyer.request import JobRequest

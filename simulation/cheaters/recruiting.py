@@ -13,7 +13,8 @@ from typing import cast
 
 import trio
 
-from ...executor.inprocess.simulated import HONEST, Misbehavior, Says, fixed_verdict
+from ...executor.inprocess.hash_chain import HONEST, Misbehavior
+from ...executor.inprocess.simulated import Says, fixed_verdict
 from ...protocol.contract.instructions import Claim, Instruction
 from ...protocol.errors import LocalError
 from ...protocol.ports.compute import ClaimStatus, Finding, JudgingTask

@@ -7,7 +7,8 @@ from random import Random
 
 import trio
 
-from ...executor.inprocess.simulated import STATE_BYTES, simulated_order
+from ...executor.inprocess.hash_chain import STATE_BYTES
+from ...executor.inprocess.simulated import simulated_order
 from ...protocol.contract.draw import JURORS_MIN
 from ...protocol.contract.statements import job_id
 from ...protocol.errors import CyxError

@@ -7,7 +7,8 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 
 from ...executor.inprocess.costs import Workload
-from ...executor.inprocess.simulated import Misbehavior, SimulatedCompute, SimulatedWork, fixed_verdict
+from ...executor.inprocess.hash_chain import Misbehavior
+from ...executor.inprocess.simulated import SimulatedCompute, SimulatedWork, fixed_verdict
 from ...protocol.envelope.cid import cid_of
 from ...protocol.ports.compute import ClaimStatus, Finding, JudgingTask, Order, RevealState
 from ...protocol.units import Buffer

@@ -127,7 +127,7 @@ def test_a_replayed_step_takes_few_launches_and_no_wait(device):
     with compute.graphed(8):
         for step in range(2):
             mock_cuda.take_counts()
-            state = compute.update(state, compute.attempt(state, step).tensors, step, spend=True)
+            state = compute.update(state, compute.attempt(state, step).tensors, step, inplace=True)
         counts = mock_cuda.take_counts()
     assert (counts.launches_of("cudaGraphLaunch"), counts.syncs.total()) == (1, 0) and counts.launches <= 12
 

@@ -16,6 +16,7 @@ from cyxnode.executor.program import interruption
 from cyxnode.executor.program.interruption import Interrupted, Interruption
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
+from cyxnode.executor.steps.validation import batch_metrics
 from training_orders import CPU, finished, make_order, small_order
 
 pytestmark = pytest.mark.gpu
@@ -58,7 +59,7 @@ def test_a_gpu_gives_the_gradient_and_the_evaluation_of_the_cpu(device, module):
     checked = check_order(*make_order(module, epochs=1))
     gpu, cpu = Computation(checked, device), Computation(checked, CPU)
     torch.testing.assert_close(gpu.gradient(gpu.first, 0), cpu.gradient(cpu.first, 0), check_device=False)
-    assert gpu.look(gpu.first, 0) == pytest.approx(cpu.look(cpu.first, 0))
+    assert batch_metrics(gpu, gpu.first, 0) == pytest.approx(batch_metrics(cpu, cpu.first, 0))
     outcome = finished(checked, device=device)[2]
     assert (outcome.units, outcome.reason) == (8, "")
 

@@ -14,7 +14,7 @@ import pytest
 import trio
 
 from cheating_world import Outcome, Scene
-from cyxnode.executor.inprocess import simulated
+from cyxnode.executor.inprocess import hash_chain, simulated
 from cyxnode.protocol.contract.accounts import Waits
 from cyxnode.protocol.limits import deal
 from cyxnode.scheduler.buyer import job_run
@@ -84,7 +84,8 @@ def test_false_work_loses_money_and_pays_only_with_blind_jurors(cheat, monkeypat
 def test_a_jump_pays_if_dead_steps_count_as_work(monkeypatch):
     scene = Scene(seconds=120, instalment_s=120)  # the jump itself is drawn in less than 1 % of all draws
     fair = honest(scene).worker
-    monkeypatch.setattr(simulated, "gradient_at", lambda weights: b"alive" + weights)
+    for module in hash_chain, simulated:
+        monkeypatch.setattr(module, "gradient_at", lambda weights: b"alive" + weights)
     assert scene.play(n0="delayed-jumper").worker.profit_micro_cyx > fair.profit_micro_cyx
 
 
@@ -225,7 +226,7 @@ def test_a_buyer_cannot_close_a_contract_under_its_claim(monkeypatch):
     ("cheat", "guard"),
     [
         ("canceller", (contract_run, "break_even_units", lambda terms: 1)),
-        ("saboteur", (simulated, "_check_claim", lambda *_: _refuse())),
+        ("saboteur", (hash_chain, "_check_claim", lambda *_: _refuse())),
     ],
     ids=["canceller", "saboteur"],
 )
@@ -238,7 +239,7 @@ def test_a_job_that_ends_early_pays_for_what_was_done(cheat, guard, monkeypatch)
 
 
 async def _refuse() -> None:
-    raise simulated._Refused(simulated.ClaimStatus.INVALID, "a claim must cover a whole instalment")
+    raise hash_chain._Refused(hash_chain.ClaimStatus.INVALID, "a claim must cover a whole instalment")
 
 
 def test_a_buyer_that_serves_no_data_binds_nobody():

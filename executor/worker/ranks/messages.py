@@ -42,7 +42,7 @@ class RunValidation:
 
 @dataclass(frozen=True, slots=True)
 class ValidationDone:
-    """The rank's `Computation.evaluation_sums`; none if they failed or were cancelled."""
+    """The rank's `validation_sums`; none if they failed or were cancelled."""
 
     number: int
     sums: list[float] | None

@@ -15,6 +15,7 @@ from ....protocol.errors import DeviceFailed, OrderAtFault
 from ...program.interruption import INTERRUPTION, Interrupted
 from ...steps.computation import Computation
 from ...steps.model import State
+from ...steps.validation import validation_batches, validation_sums
 from .collectives import RankGroup, model_tensors, model_views
 from .messages import RankLink, RunStep, RunValidation, StepLaunched, ValidationDone
 
@@ -41,7 +42,7 @@ class LeadingRank:
             raise OrderAtFault(faults[0])
         return total, buffers
 
-    def evaluation_sums(self, state: State) -> Generator[None, None, list[float]]:
+    def validation_sums(self, state: State) -> Generator[None, None, list[float]]:
         """The caller may drop the generator before its end."""
         self._validations += 1
         self._begin(RunValidation(self._validations), state)
@@ -102,4 +103,4 @@ def _rank_sum(computation: Computation, state: State, step: int, rank: int) -> t
 
 
 def _validation_share(computation: Computation, state: State, group: RankGroup) -> Generator[None, None, list[float]]:
-    return computation.evaluation_sums(state, range(group.rank, computation.held_out, group.size))
+    return validation_sums(computation, state, range(group.rank, validation_batches(computation), group.size))

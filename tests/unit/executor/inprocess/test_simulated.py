@@ -8,7 +8,8 @@ import sys
 import trio
 from trio.testing import MockClock
 
-from cyxnode.executor.inprocess.simulated import Misbehavior, SimulatedCompute, broken_data, simulated_order
+from cyxnode.executor.inprocess.hash_chain import Misbehavior, broken_data
+from cyxnode.executor.inprocess.simulated import SimulatedCompute, simulated_order
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.order import continued, decode_order, encode_order
 from cyxnode.protocol.ports.compute import BatchDone, ClaimStatus, Order

@@ -32,8 +32,8 @@ class Muting(Computation):
     def sides(self, state: State, step: int, *, cautious: bool = False) -> bytes:
         return MUTED
 
-    def update(self, state: Any, gradient: Any, step: int, *, spend: bool = False) -> State:
-        after = dict(super().update(state, gradient, step, spend=spend))
+    def update(self, state: Any, gradient: Any, step: int, *, inplace: bool = False) -> State:
+        after = dict(super().update(state, gradient, step, inplace=inplace))
         for name in ("w.1.bias", "w.4.bias") if step == JUMP else ():
             after[name] = after[name].clone()
             after[name][0] = -1e8
@@ -46,8 +46,8 @@ class Hiding(Computation):
     def attempt(self, state: Any, step: int, edges: Edges | None = None) -> StepGradient:
         return super().attempt(state, step, edges) if step <= JUMP else super().attempt(self.first, JUMP)
 
-    def update(self, state: Any, gradient: Any, step: int, *, spend: bool = False) -> State:
-        after = super().update(state, gradient, step, spend=spend)
+    def update(self, state: Any, gradient: Any, step: int, *, inplace: bool = False) -> State:
+        after = super().update(state, gradient, step, inplace=inplace)
         sizes = {"m": 1e15, "v": 1e30} if step == JUMP else {}
         return {name: torch.full_like(one, sizes[name[0]]) if name[0] in sizes else one for name, one in after.items()}
 

@@ -16,6 +16,7 @@ from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.events import EpochDone, Leaves, StepProgress
 from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.steps.trainer import Trainer
+from cyxnode.executor.steps.validation import evaluate, validation_batches
 from cyxnode.protocol.errors import DeviceFailed
 from cyxnode.protocol.tree import STATE
 from judged_orders import claim_of, drive, shown_by
@@ -134,8 +135,10 @@ def test_validation_does_not_wait_for_each_batch(device):
     compute, expected = Computation(checked, device), Computation(checked, CPU)
     mock_cuda.take_counts()
     mock_cuda.configure(queue_depth=mock_cuda.UNLIMITED)
-    assert result_of(compute.evaluate(compute.first)) == result_of(expected.evaluate(expected.first))
-    assert compute.held_out >= 100 and mock_cuda.take_counts().syncs.total() <= compute.held_out / 10
+    assert result_of(evaluate(compute, compute.first)) == result_of(evaluate(expected, expected.first))
+    assert (
+        validation_batches(compute) >= 100 and mock_cuda.take_counts().syncs.total() <= validation_batches(compute) / 10
+    )
 
 
 @pytest.mark.gpu

@@ -80,6 +80,6 @@ def test_a_step_of_several_ranks_does_not_wait_for_the_host(device):
     compute.attempt(state, 0)
     mock_cuda.take_counts()
     for step in range(3):
-        state = compute.update(state, compute.attempt(state, step).tensors, step, spend=True)
+        state = compute.update(state, compute.attempt(state, step).tensors, step, inplace=True)
     assert not mock_cuda.take_counts().syncs
     assert finished(checked, device=device)[2] == finished(checked)[2]

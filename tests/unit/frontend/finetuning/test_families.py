@@ -13,6 +13,7 @@ from cyxnode.executor.judging.rule import can_be_judged, judge_step
 from cyxnode.executor.limits import NODES_MAX, SHAPES_NODES_MAX
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
+from cyxnode.executor.steps.validation import evaluate
 from cyxnode.frontend.finetuning.settings import FinetuneSettings
 from cyxnode.frontend.jobs.hub_upload import with_weights_uploaded
 from cyxnode.frontend.jobs.job import Job, load_named, prepare
@@ -117,7 +118,7 @@ def test_a_family_is_fine_tuned_from_its_shapes(hub, tmp_path, family, precision
 
     state, finding = judged(compute)
     assert is_right(finding), finding
-    before, reported = loss_of(base), result_of(compute.evaluate(state))[0] / 1e6
+    before, reported = loss_of(base), result_of(evaluate(compute, state))[0] / 1e6
     adapter = export_adapter(AdapterPlan(config).encode(), "job", tmp_path, compute.deliver(state))
     model = peft.PeftModel.from_pretrained(base, adapter)
     assert all(one.any() for name, one in model.named_parameters() if "lora_B" in name)
@@ -172,5 +173,5 @@ def test_a_unet_of_diffusers_is_trained_from_its_shapes(hub, precision):
     state, finding = judged(compute)
     assert files and is_right(finding) and unet.config["cross_attention_dim"] == 16
     assert not loaded.load_state_dict(load(bytes(compute.deliver(state))), strict=False).unexpected_keys
-    reported = result_of(compute.evaluate(state))[0] / 1e6
+    reported = result_of(evaluate(compute, state))[0] / 1e6
     assert loss(loaded, data).item() == pytest.approx(reported, rel=5e-3 if precision == "bf16" else 1e-5)

@@ -14,6 +14,7 @@ from cyxnode.executor.data.columns import Columns
 from cyxnode.executor.program.check import read_program
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
+from cyxnode.executor.steps.validation import evaluate
 from cyxnode.frontend.finetuning.batches import batched
 from cyxnode.frontend.finetuning.families import PACKED
 from cyxnode.frontend.finetuning.loss import with_chunked_loss
@@ -194,7 +195,7 @@ def test_the_validation_loss_is_the_mean_over_all_its_tokens(kind):
     assert job.data.held_out.rows > 1
     compute = computation_of(job)
     with pytest.raises(StopIteration) as ended:
-        evaluation = compute.evaluate(compute.first)
+        evaluation = evaluate(compute, compute.first)
         while True:
             next(evaluation)
     assert ended.value.value[0] / 1e6 == pytest.approx(own_loss(model, lengths).item(), rel=1e-5)

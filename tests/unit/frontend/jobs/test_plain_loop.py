@@ -392,7 +392,7 @@ def test_a_language_model_with_its_own_loss_is_weighted_by_the_tokens_that_it_pr
 def test_jurors_check_the_weights_of_accumulated_batches(precision):
     checked = ordered(Tagger(), (TOKENS, padded(-100)), batch_size=2, accumulation=3, precision=precision)
     unweighted = Computation(checked, CPU)
-    unweighted._items = ()
+    unweighted.item_outputs = ()
     for worker, expected in (Computation(checked, CPU), Verdict.RIGHT), (unweighted, Verdict.FALSE):
         trainer, outcome = train(worker)
         work = judge_claim(Computation(checked, CPU), claim_of(worker, outcome), (1, 2, 3, 4), seed=1)
@@ -483,6 +483,6 @@ def test_groups_and_weighted_batches_never_wait_for_the_device(device):
     state = compute.new_first()
     mock_cuda.take_counts()
     for step in range(compute.order.steps):
-        state = compute.update(state, compute.attempt(state, step).tensors, step, spend=True)
+        state = compute.update(state, compute.attempt(state, step).tensors, step, inplace=True)
     counts = mock_cuda.take_counts()
     assert counts.launches_of("FusedSgd") == compute.order.steps and not counts.syncs

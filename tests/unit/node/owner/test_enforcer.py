@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 import pytest
 import trio
 
-from cyxnode.executor.inprocess.simulated import states
+from cyxnode.executor.inprocess.hash_chain import states
 from cyxnode.node.owner.enforcer import FREEZE_MAX_S, RuleEnforcer
 from cyxnode.node.owner.rules import Rule, StopReason
 from cyxnode.protocol.contract.money import earned, worker_pay

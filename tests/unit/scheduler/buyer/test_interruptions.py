@@ -8,7 +8,7 @@ import pytest
 import trio
 from msgspec.structs import replace as altered
 
-from cyxnode.executor.inprocess.simulated import states
+from cyxnode.executor.inprocess.hash_chain import states
 from cyxnode.protocol.evidence.receipt import verify_receipt
 from cyxnode.protocol.limits.deal import RESULTS_KEPT_S
 from cyxnode.protocol.order import encode_order

@@ -8,7 +8,8 @@ import pytest
 import trio
 
 from cyxnode.client.requester.summary import summarise
-from cyxnode.executor.inprocess.simulated import Misbehavior, broken_data, simulated_order
+from cyxnode.executor.inprocess.hash_chain import Misbehavior, broken_data
+from cyxnode.executor.inprocess.simulated import simulated_order
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.evidence.receipt import verify_receipt
 from cyxnode.scheduler.buyer.bookkeeper import Bookkeeper

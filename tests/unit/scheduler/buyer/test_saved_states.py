@@ -7,7 +7,8 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from cyxnode.executor.inprocess.simulated import parts_of, simulated_order, states, validation_at
+from cyxnode.executor.inprocess.hash_chain import parts_of, states, validation_at
+from cyxnode.executor.inprocess.simulated import simulated_order
 from cyxnode.protocol.contract import footprint
 from cyxnode.protocol.errors import RemoteError, TransientError
 from cyxnode.protocol.evidence.ranking import longest_ms

@@ -13,7 +13,7 @@ import msgspec
 import pytest
 import trio
 
-from cyxnode.executor.inprocess.simulated import hashes_of, parts_of, states
+from cyxnode.executor.inprocess.hash_chain import hashes_of, parts_of, states
 from cyxnode.p2p.memory.stream import MemoryStream
 from cyxnode.p2p.store.store import file_store
 from cyxnode.protocol.envelope.identity import KeyPair

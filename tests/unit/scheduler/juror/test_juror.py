@@ -6,7 +6,8 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from cyxnode.executor.inprocess.simulated import Misbehavior, SimulatedCompute, SimulatedWork, simulated_order
+from cyxnode.executor.inprocess.hash_chain import Misbehavior
+from cyxnode.executor.inprocess.simulated import SimulatedCompute, SimulatedWork, simulated_order
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.errors import CyxError
 from cyxnode.protocol.messages.deal import ByStep, ClaimFile, Summons

@@ -4,13 +4,8 @@ import pytest
 import trio
 
 from contract_model.chain import SLOT_S
-from cyxnode.executor.inprocess.simulated import (
-    Misbehavior,
-    SimulatedCompute,
-    SimulatedWork,
-    broken_data,
-    fixed_verdict,
-)
+from cyxnode.executor.inprocess.hash_chain import Misbehavior, broken_data
+from cyxnode.executor.inprocess.simulated import SimulatedCompute, SimulatedWork, fixed_verdict
 from cyxnode.protocol.contract.instructions import Claim, Seat
 from cyxnode.protocol.errors import ChainUnreachable, LocalError, TransactionUnknown
 from cyxnode.protocol.ports.compute import ClaimStatus

@@ -5,7 +5,8 @@ import math
 import pytest
 import trio
 
-from cyxnode.executor.inprocess.simulated import Misbehavior, SimulatedCompute
+from cyxnode.executor.inprocess.hash_chain import Misbehavior
+from cyxnode.executor.inprocess.simulated import SimulatedCompute
 from cyxnode.scheduler.contract.events import Troubled
 from deal_world import PAY, PRICE, deposit_of, is_seated, open_deals
 from failing_devices import FailingCompute

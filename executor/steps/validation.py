@@ -1,0 +1,68 @@
+"""The metrics of a training state on the order's validation set."""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Generator
+
+import numpy as np
+from torch import Tensor
+
+from ...protocol.limits.shared import MICRO
+from ..device.readback import Readback
+from ..limits import METRIC_MICRO_MAX
+from .batches import gather, upload
+from .computation import Computation
+from .model import State
+
+
+def validation_batches(compute: Computation) -> int:
+    """The number of batches in one evaluation. Examples that fill no whole batch are left out."""
+    checked = compute.checked
+    return 0 if checked.validation is None else len(checked.validation) // checked.program.evaluation.rows
+
+
+def evaluate(compute: Computation, state: State) -> Generator[None, None, tuple[int, ...]]:
+    """Validation metrics, scale 10^6, the loss first; yields between batches. They are means over the batches,
+    weighted by their items. Empty without a validation set."""
+    batches = validation_batches(compute)
+    if compute.other_ranks is not None and batches > 1:
+        sums = yield from compute.other_ranks.validation_sums(state)
+    else:
+        sums = yield from validation_sums(compute, state, range(batches))
+    totals, items = sums[: len(compute.metrics)], sums[len(compute.metrics) :]
+    return tuple(map(to_micro, map(operator.truediv, totals, items))) if all(items) else ()
+
+
+def validation_sums(compute: Computation, state: State, numbers: range) -> Generator[None, None, list[float]]:
+    """Over some validation batches: the weighted sum of each metric, then the sums of the weights."""
+    count, results = len(compute.metrics), Readback[int](compute.device)
+    totals, items = [0.0] * count, [0.0] * count
+    for number in numbers:
+        results.put(number, _launch_batch(compute, state, number))
+        for _, metrics in results.take(wait=number == numbers[-1]):
+            for at in range(count):
+                weight = float(metrics[count + at]) if compute.item_outputs else 1.0
+                totals[at] += weight * float(metrics[at])
+                items[at] += weight
+        yield
+    return totals + items
+
+
+def batch_metrics(compute: Computation, state: State, number: int) -> list[float]:
+    """The metrics of one validation batch. Raises OrderAtFault."""
+    return [float(value) for value in _launch_batch(compute, state, number)[: len(compute.metrics)]]
+
+
+def _launch_batch(compute: Computation, state: State, number: int) -> list[Tensor]:
+    """The metrics, and their numbers of items if the program counts them."""
+    examples, size, device = compute.checked.validation, compute.checked.program.evaluation.rows, compute.device
+    assert examples is not None, "the order has no validation set"
+    rows = np.arange(number * size, (number + 1) * size)
+    outputs = compute.predict(state, upload(gather(examples, rows, device), device), number)
+    return [outputs[name] for name in (*compute.metrics, *compute.item_outputs)]
+
+
+def to_micro(value: float) -> int:
+    """A metric with scale 10^6; what is not finite counts as the largest."""
+    return max(-METRIC_MICRO_MAX, round(min(value * MICRO, METRIC_MICRO_MAX))) if value == value else METRIC_MICRO_MAX
