@@ -8,8 +8,7 @@ import trio
 
 from cyxnode.ledger.client.json_rpc import JsonRpc
 from cyxnode.ledger.endpoint.behavior import parse_behavior
-from cyxnode.ledger.endpoint.endpoint import PublicEndpoint
-from cyxnode.ledger.endpoint.in_memory import InMemoryTransport
+from cyxnode.ledger.endpoint.endpoint import InMemoryTransport, PublicEndpoint
 from cyxnode.ledger.local_chain import tick
 
 

@@ -22,7 +22,6 @@ from ...protocol.errors import DeviceFailed, OrderAtFault
 from ...protocol.limits.trade import REFERENCE_MFLOP_PER_S
 from ...protocol.ports.compute import TrialResult
 from ...protocol.tree import state_hash
-from ..device.clock import clock_of
 from ..device.description import CPU
 from ..device.gradients import count_active, flatten, gradients_of
 from ..judging.perturbation import REPETITIONS
@@ -181,3 +180,9 @@ def _first_unit(compute: Computation) -> None:
     compute.gradient(compute.first, compute.order.first_step)
     if validation_batches(compute):
         batch_metrics(compute, compute.first, 0)
+
+
+def clock_of(device: torch.device) -> Callable[[], float]:
+    """Wall time for a GPU. For a CPU, the time that it gave us, shared among our threads."""
+    threads = torch.get_num_threads()
+    return (lambda: time.process_time() / threads) if device.type == "cpu" else time.monotonic

@@ -65,7 +65,7 @@ from ..runtime.addresses import (
     TOKEN_PROGRAM,
     associated_token_address,
 )
-from ..runtime.slot_hashes import find_slot_hash
+from ..runtime.sysvars import find_slot_hash
 from . import former_history
 from .chain_memory import ChainMemory
 from .contract_calls import ContractCalls

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from ...protocol.errors import ChainRejected, ChainUnreachable
-from ..runtime.clock import read_clock
+from ..runtime.sysvars import read_clock
 from .policy import Level, SendPolicy
 from .transaction import cause_text
 

@@ -1,7 +1,7 @@
 """A public RPC endpoint in front of a local cluster: a rate limiter, a load balancer and the RPC nodes behind it.
 
 `post` is one HTTP exchange. It takes its time from trio and its randomness from a seed, so the same object serves real
-sockets (`local_chain`) and clients in virtual time (`in_memory`). Forks and skipped slots are not modelled.
+sockets (`local_chain`) and clients in virtual time (`InMemoryTransport`). Forks and skipped slots are not modelled.
 """
 
 from __future__ import annotations
@@ -267,3 +267,15 @@ def _requests(body: bytes) -> list[_Request]:
     except (ValueError, msgspec.DecodeError, RecursionError):
         decoded = []
     return (decoded[:RPC_BATCH_MAX] if isinstance(decoded, list) else [decoded]) or [_Request()]
+
+
+@dataclass(frozen=True, slots=True)
+class InMemoryTransport:
+    """An `RpcTransport` without a socket. Clients with the same `address` share a rate limit."""
+
+    endpoint: PublicEndpoint
+    address: str = "127.0.0.1"
+
+    async def post(self, body: bytes) -> HttpResponse:
+        """One HTTP exchange."""
+        return await self.endpoint.post(self.address, body)

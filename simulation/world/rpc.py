@@ -14,8 +14,7 @@ from ...ledger.contracts.layout import LOCAL_PROGRAM_ID
 from ...ledger.deployment.genesis import ensure_genesis
 from ...ledger.deployment.waits import rescale_waits
 from ...ledger.endpoint.behavior import parse_behavior
-from ...ledger.endpoint.endpoint import PublicEndpoint
-from ...ledger.endpoint.in_memory import InMemoryTransport
+from ...ledger.endpoint.endpoint import InMemoryTransport, PublicEndpoint
 from ...ledger.local.chain import LocalChain
 from ...protocol.contract.accounts import Waits
 from ...protocol.envelope.identity import KeyPair

@@ -17,7 +17,7 @@ from cyxnode.executor.program.ranges import input_ranges
 from cyxnode.ledger.client.past_transaction import decode_transaction
 from cyxnode.ledger.contracts.layout import decode_config, decode_contract, decode_purse, decode_registry
 from cyxnode.ledger.runtime.precompile import statements_in
-from cyxnode.ledger.runtime.slot_hashes import find_slot_hash
+from cyxnode.ledger.runtime.sysvars import find_slot_hash
 from cyxnode.p2p.addresses import parse_address
 from cyxnode.p2p.gossip.rates import weight
 from cyxnode.p2p.limits.discovery import SEED_LOOKUPS_MAX, SEED_RECORDS_MAX, SEEDS_MAX

@@ -14,8 +14,7 @@ from cyxnode.ledger.client.policy import RateLimit, parse_rate_limit
 from cyxnode.ledger.client.rate_limit import RateLimiter
 from cyxnode.ledger.client.transport import HttpResponse
 from cyxnode.ledger.endpoint.behavior import parse_behavior
-from cyxnode.ledger.endpoint.endpoint import PublicEndpoint
-from cyxnode.ledger.endpoint.in_memory import InMemoryTransport
+from cyxnode.ledger.endpoint.endpoint import InMemoryTransport, PublicEndpoint
 from cyxnode.protocol.errors import ChainUnreachable, LocalError, RpcRefused
 from ledger_world import make_cluster
 

@@ -20,8 +20,7 @@ from cyxnode.ledger.endpoint.version_1 import send_version_1
 from cyxnode.ledger.local.faucet import airdrop, fund_purse
 from cyxnode.ledger.local_chain import tick
 from cyxnode.ledger.runtime.addresses import CLOCK_SYSVAR, SLOT_HASHES_SYSVAR
-from cyxnode.ledger.runtime.clock import read_clock
-from cyxnode.ledger.runtime.slot_hashes import find_slot_hash
+from cyxnode.ledger.runtime.sysvars import find_slot_hash, read_clock
 from cyxnode.ledger.server.subscriptions import Subscriber
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.units import base58

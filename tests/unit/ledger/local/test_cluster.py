@@ -18,7 +18,7 @@ from cyxnode.ledger.local.chain import SLOTS_PER_EPOCH, LocalChain
 from cyxnode.ledger.local.faucet import airdrop
 from cyxnode.ledger.local.history import TransactionHistory, TransactionRecord
 from cyxnode.ledger.runtime.addresses import CLOCK_SYSVAR, SLOT_HASHES_SYSVAR
-from cyxnode.ledger.runtime.slot_hashes import find_slot_hash
+from cyxnode.ledger.runtime.sysvars import find_slot_hash
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.limits.shared import SLOT_HASHES_MAX
 from ledger_world import SOL, START_S, lamports_of, make_cluster, payment, wallet

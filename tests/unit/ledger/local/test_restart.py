@@ -17,8 +17,7 @@ from cyxnode.ledger.client.transaction import TransactionRefused
 from cyxnode.ledger.deployment.genesis import ensure_genesis
 from cyxnode.ledger.local.faucet import airdrop, give_tokens
 from cyxnode.ledger.runtime.addresses import CLOCK_SYSVAR, SLOT_HASHES_SYSVAR
-from cyxnode.ledger.runtime.clock import read_clock
-from cyxnode.ledger.runtime.slot_hashes import find_slot_hash
+from cyxnode.ledger.runtime.sysvars import find_slot_hash, read_clock
 from cyxnode.protocol.errors import LocalError
 from ledger_world import SOL, START_S, lamports_of, make_cluster, payment, wallet
 

@@ -1,13 +1,25 @@
-"""The SlotHashes sysvar: hashes of the last slots, which nobody knew before their slot was over."""
+"""Reads two sysvars: Clock, and SlotHashes, whose hashes nobody knew before their slot was over."""
 
 from __future__ import annotations
+
+import struct
 
 from ...protocol.errors import ChainUnreachable
 from ...protocol.limits.shared import SLOT_HASHES_MAX
 
+_CLOCK = struct.Struct("<QqQQq")
+
+
+def read_clock(data: bytes) -> tuple[int, int]:
+    """The slot and the Unix seconds that a program sees."""
+    if len(data) < _CLOCK.size:
+        raise ChainUnreachable("the Clock sysvar is unreadable")
+    slot, _, _, _, unix_s = _CLOCK.unpack_from(data)
+    return slot, unix_s
+
 
 def find_slot_hash(data: bytes, slot: int) -> bytes | None:
-    """Look a slot up in the sysvar: u64 count, then (u64 slot, 32-byte hash), newest first."""
+    """Look a slot up in SlotHashes: u64 count, then (u64 slot, 32-byte hash), newest first."""
     if len(data) < 8:
         raise ChainUnreachable("the SlotHashes sysvar is unreadable")
     count = min(int.from_bytes(data[:8], "little"), SLOT_HASHES_MAX, (len(data) - 8) // 40)
