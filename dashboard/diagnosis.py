@@ -93,7 +93,8 @@ def outages(identities: Sequence[IdentityStatus], problems: Sequence[Diagnosis])
     """What is down, of a home's nodes and its network, each in a few words."""
     codes = {one.code for one in problems} | {found.code for one in identities for found in one.findings}
     stopped = [one.name for one in identities if one.is_node and one.running is None]
-    nodes = [f"Node {stopped[0]} is down" if len(stopped) == 1 else f"{len(stopped)} nodes are down"] if stopped else []
+    nodes = [f"{len(stopped)} nodes are down"] if len(stopped) > 1 else [f"Node {name} is down" for name in stopped]
+    nodes = ["Your node is down"] if stopped == ["node"] else nodes  # the default name
     return *(text for code, text in OUTAGES.items() if code in codes), *nodes
 
 

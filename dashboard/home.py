@@ -88,7 +88,9 @@ class HomeReader:
         if self.nursery is not None:
             watcher.keep_watching(self.nursery)
         network = watcher.status(open_jobs)
-        down = outages(found.identities, network.problems)
+        stopped = {one.address for one in found.identities if one.is_node and one.running is None}  # peers lag behind
+        members = tuple(replace(one, state="missing") if one.node in stopped else one for one in network.members)
+        network, down = replace(network, members=members), outages(found.identities, network.problems)
         return replace(found, network=network, outages=down, live=watcher.is_fresh and not down)
 
     async def _read_in_background(self) -> None:

@@ -39,10 +39,16 @@ function chartsOf(runs) {
   }))).filter((chart) => chart.lines.length);
 }
 
+/** What it cost or earned, signed as in the list. */
+function money({role, cost_micro_cyx: cost, earned_micro_cyx: earned}) {
+  const micro = role === "bought" ? cost && -cost : earned;
+  return micro ? `${micro > 0 ? "+" : "−"}${cyx(Math.abs(micro))}` : "–";
+}
+
 function showLastValues(runs, charts) {
   const last = (chart, run) => chart.lines.find((line) => line.run === run)?.points.at(-1)[1];
   fill($("compare-rows"), ["Last values", ...charts.map((chart) => [chart.title, "number"]), ["CYX", "number"]], runs.map((run) => [
-    box("span", `key ${run.colour}`, element("bdi", run.name), element("small", ` ${short(run.job.job_id)}`, "dim")),
+    box("span", `key ${run.colour}`, element("bdi", run.name, "", run.name), element("small", `${run.job.role} · ${short(run.job.job_id)}`, "dim")),
     ...charts.map((chart) => [last(chart, run) === undefined ? "–" : figure(last(chart, run)), "number"]),
-    [run.job.cost_micro_cyx === null ? "–" : cyx(run.job.cost_micro_cyx), "number"]]));
+    [money(run.job), "number"]]));
 }

@@ -33,7 +33,7 @@ export function lineChart(title, lines, width) {
 
 /** A grid of charts, each drawn at the size at which it is shown. `draw` gets that width. */
 export function chartGrid(width, draw) {
-  const columns = Math.max(1, Math.floor(width / 320)), grid = box("div", "charts", ...draw(Math.floor((width - 16 * (columns - 1)) / columns)));
+  const columns = Math.max(1, Math.floor(width / 300)), grid = box("div", "charts", ...draw(Math.floor((width - 16 * (columns - 1)) / columns)));
   grid.style.setProperty("--columns", columns);
   return grid;
 }

@@ -44,6 +44,7 @@ pytestmark = pytest.mark.long
 NODES = 5
 SIMULATED = ("--simulated", "0.01", "--judges-least", "3", "--faucet")
 """Seconds for a unit of the digits, of which an epoch has 44."""
+MARKUP = "<img src=x onerror=alert(1)>"
 NOBODY_THERE = "/ip4/127.0.0.1/tcp/9/p2p/12D3KooWSCm8AHpFgxJxVwgw5EhtNbWkT86KuUVHew5fGMoAZsZg"
 
 
@@ -101,7 +102,8 @@ def running(home: Path, *chain_options: str) -> Iterator[Network]:
         rpc = ready_line(start("chain", "chain", "run", "--in-memory", "--port", "0", *chain_options))["url"]
         common = ("--rpc", rpc, "--listen", "127.0.0.1:0")
         ready_line(start("bootstrap", "bootstrap", "run", *common))
-        nodes = {name: start(name, "run", *common, "--name", name, *SIMULATED) for name in "abcde"[:NODES]}
+        options = (*common, *SIMULATED, "--display-name", MARKUP)
+        nodes = {name: start(name, "run", *options, "--name", name) for name in "abcde"[:NODES]}
         for process in nodes.values():
             assert ready_line(process)["node"]
         yield Network(home, rpc, nodes)
@@ -198,7 +200,7 @@ def assert_all_views_agree(network: Network, end: dict[str, Any]) -> None:
 
 
 def test_status_wallet_metrics_and_the_page_agree_with_the_chain(network: Network, tmp_path: Path) -> None:
-    name = '<img src=x onerror="document.title=1">'
+    name = MARKUP
     network.run("chain", "airdrop", "--name", "erin", "--cyx", "50")
     order = job_file(tmp_path, epochs="3")
     order.write_text(f"{order.read_text()}\nrun_name = {name!r}\n")
@@ -216,8 +218,17 @@ def test_status_wallet_metrics_and_the_page_agree_with_the_chain(network: Networ
             page.click("#roles >> text=Bought")
             page.get_by_text(name).click()
             page.wait_for_selector("details[open] .pairs")
+            page.click("#roles >> text=All")
+            for role in ("bought", "worked"):
+                page.locator(".job", has_text=end["job_id"][:8]).filter(has_text=f"{role} ").locator("input").check()
+            assert page.locator("#compare-rows bdi").first.inner_text() == name
+            for metric in ("loss", "learning rate"):
+                assert page.locator(f'#compare svg[aria-label^="{metric}:"] polyline').count() == 2
+            page.wait_for_selector(f".member >> text={name}")
             assert page.locator(".node .slot").count() >= NODES and not page.locator("img").count()
             assert page.evaluate("document.documentElement.scrollWidth") <= width and page.evaluate(CONTRAST) >= 4.5
+            page.click("#compare-clear")
+            assert page.is_hidden("#compare") and not page.locator(".job > input:checked").count()
         assert not wrong
 
 

@@ -20,7 +20,7 @@ from cyxnode.dashboard.limits import MEMBERS_MAX, SURVEY_FRESH_S, UNSTAKED_KEPT_
 from cyxnode.dashboard.members import member_rows
 from cyxnode.dashboard.network import NetworkWatcher
 from cyxnode.dashboard.roster import ROSTER_FILE, KnownMember, load_roster, remember
-from cyxnode.dashboard.status import JobRow
+from cyxnode.dashboard.status import IdentityStatus, JobRow, Status
 from cyxnode.protocol.errors import ChainUnreachable
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.peers.service import PresenceService
@@ -120,6 +120,12 @@ async def test_what_is_down_is_named_and_the_page_is_not_live(autojump_clock, tm
         assert (await reader.status()).live
         await trio.sleep(SURVEY_FRESH_S)
         assert not (await reader.status()).live, "an old survey says nothing about now"
+
+        await watcher.survey_once()
+        own = IdentityStatus(name="node", address=base58(world.peers[0].node_id), is_node=True)
+        status = reader.with_network(Status(at_ms=0, identities=(own,)), [])
+        assert (status.live, status.outages) == (False, ("Your node is down",))
+        assert states(world, status.network) == ["missing", *["online"] * 3], "before its peers notice"
 
         world.network.kill(next(iter(world.peers[0].node.presence.exchange.bootstrap_nodes)))
         with patch.object(type(watcher.ledger), "genesis", unreachable):
