@@ -13,6 +13,7 @@ import structlog
 import trio
 
 from ..protocol.contract.accounts import Contract
+from ..protocol.contract.draw import JURORS_MIN
 from ..protocol.contract.pools import ProgramPool
 from ..protocol.contract.statements import model_pool
 from ..protocol.limits.compute import OFFERS_LOOK_S
@@ -87,6 +88,11 @@ class Node:
             party, compute, self.offers.offer, pace, settings.judges_least, chain.config, self._is_live, keeper.free
         )
         self.worker = Worker(chain, records, compute, self.bidder.leave, self.bidder.leases, self._is_live, keeper.free)
+        self.bidder.starts_small = self.worker.starts_small = settings.stake_grows
+        # Where jobs may be unverified, a buyer reads the registry before it announces, and must find the jurors there.
+        self.registrar.keeps_spare = settings.stake_grows and faucet is None and settings.judges_least >= JURORS_MIN
+        self.registrar.promised_stake = self.worker.promised_stake
+        self.bidder.register_for_job = self.registrar.register_for_job
         self.awards = AwardHandler(self.bidder, MarketTopics(party), data, self._engage)
         kept, roll = KnownPeers(party.journal, party.wire.clock), partial(registered_nodes, party.ledger)
         self.presence = PresenceService(

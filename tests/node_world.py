@@ -6,7 +6,7 @@ from cyxnode.executor.inprocess.simulated import POOL, simulated_order
 from cyxnode.scheduler.buyer.request import JobRequest
 from cyxnode.scheduler.node import Node
 from cyxnode.simulation.plan import Machine, Plan
-from cyxnode.simulation.world.world import STAKE, World
+from cyxnode.simulation.world.world import World, stake_of
 
 PLAN = Plan(seed=1)
 MACHINE = Machine(rate=20_000, mflop_per_s=5_000, memory_mb=16_000)
@@ -17,7 +17,7 @@ async def add_nodes(world: World, count: int, machine: Machine = MACHINE) -> lis
     """They are ready, and not yet known to one another."""
     nodes = []
     for number in range(len(world.peers), len(world.peers) + count):
-        peer = world.new_peer(f"node{number}", machine, micro_cyx=STAKE)
+        peer = world.new_peer(f"node{number}", machine, micro_cyx=stake_of(machine))
         world.peers.append(peer)
         await world.start(peer)
         assert peer.node is not None

@@ -27,6 +27,8 @@ from .methods import PrivateMethods
 from .quotas import FaucetQuota, JurorQuota, MemberLimits
 
 CHAIN_FOLDER, QUOTAS_FOLDER = "chain", "quotas"
+REGISTRATION_S = 1_200
+"""On a new chain. An absent juror is drawn until then, and this ends before a usual instalment is claimed."""
 _log = structlog.get_logger()
 
 
@@ -70,6 +72,8 @@ async def _deploy(cluster: LocalChain, plan: DeploymentPlan) -> Pubkey:
     if installed is not None:
         frozen = installed.authority != bytes(plan.payer.pubkey())
         plan = replace(plan, elf=installed.code) if frozen else replace(plan, upgrade=True)
+    elif plan.terms is not None:
+        plan = replace(plan, terms=replace(plan.terms, waits_s={"check_in": REGISTRATION_S, **plan.terms.waits_s}))
     result = await deploy_network(rpc, plan, warn=_log.warning)
     assert result.config is not None, "the plan has terms"
     return Pubkey.from_bytes(result.config.mint)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from dataclasses import replace
 
 from ..units import MicroCyx, NodeId
 from .accounts import Config, Contract, Terms, Waits
@@ -28,6 +29,31 @@ def deposit(terms: Terms, price: int, config: Config) -> MicroCyx:
 def largest_deposit(terms: Terms, config: Config) -> MicroCyx:
     """The stake that a worker needs for any claim of a contract."""
     return deposit(terms, earned(terms, terms.instalment) + 1, config) if terms.instalment else MicroCyx(0)
+
+
+def least_deposit(kind: str, terms: Terms, config: Config) -> MicroCyx:
+    """The stake with which a worker can begin a contract. Answers cannot be cut into shorter claims."""
+    units = _shortest_first_claim(terms) if kind in ("train", "predict") else terms.instalment
+    return largest_deposit(replace(terms, instalment=units), config)
+
+
+def first_claim_units(terms: Terms, free_stake: int, config: Config) -> int:
+    """A whole instalment, or as much of it as the stake covers."""
+    if free_stake >= largest_deposit(terms, config):
+        return terms.instalment
+    price = (free_stake - SIGNERS_MAX * terms.fee) * config.deposit_divisor
+    return max(_shortest_first_claim(terms), min(terms.instalment, price * terms.units // max(1, terms.price)))
+
+
+def next_claim_units(terms: Terms, previous_units: int, config: Config) -> int:
+    """Claims grow to a whole instalment. The deposit grows by a third of the last claim's price at most, which that
+    claim's pay covers."""
+    return min(terms.instalment, previous_units + previous_units * min(3, config.deposit_divisor) // 3)
+
+
+def _shortest_first_claim(terms: Terms) -> int:
+    """Jurors get at most half of its price."""
+    return min(terms.instalment, 2 * break_even_units(terms))
 
 
 def worker_pay(price: int, fees: int) -> int:

@@ -49,6 +49,7 @@ SLOWER_MOST = 4  # times that a unit may take longer than was bid: others may ke
 # work as time and money, where everybody must come to the same
 REFERENCE_MFLOP_PER_S = 5_000  # one processor core, about
 REFERENCE_MICRO_PER_S = 20_000  # what a second of it costs
+REFERENCE_GPU_MFLOP_PER_S, REFERENCE_GPU_MICRO_PER_S = 1_000_000, 400_000  # an A100 in float32, estimated
 SLOWEST = 10  # times that a bid may take longer than the work would there; and SLOWEST_LEAST_MS always
 SLOWEST_LEAST_MS = 60_000
 PACE_WRONG_MOST = 4  # times that jobs may show a machine to be faster or slower than it has measured

@@ -39,6 +39,7 @@ def requirements(
     data_mb: int,
     state_mb: int,
     saved_mb: int = 0,
+    judged: bool = True,
 ) -> Iterator[Requirement]:
     """What a node must announce, so that it would bid."""
 
@@ -67,10 +68,11 @@ def requirements(
         f"the job needs {disk_mb:,} MB of disk for data and checkpoints, and the largest live node offers {{:,}} MB",
         f"{save_less}use less data, or {FEWER_WEIGHTS}",
     )  # fmt: skip
-    upload_mb = footprint.upload_mb(kind, state_mb, saved_mb=saved_mb)
+    upload_mb = footprint.upload_mb(kind, state_mb, saved_mb=saved_mb, judged=judged)
+    receivers = "jurors and buyer" if judged else "the buyer"
     yield Requirement(
         "model", upload_mb, lambda node: node.uplink_kb_per_s * 1_000 * UPLOAD_MAX_S // MICRO,
-        f"the worker must upload {upload_mb:,} MB for jurors and buyer within {UPLOAD_MAX_S // 60} minutes, and the "
+        f"the worker must upload {upload_mb:,} MB for {receivers} within {UPLOAD_MAX_S // 60} minutes, and the "
         "fastest uplink of a live node carries {:,} MB",
         f"{save_less}{FEWER_WEIGHTS}; a node's operator states its uplink with `cyxnode run --uplink`",
     )  # fmt: skip

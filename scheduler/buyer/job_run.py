@@ -25,7 +25,7 @@ from ...protocol.limits.shared import STATE_MAX_BYTES
 from ...protocol.messages.deal import Progress
 from ...protocol.order import AnyOrder, TrainOrder, decode_order, encode_order
 from ...protocol.ports.machine import Store
-from ...protocol.units import Buffer, JobId, NodeId, parse_id
+from ...protocol.units import Buffer, JobId, NodeId, format_cyx, parse_id
 from ..contract.events import Bound, JobEvent, Kept, Named, Sent
 from ..contract.instalments import read_claim
 from ..wire.supervision import plain_nursery, supervised
@@ -54,7 +54,8 @@ class JobPaused(LocalError):
 @dataclass(slots=True)
 class JobRun:
     """`has_other_worker` says whether the live nodes could do and judge a request without this worker, `has_jurors`
-    whether they could judge it, and `with_jury` chooses the least jury of the next contract."""
+    whether they could judge it, `with_jury` chooses the least jury of the next contract, and `repriced` corrects a
+    default budget that nobody took."""
 
     sales: Sales
     purchases: Purchases
@@ -64,11 +65,13 @@ class JobRun:
     has_other_worker: Callable[[JobRequest, NodeId], Awaitable[bool]]
     has_jurors: Callable[[JobRequest, NodeId], Awaitable[bool]]
     with_jury: Callable[[Quote], Awaitable[Quote]]
+    repriced: Callable[[Quote, Unsold], Quote | None]
     keep_checkpoint: KeepCheckpoint | None = None  # see `JobRules`
     _plan: JobPlan | None = None  # None: nothing more can be bought
     _sale: Sale | None = None
     _waiting: trio.CancelScope = field(default_factory=trio.CancelScope)  # for the next sale
     _cancelled: bool = False
+    _is_repriced: bool = False
     _patience: EarlyStopping = field(default_factory=lambda: EarlyStopping(math.inf))
     _learnt: bool = False  # patience is over
 
@@ -142,7 +145,10 @@ class JobRun:
                 if current is None:
                     current = await self._buy_rest()
                 if isinstance(current, Unsold):
-                    return await self._end_unsold(current.why)
+                    if not self._reprice(current):
+                        return await self._end_unsold(current.why)
+                    current = None
+                    continue
                 outcome = await current.result_or_rest()
                 if isinstance(outcome, Delivered):
                     return await self._conclude(current, outcome.work)
@@ -184,6 +190,20 @@ class JobRun:
             return f"with {limits.INCONCLUSIVE_MAX} workers, {outcome.cause}"
         self.record.stage("going on", f"{quote.request.order.before} units are done and paid")
         return ""
+
+    def _reprice(self, unsold: Unsold) -> bool:
+        """Whether the job is offered again, with a higher default budget: once, and only while nothing is paid."""
+        plan = self._plan
+        if plan is None or self._cancelled or self._is_repriced or self._receipts.before(plan.request.order.before):
+            return False
+        if (quote := self.repriced(plan.quote, unsold)) is None:
+            return False
+        self._is_repriced = True
+        self.record.reprice(quote)
+        self._keep(replace(plan, quote=quote))
+        cause = "the one node that announced a lower price did not do the job"
+        self.record.trouble(f"{cause}, so the default budget rises to {format_cyx(quote.job_budget)} CYX")
+        return True
 
     async def _buy_rest(self) -> Purchase | Unsold:
         """The next contract. What is partly paid is offered for longer: its last worker may be back soon."""

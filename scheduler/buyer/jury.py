@@ -1,20 +1,24 @@
 """Chooses the least jury that a buyer signs, on networks that allow fewer jurors than usual.
 
 The buyer reads the juror registry from the chain and asks each capable juror itself. So no worker's word makes a job
-unverified, and a node that was switched off a second ago does not count.
+unverified, and a node that was switched off a second ago does not count. Such a node is still drawn until its
+registration ends, so it hinders only a job whose first claim comes sooner.
 """
 
 from __future__ import annotations
 
-from collections.abc import Set
+from collections.abc import Mapping, Set
 from dataclasses import dataclass, field, replace
 
 import trio
 
 from ...protocol.contract.draw import JURORS_MIN, capable_jurors, majority
+from ...protocol.contract.statements import FLOAT32
 from ...protocol.errors import LocalError
 from ...protocol.limits.job import JURORS_ASKED_MAX, JURORS_ASKED_S
 from ...protocol.limits.trade import LOOK_AGAIN_S
+from ...protocol.messages.presence import Capability
+from ...protocol.order import ProgramOrder
 from ...protocol.units import NodeId
 from ..peers.service import PresenceService
 from ..wire.party import Party
@@ -77,6 +81,14 @@ def choose_jury(least: int, registered: Set[NodeId], online: Set[NodeId], worker
     return replace(jury, min_jury=0, workers=frozenset((working or online) if could_judge_others else ()))
 
 
+def _earliest_claim_ms(request: JobRequest, workers: Mapping[NodeId, Capability]) -> int:
+    """A quarter less than the fastest worker says, so that it counts no juror whom the buyer has left out."""
+    if not isinstance(request.order, ProgramOrder):
+        return 0
+    work_ms = min((request.times_ms(offer)[0] for offer in workers.values()), default=0)
+    return 3 * min(work_ms, 1_000 * request.terms.instalment_s) // 4
+
+
 @dataclass(slots=True)
 class JuryFinder:
     """`network_min` is the network's least jury, which a job can only raise."""
@@ -90,14 +102,16 @@ class JuryFinder:
         """The smallest jury with which a job may be sold."""
         return max(self.network_min, request.terms.min_jurors)
 
-    async def find(self, request: JobRequest, workers: Set[NodeId]) -> JuryChoice | None:
+    async def find(self, request: JobRequest, workers: Mapping[NodeId, Capability]) -> JuryChoice | None:
         """None where there is nothing to choose: for a conversation, and with the usual least jury."""
         if request.kind == "converse" or (self.network_min >= JURORS_MIN and not request.terms.min_jurors):
             return None
         ledger, least = self.party.ledger, self.least(request)
         slot, roll = await ledger.slot(), await ledger.roll(request.pool)
-        capable = sorted(capable_jurors(roll, slot + 1, request.juror_memory_mb, self.party.me))
-        asked, online = set(self.presence.exchange.rotated(capable)[:JURORS_ASKED_MAX]), set[NodeId]()
+        capable = capable_jurors(roll, slot + 1, request.juror_memory_mb, self.party.me)
+        if self.network_min >= JURORS_MIN and isinstance(request.order, ProgramOrder) and request.pool != FLOAT32:
+            capable |= workers.keys()  # they may register only when they hear of the job
+        asked, online = set(self.presence.exchange.rotated(sorted(capable))[:JURORS_ASKED_MAX]), set[NodeId]()
         now_s, fetch_mb = trio.current_time(), request.billed_size.fetch_mb(1)
         self._silent_until_s = {node: end_s for node, end_s in self._silent_until_s.items() if end_s > now_s}
         silent = asked - self._silent_until_s.keys()
@@ -115,7 +129,9 @@ class JuryFinder:
             async with plain_nursery() as nursery:
                 for node in sorted(silent):
                     nursery.start_soon(ask, node, nursery.cancel_scope)
-        choice = choose_jury(least, asked, online, workers)
+        claim_slot = slot + 1 + _earliest_claim_ms(request, workers) // ledger.slot_ms
+        drawn = asked & capable_jurors(roll, claim_slot, request.juror_memory_mb, self.party.me)
+        choice = choose_jury(least, drawn | (asked - silent - self._silent_until_s.keys()), online, workers.keys())
         if choice.missing:
             self._silent_until_s |= dict.fromkeys(silent, trio.current_time() + JURORS_ASKED_S)
         return choice

@@ -92,6 +92,11 @@ class JobRecorder:
         )  # fmt: skip
         self.tell(placed)
 
+    def reprice(self, quote: Quote) -> None:
+        """The default budget has changed."""
+        assert self.told.placed is not None
+        self.tell(structs.replace(self.told.placed, price_limit=quote.price_limit, budget=quote.limits.budget))
+
     def take_up(self, told: JobLog) -> None:
         """Go on with a job that was placed earlier. LocalError while another program follows it."""
         if not self.programs.follow(told.number):

@@ -170,7 +170,7 @@ class JobRequest:
         needs = requirements(
             self.kind, PROGRAM_POOLS[self.pool], units=self.units, work_mflop=self.size.work_mflop,
             memory_mb=self.size.memory_mb, data_mb=in_mb(self.data_bytes), state_mb=in_mb(self.size.state_bytes),
-            saved_mb=in_mb(self.saved_bytes),
+            saved_mb=in_mb(self.saved_bytes), judged=bool(self.terms.min_jury),
         )  # fmt: skip
         return tuple(needs)
 

@@ -6,7 +6,7 @@ own, to see which jurors approve without verifying. Apart from `node.py`, since 
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Container, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -21,9 +21,16 @@ from ...protocol.contract.pools import is_large
 from ...protocol.contract.statements import FLOAT32
 from ...protocol.errors import LocalError
 from ...protocol.limits.job import CPU_PRICED_MAX_S, PRICE_LOOK_S, PRICE_LOOKS, PRICES_APART, PRICES_RISE
-from ...protocol.limits.trade import IGNORED_S
+from ...protocol.limits.trade import (
+    IGNORED_S,
+    REFERENCE_GPU_MFLOP_PER_S,
+    REFERENCE_GPU_MICRO_PER_S,
+    REFERENCE_MFLOP_PER_S,
+    REFERENCE_MICRO_PER_S,
+)
 from ...protocol.messages.deal import Progress
 from ...protocol.messages.presence import Capability
+from ...protocol.messages.trade import Reason
 from ...protocol.order import ConversationOrder, ProgramOrder, encode_order
 from ...protocol.units import JobId, MicroCyx, NodeId
 from ..contract.events import JobEvent, Kept, ending
@@ -35,6 +42,7 @@ from ..peers.service import PresenceService
 from ..wire.party import Party
 from ..wire.supervision import contained, plain_nursery, supervised
 from .auction.auction import Unsold
+from .auction.declines import CHANGING, QUEUEING
 from .auction.sale import Sales
 from .auction.sellers import Sellers
 from .bookkeeper import Bookkeeper
@@ -168,6 +176,7 @@ class BuyerService:
             self._has_other_worker,
             self._has_jurors,
             self.with_jury,
+            self.repriced,
         )
         self.runs.append(run)
         try:
@@ -198,7 +207,12 @@ class BuyerService:
 
     async def with_jury(self, quote: Quote) -> Quote:
         """With the least jury that the jurors who are online allow."""
-        return quote.with_jury(await self.juries.find(quote.request, self.offers(quote.request).keys()))
+        return quote.with_jury(await self.juries.find(quote.request, self.offers(self._lightest(quote).request)))
+
+    def _lightest(self, quote: Quote) -> Quote:
+        """Unverified if it may be sold so, which asks less of a worker's uplink."""
+        may_be_unverified = not self.juries.least(quote.request) and quote.request.kind != "converse"
+        return quote.with_terms(min_jury=0) if may_be_unverified else quote
 
     def starts_in_s(self, request: JobRequest) -> int | None:
         """When the first node that fits should be free, as they say; None when there is none."""
@@ -211,13 +225,13 @@ class BuyerService:
         alive = self.presence.alive().items()
         return {node: offer for node, offer in alive if request.terms.sellers.admit(node) and request.fits(offer)}
 
-    def quoted(self, job: JobRequest | Quote) -> Quote:
+    def quoted(self, job: JobRequest | Quote, but: Container[NodeId] = ()) -> Quote:
         """With what live nodes ask. Without a budget the limit is the highest live price; one node alone could name
         any, so those above PRICES_APART times the median do not count. Nor do CPUs that would take hours, if a GPU
         fits. The median is the price that jurors' fees follow."""
         quote = Quote.of(job)
         request = quote.request
-        if not (offers := list(self.offers(request).values())):
+        if not (offers := [offer for node, offer in self.offers(request).items() if node not in but]):
             return quote
         usual = offers
         if isinstance(request.order, ProgramOrder) and any(one.device == "cuda" for one in offers):
@@ -237,6 +251,27 @@ class BuyerService:
             slowest_mflop_per_s=min(one.throughput(request.order.precision) for one in bidders),
         )
 
+    def repriced(self, quote: Quote, unsold: Unsold) -> Quote | None:
+        """With the default budget that the others ask, if one node alone has set it lower and then not done the job.
+
+        That node may also be honest, and a dearer one the liar. So the new price stays near that of reference hardware:
+        a CPU core's, or a GPU's if the job takes a core hours and the node says that it cannot work just now."""
+        request = quote.request
+        cheap = [node for node, offer in self.offers(request).items() if request.price_at(offer) <= quote.price_limit]
+        if not quote.default_budget or len(cheap) > 1 or Reason.PRICE not in unsold.reasons.values():
+            return None
+        again = self.quoted(Quote(request, MicroCyx(0), jury=quote.jury), but=cheap)
+        if isinstance(request.order, ProgramOrder):
+            held_ms, rate = request.held_ms(REFERENCE_MFLOP_PER_S, "cpu"), REFERENCE_MICRO_PER_S
+            is_unable = any(unsold.reasons.get(node) in QUEUEING | CHANGING for node in cheap)
+            if is_unable and held_ms > 1_000 * CPU_PRICED_MAX_S:
+                held_ms, rate = request.held_ms(REFERENCE_GPU_MFLOP_PER_S, "cuda"), REFERENCE_GPU_MICRO_PER_S
+            most = PRICES_APART * request.order.ranks * rate * held_ms // 1_000
+        else:
+            most = PRICES_APART * REFERENCE_MICRO_PER_S * max(1, request.size.work_mflop // REFERENCE_MFLOP_PER_S)
+        again = replace(again, price_limit=MicroCyx(min(again.price_limit, most)))
+        return within_limits(again) if again.price_limit >= max(again.going_price, quote.price_limit + 1) else None
+
     def shortfall(self, request: JobRequest) -> LocalError | None:
         """Why no live node can hold a training or predictions, with the numbers; None if one can, or none is known."""
         alive = self.presence.alive(FLOAT32).items()
@@ -247,9 +282,12 @@ class BuyerService:
         """`quoted` after a look at who is there, with the job's limits fixed. LocalError when no node can hold the job,
         when there is neither a budget nor a live price, when jurors are missing for `min_jurors`, or when `max_cost` is
         too low for every live node."""
-        quote = await self.with_jury(await self._surveyed(Quote.of(job)))
+        lightest = await self._surveyed(self._lightest(Quote.of(job)))
+        quote = await self.with_jury(lightest)
         if quote.jury is not None and (refusal := quote.jury.refusal()) is not None:
             raise refusal
+        if self.offers(quote.request).keys() != self.offers(lightest.request).keys():  # some cannot serve the jury
+            quote = await self._surveyed(Quote.of(job).with_jury(quote.jury))
         self.check_max_cost(quote.request)
         return within_limits(quote)
 

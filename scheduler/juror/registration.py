@@ -1,12 +1,13 @@
 """Keeps a node registered as a juror in the pools that it can judge and afford.
 
 Each registration locks stake, also for days after the node has left the pool. A node therefore keeps the registrations
-that it has on the chain, and adds another one only while enough stake stays free for its own deposits.
+that it has on the chain, and adds another one only while enough stake stays free for its own deposits. Where the
+stake cannot grow, the last one that it covers waits for a model or a job that needs it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 
 import trio
@@ -57,10 +58,14 @@ class JurorRegistrar:
     keeper: StakeKeeper
     rate_micro_per_s: int
     min_jurors: int = JURORS_MIN  # the network's setting
+    keeps_spare: bool = False  # one registration is made only on demand
+    promised_stake: Callable[[], int] = lambda: 0  # for the deposits of the node's jobs
     pools: dict[bytes, trio.CancelScope] = field(default_factory=dict)
     retired: bool = False  # the node shuts down, and registers no more
     unaffordable: dict[bytes, str] = field(default_factory=dict)  # the names of pools that the stake does not cover
     _wanted: Sequence[bytes] = ()
+    _demanded: set[bytes] = field(default_factory=set)  # pools in which a job was announced
+    _joined: dict[bytes, trio.Event] = field(default_factory=dict)  # set after the first try to register
     _resting: bool = False
     _changed: trio.Event = field(default_factory=trio.Event)
     _choosing: trio.Lock = field(default_factory=trio.Lock)
@@ -78,8 +83,19 @@ class JurorRegistrar:
     def join(self, pool: bytes) -> None:
         """Keep a registration in this pool from now on."""
         if pool not in self.pools and not self.retired:
-            self.pools[pool] = trio.CancelScope()
+            self.pools[pool], self._joined[pool] = trio.CancelScope(), trio.Event()
             self.chain.party.nursery.start_soon(self._renew, pool, self.pools[pool])
+
+    async def register_for_job(self, pool: bytes) -> bool:
+        """Spend the spare registration on the pool of an announced job. Returns whether it did."""
+        if not self.keeps_spare or pool in self.pools or pool in self._demanded:
+            return False
+        self._demanded.add(pool)
+        await self._choose()
+        if pool in self.pools:
+            with trio.move_on_after(limits.REGISTERED_WITHIN_S):
+                await self._joined[pool].wait()
+        return pool in self.pools
 
     def rest(self, resting: bool) -> None:
         """Leave the pools that can do without us while the node is paused, and come back afterwards."""
@@ -124,10 +140,11 @@ class JurorRegistrar:
             wanted, told, self.unaffordable = self._wanted, self.unaffordable, {}
             if self.pools.keys() >= {*wanted}:
                 return
-            chosen, needed = await self._affordable(wanted)
+            chosen, has_spare, needed = await self._affordable(wanted)
             for pool in (pool for pool in wanted if pool in self._wanted):
                 if pool in chosen:
                     self.join(pool)
+                if pool in chosen or has_spare:
                     continue
                 name = self.unaffordable[pool] = PROGRAM_POOLS[pool].name if pool in PROGRAM_POOLS else pool.hex()[:16]
                 if pool not in told:
@@ -136,8 +153,9 @@ class JurorRegistrar:
                     )
                     log.warning("not enough stake to register as a juror in another pool", pool=name, fix=fix)
 
-    async def _affordable(self, wanted: Sequence[bytes]) -> tuple[list[bytes], int]:
-        """By what the chain shows, after staking more if we can; and the stake that all of `wanted` would need."""
+    async def _affordable(self, wanted: Sequence[bytes]) -> tuple[list[bytes], bool, int]:
+        """By what the chain shows, after staking more if we can. Also whether a job could still get its pool a
+        registration, and the stake that all of `wanted` would need."""
         chain, party, each = self.chain, self.chain.party, self.chain.config.place_stake
         slot, purse = await chain.slot(), await chain.ask(party.ledger.purse, party.me)
         kept_from, on_chain = slot - chain.config.waits.place_kept, set[bytes]()
@@ -147,7 +165,7 @@ class JurorRegistrar:
                 on_chain.add(pool)
         held = {*on_chain, *self.pools}  # some may still be on their way there
         if not each or purse is None:
-            return affordable(wanted, held, 0, 0 if each else REGISTRATIONS_MAX), 0
+            return affordable(wanted, held, 0, 0 if each else REGISTRATIONS_MAX), False, 0
         elsewhere = max(0, (purse.stake - purse.at_risk - purse.free_stake) // each - len(on_chain))
         reserve, count = max(each, self.usual_deposits), min(REGISTRATIONS_MAX, elsewhere + len(wanted))
         most = most_registrations(purse.stake, each, reserve)
@@ -155,7 +173,14 @@ class JurorRegistrar:
             if await self.keeper.raise_to(more * each + reserve):
                 most = more
                 break
-        return affordable(wanted, held, elsewhere, most), count * each + reserve
+        needed = count * each + reserve
+        if not self.keeps_spare:
+            return affordable(wanted, held, elsewhere, most), False, needed
+        bids = self.rate_micro_per_s > 0  # else it hears of no jobs, and its reserve for deposits is the spare
+        most = min(most + (not bids), (purse.stake - self.promised_stake()) // each, REGISTRATIONS_MAX)
+        due = [pool for pool in wanted if pool in {wanted[0], *held, *self._demanded} or pool not in PROGRAM_POOLS]
+        chosen = affordable(wanted, affordable(due, held, elsewhere, most), elsewhere, most - 1)
+        return chosen, bids and elsewhere + len(chosen) < most, needed
 
     @property
     def usual_deposits(self) -> int:
@@ -192,6 +217,7 @@ class JurorRegistrar:
                         log.warning("leaving a juror pool: the disk is full, or no device has memory to verify")
                     has_landed = await self.chain.send(NO_JOB, CheckIn(pool, memory_mb))
                     pause_s = half * self.chain.slot_s if has_landed else limits.CHECK_IN_AGAIN_S
+                self._joined[pool].set()
                 await self._wait_for_change(pool, able_mb, resting, max(1.0, pause_s))
 
     async def _wait_for_change(self, pool: bytes, able_mb: int, resting: bool, most_s: float) -> None:

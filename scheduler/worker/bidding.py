@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
 from functools import partial
 
@@ -29,7 +29,7 @@ from ...protocol.envelope.gossip import trade_topic
 from ...protocol.evidence.ranking import AwardAudit, asked, terms_of
 from ...protocol.limits import trade as limits
 from ...protocol.limits.deal import LEAVING_S
-from ...protocol.limits.shared import AMOUNT_MAX
+from ...protocol.limits.shared import AMOUNT_MAX, SLOT_MS
 from ...protocol.messages.trade import Announce, Bid, NoBid, Reason
 from ...protocol.ports.compute import Compute
 from ...protocol.precision import PRECISIONS
@@ -53,6 +53,10 @@ STAKE_LIMITS = "a slot is free, but stake is the limit"
 log = structlog.get_logger()
 
 
+async def _no_registration(pool: bytes) -> bool:
+    return False
+
+
 @dataclass(slots=True)
 class _Heard:
     first_ms: int
@@ -74,6 +78,8 @@ class Bidder:
     config: Config
     is_live: IsLive = lambda node, disk_mb: True
     free_stake: FreeStake = fixed_stake
+    starts_small: bool = False  # see `Situation`
+    register_for_job: Callable[[bytes], Awaitable[bool]] = _no_registration  # in a pool; whether that locked stake
     ignored: defaultdict[JobKind, IgnoreList] = field(default_factory=lambda: defaultdict(IgnoreList))
     """For each kind apart: behind a gateway's key are many people, and one bad job must not end all their talks."""
     """Buyers whose orders were not what they announced, or whose awards came to nothing."""
@@ -283,19 +289,24 @@ class Bidder:
         purse = await self._purse(buyer)
         if purse is None:
             return None
+        if await self.register_for_job(announce.pool):
+            self._purses.pop(self.party.me, None)
         own, ignored_s = await self._purse(self.party.me), self.ignored[announce.kind].left_s(buyer, self.now_ms())
         for fresh_s in REGISTRY_FRESH_S, limits.LOOK_AGAIN_S:  # somebody may have checked in by now
-            jurors = partial(self._count_jurors, *await self._roll(announce.pool, fresh_s), buyer)
+            jurors = partial(self._count_jurors, *await self._roll(announce.pool, fresh_s), buyer, announce)
             free_in_s = max(0, self.free_at_ms - self.party.wire.clock.unix_ms()) // 1_000
             now = Situation(purse, own, self.config, jurors, self.judges_least, False, ignored_s, free_in_s)
             promised = max(promised, sum(lease.stake for lease in self.leases.before(job)))
             answers = [self._quote_on(job, announce, group, offer, now, promised) for group, offer in offers]
-            if not any(isinstance(said, NoBid) and said.reason == Reason.ROLL for said in answers):
+            if not any(isinstance(said, NoBid) and said.reason in (Reason.ROLL, Reason.STAKE) for said in answers):
                 break
         if not any(isinstance(said, Bid) for said in answers) and (
             own := await self._staked(job, announce, offers, now, promised)
         ):
             answers = [self._quote_on(job, announce, *one, replace(now, own=own), promised) for one in offers]
+        is_idle = not promised and now.own is not None and not now.own.at_risk
+        if self.starts_small and is_idle and not any(isinstance(said, Bid) for said in answers):
+            answers = [self._quote_on(job, announce, *one, replace(now, starts_small=True), 0) for one in offers]
         # a buyer waits for a slot that is busy, and gives up on one that is too small or too dear
         answers.sort(key=lambda said: 0 if isinstance(said, Bid) else 1 if said.reason == Reason.BUSY else 2)
         return answers[0] if answers else self._no_slots(job, announce)
@@ -315,8 +326,11 @@ class Bidder:
                 return await self._purse(self.party.me)
         return None
 
-    def _count_jurors(self, slot: int, roll: JurorRegistry, buyer: NodeId, terms: Terms) -> JurorCount:
-        return count_jurors(roll, slot, terms, self.is_live, buyer, self.party.me)
+    def _count_jurors(
+        self, slot: int, roll: JurorRegistry, buyer: NodeId, announce: Announce, terms: Terms
+    ) -> JurorCount:
+        ahead = min(terms.work_slots, 1_000 * announce.instalment_s // (announce.slot_ms or SLOT_MS))
+        return count_jurors(roll, slot, terms, self.is_live, buyer, self.party.me, ahead=ahead)
 
     def _quote_on(
         self, job: JobId, announce: Announce, group: Group, offer: Offer, now: Situation, promised: int

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from ...protocol.contract.accounts import NO_DIGEST, Contract
 from ...protocol.contract.draw import can_seat, drawn_units, majority
 from ...protocol.contract.instructions import Claim, Close, Instruction, Judge, Seat
-from ...protocol.contract.money import break_even_units, claim_price, may_claim
+from ...protocol.contract.money import break_even_units, claim_price, first_claim_units, may_claim, next_claim_units
 from ...protocol.errors import ChainReset, CyxError, ExecutionFailed, LocalError
 from ...protocol.limits import deal as limits
 from ...protocol.limits.verification import DRAWN_SAVED_AFTER_S
@@ -47,15 +47,17 @@ class _GiveUp(Exception):
 
 class ContractRun:
     """`computed` is told how many units were computed, once no more will be. An `audit` hears all jurors of the first
-    claim, reports them to the buyer and is never paid."""
+    claim, reports them to the buyer and is never paid. A worker that `starts_small` fits its first claim to its free
+    stake, and stakes what it earns until it can claim whole instalments."""
 
     def __init__(
         self, records: ContractStore, runner: InstalmentRunner, contract: Contract, is_live: IsLive,
-        computed: Callable[[int], None], free_stake: FreeStake, *, audit: bool = False,
+        computed: Callable[[int], None], free_stake: FreeStake, *, audit: bool = False, starts_small: bool = False,
     ) -> None:  # fmt: skip
         self._chain, self._records, self.runner = records.chain, records, runner
         self._is_live, self._computed, self._audit = is_live, computed, audit
-        self._free_stake = free_stake
+        self._free_stake, self._starts_small = free_stake, starts_small
+        self._first_units = contract.terms.instalment
         self._order = instalments.claimed_order(decode_order(records.of(contract.job).order))
         self.followed = FollowedContract(self._chain, contract, self._changed)
         self.progress = ProgressReporter(self._chain, contract, self._order)
@@ -124,6 +126,10 @@ class ContractRun:
 
     async def _work(self) -> None:
         """Returns when all is paid. Raises why the contract must end before that."""
+        if self._starts_small and self.contract.terms.min_jury and not self.contract.claims:
+            party = self._chain.party
+            if (purse := await self._chain.ask(party.ledger.purse, party.me, job=self.job)) is not None:
+                self._first_units = first_claim_units(self.contract.terms, purse.free_stake, self._chain.config)
         while not self.contract.closed:
             paid = self._tidy_up()
             if paid is not None and self._is_last(self.contract.paid_units - paid.claim.charged, paid):
@@ -164,7 +170,11 @@ class ContractRun:
 
     def _instalment(self, done: int, previous: HeldClaim | None) -> Instalment:
         order = instalments.instalment_order(self._order, done, None if previous is None else previous.claim)
-        units = order.units if isinstance(order, AnswerOrder) else min(order.units, self.contract.terms.instalment)
+        terms, units = self.contract.terms, self._first_units
+        if previous is not None:
+            grown = next_claim_units(terms, previous.claim.units, self._chain.config)
+            units = grown if self._starts_small and terms.min_jury else terms.instalment
+        units = order.units if isinstance(order, AnswerOrder) else min(order.units, units)
         return Instalment(self.job, done, order, units)
 
     def _is_last(self, done: int, held: HeldClaim) -> bool:

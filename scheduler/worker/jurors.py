@@ -30,8 +30,13 @@ class JurorCount:
         return f"{self.live} of {self.registered} capable jurors are online"
 
 
-def count_jurors(roll: JurorRegistry, slot: int, terms: Terms, is_live: IsLive, *parties: NodeId) -> JurorCount:
-    """For a claim after `slot`."""
+def count_jurors(
+    roll: JurorRegistry, slot: int, terms: Terms, is_live: IsLive, *parties: NodeId, ahead: int = 0
+) -> JurorCount:
+    """For a claim after `slot`. If that is some slots `ahead`, absent jurors whose registrations end sooner do not
+    count."""
+    later = capable_jurors(roll, slot + 1 + ahead, terms.memory_mb, *parties)
     capable = capable_jurors(roll, slot + 1, terms.memory_mb, *parties)
+    capable = {key for key in capable if key in later or is_live(key, 0)}
     lasting = {one.key for one in roll.places if one.until > slot + LANDS_WITHIN_SLOTS} & capable
     return JurorCount(len(capable), len(lasting), sum(is_live(key, terms.fetch_mb) for key in capable))

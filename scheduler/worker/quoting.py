@@ -13,7 +13,7 @@ from ...protocol.causes import shortened
 from ...protocol.contract import footprint
 from ...protocol.contract.accounts import Config, Purse, Terms
 from ...protocol.contract.draw import majority
-from ...protocol.contract.money import largest_deposit
+from ...protocol.contract.money import largest_deposit, least_deposit
 from ...protocol.errors import CyxError
 from ...protocol.evidence.ranking import MB, longest_ms, size_of, terms_of, unit_ms
 from ...protocol.limits.trade import (
@@ -67,6 +67,7 @@ class Situation:
     busy: bool
     ignored_s: int  # for which we leave this buyer alone
     free_in_s: int = 0  # when what keeps us busy should end, if that is long
+    starts_small: bool = False  # the first claims may be shorter, until their pay covers a whole instalment's deposit
 
 
 class Unfit(CyxError):
@@ -112,7 +113,10 @@ def _against(announce: Announce, offer: Offer, now: Situation, bid: Bid) -> tupl
     terms, price, work_ms, upload_s = terms_of(announce, bid, 0), bid.price, bid.work_ms, bid.upload_ms // 1_000
     jurors, needed = now.count_jurors(terms), max(terms.min_jury, now.judges_least)
     missing = max(needed, majority(jurors.registered)) - jurors.live
-    memory, deposit = "GPU memory" if offer.device == "cuda" else "memory", largest_deposit(terms, now.config)
+    memory = "GPU memory" if offer.device == "cuda" else "memory"
+    deposit = largest_deposit(terms, now.config)
+    if now.starts_small:
+        deposit = least_deposit(announce.kind, terms, now.config)
     disk_mb = footprint.disk_mb(
         announce.kind, announce.data_mb, announce.state_mb, announce.units, announce.saved_mb or 0
     )

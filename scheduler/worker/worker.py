@@ -10,6 +10,7 @@ import trio
 
 from ...protocol.contract.accounts import Contract
 from ...protocol.contract.instructions import Close
+from ...protocol.contract.money import largest_deposit
 from ...protocol.envelope.envelope import Signed
 from ...protocol.errors import Refusal
 from ...protocol.limits.deal import LEAVING_S
@@ -45,6 +46,7 @@ class Worker:
     leases: Leases = field(default_factory=Leases)
     is_live: IsLive = lambda node, disk_mb: True
     free_stake: FreeStake = fixed_stake
+    starts_small: bool = False  # see `ContractRun`
     is_audit: Callable[[bytes], bool] = lambda order: False
     runs: dict[JobId, ContractRun] = field(default_factory=dict)
     _resuming: set[JobId] = field(default_factory=set)
@@ -95,6 +97,11 @@ class Worker:
             for run in runs:
                 await run.followed.until(lambda contract: contract.claim is None)
 
+    def promised_stake(self) -> int:
+        """For the deposits of open contracts, and of awards that are being tried."""
+        running = {job: largest_deposit(run.contract.terms, self.chain.config) for job, run in self.runs.items()}
+        return sum(({job: lease.stake for job, lease in self.leases.held.items()} | running).values())
+
     def ending_slots(self) -> set[str]:
         """Those whose work was told to stop, and whose session is still needed for its claim."""
         runners = [run.runner for run in self.runs.values() if run.runner.held is not None]
@@ -140,6 +147,7 @@ class Worker:
                     partial(self.computed, job),
                     self.free_stake,
                     audit=audit,
+                    starts_small=self.starts_small,
                 )
                 self.runs[job] = run
                 await run.run()

@@ -15,7 +15,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from contract_model.chain import CONFIG, CYX
 from cyxnode.protocol.contract.accounts import Contract, Purse
-from cyxnode.protocol.contract.money import largest_deposit
+from cyxnode.protocol.contract.money import least_deposit
 from cyxnode.protocol.contract.statements import job_id
 from cyxnode.protocol.envelope.envelope import Signed
 from cyxnode.protocol.evidence.ranking import ranked, terms_of
@@ -77,7 +77,7 @@ class SaleMachine(RuleBasedStateMachine):
         assert tuple(order) == award.bids and order[award.turn].sender == award.worker
         bid, purse = order[award.turn].message, self.purses[award.worker]
         assert purse is not None and purse.done >= bid.done
-        assert purse.free_stake >= largest_deposit(award.terms, CONFIG)
+        assert purse.free_stake >= least_deposit("train", award.terms, CONFIG)
         assert award.terms == terms_of(announce(), bid, self.state.slot)
 
     @rule(node=NODES, price=st.integers(1, 12), done=st.sampled_from([0, 5_000 * CYX]))

@@ -16,6 +16,7 @@ are still valid at the end are cancelled on the chain; if that fails, the sale w
 from __future__ import annotations
 
 import math
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from ....protocol.contract.accounts import Contract, JurorRegistry, Purse, Terms
@@ -75,6 +76,7 @@ class Unsold:
     """Nobody does it, and nobody can any more: all awards are void. Nothing was paid."""
 
     why: str
+    reasons: Mapping[NodeId, Reason] = field(default_factory=dict, compare=False)  # of the nodes that declined
 
 
 Effect = PublishAnnounce | ReadPurse | PublishAward | VoidAwards | Reached | Declined
@@ -297,7 +299,8 @@ class Auction:
         }
         doubted |= {node: "excluded by the buyer" for node in bids if not sellers.admit(node)}
         reasons = {**self.reasons, **doubted}
-        self.outcome = Unsold(why_unsold(why, reasons, self.declines, cancelled=self.cancelled))
+        declined = {node: Reason(said.reason) for node, said in self.declines.items()}
+        self.outcome = Unsold(why_unsold(why, reasons, self.declines, cancelled=self.cancelled), declined)
 
 
 def first_asked(job: JobId, roll: JurorRegistry, slot: int) -> frozenset[NodeId]:

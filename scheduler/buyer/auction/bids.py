@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from msgspec.structs import replace
 
 from ....protocol.contract.accounts import Config, Purse
-from ....protocol.contract.money import largest_deposit
+from ....protocol.contract.money import least_deposit
 from ....protocol.envelope.envelope import Signed
 from ....protocol.evidence.ranking import cost, counts, rank, terms_of
 from ....protocol.limits import trade as limits
@@ -126,6 +126,6 @@ def _against(announce: Announce, bid: Bid, purse: Purse | None, config: Config) 
     true_cost = cost(announce, replace(bid, done=purse.done, failed=purse.failed))
     if true_cost > cost(announce, bid) or (bid.done and not purse.done):
         return "its on-chain job history is worse than its bid states"
-    if max(0, purse.free_stake) < largest_deposit(terms_of(announce, bid, 0), config):
+    if max(0, purse.free_stake) < least_deposit(announce.kind, terms_of(announce, bid, 0), config):
         return "its free stake does not cover a claim's deposit"
     return ""

@@ -69,3 +69,20 @@ def test_a_notice_leaves_one_claim_that_may_be_replaced_once(changes, allowed):
 )
 def test_a_buyer_closes_only_after_notice_and_judging_time(changes, slot):
     assert money.closable_from(replace(CONTRACT, **changes), Waits()) == slot
+
+
+@pytest.mark.parametrize("divisor", [1, 2, 3, 5])
+@pytest.mark.parametrize("fee_cyx", [1, 4, 21])
+def test_the_pay_of_short_claims_covers_each_next_deposit(divisor, fee_cyx):
+    """A day on a GPU, begun with the least stake that a bid needs, and with full juries."""
+    terms = replace(TERMS, price=36_000 * 10**6, fee=fee_cyx * 10**6, units=86_400, instalment=1_800)
+    config = replace(CONFIG, deposit_divisor=divisor)
+    owned = money.least_deposit("train", terms, config)
+    assert owned < money.least_deposit("infer", terms, config) == money.largest_deposit(terms, config)
+    done, units = 0, money.first_claim_units(terms, owned, config)
+    for _ in range(25):
+        price = money.claim_price(terms, done, units)
+        assert money.deposit(terms, price, config) <= owned
+        owned, done = owned + money.worker_pay(price, 4 * terms.fee), done + units
+        units = money.next_claim_units(terms, units, config)
+    assert units == terms.instalment

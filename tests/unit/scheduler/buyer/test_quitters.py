@@ -5,11 +5,17 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
+import trio
+from msgspec.structs import replace as altered
 
 from cyxnode.protocol.contract.instructions import Close
+from cyxnode.protocol.messages.trade import Reason
+from cyxnode.scheduler.buyer.auction.auction import Unsold
 from cyxnode.scheduler.buyer.auction.sellers import Sellers
+from cyxnode.scheduler.buyer.log.job_log import read_job_logs
 from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.scheduler.buyer.request import Stage
+from cyxnode.simulation.plan import A100
 from cyxnode.simulation.world.world import BALANCE, open_world
 from node_world import MACHINE, PLAN, add_nodes, wish
 
@@ -75,3 +81,46 @@ async def test_a_job_that_only_a_quitter_bids_for_ends_after_its_second_turn(aut
         result = await (await add_buyer(world)).submit(wish(20).with_terms(budget=100))
         assert (result.phase, endings(result)) == (JobPhase.UNSOLD, ["refunded"] * 2)
         assert result.reason.startswith("the worker closed the contract; no other worker accepts the job")
+
+
+async def add_fake_gpu(world, monkeypatch):
+    """It announces a fast GPU for next to nothing, and bids as the CPU that it is."""
+    (liar,) = await add_nodes(world, 1)
+    honest = liar.offers.capability
+    fake = {"device": "cuda", "mflop_per_s": 10**7, "rate_micro_per_s": 1}
+    monkeypatch.setattr(liar.presence, "offer", lambda *when: altered(honest(*when), **fake))
+    await liar.presence.announce_capability()
+    return liar
+
+
+@pytest.mark.parametrize("away", ["", "paused"])
+async def test_one_fake_gpu_does_not_keep_the_default_budget_below_honest_bids(autojump_clock, monkeypatch, away):
+    async with open_world(PLAN) as world:
+        world.min_jurors = 0
+        await add_nodes(world, 1)
+        (await add_fake_gpu(world, monkeypatch)).offers.away = away
+        service = await add_buyer(world)
+        await trio.sleep(3)
+        assert (await service.priced(wish(20))).price_limit == 1
+        result = await service.submit(wish(20))
+        assert result.phase is JobPhase.SETTLED, result.reason
+        assert next(read_job_logs(service.party.journal, 1)).limits.budget == 75_000
+
+
+@pytest.mark.parametrize(
+    ("cheap", "dear", "reason", "rises"),
+    [
+        (A100, MACHINE, Reason.PRICE, True),
+        (A100, MACHINE, Reason.BUSY, False),  # a real GPU is worth waiting for
+        (MACHINE, replace(MACHINE, rate=10**7), Reason.SLOW, False),  # the dear one is the liar
+    ],
+)
+async def test_the_default_budget_rises_only_to_plausible_prices(autojump_clock, cheap, dear, reason, rises):
+    async with open_world(PLAN) as world:
+        (first,), (second,) = await add_nodes(world, 1, cheap), await add_nodes(world, 1, dear)
+        service = await add_buyer(world)
+        await trio.sleep(3)
+        job = wish(2_000).with_size(work_mflop=5_000 * 86_400)
+        quote, unsold = await service.priced(job), Unsold("", {first.party.me: reason, second.party.me: Reason.PRICE})
+        assert (service.repriced(quote, unsold) is not None) == rises
+        assert service.repriced(await service.priced(job.with_terms(budget=quote.price_limit)), unsold) is None

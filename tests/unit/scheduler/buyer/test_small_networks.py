@@ -9,10 +9,12 @@ import trio
 
 from cyxnode.client.network.membership import JOINED_INVITE_FILE, least_jury
 from cyxnode.client.requester.estimate import estimate_of
+from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.evidence.receipt import open_receipt, verify_receipt
 from cyxnode.protocol.units import parse_id
 from cyxnode.scheduler.buyer.jury import choose_jury
 from cyxnode.scheduler.buyer.quote import Quote
+from cyxnode.simulation.world import world as world_module
 from invite_world import SAMPLE, write_invite
 from laptop_world import MACHINE, PRICE_PER_STEP, open_laptop
 from node_world import add_nodes, wish
@@ -133,3 +135,42 @@ async def test_a_job_whose_only_juror_leaves_ends_its_contract_and_goes_on_unver
         assert "the worker is late" in laptop.heard("notice")[0] and len(laptop.heard("not verified")) == 1
         assert [len(stage["verified_by"]) for stage in ended.receipt["stages"]] == [1, 0]
         assert verify_receipt(ended.receipt) and ended.receipt["verification"] == "not verified"
+
+
+async def switched_off(laptop, count):
+    for peer in laptop.world.peers[:count]:
+        laptop.world.kill(peer)
+    await laptop.world.open_requester(laptop.peer, lambda news: None)
+    return laptop.peer.service
+
+
+@pytest.mark.parametrize("nodes", range(2, 9))
+def test_a_jury_needs_most_of_the_other_registered_jurors_online(nodes):
+    """The Solana program draws absent ones too."""
+    for off in range(nodes // 2 + 1):
+        online = set(range(off, nodes))
+        assert choose_jury(0, set(range(nodes)), online, online).min_jury == (2 * off < nodes - 1)
+
+
+async def test_an_absent_juror_does_not_count_if_its_registration_ends_before_the_first_claim(
+    autojump_clock, monkeypatch
+):
+    monkeypatch.setattr(world_module, "WAITS", replace(world_module.WAITS, check_in=400))  # 160 s
+    async with open_laptop(3, min_jurors=0) as laptop:
+        service = await switched_off(laptop, 1)
+        await trio.sleep(60)
+        assert not (await service.priced(wish(200))).jury.min_jury
+        assert len((await service.submit(wish(3_000))).receipt["verified_by"]) == 1
+
+
+async def test_an_unverified_job_needs_no_uplink_for_jurors(autojump_clock):
+    job = wish().with_size(state_bytes=60 * 10**6)  # 3,180 MB with a jury, and the uplink carries 2,700
+    machine = replace(MACHINE, uplink_bytes_per_s=500_000, disk_mb=10_000)
+    async with open_laptop(1, machine, min_jurors=0) as laptop:
+        service = await switched_off(laptop, 0)
+        quote = await service.priced(job)
+        assert not quote.jury.min_jury and estimate_of(service, quote).duration_high_s == 5 + 120
+        await add_nodes(laptop.world, 1, machine)
+        await trio.sleep(15)
+        with pytest.raises(LocalError, match="3,180 MB for jurors and buyer"):
+            await service.priced(job)

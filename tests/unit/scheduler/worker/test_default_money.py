@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import pytest
 import trio
+from msgspec.structs import replace as altered
 
 from cyxnode.client.network.funding import faucet_of, top_up
 from cyxnode.ledger.journal import MemoryJournal
@@ -14,6 +15,7 @@ from cyxnode.ledger.private.quotas import FaucetQuota, MemberLimits
 from cyxnode.ledger.server.direct import DirectRpc
 from cyxnode.protocol.contract.pools import PROGRAM_POOLS
 from cyxnode.protocol.errors import ChainRejected, LocalError, Refusal
+from cyxnode.protocol.evidence.receipt import verify_receipt
 from cyxnode.scheduler.node import NodeSettings
 from cyxnode.simulation.plan import A100, Plan
 from cyxnode.simulation.workloads import GPU_WORKLOADS, workload_request
@@ -98,17 +100,57 @@ async def test_a_node_stakes_its_wallet_for_a_deposit_where_the_faucet_gives_no_
         assert max([(await world.ledger(one.key).purse(one.node_id)).stake for one in world.peers]) > 300 * CYX
 
 
-async def test_without_a_faucet_a_node_stakes_nothing_unasked(autojump_clock):
+@asynccontextmanager
+async def without_faucet(*machines, judge_only=False):
+    """An existing network. Each node has the default stake, and 200 CYX more in its wallet."""
     async with open_world(Plan(seed=1, real_jobs=1.0)) as world:
-        peer = world.new_peer("home", A100)
-        ledger = world.ledger(peer.key)
-        await top_up(DirectRpc(world.cluster), ledger, peer.node_id)
-        peer.settings = replace(peer.settings, stake=300 * CYX, stake_grows=True)
-        world.peers.append(peer)
-        await world.start(peer)
+        for number, machine in enumerate(machines):
+            peer = world.new_peer(f"home{number}", machine)
+            await top_up(DirectRpc(world.cluster), world.ledger(peer.key), peer.node_id)
+            peer.settings = replace(peer.settings, stake=300 * CYX, stake_grows=True, provider=not judge_only)
+            world.peers.append(peer)
+            await world.start(peer)
+        await trio.sleep(10)
+        yield world
+
+
+async def test_without_a_faucet_a_node_stakes_nothing_unasked(autojump_clock):
+    async with without_faucet(A100) as world:
+        [peer] = world.peers
         await trio.sleep(600)
-        assert not await peer.node.bidder.free_stake(200 * CYX)
-        assert (await ledger.purse(peer.node_id)).stake == 300 * CYX < (await ledger.wallet(peer.node_id)).micro_cyx * 3
+        assert not await peer.node.bidder.free_stake(250 * CYX)
+        assert (await world.ledger(peer.key).purse(peer.node_id)).stake == 300 * CYX
+
+
+@pytest.mark.parametrize(("judge_only", "free_cyx"), [(False, 100), (True, 0)])
+async def test_without_a_faucet_one_registration_is_kept_for_a_later_model(autojump_clock, judge_only, free_cyx):
+    async with without_faucet(A100, judge_only=judge_only) as world:
+        [peer], model = world.peers, bytes(32)
+        assert bool(peer.node.registrar.unaffordable) == judge_only
+        peer.node.registrar.want([*peer.node.bidder.pools, model])
+        await trio.sleep(5)
+        ledger = world.ledger(peer.key)
+        assert [place.key for place in (await ledger.roll(model)).places] == [peer.node_id]
+        assert (await ledger.purse(peer.node_id)).free_stake == free_cyx * CYX
+        assert "float32-large" in peer.node.registrar.unaffordable.values()
+
+
+@pytest.mark.long
+async def test_without_a_faucet_300_cyx_do_and_judge_a_gpu_job_in_any_one_pool(autojump_clock):
+    """Its pool comes third in the order of registration, and its deposit as one claim is over 100 CYX."""
+    workload = altered(GPU_WORKLOADS["lora-1b"], precision="float32")
+    job = workload_request(workload, 720 * A100.mflop_per_s // workload.step_mflop).with_terms(min_jurors=3)
+    async with without_faucet(*[A100] * 4) as world:
+        buyer = world.new_peer("buyer", micro_cyx=2_000 * CYX)
+        await world.open_requester(buyer, lambda news: None)
+        ended = await buyer.service.submit(job)
+        assert ended.receipt is not None, ended.reason
+        assert verify_receipt(ended.receipt) and ended.receipt["verification"] == "approved by jurors"
+        assert len(ended.money.contracts) == 1
+        assert sum(one.node.party.counts["claims_paid"] for one in world.peers) == 2
+        for peer in world.peers:
+            assert await pools_of(world, peer) == {"float32", "float32-large"}
+            assert (await world.ledger(peer.key).wallet(peer.node_id)).micro_cyx == 200 * CYX
 
 
 async def test_a_pool_that_comes_later_gets_a_registration(autojump_clock):
