@@ -67,7 +67,7 @@ def checking_cost(model: ModelFiles, repetitions: int) -> dict[str, object]:
     """CPU seconds of generating and of checking, minima, and their ratio, per mode."""
     figures: dict[str, object] = {}
     for mode, temperature in MODES.items():
-        writer = generation.Writer(model, speed_task(temperature), CPU)
+        writer = generation.TorchGenerator(model, speed_task(temperature), CPU)
         made, checked = [], []
         for _ in range(repetitions):
             started = time.process_time()
@@ -102,7 +102,7 @@ def cpu_seconds(pid: int) -> float:
 async def streaming_cost(model: ModelFiles, repetitions: int, sandbox: str) -> dict[str, object]:
     """A worker process beside the bare loop, interleaved. Both have the model loaded and the kernels warm."""
     task = speed_task(MODES["sampled"])
-    writer = generation.Writer(model, task, CPU)
+    writer = generation.TorchGenerator(model, task, CPU)
     direct_cpu, direct_first, streamed_cpu, streamed_first, node_cpu = [], [], [], [], []
     events = 0
     async with (
@@ -184,7 +184,7 @@ def retold(claim: Generated, tokens: tuple[int, ...], **changes: Any) -> Generat
     return replace(claim, **(fields | changes))
 
 
-def lies(claim: Generated, other: Generated, writer: generation.Writer) -> Iterator[tuple[str, Generated]]:
+def lies(claim: Generated, other: Generated, writer: generation.TorchGenerator) -> Iterator[tuple[str, Generated]]:
     """What can be claimed instead of an honest answer of at least four tokens."""
     place, tokens = len(claim.tokens) // 2, claim.tokens
     (passed,) = writer.engine.choices(writer.prompts[0], tokens[: place + 1])
@@ -216,7 +216,7 @@ def catch_rates(model: ModelFiles, trials: int) -> dict[str, object]:
     other_text: dict[str, int] = dict.fromkeys(cheap, 0)
     text = TEXT.read_text()
 
-    def judge(kind: str, writer: generation.Writer, claim: Generated) -> None:
+    def judge(kind: str, writer: generation.TorchGenerator, claim: Generated) -> None:
         verdict = run(generation.check(writer, claim))
         tried[kind] += 1
         caught[kind] += not verdict.ok
@@ -235,14 +235,14 @@ def catch_rates(model: ModelFiles, trials: int) -> dict[str, object]:
             first = 37 * trial % (len(text) - 40)
             prompts = (text[first : first + 16], text[first + 20 : first + 36])
             task = InferTask(prompts=prompts, temperature_micro=mode, num_predict=TOKENS, seed=trial)
-            writer = generation.Writer(model, task, CPU)
+            writer = generation.TorchGenerator(model, task, CPU)
             claim, other = run(generation.generate(writer))
             judge("honest", writer, claim)
             if len(claim.tokens) >= 4:
                 for kind, lie in lies(claim, other, writer):
                     judge(kind, writer, lie)
             for kind, cheaper in cheap.items():
-                judge(kind, writer, run(generation.generate(generation.Writer(cheaper, task, CPU)))[0])
+                judge(kind, writer, run(generation.generate(generation.TorchGenerator(cheaper, task, CPU)))[0])
     return {
         "refused_percent": {kind: round(100 * caught[kind] / tried[kind], 1) for kind in tried},
         "passed_tokens_only_with_another_text": other_text,

@@ -22,7 +22,7 @@ from typing import TypeVar
 import torch
 
 from cyxnode.executor.device.determinism import pin_torch
-from cyxnode.executor.judging.juror import Ask, ClaimedSteps, Verdict, Work, judge_claim
+from cyxnode.executor.judging.juror import ClaimedSteps, StateQuery, Verdict, Work, judge_claim
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import CheckedOrder, check_order
 from cyxnode.executor.steps.trainer import Trainer
@@ -56,7 +56,7 @@ def finish(work: Generator[object, None, T]) -> T:
             return result
 
 
-def questions(work: Work, trainer: Trainer) -> Iterator[tuple[Ask, ShownState]]:
+def questions(work: Work, trainer: Trainer) -> Iterator[tuple[StateQuery, ShownState]]:
     """All that a juror asks for, with what it is shown."""
     shown = None
     while True:

@@ -24,7 +24,7 @@ from torch import nn
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
 
 from cyxnode.executor.judging import juror
-from cyxnode.executor.judging.juror import Ask, Judgement, Verdict, judge_claim
+from cyxnode.executor.judging.juror import Judgement, StateQuery, Verdict, judge_claim
 from cyxnode.executor.judging.port import State
 from cyxnode.executor.steps import checkpoints, trainer
 from cyxnode.executor.steps.computation import Computation
@@ -59,7 +59,7 @@ class Claim:
         units, show, layout = self.claimed.units, shown_by(self.trainer), self._own.layout
         drawn, fetched = random.Random(seed).sample(among or range(1, units + 1), 8)[:4], dict[object, int]()
 
-        def answer(ask: Ask) -> ShownState | None:
+        def answer(ask: StateQuery) -> ShownState | None:
             shown = show(ask)
             fetched.update({(ask.step, part, ask.slices): len(data) for part, data in shown.parts.items()})
             return shown

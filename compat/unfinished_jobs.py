@@ -43,7 +43,7 @@ class _KeptClaim(msgspec.Struct, frozen=True):
     handover: bytes = b""
 
 
-class _Answer(msgspec.Struct, frozen=True):
+class _ArchivedAnswer(msgspec.Struct, frozen=True):
     text: str
     prompt_tokens: int
     generated_tokens: int
@@ -51,7 +51,7 @@ class _Answer(msgspec.Struct, frozen=True):
 
 
 class _Answers(msgspec.Struct, frozen=True):
-    answers: tuple[_Answer, ...]
+    answers: tuple[_ArchivedAnswer, ...]
 
 
 async def conclude_jobs(folder: Path, rpc: str, jobs: Sequence[JobLog]) -> str:

@@ -1,4 +1,4 @@
-"""The gateway as an ASGI application: which path speaks which dialect, and the door in front of all of them."""
+"""The gateway as an ASGI application: which path speaks which dialect, and the authentication before them."""
 
 from __future__ import annotations
 

@@ -83,7 +83,7 @@ COMPUTE_UNITS_MARGIN_PERCENT = 120
 CHECK_IN_ATTEMPTS_MAX = 3  # places on a Roll that a node tries for, when others take the free ones first
 DEPLOY_CHUNK_BYTES = 900
 DEPLOY_PARALLEL_MAX = 8  # chunks of a program that are under way at once
-# chronicle
+# job log
 JOURNAL_COPY_TRIES_MAX = 20  # how often a journal is copied whose owner changes its files meanwhile
 JOURNAL_COPY_RETRY_S = 0.05
 JOURNAL_LOCK_TIMEOUT_S = 20.0  # for another process to finish its write, or the move to SQLite

@@ -1,9 +1,9 @@
 """What an inference is asked for and what comes out of it: tasks, tokens, results.
 
-Pure data. A task names prompts and a sampling law that has no freedom left (seed, temperature, top k), so that a
+Pure data. A task names prompts and sampling parameters without any freedom (seed, temperature, top k), so that a
 result can be checked. The bounds stand once, in the types: bytes from a peer are refused by the codec, a user's values
 by `executor/text/model.py` `check_task`, with field and fix, and with the rules that concern several fields.
-docs/inference.md describes the law. No floats: `_micro` is 10^-6.
+docs/inference.md describes the sampling. No floats: `_micro` is 10^-6.
 """
 
 from __future__ import annotations

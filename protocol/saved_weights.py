@@ -22,7 +22,7 @@ HEAD_MAX_BYTES = 2_048  # with its length
 _LENGTH_BYTES = 2
 
 
-class _Head(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class _SavedHeader(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     weights_bytes: Annotated[int, Meta(ge=0)]
     hashes: PartHashes
     proof: Annotated[tuple[Hash, ...], Meta(max_length=PROOF_MAX)]
@@ -31,7 +31,7 @@ class _Head(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
 def pack_saved(weights: ShownState, buffers: ShownState) -> list[Buffer]:
     """The pieces of a blob, from the two parts of one state."""
     data = weights.parts[Part.WEIGHTS]
-    head = msgspec.msgpack.encode(_Head(len(data), weights.hashes, weights.proof))
+    head = msgspec.msgpack.encode(_SavedHeader(len(data), weights.hashes, weights.proof))
     return [len(head).to_bytes(_LENGTH_BYTES, "little") + head, data, buffers.parts[Part.BUFFERS]]
 
 
@@ -41,7 +41,7 @@ def check_saved(blob: Buffer, root: bytes, units: int, leaf: int) -> tuple[int, 
     view = memoryview(blob)
     start = _LENGTH_BYTES + int.from_bytes(view[:_LENGTH_BYTES], "little")
     try:
-        head = msgspec.msgpack.decode(view[_LENGTH_BYTES : min(start, HEAD_MAX_BYTES)], type=_Head)
+        head = msgspec.msgpack.decode(view[_LENGTH_BYTES : min(start, HEAD_MAX_BYTES)], type=_SavedHeader)
     except msgspec.MsgspecError as error:
         raise RemoteError(f"its head cannot be read: {cause_of(error, 200)}") from None
     weights, buffers = view[start : start + head.weights_bytes], view[start + head.weights_bytes :]

@@ -18,10 +18,10 @@ from torch import Tensor, nn
 from torch.utils._python_dispatch import TorchDispatchMode
 
 from cyxnode.executor.data.columns import Columns
-from cyxnode.executor.judging.juror import Ask, ClaimedSteps, Judgement, Work
-from cyxnode.executor.judging.perturbation import Noise, Shaken
+from cyxnode.executor.judging.juror import ClaimedSteps, Judgement, StateQuery, Work
+from cyxnode.executor.judging.perturbation import Noise, PerturbedOperands
 from cyxnode.executor.judging.port import State
-from cyxnode.executor.program.edges import Edges, Watched
+from cyxnode.executor.program.edges import Edges, SideRecorder
 from cyxnode.executor.steps import recorder
 from cyxnode.executor.steps.computation import Computation, StepGradient
 from cyxnode.executor.steps.events import TrainingOutcome
@@ -198,8 +198,8 @@ class Coarse(Computation):
 
     def attempt(self, state: Any, step: int, edges: Edges | None = None) -> StepGradient:
         written = {name: value for name, value in super().attempt(state, step).tensors.items() if name[0] == "b"}
-        with Shaken(Noise(step)):
-            found = super().attempt(state, step, edges or Watched())  # what is noted must not change the noise
+        with PerturbedOperands(Noise(step)):
+            found = super().attempt(state, step, edges or SideRecorder())  # what is noted must not change the noise
         return StepGradient(found.metrics, {**found.tensors, **written})
 
 
@@ -240,7 +240,7 @@ def claim_of(compute: Computation, outcome: TrainingOutcome) -> ClaimedSteps:
     )
 
 
-def drive(work: Work, show: Callable[[Ask], ShownState | None]) -> Judgement:
+def drive(work: Work, show: Callable[[StateQuery], ShownState | None]) -> Judgement:
     """Answer all that a juror asks for."""
     answer = None
     while True:
@@ -252,10 +252,10 @@ def drive(work: Work, show: Callable[[Ask], ShownState | None]) -> Judgement:
         answer = None if asked is None else show(asked)
 
 
-def shown_by(trainer: Trainer) -> Callable[[Ask], ShownState | None]:
+def shown_by(trainer: Trainer) -> Callable[[StateQuery], ShownState | None]:
     """A worker that shows everything."""
 
-    def show(asked: Ask) -> ShownState:
+    def show(asked: StateQuery) -> ShownState:
         shown: ShownState = result_of(trainer.show(asked.step, asked.parts, asked.slices))
         return shown
 

@@ -11,7 +11,7 @@ import trio
 
 from cyxnode.executor.models.record import ModelRecord, RegisteredModel, write_record
 from cyxnode.executor.models.registry import ModelRegistry
-from cyxnode.executor.models.sources import Found
+from cyxnode.executor.models.sources import AvailableModel
 from cyxnode.executor.text.model import ModelFiles, ModelManifest
 from cyxnode.protocol.errors import CyxError
 from cyxnode.protocol.inference import InferTask
@@ -64,12 +64,12 @@ class CountingSource:
         self.most = 0
         """Most bytes that were in memory at once."""
 
-    async def look(self, registered: RegisteredModel) -> Found:
+    async def look(self, registered: RegisteredModel) -> AvailableModel:
         await trio.lowlevel.checkpoint()
         name = registered.record.manifest.name
         if name in self.down:
             raise self.down[name]
-        return Found(BACKEND.execution_class, self.sizes[name], self.stamps.get(name, ""))
+        return AvailableModel(BACKEND.execution_class, self.sizes[name], self.stamps.get(name, ""))
 
     async def load(self, registered: RegisteredModel) -> CountingModel:
         name = registered.record.manifest.name

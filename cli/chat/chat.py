@@ -45,7 +45,7 @@ class ChatOptions(BuyerOptions):
     seed: int
 
     def task(self, prompt: str, turns: tuple[Turn, ...] = ()) -> InferTask:
-        """One prompt after what was said before, with the law of the options."""
+        """One prompt after what was said before, with the sampling parameters of the options."""
         sampling = {"top_k": self.top_k, "num_predict": self.num_predict, "seed": self.seed}
         return make_task((prompt,), system=self.system, turns=turns, temperature=self.temperature, **sampling)
 

@@ -1,7 +1,7 @@
 """Why a job is in its state, what it waits for, until when at most, what happens then, and what its buyer can do.
 
-A pure function of the chronicle and, once `submit` is gone, of what the chain says. Never empty: whoever asks is told
-something to hold on to, also when the chronicle is damaged.
+A pure function of the job log and, once `submit` is gone, of what the chain says. Never empty: whoever asks is told
+something to hold on to, also when the job log is damaged.
 """
 
 from __future__ import annotations

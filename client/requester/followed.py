@@ -18,7 +18,7 @@ class Followed:
 
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     run: JobRun | None = None
-    resumed: int = 0  # the number of the chronicle that it takes up, known before `run` is
+    resumed: int = 0  # the number of the job log that it takes up, known before `run` is
     ended: bool = False
     failure: Exception | None = None
     encoded_answers: bytes | memoryview | None = None  # of prompts: what the receipt's CID names

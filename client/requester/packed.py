@@ -60,7 +60,7 @@ class _Terms(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
     min_jurors: Annotated[int, Meta(ge=0, le=JURORS_MAX)] = 0
 
 
-class _Head(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+class _PackedHeader(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     order: bytes
     sizes: tuple[Annotated[int, Meta(ge=0)], ...]  # bytes of each blob, as the order lists them
     terms: _Terms  # a 16th field there would change the encoding of all packed jobs
@@ -74,7 +74,7 @@ def write_packed(request: JobRequest, path: Path) -> None:
     flat = request.flat()
     terms = _Terms(*map(flat.__getitem__, _Terms.__struct_fields__))
     intervals = flat["evaluation_mflop"], flat["checkpoint_bytes"]
-    fields = _Head(encode_order(request.order), tuple(map(len, blobs)), terms, *intervals)
+    fields = _PackedHeader(encode_order(request.order), tuple(map(len, blobs)), terms, *intervals)
     used = {name for part in (fields, terms, request.order) for name in msgspec.to_builtins(part)}
     head, version = codec.encode(fields), 1 if used <= _FIELDS_OF_VERSION_1 else PACKED_VERSION
     try:
@@ -106,7 +106,7 @@ def read_packed(path: Path) -> JobRequest:
 
 def _unpacked(data: memoryview) -> JobRequest:
     end = 4 + min(int.from_bytes(data[:4], "little"), PACKED_HEAD_MAX_BYTES + 1)
-    head = codec.decode(bytes(data[4:end]), _Head, max_bytes=PACKED_HEAD_MAX_BYTES)
+    head = codec.decode(bytes(data[4:end]), _PackedHeader, max_bytes=PACKED_HEAD_MAX_BYTES)
     order, ends = decode_order(head.order), list(accumulate(head.sizes, initial=end))
     if not isinstance(order, TrainOrder) or len(order.blobs) != len(head.sizes):
         raise RemoteError("it holds another kind of job")

@@ -89,7 +89,7 @@ class Team:
         first = first_weights(document, self._prepared.blobs[self._prepared.order.first_state])
         outer = OuterOptimizer(first, sample_loss(self._prepared, self._program.training))
         for number in range(self.rounds):
-            heard = _Heard(diary, number, self.rounds, done, requests[0].units)
+            heard = _RoundEvents(diary, number, self.rounds, done, requests[0].units)
             done += requests[0].units
             try:
                 ended, stopped = _side_by_side(client, requests, heard.hear)
@@ -185,7 +185,7 @@ def _steps_of_round(
     return steps[steps < whole.steps]
 
 
-class _Heard:
+class _RoundEvents:
     """What the first node of a round tells, as news of the whole training."""
 
     def __init__(self, diary: ProgressTracker, number: int, rounds: int, steps_before: int, steps: int) -> None:

@@ -46,7 +46,7 @@ class _ContextFields(ctypes.Structure):
     _fields_ = (("first", ctypes.c_uint32 * 4), ("others", ctypes.c_uint64 * (_FIELDS_BYTES // 8 - 2)))
 
 
-class _Batch(ctypes.Structure):
+class _LlamaBatch(ctypes.Structure):
     _fields_ = (
         ("count", _Int),
         ("tokens", ctypes.POINTER(_Int)),
@@ -78,7 +78,7 @@ _FUNCTIONS: dict[str, tuple[Any, ...]] = {
     "llama_memory_clear": (None, _Pointer, ctypes.c_bool),
     "llama_memory_seq_pos_min": (_Int, _Pointer, _Int),
     "llama_memory_seq_rm": (ctypes.c_bool, _Pointer, _Int, _Int, _Int),
-    "llama_decode": (_Int, _Pointer, _Batch),
+    "llama_decode": (_Int, _Pointer, _LlamaBatch),
     "llama_get_logits_ith": (_Pointer, _Pointer, _Int),
     "llama_model_meta_val_str": (_Int, _Pointer, _Text, _Text, ctypes.c_size_t),
     "llama_model_n_embd_out": (_Int, _Pointer),
@@ -254,7 +254,7 @@ class LoadedFile:
         self._pause()
         count = len(tokens)
         numbers, text = _Int * count, _Int(0)
-        batch = _Batch(
+        batch = _LlamaBatch(
             count,
             numbers(*tokens),
             None,

@@ -20,8 +20,8 @@ from numpy.typing import NDArray
 from ...protocol.errors import CyxError, ExecutionFailed
 from ...protocol.inference import InferTask
 from ..text.engine import QUANTISED
-from ..text.vectors import Reader, check_vector, embed
-from ..text.writing import Author, check, generate
+from ..text.vectors import TextEmbedder, check_vector, embed
+from ..text.writing import TextGenerator, check, generate
 from ..worker import landlock, seccomp
 from ..worker.sandbox import allow_mapped, limit_self, limit_threads
 from ..worker.service import Service
@@ -115,10 +115,10 @@ class LlamaProcess(Service):
             case LoadModel(task=task):
                 self._engine.serve(task.salt)
                 if self._engine.dimensions:
-                    reader = Reader(self._engine, task)
+                    reader = TextEmbedder(self._engine, task)
                     self._generate, self._check = partial(embed, reader), partial(check_vector, reader)
                 else:
-                    author = Author(self._engine, task)
+                    author = TextGenerator(self._engine, task)
                     self._generate, self._check = partial(generate, author), partial(check, author)
                 return Alive()
             case Generate():

@@ -66,14 +66,14 @@ class Chunk(msgspec.Struct):
     error: Any = None
 
 
-class Chance(msgspec.Struct):
+class PromptLogprob(msgspec.Struct):
     logprob: float
 
 
 class PromptLogprobs(msgspec.Struct):
     """For each token that was read, by its number, how likely it was, and the likeliest ones; None for the first."""
 
-    prompt_logprobs: list[dict[str, Chance] | None]
+    prompt_logprobs: list[dict[str, PromptLogprob] | None]
 
 
 class Readings(msgspec.Struct):
@@ -97,14 +97,14 @@ class ServerEmbeddings(msgspec.Struct):
     usage: ServerUsage = msgspec.field(default_factory=ServerUsage)
 
 
-class About(msgspec.Struct):
+class ServerInfo(msgspec.Struct):
     n_ctx: int | None = None
 
 
 class ServerModel(msgspec.Struct):
     id: str
     max_model_len: int | None = None
-    meta: About | None = None
+    meta: ServerInfo | None = None
 
 
 class ServerModels(msgspec.Struct):

@@ -61,7 +61,7 @@ class InProcessInferenceSession:
 
     def __init__(self, model: ModelFiles, task: InferTask, device: torch.device) -> None:
         self._model, self._task, self._device = model, task, device
-        self._writer: generation.Writer | None = None
+        self._writer: generation.TorchGenerator | None = None
 
     async def generate(self, emit: Callable[[TokensGenerated], Awaitable[None]]) -> tuple[Generated, ...]:
         """Answer every prompt; pieces go to `emit` as they come."""
@@ -71,9 +71,9 @@ class InProcessInferenceSession:
         """Judge a claim by one prefill over prompt and claimed tokens."""
         return await drive(generation.check(self._loaded(), generated))
 
-    def _loaded(self) -> generation.Writer:
+    def _loaded(self) -> generation.TorchGenerator:
         if self._writer is None:
-            self._writer = generation.Writer(self._model, self._task, self._device)
+            self._writer = generation.TorchGenerator(self._model, self._task, self._device)
         return self._writer
 
 

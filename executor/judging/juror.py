@@ -58,7 +58,7 @@ class ClaimedSteps:
 
 
 @dataclass(frozen=True, slots=True)
-class Ask:
+class StateQuery:
     """Parts of the state after `step` steps of the whole training; no part at all for its hashes and their proof."""
 
     step: int
@@ -87,7 +87,7 @@ class Judgement:
 
 
 T = TypeVar("T")
-Asking = Generator[Ask | None, ShownState | None, T]
+Asking = Generator[StateQuery | None, ShownState | None, T]
 Work = Asking[Judgement]
 _COMPUTED_FROM = Part.WEIGHTS, Part.BUFFERS  # all that a gradient needs
 _DEAD = "it is dead: it has a gradient for under a tenth as many weights as the job's first step"
@@ -159,7 +159,7 @@ class _Juror:
     ) -> Asking[tuple[PartHashes, dict[str, Tensor]]]:
         """Ask for a state, or a sample of it, and hold it against its leaf."""
         claimed, step = self._claimed, self._claimed.step_of_leaf(leaf)
-        shown = yield Ask(step, parts, b"" if sample is None else sample.request)
+        shown = yield StateQuery(step, parts, b"" if sample is None else sample.request)
         if shown is None:
             raise _Settled(Judgement(Verdict.NOT_SHOWN, f"the checkpoint after step {step} was not provided"))
         state: dict[str, Tensor] = {}
@@ -292,7 +292,7 @@ class _Juror:
     def _taking_sides(self, compute: TrainingPort, unit: int) -> Asking[TrainingPort]:
         """The same steps, where numbers near an edge fall as they did for the worker in this unit."""
         step = self._claimed.step_of_leaf(unit)
-        shown = yield Ask(step, (Part.SIDES,))
+        shown = yield StateQuery(step, (Part.SIDES,))
         try:
             if shown is not None:
                 return compute.taking(bytes(shown.parts.get(Part.SIDES, b"")))

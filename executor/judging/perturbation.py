@@ -68,7 +68,7 @@ class Noise:
         return noise.mul_(self._moved).add_(1).to(like.device)
 
 
-class Shaken(TorchDispatchMode):  # type: ignore[no-untyped-call]
+class PerturbedOperands(TorchDispatchMode):  # type: ignore[no-untyped-call]
     """While it is active, no operation sees its operands quite as they are."""
 
     def __init__(self, noise: Noise) -> None:
@@ -117,7 +117,7 @@ class Shaken(TorchDispatchMode):  # type: ignore[no-untyped-call]
         return cast(Tensor, self._move(shared)).expand(value.shape)
 
 
-class Dithered(Shaken):  # type: ignore[no-untyped-call]
+class Dithered(PerturbedOperands):  # type: ignore[no-untyped-call]
     """Shakes float32 operands, and makes bf16 round as another machine might.
 
     Noise before each cast to bf16 flips some of its roundings, and all later ones then fall anew, with errors of the
@@ -201,7 +201,7 @@ def rounding(
     """The largest change under shaking of each number that `attempt` has `found`; None if some repetition cannot be
     computed."""
     noise = {name: torch.zeros_like(value) for name, value in found.items()}
-    shaken = Shaken(Noise(seed))
+    shaken = PerturbedOperands(Noise(seed))
     for _ in range(repetitions):
         yield
         try:
@@ -227,9 +227,9 @@ def failures(attempt: Callable[[], object], seed: int) -> Generator[None, None, 
     return failed
 
 
-def swayed(attempt: Callable[[], object], seed: int) -> Generator[None, None, bool]:
+def run_perturbed(attempt: Callable[[], object], seed: int) -> Generator[None, None, bool]:
     """Let numbers sway as rounding moves them, see `Training.sway`. Returns whether that could be computed."""
-    shaken = Shaken(Noise(seed))
+    shaken = PerturbedOperands(Noise(seed))
     for _ in range(SWAYINGS):
         yield
         try:

@@ -31,7 +31,7 @@ from .arithmetic import (
 )
 from .bf16_steps import can_be_judged_in_bf16, judge_bf16_gradient
 from .finding import StepFinding as StepFinding
-from .perturbation import REPETITIONS, failures, rounding, swayed
+from .perturbation import REPETITIONS, failures, rounding, run_perturbed
 from .port import State, TrainingPort
 from .update import check_update
 
@@ -88,7 +88,7 @@ def judge_gradient(
     if compute.edged:
         there = yield from elsewhere()
         # a state may be so made that all numbers look near an edge: whoever chose their sides could leave out the work
-        if (yield from swayed(lambda: there.sway(before, step), seed)):
+        if (yield from run_perturbed(lambda: there.sway(before, step), seed)):
             fallen = attempt_gradient(there, before, step) or gradient
         second_look = _compare(before, after, fallen, None)
         if second_look.excess <= 1:

@@ -38,7 +38,7 @@ class GgufHeader:
     dimensions: int  # of the vector that it makes of a text; 0: it answers in words
 
 
-class _Reader:
+class _BoundedReader:
     """Reads a bounded part of a file."""
 
     def __init__(self, file: BufferedReader) -> None:
@@ -99,7 +99,7 @@ def read_gguf_header(path: Path) -> GgufHeader:
         if path.is_fifo():
             raise ValueError("it is a pipe")
         with path.open("rb") as file:
-            facts = _facts(_Reader(file))
+            facts = _facts(_BoundedReader(file))
     except OSError as error:
         raise LocalError(f"{path}: {error.strerror}", field="gguf", fix="give the path of a .gguf file") from None
     except ValueError as error:
@@ -124,7 +124,7 @@ def read_gguf_header(path: Path) -> GgufHeader:
     )
 
 
-def _facts(reader: _Reader) -> dict[str, object]:
+def _facts(reader: _BoundedReader) -> dict[str, object]:
     if reader.take(4) != b"GGUF":
         raise ValueError("it does not begin with GGUF")
     if reader.number("<I") not in (2, 3):
@@ -140,7 +140,7 @@ def _facts(reader: _Reader) -> dict[str, object]:
     return facts
 
 
-def _value(reader: _Reader, kind: int) -> object:
+def _value(reader: _BoundedReader, kind: int) -> object:
     if kind in _NUMBERS:
         return reader.number(_NUMBERS[kind])
     if kind == _TEXT:

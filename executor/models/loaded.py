@@ -20,7 +20,7 @@ from ...protocol.inference import ModelKind
 from ..limits import MODEL_IDLE_MAX_S, MODEL_ROOM_MAX_S
 from .memory import LoadedModel, fits_ever, idle, mebibytes, room_for
 from .served import ServedModel
-from .sources import Loaded, ModelSource
+from .sources import ModelHandle, ModelSource
 
 log = structlog.get_logger()
 
@@ -44,7 +44,7 @@ class LoadedModels:
         return room_for(size, self._budget, self._memory()) == ()
 
     @asynccontextmanager
-    async def held(self, served: ServedModel) -> AsyncIterator[Loaded]:
+    async def held(self, served: ServedModel) -> AsyncIterator[ModelHandle]:
         """The model, loaded while the context is open. Raises what its source says when it does not load."""
         served.users += 1
         try:
@@ -56,7 +56,7 @@ class LoadedModels:
                 await self._free(served)
             self._tell_change()
 
-    async def _load(self, served: ServedModel) -> Loaded:
+    async def _load(self, served: ServedModel) -> ModelHandle:
         async with served.loading:
             if served.loaded is not None:
                 return served.loaded

@@ -10,13 +10,13 @@ import trio
 from ...protocol.errors import ExecutionFailed
 from ...protocol.inference import Generated, InferTask, ModelKind, TokensGenerated
 from ..limits import MODEL_TRY_TOKENS
-from .sources import Loaded
+from .sources import ModelHandle
 
 _TASK = InferTask(prompts=("Hi",), num_predict=MODEL_TRY_TOKENS)
 
 
 async def prove(
-    loaded: Loaded, kind: ModelKind, dimensions: int, say: Callable[[str], None] = lambda text: None
+    loaded: ModelHandle, kind: ModelKind, dimensions: int, say: Callable[[str], None] = lambda text: None
 ) -> Generated:
     """What the model says, piece by piece to `say`, too. One with `dimensions` makes a vector of as many words.
 

@@ -35,7 +35,7 @@ from .proof import prove
 from .record import UnreadableRecord, read_registry, short_id
 from .served import BackgroundLoad, ServedModel
 from .session import MeasuredSession, Speed
-from .sources import Evictable, Found, Loaded, ModelSource
+from .sources import AvailableModel, Evictable, ModelHandle, ModelSource
 
 log = structlog.get_logger()
 
@@ -132,7 +132,7 @@ class ModelRegistry:
                 if served.loaded is None and self._room.is_free_for(served.found.size):
                     await self._warm_up(served)
 
-    def _retried(self, failed: tuple[str, float, str], found: Found) -> bool:
+    def _retried(self, failed: tuple[str, float, str], found: AvailableModel) -> bool:
         stamp, since_s, _ = failed
         return stamp != found.stamp or trio.current_time() - since_s >= MODEL_RETRY_S
 
@@ -178,7 +178,7 @@ class ModelRegistry:
                 served.failures = served.failures if served.failures > before else 0
 
     @asynccontextmanager
-    async def _held(self, served: ServedModel) -> AsyncIterator[Loaded]:
+    async def _held(self, served: ServedModel) -> AsyncIterator[ModelHandle]:
         """The model, once it is loaded. Ollama unloads models by itself, so it is asked before every session."""
         served.users += 1  # or another load could evict it before this task runs again
         try:
@@ -226,7 +226,7 @@ class ModelRegistry:
         elif served.users == 1:
             served.withdraw(str(error))
 
-    async def _try(self, served: ServedModel, found: Found) -> None:
+    async def _try(self, served: ServedModel, found: AvailableModel) -> None:
         """See whether a model is broken, or prompts that break it came one after another."""
         try:
             async with self._room.held(served) as loaded:

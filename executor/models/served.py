@@ -11,7 +11,7 @@ from ...protocol.errors import CyxError
 from ...protocol.messages.presence import ModelOffer
 from .record import RegisteredModel
 from .session import Speed
-from .sources import Found, Loaded
+from .sources import AvailableModel, ModelHandle
 
 log = structlog.get_logger()
 
@@ -31,9 +31,9 @@ class ServedModel:
 
     registered: RegisteredModel
     speed: Speed
-    found: Found | None = None
+    found: AvailableModel | None = None
     reason: str = "has not been checked yet"  # why there is no offer; empty when there is one
-    loaded: Loaded | None = None
+    loaded: ModelHandle | None = None
     size: int = 0  # what it takes while it is loaded
     users: int = 0
     used_s: float = 0.0

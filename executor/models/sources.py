@@ -21,7 +21,7 @@ from .record import RegisteredModel
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class AvailableModel:
     """A model that could be served now."""
 
     backend: bytes  # execution class
@@ -31,7 +31,7 @@ class Found:
     dimensions: int = 0  # of the vector that it makes of a text; 0: it answers in words
 
 
-class Loaded(Protocol):
+class ModelHandle(Protocol):
     """A model in memory."""
 
     def prepare(self) -> None:
@@ -53,10 +53,10 @@ class Evictable(Protocol):
 class ModelSource(Protocol):
     """Where models of one kind come from."""
 
-    async def look(self, registered: RegisteredModel) -> Found:
+    async def look(self, registered: RegisteredModel) -> AvailableModel:
         """Raises LocalError, ExecutionFailed or TransientError when it cannot be served now: the text says why."""
 
-    async def load(self, registered: RegisteredModel) -> Loaded:
+    async def load(self, registered: RegisteredModel) -> ModelHandle:
         """Load it. Raises ExecutionFailed or TransientError."""
 
 

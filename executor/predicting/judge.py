@@ -17,13 +17,13 @@ from ..data.examples import Bring
 from ..data.tensors import Array, write_tensors
 from ..device.description import CPU
 from ..steps.predictions import OUTPUTS, BatchPredictor
-from ..training.case import Case
+from ..training.case import ClaimUnderReview
 from ..training.judge import Judging
 from .juror import BatchJuror
 from .work import load
 
 
-def judge(order: Order, case: Case, bring: Bring | None = None, device: torch.device = CPU) -> Judging:
+def judge(order: Order, case: ClaimUnderReview, bring: Bring | None = None, device: torch.device = CPU) -> Judging:
     """Look at a claim until there is something to say. `bring`: see `Examples`."""
     predictions = load(order, device, judging=True, bring=bring)
     asked = decode_order(order.encoded)
@@ -41,7 +41,7 @@ def judge(order: Order, case: Case, bring: Bring | None = None, device: torch.de
     return finding
 
 
-def _delivered(predictions: BatchPredictor, asked: PredictOrder, case: Case) -> Array:
+def _delivered(predictions: BatchPredictor, asked: PredictOrder, case: ClaimUnderReview) -> Array:
     """All outputs, if they are what was claimed. Raises RemoteError."""
     checked = predictions.checked
     if not 1 <= case.units <= asked.units - case.fault:

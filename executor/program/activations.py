@@ -77,7 +77,7 @@ class Activations:
         perturbed: bool = False,
     ) -> None:
         self.length = len(graph.nodes)
-        walk = _Walk(document, graph, stored, training=training, perturbed=perturbed)
+        walk = _ActivationWalk(document, graph, stored, training=training, perturbed=perturbed)
         table = np.array(walk.values(), np.int64).reshape(-1, len(_Value._fields))
         self.sizes, self.born, self.last_use, saved_at, has_gradient = table.T
         self.saved = self._sum(self.sizes, saved_at, np.full_like(saved_at, self.length))
@@ -101,7 +101,7 @@ class Activations:
         return changes.cumsum()[:-1]
 
 
-class _Walk:
+class _ActivationWalk:
     """Along the nodes of a graph."""
 
     def __init__(

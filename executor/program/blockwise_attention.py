@@ -72,7 +72,7 @@ def blockwise_attention(
     elif draws is None:
         draws = RandomStream("step", int(torch.randint(2**62, ())))
     mask = None if mask is None else mask[(None,) * (4 - mask.dim())]
-    mixed: Tensor = _Function.apply(scoring, draws, sequence, query, key, value, mask)  # type: ignore[no-untyped-call]
+    mixed: Tensor = _AttentionFunction.apply(scoring, draws, sequence, query, key, value, mask)  # type: ignore[no-untyped-call]
     return mixed
 
 
@@ -180,7 +180,7 @@ def masked_softmax(scores: Tensor, mask: Tensor | None) -> Tensor:
     return shares
 
 
-class _Function(torch.autograd.Function):
+class _AttentionFunction(torch.autograd.Function):
     @staticmethod
     def forward(
         ctx: Any, scoring: Scoring, draws: RandomStream | None, sequence: Tensor | None, *operands: Any

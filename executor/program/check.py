@@ -155,7 +155,7 @@ def _check_graph(graph: Graph, document: ProgramDocument, name: str) -> CheckedG
     rows = {one.shape[0] if one.shape else 0 for one in graph.inputs}
     if len(rows) > 1 or 0 in rows:
         _refuse(f"{name}.inputs", "differ in their first dimension", "give each example one row in every input")
-    walk = _Walk(document.tensors, graph.inputs, f"{name}.nodes")
+    walk = _CheckWalk(document.tensors, graph.inputs, f"{name}.nodes")
     costs = []
     for place, node in enumerate(graph.nodes):
         before = walk.operations
@@ -174,7 +174,7 @@ def _check_graph(graph: Graph, document: ProgramDocument, name: str) -> CheckedG
     return CheckedGraph(graph, tuple(costs), walk.operations, walk.activation_bytes, metrics, results)
 
 
-class _Walk:
+class _CheckWalk:
     """Along the nodes, with the claimed form of each value so far."""
 
     def __init__(self, tensors: Sequence[ModelTensor], inputs: Sequence[Input], place: str) -> None:

@@ -96,7 +96,7 @@ def top_k(edges: Edges, operand: Tensor, k: int, dim: int = -1, *order: bool) ->
     return values, chosen
 
 
-class Watched:
+class SideRecorder:
     """Notes the sides as they fall.
 
     A `cautious` one leaves out all of which a worker may have told nothing: where many numbers are rounding alone, they
@@ -133,8 +133,8 @@ class Watched:
         pooled: Tensor = torch.ops.aten.max_pool2d.default(operand, *window)
         return pooled
 
-    def fork(self) -> Watched:
-        return Watched(cautious=self._cautious)
+    def fork(self) -> SideRecorder:
+        return SideRecorder(cautious=self._cautious)
 
     def _note(self, places: Tensor, sides: Tensor) -> None:
         self._room -= 8 * len(places) + NOTE_BYTES
@@ -160,11 +160,11 @@ class Sides:
             raise RemoteError("the activation masks are malformed") from None
         if any(len(places) % 4 or len(places) != len(sides) for places, sides in self._noted):
             raise RemoteError("the activation masks do not have as many values as positions")
-        self._runs: list[Swayed] = []
+        self._runs: list[EdgeDistances] = []
 
-    def swayed(self) -> Swayed:
+    def swayed(self) -> EdgeDistances:
         """For a run whose operands are shaken."""
-        self._runs.append(run := Swayed(self._noted))
+        self._runs.append(run := EdgeDistances(self._noted))
         return run
 
     def settled(self) -> ImposedSides:
@@ -196,7 +196,7 @@ class _Told:
         return places, wanted, windows.largest.reshape(-1)[places] - values.reshape(-1)[wanted]
 
 
-class Swayed(_Told):
+class EdgeDistances(_Told):
     """Notes how far from their edge the numbers are that somebody tells of."""
 
     def __init__(self, noted: Sequence[_Note]) -> None:

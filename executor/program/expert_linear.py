@@ -20,7 +20,7 @@ from .upcasting import has_fast_bf16
 def expert_linear(input: Tensor, weight: Tensor, experts: Tensor) -> Tensor:
     """`weight[experts[row]] @ input[row]` for each row, in the type of `input`. The result of a row whose number is no
     expert is NaN. The host waits for the device, to learn how many rows each expert has."""
-    result: Tensor = _Function.apply(input, weight, experts)  # type: ignore[no-untyped-call]
+    result: Tensor = _ExpertFunction.apply(input, weight, experts)  # type: ignore[no-untyped-call]
     return result
 
 
@@ -29,7 +29,7 @@ def shapes_only(input: Tensor, weight: Tensor, experts: Tensor) -> Tensor:
     return input @ weight[0].T.to(input.dtype)
 
 
-class _Function(torch.autograd.Function):
+class _ExpertFunction(torch.autograd.Function):
     @staticmethod
     def forward(ctx: Any, input: Tensor, weight: Tensor, experts: Tensor) -> Tensor:
         numbers, order = experts.sort(stable=True)

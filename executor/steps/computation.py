@@ -30,7 +30,7 @@ from ..kernels.registry import kernels_for
 from ..optimizers.registry import OPTIMIZERS
 from ..program.check import LOSS_ITEMS, METRIC_ITEMS, Program
 from ..program.draws import RandomStream
-from ..program.edges import Edges, Sides, Watched
+from ..program.edges import Edges, SideRecorder, Sides
 from ..program.fused import EXPERT_LINEAR
 from ..program.variants import Variant, variant_of
 from .batches import Batch, TrainingBatches
@@ -180,8 +180,8 @@ class Computation:
         return self._model.edged
 
     def sides(self, state: State, step: int, *, cautious: bool = False) -> bytes:
-        """On which sides they fall here in `step` at `state`. Raises OrderAtFault. `cautious`: see `Watched`."""
-        watched = Watched(cautious=cautious)
+        """On which sides they fall here in `step` at `state`. Raises OrderAtFault. `cautious`: see `SideRecorder`."""
+        watched = SideRecorder(cautious=cautious)
         _checked(self.attempt(state, step, watched), step)
         return watched.encoded()
 

@@ -12,12 +12,12 @@ from ..data.tokens import encode_prompt
 from ..device.failures import failures_named
 from .decoder import Decoder, check_model
 from .model import ModelFiles
-from .writing import Author, check, encode_prompts, generate
+from .writing import TextGenerator, check, encode_prompts, generate
 
-__all__ = ["Writer", "check", "generate"]
+__all__ = ["TorchGenerator", "check", "generate"]
 
 
-class Writer(Author):
+class TorchGenerator(TextGenerator):
     """A checked model with a checked task."""
 
     def __init__(self, model: ModelFiles, task: InferTask, device: torch.device) -> None:

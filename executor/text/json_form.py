@@ -58,11 +58,11 @@ def json_form(schema: str) -> OutputGrammar:
         document = msgspec.json.decode(schema.encode())
     except (ValueError, RecursionError):
         raise LocalError("is not valid JSON", field="task.form", fix="give a JSON schema") from None
-    reader = _Reader(document)
+    reader = _SchemaReader(document)
     return OutputGrammar(reader.read(document, "", 0), reader.named)
 
 
-class _Reader:
+class _SchemaReader:
     """One schema. `named` grows with what it refers to."""
 
     def __init__(self, document: Any) -> None:

@@ -41,7 +41,7 @@ def check_dimensions(task: InferTask, dimensions: int) -> None:
     raise LocalError(message, field="task.dimensions", fix="request that, or use another model")
 
 
-class Reader:
+class TextEmbedder:
     """A loaded model with the checked texts of a task."""
 
     def __init__(self, engine: Embedder, task: InferTask) -> None:
@@ -61,7 +61,7 @@ class Reader:
         return (*tokens[: most - 1], tokens[-1]), "context"  # the last one closes a text
 
 
-def embed(reader: Reader) -> Generator[TokensGenerated | None, None, tuple[Generated, ...]]:
+def embed(reader: TextEmbedder) -> Generator[TokensGenerated | None, None, tuple[Generated, ...]]:
     """A vector for each text."""
     made = []
     for index, (tokens, stop) in enumerate(reader.texts):
@@ -73,7 +73,7 @@ def embed(reader: Reader) -> Generator[TokensGenerated | None, None, tuple[Gener
     return tuple(made)
 
 
-def check_vector(reader: Reader, claimed: Generated) -> Generator[None, None, InferenceCheck]:
+def check_vector(reader: TextEmbedder, claimed: Generated) -> Generator[None, None, InferenceCheck]:
     """Judge a claim by a vector of our own. Never raises for what the claim contains."""
     yield
     if not 0 <= claimed.prompt_index < len(reader.texts):

@@ -46,7 +46,7 @@ def encode_prompts(task: InferTask, encode: Encode, context: int) -> tuple[tuple
     return tuple(prompts)
 
 
-class Author:
+class TextGenerator:
     """A loaded model with a checked task."""
 
     def __init__(self, engine: Engine, task: InferTask) -> None:
@@ -60,7 +60,7 @@ class Author:
         return None if self._begun is None else GrammarCursor(self.engine, *self._begun, sampling)
 
 
-def generate(author: Author) -> Generator[TokensGenerated | None, None, tuple[Generated, ...]]:
+def generate(author: TextGenerator) -> Generator[TokensGenerated | None, None, tuple[Generated, ...]]:
     """Answer each prompt. Raises ExecutionFailed when the model computes NaN or infinity."""
     answers = []
     with failures_named():
@@ -69,7 +69,7 @@ def generate(author: Author) -> Generator[TokensGenerated | None, None, tuple[Ge
     return tuple(answers)
 
 
-def _answer(author: Author, index: int) -> Generator[TokensGenerated | None, None, Generated]:
+def _answer(author: TextGenerator, index: int) -> Generator[TokensGenerated | None, None, Generated]:
     engine, prompt = author.engine, author.prompts[index]
     sampling, started = SamplingParameters.of(author.task, index), time.monotonic()
     tokens, chosen = list[int](), list[float]()
@@ -100,14 +100,14 @@ def _answer(author: Author, index: int) -> Generator[TokensGenerated | None, Non
 
 
 def _claim(
-    author: Author, index: int, tokens: Sequence[int], stop: StopReason, elapsed_ms: int, trace: bytes
+    author: TextGenerator, index: int, tokens: Sequence[int], stop: StopReason, elapsed_ms: int, trace: bytes
 ) -> Generated:
     text, size = text_of(author.engine, tokens), len(author.prompts[index])
     return Generated(index, text, tuple(tokens), size, len(tokens), stop, elapsed_ms, trace)
 
 
 def _passed(
-    author: Author, prompt: Sequence[int], tokens: Sequence[int]
+    author: TextGenerator, prompt: Sequence[int], tokens: Sequence[int]
 ) -> Generator[tuple[NDArray[np.float32], Sequence[int]], None, None]:
     """The tokens of an answer, part by part, beside the logits that they were chosen from."""
     done = 0
@@ -166,7 +166,7 @@ class TokenBuffer:
         return event
 
 
-def check(author: Author, claimed: Generated) -> Generator[None, None, InferenceCheck]:
+def check(author: TextGenerator, claimed: Generated) -> Generator[None, None, InferenceCheck]:
     """Judge a claim. Never raises for what the claim contains."""
     reason = malformed(claimed, author.engine, author.prompts, author.task)
     if reason:

@@ -12,7 +12,7 @@ from ...protocol.units import Buffer
 
 
 @dataclass(frozen=True, slots=True)
-class Case:
+class ClaimUnderReview:
     """What a claim says, and what to look at."""
 
     root: bytes
@@ -26,11 +26,11 @@ class Case:
     probe_key: bytes = b""
 
 
-def case_of(task: JudgingTask, delivered: Buffer = b"") -> Case:
+def case_of(task: JudgingTask, delivered: Buffer = b"") -> ClaimUnderReview:
     """The part of a task that the process needs."""
     claim = task.claim
     fault, reference = claim.fault is not UNSET, claim.reference_entries or 0
-    return Case(
+    return ClaimUnderReview(
         claim.root, claim.units, claim.result, fault, task.drawn, delivered, task.seed, reference, task.probe_key
     )
 

@@ -18,13 +18,13 @@ from ..device.description import CPU
 from ..judging.juror import ClaimedSteps, Judgement, Verdict, judge_claim
 from ..steps.computation import Computation
 from ..steps.delivery import delivered_name, delivered_parts
-from .case import Case, StateRequest
+from .case import ClaimUnderReview, StateRequest
 from .work import load
 
 Judging = Generator[StateRequest | None, ShownState | None, Finding]
 
 
-def judge(order: Order, case: Case, bring: Bring | None = None, device: torch.device = CPU) -> Judging:
+def judge(order: Order, case: ClaimUnderReview, bring: Bring | None = None, device: torch.device = CPU) -> Judging:
     """Look at a claim until there is something to say. `bring`: see `Examples`."""
     compute = load(order, device, judging=True, bring=bring)
     asked = compute.order
@@ -49,7 +49,7 @@ def judge(order: Order, case: Case, bring: Bring | None = None, device: torch.de
 
 
 def _fetch(
-    wanted: StateRequest, case: Case, compute: Computation
+    wanted: StateRequest, case: ClaimUnderReview, compute: Computation
 ) -> Generator[StateRequest, ShownState | None, ShownState | None]:
     """Large parts of the last state are in the result, which is here already. If they are not, the worker is asked."""
     here = [part for part in wanted.parts if part in delivered_parts(compute.order) and part is not Part.BUFFERS]

@@ -62,7 +62,7 @@ if TYPE_CHECKING:
     import torch
 
     from ...protocol.ports.compute import Finding
-    from ..text.generation import Writer
+    from ..text.generation import TorchGenerator
     from ..training.judge import Judging
     from .programs import ProgramWork
 
@@ -303,7 +303,7 @@ class WorkerService(Service):
     def _load_model(self, command: LoadModel) -> Alive:
         allow_mapped(0)
         model = ModelFiles(command.manifest, command.program, command.weights)
-        self._writer: Writer = self._generation.Writer(model, command.task, self._device)
+        self._writer: TorchGenerator = self._generation.Writer(model, command.task, self._device)
         return Alive()
 
     def _look_up(self) -> None:

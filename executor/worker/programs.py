@@ -10,7 +10,7 @@ from ..data.examples import Bring
 from ..device.description import CPU
 from ..predicting.judge import judge as judge_predictions
 from ..predicting.work import PredictionWork
-from ..training.case import Case
+from ..training.case import ClaimUnderReview
 from ..training.judge import Judging
 from ..training.judge import judge as judge_training
 from ..training.work import TrainingWork
@@ -27,7 +27,7 @@ def open_work(
     return TrainingWork(order, device, scratch_bytes, scratch, ram_bytes)
 
 
-def judge(order: Order, case: Case, bring: Bring | None = None, device: torch.device = CPU) -> Judging:
+def judge(order: Order, case: ClaimUnderReview, bring: Bring | None = None, device: torch.device = CPU) -> Judging:
     """A juror's. `bring`: see `Examples`."""
     return (judge_predictions if _predicts(order) else judge_training)(order, case, bring, device)
 

@@ -25,7 +25,7 @@ from ...protocol.units import Buffer
 from ..device.memory import GpuMemory
 from ..limits import WORKER_FRAME_MAX_BYTES, WORKER_REPORT_MAX_BYTES
 from ..text.model import ModelManifest
-from ..training.case import Case, StateRequest, WantedChunks
+from ..training.case import ClaimUnderReview, StateRequest, WantedChunks
 
 HEADER = struct.Struct(">I")
 OTHER_KERNELS, PRIVATE_TMP = "other-kernels", "private-tmp"  # options on a worker's command line
@@ -141,7 +141,7 @@ class JudgeClaim:
     """Node to worker, instead of working: judge a claim. The worker sends Wanted and is answered with ShownParts;
     WantedChunks or WantedResult, and Brought."""
 
-    case: Case
+    case: ClaimUnderReview
 
 
 @dataclass(frozen=True, slots=True)

@@ -77,7 +77,7 @@ class Manifest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
         return self.rows * sum(column.row_bytes for column in self.columns)
 
 
-class _Versioned(msgspec.Struct):
+class _ManifestVersion(msgspec.Struct):
     """The one field that a manifest of every version has."""
 
     version: int = 1
@@ -97,7 +97,9 @@ def decode_manifest(data: bytes, source: str = "manifest") -> Manifest:
     try:
         if len(data) > MANIFEST_MAX_BYTES:
             raise ValueError(f"has more than {MANIFEST_MAX_BYTES >> 20} MiB")
-        refuse_newer("the dataset", msgspec.json.decode(data, type=_Versioned).version, DATASET_VERSION, field=source)
+        refuse_newer(
+            "the dataset", msgspec.json.decode(data, type=_ManifestVersion).version, DATASET_VERSION, field=source
+        )
         manifest = _DECODER.decode(data)
         _check(manifest)
     except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors

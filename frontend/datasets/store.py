@@ -55,7 +55,7 @@ def source_of(home: Path, source: Any) -> Any:
 
 
 def keep(home: Path, name: str, pieces: Iterable[Columns]) -> Dataset:
-    """Put a dataset on the shelf. Raises LocalError when the name is taken."""
+    """Add a dataset to the store. Raises LocalError when the name is taken."""
     folder = folder_of(home, name)
     if folder.exists():
         fix = f"choose another with --name, or: cyxnode data rm {name}"

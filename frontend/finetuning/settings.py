@@ -84,18 +84,18 @@ class FinetuneSettings:
 OBJECTIVE_OPTIONS: dict[str, str] = {one.name: one.metadata["help"] for one in fields(FinetuneSettings) if one.metadata}
 
 
-class _Default:
+class _AdapterDefault:
     """Marks a default in a signature, which a starting adapter overrides, unlike the same value given by the user."""
 
 
 DEFAULT_RANK, DEFAULT_DROPOUT, DEFAULT_TARGETS = (
-    type("Default", (_Default, type(value)), {})(value) for value in (RANK, 0.0, ALL_LINEAR)
+    type("Default", (_AdapterDefault, type(value)), {})(value) for value in (RANK, 0.0, ALL_LINEAR)
 )
 
 
 def if_given(value: Any) -> Any:
     """None for one of those defaults."""
-    return None if isinstance(value, _Default) else value
+    return None if isinstance(value, _AdapterDefault) else value
 
 
 def module_names(given: object) -> tuple[str, ...] | None:

@@ -1,4 +1,4 @@
-"""The door for data: tells what a source is, and has it read.
+"""The entry point for data: tells what a source is, and has it read.
 
 Packages that only some users have are never imported to find out: whoever brings a table of pandas has imported pandas.
 """

@@ -95,7 +95,7 @@ def _parts(members: list[str], source: str) -> tuple[dict[str, dict[str, str]], 
 
 
 @dataclass(frozen=True, slots=True)
-class _Member:
+class _ArchiveMember:
     """An array inside of an archive, read from its first row to its last."""
 
     name: str
@@ -115,7 +115,7 @@ class _Member:
         return np.frombuffer(data, self.kind).reshape(end - first, *self.shape[1:])
 
 
-def _open(name: str, stream: IO[bytes]) -> _Member:
+def _open(name: str, stream: IO[bytes]) -> _ArchiveMember:
     version = np.lib.format.read_magic(stream)
     read = np.lib.format.read_array_header_1_0 if version == (1, 0) else np.lib.format.read_array_header_2_0
     length = stream.read(2 if version == (1, 0) else 4)  # numpy would read a header of any length before it checks it
@@ -126,7 +126,7 @@ def _open(name: str, stream: IO[bytes]) -> _Member:
         raise ValueError(f"{name} has the shape {shape}")
     if kind.hasobject or not shape:
         raise ValueError(f"{name} holds {'objects' if kind.hasobject else 'a single number'}")
-    member = _Member(name, kind, shape, stream)
+    member = _ArchiveMember(name, kind, shape, stream)
     if not by_column or len(shape) == 1:
         return member
     if math.prod(shape) * kind.itemsize > 2 * EXAMPLE_MAX_BYTES:
@@ -135,7 +135,7 @@ def _open(name: str, stream: IO[bytes]) -> _Member:
     return replace(member, whole=turned.rows(0, shape[-1]).T)
 
 
-def _rows(members: dict[str, _Member], source: str, *, held_out: bool) -> Iterator[Columns]:
+def _rows(members: dict[str, _ArchiveMember], source: str, *, held_out: bool) -> Iterator[Columns]:
     counts = {member.name: member.shape[0] for member in members.values()}
     if len(set(counts.values())) > 1:
         message = " and ".join(f"{name} has {count} examples" for name, count in counts.items())

@@ -1,4 +1,4 @@
-"""A request from inside of the gateway: it has passed the door with the one that brought it."""
+"""A request from inside of the gateway: it was authenticated with the one that brought it."""
 
 from __future__ import annotations
 

@@ -36,7 +36,7 @@ class _Answered(msgspec.Struct):
 
 @dataclass(slots=True)
 class BatchRunner:
-    """`app` answers requests that are through the door already."""
+    """`app` answers requests that are already authenticated."""
 
     app: ASGIApp
     keys: Keys

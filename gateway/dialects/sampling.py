@@ -1,4 +1,4 @@
-"""By which law words are chosen, as clients write it: OpenAI's fields, and what most other servers have beside them."""
+"""Sampling parameters as clients write them: OpenAI's fields, and what most other servers have beside them."""
 
 from __future__ import annotations
 

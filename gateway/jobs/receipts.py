@@ -1,7 +1,7 @@
 """`GET /v1/answers/ID/receipt`: who wrote an answer, with which model, and for how much, for anybody to check.
 
 Few are ever asked for. So the journal keeps no more of an answer than its worker's signed last message, which has none
-of its words, and the receipt is made of that and the contract's chronicle when somebody wants it.
+of its words, and the receipt is made of that and the contract's job log when somebody wants it.
 """
 
 from __future__ import annotations

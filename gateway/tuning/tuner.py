@@ -50,7 +50,7 @@ from .adapters import (
 )
 from .tuning import ENDED, Event, Hyperparameters, Tuning, TuningCheckpoint
 
-OFFERED_S = 60  # within which a node must have seen what is new on its shelf
+OFFERED_S = 60  # within which a node must have seen what is new in its model registry
 
 
 @dataclass(slots=True)
@@ -227,7 +227,7 @@ class Tuner:
             for _ in range(OFFERED_S):
                 if any(one.name == name for one in await self.market.models()):
                     return name
-                await trio.sleep(1)  # nodes look at their shelf once in a while
+                await trio.sleep(1)  # nodes look at their registry once in a while
             raise ExecutionFailed(f"no local node serves {name} yet: start one with the same --home")
         except CyxError as error:
             self._tell(key, job, Event(created_at=int(time.time()), message=str(error), level="warn"))

@@ -13,7 +13,7 @@ T = TypeVar("T")
 Count = Annotated[int, msgspec.Meta(ge=0)]
 
 
-class Question(msgspec.Struct):
+class RpcCall(msgspec.Struct):
     method: str
     params: list[Any]
     jsonrpc: str = "2.0"
@@ -35,7 +35,7 @@ class Context(msgspec.Struct):
     slot: Count
 
 
-class Seen(msgspec.Struct, Generic[T]):
+class ValueAtSlot(msgspec.Struct, Generic[T]):
     """A value, and the slot in which the server saw it."""
 
     context: Context

@@ -22,7 +22,7 @@ from ..limits import (
     RETRY_AFTER_DEFAULT_S,
     RETRY_AFTER_MAX_S,
 )
-from .answers import Error, Question, RpcResponse, SimulationOutcome
+from .answers import Error, RpcCall, RpcResponse, SimulationOutcome
 from .endpoint import REDACTED
 from .rate_limit import METHOD_CALLS_HEADER, RateLimiter
 from .rpc import RpcBehind, TransactionFault
@@ -54,7 +54,7 @@ class RpcCaller:
         self._transport, self._name, self._limiter, self._secrets = transport, name, limiter, secrets
         self._is_there = False  # until then the URL may be wrong, and a failure is reported at once
 
-    async def call(self, build: Callable[[], Question], kind: type[T], *, urgent: bool = False) -> T:
+    async def call(self, build: Callable[[], RpcCall], kind: type[T], *, urgent: bool = False) -> T:
         """The result, which is of this kind. `build` is called when it is the call's turn, so batches grow till then.
 
         Raises ChainUnreachable or one of its kinds; ChainRejected only for a transaction or the faucet.
@@ -84,7 +84,7 @@ class RpcCaller:
     def strange(self) -> ChainUnreachable:
         return ChainUnreachable(f"the response of {self._name} is not Solana JSON-RPC")
 
-    async def _post(self, question: Question) -> HttpResponse:
+    async def _post(self, question: RpcCall) -> HttpResponse:
         async with self._limiter.counted(question.method):
             with trio.move_on_after(CHAIN_REQUEST_TIMEOUT_S):
                 try:

@@ -27,10 +27,10 @@ from .answers import (
     LatestBlockhash,
     Listed,
     PerformanceSample,
-    Question,
-    Seen,
+    RpcCall,
     SignatureStatus,
     SimulationOutcome,
+    ValueAtSlot,
 )
 from .batching import Batcher
 from .caller import RpcCaller
@@ -43,8 +43,8 @@ from .transport import RpcTransport
 T = TypeVar("T")
 Options = dict[str, Any]
 _BASE64 = {"encoding": "base64"}
-_ONE_OR_MORE_ACCOUNTS: Any = Seen[list[AccountInfo | None] | AccountInfo | None]
-_PROGRAM_ACCOUNTS: Any = Seen[list[Listed]] | list[Listed]  # some endpoints ignore withContext
+_ONE_OR_MORE_ACCOUNTS: Any = ValueAtSlot[list[AccountInfo | None] | AccountInfo | None]
+_PROGRAM_ACCOUNTS: Any = ValueAtSlot[list[Listed]] | list[Listed]  # some endpoints ignore withContext
 _TRANSACTION: Any = dict[str, Any] | None
 TRANSACTION_VERSION_MAX = 1
 
@@ -112,7 +112,7 @@ class JsonRpc:
     async def get_finalized_accounts(self, addresses: Sequence[bytes]) -> list[AccountData | None]:
         """See Rpc."""
         params = [[base58(address) for address in addresses], {**_BASE64, "commitment": "finalized"}]
-        answer = await self._call("getMultipleAccounts", params, Seen[list[AccountInfo | None]])
+        answer = await self._call("getMultipleAccounts", params, ValueAtSlot[list[AccountInfo | None]])
         return self._each_account(answer.value, len(addresses))
 
     async def get_program_accounts(
@@ -123,7 +123,7 @@ class JsonRpc:
         filters = [{"dataSize": size}, *({"memcmp": {"offset": at, "bytes": base58(part)}} for at, part in held)]
         options = {**_BASE64, "filters": filters, "withContext": True}
         answer = await self._read(_asking("getProgramAccounts", base58(program), **options), _PROGRAM_ACCOUNTS)
-        found = answer.value if isinstance(answer, Seen) else answer
+        found = answer.value if isinstance(answer, ValueAtSlot) else answer
         return [(self._id(one.pubkey), self._data(one.account)) for one in found]
 
     async def time(self) -> ChainTime:
@@ -171,13 +171,13 @@ class JsonRpc:
 
     async def latest_blockhash(self) -> Blockhash:
         """See Rpc."""
-        answer = await self._read(_asking("getLatestBlockhash"), Seen[LatestBlockhash], urgent=True)
+        answer = await self._read(_asking("getLatestBlockhash"), ValueAtSlot[LatestBlockhash], urgent=True)
         return Blockhash(self._id(answer.value.blockhash), answer.context.slot)
 
     async def blockhash_expired(self, blockhash: Blockhash) -> int | None:
         """See Rpc."""
         build = _asking("isBlockhashValid", base58(blockhash.value))
-        answer = await self._read_once(build, Seen[bool], since_slot=blockhash.slot)
+        answer = await self._read_once(build, ValueAtSlot[bool], since_slot=blockhash.slot)
         return None if answer.value else answer.context.slot
 
     async def send(self, transaction: bytes, *, since_slot: int = 0) -> str:
@@ -189,7 +189,7 @@ class JsonRpc:
     async def simulate(self, transaction: bytes) -> Simulation:
         """See Rpc."""
         build = _asking("simulateTransaction", b64encode(transaction).decode(), **_BASE64)
-        outcome = (await self._read(build, Seen[SimulationOutcome], urgent=True)).value
+        outcome = (await self._read(build, ValueAtSlot[SimulationOutcome], urgent=True)).value
         return Simulation(outcome.err, outcome.units_consumed or 0, outcome.logs or ())
 
     async def status(self, signature: str, *, since_slot: int = 0, signed_slot: int = 0) -> TransactionStatus | None:
@@ -199,7 +199,7 @@ class JsonRpc:
             self._must_have_seen(since_slot, slot)
         if found is None and since_slot and slot - signed_slot > limits.STATUS_CACHE_SLOTS:
             params = [[signature], {"searchTransactionHistory": True}]
-            answer = await self._call("getSignatureStatuses", params, Seen[tuple[SignatureStatus | None]])
+            answer = await self._call("getSignatureStatuses", params, ValueAtSlot[tuple[SignatureStatus | None]])
             self._must_have_seen(since_slot, answer.context.slot)
             [found] = answer.value
         if found is None:
@@ -251,7 +251,7 @@ class JsonRpc:
 
     # monotonic reads ------------------------------------------------------------------------------------------------
 
-    async def _read(self, build: Callable[[Options], Question], kind: type[T], *, urgent: bool = False) -> T:
+    async def _read(self, build: Callable[[Options], RpcCall], kind: type[T], *, urgent: bool = False) -> T:
         """As `_read_once`, but a server that is behind is asked again for REPLAY_PATIENCE_S."""
         patient_until, tries = trio.current_time() + limits.REPLAY_PATIENCE_S, 0
         while True:
@@ -265,14 +265,14 @@ class JsonRpc:
                 await trio.sleep(pause_s)
 
     async def _read_once(
-        self, build: Callable[[Options], Question], kind: type[T], *, since_slot: int = 0, urgent: bool = False
+        self, build: Callable[[Options], RpcCall], kind: type[T], *, since_slot: int = 0, urgent: bool = False
     ) -> T:
         """A read at `confirmed`, from no slot older than any that was seen before it was sent."""
         if not self._genesis:
             await self.genesis_hash()
         least, genesis = since_slot, self._genesis
 
-        def question() -> Question:
+        def question() -> RpcCall:
             nonlocal least, genesis
             least, genesis = max(since_slot, self.seen_slot), self._genesis
             return build({"commitment": "confirmed", "minContextSlot": least})
@@ -281,7 +281,7 @@ class JsonRpc:
             answer = await self._caller.call(question, kind, urgent=urgent)
         except RpcBehind:
             raise self._behind(least) from None
-        if isinstance(answer, Seen):
+        if isinstance(answer, ValueAtSlot):
             slot = answer.context.slot
             self._must_have_seen(least, slot)
             if least and slot > least + limits.SLOT_LEAP_MAX:
@@ -301,12 +301,12 @@ class JsonRpc:
     # batches --------------------------------------------------------------------------------------------------------
 
     async def _fetch_accounts(self, close: Callable[[], list[bytes]]) -> list[AccountData | None]:
-        def build(options: Options) -> Question:
+        def build(options: Options) -> RpcCall:
             names = [base58(address) for address in close()]
             method = self._limiter.least_busy("getAccountInfo", "getMultipleAccounts")  # each has a limit of its own
             if len(names) == 1 and method == "getAccountInfo":
-                return Question("getAccountInfo", [names[0], {**_BASE64, **options}])
-            return Question("getMultipleAccounts", [names, {**_BASE64, **options}])
+                return RpcCall("getAccountInfo", [names[0], {**_BASE64, **options}])
+            return RpcCall("getMultipleAccounts", [names, {**_BASE64, **options}])
 
         found = (await self._read(build, _ONE_OR_MORE_ACCOUNTS)).value
         return self._each_account(found if isinstance(found, list) else [found], len(close()))
@@ -315,11 +315,11 @@ class JsonRpc:
         """From the server's cache of recent statuses, each with the slot of the answer."""
         await trio.sleep_until(self._statuses_at + min(self.poll_s, limits.LIMITED_POLL_S))
 
-        def build() -> Question:
+        def build() -> RpcCall:
             self._statuses_at = trio.current_time()
-            return Question("getSignatureStatuses", [close()])
+            return RpcCall("getSignatureStatuses", [close()])
 
-        answer = await self._caller.call(build, Seen[list[SignatureStatus | None]])
+        answer = await self._caller.call(build, ValueAtSlot[list[SignatureStatus | None]])
         if len(answer.value) != len(close()):
             raise self._caller.strange()
         return [(answer.context.slot, found) for found in answer.value]
@@ -327,7 +327,7 @@ class JsonRpc:
     # decoding -------------------------------------------------------------------------------------------------------
 
     async def _call(self, method: str, params: list[Any], kind: type[T], *, urgent: bool = False) -> T:
-        return await self._caller.call(lambda: Question(method, params), kind, urgent=urgent)
+        return await self._caller.call(lambda: RpcCall(method, params), kind, urgent=urgent)
 
     def _each_account(self, accounts: list[AccountInfo | None], asked: int) -> list[AccountData | None]:
         if len(accounts) != asked:
@@ -345,5 +345,5 @@ class JsonRpc:
             raise self._caller.strange() from None
 
 
-def _asking(method: str, *params: Any, **options: Any) -> Callable[[Options], Question]:
-    return lambda more: Question(method, [*params, {**options, **more}])
+def _asking(method: str, *params: Any, **options: Any) -> Callable[[Options], RpcCall]:
+    return lambda more: RpcCall(method, [*params, {**options, **more}])

@@ -1,4 +1,4 @@
-"""The port `Ledger` on any Solana cluster: accounts decoded, wishes turned into confirmed transactions."""
+"""The port `Ledger` on any Solana cluster: accounts decoded, instructions turned into confirmed transactions."""
 
 from __future__ import annotations
 
@@ -266,16 +266,16 @@ class LedgerClient:
         held = read_token_account(account.data) if account and account.owner == bytes(TOKEN_PROGRAM) else None
         return Wallet(wallet.lamports if wallet else 0, MicroCyx(held.amount if held else 0))
 
-    async def submit(self, *wished: Instruction) -> str:
-        """See the port. Reads first what the wishes name. Who checks in may lose a free place to somebody faster, and
+    async def submit(self, *actions: Instruction) -> str:
+        """See the port. Reads first what the actions name. Who checks in may lose a free place to somebody faster, and
         then takes another."""
-        starts = {job_id(one.requester, one.terms.number): one for one in wished if isinstance(one, Start)}
+        starts = {job_id(one.requester, one.terms.number): one for one in actions if isinstance(one, Start)}
         fresh = starts.keys() - self._memory.jobs.keys()
         for job, start in starts.items():
             self._memory.saw_slot(self._rpc.seen_slot)
             self._memory.keep(job, start.terms.last_slot + 1)
         try:
-            signature = await self._submit(wished)
+            signature = await self._submit(actions)
         except ChainRejected:
             for job in fresh:
                 self._memory.forget(job)
@@ -283,10 +283,10 @@ class LedgerClient:
         self._memory.saw_slot(self._rpc.seen_slot)
         return signature
 
-    async def _submit(self, wished: Sequence[Instruction]) -> str:
+    async def _submit(self, actions: Sequence[Instruction]) -> str:
         for attempt in range(CHECK_IN_ATTEMPTS_MAX):
-            encoder = await self._encoder(wished)
-            instructions = encoder.encode(wished)
+            encoder = await self._encoder(actions)
+            instructions = encoder.encode(actions)
             try:
                 signature = await send_and_confirm(self._rpc, instructions, [self._keypair], self._signed)
             except TransactionFault as fault:
@@ -295,24 +295,24 @@ class LedgerClient:
                     raise rejected from fault
             else:
                 for job, contract in encoder.contracts.items():
-                    if Release(job) in wished or (Close(job) in wished and contract.worker == self._signer):
+                    if Release(job) in actions or (Close(job) in actions and contract.worker == self._signer):
                         self._memory.forget(job)
                 return signature
         raise AssertionError("the last attempt returns or raises")
 
-    async def _encoder(self, wished: Sequence[Instruction]) -> InstructionEncoder:
+    async def _encoder(self, actions: Sequence[Instruction]) -> InstructionEncoder:
         config = await self.config()
         jobs = {
-            wish.job
-            for wish in wished
-            if not isinstance(wish, Deposit | Withdraw | Stake | CheckIn | Start | CancelAwards)
+            action.job
+            for action in actions
+            if not isinstance(action, Deposit | Withdraw | Stake | CheckIn | Start | CancelAwards)
         }
-        jobs -= {job_id(wish.requester, wish.terms.number) for wish in wished if isinstance(wish, Start)}
+        jobs -= {job_id(action.requester, action.terms.number) for action in actions if isinstance(action, Start)}
         contracts = await self._contracts(sorted(jobs))
         for job in jobs - contracts.keys():
             raise ChainRejected(f"contract {base58(job)} is not on the chain: released, or never started")
         places = {}
-        for pool in {wish.pool for wish in wished if isinstance(wish, CheckIn)}:
+        for pool in {action.pool for action in actions if isinstance(action, CheckIn)}:
             places[pool] = choose_place(await self.roll(pool), self._signer, config, await self.slot())
         return InstructionEncoder(self._program, self._signer, config, contracts, places)
 

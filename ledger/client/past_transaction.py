@@ -86,7 +86,7 @@ class _Meta(msgspec.Struct, rename="camel"):
     loaded_addresses: _Loaded | None = None
 
 
-class _Answer(msgspec.Struct, rename="camel"):
+class _TransactionResponse(msgspec.Struct, rename="camel"):
     slot: int
     transaction: tuple[str, str]
     meta: _Meta
@@ -113,12 +113,12 @@ def signatures_and_slots(answers: list[dict[str, object]]) -> list[tuple[str, in
 def decode_transaction(signature: str, answer: dict[str, Any]) -> PastTransaction:
     """The transaction called `signature`; RemoteError when the answer is about another one, or about none."""
     try:
-        return _decode(signature, msgspec.convert(answer, _Answer))
+        return _decode(signature, msgspec.convert(answer, _TransactionResponse))
     except (msgspec.ValidationError, CyxError, Base64Error, ValueError, IndexError) as error:
         raise RemoteError(f"the RPC server returned a malformed transaction {signature}: {error}") from None
 
 
-def _decode(signature: str, answer: _Answer) -> PastTransaction:
+def _decode(signature: str, answer: _TransactionResponse) -> PastTransaction:
     written, encoding = answer.transaction
     if encoding != "base64":
         raise RemoteError(f"encoded as {encoding}")

@@ -14,7 +14,7 @@ from typing import assert_never
 from solders.instruction import AccountMeta, Instruction
 from solders.pubkey import Pubkey
 
-from ...protocol.contract import instructions as wishes
+from ...protocol.contract import instructions as ix
 from ...protocol.contract.accounts import Config, Contract, JurorRegistry
 from ...protocol.contract.statements import acceptance_message, approval_message, award_message, job_id, terms_bytes
 from ...protocol.errors import LocalError
@@ -49,43 +49,47 @@ class InstructionEncoder:
     contracts: dict[JobId, Contract] = field(default_factory=dict)
     places: dict[bytes, int] = field(default_factory=dict)
 
-    def encode(self, wished: Sequence[wishes.Instruction]) -> list[Instruction]:
+    def encode(self, actions: Sequence[ix.Instruction]) -> list[Instruction]:
         """All instructions of the transaction, in order. LocalError when a field cannot be encoded."""
-        return [instruction for wish in wished for instruction in self._one(wish)]
+        return [instruction for action in actions for instruction in self._one(action)]
 
-    def _one(self, wish: wishes.Instruction) -> list[Instruction]:
-        match wish:
-            case wishes.Deposit():
-                return [deposit(self.program, self.signer, self.signer, self.config.mint, wish)]
-            case wishes.Withdraw():
-                return self._withdraw(wish)
-            case wishes.Stake():
-                data = pack("<B7xq", STAKE, wish.amount)
+    def _one(self, action: ix.Instruction) -> list[Instruction]:
+        match action:
+            case ix.Deposit():
+                return [deposit(self.program, self.signer, self.signer, self.config.mint, action)]
+            case ix.Withdraw():
+                return self._withdraw(action)
+            case ix.Stake():
+                data = pack("<B7xq", STAKE, action.amount)
                 return [self._make(data, self._signs(), self._purse(self.signer), self._config())]
-            case wishes.CheckIn():
-                return [self._check_in(wish)]
-            case wishes.Start():
-                return self._start(wish)
-            case wishes.CancelAwards():
-                return [self._make(pack("<B7xQ", CANCEL_AWARDS, wish.number), self._signs(), self._purse(self.signer))]
-            case wishes.Claim():
-                return [self._claim(wish)]
-            case wishes.Judge():
-                return self._judge(wish)
-            case wishes.Accept():
-                return self._accept(wish)
-            case wishes.Seat():
-                job, roll = self._contract(wish.job), self._roll(wish.job)
+            case ix.CheckIn():
+                return [self._check_in(action)]
+            case ix.Start():
+                return self._start(action)
+            case ix.CancelAwards():
+                return [
+                    self._make(pack("<B7xQ", CANCEL_AWARDS, action.number), self._signs(), self._purse(self.signer))
+                ]
+            case ix.Claim():
+                return [self._claim(action)]
+            case ix.Judge():
+                return self._judge(action)
+            case ix.Accept():
+                return self._accept(action)
+            case ix.Seat():
+                job, roll = self._contract(action.job), self._roll(action.job)
                 return [self._make(bytes([SEAT]), job, roll, meta(SLOT_HASHES_SYSVAR))]
-            case wishes.Notice():
-                return [self._make(bytes([NOTICE]), self._signs(), self._contract(wish.job))]
-            case wishes.Close():
-                buyer = self._purse(self.contracts[wish.job].requester)
-                return [self._make(bytes([CLOSE]), *self._deal(wish.job), buyer)]
-            case wishes.Release():
-                return [self._make(bytes([RELEASE]), self._signs(), self._contract(wish.job), self._purse(self.signer))]
+            case ix.Notice():
+                return [self._make(bytes([NOTICE]), self._signs(), self._contract(action.job))]
+            case ix.Close():
+                buyer = self._purse(self.contracts[action.job].requester)
+                return [self._make(bytes([CLOSE]), *self._deal(action.job), buyer)]
+            case ix.Release():
+                return [
+                    self._make(bytes([RELEASE]), self._signs(), self._contract(action.job), self._purse(self.signer))
+                ]
             case _:
-                assert_never(wish)
+                assert_never(action)
 
     # accounts
 
@@ -115,60 +119,60 @@ class InstructionEncoder:
 
     # instructions
 
-    def _withdraw(self, wish: wishes.Withdraw) -> list[Instruction]:
+    def _withdraw(self, action: ix.Withdraw) -> list[Instruction]:
         owner, mint = Pubkey(self.signer), Pubkey(self.config.mint)
         accounts = (
             self._signs(), self._purse(self.signer), self._config(),
             meta(associated_token_address(owner, mint), writable=True),
             meta(vault_address(self.program), writable=True), meta(TOKEN_PROGRAM),
         )  # fmt: skip
-        paying = self._make(pack("<B7xQQ", WITHDRAW, wish.amount, wish.lamports), *accounts)
-        return [create_associated(owner, owner, mint), paying] if wish.amount else [paying]
+        paying = self._make(pack("<B7xQQ", WITHDRAW, action.amount, action.lamports), *accounts)
+        return [create_associated(owner, owner, mint), paying] if action.amount else [paying]
 
-    def _check_in(self, wish: wishes.CheckIn) -> Instruction:
-        pool = key_bytes(wish.pool, "pool")
-        data = pack("<B3xII32s", CHECK_IN, self.places.get(pool, NEW_PLACE), wish.memory_mb, pool)
+    def _check_in(self, action: ix.CheckIn) -> Instruction:
+        pool = key_bytes(action.pool, "pool")
+        data = pack("<B3xII32s", CHECK_IN, self.places.get(pool, NEW_PLACE), action.memory_mb, pool)
         roll = meta(registry_address(self.program, pool), writable=True)
         return self._make(data, self._signs(), self._purse(self.signer), roll, self._config(), meta(SYSTEM_PROGRAM))
 
-    def _start(self, wish: wishes.Start) -> list[Instruction]:
-        requester = NodeId(key_bytes(wish.requester, "requester"))
+    def _start(self, action: ix.Start) -> list[Instruction]:
+        requester = NodeId(key_bytes(action.requester, "requester"))
         try:
-            terms = terms_bytes(wish.terms)
-            message = award_message(self.config.genesis, bytes(self.program), requester, self.signer, wish.terms)
+            terms = terms_bytes(action.terms)
+            message = award_message(self.config.genesis, bytes(self.program), requester, self.signer, action.terms)
         except struct.error as error:
             raise LocalError(f"a number is out of range: {error}", field="terms", fix="use a smaller number") from None
-        job = job_id(requester, wish.terms.number)
-        started = Contract(job=job, requester=requester, worker=self.signer, terms=wish.terms, started_slot=0)
+        job = job_id(requester, action.terms.number)
+        started = Contract(job=job, requester=requester, worker=self.signer, terms=action.terms, started_slot=0)
         self.contracts.setdefault(job, started)
         accounts = (
             self._signs(), self._contract(job), self._purse(requester),
             self._purse(self.signer), self._config(), meta(INSTRUCTIONS_SYSVAR), meta(SYSTEM_PROGRAM),
         )  # fmt: skip
-        signed = ed25519([SignedMessage(requester, wish.award, message)])
+        signed = ed25519([SignedMessage(requester, action.award, message)])
         return [signed, self._make(bytes([START, 0, 0, 0]) + terms, *accounts)]
 
-    def _claim(self, wish: wishes.Claim) -> Instruction:
-        data = pack("<B7xII32s", CLAIM, wish.number, wish.units, key_bytes(wish.digest, "digest"))
-        return self._make(data, *self._deal(wish.job), self._roll(wish.job))
+    def _claim(self, action: ix.Claim) -> Instruction:
+        data = pack("<B7xII32s", CLAIM, action.number, action.units, key_bytes(action.digest, "digest"))
+        return self._make(data, *self._deal(action.job), self._roll(action.job))
 
-    def _judge(self, wish: wishes.Judge) -> list[Instruction]:
-        contract, network = self.contracts[wish.job], (self.config.genesis, bytes(self.program))
-        purses = [self._purse(key_bytes(juror, "signatures")) for juror, _ in wish.signatures]
-        judge = self._make(bytes([JUDGE]), *self._deal(wish.job), meta(INSTRUCTIONS_SYSVAR), *purses)
-        if (claim := contract.claim) is None or not wish.signatures:
+    def _judge(self, action: ix.Judge) -> list[Instruction]:
+        contract, network = self.contracts[action.job], (self.config.genesis, bytes(self.program))
+        purses = [self._purse(key_bytes(juror, "signatures")) for juror, _ in action.signatures]
+        judge = self._make(bytes([JUDGE]), *self._deal(action.job), meta(INSTRUCTIONS_SYSVAR), *purses)
+        if (claim := contract.claim) is None or not action.signatures:
             return [judge]  # the program names what is missing
         message = approval_message(*network, contract, claim.number, claim.units, claim.digest)
-        return [ed25519([SignedMessage(juror, signature, message) for juror, signature in wish.signatures]), judge]
+        return [ed25519([SignedMessage(juror, signature, message) for juror, signature in action.signatures]), judge]
 
-    def _accept(self, wish: wishes.Accept) -> list[Instruction]:
-        contract, data = self.contracts[wish.job], pack("<B3xI", ACCEPT, wish.units)
-        message = acceptance_message(self.config.genesis, bytes(self.program), contract, wish.units)
-        signed = ed25519([SignedMessage(contract.requester, wish.signature, message)])
-        return [signed, self._make(data, *self._deal(wish.job), meta(INSTRUCTIONS_SYSVAR))]
+    def _accept(self, action: ix.Accept) -> list[Instruction]:
+        contract, data = self.contracts[action.job], pack("<B3xI", ACCEPT, action.units)
+        message = acceptance_message(self.config.genesis, bytes(self.program), contract, action.units)
+        signed = ed25519([SignedMessage(contract.requester, action.signature, message)])
+        return [signed, self._make(data, *self._deal(action.job), meta(INSTRUCTIONS_SYSVAR))]
 
 
-def deposit(program: Pubkey, payer: NodeId, owner: bytes, mint: bytes, wish: wishes.Deposit) -> Instruction:
+def deposit(program: Pubkey, payer: NodeId, owner: bytes, mint: bytes, action: ix.Deposit) -> Instruction:
     """From `payer`'s wallet into anybody's purse."""
     accounts = [
         meta(Pubkey(payer), writable=True, signer=True),
@@ -178,7 +182,7 @@ def deposit(program: Pubkey, payer: NodeId, owner: bytes, mint: bytes, wish: wis
         meta(vault_address(program), writable=True),
         meta(TOKEN_PROGRAM), meta(SYSTEM_PROGRAM),
     ]  # fmt: skip
-    data = pack("<B7xQQ32s", DEPOSIT, wish.amount, wish.lamports, key_bytes(owner, "owner"))
+    data = pack("<B7xQQ32s", DEPOSIT, action.amount, action.lamports, key_bytes(owner, "owner"))
     return Instruction(program, data, accounts)
 
 

@@ -54,18 +54,18 @@ class Filters:
     @classmethod
     def of(cls, options: dict[str, Any]) -> Filters:
         """Read `filters`: dataSize, memcmp and tokenAccountState, at most ACCOUNT_FILTERS_MAX together."""
-        wishes = options.get("filters") or []
-        if not isinstance(wishes, list) or len(wishes) > ACCOUNT_FILTERS_MAX:
+        filters = options.get("filters") or []
+        if not isinstance(filters, list) or len(filters) > ACCOUNT_FILTERS_MAX:
             raise RpcFault(INVALID_PARAMS, f"Too many filters provided; max {ACCOUNT_FILTERS_MAX}")
         sizes: list[int] = []
         contents: list[tuple[int, bytes]] = []
         token_accounts = False
-        for wish in wishes:
-            if isinstance(wish, dict) and isinstance(wish.get("dataSize"), int):
-                sizes.append(wish["dataSize"])
-            elif isinstance(wish, dict) and isinstance(wish.get("memcmp"), dict):
-                contents.append(_memcmp(wish["memcmp"]))
-            elif wish == "tokenAccountState" or (isinstance(wish, dict) and "tokenAccountState" in wish):
+        for option in filters:
+            if isinstance(option, dict) and isinstance(option.get("dataSize"), int):
+                sizes.append(option["dataSize"])
+            elif isinstance(option, dict) and isinstance(option.get("memcmp"), dict):
+                contents.append(_memcmp(option["memcmp"]))
+            elif option == "tokenAccountState" or (isinstance(option, dict) and "tokenAccountState" in option):
                 token_accounts = True
             else:
                 raise RpcFault(
@@ -95,11 +95,11 @@ def decimals_of(cluster: ChainState) -> Decimals:
 
 
 def _data_slice(options: dict[str, Any]) -> tuple[int, int] | None:
-    wish = options.get("dataSlice")
-    if wish is None:
+    option = options.get("dataSlice")
+    if option is None:
         return None
     try:
-        offset, length = wish["offset"], wish["length"]
+        offset, length = option["offset"], option["length"]
     except (TypeError, KeyError):
         raise RpcFault(INVALID_PARAMS, "Invalid params: dataSlice needs offset and length") from None
     if not all(isinstance(value, int) and 0 <= value < 2**32 for value in (offset, length)):
@@ -107,15 +107,15 @@ def _data_slice(options: dict[str, Any]) -> tuple[int, int] | None:
     return offset, length
 
 
-def _memcmp(wish: dict[str, Any]) -> tuple[int, bytes]:
-    offset, text = wish.get("offset"), wish.get("bytes")
+def _memcmp(option: dict[str, Any]) -> tuple[int, bytes]:
+    offset, text = option.get("offset"), option.get("bytes")
     if not isinstance(offset, int) or not 0 <= offset < 2**32:
         raise RpcFault(INVALID_PARAMS, "Invalid params: memcmp needs an offset")
     if isinstance(text, list) and len(text) <= 128 and all(isinstance(b, int) and 0 <= b < 256 for b in text):
         return offset, bytes(text)
     if not isinstance(text, str) or len(text) > 256:
         raise RpcFault(INVALID_PARAMS, "Invalid params: memcmp needs at most 128 encoded bytes")
-    if wish.get("encoding") == "base64":
+    if option.get("encoding") == "base64":
         try:
             return offset, b64decode(text, validate=True)
         except Base64Error as error:

@@ -23,9 +23,9 @@ from .values import Decimals, Json, token_amount
 TRANSACTION_ENCODINGS = ("json", "jsonParsed", "base58", "base64")
 
 
-def transaction_encoding(wish: Any) -> str:
+def transaction_encoding(option: Any) -> str:
     """The encoding that an option names; json without one."""
-    encoding = "json" if wish is None else wish
+    encoding = "json" if option is None else option
     if encoding not in TRANSACTION_ENCODINGS:
         known = ", ".join(TRANSACTION_ENCODINGS)
         raise RpcFault(INVALID_PARAMS, f"Invalid params: encoding: {str(encoding)[:32]!r} is not one of {known}")

@@ -93,8 +93,8 @@ class ChainMethods:
         return {"context": {"slot": self._state.slot, "apiVersion": CORE_VERSION}, "value": value}
 
     def _block(self, params: Params) -> Json:
-        slot, wish = params.natural(0), params.at(1, object, {})
-        options: dict[str, Any] = wish if isinstance(wish, dict) else {"encoding": wish}
+        slot, option = params.natural(0), params.at(1, object, {})
+        options: dict[str, Any] = option if isinstance(option, dict) else {"encoding": option}
         encoding, details = transaction_encoding(options.get("encoding")), options.get("transactionDetails") or "full"
         if details not in _DETAILS:
             raise RpcFault(INVALID_PARAMS, f"Invalid params: transactionDetails is not one of {', '.join(_DETAILS)}")

@@ -200,8 +200,8 @@ class RpcMethods:
         ]  # fmt: skip
 
     def _transaction(self, params: Params) -> Json | None:
-        wish = params.at(1, object, {})
-        options: dict[str, Any] = wish if isinstance(wish, dict) else {"encoding": wish}
+        option = params.at(1, object, {})
+        options: dict[str, Any] = option if isinstance(option, dict) else {"encoding": option}
         encoding, newest = transaction_encoding(options.get("encoding")), options.get("maxSupportedTransactionVersion")
         record = self._state.transaction(params.at(0, str))
         return landed_json(record, encoding, self._decimals, newest_version=newest) if record else None

@@ -35,7 +35,7 @@ _CLOSED = Account(0, b"", SYSTEM_PROGRAM, False, 0)
 
 @dataclass(slots=True, eq=False)
 class Subscription:
-    """One wish of one subscriber."""
+    """One subscription of one subscriber."""
 
     number: int
     topic: Topic
@@ -235,10 +235,10 @@ def _topic(kind: str, values: Params) -> Topic:
         return kind, values.signature(0)
     if kind != "logs":
         return kind, b""
-    wish = values.at(0, object)
-    if wish in ("all", "allWithVotes"):
+    option = values.at(0, object)
+    if option in ("all", "allWithVotes"):
         return kind, b""
-    mentions = wish.get("mentions") if isinstance(wish, dict) else None
+    mentions = option.get("mentions") if isinstance(option, dict) else None
     if not isinstance(mentions, list) or len(mentions) != 1:
         text = 'Invalid params: the filter is "all", "allWithVotes" or {"mentions": [ADDRESS]} with one address'
         raise RpcFault(INVALID_PARAMS, text)

@@ -17,7 +17,7 @@ from ..client.past_transaction import PastTransaction, read_transaction, signatu
 from ..contracts.layout import purse_address
 from ..runtime.addresses import associated_token_address
 from .movements import ContractHistory, Movement, movements
-from .words import View, failure, job_account, words
+from .words import WalletView, failure, job_account, words
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +56,7 @@ async def read_history(
     ]
     found = [await read_transaction(rpc, signature) for signature in merged(lists)[:limit]]
     past = [one for one in found if one is not None]
-    view = View(wallet, mint, program, bytes(purse))
+    view = WalletView(wallet, mint, program, bytes(purse))
     view = replace(view, job_ids=await _job_ids(history, view, past))
     return [_entry(view, one, await movements(history, one, NodeId(wallet), config)) for one in past]
 
@@ -77,7 +77,7 @@ def merged(lists: Sequence[Sequence[tuple[str, int]]]) -> list[str]:
     return list(order)
 
 
-async def _job_ids(history: ContractHistory, view: View, past: list[PastTransaction]) -> dict[bytes, JobId]:
+async def _job_ids(history: ContractHistory, view: WalletView, past: list[PastTransaction]) -> dict[bytes, JobId]:
     """Ids of the jobs that the transactions are about, by contract account. A job's first transaction says its id."""
     for transaction in past:
         history.learn(transaction)
@@ -86,7 +86,7 @@ async def _job_ids(history: ContractHistory, view: View, past: list[PastTransact
     return {account: contract.job for account, contract in starts.items() if contract is not None}
 
 
-def _entry(view: View, past: PastTransaction, moved: list[Movement]) -> HistoryEntry:
+def _entry(view: WalletView, past: PastTransaction, moved: list[Movement]) -> HistoryEntry:
     before, after = past.lamports.get(view.wallet, (0, 0))
     mine = [one for one in past.tokens.values() if one.owner == view.wallet and one.mint == view.mint]
     return HistoryEntry(

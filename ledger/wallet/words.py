@@ -41,7 +41,7 @@ _TOKEN_AMOUNT = struct.Struct("<BQ")
 
 
 @dataclass(frozen=True, slots=True)
-class View:
+class WalletView:
     """Whose words: a wallet, the mint of CYX, the program, the wallet's purse; job ids by contract account."""
 
     wallet: bytes
@@ -60,7 +60,7 @@ class View:
         return "this wallet" if address == self.wallet else base58(address)
 
 
-def words(view: View, past: PastTransaction) -> list[str]:
+def words(view: WalletView, past: PastTransaction) -> list[str]:
     """A line for each instruction that did something worth telling; of a failed transaction what it tried to do."""
     lines = []
     for one in past.instructions:
@@ -73,7 +73,7 @@ def words(view: View, past: PastTransaction) -> list[str]:
     return lines
 
 
-def failure(view: View, past: PastTransaction) -> str:
+def failure(view: WalletView, past: PastTransaction) -> str:
     """Why a transaction failed; empty when it succeeded."""
     if past.error is None:
         return ""
@@ -85,13 +85,13 @@ def failure(view: View, past: PastTransaction) -> str:
     return cause_text(past.error)
 
 
-def job_account(view: View, one: PastInstruction) -> bytes:
+def job_account(view: WalletView, one: PastInstruction) -> bytes:
     """The contract that an instruction is about; empty when it is about none."""
     place = CONTRACT_AT.get(one.data[0]) if one.program == view.program and one.data else None
     return one.account(place) if place is not None and len(one.accounts) > place else b""
 
 
-def _line(view: View, past: PastTransaction, one: PastInstruction) -> str:
+def _line(view: WalletView, past: PastTransaction, one: PastInstruction) -> str:
     if one.program == view.program:
         tell = _OURS.get(one.data[0]) if one.data else None
         return tell(view, past, one) if tell else "called the Solana program with an instruction of a later version"
@@ -109,7 +109,7 @@ def _line(view: View, past: PastTransaction, one: PastInstruction) -> str:
     return f"called program {base58(one.program)}"
 
 
-def _moved(view: View, amount: str, source: bytes, target: bytes) -> str:
+def _moved(view: WalletView, amount: str, source: bytes, target: bytes) -> str:
     if source == view.wallet:
         return f"sent {amount} to {view.name(target)}"
     if target == view.wallet:
@@ -117,7 +117,7 @@ def _moved(view: View, amount: str, source: bytes, target: bytes) -> str:
     return f"{view.name(source)} sent {amount} to {view.name(target)}"
 
 
-def _token(view: View, past: PastTransaction, one: PastInstruction) -> str:
+def _token(view: WalletView, past: PastTransaction, one: PastInstruction) -> str:
     tag = one.data[0] if one.data else -1
     if tag not in (TRANSFER, TRANSFER_CHECKED, MINT_TO):
         return "called the token program"
@@ -132,36 +132,36 @@ def _token(view: View, past: PastTransaction, one: PastInstruction) -> str:
     return _moved(view, amount, source.owner if source else one.account(0), target.owner)
 
 
-def _system(view: View, one: PastInstruction) -> str:
+def _system(view: WalletView, one: PastInstruction) -> str:
     if len(one.data) != _SYSTEM_TRANSFER.size or one.data[0] != _TRANSFER_LAMPORTS:
         return "created or changed an account of the System program"
     _, lamports = _SYSTEM_TRANSFER.unpack(one.data)
     return _moved(view, f"{format_sol(lamports)} SOL", one.account(0), one.account(1))
 
 
-def _initialise(view: View, past: PastTransaction, one: PastInstruction) -> str:
+def _initialise(view: WalletView, past: PastTransaction, one: PastInstruction) -> str:
     return "initialised the Solana program"
 
 
-def _deposit(view: View, past: PastTransaction, one: PastInstruction) -> str:
+def _deposit(view: WalletView, past: PastTransaction, one: PastInstruction) -> str:
     return f"deposited {format_cyx(_AMOUNT.unpack_from(one.data)[1])} CYX into the escrow balance"
 
 
-def _withdraw(view: View, past: PastTransaction, one: PastInstruction) -> str:
+def _withdraw(view: WalletView, past: PastTransaction, one: PastInstruction) -> str:
     return f"withdrew {format_cyx(_AMOUNT.unpack_from(one.data)[1])} CYX from the escrow balance"
 
 
-def _stake(view: View, past: PastTransaction, one: PastInstruction) -> str:
+def _stake(view: WalletView, past: PastTransaction, one: PastInstruction) -> str:
     amount = _SIGNED_AMOUNT.unpack_from(one.data)[1]
     return f"staked {format_cyx(amount)} CYX" if amount >= 0 else f"unstaked {format_cyx(-amount)} CYX"
 
 
-def _check_in(view: View, past: PastTransaction, one: PastInstruction) -> str:
+def _check_in(view: WalletView, past: PastTransaction, one: PastInstruction) -> str:
     ready = _CHECK_IN.unpack_from(one.data)[2]
     return "checked in as a juror" if ready else "left the juror registry"
 
 
-def _start(view: View, past: PastTransaction, one: PastInstruction) -> str:
+def _start(view: WalletView, past: PastTransaction, one: PastInstruction) -> str:
     is_new = one.data[0] == ours.START
     price = format_cyx(decode_terms(one.data[TERMS_AT:]).price if is_new else former_history.start_price(one.data))
     job = view.job(one.account(1))
@@ -170,25 +170,25 @@ def _start(view: View, past: PastTransaction, one: PastInstruction) -> str:
     return f"started {job} for {price} CYX"
 
 
-def _cancel_awards(view: View, past: PastTransaction, one: PastInstruction) -> str:
+def _cancel_awards(view: WalletView, past: PastTransaction, one: PastInstruction) -> str:
     job = job_id(NodeId(one.account(0)), _AMOUNT.unpack_from(one.data)[1])
     return f"cancelled the awards of job {base58(job)}"
 
 
-def _claim(view: View, past: PastTransaction, one: PastInstruction) -> str:
+def _claim(view: WalletView, past: PastTransaction, one: PastInstruction) -> str:
     number, units, _ = CLAIM_DATA.unpack_from(one.data)
     return f"claimed {units} units of {view.job(one.account(1))} (claim {number})"
 
 
-def _accept(view: View, past: PastTransaction, one: PastInstruction) -> str:
+def _accept(view: WalletView, past: PastTransaction, one: PastInstruction) -> str:
     return f"the buyer accepted the first {ACCEPT_DATA.unpack_from(one.data)[0]} units of {view.job(one.account(1))}"
 
 
-def _former(view: View, past: PastTransaction, one: PastInstruction) -> str:
+def _former(view: WalletView, past: PastTransaction, one: PastInstruction) -> str:
     return former_history.describe(one.data, view.job(job_account(view, one)))
 
 
-_Teller = Callable[[View, PastTransaction, PastInstruction], str]
+_Teller = Callable[[WalletView, PastTransaction, PastInstruction], str]
 
 
 def _says(text: str) -> _Teller:

@@ -39,7 +39,7 @@ from ..limits.discovery import (
 )
 from . import questions as requests
 from .dht_host import DhtHost, ProviderStore
-from .gate import DiscoveryRefusal, Gate, Passed
+from .gate import AdmittedRequest, DiscoveryRefusal, Gate
 from .lookup import Lookup, LookupResult
 from .names import dht_protocol
 from .providers import Providers
@@ -101,7 +101,7 @@ class Dht:
         if self._may_serve(peer):
             await self.table.admit(peer)
 
-    def _judge(self, peer: NodeId, raw: bytes) -> Passed | DiscoveryRefusal:
+    def _judge(self, peer: NodeId, raw: bytes) -> AdmittedRequest | DiscoveryRefusal:
         return requests.judge(peer, raw)
 
     def _may_serve(self, node: NodeId) -> bool:

@@ -1,7 +1,7 @@
-"""The door of the library's DHT and rendezvous: what a stranger asks is read, bounded and judged before they see it.
+"""Admission control for the library's DHT and rendezvous: untrusted requests are bounded and validated first.
 
 The library's handlers read up to 4 MiB a request, wait for ever for its end, check signatures that prove nothing here,
-and hold one of a dozen places while a slow reader takes the answer. Behind this door a handler gets one whole request
+and hold one of a dozen places while a slow reader takes the answer. Behind this gate a handler gets one whole request
 that was judged to be what an honest peer sends, and its answer is sent after it has ended.
 """
 
@@ -42,7 +42,7 @@ _log = structlog.get_logger()
 
 
 @dataclass(frozen=True, slots=True)
-class Passed:
+class AdmittedRequest:
     """A request that may be served: what it is, and its bytes without what is of no use to us."""
 
     kind: str
@@ -57,7 +57,7 @@ class DiscoveryRefusal:
     malformed: bool = True
 
 
-Judge = Callable[[NodeId, bytes], Passed | DiscoveryRefusal]
+Judge = Callable[[NodeId, bytes], AdmittedRequest | DiscoveryRefusal]
 
 
 class Gate:

@@ -68,11 +68,11 @@ class Lan:
 
     def _open(
         self, send: trio.MemorySendChannel[tuple[NodeId, tuple[str, ...]] | None], token: trio.lowlevel.TrioToken
-    ) -> _Session:
-        return _Session(self._service, self._node, self._addresses(), self.counts, send, token)
+    ) -> _ZeroconfSession:
+        return _ZeroconfSession(self._service, self._node, self._addresses(), self.counts, send, token)
 
 
-class _Session(ServiceListener, RecordUpdateListener):
+class _ZeroconfSession(ServiceListener, RecordUpdateListener):
     """Lives in threads of zeroconf's; everything is called there but `close`, which may block for a second."""
 
     def __init__(

@@ -20,7 +20,7 @@ from ...protocol.units import NodeId
 from ..addresses import parse_address
 from ..limits.discovery import DHT_BUCKET_SIZE, DHT_PROVIDERS_TOLD_MAX
 from ..peer_id import node_of_bytes, peer_id_bytes
-from .gate import DiscoveryRefusal, Passed
+from .gate import AdmittedRequest, DiscoveryRefusal
 from .raw_streams import dialable_addresses, in_text, with_peer
 
 KINDS = {kind: name.lower() for name, kind in Message.MessageType.items()}
@@ -43,7 +43,7 @@ class DhtAnswer:
     providers: tuple[Contact, ...] = ()
 
 
-def judge(peer: NodeId, raw: bytes) -> Passed | DiscoveryRefusal:
+def judge(peer: NodeId, raw: bytes) -> AdmittedRequest | DiscoveryRefusal:
     """Decide about one request of `peer`."""
     message = Message()
     try:
@@ -56,7 +56,7 @@ def judge(peer: NodeId, raw: bytes) -> Passed | DiscoveryRefusal:
     for name in ("senderRecord", "closerPeers", "record"):
         message.ClearField(name)
     cause = _flaw(peer, message)
-    return DiscoveryRefusal(cause) if cause else Passed(KINDS[message.type], message.SerializeToString())
+    return DiscoveryRefusal(cause) if cause else AdmittedRequest(KINDS[message.type], message.SerializeToString())
 
 
 def _flaw(peer: NodeId, message: Message) -> str:

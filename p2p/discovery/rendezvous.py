@@ -44,7 +44,7 @@ from ..limits.discovery import (
     RENDEZVOUS_TTL_S,
 )
 from ..peer_id import peer_id_bytes
-from .gate import DiscoveryRefusal, Gate, Passed
+from .gate import AdmittedRequest, DiscoveryRefusal, Gate
 from .names import namespace_prefix, rendezvous_protocol
 from .providers import subnet_of
 from .raw_streams import RawStreams, dialable_addresses, in_text
@@ -74,7 +74,7 @@ class RendezvousPoint:
         for name in [name for name, entries in self._spaces.items() if not entries]:
             del self._spaces[name]
 
-    def _judge(self, peer: NodeId, raw: bytes) -> Passed | DiscoveryRefusal:
+    def _judge(self, peer: NodeId, raw: bytes) -> AdmittedRequest | DiscoveryRefusal:
         message = Message()
         try:
             message.ParseFromString(raw)
@@ -91,7 +91,7 @@ class RendezvousPoint:
             case _:
                 refused = DiscoveryRefusal("kind")
         kind = {_REGISTER: "register", _UNREGISTER: "unregister", _DISCOVER: "discover"}.get(message.type, "")
-        return refused or Passed(kind, message.SerializeToString())
+        return refused or AdmittedRequest(kind, message.SerializeToString())
 
     def _is_name(self, name: str) -> bool:
         digits = name.removeprefix(self._prefix)

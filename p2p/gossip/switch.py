@@ -98,7 +98,7 @@ def doubt() -> str | None:
 
 
 def digest(sources: Iterator[str]) -> str:
-    """Of the functions in RELIED_ON, as the library ships them: our own cures are looked through."""
+    """Of the functions in RELIED_ON, as the library ships them: our own patches are looked through."""
     total = hashlib.sha256()
     for source in sources:
         total.update(source.encode() + b"\0")

@@ -139,7 +139,7 @@ class FrameReader:
         connection, stream_id = self._connection, stream.stream_id
         try:
             stream.recv_window -= len(data)
-        except MuxedStreamError:  # the cure `window_overrun`: the stream is broken, its reader must notice
+        except MuxedStreamError:  # the patch `window_overrun`: the stream is broken, its reader must notice
             if (event := connection.stream_events.get(stream_id)) is not None:
                 event.set()
             return

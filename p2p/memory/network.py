@@ -33,7 +33,7 @@ _RESEND_S = 0.2
 _BATCH = 256
 
 
-class Resident(Protocol):
+class AttachedNode(Protocol):
     """What the network needs of a node on it."""
 
     address: PeerAddress
@@ -49,7 +49,7 @@ class Resident(Protocol):
     def die(self) -> None: ...
 
 
-N = TypeVar("N", bound=Resident)
+N = TypeVar("N", bound=AttachedNode)
 
 
 def constant_latency(seconds: float) -> Latency:

@@ -1,4 +1,4 @@
-"""Cures for pubsub.
+"""Patches for pubsub.
 
 Rules: a malformed message costs its sender, never us; queues hold a burst; records do not travel with every message.
 """

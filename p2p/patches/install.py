@@ -1,8 +1,8 @@
-"""The cures of py-libp2p 0.8.1, under one `apply()`.
+"""The patches of py-libp2p 0.8.1, under one `apply()`.
 
 The library is sound on a good day, but one malformed message, one cancelled write or one slow reader of a stranger
-could end a node. Each cure names one weakness and replaces as little of the library as it takes; docs/p2p.md lists
-weakness, cure and test. What can be cured by configuration (Noise and yamux only, the gossip heartbeat) stands in
+could end a node. Each patch names one weakness and replaces as little of the library as it takes; docs/p2p.md lists
+weakness, patch and test. What can be fixed by configuration (Noise and yamux only, the gossip heartbeat) stands in
 `p2p/host/host.py` and `p2p/gossip/gossip.py` instead.
 """
 
@@ -76,7 +76,7 @@ _applied: Patches | None = None
 
 
 def apply(*, without: Collection[str] = ()) -> None:
-    """Install all cures, once per process. `without` leaves some out; only tests of a cure need that."""
+    """Install all patches, once per process. `without` leaves some out; only tests of a patch need that."""
     global _applied
     if _applied is not None:
         return
@@ -93,12 +93,12 @@ def apply(*, without: Collection[str] = ()) -> None:
 
 
 def original(owner: type, name: str) -> Any:
-    """A function of the library as it ships, whatever cures are applied."""
+    """A function of the library as it ships, whatever patches are applied."""
     return getattr(owner, name) if _applied is None else _applied.original(owner, name)
 
 
 def revert() -> None:
-    """Take all cures back; for tests. No host may be running."""
+    """Take all patches back; for tests. No host may be running."""
     global _applied
     if _applied is not None:
         _applied.revert()

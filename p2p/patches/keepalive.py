@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 _log = structlog.get_logger()
 
 
-class Act(Enum):
+class KeepaliveAction(Enum):
     """What to do about a peer."""
 
     NOTHING = "nothing"
@@ -42,21 +42,21 @@ class Act(Enum):
 
 
 @dataclass(slots=True)
-class Silence:
+class SilenceTimer:
     """How long a peer has said nothing, looked at every PULSE_INTERVAL_S. Pure: the times are the caller's."""
 
     looked_at_s: float
     heard_at_s: float
     silent_s: float = 0.0
 
-    def look(self, now_s: float, heard_at_s: float) -> Act:
+    def look(self, now_s: float, heard_at_s: float) -> KeepaliveAction:
         """What follows from the last byte having come at `heard_at_s`."""
         passed_s, self.looked_at_s = now_s - self.looked_at_s, now_s
         if heard_at_s > self.heard_at_s:
             self.heard_at_s, self.silent_s = heard_at_s, 0.0
-            return Act.NOTHING
+            return KeepaliveAction.NOTHING
         self.silent_s += min(passed_s, PULSE_INTERVAL_S)
-        return Act.HANG_UP if self.silent_s >= CONNECTION_SILENCE_MAX_S else Act.ASK
+        return KeepaliveAction.HANG_UP if self.silent_s >= CONNECTION_SILENCE_MAX_S else KeepaliveAction.ASK
 
 
 def notice_silence(patches: Patches) -> None:
@@ -70,15 +70,15 @@ def notice_silence(patches: Patches) -> None:
 
     async def pulse(self: Any) -> None:
         started_s = trio.current_time()
-        silence = Silence(started_s, started_s)
+        silence = SilenceTimer(started_s, started_s)
         while not self.event_shutting_down.is_set():
             with trio.move_on_after(PULSE_INTERVAL_S):
                 await self.event_shutting_down.wait()
                 return
             act = silence.look(trio.current_time(), getattr(self.secured_conn, "heard_at_s", started_s))
-            if act is Act.HANG_UP:
+            if act is KeepaliveAction.HANG_UP:
                 await _hang_up(self, silence.silent_s)
-            elif act is Act.ASK:
+            elif act is KeepaliveAction.ASK:
                 with trio.move_on_after(PULSE_INTERVAL_S):
                     await _ask(self)
 

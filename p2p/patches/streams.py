@@ -1,4 +1,4 @@
-"""Cures for connections and streams: TCP, Noise, yamux and the swarm above them.
+"""Patches for connections and streams: TCP, Noise, yamux and the swarm above them.
 
 Rules: nothing that a peer does on one stream may reach the host; what is encrypted is written whole or the connection
 is given up; waiting is bounded and memory per stream too.

@@ -53,7 +53,7 @@ class CallMe(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     ports: Ports
 
 
-class Called(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class DialBackResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """Where the asker is seen, and which of its ports were answered by the asker itself."""
 
     host: Annotated[str, Meta(max_length=45)]
@@ -89,7 +89,7 @@ class DialBack:
         finally:
             self._under_way -= 1
         self.served["reached" if reached else "silent"] += 1
-        return codec.encode(Called(host=seen[0], port=seen[1], reached=reached))
+        return codec.encode(DialBackResult(host=seen[0], port=seen[1], reached=reached))
 
     def _seen(self, peer: NodeId) -> tuple[str, int]:
         if not self._willing():
@@ -144,11 +144,11 @@ async def reaches(network: Swarm, node: NodeId, host: str, port: int) -> bool:
     return False
 
 
-async def ask_to_call(ask: Ask, peer: NodeId, ports: tuple[int, ...]) -> Called:
+async def ask_to_call(ask: Ask, peer: NodeId, ports: tuple[int, ...]) -> DialBackResult:
     """Ask `peer` to call us; PeerUnreachable, Refusal, or RemoteError when the answer makes no sense."""
     question = codec.encode(CallMe(ports=ports[:DIAL_BACK_PORTS_MAX]))
     raw = await ask(peer, DIAL_BACK, question, 2 * DIAL_BACK_TIMEOUT_S)
-    called = codec.decode(raw, Called, max_bytes=DIAL_BACK_MAX_BYTES)
+    called = codec.decode(raw, DialBackResult, max_bytes=DIAL_BACK_MAX_BYTES)
     try:
         ipaddress.ip_address(called.host)
     except ValueError:

@@ -20,7 +20,7 @@ from ..limits.reach import DIAL_FAR_TIMEOUT_S, DIAL_TIMEOUT_S
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 
-class Nearness(IntEnum):
+class AddressRank(IntEnum):
     """What an address is to us; the least is dialled first."""
 
     OPEN = 0  # of the internet, a name, or of a network that this machine is in
@@ -28,17 +28,17 @@ class Nearness(IntEnum):
     FAR = 2  # private, of a network that this machine is not in; or loopback, which every machine has
 
 
-def nearness(address: PeerAddress, networks: Sequence[Network]) -> Nearness:
+def nearness(address: PeerAddress, networks: Sequence[Network]) -> AddressRank:
     """What `address` is to a machine in these networks."""
     if address.relay is not None:
-        return Nearness.RELAYED
+        return AddressRank.RELAYED
     try:
         host = ipaddress.ip_address(address.host)
     except ValueError:
-        return Nearness.OPEN
+        return AddressRank.OPEN
     if host.is_loopback:
-        return Nearness.FAR
-    return Nearness.OPEN if host.is_global or any(host in network for network in networks) else Nearness.FAR
+        return AddressRank.FAR
+    return AddressRank.OPEN if host.is_global or any(host in network for network in networks) else AddressRank.FAR
 
 
 def likeliest_first(addresses: Iterable[PeerAddress], networks: Sequence[Network]) -> list[PeerAddress]:
@@ -48,7 +48,7 @@ def likeliest_first(addresses: Iterable[PeerAddress], networks: Sequence[Network
 
 def patience_s(address: PeerAddress, networks: Sequence[Network]) -> float:
     """How long an attempt may take."""
-    return DIAL_FAR_TIMEOUT_S if nearness(address, networks) is Nearness.FAR else DIAL_TIMEOUT_S
+    return DIAL_FAR_TIMEOUT_S if nearness(address, networks) is AddressRank.FAR else DIAL_TIMEOUT_S
 
 
 def own_networks() -> list[Network]:

@@ -1,4 +1,4 @@
-"""Content identifiers: the law by which a blob's name follows from its bytes.
+"""Content identifiers: the rule by which a blob's name follows from its bytes.
 
 A CID is what `ipfs add --cid-version=1 --raw-leaves` prints: the file is cut into 256 KiB chunks, each a raw block;
 above one chunk, a balanced tree of UnixFS file nodes (dag-pb) with at most 174 links each stands over them. A CID is

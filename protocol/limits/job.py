@@ -21,7 +21,7 @@ ACCOUNTED_WITHIN_S = 20.0  # for which a job that has ended waits for the chain 
 HISTORY_LAG_S = 600.0  # for which an endpoint's transaction history is asked again for what it did not have
 PAY_TAKEN_S = 3.0  # after the end of a conversation, when its worker has taken its pay as a rule
 ABANDONED_TIMES = 48  # judging times (a day) by which a worker is late before any command of the buyer gives notice
-JOB_LOGS_MAX = 4_096  # jobs of one requester whose chronicle is kept; a new one empties the oldest
+JOB_LOGS_MAX = 4_096  # jobs of one requester whose job log is kept; a new one empties the oldest
 JOB_LOG_NOTES_MAX = 256  # of one job: troubles and declines; all else happens a few times at most
 JOB_LOG_RECORD_MAX_BYTES = 192 * 1024  # of one record
 assert JOB_LOG_RECORD_MAX_BYTES > GOSSIP_MESSAGE_MAX_BYTES, "an award certificate would be lost from the journal"

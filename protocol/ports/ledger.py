@@ -68,7 +68,7 @@ class Ledger(Protocol):
         """The hash of `slot` from SlotHashes; None when it is too old or still to come."""
 
     async def wallet(self, owner: bytes) -> Wallet: ...
-    async def submit(self, *wished: instructions.Instruction) -> str:
+    async def submit(self, *actions: instructions.Instruction) -> str:
         """Sign, send and confirm one transaction, in which all happen or none; returns its signature (base58). Raises
         ChainRejected when it failed, and TransactionUnknown when it may have landed or may still land. Tries again with
         a new blockhash only when the earlier one can no longer land."""

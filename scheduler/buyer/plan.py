@@ -1,6 +1,6 @@
 """What a job needs on disk to go on in another process: what is left to buy, and the evidence of its finished stages.
 
-Keys: `plan/` and the chronicle's number for the plan; the same and a stage's first unit for that stage.
+Keys: `plan/` and the job log's number for the plan; the same and a stage's first unit for that stage.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The door to blobs: `grant` says who may have ours, `fetch` brings those of others.
+"""Access to blobs: `grant` says who may have ours, `fetch` brings those of others.
 
 Whoever is not entitled learns nothing, and costs no more than the question. A stream holds one chunk at a time, which
 its asker has to take in time; so memory is bounded by the places, however large the blobs are.

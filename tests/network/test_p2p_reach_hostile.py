@@ -35,7 +35,7 @@ with warnings.catch_warnings():
 
     from cyxnode.p2p.host.host import libp2p_id
     from cyxnode.p2p.reach import dial_back, sourced_dial, upgrade
-    from cyxnode.p2p.reach.dial_back import DIAL_BACK, Called, CallMe
+    from cyxnode.p2p.reach.dial_back import DIAL_BACK, CallMe, DialBackResult
     from cyxnode.p2p.relay import quota as relay_quota
     from cyxnode.p2p.relay import relay
     from cyxnode.p2p.relay import wire as circuit_wire
@@ -67,10 +67,10 @@ async def hop(source: Libp2pTransport, target: Libp2pTransport, message: HopMess
     return (await read_message(stream, HopMessage)).status
 
 
-async def call(asker: Libp2pTransport, peer: Libp2pTransport, *ports: int) -> Called:
+async def call(asker: Libp2pTransport, peer: Libp2pTransport, *ports: int) -> DialBackResult:
     payload = codec.encode(CallMe(ports=ports))
     answer = await asker.request(peer.node_id, DIAL_BACK, payload, timeout_s=HANG_S)
-    return codec.decode(answer, Called, max_bytes=DIAL_BACK_MAX_BYTES)
+    return codec.decode(answer, DialBackResult, max_bytes=DIAL_BACK_MAX_BYTES)
 
 
 class Knocks:

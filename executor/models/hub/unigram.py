@@ -18,31 +18,31 @@ BEGIN, END, UNKNOWN, PADDING, MASK = SPECIAL = ("<s>", "</s>", "<unk>", "<pad>",
 NEVER = -1e4  # score of a place that has no piece
 
 
-class _Model(msgspec.Struct, frozen=True):
+class _UnigramModel(msgspec.Struct, frozen=True):
     vocab: list[tuple[str, float]]
 
 
-class _Added(msgspec.Struct, frozen=True):
+class _UnigramAdded(msgspec.Struct, frozen=True):
     id: int
     content: str
 
 
-class _Normalizer(msgspec.Struct, frozen=True):
+class _UnigramNormalizer(msgspec.Struct, frozen=True):
     """A table of SentencePiece's that replaces characters; a `Sequence` has it among others."""
 
     precompiled_charsmap: str = ""
-    normalizers: list[_Normalizer] = []
+    normalizers: list[_UnigramNormalizer] = []
 
 
-class _Tokenizer(msgspec.Struct, frozen=True):
-    model: _Model
-    normalizer: _Normalizer | None = None
-    added_tokens: list[_Added] = []
+class _UnigramTokenizer(msgspec.Struct, frozen=True):
+    model: _UnigramModel
+    normalizer: _UnigramNormalizer | None = None
+    added_tokens: list[_UnigramAdded] = []
 
 
 def describe_unigram(folder: Path, size: int, writer: GGUFWriter) -> None:
     """Write down a vocabulary of `size` places, some of which may be free. Raises LocalError, field 'from'."""
-    tokenizer = read_text(folder, "tokenizer.json", _Tokenizer)
+    tokenizer = read_text(folder, "tokenizer.json", _UnigramTokenizer)
     pieces = dict(enumerate(tokenizer.model.vocab)) | {one.id: (one.content, 0.0) for one in tokenizer.added_tokens}
     places = {text: place for place, (text, _) in pieces.items()}
     if not places.keys() >= set(SPECIAL) or not 0 <= min(pieces) <= max(pieces) < size:
@@ -71,7 +71,7 @@ def describe_unigram(folder: Path, size: int, writer: GGUFWriter) -> None:
     writer.add_add_eos_token(True)
 
 
-def _characters(normalizer: _Normalizer | None) -> bytes:
+def _characters(normalizer: _UnigramNormalizer | None) -> bytes:
     """What the texts' characters are replaced by, in SentencePiece's own form. Without it llama.cpp would take a new
     line for an unknown letter."""
     stages = [] if normalizer is None else [normalizer, *normalizer.normalizers]

@@ -19,12 +19,12 @@ BEGINS, GOES_ON = "\u2581", "##"
 SPECIAL = ("[CLS]", "[SEP]", "[UNK]", "[PAD]", "[MASK]")
 
 
-class _Model(msgspec.Struct, frozen=True):
+class _WordPieceModel(msgspec.Struct, frozen=True):
     type: str
 
 
-class _Kind(msgspec.Struct, frozen=True):
-    model: _Model
+class _WordPieceKind(msgspec.Struct, frozen=True):
+    model: _WordPieceModel
 
 
 class _Pieces(msgspec.Struct, frozen=True):
@@ -32,25 +32,25 @@ class _Pieces(msgspec.Struct, frozen=True):
     continuing_subword_prefix: Literal["##"] = "##"
 
 
-class _Normalizer(msgspec.Struct, frozen=True):
+class _WordPieceNormalizer(msgspec.Struct, frozen=True):
     type: Literal["BertNormalizer"]
     lowercase: Literal[True] = True
     strip_accents: bool | None = None
 
 
-class _Tokenizer(msgspec.Struct, frozen=True):
+class _WordPieceTokenizer(msgspec.Struct, frozen=True):
     model: _Pieces
-    normalizer: _Normalizer
+    normalizer: _WordPieceNormalizer
 
 
 def describe_pieces(folder: Path, size: int, writer: GGUFWriter) -> None:
     """Write down a vocabulary of `size` pieces. Raises LocalError, field 'from'."""
-    kind = read_text(folder, "tokenizer.json", _Kind).model.type
+    kind = read_text(folder, "tokenizer.json", _WordPieceKind).model.type
     if kind == "Unigram":
         return describe_unigram(folder, size, writer)
     if kind != "WordPiece":
         raise LocalError(f"its tokenizer has the unsupported type {kind[:40]!r}", field="from", fix="use a GGUF file")
-    vocabulary = read_text(folder, "tokenizer.json", _Tokenizer).model.vocab
+    vocabulary = read_text(folder, "tokenizer.json", _WordPieceTokenizer).model.vocab
     names = {place: text for text, place in vocabulary.items()}
     if sorted(names) != list(range(size)) or not vocabulary.keys() >= set(SPECIAL):
         fix = "save the tokenizer that the model was trained with"

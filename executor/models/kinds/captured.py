@@ -18,7 +18,7 @@ from ...text.model import ModelFiles, ModelManifest
 from ...text.writing import encode_prompts
 from ..adding import ModelDraft, checked_record
 from ..record import RegisteredModel
-from ..sources import Found, Loaded, TorchRunner, stat_files
+from ..sources import AvailableModel, ModelHandle, TorchRunner, stat_files
 
 
 def draft_torch(name: str, program: bytes, weights: bytes, price: int = 0) -> ModelDraft:
@@ -47,12 +47,12 @@ class TorchSource:
     def __init__(self, runner: TorchRunner) -> None:
         self._runner = runner
 
-    async def look(self, registered: RegisteredModel) -> Found:
+    async def look(self, registered: RegisteredModel) -> AvailableModel:
         """Both files are there and of a size that a worker takes."""
         sizes, stamp = stat_files(registered.files, STATE_MAX_BYTES)
-        return Found(self._runner.execution_class, sum(sizes), stamp)
+        return AvailableModel(self._runner.execution_class, sum(sizes), stamp)
 
-    async def load(self, registered: RegisteredModel) -> Loaded:
+    async def load(self, registered: RegisteredModel) -> ModelHandle:
         """Read the files, compare their digests, and have a warm worker: to start one takes longer than to answer."""
         files = await trio.to_thread.run_sync(read_torch, registered)
         await self._runner.hold()

@@ -15,7 +15,7 @@ from ...worker.sandbox import SandboxChoice
 from ..adding import ModelDraft, checked_record, context_length, known_quantisation
 from ..gguf import GgufHeader, read_gguf_header
 from ..record import RegisteredModel
-from ..sources import Found, stat_files
+from ..sources import AvailableModel, stat_files
 
 _READ_BYTES = 1 << 20
 
@@ -55,7 +55,7 @@ class LlamaSource:
         self._backend: LlamaInference | None = None
         self._headers: dict[str, GgufHeader] = {}
 
-    async def look(self, registered: RegisteredModel) -> Found:
+    async def look(self, registered: RegisteredModel) -> AvailableModel:
         """The file is there; it takes its own size and that of keys and values for its whole context."""
         (path,) = registered.files
         sizes, stamp = stat_files((path,), MODEL_FILE_MAX_BYTES)
@@ -65,7 +65,7 @@ class LlamaSource:
             self._headers[stamp] = await trio.to_thread.run_sync(read_gguf_header, path)
         header = self._headers[stamp]
         cache = header.cache_bytes_per_token * registered.record.manifest.context_length
-        return Found(self._backend.execution_class, sizes[0] + cache, stamp, dimensions=header.dimensions)
+        return AvailableModel(self._backend.execution_class, sizes[0] + cache, stamp, dimensions=header.dimensions)
 
     async def load(self, registered: RegisteredModel) -> LlamaModel:
         """Load the file, and compare its digest."""

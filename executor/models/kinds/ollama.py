@@ -11,7 +11,7 @@ from ...limits import MODEL_LOOK_PATIENCE_S
 from ...text.model import ModelManifest
 from ..adding import ModelDraft, checked_record, context_length, known_quantisation
 from ..record import RegisteredModel
-from ..sources import Found, Loaded
+from ..sources import AvailableModel, ModelHandle
 from .remote import ServerLoaded
 
 
@@ -39,15 +39,15 @@ async def draft_ollama(name: str, server: str, model: str, price: int = 0, *, co
 class OllamaSource:
     """Models of servers. The server loads and unloads them; here they take no memory."""
 
-    async def look(self, registered: RegisteredModel) -> Found:
+    async def look(self, registered: RegisteredModel) -> AvailableModel:
         """The server answers, and has the model with the manifest's digest."""
         record = registered.record
         async with open_ollama(record.server, silence_max_s=MODEL_LOOK_PATIENCE_S) as backend:
             await _same(backend, registered)
             warm = await backend.in_memory(record.server_model)
-            return Found(backend.execution_class, 0, backend.execution_class.hex(), warm)
+            return AvailableModel(backend.execution_class, 0, backend.execution_class.hex(), warm)
 
-    async def load(self, registered: RegisteredModel) -> Loaded:
+    async def load(self, registered: RegisteredModel) -> ModelHandle:
         """Have the server load it."""
         record = registered.record
         async with open_ollama(record.server) as backend:

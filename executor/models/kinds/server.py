@@ -15,7 +15,7 @@ from ...limits import (
 from ...text.model import ModelManifest
 from ..adding import ModelDraft, checked_record, context_length
 from ..record import RegisteredModel
-from ..sources import Found, Loaded
+from ..sources import AvailableModel, ModelHandle
 from .ollama import OllamaLoaded
 from .remote import ServerLoaded
 
@@ -51,7 +51,7 @@ async def draft_server(name: str, url: str, price: int = 0, *, context: int | No
 class ServerSource:
     """Models of servers that speak OpenAI's API. What they do to have them ready is their business."""
 
-    async def look(self, registered: RegisteredModel) -> Found:
+    async def look(self, registered: RegisteredModel) -> AvailableModel:
         """The server answers, and has a model of this name, which reads dialogues as it did when it was added."""
         name, server, digest = (
             registered.record.server_model,
@@ -68,9 +68,9 @@ class ServerSource:
         if await is_ollama(server):
             async with open_ollama(server, silence_max_s=MODEL_LOOK_PATIENCE_S) as ollama:
                 warm = await ollama.in_memory(name) is not False
-        return Found(backend.execution_class, 0, name, warm, registered.record.dimensions)
+        return AvailableModel(backend.execution_class, 0, name, warm, registered.record.dimensions)
 
-    async def load(self, registered: RegisteredModel) -> Loaded:
+    async def load(self, registered: RegisteredModel) -> ModelHandle:
         """The server has it. An Ollama is served through its native API: see `backends/ollama.py`."""
         if await is_ollama(registered.record.server):
             return OllamaLoaded(registered, None)

@@ -1,4 +1,4 @@
-"""The chronicle of a job: what its buyer's journal holds of it, from the order to the end, and what follows from it.
+"""A job log: what its buyer's journal holds of it, from the order to the end, and what follows from it.
 
 One record for each fact, so that whoever reads the journal later, or beside a running `submit`, knows as much as the
 buyer did: no record is lost by a kill, and none from before the last phase by a power cut. The id of a job is on disk
@@ -219,7 +219,7 @@ class JobLog:
 
 
 def begin_job_log(journal: Journal) -> JobLog:
-    """The next number; the chronicle that is JOB_LOGS_MAX older is emptied."""
+    """The next number; the job log that is JOB_LOGS_MAX older is emptied."""
     with journal.exclusive():
         number = last_number(journal) + 1
         journal.note(LAST, number.to_bytes(NUMBER_BYTES, "big"))
@@ -234,35 +234,35 @@ def begin_job_log(journal: Journal) -> JobLog:
 
 
 def last_number(journal: Journal) -> int:
-    """Of the newest chronicle; 0 when there is none."""
+    """Of the newest job log; 0 when there is none."""
     return _number(journal.get(LAST))
 
 
 def numbers_kept(journal: Journal) -> range:
-    """Of all chronicles that are not emptied, newest first."""
+    """Of all job logs that are not emptied, newest first."""
     last = last_number(journal)
     return range(last, max(0, last - JOB_LOGS_MAX), -1)
 
 
 def read_job_log(journal: Journal, number: int) -> JobLog | None:
-    """One chronicle; None when there is none, or when it was emptied. Damaged records are counted and passed over."""
-    chronicle, found = JobLog(journal, number), False
+    """One job log; None when there is none, or when it was emptied. Damaged records are counted and passed over."""
+    log, found = JobLog(journal, number), False
     for key, value in journal.items(_prefix(number)):
         found, place = True, int.from_bytes(key[-PLACE_BYTES:], "big")
         try:
             record = stored.decode(value, Record, "a record of a job")
-            chronicle.add(record.at_ms, record.fact, place)
+            log.add(record.at_ms, record.fact, place)
         except DamagedRecord:
-            chronicle.damaged += 1
-            chronicle.place = max(chronicle.place, place)
+            log.damaged += 1
+            log.place = max(log.place, place)
     if archived := journal.get(archive_key(number)):
         found = True
         try:
-            chronicle.add_archived(stored.decode(archived, ArchivedJob, "a job of release 0.1.0"))
+            log.add_archived(stored.decode(archived, ArchivedJob, "a job of release 0.1.0"))
         except DamagedRecord:
-            chronicle.damaged += 1
-    chronicle.read_costs()
-    return chronicle if found else None
+            log.damaged += 1
+    log.read_costs()
+    return log if found else None
 
 
 def number_of(journal: Journal, job: JobId) -> int:
@@ -271,7 +271,7 @@ def number_of(journal: Journal, job: JobId) -> int:
 
 
 def read_job_logs(journal: Journal, limit: int) -> Iterator[JobLog]:
-    """Up to `limit` chronicles, newest first."""
+    """Up to `limit` job logs, newest first."""
     found = (read_job_log(journal, number) for number in numbers_kept(journal))
     return islice((told for told in found if told is not None), limit)
 

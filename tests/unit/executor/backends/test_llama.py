@@ -17,7 +17,7 @@ from cyxnode.executor.backends.llama_library import THREADS, LoadedFile, open_li
 from cyxnode.executor.backends.llama_process import LlamaEngine
 from cyxnode.executor.backends.repeated_text import compare
 from cyxnode.executor.text.model import ModelFiles, ModelManifest
-from cyxnode.executor.text.writing import Author, generate
+from cyxnode.executor.text.writing import TextGenerator, generate
 from cyxnode.executor.worker import landlock
 from cyxnode.protocol.errors import ExecutionFailed, LocalError, PeerUnreachable
 from cyxnode.protocol.inference import Generated, TokensGenerated, Turn
@@ -82,7 +82,7 @@ def test_what_was_said_is_read_once_for_each_buyer() -> None:
         tasks = ask(said[0].text, num_predict=12), ask("Which language do they speak?", turns=said, num_predict=12)
         for task in tasks:
             engine.serve(salt)
-            written = generate(Author(engine, msgspec.structs.replace(task, salt=salt)))
+            written = generate(TextGenerator(engine, msgspec.structs.replace(task, salt=salt)))
             with pytest.raises(StopIteration) as ended:
                 while True:
                     next(written)

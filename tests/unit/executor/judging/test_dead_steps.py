@@ -11,7 +11,7 @@ import mock_cuda
 from cyxnode.executor.device.gradients import DeviceEntryCounter, count_active, flatten, gradients_of
 from cyxnode.executor.judging import juror
 from cyxnode.executor.judging.juror import Judgement, Verdict, judge_claim
-from cyxnode.executor.judging.perturbation import Noise, Shaken
+from cyxnode.executor.judging.perturbation import Noise, PerturbedOperands
 from cyxnode.executor.steps.computation import Computation, StepGradient
 from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.steps.trainer import Trainer
@@ -211,7 +211,7 @@ def test_one_drawn_step_that_cannot_be_judged_is_not_replaced():
         def gradient(self, state, step):
             if step != 8:
                 return super().gradient(state, step)
-            with Shaken(Noise(len(runs), 0.1)):
+            with PerturbedOperands(Noise(len(runs), 0.1)):
                 runs.append(step)
                 return super().gradient(state, step)
 

@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 from torch import nn
 
 from cyxnode.executor.judging import perturbation as shaking
-from cyxnode.executor.judging.juror import Ask, ClaimedSteps, Judgement, Verdict, judge_claim
-from cyxnode.executor.judging.perturbation import Noise, Shaken
+from cyxnode.executor.judging.juror import ClaimedSteps, Judgement, StateQuery, Verdict, judge_claim
+from cyxnode.executor.judging.perturbation import Noise, PerturbedOperands
 from cyxnode.executor.judging.port import State
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import CheckedOrder
@@ -51,9 +51,9 @@ def test_numbers_near_an_edge_fall_as_they_did_for_the_worker(monkeypatch: pytes
     checked = judged_order("deep", "sgd", 16)
     worker = Coarse(checked, CPU)
     trainer, outcome = train(worker)
-    asked, show = list[Ask](), shown_by(trainer)
+    asked, show = list[StateQuery](), shown_by(trainer)
 
-    def judged(answer: Callable[[Ask], ShownState | None]) -> Judgement:
+    def judged(answer: Callable[[StateQuery], ShownState | None]) -> Judgement:
         asked.clear()
         drawn = judge_claim(Computation(checked, CPU), claim_of(worker, outcome), (3, 6, 9, 12), seed=1)
         return drive(drawn, lambda ask: asked.append(ask) or answer(ask))  # type: ignore[func-returns-value]
@@ -97,7 +97,7 @@ def test_weights_and_beginning_are_held_against_the_claim() -> None:
 def test_an_order_built_to_deceive_cannot_be_judged() -> None:
     class OtherMachine(Computation):
         def gradient(self, state: State, step: int) -> State:
-            with Shaken(Noise(99)):
+            with PerturbedOperands(Noise(99)):
                 return super().gradient(state, step)
 
     checked = judged_order("trapped", steps=16)
@@ -128,7 +128,7 @@ def test_the_order_is_at_fault_only_where_the_next_step_fails() -> None:
 
 
 @pytest.fixture(scope="module")
-def claim() -> tuple[CheckedOrder, ClaimedSteps, Callable[[Ask], ShownState | None]]:
+def claim() -> tuple[CheckedOrder, ClaimedSteps, Callable[[StateQuery], ShownState | None]]:
     checked = small_order(epochs=1)
     worker = Computation(checked, CPU)
     trainer, outcome = train(worker)
@@ -137,10 +137,10 @@ def claim() -> tuple[CheckedOrder, ClaimedSteps, Callable[[Ask], ShownState | No
 
 def test_only_the_ends_of_the_claim_and_of_the_drawn_units_are_asked_for(claim: Any) -> None:
     checked, claimed, show = claim
-    asked = list[Ask]()
+    asked = list[StateQuery]()
     work = judge_claim(Computation(checked, CPU), claimed, (5, 1), seed=1, probe_key=b"key")
     assert drive(work, lambda ask: asked.append(ask) or show(ask)).verdict is Verdict.RIGHT
-    assert sorted(ask.step for ask in asked) == [0, 1, 4, 5, 8] and asked[0] == Ask(0, ())
+    assert sorted(ask.step for ask in asked) == [0, 1, 4, 5, 8] and asked[0] == StateQuery(0, ())
 
 
 def test_what_is_not_shown_is_not_signed(claim: Any) -> None:
@@ -157,7 +157,7 @@ def test_strange_bytes_are_never_used(claim: Any, data: st.DataObject) -> None:
     checked, claimed, show = claim
     field = data.draw(st.sampled_from(["parts", "hashes", "proof"]))
 
-    def spoiled(ask: Ask) -> ShownState:
+    def spoiled(ask: StateQuery) -> ShownState:
         shown: ShownState = show(ask)
         if ask.step != 4:
             return shown

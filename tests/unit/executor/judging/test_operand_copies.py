@@ -11,9 +11,12 @@ from torch.nn import functional
 
 from cyxnode.executor.judging import operand_copies
 from cyxnode.executor.judging.operand_copies import changed_copy
-from cyxnode.executor.judging.perturbation import Dithered, Noise, Shaken
+from cyxnode.executor.judging.perturbation import Dithered, Noise, PerturbedOperands
 
-PERTURBATIONS = [(torch.float32, lambda: Shaken(Noise(0))), (torch.bfloat16, partial(Dithered, 0, coarse=True))]
+PERTURBATIONS = [
+    (torch.float32, lambda: PerturbedOperands(Noise(0))),
+    (torch.bfloat16, partial(Dithered, 0, coarse=True)),
+]
 LAYOUTS = {
     "contiguous": (lambda x: x.view(4, 6, 16), (96, 16, 1)),
     "transposed": (lambda x: x.view(4, 6, 16).mT, (96, 1, 16)),
@@ -39,7 +42,7 @@ def test_a_copy_keeps_order_and_alignment_but_not_the_gaps(monkeypatch, layout, 
 def test_broadcast_elements_move_independently():
     """Or the variance of equal numbers, which some machines round to zero, would look stable."""
     equal = torch.ones(1).expand(100)
-    with Shaken(Noise(0)):
+    with PerturbedOperands(Noise(0)):
         assert equal.var() > 0
 
 
@@ -81,6 +84,6 @@ def test_a_large_weight_costs_one_copy_in_its_own_type(device, monkeypatch, dtyp
 @pytest.mark.gpu
 def test_a_mask_is_not_copied_for_each_head(device):
     heads, mask = torch.ones(1, 32, 256, 4, device=device), torch.zeros(256, 256, device=device)
-    with Shaken(Noise(0)):
+    with PerturbedOperands(Noise(0)):
         mask.neg()
         assert peak_bytes(lambda: functional.scaled_dot_product_attention(heads, heads, heads, mask)) < 8 * mask.nbytes

@@ -7,7 +7,7 @@ import torch
 from torch import Tensor, nn
 
 from cyxnode.executor.judging.outputs import judge_outputs, outputs_can_be_judged
-from cyxnode.executor.judging.perturbation import Noise, Shaken
+from cyxnode.executor.judging.perturbation import Noise, PerturbedOperands
 from cyxnode.executor.judging.rule import StepFinding
 from judged_orders import MODULES, Arithmetic, trapped
 from training_orders import result_of
@@ -38,7 +38,7 @@ def batch(kind: str) -> Batch:
 @pytest.mark.parametrize("kind", MODULES)
 def test_rounding_passes_and_cheaper_arithmetic_does_not(kind: str) -> None:
     one = batch(kind)
-    with Shaken(Noise(3)):
+    with PerturbedOperands(Noise(3)):
         other = one()
     assert not torch.equal(other, one()) and one.judge(other).excess < 0.05
     with Arithmetic(10):  # TF32, which graphics cards like to use

@@ -16,7 +16,7 @@ from torch import nn
 
 import judged_orders
 from cyxnode.executor.judging.arithmetic import ulp
-from cyxnode.executor.judging.perturbation import Noise, Shaken, rounding
+from cyxnode.executor.judging.perturbation import Noise, PerturbedOperands, rounding
 from cyxnode.executor.judging.port import State
 from cyxnode.executor.judging.rule import StepFinding, attempt_gradient, can_be_judged, judge_step
 from cyxnode.executor.steps.computation import Computation
@@ -206,7 +206,7 @@ def test_shaking_covers_the_rounding_of_a_fitted_classifier() -> None:
 
 def test_an_order_on_which_machines_disagree_cannot_be_judged() -> None:
     compute = Computation(judged_order("trapped"), CPU)
-    with Shaken(Noise(77)):  # an honest worker whose rounding is another
+    with PerturbedOperands(Noise(77)):  # an honest worker whose rounding is another
         gradient = compute.gradient(compute.first, 0)
     assert judge(compute, 0, compute.first, stepped(compute, compute.first, gradient, 0)).unclear
     assert not result_of(can_be_judged(compute, 0, compute.first, 3))
@@ -252,7 +252,7 @@ def test_units_in_the_last_place() -> None:
 
 def test_what_returns_nothing_still_writes_while_it_is_shaken() -> None:
     sums = [torch.zeros(3)]
-    with Shaken(Noise(1)):
+    with PerturbedOperands(Noise(1)):
         torch._foreach_add_(sums, [torch.ones(3)])
     assert torch.equal(sums[0], torch.ones(3))
 
@@ -266,12 +266,12 @@ def test_labels_and_probabilities_stay_within_one_while_they_are_shaken() -> Non
         return torch.autograd.grad(loss, logits)[0]
 
     exact = gradient()
-    with Shaken(Noise(1)):
+    with PerturbedOperands(Noise(1)):
         assert torch.allclose(gradient(), exact, rtol=1e-5, atol=1e-8)
 
 
 def test_infinity_beside_a_padding_is_not_the_same_everywhere() -> None:
     x, infinite = torch.ones(1, 4, 6, 6), torch.full((4, 1, 3, 3), math.inf)
-    with Shaken(Noise(1)):
+    with PerturbedOperands(Noise(1)):
         found = [torch.conv2d(x, infinite, padding=1, groups=4).isnan().any() for _ in range(8)]
     assert len({*map(bool, found)}) == 2

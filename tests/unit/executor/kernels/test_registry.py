@@ -4,7 +4,7 @@ import pytest
 import torch
 
 import mock_cuda
-from cyxnode.executor.judging.perturbation import Noise, Shaken
+from cyxnode.executor.judging.perturbation import Noise, PerturbedOperands
 from cyxnode.executor.kernels import registry
 from cyxnode.executor.kernels.host import HostLauncher
 from cyxnode.executor.kernels.launcher import KernelError
@@ -84,7 +84,7 @@ def test_a_failed_compilation_is_reported_and_not_repeated(device, monkeypatch):
 def test_a_jurors_perturbation_reaches_dropout_but_not_the_self_test(device, monkeypatch):
     monkeypatch.setattr(registry, "_LOADED", {})
     x = torch.ones(1000, device=device)
-    with Shaken(Noise(1)):
+    with PerturbedOperands(Noise(1)):
         shaken = RandomStream("step", 1).dropout(x, 0.5)
     plain = RandomStream("step", 1).dropout(x, 0.5)
     assert fallback_reason(device) is None

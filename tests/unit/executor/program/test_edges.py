@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from torch import Tensor
 
 from cyxnode.executor.program import edges
-from cyxnode.executor.program.edges import EDGES, NEAR, POOL, Edges, Sides, Watched, top_k
+from cyxnode.executor.program.edges import EDGES, NEAR, POOL, Edges, SideRecorder, Sides, top_k
 from cyxnode.protocol.errors import RemoteError
 
 ATEN = torch.ops.aten
@@ -38,9 +38,9 @@ def test_numbers_fall_as_they_did_elsewhere(operation: str) -> None:
     for place, edge in enumerate(edges):
         there[place::97] = edge + 1e-5 * torch.randn(len(there[place::97]), generator=torch.Generator().manual_seed(6))
     here = there + 1e-5 * torch.randn(50_000, generator=torch.Generator().manual_seed(7))
-    watched = Watched()
+    watched = SideRecorder()
     due = slopes(operation, there, watched)
-    assert not torch.allclose(slopes(operation, here, Watched()), due, atol=0.01)
+    assert not torch.allclose(slopes(operation, here, SideRecorder()), due, atol=0.01)
     assert torch.allclose(slopes(operation, here, Sides(watched.encoded()).settled()), due, atol=0.01)
 
 
@@ -53,13 +53,13 @@ def test_the_largest_number_is_the_one_that_was_largest_elsewhere(window: tuple[
         leaf = operand.clone().requires_grad_()
         return torch.autograd.grad(edges.pool(leaf, *window).sum(), leaf)[0]
 
-    watched = Watched()
+    watched = SideRecorder()
     due = passed(there, watched)
     plain = there.clone().requires_grad_()
     assert torch.equal(
         due, torch.autograd.grad(getattr(ATEN, POOL.partition(".")[0]).default(plain, *window).sum(), plain)[0]
     )
-    assert not torch.equal(passed(here, Watched()), due)
+    assert not torch.equal(passed(here, SideRecorder()), due)
     assert torch.equal(passed(here, Sides(watched.encoded()).settled()), due)
 
 
@@ -73,7 +73,7 @@ def test_a_window_gives_nothing_from_elsewhere() -> None:
 
 def test_what_is_told_of_edges_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(edges, "SIDES_MAX_BYTES", 500)
-    watched = Watched()
+    watched = SideRecorder()
     for count in (10, 100, 10):  # nothing after what has no room, for the places of all later ones would shift
         watched.meet(1e-5 * torch.randn(count) + torch.eye(1, count)[0], 0, write=False)
     assert len(msgspec.msgpack.decode(watched.encoded())) == 1
@@ -83,7 +83,7 @@ def test_what_is_told_of_edges_is_bounded(monkeypatch: pytest.MonkeyPatch) -> No
 
 def test_numbers_far_from_an_edge_stay_where_they_are() -> None:
     here = torch.linspace(-1, 1, 1_001)
-    watched = Watched()
+    watched = SideRecorder()
     watched.meet(-1e-9 * here, 0, write=False)  # it says that all of them fell on the other side
     moved = Sides(watched.encoded()).settled().meet(here, 0, write=False) != here
     assert 0 < int(moved.sum()) <= 1_001 * 2 * NEAR
@@ -112,7 +112,7 @@ def test_many_empty_notes_are_refused_before_they_take_memory() -> None:
 def test_only_what_rounding_moves_so_far_is_taken() -> None:
     """One number is so large that all others look near."""
     there = torch.cat([torch.tensor([-1e8, 1e-6]), torch.linspace(-1, 1, 1_000)])
-    watched = Watched()
+    watched = SideRecorder()
     watched.meet(-there, 0, write=False)
     sides = Sides(watched.encoded())
     for sway in (1e-6, -2e-6):
@@ -125,7 +125,7 @@ def test_only_what_rounding_moves_so_far_is_taken() -> None:
 def test_what_may_be_zero_elsewhere_is_not_settled(size: float) -> None:
     """A buyer may have sums that are zero on one make of machine only: whoever works there tells nothing of them."""
     few, many = torch.randn(100_000, generator=torch.Generator().manual_seed(1)), size * torch.ones(200)
-    there, here = Watched(), Watched(cautious=True)
+    there, here = SideRecorder(), SideRecorder(cautious=True)
     there.meet(torch.cat([few, 0 * many]), 0, write=False)
     here.meet(torch.cat([few, many]), 0, write=False)
     told, settled = (
@@ -137,7 +137,7 @@ def test_what_may_be_zero_elsewhere_is_not_settled(size: float) -> None:
 @pytest.mark.parametrize("masked", [-2.0, -torch.inf, -3e38])
 def test_a_router_takes_the_workers_expert_only_where_two_are_nearly_equal(masked: float) -> None:
     ours = torch.tensor([[3.0, 1.0, 1.0 + 1e-6, masked], [3.0, 1.0, 1.5, masked]])
-    theirs, watched = torch.tensor([[3.0, 1.0 + 1e-6, 1.0, masked]] * 2), Watched()
+    theirs, watched = torch.tensor([[3.0, 1.0 + 1e-6, 1.0, masked]] * 2), SideRecorder()
     assert top_k(watched, theirs, 2)[1].tolist() == [[0, 1], [0, 1]]
     values, chosen = top_k(Sides(watched.encoded()).settled(), ours, 2)
     assert chosen.tolist() == [[0, 1], [0, 2]] and torch.equal(values, ours.gather(1, chosen))

@@ -15,7 +15,7 @@ from cyxnode.executor.program.activations import Activations
 from cyxnode.executor.program.calls import GraphRunner
 from cyxnode.executor.program.check import read_program
 from cyxnode.executor.program.draws import RandomStream
-from cyxnode.executor.program.edges import Sides, Watched
+from cyxnode.executor.program.edges import SideRecorder, Sides
 from cyxnode.executor.program.peak import ActivationBudget, recompute_plans
 from cyxnode.frontend.capture.capture import capture
 from cyxnode.protocol.errors import DeviceFailed
@@ -128,7 +128,7 @@ def test_a_budget_gets_the_least_recomputation_that_fits():
 
 
 def test_activation_masks_are_noted_once_and_taken_alike():
-    groups, noted = at_every_cut(convolutions, 5), [Watched(), Watched()]
+    groups, noted = at_every_cut(convolutions, 5), [SideRecorder(), SideRecorder()]
     step(convolutions, (), noted[0])
     step(convolutions, groups, noted[1])
     assert noted[0].encoded() == noted[1].encoded()

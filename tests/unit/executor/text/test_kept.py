@@ -16,7 +16,7 @@ from cyxnode.executor.data.tokens import END, VOCABULARY, encode_prompt, spell
 from cyxnode.executor.text.engine import FLOAT32
 from cyxnode.executor.text.json_form import json_form
 from cyxnode.executor.text.sampling import SamplingParameters, choose, gaps
-from cyxnode.executor.text.writing import Author, check, generate
+from cyxnode.executor.text.writing import TextGenerator, check, generate
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import InferTask, Penalties
 
@@ -68,9 +68,9 @@ def last(steps: Generator[Any, None, T]) -> T:
             return stop.value  # type: ignore[no-any-return]
 
 
-def author(**fields: Any) -> Author:
+def author(**fields: Any) -> TextGenerator:
     task = {"prompts": ("Hello",), "form": json.dumps(SCHEMA), "num_predict": 200}
-    return Author(Babbler(), InferTask(**task | fields))
+    return TextGenerator(Babbler(), InferTask(**task | fields))
 
 
 @pytest.mark.parametrize("law", INVARIANTS)
@@ -121,11 +121,11 @@ class Stammerer(Babbler):
 def test_an_answer_ends_where_the_model_has_no_word_that_fits() -> None:
     form = {"properties": {"ok": {"type": "boolean"}, "why": {"const": "\U00040000"}}, "required": ["ok", "why"]}
     task = InferTask(prompts=("Hello",), form=json.dumps(form), num_predict=200)
-    (said,) = last(generate(Author(Stammerer(), task)))
+    (said,) = last(generate(TextGenerator(Stammerer(), task)))
     assert said.stop_reason == "end" and said.text.endswith('"')
-    assert last(check(Author(Stammerer(), task), said)).ok
+    assert last(check(TextGenerator(Stammerer(), task), said)).ok
     early = replace(said, tokens=(*said.tokens[:3], END), generated_tokens=4, text=said.text[:3])
-    assert not last(check(Author(Stammerer(), task), early)).ok
+    assert not last(check(TextGenerator(Stammerer(), task), early)).ok
 
 
 def test_only_the_likeliest_with_a_share_of_probability_are_chosen() -> None:

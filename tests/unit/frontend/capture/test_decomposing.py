@@ -9,7 +9,7 @@ import torch
 from torch import nn
 from torch.nn import functional as F
 
-from cyxnode.executor.judging.perturbation import Noise, Shaken
+from cyxnode.executor.judging.perturbation import Noise, PerturbedOperands
 from cyxnode.executor.program.calls import GraphRunner
 from cyxnode.executor.program.check import read_model, read_program
 from cyxnode.executor.program.operations import operations
@@ -201,7 +201,7 @@ def test_a_captured_step_runs_deterministically_on_a_device_and_matches_torch(de
         torch._C._set_deterministic_algorithms(True)
     expected = loss.detach(), {name: value.grad for name, value in module.named_parameters()}
     torch.testing.assert_close(loss_and_gradients(captured, batch, device), expected, rtol=1e-4, atol=1e-6)
-    with Shaken(Noise(0)):  # a juror's perturbation must not move an index
+    with PerturbedOperands(Noise(0)):  # a juror's perturbation must not move an index
         torch.testing.assert_close(loss_and_gradients(captured, batch, CPU), expected, rtol=1e-3, atol=1e-4)
     torch.testing.assert_close(loss_and_gradients(mixed, batch, device)[0], expected[0], rtol=0.02, atol=0)
 

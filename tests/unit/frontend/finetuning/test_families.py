@@ -8,7 +8,7 @@ from safetensors.torch import load
 
 import cyxnode
 from cyxnode.client.requester.adapter import AdapterPlan, export_adapter
-from cyxnode.executor.judging.perturbation import Dithered, Noise, Shaken
+from cyxnode.executor.judging.perturbation import Dithered, Noise, PerturbedOperands
 from cyxnode.executor.judging.rule import can_be_judged, judge_step
 from cyxnode.executor.limits import NODES_MAX, SHAPES_NODES_MAX
 from cyxnode.executor.steps.computation import Computation
@@ -79,7 +79,7 @@ def judged(compute: Computation):
     state = compute.first
     for step in range(2):
         state = compute.update(state, compute.gradient(state, step), step)
-    with Dithered(7) if compute.precision == "bf16" else Shaken(Noise(7)):
+    with Dithered(7) if compute.precision == "bf16" else PerturbedOperands(Noise(7)):
         shown = compute.gradient(state, 2)
     after = compute.update(state, shown, 2)
 

@@ -16,7 +16,7 @@ from cyxnode.ledger.contracts.instructions import CONVERT, InstructionEncoder
 from cyxnode.ledger.contracts.layout import contract_address, purse_address
 from cyxnode.ledger.server.methods import RpcMethods
 from cyxnode.ledger.wallet.history import merged
-from cyxnode.ledger.wallet.words import View, failure, words
+from cyxnode.ledger.wallet.words import WalletView, failure, words
 from cyxnode.protocol.contract import instructions as ix
 from cyxnode.protocol.contract.accounts import NO_DIGEST, Config, Contract, Waits
 from cyxnode.protocol.contract.statements import job_id
@@ -36,9 +36,9 @@ CONFIG = Config(
 )
 
 
-def seen_by(owner: NodeId) -> View:
+def seen_by(owner: NodeId) -> WalletView:
     account = bytes(contract_address(KEY, JOB))
-    return View(owner, MINT, PROGRAM, bytes(purse_address(KEY, owner)), {account: JOB})
+    return WalletView(owner, MINT, PROGRAM, bytes(purse_address(KEY, owner)), {account: JOB})
 
 
 VIEW = seen_by(BUYER)
@@ -124,7 +124,7 @@ def test_words_are_found_for_whatever_instruction(data: bytes, accounts: int, pr
     assert failure(VIEW, past).startswith("the escrow balance is too low") is (fails and program == PROGRAM)
 
 
-def told(wish: ix.Instruction, signer: NodeId = BUYER, view: View = VIEW) -> str:
+def told(wish: ix.Instruction, signer: NodeId = BUYER, view: WalletView = VIEW) -> str:
     """The words for a wish as its client encodes it; what its client puts before it says nothing."""
     made = InstructionEncoder(KEY, signer, CONFIG, {JOB: CONTRACT}).encode([wish])
     past = tuple(PastInstruction(bytes(i.program_id), tuple(bytes(a.pubkey) for a in i.accounts), i.data) for i in made)

@@ -22,7 +22,7 @@ with warnings.catch_warnings():
     from libp2p.kad_dht.pb.kademlia_pb2 import Message
 
     from cyxnode.p2p.discovery import questions as requests
-    from cyxnode.p2p.discovery.gate import DiscoveryRefusal, Passed
+    from cyxnode.p2p.discovery.gate import AdmittedRequest, DiscoveryRefusal
     from cyxnode.p2p.discovery.questions import judge, read_answer
 
 from cyxnode.p2p.peer_id import peer_id_bytes
@@ -52,7 +52,7 @@ HONEST = {
 
 @pytest.mark.parametrize(("kind", "frame"), HONEST.items())
 def test_honest_requests_pass(kind: str, frame: bytes) -> None:
-    assert judge(ME, frame) == Passed(kind, judge(ME, frame).raw)  # type: ignore[union-attr]
+    assert judge(ME, frame) == AdmittedRequest(kind, judge(ME, frame).raw)  # type: ignore[union-attr]
 
 
 @pytest.mark.parametrize(
@@ -81,25 +81,27 @@ def test_only_what_counts_is_handed_on() -> None:
         one.addrs.extend([AT, b"\xff"] + [Multiaddr(f"/ip4/8.8.4.4/tcp/{port}").to_bytes() for port in range(1, 60)])
 
     passed = judge(ME, raw(Message.ADD_PROVIDER, KEY, burdened))
-    assert isinstance(passed, Passed)
+    assert isinstance(passed, AdmittedRequest)
     message = Message.FromString(passed.raw)
     assert not message.HasField("senderRecord") and not message.closerPeers
     assert not message.providerPeers[0].signedRecord and len(message.providerPeers[0].addrs) == ADDRESSES_MAX
     with_providers = judge(ME, raw(Message.GET_PROVIDERS, KEY, provider(OTHER, AT)))
-    assert isinstance(with_providers, Passed) and not Message.FromString(with_providers.raw).providerPeers
+    assert isinstance(with_providers, AdmittedRequest) and not Message.FromString(with_providers.raw).providerPeers
 
 
 @given(st.binary(max_size=400))
 def test_no_bytes_raise(frame: bytes) -> None:
     judged = judge(ME, frame)
-    assert isinstance(judged, Passed | DiscoveryRefusal)
+    assert isinstance(judged, AdmittedRequest | DiscoveryRefusal)
 
 
 @given(st.sampled_from(sorted(HONEST)), st.integers(0, 300), st.binary(min_size=1, max_size=4))
 def test_no_change_of_honest_bytes_raises(kind: str, place: int, patch: bytes) -> None:
     frame = HONEST[kind]
     place %= len(frame)
-    assert isinstance(judge(ME, frame[:place] + patch + frame[place + len(patch) :]), Passed | DiscoveryRefusal)
+    assert isinstance(
+        judge(ME, frame[:place] + patch + frame[place + len(patch) :]), AdmittedRequest | DiscoveryRefusal
+    )
 
 
 def test_answers_are_cut_to_what_counts() -> None:

@@ -7,7 +7,7 @@ import ipaddress
 from cyxnode.p2p.addresses import PeerAddress, parse_address
 from cyxnode.p2p.limits.reach import DIAL_FAR_TIMEOUT_S, DIAL_TIMEOUT_S
 from cyxnode.p2p.peer_id import peer_id_text
-from cyxnode.p2p.reach.dial_order import Nearness, likeliest_first, nearness, own_networks, patience_s
+from cyxnode.p2p.reach.dial_order import AddressRank, likeliest_first, nearness, own_networks, patience_s
 from cyxnode.protocol.envelope.identity import KeyPair
 
 NODE, RELAY = (peer_id_text(KeyPair(bytes([number]) * 32).node_id) for number in (1, 2))
@@ -24,10 +24,10 @@ CIRCUIT = parse_address(f"/ip4/1.2.3.4/tcp/4001/p2p/{RELAY}/p2p-circuit/p2p/{NOD
 
 def test_what_is_near_follows_from_our_own_interfaces() -> None:
     for host in ("8.8.8.8", "2600::1", "example.org", "192.168.1.7", "fd00:1::7"):
-        assert nearness(at(host), HOME) is Nearness.OPEN, host
+        assert nearness(at(host), HOME) is AddressRank.OPEN, host
     for host in ("192.168.2.7", "10.0.0.1", "100.64.0.1", "fd00:2::7", "127.0.0.1", "::1"):
-        assert nearness(at(host), HOME) is Nearness.FAR, host
-    assert nearness(CIRCUIT, HOME) is Nearness.RELAYED
+        assert nearness(at(host), HOME) is AddressRank.FAR, host
+    assert nearness(CIRCUIT, HOME) is AddressRank.RELAYED
 
 
 def test_the_address_at_somebody_elses_home_comes_last_and_is_waited_for_briefly() -> None:
