@@ -8,7 +8,7 @@ import msgspec
 import trio
 
 from ...protocol.errors import ExecutionFailed
-from ...protocol.inference import Generated, InferTask, ModelKind, TokensGenerated
+from ...protocol.inference import LOCAL_KINDS, Generated, InferTask, ModelKind, TokensGenerated
 from ..limits import MODEL_TRY_TOKENS
 from .sources import ModelHandle
 
@@ -32,7 +32,7 @@ async def prove(
         task = msgspec.structs.replace(task, prompts=(" ".join(["Hi"] * MODEL_TRY_TOKENS),), cut=True)
     async with loaded.session(task) as session:
         (answer,) = await session.generate(emit)
-        if kind != "server" or answer.tokens:  # of other servers' answers nobody could judge one
+        if answer.tokens or kind in (*LOCAL_KINDS, "ollama"):  # other servers cannot verify text without its tokens
             verdict = await session.check(answer)
             if not verdict.ok:
                 reason = f"the model's own response fails verification, so jurors would reject it too: {verdict.reason}"
