@@ -3,7 +3,7 @@
 Where the operand of a ReLU is nearly zero, one machine passes the gradient on and the next one does not. That concerns
 three numbers in a million of a ResNet-50, and 5 % of its gradient. So a worker says on which side the numbers fell that
 are close to an edge, and whoever judges its step takes them as they fell there, as far as they are close on its own
-machine, too. All else rounds smoothly. docs/adr/0026-sides-of-edges.md has the figures.
+machine, too. All else rounds smoothly. docs/adr/0026-activation-masks.md has the figures.
 """
 
 from __future__ import annotations
