@@ -9,40 +9,35 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from typing import Any
 
 import trio
 
 from ...protocol.contract.accounts import Contract
-from ...protocol.contract.statements import job_id
-from ...protocol.errors import CyxError, LocalError, TransientError
+from ...protocol.errors import CyxError, LocalError
 from ...protocol.limits import job as limits
-from ...protocol.limits.deal import LATE_TIMES, RESULTS_KEPT_S
-from ...protocol.limits.job import ENDED_WITHIN_S
-from ...protocol.limits.shared import STATE_MAX_BYTES
+from ...protocol.limits.deal import RESULTS_KEPT_S
 from ...protocol.messages.deal import Progress
-from ...protocol.order import AnyOrder, TrainOrder, decode_order, encode_order
+from ...protocol.order import TrainOrder, encode_order
 from ...protocol.ports.machine import Store
-from ...protocol.units import Buffer, JobId, NodeId, format_cyx, parse_id
-from ..contract.events import Bound, JobEvent, Kept, Named, Sent
-from ..contract.instalments import read_claim
+from ...protocol.units import JobId, NodeId, format_cyx
+from ..contract.events import JobEvent
 from ..wire.supervision import plain_nursery, supervised
 from .auction.auction import Sold, Unsold
-from .auction.sale import Sale, Sales
+from .auction.sale import Sales
 from .auction.sellers import Sellers
 from .funds import Funds
+from .job_ending import JobEnding
+from .job_sale import JobSeller
 from .log.job_log import JobLog
-from .log.phases import ALL_DONE, JobPhase
-from .plan import JobPlan, end_plan, forget_plan, read_plan, write_plan
+from .log.phases import JobPhase
+from .plan import JobPlan, forget_plan, read_plan, write_plan
 from .purchase.awake import AwakeClock
-from .purchase.checkpoints import PaidWork, ResultLost, ResultUnavailable, Save
+from .purchase.checkpoints import ResultLost, ResultUnavailable, Save
 from .purchase.purchase import Delivered, JobRules, Purchase, Unfinished
 from .purchase.purchases import Purchases
-from .purchase.saved_states import KeepCheckpoint, PaidClaims, SavedStates, gather_saved
+from .purchase.saved_states import KeepCheckpoint
 from .quote import Quote
-from .receipts import ReceiptLog
 from .recorder import EarlyStopping, JobRecorder
 from .request import JobRequest, JobResult
 
@@ -68,12 +63,14 @@ class JobRun:
     repriced: Callable[[Quote, Unsold], Quote | None]
     keep_checkpoint: KeepCheckpoint | None = None  # see `JobRules`
     _plan: JobPlan | None = None  # None: nothing more can be bought
-    _sale: Sale | None = None
+    _seller: JobSeller = field(init=False)
     _waiting: trio.CancelScope = field(default_factory=trio.CancelScope)  # for the next sale
-    _cancelled: bool = False
     _is_repriced: bool = False
     _patience: EarlyStopping = field(default_factory=lambda: EarlyStopping(math.inf))
     _learnt: bool = False  # patience is over
+
+    def __post_init__(self) -> None:
+        self._seller = JobSeller(self.sales, self.purchases, self.funds, self.record)
 
     async def run(self, quote: Quote, results: str = "", *, detach: bool = False) -> JobResult:
         """From draft to receipt, or with `detach` until a worker is bound. Raises LocalError and chain errors while
@@ -103,24 +100,31 @@ class JobRun:
             self.funds.books.unsold(told.job)
             return await self._lead(None)
         if not told.ended and (told.bound is None or told.phase in (JobPhase.QUEUED, JobPhase.AWARDED)):
-            self._bind(contract)
+            self._seller.bind(contract)
         return await self._lead(self._follow(contract))
 
     async def cancel(self) -> None:
         """Buy no more; what is done already is claimed and paid."""
-        self._cancelled = True
-        self._stop_buying()
-        if self._sale is None and self.record.told.job is not None:
+        self._waiting.cancel()
+        self._seller.cancel()
+        if not self._seller.is_selling and self.record.told.job is not None:
             await self.purchases.cancel(self.record.told.job)
 
     async def place(self, quote: Quote, results: str = "") -> None:
         """Note the order, and have the money for it, and its data on disk."""
         self.record.place(quote, results)
         try:
-            await self._prepare(quote)
+            await self._seller.prepare(quote)
         except CyxError as error:
             self.record.stage("cancelled", f"refused before it was announced: {error}")
             raise
+
+    async def sell(self, quote: Quote) -> Sold | Unsold:
+        """The only sale of a job that its caller leads."""
+        if isinstance(sold := await self._seller.sell(quote), Unsold):
+            self._seller.void()
+            self.record.stage("cancelled" if self._seller.cancelled else "unsold", sold.why)
+        return sold
 
     def hear(self, job: JobId, news: JobEvent | Progress) -> None:
         """What the buyer's side tells of a contract, perhaps of this job."""
@@ -151,19 +155,21 @@ class JobRun:
                     continue
                 outcome = await current.result_or_rest()
                 if isinstance(outcome, Delivered):
-                    return await self._conclude(current, outcome.work)
+                    return await self._ending.conclude(current, outcome.work)
                 if why := await self._go_past(current.contract, outcome):
-                    return await self._end_early("cancelled" if self._cancelled else "failed", why)
+                    return await self._ending.end_early(
+                        self._plan, "cancelled" if self._seller.cancelled else "failed", why
+                    )
                 current = None
         except ResultUnavailable as error:
             if self.record.clock.unix_ms() < (self.record.told.deadline_ms or 0) + 1_000 * RESULTS_KEPT_S:
                 raise
             kept = f"a result is kept for {RESULTS_KEPT_S // 86_400} days after its claim"
-            return await self._end_early("failed", f"{kept}: {error.message}")
+            return await self._ending.end_early(self._plan, "failed", f"{kept}: {error.message}")
         except (ResultLost, _CannotGoOn) as error:
             if isinstance(current, Purchase) and current.work is not None:
                 await self._go_past(current.contract, Unfinished(current.work, str(error)))
-            return await self._end_early("failed", str(error))
+            return await self._ending.end_early(self._plan, "failed", str(error))
 
     async def _go_past(self, closed: Contract, outcome: Unfinished) -> str:
         """Make the plan that of the rest; returns why the job ends here instead, if it does."""
@@ -173,18 +179,18 @@ class JobRun:
             return outcome.cause
         quote = plan.quote.with_terms(sellers=after_leaving(plan.request.terms.sellers, closed, outcome))
         if work is not None and work.state:
-            self._receipts.add(work)
-            self._fill_curve(work)
+            self._ending.receipts.add(work)
+            self._ending.fill_curve(work)
             state = await self._store.view(work.state)
             if state is None:
                 raise _CannotGoOn("its last checkpoint is no longer in this machine's store (fix: submit it again)")
             quote = quote.going_on(work.units, work.state, state, work.claim.reference_entries)
-        elif not self._cancelled:  # or the cheapest liar would win every other job, too
+        elif not self._seller.cancelled:  # or the cheapest liar would win every other job, too
             self.sales.ignored.at_fault(closed.worker, self.record.clock.monotonic_ms())
         inconclusive = (*plan.inconclusive, outcome.cause) if outcome.is_unverifiable else plan.inconclusive
         self._keep(JobPlan(quote, closed.job, inconclusive, outcome.cause))
-        await self._release(closed)
-        if self._cancelled:
+        await self._ending.release(closed)
+        if self._seller.cancelled:
             return outcome.cause
         if len(inconclusive) >= limits.INCONCLUSIVE_MAX:
             return f"with {limits.INCONCLUSIVE_MAX} workers, {outcome.cause}"
@@ -194,7 +200,12 @@ class JobRun:
     def _reprice(self, unsold: Unsold) -> bool:
         """Whether the job is offered again, with a higher default budget: once, and only while nothing is paid."""
         plan = self._plan
-        if plan is None or self._cancelled or self._is_repriced or self._receipts.before(plan.request.order.before):
+        if (
+            plan is None
+            or self._seller.cancelled
+            or self._is_repriced
+            or self._ending.receipts.before(plan.request.order.before)
+        ):
             return False
         if (quote := self.repriced(plan.quote, unsold)) is None:
             return False
@@ -210,13 +221,13 @@ class JobRun:
         if self._plan is None:
             raise _CannotGoOn("no worker had started it, or its records are gone")
         bought: Purchase | Unsold = Unsold("cancelled")
-        quote, pause_s, paid = self._plan.quote, 0.0, self._receipts.before(self._plan.request.order.before)
+        quote, pause_s, paid = self._plan.quote, 0.0, self._ending.receipts.before(self._plan.request.order.before)
         for _ in range(math.ceil(limits.REST_OFFERED_S / limits.REST_AGAIN_S) if paid else 1):
             with trio.CancelScope() as self._waiting:
-                if not self._cancelled:
+                if not self._seller.cancelled:
                     await trio.sleep(pause_s)
                     quote = await self._afford(quote)
-            if self._cancelled:
+            if self._seller.cancelled:
                 break
             began_s = trio.current_time()
             if isinstance(bought := await self._offer(quote), Purchase):
@@ -238,7 +249,7 @@ class JobRun:
             quote = await self.funds.afford(self.record, rest)
         except LocalError as error:
             raise _CannotGoOn(str(error)) from None
-        await self._prepare(quote)
+        await self._seller.prepare(quote)
         return quote
 
     async def _offer(self, quote: Quote) -> Purchase | Unsold:
@@ -248,7 +259,7 @@ class JobRun:
             nursery.start_soon(awake.run)
             while True:
                 began_s = trio.current_time()
-                sold = await self._sell(quote)
+                sold = await self._seller.sell(quote)
                 contract = sold.contract if isinstance(sold, Sold) else None
                 slept = awake.awake_s < trio.current_time() - began_s
                 if contract is None and slept:
@@ -256,10 +267,10 @@ class JobRun:
                     assert told.job is not None
                     contract = await self.purchases.find(told.job, told.evidence.get("award", b""))
                     if contract is not None:
-                        self._bind(contract)
+                        self._seller.bind(contract)
                 if contract is None:
-                    self._void()
-                if contract is not None or not slept or self._cancelled:
+                    self._seller.void()
+                if contract is not None or not slept or self._seller.cancelled:
                     break
             nursery.cancel_scope.cancel()
         if contract is not None:
@@ -277,9 +288,9 @@ class JobRun:
         replace_after_s = self._plan.request.terms.replace_after_s if self._plan is not None else 0
         rules = JobRules(has_other_worker, replace_after_s, has_jurors, self.keep_checkpoint)
         purchase = self.purchases.follow(contract, self.save, rules)
-        if self._cancelled:  # a worker was quicker than the end of the sale
+        if self._seller.cancelled:  # a worker was quicker than the end of the sale
             self.purchases.records.update(contract.job, cancelled=True)
-        self._cancelled = self.purchases.records.of(contract.job).cancelled
+        self._seller.cancelled = self.purchases.records.of(contract.job).cancelled
         return purchase
 
     @property
@@ -290,80 +301,6 @@ class JobRun:
         write_plan(self.record.journal, self.record.told.number, plan)
         self._plan = plan
 
-    def _stop_buying(self) -> None:
-        self._waiting.cancel()
-        if self._sale is not None:
-            self._sale.cancel()
-
-    # a sale ---------------------------------------------------------------------------------------------------------
-
-    async def _prepare(self, quote: Quote) -> None:
-        store = self._store
-        until_ms = self.record.clock.unix_ms() + round(1_000 * limits.ORDER_KEPT_S)
-        async with plain_nursery() as nursery:
-            nursery.start_soon(self._fund, quote)
-            for cid, blob in quote.request.blobs.items():
-                if store.size(cid) is None:  # some may be there from the job before
-                    await store.put(blob, until_ms=until_ms)
-                store.keep(cid, until_ms)
-
-    async def _fund(self, quote: Quote) -> None:
-        if await self.funds.cover(self.record.told.number, quote):
-            self.record.stage("deposited", "the escrow balance now covers the price and fees")
-
-    async def sell(self, quote: Quote) -> Sold | Unsold:
-        """The only sale of a job that its caller leads."""
-        if isinstance(sold := await self._sell(quote), Unsold):
-            self._void()
-            self.record.stage("cancelled" if self._cancelled else "unsold", sold.why)
-        return sold
-
-    async def _sell(self, quote: Quote) -> Sold | Unsold:
-        """Under a number of its own: each counts once."""
-        party, data = self.sales.party, self.purchases.records.data
-        number = await self.sales.next_number()
-        encoded, job = encode_order(quote.request.order), job_id(party.me, number)
-        self.record.tell(Named(genesis=party.wire.genesis, program=party.ledger.program, job=job))
-        announce = quote.announce(number, job, self.purchases.chain.config.waits.judging)
-        sellers = quote.request.terms.sellers
-        if quote.jury is not None and not quote.jury.min_jury:
-            sellers = quote.jury.restrict(sellers)
-            self.record.stage("not verified", quote.jury.warning)
-        self._sale = Sale(self.sales, announce, encoded, self.record.tell, sellers)
-        until_ms = self.record.clock.unix_ms() + round(1_000 * limits.ORDER_KEPT_S)
-        for cid in quote.request.blobs:
-            data.grant(cid, self._sale.admitted, job=job, until_ms=until_ms)
-        if quote.request.kind != "converse":  # nobody goes on with a conversation that was broken off
-            self.purchases.offer(job, encoded)
-        self.funds.books.offered(job, announce)
-        if self._cancelled:
-            self._sale.cancel()
-        try:
-            sold = await self._sale.run()
-        finally:
-            self._sale = None
-        if isinstance(sold, Sold):
-            if self.record.told.evidence.get("award") != sold.award:  # several were awarded, and not the last started
-                self.record.tell(Kept("award", sold.award))
-            self._bind(sold.contract)
-            if sold.transaction:
-                self.record.tell(Sent("start", sold.transaction))
-        return sold
-
-    def _void(self) -> None:
-        """Nobody can start the last sale any more."""
-        if (job := self.record.told.job) is not None:
-            self.funds.books.unsold(job)
-            self.purchases.offer(job, b"")
-
-    def _bind(self, contract: Contract) -> None:
-        """The job has a contract."""
-        slots = LATE_TIMES * contract.terms.work_slots + self.purchases.chain.config.waits.notice
-        deadline_ms = self.record.clock.unix_ms() + slots * self.sales.party.ledger.slot_ms
-        self.funds.release(self.record.told.number)
-        self.funds.books.see(contract)
-        self.record.tell(Bound(worker=contract.worker, price=contract.terms.price, deadline_ms=deadline_ms))
-
     async def _stop_early(self) -> None:
         self.record.stage("stopped early", self._patience.reason)
         await self.cancel()
@@ -371,88 +308,33 @@ class JobRun:
     # the end --------------------------------------------------------------------------------------------------------
 
     @property
-    def _receipts(self) -> ReceiptLog:
-        return ReceiptLog(self.record, self.purchases.chain, self._store)
+    def _ending(self) -> JobEnding:
+        def why_learnt() -> str:
+            return self._patience.reason if self._learnt else ""
 
-    async def _release(self, closed: Contract) -> None:
-        """Any later command of the wallet does it if this fails."""
-        with trio.move_on_after(ENDED_WITHIN_S), suppress(TransientError):
-            await self.funds.books.release(closed)
-
-    async def _conclude(self, purchase: Purchase, work: PaidWork) -> JobResult:
-        record = self.record
-        with trio.move_on_after(ENDED_WITHIN_S):
-            await purchase.ended.wait()
-        if not purchase.ended.is_set():
-            record.trouble("the result is saved and paid; the worker has not closed the contract yet")
-        self._fill_curve(work)
-        saved = await self._gather_saved(decode_order(work.order), work.paid_claims)
-        reason = self._patience.reason if self._learnt else work.claim.ended
-        ended = record.result("cancelled" if self._cancelled else "completed", reason or ALL_DONE)
-        end_plan(record.journal, record.told.number)
-        ended = _bringing(ended, work.result, self._receipts.receipt(work), saved)
-        self._keep_for_summary(work, ended.receipt)
-        if purchase.contract.closed:
-            await self._release(purchase.contract)
-        return await self.funds.accounted(record, ended)
-
-    async def _gather_saved(self, order: AnyOrder, last: PaidClaims | None = None) -> SavedStates | None:
-        """Of the contracts before `order`, and of the `last` one, which had that order."""
-        if not isinstance(order, TrainOrder) or not order.has_intervals:
-            return None
-        contracts = self._receipts.paid_before(order.before) + ([last] if last else [])
-        saved = await gather_saved(self.purchases.records.data, contracts)
-        self.record.note_saved(saved)
-        return saved
-
-    def _fill_curve(self, work: PaidWork) -> None:
-        if isinstance(order := decode_order(work.order), TrainOrder):
-            self.record.fill_curve(order.before, (read_claim(one.file) for one in work.claims))
-
-    def _keep_for_summary(self, work: PaidWork, receipt: dict[str, Any] | None) -> None:
-        """The last claim, and who has approved any instalment. Their signatures are in the receipt."""
-        told, named = self.record.told, (receipt or {}).get("verified_by", ())
-        if "claim" not in told.evidence:
-            self.record.tell(Kept("claim", work.claims[-1].file))
-        for juror in sorted({*work.contract.signers, *(parse_id(one, field="juror") for one in named)}):
-            if juror not in told.opinions:
-                self.record.tell(Kept("opinion", b"", by=juror))
+        return JobEnding(self.purchases, self.funds, self.record, self.save, lambda: self._seller.cancelled, why_learnt)
 
     async def _end_unsold(self, why: str) -> JobResult:
         plan = self._plan
-        if plan is not None and plan.cause and not self._cancelled:
+        if plan is not None and plan.cause and not self._seller.cancelled:
             why = (
                 f"{plan.inconclusive[-1] if plan.inconclusive else plan.cause}; no other worker accepts the job: {why}"
             )
-        if plan is not None and not self._cancelled and self._receipts.before(done := plan.request.order.before):
+        if (
+            plan is not None
+            and not self._seller.cancelled
+            and self._ending.receipts.before(done := plan.request.order.before)
+        ):
             raise self._paused(f"{done} of {done + plan.request.units} units are done and paid: {why}")
-        if self.record.told.phase is JobPhase.DRAFT and not self._cancelled:
+        if self.record.told.phase is JobPhase.DRAFT and not self._seller.cancelled:
             self.record.stage("announced", "to nobody")
-        return await self._end_early("cancelled" if self._cancelled else "unsold", why)
+        return await self._ending.end_early(self._plan, "cancelled" if self._seller.cancelled else "unsold", why)
 
     def _paused(self, why: str) -> JobPaused:
         name = self.record.told.name
         self.record.stage("paused", why)
         fix = f"cyxnode job result {name} resubmits the rest; cyxnode job cancel {name} keeps the partial result"
         return JobPaused(why, field="job", fix=fix)
-
-    async def _end_early(self, stage: str, why: str) -> JobResult:
-        """With the result of the last instalment that was paid, if there is one."""
-        record, plan = self.record, self._plan
-        done = await self._receipts.last_result(plan.request.order.before) if plan is not None else None
-        saved = None
-        if plan is not None and done is not None:
-            await self.save(done[0])
-            saved = await self._gather_saved(plan.request.order)
-            before = plan.request.order.before
-            why = (
-                self._patience.reason
-                if self._learnt
-                else f"{before} of {before + plan.request.units} units are done: {why}"
-            )
-        ended = record.result(stage, why)
-        end_plan(record.journal, record.told.number)
-        return await self.funds.accounted(record, ended if done is None else _bringing(ended, *done, saved))
 
 
 class _CannotGoOn(Exception):
@@ -472,8 +354,3 @@ def after_leaving(sellers: Sellers, closed: Contract, outcome: Unfinished) -> Se
 def _patience_of(request: JobRequest) -> EarlyStopping:
     by_steps = isinstance(request.order, TrainOrder) and bool(request.order.eval_steps)
     return EarlyStopping(request.terms.patience or math.inf, by_steps)
-
-
-def _bringing(ended: JobResult, result: Buffer, receipt: dict[str, Any] | None, saved: SavedStates | None) -> JobResult:
-    result = bytes(result) if len(result) <= STATE_MAX_BYTES else result
-    return replace(ended, result=result, receipt=receipt, saved=saved)

@@ -7,22 +7,21 @@ record, so a worker that was restarted continues by itself. The buyer is told ev
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 import trio
 from msgspec.structs import replace
 
 from ...protocol.contract.accounts import NO_DIGEST, Contract
-from ...protocol.contract.draw import can_seat, drawn_units, majority
-from ...protocol.contract.instructions import Claim, Close, Instruction, Judge, Seat
+from ...protocol.contract.draw import drawn_units
+from ...protocol.contract.instructions import Close
 from ...protocol.contract.money import break_even_units, claim_price, first_claim_units, may_claim, next_claim_units
 from ...protocol.errors import ChainReset, CyxError, ExecutionFailed, LocalError
 from ...protocol.limits import deal as limits
 from ...protocol.limits.verification import DRAWN_SAVED_AFTER_S
-from ...protocol.messages.deal import Approval
 from ...protocol.order import AnswerOrder, decode_order
 from ...protocol.ports.compute import BatchDone
-from ...protocol.units import JobId, NodeId, format_cyx
+from ...protocol.units import JobId, format_cyx
 from ..contract import instalments
 from ..contract.events import ending
 from ..contract.records import ContractStore, HeldClaim
@@ -30,19 +29,14 @@ from ..contract.stake import FreeStake
 from ..contract.watcher import FollowedContract, backoff
 from ..wire.supervision import plain_nursery
 from .claim_writer import note_evaluation, write_claim
+from .claims import ClaimSender, GiveUp
 from .drawn_states import discard_drawn_states
 from .evidence import ClaimEvidence
 from .jurors import IsLive
 from .metering import WorkMeter
 from .overrun import wait_for_overrun
 from .progress import ProgressReporter
-from .readiness import funding, why_no_jury
 from .runner import Instalment, InstalmentRunner
-from .signatures import SignatureCollector
-
-
-class _GiveUp(Exception):
-    """Why the worker closes the contract before its end."""
 
 
 class ContractRun:
@@ -55,17 +49,16 @@ class ContractRun:
         computed: Callable[[int], None], free_stake: FreeStake, *, audit: bool = False, starts_small: bool = False,
     ) -> None:  # fmt: skip
         self._chain, self._records, self.runner = records.chain, records, runner
-        self._is_live, self._computed, self._audit = is_live, computed, audit
-        self._free_stake, self._starts_small = free_stake, starts_small
+        self._computed, self._audit, self._starts_small = computed, audit, starts_small
         self._first_units = contract.terms.instalment
         self._order = instalments.claimed_order(decode_order(records.of(contract.job).order))
         self.followed = FollowedContract(self._chain, contract, self._changed)
         self.progress = ProgressReporter(self._chain, contract, self._order)
-        self.evidence: ClaimEvidence | None = None  # of the claim that jurors may look at
-        self.suspended = False  # the node shuts down: no further claim is made
+        self.claims = ClaimSender(
+            records, runner, self.followed, self.progress, self._order, is_live, free_stake, audit=audit
+        )
         self._stop_reason = "the buyer gave notice" if contract.notice_slot else ""
         self._computing: Instalment | None = None
-        self._opinions: tuple[bytes, ...] = ()  # of the last claim that failed
 
     @property
     def contract(self) -> Contract:
@@ -118,10 +111,10 @@ class ContractRun:
             await self._work()
         except ChainReset:
             raise
-        except (_GiveUp, CyxError) as error:
-            self.evidence = None
+        except (GiveUp, CyxError) as error:
+            self.claims.evidence = None
             self._chain.reached(self.job, "gave up", str(error))
-            await self.progress.explain(str(error), self._opinions)
+            await self.progress.explain(str(error), self.claims.opinions)
         await self.followed.commit(Close(self.job), done=lambda contract: False)
 
     async def _work(self) -> None:
@@ -137,21 +130,18 @@ class ContractRun:
             instalment = self._instalment(self.contract.paid_units, paid)
             if self.contract.claim is None:
                 held = await self._claimable(instalment, paid)
-                await self._recheck(instalment, held, self._sample(held))
-                await self._claim(instalment, await self._with_history(held, paid))
-            while self.contract.claim is not None and (failure := await self._have_approved(instalment)):
+                await self.claims.recheck(instalment, held, self._sample(held))
+                await self.claims.send(instalment, await self._with_history(held, paid))
+            while self.contract.claim is not None and (
+                failure := await self.claims.have_approved(instalment, self._work_ahead)
+            ):
                 failed = self.contract.claims - (0 if paid is None else paid.number)
                 if failed >= limits.FAILED_CLAIMS_MAX or not may_claim(self.contract) or self._audit:
-                    raise _GiveUp(failure)
+                    raise GiveUp(failure)
                 self._chain.trouble(self.job, f"replacing a failed claim: {failure}")
-                await self._claim(instalment, self._held(self.contract.claim.digest))
+                await self.claims.send(instalment, self.claims.held(self.contract.claim.digest))
 
     # instalments ----------------------------------------------------------------------------------------------------
-
-    def _held(self, digest: bytes) -> HeldClaim:
-        if (held := self._records.of(self.job).find(digest)) is None:
-            raise _GiveUp("this node has no record of its own claim")
-        return held
 
     def _tidy_up(self) -> HeldClaim | None:
         """Delete what the last paid claim has made needless, and return that claim."""
@@ -166,7 +156,7 @@ class ContractRun:
         self._records.drop_superseded(self.job, contract.result, *([contract.claim.digest] if contract.claim else []))
         if contract.result == NO_DIGEST or contract.closed:
             return None
-        return self._held(contract.result)
+        return self.claims.held(contract.result)
 
     def _instalment(self, done: int, previous: HeldClaim | None) -> Instalment:
         order = instalments.instalment_order(self._order, done, None if previous is None else previous.claim)
@@ -194,15 +184,15 @@ class ContractRun:
     async def _claimable(self, instalment: Instalment, paid: HeldClaim | None) -> HeldClaim:
         """The next claim, if it is allowed and pays its jurors."""
         if not may_claim(self.contract):
-            raise _GiveUp("the buyer gave notice")
+            raise GiveUp("the buyer gave notice")
         if (held := self._following(paid)) is None:
             if reason := self._is_ending(paid):
-                raise _GiveUp(reason)
+                raise GiveUp(reason)
             held = await self._compute(instalment, paid)
         terms, claim = self.contract.terms, held.claim
         if claim.charged < break_even_units(terms) and not self._is_last(instalment.done, held):
             price = format_cyx(claim_price(terms, instalment.done, claim.charged))
-            raise _GiveUp(f"{self._stop_reason or claim.ended}; {price} CYX of finished work would not pay its jurors")
+            raise GiveUp(f"{self._stop_reason or claim.ended}; {price} CYX of finished work would not pay its jurors")
         return held
 
     async def _compute(self, instalment: Instalment, previous: HeldClaim | None) -> HeldClaim:
@@ -239,7 +229,7 @@ class ContractRun:
         if done.ended or total == self._order.units:
             self._computed(0 if previous is not None else done.units)
         if not done.units:
-            raise _GiveUp(self._stop_reason or done.ended)
+            raise GiveUp(self._stop_reason or done.ended)
         if self._records.of(self.job).fingerprint != self.runner.placement.fingerprint:  # the job has moved
             self._records.update(self.job, fingerprint=self.runner.placement.fingerprint)
         report = meter.report(self._order, done, self.progress.final_micro(done, total))
@@ -254,7 +244,7 @@ class ContractRun:
         approvals = tuple(one for one in paid.approvals if one.juror in self.contract.signers)
         history = instalments.encode_history((*earlier, replace(paid, approvals=approvals).approved))
         if len(history) > limits.HISTORY_MAX_BYTES:
-            raise _GiveUp("the contract has too many claims")
+            raise GiveUp("the contract has too many claims")
         held = replace(held, history=await store.put(history, until_ms=self._records.kept_until_ms()))
         self._records.hold(self.job, held)
         return held
@@ -262,126 +252,7 @@ class ContractRun:
     def _sample(self, held: HeldClaim) -> tuple[int, ...]:
         return drawn_units(self._chain.party.randomness.bytes(32), self.job, held.claim.units, limits.STEPS_RECHECKED)
 
-    async def _recheck(self, instalment: Instalment, held: HeldClaim, units: Sequence[int]) -> None:
-        """A step that our own other kernels dispute would cost the deposit, and give jurors the result for nothing."""
-        terms = self.contract.terms
-        bid_s = terms.work_slots * self._chain.slot_s * held.claim.charged / terms.units
-        checked = units if terms.min_jury and bid_s >= limits.RECHECKED_FROM_S and not self._audit else ()
-        if not checked and self.runner.has_states_of(held.claim):
-            return
-        if reason := await self.runner.ask(instalment, held.claim, lambda session: session.recheck(checked)):
-            raise _GiveUp(f"jurors could not approve the work: {reason}")
-
-    # claims ---------------------------------------------------------------------------------------------------------
-
-    async def _claim(self, instalment: Instalment, held: HeldClaim) -> None:
-        """Send a claim as soon as it can succeed. It replaces any open one."""
-        chain, number, units, told = self._chain, self.contract.claims + 1, held.claim.charged, ""
-        self.evidence = None
-        if not self.contract.terms.min_jury:
-            self._records.hold(self.job, replace(held, number=number))
-        for pause_s in backoff(limits.CHAIN_AGAIN_S):
-            if self.contract.claims >= number or self.contract.closed:
-                break
-            before, obstacle = await funding(chain, self.contract, units, self._free_stake)
-            obstacle = obstacle or await why_no_jury(chain, self.contract, self._is_live)
-            if not may_claim(self.contract):
-                raise _GiveUp("the buyer gave notice")
-            if obstacle and obstacle == told:  # it may last for hours
-                await self.runner.close()
-            elif obstacle:
-                chain.reached(self.job, "waiting to claim", told := obstacle)
-                await self.progress.explain(f"the worker waits to claim: {obstacle}", ())
-            if obstacle or self.suspended:
-                await trio.sleep(limits.CLAIM_AGAIN_S)
-                continue
-            if not self.runner.has_states_of(held.claim):  # the draw will need them
-                await self._recheck(instalment, held, ())
-                continue
-            chain.party.counts["claims_sent"] += await chain.send(
-                self.job, *before, Claim(self.job, number, units, held.digest)
-            )
-            if (await self.followed.refresh()).claims < number:
-                await trio.sleep(pause_s)
-                await self.followed.refresh()
-
-    async def _have_approved(self, instalment: Instalment) -> str:
-        """Have the open claim seated, judged and paid, and compute the next instalment meanwhile. Returns why it has
-        failed, if it has."""
-        if not await self._seat():
-            return "no jury could be seated in time"
-        contract, claim = self.contract, self.contract.claim
-        assert claim is not None
-        held = self._held(claim.digest)
-        is_last, needed = self._is_last(instalment.done, held), majority(len(claim.jury))
-        if held.number == claim.number and len(held.approvals) >= needed:  # collected before a restart
-            await self._submit(held.approvals[:needed], is_last=is_last)
-            return ""
-        evidence = ClaimEvidence(self._records, self.runner, instalment, held, claim)
-        if not evidence.was_shown:
-            await self._recheck_drawn(instalment, held, evidence.drawn)
-        self.evidence = evidence
-        collector = SignatureCollector(self._chain, contract, held, evidence.probes, asks_all=self._audit)
-        async with plain_nursery() as nursery:
-            nursery.start_soon(self._work_ahead, evidence, instalment, held, unpaid := trio.CancelScope())
-            if approvals := await collector.collect(self._is_judging_over, lambda: not evidence.is_lost):
-                await self._submit(approvals, is_last=is_last)
-                unpaid.cancel()
-            if not approvals or is_last:
-                nursery.cancel_scope.cancel()
-        self._opinions = () if approvals else tuple(one.raw for one in collector.opinions.values())
-        return "" if approvals else collector.failure
-
-    async def _recheck_drawn(self, instalment: Instalment, held: HeldClaim, drawn: Sequence[int]) -> None:
-        """Closing would lose the deposit. So a device has the judging time to recover, and so has an operator to
-        restart the node on the claim's hardware."""
-        for pause_s in backoff(limits.JUROR_AGAIN_S):
-            try:
-                return await self._recheck(instalment, held, drawn)
-            except (ExecutionFailed, LocalError) as error:
-                if not (left_s := await self._judging_left_s()):
-                    raise
-                self._chain.trouble(self.job, f"the open claim cannot be shown: {error}")
-                await trio.sleep(left_s if isinstance(error, LocalError) else min(pause_s, left_s))
-
-    async def _judging_left_s(self) -> float:
-        slot, claim = await self._chain.slot(self.job), self.contract.claim
-        ends = 0 if claim is None else claim.slot + self.contract.terms.judging_slots
-        return max(0, ends - slot) * self._chain.slot_s
-
-    async def _seat(self) -> bool:
-        """Whether the open claim has a jury."""
-        for pause_s in backoff((limits.CHAIN_AGAIN_S[0], limits.CLAIM_AGAIN_S)):
-            if (claim := self.contract.claim) is None or claim.jury:
-                break
-            await self._chain.wait_for_slot(self.job, claim.slot + 1)
-            could_seat = can_seat(claim, await self._chain.slot(self.job))
-            if could_seat:
-                await self._chain.send(self.job, Seat(self.job))
-            if (await self.followed.refresh()).claim == claim:
-                if not could_seat:
-                    return False
-                await trio.sleep(pause_s)
-        return self.contract.claim is not None
-
-    async def _is_judging_over(self) -> bool:
-        """Waiting is free and a new claim is not, so absent jurors have until another jury would do better."""
-        if self.suspended or await self._judging_left_s() or not may_claim(self.contract):
-            return False
-        return not await why_no_jury(self._chain, self.contract, self._is_live)
-
-    async def _submit(self, approvals: tuple[Approval, ...], *, is_last: bool) -> None:
-        """The approvals are on disk first, for the history that the next claim needs."""
-        if (claim := self.contract.claim) is None:
-            return
-        try:
-            self._records.hold(self.job, replace(self._held(claim.digest), number=claim.number, approvals=approvals))
-        except LocalError as error:  # the buyer gets them from the signers
-            self._chain.trouble(self.job, f"closing after this claim: {error}")
-            is_last = True
-        judge: list[Instruction] = [Judge(self.job, tuple((NodeId(one.juror), one.signature) for one in approvals))]
-        await self.followed.commit(*judge, *([Close(self.job)] if is_last else []), done=lambda now: now.claim is None)
-        self.evidence = None
+    # while a claim is judged ------------------------------------------------------------------------------------------
 
     async def _work_ahead(
         self, evidence: ClaimEvidence, judged: Instalment, held: HeldClaim, unpaid: trio.CancelScope
@@ -399,7 +270,7 @@ class ContractRun:
         elif not (self._following(held) or self._audit):
             try:
                 await self._compute(self._instalment(judged.done + held.claim.units, held), held)
-            except (_GiveUp, CyxError) as error:  # it must not keep the open claim from being paid
+            except (GiveUp, CyxError) as error:  # it must not keep the open claim from being paid
                 self._stop_reason = self._stop_reason or str(error)
 
     async def _save_evidence(self, evidence: ClaimEvidence) -> None:

@@ -92,7 +92,7 @@ class Worker:
         continue from their checkpoints after a restart, as they would after a power cut."""
         runs = tuple(self.runs.values())
         for run in runs:
-            run.suspended = True
+            run.claims.suspended = True
         with trio.move_on_after(LEAVING_S):
             for run in runs:
                 await run.followed.until(lambda contract: contract.claim is None)
@@ -174,9 +174,9 @@ class Worker:
     async def _shown_to(self, asker: NodeId, job: JobId) -> Find | None:
         run = self.runs.get(job)
         claim = run.contract.claim if run is not None else None
-        if run is None or run.evidence is None or claim is None or asker not in claim.jury:
+        if run is None or run.claims.evidence is None or claim is None or asker not in claim.jury:
             return None
-        return partial(run.evidence.show_to, asker)
+        return partial(run.claims.evidence.show_to, asker)
 
     async def _cancel(self, signed: Signed[Cancel]) -> None:
         run = self.runs.get(JobId(signed.message.job))

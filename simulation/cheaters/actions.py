@@ -118,7 +118,8 @@ async def award_twice(world: World, peer: Peer) -> None:
     while True:
         await trio.sleep(0.05 if peer.service is not None and peer.service.runs else LOOK_S / 4)
         runs = peer.service.runs if peer.service is not None else []
-        for sale in [run._sale for run in runs if run._sale is not None and len(run._sale._awards) == 1]:
+        sales = [run._seller._sale for run in runs]
+        for sale in [one for one in sales if one is not None and len(one._awards) == 1]:
             [raw] = sale._awards.values()
             award = audit(raw, world.cluster.genesis_hash, LOCAL_PROGRAM_ID)
             others = [(turn, bid) for turn, bid in enumerate(award.ranking) if bid.sender != award.worker]

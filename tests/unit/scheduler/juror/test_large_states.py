@@ -75,7 +75,7 @@ async def test_one_peer_cannot_keep_a_worker_reading_states(autojump_clock, monk
     async with open_deals(juror=lambda: SimulatedCompute(judge_s=10**6)) as world:
         deal = await world.start(follow=False)
         await trio.sleep(60)
-        evidence = world["worker"].node.worker.runs[deal.job].evidence
+        evidence = world["worker"].node.worker.runs[deal.job].claims.evidence
         monkeypatch.setattr(DrawnStates, "show", lambda *asked: trio.sleep(1))  # noqa: ASYNC105
         assert await seconds("juror0", SHOWS_UNTHROTTLED + 1) == SHOWS_UNTHROTTLED + 1
         assert await seconds("juror0", 10) == 40

@@ -1,0 +1,102 @@
+"""Sells the contracts of one job, and keeps its escrow, its data and its log in step with each sale."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from ...protocol.contract.accounts import Contract
+from ...protocol.contract.statements import job_id
+from ...protocol.limits import job as limits
+from ...protocol.limits.deal import LATE_TIMES
+from ...protocol.order import encode_order
+from ..contract.events import Bound, Kept, Named, Sent
+from ..wire.supervision import plain_nursery
+from .auction.auction import Sold, Unsold
+from .auction.sale import Sale, Sales
+from .funds import Funds
+from .purchase.purchases import Purchases
+from .quote import Quote
+from .recorder import JobRecorder
+
+
+@dataclass(slots=True)
+class JobSeller:
+    """One sale at a time. Once it is `cancelled`, each ends as soon as it has begun."""
+
+    sales: Sales
+    purchases: Purchases
+    funds: Funds
+    record: JobRecorder
+    cancelled: bool = False
+    _sale: Sale | None = None
+
+    @property
+    def is_selling(self) -> bool:
+        return self._sale is not None
+
+    def cancel(self) -> None:
+        """Buy no more."""
+        self.cancelled = True
+        if self._sale is not None:
+            self._sale.cancel()
+
+    async def prepare(self, quote: Quote) -> None:
+        """Have the money in the escrow account, and the data in the store."""
+        store = self.purchases.records.data.store
+        until_ms = self.record.clock.unix_ms() + round(1_000 * limits.ORDER_KEPT_S)
+        async with plain_nursery() as nursery:
+            nursery.start_soon(self._fund, quote)
+            for cid, blob in quote.request.blobs.items():
+                if store.size(cid) is None:  # some may be there from the job before
+                    await store.put(blob, until_ms=until_ms)
+                store.keep(cid, until_ms)
+
+    async def _fund(self, quote: Quote) -> None:
+        if await self.funds.cover(self.record.told.number, quote):
+            self.record.stage("deposited", "the escrow balance now covers the price and fees")
+
+    async def sell(self, quote: Quote) -> Sold | Unsold:
+        """Under a number of its own: each counts once."""
+        party, data = self.sales.party, self.purchases.records.data
+        number = await self.sales.next_number()
+        encoded, job = encode_order(quote.request.order), job_id(party.me, number)
+        self.record.tell(Named(genesis=party.wire.genesis, program=party.ledger.program, job=job))
+        announce = quote.announce(number, job, self.purchases.chain.config.waits.judging)
+        sellers = quote.request.terms.sellers
+        if quote.jury is not None and not quote.jury.min_jury:
+            sellers = quote.jury.restrict(sellers)
+            self.record.stage("not verified", quote.jury.warning)
+        self._sale = Sale(self.sales, announce, encoded, self.record.tell, sellers)
+        until_ms = self.record.clock.unix_ms() + round(1_000 * limits.ORDER_KEPT_S)
+        for cid in quote.request.blobs:
+            data.grant(cid, self._sale.admitted, job=job, until_ms=until_ms)
+        if quote.request.kind != "converse":  # nobody goes on with a conversation that was broken off
+            self.purchases.offer(job, encoded)
+        self.funds.books.offered(job, announce)
+        if self.cancelled:
+            self._sale.cancel()
+        try:
+            sold = await self._sale.run()
+        finally:
+            self._sale = None
+        if isinstance(sold, Sold):
+            if self.record.told.evidence.get("award") != sold.award:  # several were awarded, and not the last started
+                self.record.tell(Kept("award", sold.award))
+            self.bind(sold.contract)
+            if sold.transaction:
+                self.record.tell(Sent("start", sold.transaction))
+        return sold
+
+    def void(self) -> None:
+        """Nobody can start the last sale any more."""
+        if (job := self.record.told.job) is not None:
+            self.funds.books.unsold(job)
+            self.purchases.offer(job, b"")
+
+    def bind(self, contract: Contract) -> None:
+        """The job has a contract."""
+        slots = LATE_TIMES * contract.terms.work_slots + self.purchases.chain.config.waits.notice
+        deadline_ms = self.record.clock.unix_ms() + slots * self.sales.party.ledger.slot_ms
+        self.funds.release(self.record.told.number)
+        self.funds.books.see(contract)
+        self.record.tell(Bound(worker=contract.worker, price=contract.terms.price, deadline_ms=deadline_ms))
