@@ -18,7 +18,7 @@ from hypothesis import settings
 import cyxnode.p2p  # noqa: F401 -- lets tests import libp2p where fastecdsa is not installed
 from cyxnode.ledger.contracts import layout
 
-pytest_plugins = ["mock_cuda.fixtures", "skips"]
+pytest_plugins = ["clocks", "mock_cuda.fixtures", "skips"]
 os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")  # as in a worker: the threads of a recheck must not spin
 os.environ["CYXNODE_UPNP"] = "0"  # no test may search the real LAN for a router, or open its ports
 
@@ -54,6 +54,7 @@ def pytest_collection_finish() -> None:
     """All that was imported stays: no search for garbage has to pass through it, which takes a tenth of the time."""
     gc.collect()
     gc.freeze()
+    gc.set_threshold(20_000)
 
 
 @pytest.fixture(autouse=True)

@@ -88,12 +88,14 @@ class Village:
         return member
 
     async def meet(self, *members: Member) -> None:
-        """Connect everyone with everyone, and wait until all know who has joined."""
+        """Connect everyone with everyone, and wait until all know who has joined and whom to forward to."""
         for place, late in enumerate(members):
             for early in members[:place]:
                 await late.node.connect(early.node.addresses()[0])
         for one in members:
             await until(lambda one=one: len(one.pubsub.peer_topics.get(TOPIC, ())) >= len(members) - 1)
+            router = one.pubsub.router
+            await until(lambda router=router: len(router.mesh[TOPIC]) >= min(len(members) - 1, router.degree_low))
 
 
 @asynccontextmanager

@@ -14,7 +14,7 @@ import pytest
 from commands import assert_one_line, cyxnode, descendants, in_process, left_over, running, started, until
 from patience import HANG_S
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 KEYS = {
     "job_id",
     "status",
@@ -40,7 +40,6 @@ def demo(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Path, dict[
     yield home, json.loads(ended.stdout)
 
 
-@pytest.mark.long
 def test_the_demo_prints_one_object_with_everything(demo: tuple[Path, dict[str, Any]]) -> None:
     _, end = demo
     assert end.keys() >= KEYS
@@ -96,7 +95,6 @@ def said(process: subprocess.Popen[bytes], log: Path, text: str) -> None:
     assert process.poll() is None, log.read_text(errors="replace")
 
 
-@pytest.mark.long  # Ctrl-C on a demo that stays up is pressed each time, in test_infer.py
 @pytest.mark.parametrize(
     ("sent", "moment", "code"),
     [

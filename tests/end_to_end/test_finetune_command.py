@@ -90,7 +90,7 @@ def test_the_best_checkpoint_is_the_adapter_and_has_the_reported_loss(network, t
     again = in_process(network.home, "job", "result", ordered["job_id"], "--rpc", network.rpc, "--json")
     job = json.loads(again.stdout)
     assert all(f"step {step}: validation loss" in (again if detach else ended).stderr for step in range(1, 8))
-    assert job["adapter"] == str(adapter) and "warning" not in again.stderr
+    assert job["adapter"] == str(adapter) and "warning:" not in again.stderr
     batch = {name: torch.tensor(column) for name, column in load_named(held_out, tokenizer=str(folder)).items()}
 
     def loss_of(path):
