@@ -154,7 +154,10 @@ def one_line(error: CyxError) -> str:
     if isinstance(error, RpcRefused):
         return f"error: rpc: {plain(str(error))} (fix: give --rpc the URL of an endpoint that serves this)"
     if isinstance(error, ChainUnreachable):
-        fix = "check your network with `cyxnode network show`, start one with `cyxnode demo --keep`, or give --rpc URL"
+        fix = (
+            "a private network's operator restarts it with `cyxnode network run`; otherwise run `cyxnode up --local`, "
+            "`cyxnode network join INVITE`, or give --rpc URL"
+        )
         return f"error: rpc: {plain(str(error))} (fix: {fix})"
     return f"error: {plain(str(error))}"
 

@@ -75,7 +75,7 @@ class HomeConfig:
         for table in filter(None, (own, *INHERITED_TABLES.get(own, ()))):
             yield ConfigLayer(file, table, self.table(table))
         yield ConfigLayer(file, (), self.shared)
-        if own[:1] == ("submit",):  # a job's `min_jurors` is its own term, which only raises the network's
+        if own[:1] in (("submit",), ("finetune",)):  # a job's own `min_jurors` only raises the network's
             yield ConfigLayer(
                 self.home / NETWORK_FILE, (), {k: v for k, v in self.network.items() if k != "min_jurors"}
             )

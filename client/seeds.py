@@ -86,7 +86,7 @@ def checked_address(text: str) -> str:
 def no_peers_error(home: Path) -> LocalError:
     """The error of one who has nobody to dial: no bootstrap address, and no peer of an earlier life."""
     fix = (
-        "start one here with `cyxnode demo --keep`, or export the variables that a running one printed; or "
+        "join one with `cyxnode network join INVITE`, or start one here with `cyxnode up --local`; or "
         f"give --bootstrap ADDRESS, or write it into {home / SEEDS_FILE}"
     )
     return LocalError("no network is known", field="bootstrap", fix=fix)

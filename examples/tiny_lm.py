@@ -1,6 +1,6 @@
 """A language model of 140,000 parameters that memorizes a short text. The trained weights can be served directly:
 
-cyxnode submit train examples/tiny_lm.py
+cyxnode submit train examples/tiny_lm.py --output .
 cyxnode models add tiny-lm --torch examples/tiny_lm.py JOB.safetensors
 """
 

@@ -143,7 +143,7 @@ class ProviderConfig(PeerConfig):
     decoys: bool = setting(
         False, "Compute wrong results for orders from `treasury decoy`, to test jurors.", group=Heading.JOB
     )
-    faucet: bool = setting(False, "Request the stake and fees from the local chain's faucet.")
+    faucet: bool = setting(False, "Request test CYX and SOL; a private network turns this on.")
 
     # Hardware
     device: DeviceChoice = setting(

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 import click
 import trio
 
+from ...client.config import load_config
 from ...client.json_keys import with_standard_keys
 from ...client.profile import Profile
 from ...common.options import option
@@ -63,7 +64,7 @@ def withdraw(amount: str, sol: str, profile: Profile, yes: bool, as_json: bool) 
 @yes_option
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def stake(amount: str, out: bool, profile: Profile, yes: bool, as_json: bool) -> None:
-    """Add AMOUNT CYX to a node's stake, from its escrow balance first and then from its wallet."""
+    """Add AMOUNT CYX to a node's stake, from its escrow balance, then its wallet, then the network's faucet."""
     units = parse_cyx(amount, field="amount")
     text = f"unstake {format_cyx(units)} CYX" if out else f"stake {format_cyx(units)} CYX"
     wished: list[Instruction] = [Stake(-units if out else units)]
@@ -75,9 +76,13 @@ def _send(profile: Profile, wished: list[Instruction], text: str, *, yes: bool, 
     pair, _ = profile.identity()
 
     async def work() -> None:
+        from ...client.network.funding import faucet_of
+
         async with open_wallet(profile.rpc, profile.program, pair) as wallet:
             purse = await wallet.ledger.purse(pair.node_id)
             missing = max(0, fills - (purse.balance if purse is not None else 0))
+            if missing and load_config(profile.home).network.get("faucet") is True:
+                await faucet_of(wallet.rpc, wallet.ledger)(missing)  # after a refusal, `_check` names what is lacking
             _check(purse, wished, (await wallet.ledger.wallet(pair.node_id)).micro_cyx, missing)
             ask(f"{text}?", yes=yes)
             filled = [Deposit(MicroCyx(missing), NO_SOL)] if missing else []

@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from ...scheduler.buyer.service import BuyerService
 
 WORKERS_IN_VAIN_MAX = 3  # that answer nothing, until a chat ends
+NOT_VERIFIED_NOTE = "not verified: no juror checks a chat's responses; `cyxnode submit infer` asks for a jury"
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +63,7 @@ class ChatOptions(BuyerOptions):
     group=Heading.PRICE,
 )
 @node_option
-@click.option("--faucet", is_flag=True, help="Request test CYX and SOL from the local chain's faucet.")
+@click.option("--faucet", is_flag=True, help="Request test CYX and SOL; a private network turns this on.")
 @bundled("options", ChatOptions)
 def chat(options: ChatOptions) -> None:
     """Chat with a model on the network, one prompt per line. Ctrl-C stops a response and Ctrl-D ends the
@@ -100,6 +101,7 @@ class _Chat:
             served = await find_model(service, self.options.model, only=self.options.node, within_s=within_s)
             await nursery.start(self._hear_interrupts, service)
             history = ChatHistory(self.options.system, served.context, self.options.num_predict)
+            click.echo(NOT_VERIFIED_NOTE, err=True)
             try:
                 while not await self._under_one_contract(service, served, history):
                     click.echo("looking for another worker", err=True)

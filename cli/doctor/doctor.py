@@ -8,6 +8,7 @@ from dataclasses import replace
 import click
 import trio
 
+from ...client.config import UP, load_config
 from ...client.profile import Profile
 from ...client.seeds import SeedSources, current_sources
 from ...common.options import Heading, option
@@ -16,6 +17,7 @@ from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import profile_options
 
 DOCTOR_FOUND_FAILURES = 9
+RUN_LISTEN = "127.0.0.1:0"  # the default of `cyxnode run`
 _COLOURS = {"ok": "green", "warning": "yellow", "failure": "red"}
 
 
@@ -25,13 +27,13 @@ _COLOURS = {"ok": "green", "warning": "yellow", "failure": "red"}
 @seed_options(IN_HOME)
 @option(
     "--listen",
-    default="127.0.0.1:0",
-    show_default=True,
-    help="HOST:PORT for `cyxnode run` to listen on.",
+    metavar="HOST:PORT",
+    show_default=f"that of the last `up`, else {RUN_LISTEN}",
+    help="Address for peers.",
     group=Heading.NETWORK,
 )
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON array.")
-def doctor(profile: Profile, bootstrap: SeedSources, listen: str, as_json: bool) -> int:
+def doctor(profile: Profile, bootstrap: SeedSources, listen: str | None, as_json: bool) -> int:
     """Check this machine, the chain, the wallet and peers without changing anything. Exits with code 9 if a node
     could not run here."""
     from .checkup import Level, examine
@@ -39,6 +41,7 @@ def doctor(profile: Profile, bootstrap: SeedSources, listen: str, as_json: bool)
     from .fixes import given_options, runnable
 
     bootstrap = current_sources(profile.home, profile.rpc, bootstrap)
+    listen = listen or load_config(profile.home).with_saved(profile.home / profile.name).get(UP, "listen") or RUN_LISTEN
     found = trio.run(examine, Examination(profile, bootstrap, listen).checks())
     options = given_options(click.get_current_context())
     found = [(check, replace(one, fix=runnable(one.fix, options))) for check, one in found]

@@ -78,11 +78,7 @@ class ChainChecks:
     async def wallet(self) -> Sequence[CheckResult]:
         """Money for fees and stake, and how the node stands."""
         if self.node is None:
-            return [
-                warning(
-                    "there is no key yet, so no wallet", "run `cyxnode keygen`, then send SOL and CYX to its address"
-                )
-            ]
+            return [warning("there is no node key yet, so no wallet", "`cyxnode up` creates one; a buyer needs none")]
         async with self.open_rpc() as rpc:
             ledger = LedgerClient(rpc, KeyPair.generate(), self.program)
             config, held, purse = await ledger.config(), await ledger.wallet(self.node), await ledger.purse(self.node)
@@ -94,7 +90,7 @@ class ChainChecks:
                 f"no stake yet; {format_cyx(owned)} CYX are available, and a juror registration locks "
                 f"{format_cyx(least)}"
             )
-            fix = "start `cyxnode run`" if owned >= least else f"send CYX to {address} (local: cyxnode run --faucet)"
+            fix = "run `cyxnode up`" if owned >= least else f"send CYX to {address} (local: cyxnode run --faucet)"
             return [*found, (warning if owned >= least else failure)(text, fix)]
         text = f"stake {format_cyx(purse.stake)} CYX, {format_cyx(max(0, purse.free_stake))} of it free for work"
         if purse.free_stake <= 0:

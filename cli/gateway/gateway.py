@@ -101,7 +101,7 @@ def _daily_budget(_: click.Context, __: click.Parameter, text: str | None) -> Mi
     help="Also show prices in US dollars, at this exchange rate.",
     group=Heading.PRICE,
 )
-@click.option("--faucet", is_flag=True, help="Request test CYX and SOL from the local chain's faucet.")
+@click.option("--faucet", is_flag=True, help="Request test CYX and SOL; a private network turns this on.")
 @ready_options
 @bundled("options", GatewayOptions)
 def gateway(options: GatewayOptions) -> None:

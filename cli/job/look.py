@@ -89,7 +89,7 @@ def status(job_id: str, home: Path, name: str, as_json: bool, rpc: str | None, p
         paths = {what: files.get(what, "") for what in RESULT_FILES}
         click.echo(json.dumps({**with_standard_keys(asdict(one)), **paths}))
     else:
-        click.echo("\n".join(status_lines(one, files)))
+        click.echo("\n".join(status_lines(one, files, unverified=told.unverified)))
 
 
 @click.command()

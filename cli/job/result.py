@@ -36,6 +36,7 @@ def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool,
     from ...client.requester.pinning import check_pin
     from ...client.requester.result import Result, read_result
     from ...client.requester.saved_checkpoints import read_index
+    from ...protocol.evidence.frozen.receipt5 import NOT_VERIFIED
     from ...scheduler.buyer.log.phases import JobPhase
 
     check_pin(pin)
@@ -74,7 +75,10 @@ def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool,
             ended = finish(saved, adapter=adapter, folder=folder, pin=pin)
     if ended.errors:
         raise ended.errors[0]
-    return _say(ended.job, ended.status, ended.reason, dict(ended.files), ended.money, as_json=as_json)
+    code = _say(ended.job, ended.status, ended.reason, dict(ended.files), ended.money, as_json=as_json)
+    if not as_json and (told.unverified or (ended.receipt or {}).get("verification") == NOT_VERIFIED):
+        click.echo("not verified  work was paid without a juror's approval")
+    return code
 
 
 def _say(name: str, state: str, reason: str, files: dict[str, str], money: Money, *, as_json: bool) -> int:

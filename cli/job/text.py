@@ -78,7 +78,7 @@ def _cost_cell(one: JobSummary) -> str:
     return "unreadable" if one.notes else "unknown" if most is None else f"unknown, at most {format_cyx(most)}"
 
 
-def status_lines(one: JobSummary, files: dict[str, str]) -> list[str]:
+def status_lines(one: JobSummary, files: dict[str, str], *, unverified: bool) -> list[str]:
     """The six final lines, as far as they are settled, and what is known beyond them."""
     reason = f": {one.reason}" if one.reason else ""
     done = span(one.completed_in_ms) if one.completed_in_ms is not None else "-"
@@ -97,6 +97,8 @@ def status_lines(one: JobSummary, files: dict[str, str]) -> list[str]:
     ]
     if one.verified_by:
         lines.append(f"verified by   {', '.join(one.verified_by)}")
+    if unverified:
+        lines.append(f"not verified  no juror checked {'some of ' * bool(one.verified_by)}the work")
     lines += [f"{name:13} {text}" for name, text in money]
     lines.append(f"order         {one.what}, submitted {when(one.submitted_at_ms)}")
     if one.worker and one.price_micro_cyx is not None:

@@ -114,10 +114,10 @@ def words(capabilities: list[Capability]) -> list[str]:
         return [NOBODY]
     found = rows(capabilities)
     if not found:
-        return [f"no node serves a model: {len(capabilities)} nodes were found"]
+        return [f"no node serves a model: {_found(len(capabilities))}"]
     table = aligned([HEADINGS, *(row.cells() for row in found)])
     prices = "prices in CYX per 1,000 output tokens; input tokens cost a quarter of that"
-    return [*table, "", f"{prices}; {len(capabilities)} nodes were found"]
+    return [*table, "", f"{prices}; {_found(len(capabilities))}"]
 
 
 def observer_options(command: Command) -> Command:
@@ -216,3 +216,7 @@ async def heard(presence: PresenceService, wait_s: float) -> None:
                 await presence.changed.wait()
             if quiet.cancelled_caught and known == len(presence.alive()) > 0:
                 return
+
+
+def _found(nodes: int) -> str:
+    return "1 node was found" if nodes == 1 else f"{nodes} nodes were found"

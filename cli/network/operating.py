@@ -11,7 +11,7 @@ import click
 import trio
 
 from ...client.profile import load_key
-from ...common.options import option, options_from
+from ...common.options import option, options_from, unlisted
 from ...protocol.errors import ChainUnreachable, LocalError, TransactionUnknown
 from ...protocol.units import Lamports, MicroCyx, base58, format_cyx, format_sol, parse_id, parse_sol
 from ..chain.session import ask, wait_for_finality, yes_option
@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 
 
 @click.command()
+@unlisted("--new-invite", "--tls")
 @paying_options
 @options_from(NetworkOptions, "options")
 def create(options: NetworkOptions) -> None:

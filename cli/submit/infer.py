@@ -67,11 +67,11 @@ class InferOptions(SubmitOptions):
     "--output", type=click.Path(path_type=Path), default=None, help="Folder for the responses and the receipt."
 )
 @option("--estimate", is_flag=True, help="Print the live price range and stop.", group=Heading.PRICE)
-@click.option("--faucet", is_flag=True, help="Request test CYX and SOL from the local chain's faucet.")
+@click.option("--faucet", is_flag=True, help="Request test CYX and SOL; a private network turns this on.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object at the end.")
 @bundled("options", InferOptions)
 def submit_infer(options: InferOptions) -> int:
-    """Run verified inference with a model on the network. The worker and seven jurors can read the prompts and
+    """Buy completions that jurors verify, if there are any. The worker and its jurors can read the prompts and
     responses, and so can their replacements after a failover."""
     model = parse_model(options.model)
     parse_budget(options.terms.get("budget"))

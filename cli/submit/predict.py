@@ -82,14 +82,14 @@ class PredictOptions(SubmitOptions):
     help="Validate the job and run its first batch locally, without a network.",
     group=Heading.JOB,
 )
-@click.option("--faucet", is_flag=True, help="Request test CYX and SOL from the local chain's faucet.")
+@click.option("--faucet", is_flag=True, help="Request test CYX and SOL; a private network turns this on.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object at the end.")
 @bundled("options", PredictOptions)
 def submit_predict(job: Path, options: PredictOptions) -> int:
     """Run batch prediction with a PyTorch module on the network.
 
     JOB is a Python file that defines `model` and `data`, as for `submit train`; it is executed only on this machine.
-    The worker and seven jurors can read the model, inputs and outputs, and so can their replacements after a failover.
+    The worker and its jurors can read the model, inputs and outputs, and so can their replacements after a failover.
     """
     from ...client.requester.results import check_free_space, writable
     from ...frontend.jobs.predictions import read_predictions

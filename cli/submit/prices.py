@@ -28,15 +28,19 @@ def parse_budget(text: str | None, *, field: str = "budget") -> MicroCyx:
 
 
 def show_estimate(console: Console, estimate: Estimate, terms: JobTerms, *, limits: bool) -> None:
-    """With `limits`, also what bounds the job, and which `max_cost` it needs."""
+    """With `limits`, also what bounds the job, and which `max_cost` it needs. Without, the order follows, and says
+    itself why it cannot be sold."""
+    if estimate.reason and not limits:
+        return
     lines = [str(estimate)]
     if limits and not estimate.reason:
-        default = "" if terms.budget else " (the default, which leaves room for dearer workers after a failover)"
-        needed = f"{format_cyx(estimate.cost_low_micro_cyx)} to {format_cyx(estimate.cost_high_micro_cyx)} CYX"
+        default = "" if terms.budget else " (the default, which leaves room for higher prices after a failover)"
+        costs = dict.fromkeys(map(format_cyx, (estimate.cost_low_micro_cyx, estimate.cost_high_micro_cyx)))
+        needed = f"{' to '.join(costs)} CYX"
         lines.append(f"budget: {format_cyx(estimate.budget_micro_cyx)} CYX{default}; a max_cost has to cover {needed}")
     if 0 < terms.budget < estimate.price_low_micro_cyx:
-        lines.append(f"the budget is below the lowest price: {format_cyx(terms.budget)} CYX")
-    console.print("\n".join(lines), highlight=False, markup=False)
+        lines.append(f"the budget of {format_cyx(terms.budget)} CYX is below the lowest price")
+    console.print("\n".join(lines), highlight=False, markup=False, soft_wrap=True)
 
 
 def estimate_json(estimate: Estimate) -> str:

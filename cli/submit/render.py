@@ -16,7 +16,7 @@ from ...client.requester.saved_checkpoints import checkpoints_json
 from ...common.text import plain, unmarked
 from ...install import shell_line
 from ...protocol.evidence.frozen.receipt5 import NOT_VERIFIED
-from ...scheduler.buyer.log.phases import FINAL, JobPhase
+from ...scheduler.buyer.log.phases import FINAL, PAID_UNVERIFIED, JobPhase
 from ...scheduler.buyer.request import Measured, News, Stage
 
 WATERFALL = (
@@ -50,6 +50,7 @@ WAITS = {
 }
 """What a job waits for after each stage."""
 LABELS = {
+    "named": "job id",
     "seated": "jury selected",
     "carried": "approved",
     "left": "failover",
@@ -122,7 +123,8 @@ class JobView:
         detail = stage.detail
         if stage.name in ("claimed", "carried", "checkpoint"):
             detail = detail.replace(" units", f" {self.units}")
-        self._line(f"[dim]{seconds:7.2f} s[/]  [{colour}]{LABELS.get(stage.name, stage.name):14}[/]", detail)
+        label = "paid" if detail.startswith(PAID_UNVERIFIED) else LABELS.get(stage.name, stage.name)
+        self._line(f"[dim]{seconds:7.2f} s[/]  [{colour}]{label:14}[/]", detail)
 
     def _progress(self, news: Measured) -> None:
         self._last = "training"

@@ -157,7 +157,7 @@ def training_options(*, output: str = "Folder for weights and receipt.") -> Call
             help="Write a diagram of the captured graph to this SVG file, and stop.",
             group=Heading.JOB,
         ),
-        click.option("--faucet", is_flag=True, help="Request test CYX and SOL from the local chain's faucet."),
+        click.option("--faucet", is_flag=True, help="Request test CYX and SOL; a private network turns this on."),
         click.option("--json", "as_json", is_flag=True, help="Print one JSON object at the end."),
     ]
     return lambda command: reduce(lambda decorated, add: add(decorated), reversed(options), command)
@@ -171,7 +171,7 @@ def submit_train(job: Path, options: TrainOptions) -> int:
     """Train a PyTorch module on the network.
 
     JOB is a Python file that defines `model`, `data` and the training settings; it is executed only on this machine. A
-    JSON or TOML file with a model graph also works. Flags override the file. The worker and seven jurors can read the
+    JSON or TOML file with a model graph also works. Flags override the file. The worker and its jurors can read the
     captured model and the data, and so can their replacements after a failover.
     """
     from ...frontend.request import read_training

@@ -35,7 +35,7 @@ def treasury() -> None:
 @profile_options("decoy")
 @seed_options(IN_HOME)
 @option("--budget", default=None, help="Budget in CYX. Overrides the job file.", group=Heading.PRICE)
-@click.option("--faucet", is_flag=True, help="Request test CYX and SOL from the local chain's faucet.")
+@click.option("--faucet", is_flag=True, help="Request test CYX and SOL; a private network turns this on.")
 @bundled("options", BuyerOptions)
 def decoy(job: Path, worker: str, options: BuyerOptions) -> int:
     """Submit JOB as a decoy (forced error): your own node returns an invalid result, and the jurors who approve it are

@@ -58,7 +58,10 @@ def estimate_of(service: BuyerService, quote: Quote) -> Estimate:
     if not (offers := service.offers(request).values()):
         if (shortfall := service.shortfall(request)) is not None:
             return Estimate(reason=f"no live node fits: {shortfall}")
-        return Estimate(reason="no known node meets the job's requirements: see cyxnode job explain, or lower them")
+        if not service.presence.alive():
+            return Estimate(reason="no provider is online (fix: start one with `cyxnode up`)")
+        fix = "compare the job's device, region and memory with `cyxnode market nodes`"
+        return Estimate(reason=f"no known node meets the job's requirements (fix: {fix})")
     if jury is not None and (refusal := jury.refusal()) is not None:
         return Estimate(reason=str(refusal))
     prices, costs = [request.price_at(one) for one in offers], [request.cost_at(one) for one in offers]

@@ -197,7 +197,8 @@ def _ended(told: JobLog) -> Explanation:
         case JobPhase.SETTLED if _talking(told):
             return Explanation(f"the conversation has ended: {cause}; the rest was refunded")
         case JobPhase.SETTLED:
-            why = "you have the result, and the worker was paid for each approved instalment"
+            paid = "without a juror's approval" if told.unverified else "for each approved instalment"
+            why = f"you have the result, and the worker was paid {paid}"
             why += f"; it ended early: {told.shortcoming}" if told.shortcoming else ""
             return Explanation(why, advice=(f"see where it is: cyxnode job result {told.name}",))
         case JobPhase.UNSOLD:

@@ -121,8 +121,9 @@ def arranged(data: TrainingData, job: Job, batching: Batching) -> TrainingData:
     lengths = lengths_of(train)
     padding = 1 - sum(lengths[row].sum() for batch in batches for row in batch.rows) / sum(sizes)
     how = "packed into" if batching.packed else "grouped by length into"
+    examples = f"1 {batching.noun.removesuffix('s')} is" if train.rows == 1 else f"{train.rows:,} {batching.noun} are"
     notes.append(
-        f"{train.rows:,} {batching.noun} are {how} {count:,} batch{'es' * (count > 1)} of up to "
+        f"{examples} {how} {count:,} batch{'es' * (count > 1)} of up to "
         f"{max(sizes):,} tokens, with {padding:.1%} padding"
     )
     return TrainingData(columns, held_out, plan, 1, (*data.notes, *notes), evaluation_rows=rows)

@@ -130,11 +130,11 @@ def guarantee_of(found: Settled) -> str:
 
 def _findings(receipt: dict[str, Any], found: Settled) -> list[str]:
     contract, award = found.contract, found.award
-    jurors = contract.right or contract.decided
+    jurors, bids = contract.right or contract.decided, len(award.ranking)
     lines = [
         f"the buyer's signature and {len(receipt['digests'])} field digests",
         f"job id follows from buyer and job number {contract.terms.number}: {receipt['job']}",
-        f"award recomputed from {len(award.ranking)} signed bids: {award.fault or _which(award.place)}",
+        f"award recomputed from {bids} signed bid{'s' * (bids != 1)}: {award.fault or _which(award.place)}",
     ]
     instalments = found.instalments if isinstance(found, receipt5.Settled) else ()
     if len(instalments) > 1:

@@ -52,7 +52,7 @@ def requirements(
     yield Requirement(
         "memory_mb", memory_mb, lambda node: node.memory_mb,
         f"the job needs {memory_mb:,} MB of memory, and the largest live node offers {{:,}} MB",
-        f"use a smaller batch_size with more gradient accumulation, or {FEWER_WEIGHTS}",
+        f"use a smaller batch_size with more gradient accumulation, {FEWER_WEIGHTS}, or lower a given memory_mb",
     )  # fmt: skip
     if pool.large:
         yield Requirement(

@@ -121,7 +121,8 @@ class BuyerService:
                 run.record.tell(
                     ending(replace(sold.contract, paid_units=units, spent=earned(sold.contract.terms, units)))
                 )
-                run.record.stage("completed", f"the buyer signed for {conversation.usage.number} responses")
+                count = conversation.usage.number
+                run.record.stage("completed", f"the buyer signed for {count} response{'s' * (count != 1)}")
 
     async def set_decoy(self, request: JobRequest, worker: NodeId) -> DecoyReport | Unsold:
         """Order invalid work from `worker`, which asks all jurors, passes their opinions on, and closes unpaid."""
@@ -314,6 +315,9 @@ class BuyerService:
             if too_large is not None and look:  # a second look, for nodes that have just started
                 raise too_large
             await trio.sleep(PRICE_LOOK_S)
+        if not self.presence.alive():
+            fix = "start one with `cyxnode up`, or give a budget to announce the job anyway"
+            raise LocalError("no provider is online, so the price cannot be estimated", field="budget", fix=fix)
         fix = "set the highest price that you would pay, or request less memory, or another region or device"
         raise LocalError(
             "no known live node meets the requirements, so the price cannot be estimated", field="budget", fix=fix

@@ -151,7 +151,7 @@ class ProgressReporter:
         try:
             await retry(lambda: self._send_update(Update(self.contract.job)), NODE_DELAYS_S, trio.sleep)
         except TransientError as error:
-            log.warning("completion report queued", job=base58(self.contract.job), cause=str(error))
+            log.info("completion report queued", job=base58(self.contract.job), cause=str(error))
             self.chain.reached(self.contract.job, "report queued", "the buyer is offline, and fetches the result later")
             self.chain.party.counts["reports_queued"] += 1
 

@@ -6,6 +6,7 @@ The order is handed out only to who shows an award. Once there is a contract, th
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -26,8 +27,9 @@ from ....protocol.errors import CyxError, LocalError, Refusal, RemoteError
 from ....protocol.limits.shared import GOSSIP_MESSAGE_MAX_BYTES, SLOT_MS
 from ....protocol.limits.trade import LOOK_AGAIN_S
 from ....protocol.messages.deal import OrderAnswer, OrderRequest, Started
-from ....protocol.messages.trade import Announce, Award, Bid, NoBid
+from ....protocol.messages.trade import Announce, Award, Bid, NoBid, Reason
 from ....protocol.units import JobId, NodeId, base58
+from ...contract.decline_text import counted, decline_text
 from ...contract.events import Declined, JobEvent, Kept, Reached, Troubled, clipped
 from ...contract.ignore_list import IgnoreList
 from ...contract.market import MarketTopics
@@ -252,7 +254,10 @@ class Sale:
         if not repetition:
             self.tell(Reached("announced", "to all nodes in the job's pool"))
         elif not repetition & (repetition + 1):  # after 1, 3, 7, 15 …: nobody reads a line a second
-            self.tell(Reached("announced", f"{repetition + 1} times, to a growing set of nodes"))
+            declines = self._buyer.declines.values()
+            labels = Counter(decline_text(Reason(one.reason).name, one.hint).label for one in declines)
+            declined = "".join(f"; {counted(count, label)}" for label, count in labels.most_common(3))
+            self.tell(Reached("announced", f"{repetition + 1} times, to a growing set of nodes{declined}"))
 
     async def _void_awards(self) -> None:
         """The chain refuses if a winner has started after all, and `_watch_chain` then finds its contract."""

@@ -38,7 +38,7 @@ from ...contract.events import (
 from .account import JobAccount, Limits
 from .archived import ARCHIVED, ArchivedJob
 from .costs import ContractRecord, CostRecords, Settlement, forget_costs, read_costs
-from .phases import ALL_DONE, FINAL, JobPhase, phase_after
+from .phases import ALL_DONE, FINAL, PAID_UNVERIFIED, JobPhase, phase_after
 
 RECORDS, BY_ID, LAST = b"job/", b"job-id/", b"jobs"
 NUMBER_BYTES, PLACE_BYTES = 8, 4
@@ -82,6 +82,11 @@ class JobLog:
     def shortcoming(self) -> str:
         """Why a job that has ended brought less than was ordered; empty when it did not."""
         return "" if self.cause == ALL_DONE else self.cause
+
+    @property
+    def unverified(self) -> bool:
+        """Whether an instalment was paid without a jury."""
+        return any(cause.startswith(PAID_UNVERIFIED) for _, _, _, cause in self.moves)
 
     @property
     def cost(self) -> int | None:

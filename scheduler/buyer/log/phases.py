@@ -20,6 +20,7 @@ class JobPhase(Enum):
 
 
 ALL_DONE = "accepted and paid"  # why a job has ended that has brought all that was ordered
+PAID_UNVERIFIED = "the claim was paid unverified"  # how the detail of such a "carried" stage begins
 _LOOKING = {JobPhase.QUEUED, JobPhase.AWARDED}
 _BOUND = {JobPhase.RUNNING, JobPhase.CLAIMED, JobPhase.CARRIED, JobPhase.OBJECTED}
 _OPEN = {JobPhase.DRAFT} | _LOOKING | _BOUND

@@ -30,6 +30,7 @@ from ...contract.events import ending
 from ...contract.records import ContractStore
 from ...contract.watcher import FollowedContract, backoff
 from ...wire.supervision import plain_nursery
+from ..log.phases import PAID_UNVERIFIED
 from .awake import AwakeClock
 from .checkpoints import PaidWork, ResultLost, ResultUnavailable, Save, fetch_paid_work, holders
 from .monitor import WorkerMonitor
@@ -163,7 +164,7 @@ class Purchase:
         self._records.update(job, contract=new)
         if new.result != old.result:
             jurors = "1 juror" if len(new.signers) == 1 else f"{len(new.signers)} jurors"
-            said = f"{jurors} approved the claim" if new.signers else "the claim was paid unverified"
+            said = f"{jurors} approved the claim" if new.signers else PAID_UNVERIFIED
             chain.reached(job, "carried", f"{said}: {units_text(self._kind, new.paid_units, new.terms)}")
             self._said, self.opinions = "", {}
         if claim is not None and new.claims != old.claims:

@@ -25,7 +25,7 @@ def test_a_stake_that_is_no_amount(command: Command) -> None:
 
 
 def test_no_bootstrap_node_is_known(command: Command, home: Path) -> None:
-    refused(command("run"), "bootstrap", "cyxnode demo --keep")
+    refused(command("run"), "bootstrap", "cyxnode network join")
     (home / "bootstrap.addresses").write_text("\n")
     refused(command("run"), "bootstrap", str(home / "bootstrap.addresses"))
 

@@ -164,3 +164,8 @@ def test_the_chain_policy_reaches_the_python_api(home):
     (home / "config.toml").write_text('commitment = "finalized"\npriority_fee_max = 0.00001\nrpc_rate_limit = 500\n')
     policy = cyxnode.client.account.find_account(home=home).policy
     assert (policy.commitment, policy.priority_fee_max_lamports, policy.rate_limit.calls) == ("finalized", 10_000, 500)
+
+
+def test_the_networks_least_jury_is_not_a_term_of_a_job(shown, home):
+    (home / "network.toml").write_text("min_jurors = 4\n")
+    assert shown("finetune")["min_jurors"][1] == shown("submit", "train")["min_jurors"][1] == "default"

@@ -39,6 +39,8 @@ def test_an_option_takes_its_own_heading_then_the_nearest_above_then_the_default
 def test_an_option_that_does_not_apply_is_not_shown_but_still_accepted(command, home):
     assert "--priority-fee-max" in command("wallet", "send", "--help").out
     assert "--priority-fee-max" not in command("pause", "--help").out
+    assert "--tls" in command("network", "run", "--help").out
+    assert "--tls" not in command("network", "create", "--help").out
     (home / "node").mkdir(parents=True, exist_ok=True)
     assert command("pause", "--priority-fee-max", "0").code == 0
     assert "priority_fee_max" in json.loads(command("config", "show", "--json", "pause").out)

@@ -109,7 +109,7 @@ async def test_a_wallet_from_empty_to_a_stake_that_is_bound(autojump_clock: obje
         await request_airdrop(rpc, key.node_id, 1_000_000)
         await request_tokens(rpc, key.node_id, 300 * MICRO)
         poor = await checks.wallet()
-        assert levels(poor) == [WARNING, WARNING] and "cyxnode run" in poor[1].fix
+        assert levels(poor) == [WARNING, WARNING] and "cyxnode up" in poor[1].fix
         await request_airdrop(rpc, key.node_id, SOL)
         ledger = world.ledger(key)
         await ledger.submit(Deposit(MicroCyx(300 * MICRO), Lamports(0)), Stake(300 * MICRO))

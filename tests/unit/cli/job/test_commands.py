@@ -18,6 +18,7 @@ from cyxnode.ledger.identity_journal import open_buyer_journal
 from cyxnode.ledger.sqlite_journal import DATABASE_FILE, SqliteJournal
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.buyer.log.job_log import BY_ID, RECORDS, begin_job_log
+from cyxnode.scheduler.buyer.log.phases import PAID_UNVERIFIED
 from cyxnode.scheduler.contract.events import Declined, Reached
 
 CHAIN_DOWN = ("--rpc", "http://127.0.0.1:1")
@@ -290,4 +291,14 @@ def test_a_result_is_not_fetched_while_its_submit_is_at_work(
 def test_a_result_cannot_be_fetched_from_nobody(job: Command, journal: SqliteJournal) -> None:
     write(journal, STATES["running"])
     journal.close()
-    refused(job("result", NAME, *CHAIN_DOWN), "bootstrap", "cyxnode demo --keep")
+    refused(job("result", NAME, *CHAIN_DOWN), "bootstrap", "cyxnode up --local")
+
+
+def test_every_account_of_an_unverified_job_says_so(job: Command, journal: SqliteJournal, tmp_path: Path) -> None:
+    paid = Reached("carried", f"{PAID_UNVERIFIED}: 64 of 64 units")
+    write(journal, (*STATES["running"], paid, *SETTLED[-2:]))
+    (folder := tmp_path / "requester" / "results").mkdir()
+    (folder / f"{NAME}.safetensors").write_bytes((2).to_bytes(8, "little") + b"{}")
+    (folder / f"{NAME}.receipt.json").write_text("{}")
+    assert all("\nnot verified  " in job(command, NAME).out for command in ("status", "result"))
+    assert "without a juror's approval" in job("explain", NAME).out

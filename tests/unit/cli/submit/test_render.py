@@ -8,8 +8,12 @@ import trio
 import trio.testing
 from rich.console import Console
 
+from cyxnode.cli.submit.prices import show_estimate
 from cyxnode.cli.submit.render import REMIND_S, JobView, waterfall
+from cyxnode.client.requester.estimate import Estimate
+from cyxnode.scheduler.buyer.log.phases import PAID_UNVERIFIED
 from cyxnode.scheduler.buyer.request import Stage
+from cyxnode.scheduler.buyer.terms import JobTerms
 
 
 async def test_silence_is_explained_and_news_is_not_repeated(autojump_clock: trio.testing.MockClock) -> None:
@@ -44,3 +48,17 @@ def test_later_instalments_are_one_bar() -> None:
     first = {"started": 0, "claimed": 30, "carried": 35}
     assert waterfall(first | {"completed": 37})[1:] == [("verify", 30, 5), ("download and close", 35, 2)]
     assert waterfall(first | {"checkpoint": 36, "completed": 99})[2:] == [("more instalments", 36, 63)]
+
+
+async def test_an_unverified_claim_is_not_called_approved() -> None:
+    view = JobView(Console(file=(text := io.StringIO()), width=200))
+    for detail in (PAID_UNVERIFIED, "2 jurors approved the claim"):
+        view.observe(Stage("carried", 0, detail))
+    assert [line.split()[2] for line in text.getvalue().splitlines()] == ["paid", "approved"]
+
+
+def test_a_refusal_is_left_to_the_order_unless_only_the_estimate_is_asked() -> None:
+    console, refusal = Console(file=(text := io.StringIO()), width=20), Estimate(reason="no provider is online today")
+    for only_estimate in (False, True):
+        show_estimate(console, refusal, JobTerms(), limits=only_estimate)
+    assert text.getvalue() == f"{refusal.reason}\n"

@@ -36,6 +36,13 @@ async def test_an_estimate_pays_nothing_and_foretells_price_and_time(autojump_cl
     assert heard[0].name == "submitted"
 
 
+async def test_an_empty_network_is_named_as_the_cause(autojump_clock, tmp_path):
+    async with open_world(PLAN) as world, plain_nursery() as nursery:
+        await world.open_requester(buyer := world.new_peer("buyer", micro_cyx=BALANCE), print)
+        estimate = await JobSession(buyer.service, nursery, tmp_path, print).estimate(wish(400))
+    assert "no provider is online" in str(estimate)
+
+
 async def test_checkpoints_and_their_adapters_are_written_when_their_instalment_is_paid(
     autojump_clock, tmp_path, monkeypatch
 ):

@@ -62,6 +62,7 @@ async def test_one_provider_sells_unverified_and_the_buyer_is_told_first(autojum
         assert names.index("not verified") < names.index("announced")
         assert ended.money.cost_micro_cyx == 1_200 * PRICE_PER_STEP and not ended.money.juror_fees_micro_cyx
         assert any(line.startswith("not verified") for line in verify_receipt(ended.receipt))
+        assert laptop.run.record.told.unverified
         estimate = estimate_of(laptop.service, Quote.of(JOB).with_jury(laptop.run._plan.quote.jury))
         assert not estimate.fees_micro_cyx and "not verified: no capable juror is online" in str(estimate)
 
