@@ -31,7 +31,6 @@ if TYPE_CHECKING:
     from ..dashboard.status import Earnings, SlotRow
 
 METRICS_TIMEOUT_S = 5.0
-NO_SALES = frozenset({"jurors", "no_sol", "stake"})  # codes of the findings with which a node sells nothing
 CHAIN_FIGURES_AGE_S = 15.0  # age at which the chain is read again for a scrape
 
 
@@ -67,15 +66,6 @@ class Gauges:
         if not self._chain_ok:
             return "the chain does not answer"
         return "" if self.transport.connected() else "no peer is connected"
-
-    async def cannot_sell(self) -> str:
-        """Why a node that is ready would get no job; empty if it could."""
-        if (observer := self.observer) is None:
-            return ""
-        await observer.read_jurors()
-        slots = await observer.slots()
-        codes = NO_SALES | ({"paused"} if all(slot.paused for slot in slots) else set())
-        return next((f"{one.text} {one.fix}".strip() for one in observer.findings(slots) if one.code in codes), "")
 
     def trouble(self) -> str:
         """What the operator should know although this process is well; empty when there is nothing."""

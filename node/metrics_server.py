@@ -46,11 +46,8 @@ async def open_metrics(
 
     async def ready(_: Request) -> Response:
         await gauges.refresh()
-        if cause := gauges.not_ready():
-            return PlainTextResponse(f"not ready: {cause}\n", 503)
-        # Still 200: a rollout that waits for each node would never start the jurors that the first one lacks.
-        cause = await gauges.cannot_sell()
-        return PlainTextResponse(f"running, but selling nothing. {cause}\n" if cause else "ready\n")
+        cause = gauges.not_ready()
+        return PlainTextResponse(f"not ready: {cause}\n", 503) if cause else PlainTextResponse("ready\n")
 
     app = loopback_app([Route("/metrics", metrics), Route("/health", health), Route("/ready", ready), *more])
     listeners = await open_listeners(*listen, field="metrics")

@@ -146,7 +146,11 @@ class WorkerService(Service):
             from ..training import work
             from . import programs
 
-            self._training, self._programs, self._generation, self._startup = work, programs, generation, startup
+            # one by one, since mypy checks a module's names only through a single assignment
+            self._training = work
+            self._programs = programs
+            self._generation = generation
+            self._startup = startup
             determinism.pin_torch()
             self._device = self._open_gpu(options) if self._gpu else description.CPU
             described = description.describe(self._device) | {"threads": str(self._arithmetic.threads)}
@@ -303,7 +307,7 @@ class WorkerService(Service):
     def _load_model(self, command: LoadModel) -> Alive:
         allow_mapped(0)
         model = ModelFiles(command.manifest, command.program, command.weights)
-        self._writer: TorchGenerator = self._generation.Writer(model, command.task, self._device)
+        self._writer: TorchGenerator = self._generation.TorchGenerator(model, command.task, self._device)
         return Alive()
 
     def _look_up(self) -> None:

@@ -54,7 +54,6 @@ def test_an_operator_watches_and_stops_a_bootstrap_node_and_a_node(
         node = start("node", "run", *common, "--faucet", "--simulated", "1")
         running = ready_line(node)
         until(lambda: read(f"{running['metrics']}/ready")[0] == 200, "the node is ready")
-        until(lambda: "selling nothing. No job can be sold" in read(f"{running['metrics']}/ready")[1], "it is alone")
         assert figure(running["metrics"], "cyxnode_stake_micro_cyx") == 300_000_000
         until(lambda: figure(lit["metrics"], "cyxnode_peers_live") == 1, "the bootstrap node knows the node")
 

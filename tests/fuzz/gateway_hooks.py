@@ -17,7 +17,7 @@ def before_load_schema(_: Any, raw_schema: dict[str, Any]) -> None:
     """Requests ask for models that are there, so that they come to an answer. What would take long is left out: jobs
     with their juries, fields that may have any value, since nobody reads them, and those that are tried in a chat."""
     schemas = raw_schema["components"]["schemas"]
-    (chat,) = (schema["properties"] for name, schema in schemas.items() if name.endswith("openai.chat.ChatFields"))
+    (chat,) = (schema["properties"] for name, schema in schemas.items() if name == "ChatFields")
     for name, schema in schemas.items():
         fields, kept = schema["properties"], schema["required"]
         tried = {} if fields is chat else chat

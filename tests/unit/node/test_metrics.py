@@ -238,15 +238,3 @@ def assert_all_is_served(board: dict, text: str) -> None:
         used = re.findall(r"by \((\w+)\)", target["expr"]) + re.findall(r"\{\{(\w+)", target["legendFormat"])
         labels = [one.labels for one in served if one.name == name and matched.items() <= one.labels.items()]
         assert labels and set(used) <= {"instance", *labels[0]} and name not in RENAMED, target
-
-
-async def test_a_node_that_is_ready_says_when_jurors_are_missing(autojump_clock: object, tmp_path: Path) -> None:
-    async with open_world(PLAN) as world, observed(world, await add_nodes(world, 3), tmp_path) as (observer, *_):
-        gauges = Gauges(Figured(observer.node.party.wire.transport), observer.node.presence, observer.node)
-        gauges.observer = observer
-        await trio.sleep(5)
-        await gauges.refresh()
-        assert not gauges.not_ready() and "and 1 is missing" in await gauges.cannot_sell()
-        await add_nodes(world, 1)
-        await trio.sleep(30)
-        assert not await gauges.cannot_sell()

@@ -63,7 +63,7 @@ def test_a_new_session_repeats_a_training_without_computing(tmp_path, monkeypatc
     with kept.open(JOB) as file:
         done = result_of(TrainingWork(order, CPU, ROOM, file.fileno()).work(8))
     monkeypatch.delattr(Computation, "attempt")
-    monkeypatch.delattr(Computation, "evaluate")
+    monkeypatch.delattr("cyxnode.executor.steps.trainer.evaluate")
     with kept.open(JOB) as file:
         assert result_of(TrainingWork(order, CPU, ROOM, file.fileno()).repeat(8)) == done
 
