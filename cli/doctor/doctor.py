@@ -17,7 +17,6 @@ from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import profile_options
 
 DOCTOR_FOUND_FAILURES = 9
-RUN_LISTEN = "127.0.0.1:0"  # the default of `cyxnode run`
 _COLOURS = {"ok": "green", "warning": "yellow", "failure": "red"}
 
 
@@ -28,12 +27,13 @@ _COLOURS = {"ok": "green", "warning": "yellow", "failure": "red"}
 @option(
     "--listen",
     metavar="HOST:PORT",
-    show_default=f"that of the last `up`, else {RUN_LISTEN}",
-    help="Address for peers.",
+    default="127.0.0.1:0",
+    show_default=True,
+    help="Address for peers. One that `up` has saved replaces the default.",
     group=Heading.NETWORK,
 )
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON array.")
-def doctor(profile: Profile, bootstrap: SeedSources, listen: str | None, as_json: bool) -> int:
+def doctor(profile: Profile, bootstrap: SeedSources, listen: str, as_json: bool) -> int:
     """Check this machine, the chain, the wallet and peers without changing anything. Exits with code 9 if a node
     could not run here."""
     from .checkup import Level, examine
@@ -41,7 +41,8 @@ def doctor(profile: Profile, bootstrap: SeedSources, listen: str | None, as_json
     from .fixes import given_options, runnable
 
     bootstrap = current_sources(profile.home, profile.rpc, bootstrap)
-    listen = listen or load_config(profile.home).with_saved(profile.home / profile.name).get(UP, "listen") or RUN_LISTEN
+    if click.get_current_context().get_parameter_source("listen") is click.core.ParameterSource.DEFAULT:
+        listen = load_config(profile.home).with_saved(profile.home / profile.name).get(UP, "listen") or listen
     found = trio.run(examine, Examination(profile, bootstrap, listen).checks())
     options = given_options(click.get_current_context())
     found = [(check, replace(one, fix=runnable(one.fix, options))) for check, one in found]

@@ -140,7 +140,7 @@ async def test_when_the_hub_fails_a_peer_that_lies_is_passed_over_for_an_honest_
         juror, worker = await node_with(world, 1, hub.url), await node_with(world, 2, hub.url)
         liar = await world.node(3)
         await worker.lend_hub_file(FILE, (), job=JOB)
-        liar.store._link(FILE.cid, await liar.store.put(noise(len(DATA), seed=2), until_ms=LATER_MS))
+        liar.store._inventory.link(FILE.cid, await liar.store.put(noise(len(DATA), seed=2), until_ms=LATER_MS))
         hub.status = 503
         with pytest.raises(HubFailed, match=r"denied access.*HTTP 503"):
             await juror.lend_hub_file(FILE, [worker.wire.me], job=JOB)
