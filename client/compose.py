@@ -125,11 +125,24 @@ async def open_client(
 
 def connection(account: Account) -> tuple[Opened, Path]:
     """What joins the network as `account`, given who hears the news; and its folder. LocalError for a wrong key."""
+    pair, folder = account.profile.identity()
+    return partial(open_client, pair, folder, _endpoints(account), faucet=account.faucet), folder
+
+
+async def check_network(account: Account) -> None:
+    """Raises what joining would if no peer is known or the chain does not answer. For use before slow preparations."""
+    place = _endpoints(account)
+    if not place.bootstrap:
+        with closing(open_buyer_journal(account.folder / "journal")) as journal:
+            check_peers(account.folder, place, journal)
+    async with open_ledger(account.profile.identity()[0], place, faucet=False):
+        pass
+
+
+def _endpoints(account: Account) -> Endpoints:
     profile = account.profile
-    pair, folder = profile.identity()
-    peers = seeds(profile.home, account.bootstrap, folder)
-    place = Endpoints(profile.rpc, program_id(profile.program), peers, policy=account.policy or SendPolicy())
-    return partial(open_client, pair, folder, place, faucet=account.faucet), folder
+    peers = seeds(profile.home, account.bootstrap, account.folder)
+    return Endpoints(profile.rpc, program_id(profile.program), peers, policy=account.policy or SendPolicy())
 
 
 def check_peers(folder: Path, place: Endpoints, journal: Journal) -> None:

@@ -15,7 +15,7 @@ from ...common.text import plain_lines
 from ...protocol.errors import CyxError, LocalError, TransientError
 from ...protocol.units import MicroCyx, NodeId, format_cyx
 from ..options.seeding import IN_HOME, seed_options
-from ..options.settings import bundled, profile_options
+from ..options.settings import bundled, faucet_option, profile_options
 from ..submit.generation import generation_options, model_option
 from ..submit.options import BuyerOptions, node_option
 from ..submit.prices import parse_budget
@@ -63,7 +63,7 @@ class ChatOptions(BuyerOptions):
     group=Heading.PRICE,
 )
 @node_option
-@click.option("--faucet", is_flag=True, help="Request test CYX and SOL; a private network turns this on.")
+@faucet_option
 @bundled("options", ChatOptions)
 def chat(options: ChatOptions) -> None:
     """Chat with a model on the network, one prompt per line. Ctrl-C stops a response and Ctrl-D ends the

@@ -20,7 +20,7 @@ from ...protocol.limits.compute import CONTEXT_MAX
 from ...protocol.units import MicroCyx, NodeId
 from ..options.seeding import IN_HOME, seed_options
 from ..options.serving import listen_option, ready_options, run_until_told, say_ready
-from ..options.settings import bundled, profile_options
+from ..options.settings import bundled, faucet_option, profile_options
 from ..submit.options import BuyerOptions, node_option
 from ..submit.prices import parse_budget
 from .keys import FOLDER, keys
@@ -101,7 +101,7 @@ def _daily_budget(_: click.Context, __: click.Parameter, text: str | None) -> Mi
     help="Also show prices in US dollars, at this exchange rate.",
     group=Heading.PRICE,
 )
-@click.option("--faucet", is_flag=True, help="Request test CYX and SOL; a private network turns this on.")
+@faucet_option
 @ready_options
 @bundled("options", GatewayOptions)
 def gateway(options: GatewayOptions) -> None:

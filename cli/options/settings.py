@@ -50,6 +50,9 @@ program_option = option(
     help="Address of the Solana escrow program (default: the joined network's, else the local chain's).",
     group=Heading.CHAIN,
 )
+faucet_option = option(
+    "--faucet", is_flag=True, help="Request test CYX and SOL; a private network turns this on.", group=Heading.CHAIN
+)
 chain_options = stacked(program_option, rpc_option, paying_options)
 
 

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Literal
 
 import click
+import trio
 from click.core import ParameterSource
 
 from ...common.options import Heading, grouped, stacked
@@ -154,6 +155,7 @@ def finetune(
     options.check()
     folder = "" if options.output is None or options.stays_here else str(free_folder(options.output))
 
+    from ...client.compose import check_network
     from ...client.training.training import check_by_shapes
     from ...frontend.finetuning.lora import lora_job
     from ...frontend.jobs.job import prepare
@@ -163,6 +165,8 @@ def finetune(
     given |= {"precision": options.precision, "gpus": options.gpus, **options.intervals, **options.terms}
     given = {name: one for name, one in given.items() if one is not None}
     job, terms, config = lora_job(model, data, settings, given, check_by_shapes)
+    if not options.stays_here:  # capturing a language model takes half a minute
+        trio.run(check_network, options.account)
     return submit_training(options, model, prepare(job), terms_of(terms), AdapterPlan(config, folder).encode())
 
 

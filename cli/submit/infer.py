@@ -11,7 +11,7 @@ import click
 from ...common.options import Heading, option
 from ...scheduler.buyer.terms import terms_of
 from ..options.seeding import IN_HOME, seed_options
-from ..options.settings import bundled, profile_options
+from ..options.settings import bundled, faucet_option, profile_options
 from .generation import generation_options, model_option
 from .options import SubmitOptions, absence_options, term_options
 from .placing import place
@@ -67,7 +67,7 @@ class InferOptions(SubmitOptions):
     "--output", type=click.Path(path_type=Path), default=None, help="Folder for the responses and the receipt."
 )
 @option("--estimate", is_flag=True, help="Print the live price range and stop.", group=Heading.PRICE)
-@click.option("--faucet", is_flag=True, help="Request test CYX and SOL; a private network turns this on.")
+@faucet_option
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object at the end.")
 @bundled("options", InferOptions)
 def submit_infer(options: InferOptions) -> int:

@@ -12,7 +12,7 @@ from ...protocol.errors import LocalError
 from ...protocol.precision import PRECISIONS
 from ...protocol.units import Precision
 from ..options.seeding import IN_HOME, seed_options
-from ..options.settings import bundled, profile_options
+from ..options.settings import bundled, faucet_option, profile_options
 from .options import PROGRAM_TERMS, SubmitOptions, absence_options, term_options
 from .placing import place
 from .prices import parse_budget
@@ -82,7 +82,7 @@ class PredictOptions(SubmitOptions):
     help="Validate the job and run its first batch locally, without a network.",
     group=Heading.JOB,
 )
-@click.option("--faucet", is_flag=True, help="Request test CYX and SOL; a private network turns this on.")
+@faucet_option
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object at the end.")
 @bundled("options", PredictOptions)
 def submit_predict(job: Path, options: PredictOptions) -> int:

@@ -16,7 +16,7 @@ from ...protocol.errors import LocalError
 from ...protocol.precision import PRECISIONS
 from ...protocol.units import Precision
 from ..options.seeding import IN_HOME, seed_options
-from ..options.settings import Command, bundled, profile_options
+from ..options.settings import Command, bundled, faucet_option, profile_options
 from .infer import submit_infer
 from .options import PROGRAM_TERMS, SubmitOptions, absence_options, term_options
 from .placing import conclude, place, show_job
@@ -157,7 +157,7 @@ def training_options(*, output: str = "Folder for weights and receipt.") -> Call
             help="Write a diagram of the captured graph to this SVG file, and stop.",
             group=Heading.JOB,
         ),
-        click.option("--faucet", is_flag=True, help="Request test CYX and SOL; a private network turns this on."),
+        faucet_option,
         click.option("--json", "as_json", is_flag=True, help="Print one JSON object at the end."),
     ]
     return lambda command: reduce(lambda decorated, add: add(decorated), reversed(options), command)

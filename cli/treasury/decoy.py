@@ -14,7 +14,7 @@ from ...common.text import plain
 from ...protocol.order import encode_order
 from ...protocol.units import base58
 from ..options.seeding import IN_HOME, seed_options
-from ..options.settings import bundled, profile_options
+from ..options.settings import bundled, faucet_option, profile_options
 from ..submit.options import BuyerOptions
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ def treasury() -> None:
 @profile_options("decoy")
 @seed_options(IN_HOME)
 @option("--budget", default=None, help="Budget in CYX. Overrides the job file.", group=Heading.PRICE)
-@click.option("--faucet", is_flag=True, help="Request test CYX and SOL; a private network turns this on.")
+@faucet_option
 @bundled("options", BuyerOptions)
 def decoy(job: Path, worker: str, options: BuyerOptions) -> int:
     """Submit JOB as a decoy (forced error): your own node returns an invalid result, and the jurors who approve it are

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import socket
 import ssl
 from collections.abc import AsyncIterator
 from contextlib import aclosing, asynccontextmanager
@@ -62,7 +63,7 @@ class HttpTransport(AsyncHTTPProvider):
             cause = _root_cause(error)
             if self._pinned and isinstance(cause, ssl.SSLCertVerificationError):
                 raise ChainUnreachable(_FORGED) from None
-            raise ChainUnreachable(f"did not answer: {str(cause) or type(cause).__name__}") from None
+            raise ChainUnreachable(f"did not answer: {_in_words(cause)}") from None
         return HttpResponse(response.status_code, response.content, dict(response.headers))
 
 
@@ -70,6 +71,13 @@ def _root_cause(error: BaseException) -> BaseException:
     """httpcore keeps the cause of a failed TLS handshake only as an argument, and trio groups failed connections."""
     inner = [error.__cause__, *(error.exceptions if isinstance(error, BaseExceptionGroup) else error.args)]
     return next((_root_cause(one) for one in inner if isinstance(one, BaseException)), error)
+
+
+def _in_words(error: BaseException) -> str:
+    """Without the error's number and the socket's address. DNS and TLS have their own numbers."""
+    if isinstance(error, OSError) and error.errno and not isinstance(error, socket.gaierror | ssl.SSLError):
+        return os.strerror(error.errno)
+    return getattr(error, "strerror", None) or str(error) or type(error).__name__
 
 
 class _Endpoint(httpx2.AsyncBaseTransport):

@@ -20,7 +20,7 @@ class JobPhase(Enum):
 
 
 ALL_DONE = "accepted and paid"  # why a job has ended that has brought all that was ordered
-PAID_UNVERIFIED = "the claim was paid unverified"  # how the detail of such a "carried" stage begins
+PAID_UNVERIFIED = "the claim was paid unverified"  # how such a "carried" stage begins in stored job logs
 _LOOKING = {JobPhase.QUEUED, JobPhase.AWARDED}
 _BOUND = {JobPhase.RUNNING, JobPhase.CLAIMED, JobPhase.CARRIED, JobPhase.OBJECTED}
 _OPEN = {JobPhase.DRAFT} | _LOOKING | _BOUND

@@ -18,7 +18,6 @@ from cyxnode.ledger.identity_journal import open_buyer_journal
 from cyxnode.ledger.sqlite_journal import DATABASE_FILE, SqliteJournal
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.buyer.log.job_log import BY_ID, RECORDS, begin_job_log
-from cyxnode.scheduler.buyer.log.phases import PAID_UNVERIFIED
 from cyxnode.scheduler.contract.events import Declined, Reached
 
 CHAIN_DOWN = ("--rpc", "http://127.0.0.1:1")
@@ -295,7 +294,7 @@ def test_a_result_cannot_be_fetched_from_nobody(job: Command, journal: SqliteJou
 
 
 def test_every_account_of_an_unverified_job_says_so(job: Command, journal: SqliteJournal, tmp_path: Path) -> None:
-    paid = Reached("carried", f"{PAID_UNVERIFIED}: 64 of 64 units")
+    paid = Reached("carried", "the claim was paid unverified: 64 of 64 units")  # as job logs have stored it
     write(journal, (*STATES["running"], paid, *SETTLED[-2:]))
     (folder := tmp_path / "requester" / "results").mkdir()
     (folder / f"{NAME}.safetensors").write_bytes((2).to_bytes(8, "little") + b"{}")

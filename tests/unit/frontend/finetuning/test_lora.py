@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import socket
 import sys
 from pathlib import Path
 from types import SimpleNamespace
@@ -278,6 +279,19 @@ def test_bad_options_get_one_line_before_any_network_is_needed(folder, tmp_path,
     (tmp_path / "chats.jsonl").write_bytes(conversations(4))
     arguments = options.format(folder=folder).split()
     assert_one_line(in_process(tmp_path, "finetune", str(folder), str(tmp_path / "chats.jsonl"), *arguments), field, 2)
+
+
+def test_a_missing_network_is_named_before_the_model_is_captured(folder, tmp_path, monkeypatch):
+    monkeypatch.setattr("cyxnode.frontend.jobs.job.prepare", lambda job: pytest.fail("it was captured"))
+    (data := tmp_path / "chats.jsonl").write_bytes(conversations(4))
+    assert "no network is known" in in_process(tmp_path, "finetune", str(folder), str(data)).stderr
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        port = closed.getsockname()[1]
+        peer = f"/ip4/127.0.0.1/tcp/{port}/p2p/12D3KooWD3eckifWpRn9wQpMG9R9hX3sD158z7EqHWmweQAJU5SA"
+        network = "--rpc", f"http://127.0.0.1:{port}", "--bootstrap", peer
+        ended = in_process(tmp_path, "finetune", str(folder), str(data), *network)
+    assert ended.returncode == 4 and f"{port} did not answer: Connection refused (fix: " in ended.stderr
 
 
 @pytest.mark.parametrize("on_hub", [True, False])

@@ -23,7 +23,7 @@ from cyxnode.simulation.world.world import open_world
 from node_world import MACHINE
 
 CYX, DAY_S = 10**6, 86_400
-LORA = GPU_WORKLOADS["lora-8b"]
+LORA, LORA_1B = GPU_WORKLOADS["lora-8b"], GPU_WORKLOADS["lora-1b"]
 ONCE = MemberLimits(faucet_per_key=500 * CYX)
 
 
@@ -138,7 +138,7 @@ async def test_without_a_faucet_one_registration_is_kept_for_a_later_model(autoj
 @pytest.mark.long
 async def test_without_a_faucet_300_cyx_do_and_judge_a_gpu_job_in_any_one_pool(autojump_clock):
     """Its pool comes third in the order of registration, and its deposit as one claim is over 100 CYX."""
-    workload = altered(GPU_WORKLOADS["lora-1b"], precision="float32")
+    workload = altered(LORA_1B, precision="float32")
     job = workload_request(workload, 720 * A100.mflop_per_s // workload.step_mflop).with_terms(min_jurors=3)
     async with without_faucet(*[A100] * 4) as world:
         buyer = world.new_peer("buyer", micro_cyx=2_000 * CYX)
@@ -151,6 +151,19 @@ async def test_without_a_faucet_300_cyx_do_and_judge_a_gpu_job_in_any_one_pool(a
         for peer in world.peers:
             assert await pools_of(world, peer) == {"float32", "float32-large"}
             assert (await world.ledger(peer.key).wallet(peer.node_id)).micro_cyx == 200 * CYX
+
+
+@pytest.mark.long
+@pytest.mark.soak
+async def test_without_a_faucet_300_cyx_do_and_judge_a_day_long_gpu_job(autojump_clock):
+    async with without_faucet(*[A100] * 4) as world:
+        buyer = world.new_peer("buyer", micro_cyx=60_000 * CYX)
+        await world.open_requester(buyer, lambda news: None)
+        ended = await buyer.service.submit(
+            workload_request(LORA_1B, DAY_S * A100.bf16_mflop_per_s // LORA_1B.step_mflop)
+        )
+    assert ended.receipt is not None, ended.reason
+    assert ended.receipt["verification"] == "approved by jurors" and ended.receipt["completed_in_ms"] > 1_000 * DAY_S
 
 
 async def test_a_pool_that_comes_later_gets_a_registration(autojump_clock):
