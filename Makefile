@@ -135,6 +135,7 @@ gpu: $(READY)
 SOAK ?= --faults default --fault-rate 3 --cheaters 25%
 sim-soak: setup-tests
 	$(PYTEST) -m soak $(ARGS) $(call marked,soak)
+	$(MAKE) test-gpu ARGS="-m 'gpu and long'"
 	@$(BIN)/cyxnode sim sweep --seeds 1000000 --from $$(($$(date +%s) * 1000)) $(SOAK)
 
 # TARGETS=operations calls each operation of programs instead, as `tests/fuzz/operations_run.py` says.

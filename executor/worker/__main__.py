@@ -8,6 +8,7 @@ then it is killed.
 from __future__ import annotations
 
 import fcntl
+import gc
 import os
 import resource
 import select
@@ -134,7 +135,10 @@ class WorkerService(Service):
         configure_environment(arithmetic=arithmetic)
         # torch takes this pickler along where it is installed, and that wants a folder for temporary files
         sys.modules["dill"] = None  # type: ignore[assignment]
+        gc.disable()  # a tenth of the time would go into looking for garbage among its modules
         import_module(".programs", __package__)
+        gc.freeze()
+        gc.enable()
 
     def start(self, options: Collection[str]) -> None:
         """Load torch and measure the class. Returns in the process that is to do the work."""

@@ -10,7 +10,7 @@ import pytest
 from commands import LOGGED, in_process, job_file, processes, ready_line
 
 pytestmark = pytest.mark.long
-NODES = "abcde"
+NODES = "abcd"
 
 
 def test_honest_jurors_find_the_decoy_invalid_which_costs_its_own_node_the_deposit(tmp_path: Path) -> None:

@@ -100,7 +100,7 @@ def said(process: subprocess.Popen[bytes], log: Path, text: str) -> None:
     [
         (signal.SIGINT, "  started  ", 130),
         (signal.SIGTERM, "bootstrap  /ip4", 130),
-        (signal.SIGKILL, "  started  ", -signal.SIGKILL),
+        pytest.param(signal.SIGKILL, "  started  ", -signal.SIGKILL, marks=pytest.mark.soak),  # as in test_python.py
     ],
 )
 def test_a_broken_off_demo_leaves_no_process(tmp_path: Path, sent: signal.Signals, moment: str, code: int) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import runpy
 import sys
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -41,6 +42,7 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
+@cache
 def trained(name: str) -> tuple[dict[str, float], bytes]:
     """Held-out metrics, and the weights, after the whole job in this process."""
     job, _ = read_job(EXAMPLES / f"{name}.py")
