@@ -15,6 +15,7 @@ from ...executor.limits import WORKER_START_MAX_S
 from ...ledger.client.http import open_http_rpc
 from ...ledger.client.json_rpc import JsonRpc
 from ...ledger.client.ledger import LedgerClient
+from ...node.process import NodeProcess
 from ...p2p.transport import Libp2pTransport
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import LocalError
@@ -53,6 +54,11 @@ class Examination:
         except LocalError:
             return None
 
+    def listens_on(self, port: int) -> bool:
+        """Whether the node is running, and has this port."""
+        record = NodeProcess(self.folder).find()
+        return record is not None and any(f"/tcp/{port}/" in one for one in record.facts.get("addresses", ()))
+
     def addresses(self) -> tuple[str, ...]:
         """Whom the node would dial first."""
         return seeds(self.profile.home, self.bootstrap, self.folder)
@@ -84,7 +90,9 @@ class Examination:
         reach = ReachChecks(self.open_listening, self.addresses, self.listen, port)
         discovery = DhtCheck(self.open_transport, self.genesis, self.addresses)
         # both listen there for a moment
-        try_port, be_dialled = in_turn(aside(lambda: machine.check_port(host, port)), reach.reach)
+        try_port, be_dialled = in_turn(
+            aside(lambda: machine.check_port(host, port, is_ours=self.listens_on(port))), reach.reach
+        )
         return (
             Check("python", aside(machine.check_python)),
             Check("packages", aside(machine.check_packages)),

@@ -141,9 +141,12 @@ def _own_hosts() -> list[str]:
     return [one.address for interface in psutil.net_if_addrs().values() for one in interface]
 
 
-def check_port(host: str, port: int, own: Callable[[], list[str]] = _own_hosts) -> Sequence[CheckResult]:
-    """Whether peers can dial us there, as far as this machine can tell."""
-    return [_bindable(host, port), _reach(host, own())]
+def check_port(
+    host: str, port: int, own: Callable[[], list[str]] = _own_hosts, *, is_ours: bool = False
+) -> Sequence[CheckResult]:
+    """Whether peers can dial us there, as far as this machine can tell. `is_ours`: our running node has that port."""
+    bound = fine(f"the running node listens on port {port}") if is_ours else _bindable(host, port)
+    return [bound, _reach(host, own())]
 
 
 def _bindable(host: str, port: int) -> CheckResult:
@@ -155,7 +158,7 @@ def _bindable(host: str, port: int) -> CheckResult:
         try:
             probe.bind((host, port))
         except OSError as error:
-            fix = "choose another --listen, unless your own node is listening there"
+            fix = "choose another --listen, or give the --name of your node that listens there"
             return warning(f"{host}:{port} cannot be bound now: {error.strerror}", fix)
     return fine(f"{host}:{port} is free")
 

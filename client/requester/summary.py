@@ -95,7 +95,7 @@ def summarise(told: JobLog, *, running: bool) -> JobSummary:
 def _reason(told: JobLog, *, left: bool) -> str:
     """One line: the cause of an end, else what a job waits for in its state."""
     if left:
-        return f"`submit` exited before the job ended: cyxnode job explain {told.name[:ID_SHOWN]}"
+        return f"`submit` exited or was detached: cyxnode job explain {told.name[:ID_SHOWN]}"
     if told.ended:
         return told.shortcoming
     if told.trouble is not None:

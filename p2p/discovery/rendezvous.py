@@ -7,7 +7,7 @@ believes 4 MiB of whatever it is told.
 
 from __future__ import annotations
 
-from ...protocol.causes import shortened
+from ...protocol.causes import cause_of, shortened
 from ..patches import quiet as libp2p_quiet  # noqa: F401 -- before anything of libp2p
 
 # isort: split
@@ -187,7 +187,9 @@ async def _bounded(point: NodeId, attempt: Callable[[], Any]) -> Any:
         except Exception as error:
             # The library raises what it met: refusals, broken streams, addresses that are none.
             cause = error
-    raise PeerUnreachable(shortened(f"the request to the rendezvous point {base58(point)} failed: {cause!r}", 300))
+    raise PeerUnreachable(
+        shortened(f"the request to the rendezvous point {base58(point)} failed: {cause_of(cause)}", 300)
+    )
 
 
 class _Host:

@@ -1,8 +1,14 @@
 """Which address `cyxnode doctor` examines."""
 
+import socket
+
 import pytest
+import trio
 
 from cyxnode.cli.doctor.examination import Examination
+from cyxnode.client.profile import Profile
+from cyxnode.client.seeds import SeedSources
+from cyxnode.node.process import NodeProcess
 
 
 @pytest.mark.parametrize(("typed", "examined"), [((), "127.0.0.1:4555"), (("--listen", "127.0.0.1:0"), "127.0.0.1:0")])
@@ -13,3 +19,18 @@ def test_the_address_that_up_saved_replaces_only_the_default(command, home, monk
     monkeypatch.setattr(Examination, "checks", lambda self: seen.append(self.listen) or ())
     command("doctor", *typed)
     assert seen == [examined]
+
+
+def test_the_port_of_the_running_node_is_no_warning(tmp_path):
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        port, node = taken.getsockname()[1], NodeProcess(tmp_path / "node")
+        profile = Profile(home=tmp_path, name="node", key=None, rpc=f"http://127.0.0.1:{port}", program=None)
+
+        def said():
+            checks = Examination(profile, SeedSources(), f"127.0.0.1:{port}").checks()
+            return trio.run(next(one for one in checks if one.name == "port").ask)[0].text
+
+        assert "cannot be bound" in said()
+        with node.claimed():
+            node.enter("ready", {"addresses": [f"/ip4/127.0.0.1/tcp/{port}/p2p/peer"]})
+            assert said() == f"the running node listens on port {port}"
