@@ -54,18 +54,12 @@ class NodeFacts:
     outcomes: Sequence[BidOutcome] = ()
     min_jurors: int = 0
     jurors: OtherJurors | None = None  # None until the registry was read
-    unaffordable_pools: Sequence[str] = ()
 
 
 def diagnose(facts: NodeFacts) -> tuple[Diagnosis, ...]:
     """The most important first. What keeps the node from bidding at all makes the market irrelevant."""
     blockers = tuple(_blockers(facts))
-    found = blockers if blockers or not facts.has_free_slot else tuple(_market(facts))
-    if not facts.unaffordable_pools:
-        return found
-    pools = ", ".join(facts.unaffordable_pools)
-    text = f"The stake does not cover a juror registration for {pools}, so such jobs may find no jury."
-    return *found, Diagnosis("juror_stake", text, MORE_STAKE.format(name=facts.name))
+    return blockers if blockers or not facts.has_free_slot else tuple(_market(facts))
 
 
 def missing_jurors(jurors: OtherJurors | None, min_jurors: int) -> Diagnosis | None:

@@ -176,7 +176,6 @@ class NodeObserver:
             outcomes=list(node.bidder.bid_log.latest.values()),
             min_jurors=node.settings.judges_least,
             jurors=jurors,
-            unaffordable_pools=list(node.registrar.unaffordable.values()),
         )
         unrecorded = [Diagnosis("record", f"Earnings are not being recorded: {error}")] * isinstance(error, LocalError)
         return *diagnose(facts), *unrecorded

@@ -103,8 +103,8 @@ class ProviderConfig(PeerConfig):
     )
     stake: MicroCyx = setting(
         "300",
-        "A fixed amount to stake. Without it, a node with a faucet adds to the default when it needs more. Each "
-        "juror registration locks 100, and the rest covers deposits.",
+        "A fixed amount to stake. Without it, a node with a faucet adds to the default when it needs more. Being "
+        "a juror locks 100, and the rest covers deposits.",
         metavar="CYX",
         parse=partial(parse_cyx, field="stake"),
         group=Heading.PRICE,

@@ -13,8 +13,6 @@ import structlog
 import trio
 
 from ..protocol.contract.accounts import Contract
-from ..protocol.contract.draw import JURORS_MIN
-from ..protocol.contract.pools import ProgramPool
 from ..protocol.contract.statements import model_pool
 from ..protocol.limits.compute import OFFERS_LOOK_S
 from ..protocol.limits.deal import LEAVING_S
@@ -80,8 +78,7 @@ class Node:
         self.compute, self.settings, self.conversations = compute, settings, conversations
         self.juror = Juror(chain, records, compute, settings.rate_micro_per_s)
         keeper = StakeKeeper(party.ledger, settings.stake_grows and faucet is not None, faucet)
-        rate = settings.rate_micro_per_s if settings.provider else 0
-        self.registrar = JurorRegistrar(chain, compute, data.store, keeper, rate, settings.judges_least)
+        self.registrar = JurorRegistrar(chain, compute, data.store, settings.judges_least)
         self.offers = OfferSource(settings, data, serves_models=conversations is not None)
         pace = Throughput(party.journal, party.wire.clock, settings.mflop_per_s, main_slot(compute.slots).kind)
         self.bidder = self.offers.bidder = Bidder(
@@ -89,10 +86,6 @@ class Node:
         )
         self.worker = Worker(chain, records, compute, self.bidder.leave, self.bidder.leases, self._is_live, keeper.free)
         self.bidder.starts_small = self.worker.starts_small = settings.stake_grows
-        # Where jobs may be unverified, a buyer reads the registry before it announces, and must find the jurors there.
-        self.registrar.keeps_spare = settings.stake_grows and faucet is None and settings.judges_least >= JURORS_MIN
-        self.registrar.promised_stake = self.worker.promised_stake
-        self.bidder.register_for_job = self.registrar.register_for_job
         self.awards = AwardHandler(self.bidder, MarketTopics(party), data, self._engage)
         kept, roll = KnownPeers(party.journal, party.wire.clock), partial(registered_nodes, party.ledger)
         self.presence = PresenceService(
@@ -114,8 +107,6 @@ class Node:
                 self._selling[pool] = trio.CancelScope()
                 self.party.nursery.start_soon(self._sell, pool, self._selling[pool])
         skipped = {model_pool(one.model) for one in self.compute.offers() if not one.judged}
-        if self.bidder.pace.device == "cuda" and not self.bidder.pace.is_measured("bf16"):
-            skipped.add(ProgramPool("bf16").id)  # it would lock stake that the large pools need in a moment
         self.registrar.want([pool for pool in pools if pool not in skipped])
 
     async def _sell(self, pool: bytes, scope: trio.CancelScope) -> None:
@@ -230,7 +221,6 @@ async def open_node(
         nursery.start_soon(node.resume_contracts)
         nursery.start_soon(supervised, NO_JOB, Bookkeeper(ports.ledger, ports.journal, ports.clock).run)
         nursery.start_soon(node.tell_of_changes)
-        nursery.start_soon(supervised, NO_JOB, node.registrar.watch_stake)
         if ports.faucet is not None:
             nursery.start_soon(keep_sol, ports.faucet)
         me, addresses = base58(node.party.me), ports.transport.addresses()

@@ -23,7 +23,6 @@ EQUIVALENT: dict[str, str] = {
     "c->notice;": _EQUAL,
     "contracts/close.h: no clear_words(k, sizeof(Contract));": "the account is cut to no bytes in the next line",
     "contracts/convert.h: ignore read_clock()": _CLOCK,
-    "contracts/roll.h: >= for > in if (place->until > now()) p->ends[place->end] = place->until = now();": _EQUAL,
     "contracts/purse.h: ignore create(payer, a, sizeof(Purse), in->program, lamports)": _ABORTS,
     "contracts/purse.h: ignore create_token_account(authority, vault, mint, config->key)": _ABORTS,
     "contracts/purse.h: ignore create(authority, config, sizeof(Config), in->program, 0)": _ABORTS,
@@ -36,9 +35,11 @@ EQUIVALENT: dict[str, str] = {
     "contracts/roll.h: ignore create(payer, a, sizeof(Roll), in->program, 0)": _ABORTS,
     "contracts/roll.h: ignore transfer_lamports(payer, a, lamports - *a->lamports)": _ABORTS,
     "contracts/roll.h: ignore read_clock()": _CLOCK,
-    "contracts/roll.h: no is_new in REQUIRE(is_new || !is_kept(place->until, c), E_PLACE_TAKEN)": _ZERO,
+    "contracts/roll.h: <= for < in for (u64 i = 0; i < r->length; i++, place++)": _ZERO,
+    "contracts/money.h: <= for < in return k->terms.quorum && k->terms.quorum < majority ? k->terms.quorum : "
+    "majority;": _EQUAL,
     "contracts/roll.h: <= for < in if (*a->lamports < lamports) {": _EQUAL,
-    "contracts/roll.h: <= for < in while (i < PLACES_MAX && is_kept(p->ends[i], c)) i++;": _ZERO,
+    "contracts/roll.h: <= for < in for (int i = 0; i < LOCKS_MAX; i++)": _ZERO,
     "contracts/start.h: ignore rent_minimum(sizeof(Contract), &rent)": _OTHER_RENT,
     "contracts/start.h: ignore rent_minimum(sizeof(Purse), &kept)": _OTHER_RENT,
     "contracts/start.h: ignore create_funded(0, a, 0, sizeof(Contract), in->program)": _ABORTS,
@@ -53,7 +54,7 @@ EQUIVALENT: dict[str, str] = {
     "contracts/seat.h: > for >= in if (at < k->jurors && lot >= lots[at]) return;": _LOT,
     "contracts/seat.h: >= for > in for (; at && lots[at - 1] > lot; at--) {": _LOT,
     "contracts/seat.h: >= for > in if (k->jurors == JURORS_MAX && lot > lots[JURORS_MAX - 1]) continue;": _LOT,
-    "contracts/checks.h: <= for < in for (int i = 0; i < PLACES_MAX; i++) bound += is_kept(p->ends[i], "
+    "contracts/checks.h: <= for < in for (int i = 0; i < LOCKS_MAX; i++) bound += is_kept(p->locks[i], "
     "c) ? c->place_stake : 0;": _ZERO,
     "invoke.h: ignore transfer_lamports(payer, a, lamports - *a->lamports)": _ABORTS,
     "invoke.h: ignore call(&SYSTEM_PROGRAM, 1, 12, 1)": _ABORTS,

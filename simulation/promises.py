@@ -88,7 +88,8 @@ def _is_approved(change: ContractChange) -> bool:
     if claim is None or (claim.units, claim.digest) != (change.paid_units, change.new.result):
         return False
     jury = set(claim.jury) - {old.requester, old.worker}
-    return signers <= jury and 2 * len(signers) > len(claim.jury) >= old.terms.min_jury
+    is_enough = 2 * len(signers) > len(claim.jury) or 0 < old.terms.quorum <= len(signers)
+    return signers <= jury and is_enough and len(claim.jury) >= old.terms.min_jury
 
 
 def _against_others(change: ContractChange) -> Iterator[str]:

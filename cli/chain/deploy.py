@@ -100,7 +100,7 @@ class DeployOptions:
     former=("--place-stake",),
     default="100",
     show_default=True,
-    help="Stake locked per juror registration, in CYX.",
+    help="Stake that a juror locks, in CYX, for all its pools.",
     group=Heading.SETUP,
 )
 @option(

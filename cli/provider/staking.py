@@ -60,7 +60,7 @@ class StakePlan:
         share = f"1/{self.terms.deposit_divisor}"
         return [
             f"The node {self.address} will stake {cyx(self.missing)}{beside}.",
-            f"  Each juror registration locks {cyx(self.terms.place_stake)} until {locked} after `cyxnode down`.",
+            f"  Registering as a juror locks {cyx(self.terms.place_stake)} until {locked} after `cyxnode down`.",
             f"  The rest covers deposits: a claim locks {SIGNERS_MAX} juror fees and {share} of an instalment's price.",
             "  You can lose stake: the deposit of each claim that jurors do not approve, because the result is wrong,",
             "  too few of them answer, or the node goes offline while they verify. Judging never costs stake.",

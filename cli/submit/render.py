@@ -60,7 +60,14 @@ LABELS = {
     "going on": "resuming",
 }
 """What is shown for stages whose stored names are not standard terms."""
-COLOURS = {"trouble": "red", "declined": "dim", "notice": "yellow", "left": "yellow", "not verified": "yellow"}
+COLOURS = {
+    "trouble": "red",
+    "declined": "dim",
+    "notice": "yellow",
+    "left": "yellow",
+    "not verified": "yellow",
+    "small jury": "yellow",
+}
 BESIDE_METRICS = 43  # columns that the words, the share and the time of a live bar take
 
 

@@ -37,7 +37,7 @@ CONFIG_TAG, PURSE_TAG, ROLL_TAG, CONTRACT_TAG = 0xD1, 0xD2, 0xD3, 0xD4
 """First byte of each kind of account, for memcmp filters at offset 0."""
 LAYOUT_VERSION, CONTRACT_VERSION = 1, 2
 """Second byte of an account. Contracts of version 1 are in `former.py`."""
-PLACES_MAX = 8
+LOCKS_MAX = 8
 SEED_BYTES = 16  # that a seated claim keeps of its slot's hash
 FORMER_DIVISOR, FORMER_CHECK_INS = 3, 24  # for a Config of an earlier release, whose registrations lasted a day
 
@@ -110,8 +110,8 @@ def decode_config(data: bytes) -> Config:
 def decode_purse(data: bytes, config: Config, *, slot: int, lamports: int) -> Purse:
     """Read a purse as it is in `slot`; `lamports` are those beyond its rent. RemoteError when it is not one."""
     check_header("Purse", data, PURSE_BYTES, PURSE_TAG)
-    owner, balance, stake, at_risk, done, failed, newest, used, *ends = _PURSE.unpack(data)
-    held = sum(end > 0 and end + config.waits.place_kept >= slot for end in ends)
+    owner, balance, stake, at_risk, done, failed, newest, used, *locks = _PURSE.unpack(data)
+    held = sum(end > 0 and end + config.waits.place_kept >= slot for end in locks)
     return Purse(
         owner=NodeId(owner), balance=MicroCyx(balance), stake=MicroCyx(stake), at_risk=MicroCyx(at_risk),
         free_stake=MicroCyx(stake - at_risk - held * config.place_stake), done=MicroCyx(done), failed=MicroCyx(failed),

@@ -32,7 +32,7 @@ class Config:
     mint: bytes
     treasury: NodeId
     genesis: bytes
-    place_stake: MicroCyx  # the stake that one juror registration locks
+    place_stake: MicroCyx  # the stake that a key's juror registrations lock together
     waits: Waits
     deposit_divisor: int = 3  # a claim's deposit is its price divided by this, plus four fees
     former_verdict_slots: int = field(default=0, compare=False)  # as a release before 0.4.0 stored it; no rule uses it
@@ -90,6 +90,7 @@ class Terms:
     instalment: int  # the most units of one claim; 0 for a conversation, which only the buyer's signatures pay
     memory_mb: int  # that a juror needs
     min_jury: int  # the smallest jury that may be seated; with 0, claims are paid unverified
+    quorum: int = 0  # approvals that suffice even if they are no majority of the jury; 0: none do
     judging_slots: int  # after a claim, before its buyer may close the contract
     last_slot: int  # in which the contract can start
 

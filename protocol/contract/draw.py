@@ -19,8 +19,18 @@ _DRAWS_MAX = 256  # for the units, repeated ones among them
 
 
 def majority(jurors: int) -> int:
-    """The number of approvals that pays a claim."""
+    """More than half of them."""
     return jurors // 2 + 1
+
+
+def approvals_needed(jurors: int, quorum: int) -> int:
+    """That pay a claim: a majority of its jury, unless the buyer has signed a smaller `quorum`."""
+    return min(majority(jurors), quorum or SIGNERS_MAX)
+
+
+def surely_drawn(online: int, registered: int) -> int:
+    """The fewest of the online jurors that a jury can have."""
+    return online - max(0, registered - JURORS_MAX)
 
 
 def capable_jurors(roll: JurorRegistry, slot: int, memory_mb: int, *parties: NodeId) -> set[NodeId]:

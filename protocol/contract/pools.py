@@ -45,7 +45,7 @@ PROGRAM_POOLS: Mapping[bytes, ProgramPool] = {
         ProgramPool("bf16"),
     )
 }
-"""By id, in the order in which a node with limited stake registers as a juror: fast jurors are scarce."""
+"""By id."""
 
 
 def pool_for(precision: Precision, work_mflop: int, units: int) -> ProgramPool:

@@ -14,7 +14,7 @@ from hashlib import sha256
 from ..units import JobId, NodeId
 from .accounts import Contract, Terms
 
-TERMS = struct.Struct("<Q32s32sQQ5IQQIQI")
+TERMS = struct.Struct("<Q32s32sQQ3I2HIQQIQI")
 """The fields of `Terms`, in their order."""
 
 

@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from hashlib import sha256
 
 from ..contract.accounts import Terms
+from ..contract.draw import majority
 from ..contract.footprint import fetch_s
 from ..contract.pools import is_large, precision_of
 from ..contract.pricing import JobSize, price_with_fees
@@ -154,6 +155,7 @@ def terms_of(announce: Announce, bid: Bid, slot: int) -> Terms:
         instalment=0 if announce.kind == "converse" else -(-units // count),
         memory_mb=announce.juror_memory_mb,
         min_jury=min_jury,
+        quorum=max(announce.quorum, majority(min_jury)) if announce.quorum and min_jury else 0,
         judging_slots=min(limits.SLOTS_MAX, judging_slots),
         last_slot=slot + bid.starts_in_ms // slot_ms + holds_slots,
         work_price=MicroCyx(bid.price),

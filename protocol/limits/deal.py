@@ -38,7 +38,6 @@ STEPS_RECHECKED = 2  # that a worker samples before it claims
 LEAVING_S = 60.0  # for which a node that shuts down waits for the jurors of its open claims
 STAKE_STEP = 10 * MICRO  # in multiples of which a node raises its stake
 STAKE_AGAIN_S = 60.0  # before it looks again for stake that it could not have
-USUAL_DEPOSIT_PERCENT = 140  # of a deposit's share of the bid: the jurors' fees come on top
 REFILL_CHECK_S = 600.0  # between two checks whether the node needs SOL from the faucet
 
 # collecting approvals
@@ -58,7 +57,6 @@ FETCH_AGAIN_S = (1.0, 300.0)  # between two tries to fetch a paid result, at fir
 RESULT_SOUGHT_S = 120.0  # for which a buyer asks for the result of a closed contract, before it says who is offline
 
 # the juror
-REGISTERED_WITHIN_S = 10.0  # for which a bid waits for the registration that its job has caused
 CHECK_IN_AGAIN_S = 60.0  # after a registration that failed
 CAPABILITY_CHECK_S = 30.0  # between two checks whether the node can still judge
 JUROR_DISK_LEAST_BYTES = 64 * 10**6  # with less room in its store, a node leaves its pools

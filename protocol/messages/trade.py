@@ -62,6 +62,7 @@ class Announce(Message, frozen=True):
     gpus: Annotated[int, Meta(ge=2, le=GPUS_MAX)] | UnsetType = UNSET  # absent for one; `memory_mb` is that of each
     access: Bytes32 | UnsetType = UNSET  # `hub.access_proof`; absent unless the order has gated files
     saved_mb: Count | UnsetType = UNSET  # of all checkpoints that a training saves on its way; absent for none
+    quorum: Annotated[int, Meta(ge=1, le=3)] | UnsetType = UNSET  # see `Terms.quorum`; absent for a majority
 
     @property
     def ranks(self) -> int:

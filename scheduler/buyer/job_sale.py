@@ -66,6 +66,8 @@ class JobSeller:
         if quote.jury is not None and not quote.jury.min_jury:
             sellers = quote.jury.restrict(sellers)
             self.record.stage("not verified", quote.jury.warning)
+        elif quote.jury is not None and quote.jury.quorum:
+            self.record.stage("small jury", quote.jury.warning)
         self._sale = Sale(self.sales, announce, encoded, self.record.tell, sellers)
         until_ms = self.record.clock.unix_ms() + round(1_000 * limits.ORDER_KEPT_S)
         for cid in quote.request.blobs:

@@ -2,7 +2,7 @@
 
 The buyer reads the juror registry from the chain and asks each capable juror itself. So no worker's word makes a job
 unverified, and a node that was switched off a second ago does not count. Such a node is still drawn until its
-registration ends, so it hinders only a job whose first claim comes sooner.
+registration ends, so a job whose first claim comes sooner may have to do with a majority of those online.
 """
 
 from __future__ import annotations
@@ -12,8 +12,7 @@ from dataclasses import dataclass, field, replace
 
 import trio
 
-from ...protocol.contract.draw import JURORS_MIN, capable_jurors, majority
-from ...protocol.contract.statements import FLOAT32
+from ...protocol.contract.draw import JURORS_MIN, capable_jurors, majority, surely_drawn
 from ...protocol.errors import LocalError
 from ...protocol.limits.job import JURORS_ASKED_MAX, JURORS_ASKED_S
 from ...protocol.limits.trade import LOOK_AGAIN_S
@@ -35,11 +34,12 @@ class JuryChoice:
     online: int
     registered: int
     workers: frozenset[NodeId] = frozenset()  # if any, only these may work unverified: they could judge anybody else
+    quorum: int = 0  # the approvals that suffice, if too few are online for a majority of the registered
 
     @property
     def missing(self) -> int:
         """How many more must be online. Absent jurors are drawn too, so those online must also be a majority."""
-        return max(0, max(1, self.min_jury, majority(self.registered)) - self.online)
+        return 0 if self.quorum else max(0, max(1, self.min_jury, majority(self.registered)) - self.online)
 
     @property
     def cause(self) -> str:
@@ -51,7 +51,10 @@ class JuryChoice:
 
     @property
     def warning(self) -> str:
-        """For the buyer of an unverified job."""
+        """For the buyer of an unverified job, or of one with a `quorum`."""
+        if self.quorum:
+            needed = f"{self.quorum} approvals pay" if self.quorum > 1 else "one approval pays"
+            return f"only {self.online} of {self.registered} capable jurors are online, so {needed} a claim"
         return f"{self.cause}, so nobody checks the work and no juror fee is charged (--min-jurors 1 refuses this)"
 
     def refusal(self) -> LocalError | None:
@@ -67,18 +70,25 @@ class JuryChoice:
         return replace(sellers, only=self.workers) if self.workers else sellers
 
 
-def choose_jury(least: int, registered: Set[NodeId], online: Set[NodeId], workers: Set[NodeId]) -> JuryChoice:
+def choose_jury(
+    least: int, registered: Set[NodeId], online: Set[NodeId], workers: Set[NodeId], *, needs_majority: bool = False
+) -> JuryChoice:
     """A jury if one can approve, or if `least` demands it. `workers` are the known nodes that fit the job.
 
     It signs no more than it must: every capable juror is drawn anyway, and a higher number would stall a long job once
     one of them has left."""
+
+    def jury_of(parties: int) -> JuryChoice:
+        jury = JuryChoice(max(1, least), len(online) - parties, len(registered) - parties)
+        drawn = surely_drawn(jury.online, jury.registered)
+        is_enough = jury.missing and not needs_majority and drawn >= jury.min_jury
+        return replace(jury, quorum=majority(drawn)) if is_enough else jury
+
     working = workers & online
-    is_juror = bool(working or (online and not workers))
-    jury = JuryChoice(max(1, least), len(online) - is_juror, len(registered) - is_juror)
+    jury = jury_of(bool(working or (online and not workers)))
     if least or not jury.missing:
         return jury
-    could_judge_others = not JuryChoice(1, len(online), len(registered)).missing
-    return replace(jury, min_jury=0, workers=frozenset((working or online) if could_judge_others else ()))
+    return replace(jury, min_jury=0, workers=frozenset(() if jury_of(0).missing else working or online))
 
 
 def _earliest_claim_ms(request: JobRequest, workers: Mapping[NodeId, Capability]) -> int:
@@ -109,8 +119,6 @@ class JuryFinder:
         ledger, least = self.party.ledger, self.least(request)
         slot, roll = await ledger.slot(), await ledger.roll(request.pool)
         capable = capable_jurors(roll, slot + 1, request.juror_memory_mb, self.party.me)
-        if self.network_min >= JURORS_MIN and isinstance(request.order, ProgramOrder) and request.pool != FLOAT32:
-            capable |= workers.keys()  # they may register only when they hear of the job
         asked, online = set(self.presence.exchange.rotated(sorted(capable))[:JURORS_ASKED_MAX]), set[NodeId]()
         now_s, fetch_mb = trio.current_time(), request.billed_size.fetch_mb(1)
         self._silent_until_s = {node: end_s for node, end_s in self._silent_until_s.items() if end_s > now_s}
@@ -131,8 +139,9 @@ class JuryFinder:
                     nursery.start_soon(ask, node, nursery.cancel_scope)
         claim_slot = slot + 1 + _earliest_claim_ms(request, workers) // ledger.slot_ms
         drawn = asked & capable_jurors(roll, claim_slot, request.juror_memory_mb, self.party.me)
-        choice = choose_jury(least, drawn | (asked - silent - self._silent_until_s.keys()), online, workers.keys())
-        if choice.missing:
+        registered = drawn | (asked - silent - self._silent_until_s.keys())
+        choice = choose_jury(least, registered, online, workers.keys(), needs_majority=self.network_min > 0)
+        if choice.missing or choice.quorum:
             self._silent_until_s |= dict.fromkeys(silent, trio.current_time() + JURORS_ASKED_S)
         return choice
 

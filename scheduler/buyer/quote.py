@@ -41,7 +41,7 @@ class Quote:
         return replace(self, request=self.request.with_terms(**changes))
 
     def with_jury(self, jury: JuryChoice | None) -> Quote:
-        return self if jury is None else replace(self.with_terms(min_jury=jury.min_jury), jury=jury)
+        return self if jury is None else replace(self.with_terms(min_jury=jury.min_jury, quorum=jury.quorum), jury=jury)
 
     @property
     def limits(self) -> Limits:
@@ -75,7 +75,7 @@ class Quote:
             worth_micro_per_s=terms.worth_micro_per_s, addresses=(), tokens=request.tokens,
             hub_mb=in_mb(order.public_hub_bytes), gpus=getattr(order, "gpus", UNSET),
             access=access_proof(request.access_key, job) if order.gated_files else UNSET,
-            saved_mb=in_mb(request.saved_bytes) or UNSET,
+            saved_mb=in_mb(request.saved_bytes) or UNSET, quorum=terms.quorum or UNSET,
         )  # fmt: skip
 
     def going_on(self, leaf: int, state: str, blob: bytes | memoryview, reference: int | UnsetType = UNSET) -> Quote:

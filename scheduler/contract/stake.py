@@ -1,4 +1,4 @@
-"""Adds to a node's stake when a juror registration or a deposit needs more."""
+"""Adds to a node's stake when a deposit needs more."""
 
 from __future__ import annotations
 
@@ -41,13 +41,13 @@ class StakeKeeper:
         """See `FreeStake`."""
         if not self.grows or (purse := await self.ledger.purse(self.ledger.signer)) is None:
             return False
-        return purse.free_stake >= amount or await self.raise_to(purse.stake - purse.free_stake + amount)
+        return purse.free_stake >= amount or await self._raise_to(purse.stake - purse.free_stake + amount)
 
-    async def raise_to(self, total: int) -> bool:
+    async def _raise_to(self, total: int) -> bool:
         """Whether so much is staked now."""
         total = -(-total // STAKE_STEP) * STAKE_STEP
         async with self._adding:
-            if not self.grows or (total >= self._failed[0] and trio.current_time() < self._failed[1]):
+            if total >= self._failed[0] and trio.current_time() < self._failed[1]:
                 return False
             try:
                 if await fill_purse(self.ledger, "stake", "the stake is short by", stake=total, faucet=self.faucet):

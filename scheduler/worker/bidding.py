@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import partial
 
@@ -53,10 +53,6 @@ STAKE_LIMITS = "a slot is free, but stake is the limit"
 log = structlog.get_logger()
 
 
-async def _no_registration(pool: bytes) -> bool:
-    return False
-
-
 @dataclass(slots=True)
 class _Heard:
     first_ms: int
@@ -79,7 +75,6 @@ class Bidder:
     is_live: IsLive = lambda node, disk_mb: True
     free_stake: FreeStake = fixed_stake
     starts_small: bool = False  # see `Situation`
-    register_for_job: Callable[[bytes], Awaitable[bool]] = _no_registration  # in a pool; whether that locked stake
     ignored: defaultdict[JobKind, IgnoreList] = field(default_factory=lambda: defaultdict(IgnoreList))
     """For each kind apart: behind a gateway's key are many people, and one bad job must not end all their talks."""
     """Buyers whose orders were not what they announced, or whose awards came to nothing."""
@@ -289,8 +284,6 @@ class Bidder:
         purse = await self._purse(buyer)
         if purse is None:
             return None
-        if await self.register_for_job(announce.pool):
-            self._purses.pop(self.party.me, None)
         own, ignored_s = await self._purse(self.party.me), self.ignored[announce.kind].left_s(buyer, self.now_ms())
         for fresh_s in REGISTRY_FRESH_S, limits.LOOK_AGAIN_S:  # somebody may have checked in by now
             jurors = partial(self._count_jurors, *await self._roll(announce.pool, fresh_s), buyer, announce)

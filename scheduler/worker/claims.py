@@ -8,7 +8,7 @@ import trio
 from msgspec.structs import replace
 
 from ...protocol.contract.accounts import Contract
-from ...protocol.contract.draw import can_seat, majority
+from ...protocol.contract.draw import approvals_needed, can_seat
 from ...protocol.contract.instructions import Claim, Close, Instruction, Judge, Seat
 from ...protocol.contract.money import may_claim
 from ...protocol.errors import ExecutionFailed, LocalError
@@ -113,7 +113,8 @@ class ClaimSender:
         contract, claim = self.contract, self.contract.claim
         assert claim is not None
         held = self.held(claim.digest)
-        is_last, needed = is_last_claim(self._order, instalment.done, held.claim), majority(len(claim.jury))
+        is_last = is_last_claim(self._order, instalment.done, held.claim)
+        needed = approvals_needed(len(claim.jury), contract.terms.quorum)
         if held.number == claim.number and len(held.approvals) >= needed:  # collected before a restart
             await self._submit(held.approvals[:needed], is_last=is_last)
             return ""

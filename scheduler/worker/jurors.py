@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from ...protocol.contract.accounts import JurorRegistry, Terms
-from ...protocol.contract.draw import capable_jurors
+from ...protocol.contract.draw import capable_jurors, majority, surely_drawn
 from ...protocol.units import NodeId
 
 IsLive = Callable[[NodeId, int], bool]
@@ -22,9 +22,14 @@ class JurorCount:
     lasting: int
     live: int
 
-    def can_approve(self, min_jury: int) -> bool:
-        """Whether a jury can be seated, and a majority of the candidates is alive."""
-        return not min_jury or (self.lasting >= min_jury and 2 * self.live > self.registered)
+    def lacking(self, quorum: int) -> int:
+        """How many more must be online: a majority of the candidates, or enough for a signed `quorum` in any draw."""
+        for_majority = majority(self.registered) - self.live
+        return min(for_majority, quorum - surely_drawn(self.live, self.registered)) if quorum else for_majority
+
+    def can_approve(self, terms: Terms) -> bool:
+        """Whether a jury can be seated, and enough of the candidates are alive."""
+        return not terms.min_jury or (self.lasting >= terms.min_jury and self.lacking(terms.quorum) <= 0)
 
     def __str__(self) -> str:
         return f"{self.live} of {self.registered} capable jurors are online"

@@ -31,7 +31,7 @@ class NodeSettings:
     display_name: str = ""
     rate_micro_per_s: int = 20_000
     mflop_per_s: int = REFERENCE_MFLOP_PER_S  # at trainings, until the machine has measured itself
-    stake: int = 300 * MICRO  # each juror registration locks 100 CYX; the rest covers the deposits of claims
+    stake: int = 300 * MICRO  # registering as a juror locks 100 CYX; the rest covers the deposits of claims
     stake_grows: bool = False  # the operator has not fixed it: test money and a contract's pay may be added
     provider: bool = True  # it works for others, and does not only judge
     judges_least: int = ROLL_LEAST

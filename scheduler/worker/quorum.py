@@ -10,7 +10,7 @@ import math
 from dataclasses import dataclass, field
 from typing import Literal
 
-from ...protocol.contract.draw import majority
+from ...protocol.contract.draw import approvals_needed
 from ...protocol.limits.deal import JUROR_AGAIN_S, JUROR_SILENT_S
 from ...protocol.units import NodeId
 
@@ -36,21 +36,26 @@ class QuorumTracker:
     slow_s: float
     paid_s: float = 0.0
     asks_all: bool = False  # for an audit
+    quorum: int = 0  # of the contract's terms
     _asked: dict[NodeId, _Asked] = field(default_factory=dict)
+
+    @property
+    def needed(self) -> int:
+        return approvals_needed(len(self.jury), self.quorum)
 
     def answered(self, answer: Answer) -> tuple[NodeId, ...]:
         return tuple(juror for juror in self.jury if juror in self._asked and self._asked[juror].answer == answer)
 
     def signers(self, now_s: float) -> tuple[NodeId, ...]:
-        """A majority to submit, or nobody yet. Wrong probes count only when no other juror can be expected."""
-        approved, needed = self.answered("approved"), majority(len(self.jury))
+        """The approvals to submit, or nobody yet. Wrong probes count only when no other juror can be expected."""
+        approved, needed = self.answered("approved"), self.needed
         if len(approved) < needed and not self.awaited(now_s):
             approved += self.answered("wrong probe")
         return approved[:needed] if len(approved) >= needed else ()
 
     def is_refused(self) -> bool:
         """Whether too many have refused, whatever the others will say."""
-        return len(self.jury) - len(self.answered("refused")) < majority(len(self.jury))
+        return len(self.jury) - len(self.answered("refused")) < self.needed
 
     def awaited(self, now_s: float) -> tuple[NodeId, ...]:
         """Who may still answer soon: jurors at work, and those who were not asked yet."""
@@ -76,7 +81,7 @@ class QuorumTracker:
     def summon(self, now_s: float) -> tuple[NodeId, ...]:
         """Whom to ask now."""
         at_work = sum(self._is_at_work(juror, now_s) for juror in self._asked)
-        places = majority(len(self.jury)) - len(self.answered("approved")) - at_work
+        places = self.needed - len(self.answered("approved")) - at_work
         fresh = [juror for juror in self.jury if juror not in self._asked]
         again = [juror for juror, one in self._asked.items() if now_s >= _asked_again_s(one)]
         summoned = tuple(fresh if self.asks_all else [*fresh, *again][: max(0, places)])

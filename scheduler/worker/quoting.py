@@ -12,7 +12,6 @@ from dataclasses import dataclass, replace
 from ...protocol.causes import shortened
 from ...protocol.contract import footprint
 from ...protocol.contract.accounts import Config, Purse, Terms
-from ...protocol.contract.draw import majority
 from ...protocol.contract.money import largest_deposit, least_deposit
 from ...protocol.errors import CyxError
 from ...protocol.evidence.ranking import MB, longest_ms, size_of, terms_of, unit_ms
@@ -112,7 +111,7 @@ def _against(announce: Announce, offer: Offer, now: Situation, bid: Bid) -> tupl
     """The first reason not to bid, with what the buyer could do about it."""
     terms, price, work_ms, upload_s = terms_of(announce, bid, 0), bid.price, bid.work_ms, bid.upload_ms // 1_000
     jurors, needed = now.count_jurors(terms), max(terms.min_jury, now.judges_least)
-    missing = max(needed, majority(jurors.registered)) - jurors.live
+    missing = max(needed - jurors.live, jurors.lacking(terms.quorum))
     memory = "GPU memory" if offer.device == "cuda" else "memory"
     deposit = largest_deposit(terms, now.config)
     if now.starts_small:
@@ -180,7 +179,7 @@ def _against(announce: Announce, offer: Offer, now: Situation, bid: Bid) -> tupl
             f"a claim's deposit is {format_cyx(deposit)} CYX, and this node has {format_cyx(stake)} CYX of free stake",
         ),
         (
-            announce.kind != "converse" and (jurors.live < needed or not jurors.can_approve(terms.min_jury)),
+            announce.kind != "converse" and (jurors.live < needed or not jurors.can_approve(terms)),
             Reason.ROLL,
             f"{jurors}, but {needed} and a majority are required" + f": {missing} missing" * (missing > 0),
         ),

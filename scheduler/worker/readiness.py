@@ -17,7 +17,7 @@ async def why_no_jury(chain: ContractWatcher, contract: Contract, is_live: IsLiv
     job, terms = contract.job, contract.terms
     roll, slot = await chain.ask(chain.party.ledger.roll, terms.pool, job=job), await chain.slot(job)
     count = count_jurors(roll, slot, terms, is_live, contract.requester, contract.worker)
-    return "" if count.can_approve(terms.min_jury) else f"{count}, and a jury needs {terms.min_jury}"
+    return "" if count.can_approve(terms) else f"{count}, and a jury needs {terms.min_jury}"
 
 
 async def funding(

@@ -42,7 +42,7 @@ class SignatureCollector:
         # Until one of a majority approves, the others could not replace it: they would only share our uplink.
         slow_s = contract.terms.judging_slots * chain.slot_s
         paid_s = min(slow_s / 2, PAID_TIMES * contract.terms.fee / REFERENCE_MICRO_PER_S)
-        self._tracker = QuorumTracker(contract.claim.jury, slow_s, paid_s, asks_all)
+        self._tracker = QuorumTracker(contract.claim.jury, slow_s, paid_s, asks_all, contract.terms.quorum)
         self._changed = trio.Event()
         self.opinions: dict[NodeId, Signed[Opinion]] = {}
 

@@ -10,7 +10,6 @@ import trio
 
 from ...protocol.contract.accounts import Contract
 from ...protocol.contract.instructions import Close
-from ...protocol.contract.money import largest_deposit
 from ...protocol.envelope.envelope import Signed
 from ...protocol.errors import Refusal
 from ...protocol.limits.deal import LEAVING_S
@@ -96,11 +95,6 @@ class Worker:
         with trio.move_on_after(LEAVING_S):
             for run in runs:
                 await run.followed.until(lambda contract: contract.claim is None)
-
-    def promised_stake(self) -> int:
-        """For the deposits of open contracts, and of awards that are being tried."""
-        running = {job: largest_deposit(run.contract.terms, self.chain.config) for job, run in self.runs.items()}
-        return sum(({job: lease.stake for job, lease in self.leases.held.items()} | running).values())
 
     def ending_slots(self) -> set[str]:
         """Those whose work was told to stop, and whose session is still needed for its claim."""

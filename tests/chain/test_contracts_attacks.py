@@ -80,12 +80,20 @@ def test_the_parties_are_never_jurors() -> None:
     assert set(world.jury(world.seated())) == set(world.jurors)
 
 
-def test_a_key_with_two_registrations_has_one_seat() -> None:
+def test_a_key_gets_no_second_registration_in_a_pool() -> None:
+    """Each would draw a lot, and one lock covers them all."""
     world = World(8)
     for juror in world.jurors:
         (made,) = world.encode(juror, ix.CheckIn(POOL, MEMORY_MB))
         another = Instruction(PROGRAM, bytes(made.data[:4]) + b"\xff" * 4 + bytes(made.data[8:]), made.accounts)
         world.send([another], [signs(juror)])
+    assert [place.key for place in world.roll().places] == [juror.node_id for juror in world.jurors]
+
+
+def test_a_key_with_two_registrations_of_an_earlier_release_has_one_seat() -> None:
+    world, address = World(8), layout.registry_address(PROGRAM, POOL)
+    data = world.data(address)
+    world.set_data(address, data[:4] + (16).to_bytes(4, "little") + data[8:] + data[40:])
     world.advance()
     contract = world.started()
     for _ in range(8):
@@ -220,7 +228,7 @@ def test_a_roll_grows_to_its_last_place_and_all_of_it_is_drawn_from() -> None:
     result = world.submit(world.worker, ix.CheckIn(POOL, 1))
     assert (len(world.roll().places), world.roll().places[0]) == (4_096, place)
     world.advance()
-    assert result.compute_units_consumed() < 10_000
+    assert result.compute_units_consumed() < 50_000, "the key is looked for in all places"
     contract = world.claimed()
     assert contract.claim is not None
     world.advance()

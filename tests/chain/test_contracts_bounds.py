@@ -219,10 +219,42 @@ def test_a_place_is_free_in_the_slot_after_it_was_kept() -> None:
     world.advance()
     world.send([step], [signs(world.worker)])
     assert [one.key for one in world.roll().places] == [world.worker.node_id]
-    for number in range(7):
-        world.submit(world.worker, ix.CheckIn(pool_id(f"pool {number}"), 1))
-    with refused(183):
-        world.submit(world.worker, ix.CheckIn(pool_id("ninth"), 1))
+
+
+def test_one_lock_covers_all_pools_until_three_days_after_the_last_registration() -> None:
+    world = World()
+    juror = world.add("juror", stake=100 * CYX)
+    for number in range(12):
+        world.submit(juror, ix.CheckIn(pool_id(f"pool {number}"), 1))
+    world.advance(slots=HOUR + 648_000)
+    with refused(165):
+        world.submit(juror, ix.Stake(-1))
+    world.advance()
+    world.submit(juror, ix.Stake(-100 * CYX))
+
+
+def test_further_locks_of_an_earlier_release_run_out() -> None:
+    """Whichever of them have ended, a registration adds none."""
+    world = World()
+    juror = world.add("juror", stake=200 * CYX)
+    world.patch(layout.purse_address(PROGRAM, juror.node_id), 96 + 6 * 8, world.slot.to_bytes(8, "little") * 2)
+    for free in (0, 0, 100):
+        world.submit(juror, ix.CheckIn(POOL, 1))
+        assert world.purse(juror).free_stake == free * CYX
+        world.advance(slots=400_000)
+
+
+@pytest.mark.parametrize(
+    ("jurors", "min_jury", "quorum", "needed"), [(2, 1, 1, 1), (7, 3, 2, 2), (7, 3, 3, 3), (3, 1, 3, 2), (7, 1, 0, 4)]
+)
+def test_a_signed_quorum_lowers_the_approvals_and_never_raises_them(jurors, min_jury, quorum, needed) -> None:
+    world = World(jurors)
+    contract = world.seated(world.started(min_jury=min_jury, quorum=quorum))
+    for count in {needed - 1, needed + 1} - {0, 5}:
+        with refused(268):
+            world.submit(world.worker, world.approval(contract, world.jury(contract)[:count]))
+    world.submit(world.worker, world.approval(contract, world.jury(contract)[-needed:]))
+    assert len(world.contract().signers) == needed
 
 
 def test_deadlines_to_the_slot() -> None:

@@ -11,6 +11,7 @@ from solders.pubkey import Pubkey
 from contract_world import CYX, HOUR, POOL, PROGRAM, World, keys, refused, signs
 from cyxnode.ledger.contracts import layout
 from cyxnode.protocol.contract import instructions as ix
+from cyxnode.protocol.contract.statements import pool_id
 from cyxnode.protocol.units import Lamports, MicroCyx
 
 
@@ -42,6 +43,19 @@ def test_a_check_out_ends_a_registration_and_never_extends_it() -> None:
     for key in (*world.jurors, world.worker):
         world.submit(key, ix.CheckIn(POOL, 0))
     assert world.roll().places == (replace(before[0], until=left), before[1])
+
+
+def test_the_lock_ends_three_days_after_the_last_check_out_that_ended_a_registration() -> None:
+    world = World()
+    juror, text = world.add("juror", stake=100 * CYX), pool_id("text")
+    world.submit(juror, ix.CheckIn(POOL, 1))
+    world.advance(slots=HOUR)
+    world.submit(juror, ix.CheckIn(text, 1), ix.CheckIn(POOL, 0))
+    world.advance(slots=648_001)
+    assert world.purse(juror).free_stake == 0
+    world.submit(juror, ix.CheckIn(text, 1), ix.CheckIn(text, 0))
+    world.advance(slots=648_001)
+    assert world.purse(juror).free_stake == 100 * CYX
 
 
 def test_the_next_number_is_a_new_place() -> None:

@@ -76,7 +76,7 @@ def test_what_was_signed_elsewhere_or_means_something_else(world: World) -> None
 
 
 def test_terms_changed_after_the_award(world: World) -> None:
-    terms = world.terms()
+    terms = world.terms(quorum=3)
     award = world.award(terms)
     message = award_message(world.config.genesis, bytes(PROGRAM), world.buyer.node_id, world.worker.node_id, terms)
     signed = ed25519([SignedMessage(world.buyer.node_id, award.award, message)])

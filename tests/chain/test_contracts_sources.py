@@ -64,7 +64,7 @@ def test_numbers_agree_with_the_protocol() -> None:
     c = _constants("layout.h")
     assert [c[f"SAYS_{kind.name}"] for kind in Statement] == list(Statement)
     for module, names in (
-        (layout, "CONFIG_TAG PURSE_TAG ROLL_TAG CONTRACT_TAG LAYOUT_VERSION CONTRACT_VERSION PLACES_MAX"),
+        (layout, "CONFIG_TAG PURSE_TAG ROLL_TAG CONTRACT_TAG LAYOUT_VERSION CONTRACT_VERSION LOCKS_MAX"),
         (layout, "FORMER_DIVISOR FORMER_CHECK_INS"),
         (instructions, "INITIALISE DEPOSIT WITHDRAW STAKE CHECK_IN CANCEL_AWARDS CONVERT"),
         (instructions, "START CLAIM SEAT JUDGE ACCEPT NOTICE CLOSE RELEASE"),

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from cyxnode.protocol.contract import instructions as ix
 from cyxnode.protocol.contract import money
 from cyxnode.protocol.contract.accounts import Contract, Terms
-from cyxnode.protocol.contract.draw import can_seat, majority
+from cyxnode.protocol.contract.draw import approvals_needed, can_seat
 from cyxnode.protocol.contract.statements import acceptance_message, approval_message, award_message, pool_id
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.units import Lamports, MicroCyx, NodeId
@@ -53,6 +53,7 @@ class Game:
             min_jury=dice.choice((0, 1, 1, 2, 3, 3, 3, 7, 8)), judging_slots=dice.choice((1, 30, HOUR // 2)),
             last_slot=self.program.now + dice.choice((99, 99, 99, 0, -1)), work_price=MicroCyx(price // 2),
             work_slots=dice.getrandbits(32), judged_mflop=dice.getrandbits(64), fetch_mb=dice.getrandbits(32),
+            quorum=dice.choice((0, 0, 0, 0, 1, 2, 3)),
         )  # fmt: skip
         award = buyer.sign(award_message(*self.network, buyer.node_id, worker.node_id, terms))
         return worker, ix.Start(buyer.node_id, terms, award)
@@ -84,7 +85,8 @@ class Game:
         """Mostly a majority of the jury; else one more, one less, one twice, or a stranger."""
         dice, claim = self.dice, contract.claim
         jury = [self.key_of(juror) for juror in claim.jury] if claim and claim.jury else self.keys[:1]
-        count = min(len(jury), majority(len(jury)) + dice.choice((0, 0, 0, 0, 0, 0, 1, -1)))
+        needed = approvals_needed(len(jury), contract.terms.quorum)
+        count = min(len(jury), needed + dice.choice((0, 0, 0, 0, 0, 0, 1, -1)))
         signers = dice.sample(jury, count)
         if signers and dice.random() < 0.15:
             signers[0] = dice.choice(self.keys)
@@ -164,7 +166,9 @@ class Game:
             wealth[before.requester] += terms.price - money.earned(terms, before.paid_units)
         price = money.claim_price(terms, before.paid_units, after.paid_units - before.paid_units)
         if isinstance(move, ix.Accept) and claim is not None:
-            pay = money.worker_pay(price, majority(len(claim.jury) or 7) * terms.fee)
+            pay = money.worker_pay(
+                price, (approvals_needed(len(claim.jury), terms.quorum) if claim.jury else 4) * terms.fee
+            )
             wealth.update({before.worker: pay, config.treasury: price - pay})
         else:
             signers = after.signers if isinstance(move, ix.Judge) else ()

@@ -13,14 +13,14 @@ from dataclasses import dataclass, field, replace
 from hashlib import sha256
 
 from cyxnode.protocol.contract import instructions as ix
-from cyxnode.protocol.contract.accounts import Config, Contract, JurorRegistry, OpenClaim, Purse, Registration
+from cyxnode.protocol.contract.accounts import Config, Contract, JurorRegistry, OpenClaim, Purse, Registration, Terms
 from cyxnode.protocol.contract.draw import jury
 from cyxnode.protocol.contract.statements import acceptance_message, approval_message, award_message, job_id
 from cyxnode.protocol.envelope.identity import verify
 from cyxnode.protocol.units import JobId, MicroCyx, NodeId
 
 SLOT_HASHES, SEED_BYTES = 512, 16
-PLACES_MAX, ROLL_MAX, JURORS_MAX, SIGNERS_MAX = 8, 4_096, 7, 4
+ROLL_MAX, JURORS_MAX, SIGNERS_MAX = 4_096, 7, 4
 SLOTS_MAX, AMOUNT_MAX = 6_480_000, 2**63 // 10_000
 
 
@@ -31,6 +31,10 @@ class Refused(Exception):
 def need(condition: object, why: str) -> None:
     if not condition:
         raise Refused(why)
+
+
+def _approvals(terms: Terms, claim: OpenClaim) -> int:
+    return min(len(claim.jury) // 2 + 1, terms.quorum or JURORS_MAX)
 
 
 def slot_hash(slot: int) -> bytes:
@@ -48,6 +52,7 @@ class Owned:
     failed: int = 0
     newest: int = 0
     used: int = 0
+    locked: int = 0  # the end of its last check-in, or its last check-out
 
 
 @dataclass
@@ -112,19 +117,11 @@ class Program:
 
     # purses and places ----------------------------------------------------------------------------------------------
 
-    def places(self, key: NodeId) -> list[Registration]:
-        """Those that bind stake: until three days after the last check-in ran out."""
-        kept = self.config.waits.place_kept
-        return [
-            place
-            for roll in self.rolls.values()
-            for place in roll
-            if place.key == key and place.until + kept >= self.now
-        ]
-
     def free_stake(self, key: NodeId) -> int:
+        """One lock covers all of a key's registrations, for three days more."""
         purse = self.purses[key]
-        return purse.stake - purse.at_risk - self.config.place_stake * len(self.places(key))
+        is_locked = purse.locked > 0 and purse.locked + self.config.waits.place_kept >= self.now
+        return purse.stake - purse.at_risk - self.config.place_stake * is_locked
 
     def stake(self, signer: NodeId, amount: int) -> None:
         purse = self.purses[signer]
@@ -133,21 +130,18 @@ class Program:
         purse.stake += amount
 
     def check_in(self, signer: NodeId, one: ix.CheckIn) -> None:
-        roll, held, kept = self.rolls[one.pool], self.places(signer), self.config.waits.place_kept
+        roll, purse, kept = self.rolls[one.pool], self.purses[signer], self.config.waits.place_kept
         own = next((at for at, place in enumerate(roll) if place.key == signer), None)
         free = next((at for at, place in enumerate(roll) if place.until + kept < self.now), None)
         at = own if own is not None else free if free is not None else len(roll)
-        renews = own is not None and roll[own] in held
         need(signer != self.config.treasury, "treasury")
         if not one.memory_mb:
-            if own is not None:
-                roll[own] = replace(roll[own], until=min(roll[own].until, self.now))
+            if own is not None and roll[own].until > self.now:
+                roll[own], purse.locked = replace(roll[own], until=self.now), self.now
             return
-        if renews:
-            need(self.free_stake(signer) >= 0, "stake")
-        else:
-            need(self.free_stake(signer) >= self.config.place_stake, "stake")
-            need(len(held) < PLACES_MAX and at < ROLL_MAX, "places")
+        need(purse.stake - purse.at_risk >= self.config.place_stake, "stake")
+        need(at < ROLL_MAX, "places")
+        purse.locked = self.now + self.config.waits.check_in
         old = roll[at] if at < len(roll) else None
         in_time = old is not None and old.key == signer and old.until >= self.now and one.memory_mb <= old.memory_mb
         since = old.since if old is not None and in_time else self.now
@@ -162,6 +156,7 @@ class Program:
         need(self.now <= terms.last_slot and 0 < terms.judging_slots <= SLOTS_MAX, "time")
         need(terms.units > 0 and terms.memory_mb > 0 and terms.number > 0, "terms")
         need(terms.instalment <= terms.units and terms.min_jury <= JURORS_MAX, "terms")
+        need(terms.quorum == 0 or 2 * terms.quorum > terms.min_jury, "terms")
         need(max(terms.price, terms.fee) <= AMOUNT_MAX and terms.price <= buyer.balance, "money")
         message = award_message(self.config.genesis, self.program, one.requester, signer, terms)
         need(self.verify(one.requester, message, one.award), "award")
@@ -221,7 +216,7 @@ class Program:
         signers = tuple(juror for juror, _ in one.signatures)
         need(signer == contract.worker, "worker")
         need(len(set(signers)) == len(signers) and set(signers) <= set(claim.jury), "jurors")
-        need(len(signers) == len(claim.jury) // 2 + 1, "majority")
+        need(len(signers) == _approvals(contract.terms, claim), "majority")
         message = approval_message(self.config.genesis, self.program, contract, claim.number, claim.units, claim.digest)
         need(all(self.verify(juror, message, signature) for juror, signature in one.signatures), "signature")
         paid = self._pay(contract, claim.units, signers)
@@ -234,7 +229,7 @@ class Program:
         need(units >= (claim.units if claim else 1) and one.units <= contract.terms.units, "units")
         message = acceptance_message(self.config.genesis, self.program, contract, one.units)
         need(self.verify(contract.requester, message, one.signature), "signature")
-        fees = 0 if claim is None else len(claim.jury) // 2 + 1 if claim.jury else SIGNERS_MAX
+        fees = 0 if claim is None else _approvals(contract.terms, claim) if claim.jury else SIGNERS_MAX
         paid = self._pay(contract, units, (self.config.treasury,) * fees)
         if claim is not None:
             paid = replace(paid, paid_slot=self.now)

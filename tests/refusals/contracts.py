@@ -32,6 +32,7 @@ refuses(210)(_terms(judging_slots=0))
 refuses(210)(_terms(judging_slots=6_480_001))
 refuses(211)(_terms(instalment=11))
 refuses(212)(_terms(min_jury=8))
+refuses(213)(_terms(min_jury=2, quorum=1))
 refuses(207)(_terms(price=2**63 // 10_000 + 1))
 refuses(207)(_terms(fee=2**63 // 10_000 + 1))
 

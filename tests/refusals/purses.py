@@ -176,9 +176,3 @@ def _(world: World) -> None:
     made = own(world, ix.CheckIn(POOL, 1), world.worker)
     data = bytes(made.data[:4]) + bytes(4) + bytes(made.data[8:])
     send(world, world.worker, Instruction(PROGRAM, data, made.accounts))
-
-
-@refuses(183)
-def _(world: World) -> None:
-    for number in range(9):
-        world.submit(world.worker, ix.CheckIn(pool_id(f"pool {number}"), 1))

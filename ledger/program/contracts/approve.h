@@ -35,7 +35,7 @@ NOINLINE u64 judge(const Input *in) {
   u64 units = k->claim_units;
   REQUIRE(units, E_NO_CLAIM);
   TRY(find_precompile(&in->accounts[5]));
-  REQUIRE(WORK->statements == majority(k->jurors), E_SIGNATURES);
+  REQUIRE(WORK->statements == approvals_needed(k), E_SIGNATURES);
   REQUIRE(in->count == JUDGE_ACCOUNTS + WORK->statements, E_ACCOUNTS_COUNT);
   build_approval(deal.c, in, k);
   keep_result(k);
@@ -62,7 +62,7 @@ NOINLINE u64 accept(const Input *in) {
   build_acceptance(deal.c, in, k, &d->units);
   TRY(check_signature(&in->accounts[5], &k->requester));
   if (k->claim_units) {
-    fees = (k->jurors ? majority(k->jurors) : SIGNERS_MAX) * k->terms.fee;
+    fees = (k->jurors ? approvals_needed(k) : SIGNERS_MAX) * k->terms.fee;
     if (units == k->claim_units) keep_result(k);
     k->paid_slot = now();
     end_claim(&deal);

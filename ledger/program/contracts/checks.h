@@ -96,10 +96,10 @@ NOINLINE u64 check_vault(const Account *vault, const Account *token, const Confi
 /* A place binds stake until some days after its last check-in ran out: so long nobody else may take it. */
 INLINE int is_kept(u64 until, const Config *c) { return until && until + c->place_kept >= now(); }
 
-/* Whether `amount` of the stake is bound by neither deposits nor places. */
+/* Whether `amount` of the stake is bound by neither deposits nor registrations. */
 NOINLINE int has_free_stake(const Purse *p, const Config *c, u64 amount) {
   u64 bound = p->at_risk;
-  for (int i = 0; i < PLACES_MAX; i++) bound += is_kept(p->ends[i], c) ? c->place_stake : 0;
+  for (int i = 0; i < LOCKS_MAX; i++) bound += is_kept(p->locks[i], c) ? c->place_stake : 0;
   return amount <= p->stake && p->stake - amount >= bound;
 }
 

@@ -1,6 +1,6 @@
 /* Every way in which the program says no: one Custom(code) per cause. The texts are in `ledger/contracts/errors.py`; a
  * test keeps both lists equal. Codes below 100 are left to the programs that this one calls. Never reuse a number:
- * 205, 221, 225 to 227, 244 to 247, 265 and 280 to 282 were errors of earlier releases. */
+ * 183, 205, 221, 225 to 227, 244 to 247, 265 and 280 to 282 were errors of earlier releases. */
 #pragma once
 
 enum Error {
@@ -17,11 +17,11 @@ enum Error {
   E_PURSE_ADDRESS = 160, E_PURSE_MISSING = 161, E_PURSE_OWNER = 162, E_BALANCE = 163, E_RENT_STAYS = 164,
   E_FREE_STAKE = 165, E_TREASURY = 166,
   /* Rolls */
-  E_ROLL_ADDRESS = 180, E_ROLL_FULL = 181, E_PLACE_TAKEN = 182, E_PLACES = 183,
+  E_ROLL_ADDRESS = 180, E_ROLL_FULL = 181, E_PLACE_TAKEN = 182,
   /* start */
   E_PARTIES = 200, E_NUMBER_ZERO = 201, E_NUMBER_USED = 202, E_UNITS_ZERO = 203, E_MEMORY_ZERO = 204,
   E_LAST_SLOT = 206, E_AMOUNT = 207, E_CONTRACT_ADDRESS = 208, E_PURSE_LAMPORTS = 209, E_JUDGING_SLOTS = 210,
-  E_INSTALMENT = 211, E_MIN_JURY = 212,
+  E_INSTALMENT = 211, E_MIN_JURY = 212, E_QUORUM = 213,
   /* contracts */
   E_CONTRACT_MISSING = 220, E_WORKER = 222, E_REQUESTER = 223, E_UNITS = 224, E_CLOSED = 228, E_NO_CLAIM = 229,
   E_CLAIM_NUMBER = 230, E_LAST_CLAIM = 231, E_NOTICE_GIVEN = 232, E_NOTICE_MISSING = 233, E_CLOSE_EARLY = 234,

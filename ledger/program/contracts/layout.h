@@ -15,7 +15,7 @@ enum { /* 0, 5, 6 and 8 to 16 were instructions of earlier releases: never reuse
 };
 enum { SAYS_AWARD = 1, SAYS_APPROVAL = 2, SAYS_ACCEPTANCE = 3 };
 
-#define PLACES_MAX 8
+#define LOCKS_MAX 8
 #define ROLL_MAX 4096
 #define JURORS_MAX 7
 #define SIGNERS_MAX 4          /* the majority of a full jury */
@@ -46,14 +46,13 @@ typedef struct {
   /*  56 */ u64 at_risk; /* the part of the stake that is the deposit of open claims */
   /*  64 */ u64 done, failed;
   /*  80 */ u64 newest, used; /* job number, and a bit for each of the last 64, the newest first */
-  /*  96 */ u64 ends[PLACES_MAX]; /* of its places on Rolls: the last slot of the last check-in; 0: none */
+  /*  96 */ u64 locks[LOCKS_MAX]; /* each binds `place_stake` until `place_kept` after this slot; 0: none */
 } Purse; /* 160 bytes, PDA ["purse", owner]; never closed, so that no number counts twice */
 
 typedef struct {
   /*   0 */ Key key;
   /*  32 */ u64 since, until;
-  /*  48 */ u32 memory_mb;
-  /*  52 */ u8 end, pad[3]; /* which of its owner's `ends` is about this place */
+  /*  48 */ u32 memory_mb, unused;
 } Place; /* 56 bytes */
 
 typedef struct {
@@ -66,7 +65,9 @@ typedef struct { /* in this order and form they are hashed into the award */
   /*   0 */ u64 number;
   /*   8 */ Key pool, spec_hash;
   /*  72 */ u64 price, fee;
-  /*  88 */ u32 units, instalment, memory_mb, min_jury, judging_slots;
+  /*  88 */ u32 units, instalment, memory_mb;
+  /* 100 */ u16 min_jury, quorum; /* `quorum` approvals suffice, even if they are no majority; 0: none do */
+  /* 104 */ u32 judging_slots;
   /* 108 */ u64 last_slot;
   /* 116 */ u64 work_price; /* the program only stores the fields from here on */
   /* 124 */ u32 work_slots;
@@ -125,7 +126,7 @@ typedef struct {
 
 typedef struct {
   /*   0 */ u8 tag, pad[3];
-  /*   4 */ u32 place; /* its number on the Roll; any beyond the end: a new one */
+  /*   4 */ u32 place; /* for a key that has none: its number on the Roll; any beyond the end: a new one */
   /*   8 */ u32 memory_mb;
   /*  12 */ Key pool;
 } __attribute__((packed, aligned(4))) CheckInData; /* 44 */

@@ -41,7 +41,11 @@ NOINLINE u64 deposit_of(const Deal *deal) {
   return SIGNERS_MAX * deal->k->terms.fee + price_of(deal->k, deal->k->claim_units) / divisor;
 }
 
-INLINE u64 majority(u64 jurors) { return jurors / 2 + 1; }
+/* That pay the open claim: a majority of its jury, unless the buyer has signed for fewer. */
+INLINE u64 approvals_needed(const Contract *k) {
+  u64 majority = k->jurors / 2 + 1;
+  return k->terms.quorum && k->terms.quorum < majority ? k->terms.quorum : majority;
+}
 
 /* The part of `fees` that 9 % of `price` do not cover. */
 INLINE u64 shortfall(u64 price, u64 fees) {

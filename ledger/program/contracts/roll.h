@@ -32,19 +32,19 @@ NOINLINE u64 grow_roll(const Account *payer, const Account *a, Roll *r) {
   return 0;
 }
 
-/* The first of the purse's ends that binds nothing. */
-NOINLINE u64 find_end(const Purse *p, const Config *c, u8 *out) {
-  u8 i = 0;
-  while (i < PLACES_MAX && is_kept(p->ends[i], c)) i++;
-  REQUIRE(i < PLACES_MAX, E_PLACES);
-  *out = i;
-  return 0;
+/* The one lock that covers all of a key's registrations. Further locks, which earlier releases made, run out. */
+NOINLINE u64 *lock_of(Purse *p, const Config *c) {
+  for (int i = 0; i < LOCKS_MAX; i++)
+    if (is_kept(p->locks[i], c)) return &p->locks[i];
+  return p->locks;
 }
 
-/* A check-out only ends the registration, so a claim that was made before it still seats the same jury. */
-INLINE u64 check_out(Purse *p, Place *place) {
-  if (place->until > now()) p->ends[place->end] = place->until = now();
-  return 0;
+/* The number of the key's place, or `otherwise`. A key has only one, since each would draw a lot for the same stake. */
+NOINLINE u64 place_of(Roll *r, const Key *key, u64 otherwise) {
+  const Place *place = places(r);
+  for (u64 i = 0; i < r->length; i++, place++)
+    if (same(&place->key, key)) return i;
+  return otherwise;
 }
 
 /* Accounts: owner (signer, pays), purse, Roll, config, system program. */
@@ -62,23 +62,21 @@ NOINLINE u64 check_in(const Input *in) {
   REQUIRE(!same(owner->key, &c->treasury), E_TREASURY);
   TRY(read_clock());
   TRY(load_or_create_roll(owner, roll, in, &d->pool, &r));
-  int is_new = d->place >= r->length;
-  Place *place = places(r) + (is_new ? r->length : d->place);
+  u64 at = place_of(r, owner->key, d->place), *lock = lock_of(p, c);
+  int is_new = at >= r->length;
+  Place *place = places(r) + (is_new ? r->length : at);
   int is_mine = !is_new && same(&place->key, owner->key);
-  if (!d->memory_mb) return is_mine ? check_out(p, place) : 0;
-  if (is_mine && is_kept(place->until, c)) {
-    REQUIRE(has_free_stake(p, c, 0), E_FREE_STAKE);
-  } else {
-    REQUIRE(is_new || !is_kept(place->until, c), E_PLACE_TAKEN);
-    REQUIRE(has_free_stake(p, c, c->place_stake), E_FREE_STAKE);
-    if (is_new) TRY(grow_roll(owner, roll, r));
-    TRY(find_end(p, c, &place->end));
+  if (!d->memory_mb) { /* A check-out only ends the registration: an earlier claim still seats the same jury. */
+    if (is_mine && place->until > now()) *lock = place->until = now();
+    return 0;
   }
+  if (is_new) TRY(grow_roll(owner, roll, r));
+  else REQUIRE(is_mine || !is_kept(place->until, c), E_PLACE_TAKEN);
   /* Who comes late or with more memory counts from now on: else it could get into a draw whose hash it knows. */
   if (!is_mine || place->until < now() || d->memory_mb > place->memory_mb) place->since = now();
   copy_key(&place->key, owner->key);
   place->memory_mb = d->memory_mb;
-  place->until = now() + (c->deposit_divisor ? c->check_in : c->check_in / FORMER_CHECK_INS);
-  p->ends[place->end] = place->until;
+  *lock = place->until = now() + (c->deposit_divisor ? c->check_in : c->check_in / FORMER_CHECK_INS);
+  REQUIRE(has_free_stake(p, c, 0), E_FREE_STAKE);
   return 0;
 }

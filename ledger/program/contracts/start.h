@@ -10,6 +10,7 @@ NOINLINE u64 check_terms(const Terms *t) {
   REQUIRE(t->memory_mb, E_MEMORY_ZERO);
   REQUIRE(t->instalment <= t->units, E_INSTALMENT);
   REQUIRE(t->min_jury <= JURORS_MAX, E_MIN_JURY);
+  REQUIRE(!t->quorum || t->quorum > t->min_jury / 2, E_QUORUM);
   REQUIRE(t->judging_slots && t->judging_slots <= SLOTS_MAX, E_JUDGING_SLOTS);
   REQUIRE(t->price <= AMOUNT_MAX && t->fee <= AMOUNT_MAX, E_AMOUNT);
   REQUIRE(now() <= t->last_slot, E_LAST_SLOT);

@@ -32,6 +32,7 @@ class Announce(protocol2.Announce, frozen=True, kw_only=True):
     cost_limit: Unsigned
     juror_memory_mb: Uint32
     min_jury: Annotated[int, Meta(ge=0, le=7)]
+    quorum: Annotated[int, Meta(ge=0, le=3)] = 0
     instalment_s: Annotated[int, Meta(ge=1, le=2**53)]
     judging_slots: Uint32
 
@@ -57,13 +58,14 @@ class Terms(protocol1.Terms):
     work_slots: int
     judged_mflop: int
     fetch_mb: int
+    quorum: int = 0
 
     def packed(self) -> bytes:
         """The bytes that the buyer signs."""
         return struct.pack(
-            "<Q32s32sQQ5IQQIQI", self.number, self.pool, self.spec_hash, self.price, self.fee, self.units,
-            self.instalment, self.memory_mb, self.min_jury, self.slots, self.last_slot, self.work_price,
-            self.work_slots, self.judged_mflop, self.fetch_mb,
+            "<Q32s32sQQ3I2HIQQIQI", self.number, self.pool, self.spec_hash, self.price, self.fee, self.units,
+            self.instalment, self.memory_mb, self.min_jury, self.quorum, self.slots, self.last_slot,
+            self.work_price, self.work_slots, self.judged_mflop, self.fetch_mb,
         )  # fmt: skip
 
 
@@ -122,6 +124,7 @@ class Rules(protocol2.Rules):
             last_slot=last_slot,
             instalment=0 if announce.kind == "converse" else _up(units, count),
             min_jury=min_jury,
+            quorum=max(announce.quorum, min_jury // 2 + 1) if announce.quorum and min_jury else 0,
             work_price=bid.price,
             work_slots=min(2**31 - 1, _up(work_ms, announce.slot_ms)),
             judged_mflop=_judged_share(announce, announce.work_mflop),

@@ -41,7 +41,6 @@ def findings(**facts):
         ({"min_jurors": 3, "jurors": OtherJurors(2, 2)}, "jurors", "1 is missing", "--judge-only"),
         ({"min_jurors": 3, "jurors": OtherJurors(7, 2)}, "jurors", "2 are missing", "network status"),
         ({"min_jurors": 0, "jurors": OtherJurors(0, 0)}, "no_announcements", "No job was", "waits for buyers"),
-        ({"unaffordable_pools": ["bf16"], "working": True}, "juror_stake", "bf16", "--stake"),
         ({"outcomes": [declined(Reason.STAKE, "0 free")]}, "declined_stake", "0 free", "wallet stake"),
         ({"outcomes": [BidOutcome(NOW - 120_000, BUYER, "bid")]}, "no_award", "nobody was awarded", "cancelled"),
     ],

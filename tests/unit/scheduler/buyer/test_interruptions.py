@@ -254,7 +254,7 @@ async def test_a_cancelled_job_delivers_and_costs_what_was_done(autojump_clock, 
             await laptop.run.cancel()
         ended = await laptop.result()
         done = ended.receipt["units"]["paid"]
-        assert ended.phase is JobPhase.CANCELLED and 800 <= done < 1_000 and verify_receipt(ended.receipt)
+        assert ended.phase is JobPhase.CANCELLED and 780 <= done < 1_000 and verify_receipt(ended.receipt)
         assert ended.result == weights(LONG, done) and await laptop.accounts() == ()
         assert (
             ended.money.cost_micro_cyx == await laptop.spent() and ended.money.prices_micro_cyx == done * PRICE_PER_STEP

@@ -5,10 +5,7 @@ from dataclasses import replace
 import pytest
 import trio
 
-from cyxnode.ledger.local.faucet import fund_purse
-from cyxnode.protocol.contract.instructions import Stake
 from cyxnode.protocol.contract.pools import PROGRAM_POOLS
-from cyxnode.scheduler.juror.registration import affordable
 from cyxnode.simulation.plan import A100
 from cyxnode.simulation.world.world import open_world
 from deal_world import HOUR, open_deals
@@ -37,22 +34,13 @@ async def registered(world, peer):
 
 
 @pytest.mark.parametrize(
-    ("machine", "stake", "sells", "judges"),
-    [
-        (MACHINE, 300, 1, ({"float32"}, 200)),
-        (CPU, 300, 2, ({"float32", "bf16"}, 100)),
-        (CPU, 200, 2, ({"float32"}, 100)),
-        (A100, 300, 4, ({"float32", "bf16-large"}, 100)),
-        (A100, 600, 4, ({"float32", "bf16-large"}, 400)),  # a higher stake covers its deposits first
-        (A100, 740, 4, ({"float32", "bf16", "float32-large", "bf16-large"}, 340)),
-    ],
+    ("machine", "pools"),
+    [(MACHINE, {"float32"}), (CPU, {"float32", "bf16"}), (A100, {"float32", "bf16", "float32-large", "bf16-large"})],
 )
-async def test_a_node_sells_in_all_its_pools_and_judges_where_stake_stays_free(
-    machine, stake, sells, judges, autojump_clock
-):
+async def test_a_node_sells_and_judges_in_all_its_pools_for_one_lock_of_stake(machine, pools, autojump_clock):
     async with open_world(PLAN) as world:
-        peer = await started(world, machine, stake)
-        assert (len(peer.node.bidder.pools), await registered(world, peer)) == (sells, judges)
+        peer = await started(world, machine, 300)
+        assert (len(peer.node.bidder.pools), await registered(world, peer)) == (len(pools), (pools, 200))
 
 
 async def test_a_node_joins_and_leaves_a_large_pool_by_its_measurement(autojump_clock):
@@ -61,36 +49,7 @@ async def test_a_node_joins_and_leaves_a_large_pool_by_its_measurement(autojump_
         for mflop_per_s, pools in (300_000, {"float32", "float32-large"}), (5_000, {"float32"}):
             peer.node.bidder.pace.measured(mflop_per_s)
             await trio.sleep(5)
-            assert await registered(world, peer) == (pools, 100)
-
-
-async def test_a_registration_that_still_locks_stake_is_counted_after_a_restart(autojump_clock):
-    """The node had bf16, and now qualifies for a pool that it would rather have. Taking it would leave no stake."""
-    async with open_world(PLAN) as world:
-        peer = await started(world, CPU, 300)
-        world.kill(peer)
-        await trio.sleep(1)
-        peer.compute.hardware = replace(peer.compute.hardware, mflop_per_s={"float32": 300_000})
-        await world.start(peer)
-        await trio.sleep(5)
-        assert await registered(world, peer) == ({"float32", "bf16"}, 100)
-
-
-async def test_stake_that_is_added_to_a_running_node_pays_for_a_missing_registration(autojump_clock):
-    async with open_world(PLAN) as world:
-        peer = await started(world, CPU, 200)
-        assert list(peer.node.registrar.unaffordable.values()) == ["bf16"]
-        fund_purse(world.cluster, peer.node_id, 100 * CYX, 0)
-        await trio.sleep(70)
-        assert await registered(world, peer) == ({"float32"}, 100), "a fixed stake does not grow by itself"
-        await world.ledger(peer.key).submit(Stake(100 * CYX))
-        await trio.sleep(70)
-        assert await registered(world, peer) == ({"float32", "bf16"}, 100) and not peer.node.registrar.unaffordable
-
-
-def test_no_stake_buys_more_registrations_than_the_program_has_room_for():
-    pools = [bytes([number]) for number in range(12)]
-    assert affordable(pools, {pools[11]}, 1, 100) == [pools[0], pools[11], *pools[1:6]]
+            assert await registered(world, peer) == (pools, 200)
 
 
 def is_registered(world, name):

@@ -20,7 +20,6 @@ from cyxnode.scheduler.node import NodeSettings
 from cyxnode.simulation.plan import A100, Plan
 from cyxnode.simulation.workloads import GPU_WORKLOADS, workload_request
 from cyxnode.simulation.world.world import open_world
-from node_world import MACHINE
 
 CYX, DAY_S = 10**6, 86_400
 LORA, LORA_1B = GPU_WORKLOADS["lora-8b"], GPU_WORKLOADS["lora-1b"]
@@ -43,7 +42,7 @@ class LimitedFaucet(DirectRpc):
 
 
 @asynccontextmanager
-async def friends(*machines, limits=MemberLimits()):  # noqa: B008 - frozen
+async def friends(*machines, limits=MemberLimits(), stake=NodeSettings().stake):  # noqa: B008 - frozen
     """Providers and a buyer with new keys, on a new private network."""
     async with open_world(Plan(seed=1, real_jobs=1.0)) as world:
         world.min_jurors, quota = 0, FaucetQuota(MemoryJournal(), limits)
@@ -53,7 +52,7 @@ async def friends(*machines, limits=MemberLimits()):  # noqa: B008 - frozen
             await top_up(rpc, ledger, peer.node_id)
             peer.dress = lambda ports, rpc=rpc: replace(ports, faucet=faucet_of(rpc, ports.ledger))
             if machine is not None:
-                peer.settings = replace(peer.settings, stake=NodeSettings().stake, stake_grows=True)
+                peer.settings = replace(peer.settings, stake=stake, stake_grows=True)
                 world.peers.append(peer)
                 await world.start(peer)
         await world.open_requester(peer, lambda news: None)
@@ -92,22 +91,21 @@ async def test_a_day_long_gpu_job_runs_to_its_end(autojump_clock):
 
 
 async def test_a_node_stakes_its_wallet_for_a_deposit_where_the_faucet_gives_no_more(autojump_clock):
-    async with friends(A100, A100, limits=ONCE) as (world, buyer):
-        assert await pools_of(world, world.peers[0]) == {"float32", "bf16-large"}
+    async with friends(A100, A100, limits=ONCE, stake=200 * CYX) as (world, buyer):
         with pytest.raises(LocalError, match=r"cyxnode network grant.*500 CYX per key"):
             await buyer.service.submit(job_of(1_800))
         assert (await buyer.service.submit(job_of(600))).receipt["verification"] == "approved by jurors"
-        assert max([(await world.ledger(one.key).purse(one.node_id)).stake for one in world.peers]) > 300 * CYX
+        assert max([(await world.ledger(one.key).purse(one.node_id)).stake for one in world.peers]) > 200 * CYX
 
 
 @asynccontextmanager
-async def without_faucet(*machines, judge_only=False):
+async def without_faucet(*machines):
     """An existing network. Each node has the default stake, and 200 CYX more in its wallet."""
     async with open_world(Plan(seed=1, real_jobs=1.0)) as world:
         for number, machine in enumerate(machines):
             peer = world.new_peer(f"home{number}", machine)
             await top_up(DirectRpc(world.cluster), world.ledger(peer.key), peer.node_id)
-            peer.settings = replace(peer.settings, stake=300 * CYX, stake_grows=True, provider=not judge_only)
+            peer.settings = replace(peer.settings, stake=300 * CYX, stake_grows=True)
             world.peers.append(peer)
             await world.start(peer)
         await trio.sleep(10)
@@ -122,24 +120,22 @@ async def test_without_a_faucet_a_node_stakes_nothing_unasked(autojump_clock):
         assert (await world.ledger(peer.key).purse(peer.node_id)).stake == 300 * CYX
 
 
-@pytest.mark.parametrize(("judge_only", "free_cyx"), [(False, 100), (True, 0)])
-async def test_without_a_faucet_one_registration_is_kept_for_a_later_model(autojump_clock, judge_only, free_cyx):
-    async with without_faucet(A100, judge_only=judge_only) as world:
-        [peer], model = world.peers, bytes(32)
-        assert bool(peer.node.registrar.unaffordable) == judge_only
-        peer.node.registrar.want([*peer.node.bidder.pools, model])
+async def test_without_a_faucet_300_cyx_judge_in_every_pool_and_for_models_added_later(autojump_clock):
+    async with without_faucet(A100) as world:
+        [peer], models = world.peers, [bytes([number]) * 32 for number in range(6)]
+        peer.node.registrar.want([*peer.node.bidder.pools, *models])
         await trio.sleep(5)
         ledger = world.ledger(peer.key)
-        assert [place.key for place in (await ledger.roll(model)).places] == [peer.node_id]
-        assert (await ledger.purse(peer.node_id)).free_stake == free_cyx * CYX
-        assert "float32-large" in peer.node.registrar.unaffordable.values()
+        for pool in *PROGRAM_POOLS, *models:
+            assert [place.key for place in (await ledger.roll(pool)).places] == [peer.node_id]
+        assert (await ledger.purse(peer.node_id)).free_stake == 200 * CYX
 
 
 @pytest.mark.long
-async def test_without_a_faucet_300_cyx_do_and_judge_a_gpu_job_in_any_one_pool(autojump_clock):
-    """Its pool comes third in the order of registration, and its deposit as one claim is over 100 CYX."""
+async def test_without_a_faucet_300_cyx_do_and_judge_a_gpu_job(autojump_clock):
+    """Its deposit as one claim is over the 200 CYX that are free."""
     workload = altered(LORA_1B, precision="float32")
-    job = workload_request(workload, 720 * A100.mflop_per_s // workload.step_mflop).with_terms(min_jurors=3)
+    job = workload_request(workload, 1_440 * A100.mflop_per_s // workload.step_mflop).with_terms(min_jurors=3)
     async with without_faucet(*[A100] * 4) as world:
         buyer = world.new_peer("buyer", micro_cyx=2_000 * CYX)
         await world.open_requester(buyer, lambda news: None)
@@ -149,7 +145,6 @@ async def test_without_a_faucet_300_cyx_do_and_judge_a_gpu_job_in_any_one_pool(a
         assert len(ended.money.contracts) == 1
         assert sum(one.node.party.counts["claims_paid"] for one in world.peers) == 2
         for peer in world.peers:
-            assert await pools_of(world, peer) == {"float32", "float32-large"}
             assert (await world.ledger(peer.key).wallet(peer.node_id)).micro_cyx == 200 * CYX
 
 
@@ -159,19 +154,6 @@ async def test_without_a_faucet_300_cyx_do_and_judge_a_day_long_gpu_job(autojump
     async with without_faucet(*[A100] * 4) as world:
         buyer = world.new_peer("buyer", micro_cyx=60_000 * CYX)
         await world.open_requester(buyer, lambda news: None)
-        ended = await buyer.service.submit(
-            workload_request(LORA_1B, DAY_S * A100.bf16_mflop_per_s // LORA_1B.step_mflop)
-        )
+        ended = await buyer.service.submit(job_of(DAY_S))
     assert ended.receipt is not None, ended.reason
     assert ended.receipt["verification"] == "approved by jurors" and ended.receipt["completed_in_ms"] > 1_000 * DAY_S
-
-
-async def test_a_pool_that_comes_later_gets_a_registration(autojump_clock):
-    """As a model does that is added to a running node, whose 300 CYX are in use."""
-    async with friends(replace(MACHINE, bf16_mflop_per_s=3_000), limits=ONCE) as (world, _):
-        [peer], model = world.peers, bytes(32)
-        peer.node.registrar.want([*peer.node.bidder.pools, model])
-        await trio.sleep(5)
-        ledger = world.ledger(peer.key)
-        assert [place.key for place in (await ledger.roll(model)).places] == [peer.node_id]
-        assert (await ledger.purse(peer.node_id)).free_stake == 100 * CYX
