@@ -40,6 +40,7 @@ from ..scheduler.buyer.log.costs import note_endpoint
 from ..scheduler.node import Ports
 from ..scheduler.peers.known import KnownPeers
 from ..scheduler.wire.supervision import plain_nursery, supervised
+from .config import load_config
 from .network.following import AddressFollower
 from .network.funding import faucet_of, top_up
 from .network.membership import least_jury
@@ -87,6 +88,7 @@ async def open_client(
     Any number of programs may open the same identity at once (docs/adr/0045)."""
     from ..scheduler.buyer.service import open_requester
 
+    min_jury = least_jury(folder.parent, place.program, load_config(folder.parent).network.get("min_jurors"))
     with closing(open_buyer_journal(folder / "journal")) as journal, ProgramFiles(folder).joined() as programs:
         check_peers(folder, place, journal)
         follower = AddressFollower.of(folder.parent, place.rpc, place.program)
@@ -111,7 +113,7 @@ async def open_client(
             async with (
                 on_one_chain(ledger),
                 transport.run(),
-                open_requester(ports, place.bootstrap, observe, least_jury(folder.parent, place.program)) as service,
+                open_requester(ports, place.bootstrap, observe, min_jury) as service,
                 plain_nursery() as nursery,
             ):
                 transport.jobs = lambda: _jobs_of(service)

@@ -59,7 +59,7 @@ def mean_loss() -> float:
 
 if __name__ == "__main__":
     before = mean_loss()
-    with cyxnode.local_network(nodes=4):
+    with cyxnode.local_network(nodes=2):
         run = cyxnode.train(
             model,
             data,

@@ -38,7 +38,7 @@ validation = 0
 budget = "20 CYX"
 
 if __name__ == "__main__":
-    with cyxnode.local_network(nodes=4):
+    with cyxnode.local_network(nodes=2):
         run = cyxnode.train(
             model,
             data,

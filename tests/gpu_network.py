@@ -18,7 +18,7 @@ WORKER = "node1"
 
 @contextmanager
 def gpu_network(*worker_options: str) -> Iterator[LocalNetwork]:
-    """`cyxnode.local_network` with a worker on `cuda:0`, and three jurors with the CPU build of `.venv`."""
+    """`cyxnode.local_network` with a worker on `cuda:0`, and a juror with the CPU build of `.venv`."""
     start_nodes = local.start_nodes
 
     async def start_in_roles(stack, home, options):
@@ -31,5 +31,5 @@ def gpu_network(*worker_options: str) -> Iterator[LocalNetwork]:
         with patch.object(sys, "executable", str(Path(sys.prefix, "bin", "python"))):
             return [worker, *await start_nodes(stack, home, jurors)]
 
-    with patch.object(local, "start_nodes", start_in_roles), cyxnode.local_network(nodes=4) as network:
+    with patch.object(local, "start_nodes", start_in_roles), cyxnode.local_network(nodes=2) as network:
         yield network

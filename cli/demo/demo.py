@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 import click
 import trio
 
-from ...client.local.network import balances, open_network
+from ...client.local.network import NODES_MAX, balances, open_network
 from ...protocol.errors import LocalError
 from ...protocol.units import base58
 from ...scheduler.wire.supervision import plain_nursery
@@ -33,11 +33,9 @@ if TYPE_CHECKING:
     from ...protocol.inference import InferTask
     from ...scheduler.buyer.request import JobRequest
 
-NODES_MAX = 32
-
 
 @click.command()
-@click.option("--nodes", default=5, show_default=True, type=click.IntRange(4, NODES_MAX), help="Staked nodes to start.")
+@click.option("--nodes", default=5, show_default=True, type=click.IntRange(2, NODES_MAX), help="Staked nodes to start.")
 @click.option("--keep", is_flag=True, help="Keep the network running until Ctrl-C, and print how to use it.")
 @click.option(
     "--order",

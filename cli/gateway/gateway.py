@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 PORT = 8321
 MODEL = "HuggingFaceTB/SmolLM2-360M-Instruct"
-"""What --local serves: the smallest that answers well, under a free licence. Four nodes hold it at a time."""
+"""What --local serves: the smallest that answers well, under a free licence. Two nodes hold it at a time."""
 SESSION = "session"  # the key that is printed at the start, and ends with the gateway
 
 

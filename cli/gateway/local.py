@@ -15,7 +15,7 @@ from ...client.profile import Profile
 from ...client.seeds import SeedSources
 from ..demo.demo import teller
 
-NODES = 4  # one works, three could judge
+NODES = 2  # each holds the models: one answers, the other verifies or takes over
 
 
 @dataclass(frozen=True, slots=True)

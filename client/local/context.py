@@ -19,9 +19,7 @@ from ..account import NAME, Account, surrounding
 from ..loop import OpenContext, call, call_async, close_shared, keep
 from ..profile import Profile
 from ..seeds import SeedSources
-from .network import DemoNetwork, open_network
-
-NODES_MIN, NODES_MAX = 4, 32  # one works, three judge
+from .network import NODES_MAX, DemoNetwork, open_network
 
 
 class LocalNetwork:
@@ -102,18 +100,15 @@ class LocalNetwork:
 def local_network(nodes: int = 5, *, endpoint: str | None = None) -> LocalNetwork:
     """Run a complete network with test funds on this machine, as a context manager for `with` or `async with`.
 
+    Of its `nodes`, one works on a job and the others verify it; the work of a single one is not verified.
     With `endpoint="public"` its chain behaves like a public RPC endpoint; see `cyxnode chain run --endpoint`.
 
     >>> with cyxnode.local_network() as network:
     ...     print(cyxnode.Client().balance())
     500.000000 CYX, 1.000000000 SOL
     """
-    if not NODES_MIN <= nodes <= NODES_MAX:
-        raise LocalError(
-            f"{nodes} nodes",
-            field="nodes",
-            fix=f"from {NODES_MIN} to {NODES_MAX}: a job needs one worker and three jurors",
-        )
+    if not 1 <= nodes <= NODES_MAX:
+        raise LocalError(f"{nodes} nodes", field="nodes", fix=f"give 1 to {NODES_MAX}")
     return LocalNetwork(nodes, _teller(), endpoint)
 
 

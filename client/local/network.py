@@ -11,11 +11,13 @@ from typing import Any
 import trio
 
 from ...common.platforms import is_linux, needs_linux
+from ...protocol.contract.draw import JURORS_MIN
 from ...protocol.units import NodeId, parse_id
+from ..config import NETWORK_FILE
 from .processes import ChildProcess, open_child
 
-NODE = ("--faucet", "--min-jurors", "3", "--stake", "500")
-"""The stake registers a node as a juror for float32, bf16 and two more pools (models, or large jobs on a GPU)."""
+NODE = ("--faucet", "--stake", "500")
+NODES_MAX = 32
 RATES = ("0.02", "0.025", "0.03", "0.035", "0.04")
 
 
@@ -34,6 +36,7 @@ class DemoNetwork:
 async def open_network(home: Path, nodes: int, say: Any, endpoint: str | None = None) -> AsyncIterator[DemoNetwork]:
     """Chain, bootstrap node and `nodes` staked nodes as processes, while the context is open.
 
+    With too few nodes for the usual jury, jobs get a smaller one or none, as on a new private network.
     `endpoint` makes the chain behave like a public RPC endpoint, as `cyxnode chain run --endpoint` does.
     """
     from ...ledger.endpoint.behavior import parse_behavior
@@ -44,6 +47,8 @@ async def open_network(home: Path, nodes: int, say: Any, endpoint: str | None = 
     if endpoint is not None:
         parse_behavior(endpoint)
         behaving = ["--endpoint", endpoint]
+    if (min_jurors := JURORS_MIN if nodes > JURORS_MIN else 0) == 0:
+        (home / NETWORK_FILE).write_text("min_jurors = 0\n")  # for its buyers
     async with AsyncExitStack() as stack:
         chain = await stack.enter_async_context(
             open_child(
@@ -62,6 +67,7 @@ async def open_network(home: Path, nodes: int, say: Any, endpoint: str | None = 
         say(f"bootstrap  {boot.facts['addresses'][0]}")
         network = DemoNetwork(home, rpc, tuple(boot.facts["addresses"]))
 
+        common += ["--min-jurors", str(min_jurors)]
         options = {f"node{i + 1}": [*common, "--rate", RATES[i % len(RATES)]] for i in range(nodes)}
         for child in await start_nodes(stack, home, options):
             network.nodes[child.name] = child.facts["node"]

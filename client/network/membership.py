@@ -33,10 +33,14 @@ def joined_invite(home: Path) -> Invite | None:
         raise LocalError(error.message, field="invite", fix=fix) from None
 
 
-def least_jury(home: Path, program: bytes) -> int:
-    """Of the network that runs `program`. Only its signed invite can allow fewer jurors than usual."""
-    invite = joined_invite(home)
-    return JURORS_MIN if invite is None or invite.program != base58(program) else min(invite.min_jurors, JURORS_MIN)
+def least_jury(home: Path, program: bytes, local_min: object = None) -> int:
+    """Of the network that runs `program`. Only its signed invite can allow fewer jurors than usual, or the
+    `local_min` that a local network has written into its home's settings."""
+    from ...ledger.contracts.layout import LOCAL_PROGRAM_ID
+
+    if (invite := joined_invite(home)) is not None:
+        return min(invite.min_jurors, JURORS_MIN) if invite.program == base58(program) else JURORS_MIN
+    return 0 if program == LOCAL_PROGRAM_ID and local_min == 0 else JURORS_MIN
 
 
 def save_membership(home: Path, invite: Invite, raw: bytes) -> None:

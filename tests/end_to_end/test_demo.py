@@ -105,7 +105,7 @@ def said(process: subprocess.Popen[bytes], log: Path, text: str) -> None:
 )
 def test_a_broken_off_demo_leaves_no_process(tmp_path: Path, sent: signal.Signals, moment: str, code: int) -> None:
     log = tmp_path / "demo.log"
-    with started(tmp_path, "demo", "--nodes", "4", log=log) as process:
+    with started(tmp_path, "demo", "--nodes", "2", log=log) as process:
         said(process, log, moment)
         below = descendants(process)
         assert len(below) >= 2

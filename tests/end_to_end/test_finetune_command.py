@@ -19,7 +19,7 @@ SMOLLM2 = "HuggingFaceTB/SmolLM2-135M-Instruct"
 
 @pytest.fixture(scope="module")
 def network():
-    with cyxnode.local_network(nodes=4) as started:
+    with cyxnode.local_network(nodes=2) as started:
         yield started
 
 
@@ -41,7 +41,7 @@ def test_smollm2_learns_in_nf4_and_has_the_reported_loss_in_peft(network, tmp_pa
     ended = in_process(network.home, "finetune", SMOLLM2, str(data), *options.split())
     assert ended.returncode == 0, ended.stderr
     job = json.loads(ended.stdout)
-    assert (job["status"], job["adapter"], len(job["verified_by"])) == ("settled", str(adapter), 2)
+    assert (job["status"], job["adapter"], len(job["verified_by"])) == ("settled", str(adapter), 1)
     assert job["paid"]["worker"] > 0 and verify_receipt(json.loads(Path(job["receipt"]).read_text()))
 
     columns = load_named(data, tokenizer=AutoTokenizer.from_pretrained(SMOLLM2))

@@ -48,7 +48,9 @@ def margins(*adapters):
         yield likelihood(model, "chosen") - likelihood(model, "rejected")
 
 
-def test_a_model_learns_from_chats_and_preferences_and_answers_in_chat_and_ollama(tmp_path, monkeypatch):
+@pytest.mark.parametrize("with_dpo", [False, pytest.param(True, marks=pytest.mark.soak)], ids=["chats", "and DPO"])
+def test_a_model_learns_and_answers_in_chat_and_ollama(tmp_path, monkeypatch, with_dpo):
+    """test_gateway.py has DPO on real processes too, with a tiny model."""
     small_gguf(), installed_program("ollama")  # each skips the test where it cannot be had
     home, work = tmp_path / "home", tmp_path / "work"
     work.mkdir()
@@ -65,7 +67,10 @@ def test_a_model_learns_from_chats_and_preferences_and_answers_in_chat_and_ollam
     with processes(home) as start:
         ready_line(node := start("up", *up[1:]))
         assert re.search(r"^status +settled$", cyxnode(teach), re.MULTILINE)
-        assert f"cyxnode models add NAME --from {work / 'improved'}" in cyxnode(prefer)
+        if with_dpo:
+            assert f"cyxnode models add NAME --from {work / 'improved'}" in cyxnode(prefer)
+        else:
+            (work / "adapter").rename("improved")
         assert shlex.join(chat) in cyxnode(add)
         how = {"env": environment(home), "capture_output": True, "text": True, "timeout": HANG_S}
 
@@ -86,5 +91,6 @@ def test_a_model_learns_from_chats_and_preferences_and_answers_in_chat_and_ollam
         run_ollama(tmp_path, url, *create[1:])
         assert run_ollama(tmp_path, url, *run[1:]).strip() == answer
 
-    before, after = margins("adapter", "improved")
-    assert after > before + 2
+    if with_dpo:
+        before, after = margins("adapter", "improved")
+        assert after > before + 2

@@ -45,16 +45,17 @@ def train():
 
 def test_nodes_with_access_download_it(hub, monkeypatch, capsys):
     monkeypatch.setenv("CYXNODE_GATED_MODELS", "1")
-    with cyxnode.local_network(nodes=4):
+    with cyxnode.local_network(nodes=2):
         assert train().status == "settled"
-    assert downloads(hub) in (3, 4), "by the worker and at least a majority of its three jurors"
+    assert downloads(hub) == 2, "by the worker and its juror"
     assert not list((hub.folder / "cache").rglob("*.safetensors"))
     assert "to upload them" not in capsys.readouterr().err
 
 
+@pytest.mark.filterwarnings("ignore:this job is not verified")
 def test_without_such_nodes_the_buyer_uploads_it(hub, tmp_path, capsys):
     (tmp_path / "job.py").write_text(JOB)
-    with cyxnode.local_network(nodes=4) as network:
+    with cyxnode.local_network(nodes=1) as network:
         assert train().status == "settled" and "to upload them" in capsys.readouterr().err
         options = "--rpc", network.rpc, "--faucet", "--json"
         ended = in_process(network.home, "submit", "train", str(tmp_path / "job.py"), *options)

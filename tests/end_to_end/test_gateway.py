@@ -288,7 +288,7 @@ def test_the_dashboard_can_be_read(gateway: dict[str, Any], browser: Any, scheme
     page.screenshot(path=PICTURES / f"{scheme}-{width}.png", full_page=True)
 
 
-@pytest.mark.parametrize("fate", [signal.SIGKILL, signal.SIGSTOP], ids=["dies", "stands still"])
+@pytest.mark.parametrize("fate", [signal.SIGSTOP, signal.SIGKILL], ids=["stands still", "dies"])
 def test_an_answer_goes_on_when_its_worker(gateway: dict[str, Any], fate: signal.Signals) -> None:
     """The last test of this file: it leaves a network with fewer nodes."""
     from openai import OpenAI

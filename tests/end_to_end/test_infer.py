@@ -42,7 +42,7 @@ def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Network]:
     """`cyxnode demo --infer --keep --json`, which is asked more by hand."""
     home = tmp_path_factory.mktemp("infer")
     log = home / "demo.log"
-    with started(home, "demo", "--infer", "--keep", "--json", "--prompt", PROMPT, log=log) as demo:
+    with started(home, "demo", "--nodes", "2", "--infer", "--keep", "--json", "--prompt", PROMPT, log=log) as demo:
         until(lambda: "The network runs until" in log.read_text() or demo.poll() is not None, "the demo's answer")
         assert demo.poll() is None and demo.stdout is not None, log.read_text()
         yield Network(demo, log, json.loads(demo.stdout.readline()))
@@ -56,7 +56,7 @@ def test_the_demo_answers_from_the_text_that_it_was_trained_on(network: Network)
     assert end["status"] == "settled"
     (answer,) = end["results"]
     assert answer["text"].startswith("night is a market without a hall.") and answer["tokens_generated"] > 0
-    assert len(end["verified_by"]) >= 3
+    assert len(end["verified_by"]) == 1
     assert end["balances_before"]["requester"] != end["balances_after"]["requester"]
     assert verify_receipt(load_receipt(Path(end["receipt"]).read_bytes()))
 

@@ -66,7 +66,7 @@ class BareMachine:
         assert (self.packages / "cyxnode" / "ledger" / "program" / "contracts.so").is_file()
 
     def demo(self):
-        return json.loads(self.run(self.venv / "bin" / "cyxnode", "demo", "--nodes", "4", "--json").stdout)
+        return json.loads(self.run(self.venv / "bin" / "cyxnode", "demo", "--nodes", "2", "--json").stdout)
 
 
 @pytest.fixture(scope="module")

@@ -40,7 +40,7 @@ def test_a_sampled_padded_and_augmented_loader_is_verified_and_gives_the_loops_w
     assert EPOCHS * ROWS * 3 * FEATURES * 4 > WHOLE_MAX_BYTES
     loader = DataLoader(examples, 4, sampler=WeightedRandomSampler(torch.rand(ROWS), ROWS), collate_fn=collate)
     model = MeanOverTime(FEATURES, 2)
-    with cyxnode.local_network(4):
+    with cyxnode.local_network(2):
         torch.manual_seed(1)
         run = cyxnode.train(model, loader, epochs=EPOCHS, optimizer="sgd", learning_rate=RATE, validation=0)
     assert run.status == "settled" and verify_receipt(run.receipt)

@@ -17,17 +17,17 @@ pytestmark = [pytest.mark.long, pytest.mark.skipif(len(os.sched_getaffinity(0)) 
 def test_two_jobs_run_at_once_and_a_pause_hands_a_job_over(tmp_path):
     home = tmp_path / "home"
     with processes(home, *LOGGED) as start:
+        (home / "network.toml").write_text("min_jurors = 0\n")
         rpc = ready_line(start("chain", "chain", "run", "--in-memory", "--port", "0"))["url"]
         common, buyer = ("--rpc", rpc, "--listen", "127.0.0.1:0"), ("--name", "requester", "--rpc", rpc)
         ready_line(start("bootstrap", "bootstrap", "run", *common))
-        run = ("run", *common, "--min-jurors", "3", "--no-models", "--faucet")
+        run = ("run", *common, "--min-jurors", "0", "--no-models", "--faucet")
         owned = (*run, "--slots", "2", "--threads", "1", "--rate", "0.05", "--max-memory", "5G", "--max-disk", "2G")
         node = start("node", *owned)
         # A worker stops only once its pay covers the jurors' fees, which takes long at a low rate.
-        roles = {"a": ("--rate", "0.5"), "b": ("--judge-only",), "c": ("--judge-only",)}
-        others = [start(name, *run, "--name", name, *role) for name, role in roles.items()]
-        ready, spare = ready_line(node), ready_line(others[0])
-        assert [slot["name"] for slot in ready["slots"]] == ["cpu0", "cpu1"] and all(map(ready_line, others[1:]))
+        other = start("other", *run, "--name", "other", "--rate", "0.5")
+        ready, spare = ready_line(node), ready_line(other)
+        assert [slot["name"] for slot in ready["slots"]] == ["cpu0", "cpu1"]
         assert in_process(home, "chain", "airdrop", "--cyx", "500", *buyer).returncode == 0
         assert_one_line(in_process(home, *run, "--name", "greedy", "--slots", "1000"), "slots", 2)
 
@@ -58,7 +58,7 @@ def test_two_jobs_run_at_once_and_a_pause_hands_a_job_over(tmp_path):
             whole = receipt(submit.communicate(timeout=2 * HANG_S)[0])
         assert whole["total"]["units"] == {"paid": 50 * 44, "all": 50 * 44} and whole["worker"] == spare["node"]
         # Whether its few steps are claimed depends on the machine's speed: they may not pay the jurors.
-        assert "owner paused it" in [one for one in logged("contract") if one["stage"] == "worked"][-1]["detail"]
+        assert any("owner paused it" in one["detail"] for one in logged("contract"))
 
         node.terminate()
         assert node.wait(timeout=HANG_S) == 0

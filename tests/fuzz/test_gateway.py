@@ -25,7 +25,7 @@ from trio.testing import MockClock
 from conversation_world import EMBEDDER, MODEL
 from gateway_world import Gateway, opened
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.soak]
 CONFIG = Path(__file__).parent / "gateway.toml"
 ANSWERED_S = 3_600  # of virtual time
 Inbox = SimpleQueue[tuple[bytes, SimpleQueue[bytes]] | None]

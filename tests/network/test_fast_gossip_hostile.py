@@ -10,6 +10,7 @@ from contextlib import suppress
 
 import pytest
 import trio
+from libp2p.host.exceptions import StreamFailure
 from libp2p.network.stream.exceptions import StreamError
 from libp2p.pubsub.pb import rpc_pb2
 
@@ -72,7 +73,7 @@ async def test_malformed_bytes_cost_their_sender_its_gossip(sent: bytes) -> None
         await until(lambda: libp2p_id(stranger.node.node_id) in victim.pubsub.blacklisted_peers)
         await still_serves(victim, friend)
         await stranger.node.publish(TOPIC, b"from the one who sent it")
-        with suppress(StreamError):
+        with suppress(StreamError, StreamFailure):  # the reset may overtake the end of the negotiation
             await (await gossip_stream(stranger, victim)).write(publishing(signed(AUTHOR, b"on a new stream", 2)))
         await still_serves(victim, friend)
         assert not any(

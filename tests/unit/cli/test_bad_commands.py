@@ -83,7 +83,7 @@ def test_a_port_that_is_none(command: Command, port: str) -> None:
 
 @pytest.mark.parametrize(
     "arguments",
-    [("nosuch",), ("run", "--nosuch"), ("submit", "train"), ("demo", "--nodes", "2"), ("receipt", "verify")],
+    [("nosuch",), ("run", "--nosuch"), ("submit", "train"), ("demo", "--nodes", "1"), ("receipt", "verify")],
 )
 def test_a_command_line_that_click_refuses(command: Command, arguments: tuple[str, ...]) -> None:
     ended = command(*arguments)

@@ -30,6 +30,7 @@ PROMISED = {
     "tumours": {"accuracy": (0.95, 1), "f1": (0.95, 1), "auc": (0.98, 1)},
 }
 """Of each job file: held-out metrics, lowest and highest."""
+COSTLY = {"autoencoder", "lstm", "shapes", "tiny_lm"}  # CI only reads their job files
 SCRIPTS = {"distilbert", "lora_from_hub", "predict_pictures"}
 
 
@@ -70,7 +71,7 @@ def test_examples_are_jobs(name: str, folder: Path) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("name", PROMISED)
+@pytest.mark.parametrize("name", [pytest.param(one, marks=[pytest.mark.soak] * (one in COSTLY)) for one in PROMISED])
 def test_examples_learn_what_they_promise(name: str, folder: Path) -> None:
     if name == "going_on":
         (folder / "digits.safetensors").write_bytes(trained("digits")[1])
@@ -80,6 +81,7 @@ def test_examples_learn_what_they_promise(name: str, folder: Path) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.soak
 def test_pictures_of_a_folder_are_told_apart(
     folder: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

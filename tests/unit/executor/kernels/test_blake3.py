@@ -58,6 +58,7 @@ def test_more_subtrees_than_the_merge_has_threads(kernels):
 
 
 @pytest.mark.long
+@pytest.mark.soak
 def test_offsets_beyond_4_gib(kernels):
     size = 2**32 + BLOCK + 7
     # untouched private pages share one page of zeros, so this takes no memory

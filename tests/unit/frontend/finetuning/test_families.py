@@ -94,8 +94,14 @@ def is_right(finding) -> bool:
     return not (finding.false or finding.unclear or finding.inconclusive)
 
 
+def case(family, precision):
+    """CI has each family in float32, whose tolerance is the tighter one, and two of them in bf16."""
+    is_second = precision == "bf16" and family in IN_BF16[2:]
+    return pytest.param(family, precision, marks=[pytest.mark.soak] * is_second)
+
+
 @pytest.mark.parametrize(
-    ("family", "precision"), [*((one, "float32") for one in FAMILIES), *((one, "bf16") for one in IN_BF16)]
+    ("family", "precision"), [*(case(one, "float32") for one in FAMILIES), *(case(one, "bf16") for one in IN_BF16)]
 )
 @pytest.mark.long
 def test_a_family_is_fine_tuned_from_its_shapes(hub, tmp_path, family, precision):

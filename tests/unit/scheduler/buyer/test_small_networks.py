@@ -9,6 +9,7 @@ import trio
 
 from cyxnode.client.network.membership import JOINED_INVITE_FILE, least_jury
 from cyxnode.client.requester.estimate import estimate_of
+from cyxnode.ledger.contracts.layout import LOCAL_PROGRAM_ID
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.evidence.receipt import open_receipt, verify_receipt
 from cyxnode.protocol.units import parse_id
@@ -36,8 +37,11 @@ async def bought(laptop, job=JOB):
         (0, "a", "a", "x", 1, 0, ""),
         (0, "ab", "ab", "a", 1, 0, ""),
         (0, "abcd", "abc", "abcd", 1, 0, ""),
-        (0, "abcd", "ab", "abcd", 0, 1, ""),
-        (1, "abcde", "ab", "ab", 1, 2, ""),
+        (0, "abcd", "ab", "abcd", 1, 0, ""),
+        (0, "abcd", "a", "abcd", 0, 2, "a"),
+        (1, "abcde", "ab", "ab", 1, 0, ""),
+        (2, "abcde", "ab", "ab", 2, 2, ""),
+        (0, "abcdefghi", "ab", "ab", 0, 4, ""),  # a draw of seven could miss the only one
         (3, "ab", "ab", "ab", 3, 2, ""),
     ],
 )
@@ -53,6 +57,7 @@ def test_only_the_invite_of_this_network_lowers_the_least_jury(tmp_path):
         found.append(least_jury(tmp_path, program))
     assert found == [3, 3, 0]
     assert least_jury(tmp_path, bytes(32)) == least_jury(tmp_path / "other", program) == 3
+    assert [least_jury(tmp_path / "other", one, 0) for one in (LOCAL_PROGRAM_ID, bytes(32))] == [0, 3]
 
 
 async def test_one_provider_sells_unverified_and_the_buyer_is_told_first(autojump_clock):
@@ -104,7 +109,7 @@ def _deaf(presence):
     return lambda self, *said: self is not presence and hear(self, *said)
 
 
-@pytest.mark.parametrize(("off", "after_s", "signers"), [(1, 0, 2), (2, 0, 0), (2, 120, 0)])
+@pytest.mark.parametrize(("off", "after_s", "signers"), [(1, 0, 2), (2, 0, 1), (2, 120, 1), (3, 0, 0)])
 async def test_providers_that_are_switched_off_delay_the_next_job_by_under_a_minute(
     autojump_clock, off, after_s, signers
 ):
@@ -123,7 +128,7 @@ async def test_providers_that_are_switched_off_delay_the_next_job_by_under_a_min
         receipt = (await buyer.service.submit(job)).receipt
         delay_s = trio.current_time() - began_s - usual_ms / 1_000
         print(f"{off} off, ordered {after_s} s later: {delay_s:.1f} s longer")  # for docs/figures.md
-        assert delay_s < 60 and len(receipt["verified_by"]) == signers
+        assert delay_s < 60 and verify_receipt(receipt) and len(receipt["verified_by"]) == signers
 
 
 async def test_a_job_whose_only_juror_leaves_ends_its_contract_and_goes_on_unverified(autojump_clock):
@@ -146,11 +151,14 @@ async def switched_off(laptop, count):
 
 
 @pytest.mark.parametrize("nodes", range(2, 9))
-def test_a_jury_needs_most_of_the_other_registered_jurors_online(nodes):
+def test_a_majority_of_the_online_jurors_suffices_only_where_one_of_the_registered_is_not_online(nodes):
     """The Solana program draws absent ones too."""
-    for off in range(nodes // 2 + 1):
-        online = set(range(off, nodes))
-        assert choose_jury(0, set(range(nodes)), online, online).min_jury == (2 * off < nodes - 1)
+    for off in range(nodes):
+        online, jurors = set(range(off, nodes)), nodes - off - 1
+        choice, has_majority = choose_jury(0, set(range(nodes)), online, online), 2 * jurors > nodes - 1
+        assert (choice.min_jury, choice.quorum) == (jurors > 0, jurors // 2 + 1 if jurors and not has_majority else 0)
+        strict = choose_jury(1, set(range(nodes)), online, online, needs_majority=True)
+        assert not strict.quorum and (strict.refusal() is None) == has_majority
 
 
 async def test_an_absent_juror_does_not_count_if_its_registration_ends_before_the_first_claim(
@@ -160,7 +168,8 @@ async def test_an_absent_juror_does_not_count_if_its_registration_ends_before_th
     async with open_laptop(3, min_jurors=0) as laptop:
         service = await switched_off(laptop, 1)
         await trio.sleep(60)
-        assert not (await service.priced(wish(200))).jury.min_jury
+        assert (await service.priced(wish(200))).jury.quorum == 1
+        assert not (await service.priced(wish(3_000))).jury.quorum
         assert len((await service.submit(wish(3_000))).receipt["verified_by"]) == 1
 
 
