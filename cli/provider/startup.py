@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from ...protocol.ports.compute import Compute
     from ...scheduler.node import NodeSettings
 
-LOCAL_STAKE = MicroCyx(500_000_000)  # all that the faucet gives, so that the node can register in every pool
+LOCAL_STAKE = MicroCyx(500_000_000)  # all that the faucet gives at once
 MARKET_WAIT_S = 5.0
 
 

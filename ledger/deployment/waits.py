@@ -41,6 +41,9 @@ def parse_waits(entries: Iterable[str], warn: Callable[[str], None] = lambda tex
     for name in _REMOVED:
         if chosen.pop(name, None) is not None:
             warn(f"--wait {name} has no effect: an approved claim is paid at once, and there are no objections")
+    waits_s = {**DEFAULT_WAITS_S, **chosen}
+    if waits_s["place_kept"] < waits_s["check_in"]:
+        warn("place-kept is shorter than check-in, so a juror can stay registered after it has taken its stake back")
     return chosen
 
 

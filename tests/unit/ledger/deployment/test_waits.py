@@ -93,3 +93,12 @@ def test_an_upload_without_a_terminal_prints_a_few_lines(capsys):
     for done in range(47):
         progress(done, 46)
     assert [line.split()[3] for line in capsys.readouterr().err.splitlines()] == ["0", "12", "23", "35", "46"]
+
+
+@pytest.mark.parametrize(
+    ("entry", "warns"), [("place-kept=59m", True), ("check-in=4d", True), ("place-kept=1h", False)]
+)
+def test_a_lock_that_a_registration_could_outlast_gets_a_warning(entry, warns):
+    said = []
+    parse_waits([entry], said.append)
+    assert any("shorter than check-in" in one for one in said) == warns
