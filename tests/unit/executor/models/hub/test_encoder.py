@@ -5,6 +5,8 @@ models that know many languages."""
 from __future__ import annotations
 
 import json
+import re
+from collections import Counter
 from pathlib import Path
 from typing import Any
 
@@ -40,12 +42,14 @@ SHAPE |= {"max_position_embeddings": 96, "initializer_range": 0.4}
 
 
 def save_bert(folder: Path, pooling: str = "mean_tokens", *modules: str) -> tuple[Any, Any]:
-    """An untrained one, as sentence-transformers saves it."""
+    """An untrained one, as sentence-transformers saves it. A trained vocabulary would differ from run to run."""
     from tokenizers.implementations import BertWordPieceTokenizer
 
-    learning = BertWordPieceTokenizer()
-    learning.train([str(EXAMPLES / "tiny_lm.txt")], vocab_size=200, show_progress=False)
-    words = transformers.BertTokenizerFast(tokenizer_object=learning._tokenizer)
+    text = (EXAMPLES / "tiny_lm.txt").read_text().lower()
+    letters, common = sorted({*text} - {*" \n"}), Counter(re.findall("[a-z]{2,}", text)).most_common(100)
+    pieces = ["[PAD]", "[UNK]", "[CLS]", "[SEP]", "[MASK]", *letters, *(f"##{one}" for one in letters), *dict(common)]
+    pieced = BertWordPieceTokenizer({piece: number for number, piece in enumerate(pieces)})
+    words = transformers.BertTokenizerFast(tokenizer_object=pieced._tokenizer)
     return save(folder, transformers.BertModel, words, pooling, *modules), words
 
 
