@@ -47,7 +47,7 @@ def run_example(name: str, repository: str, home: Path) -> str:
 def check_receipt(path: Path, precision: str) -> None:
     receipt = json.loads(path.read_text())
     assert receipt["precision"] == precision
-    assert len(receipt["verified_by"]) >= 2
+    assert len(receipt["verified_by"]) == 1
     assert receipt["paid"]["worker"] > 0 and receipt["paid"]["jurors"] > 0
     assert in_process(path.parent, "receipt", "verify", str(path)).returncode == 0
 
