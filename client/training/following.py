@@ -87,7 +87,8 @@ class ProgressTracker:
         match news:
             case Stage():
                 if news.name == "not verified" and self.warns:
-                    warnings.warn(f"this job is not verified: {news.detail}", stacklevel=2)
+                    self.warns = False  # once for all jobs of a training
+                    warnings.warn_explicit(f"this job is not verified: {news.detail}", UserWarning, "cyxnode", 0)
                 self._phase = PHASES.get(news.name, self._phase)
                 self.share = 1.0 if news.name in ("completed", "cancelled") else self.share
                 self.show(self.share, self._phase)

@@ -90,7 +90,7 @@ class Terms:
     instalment: int  # the most units of one claim; 0 for a conversation, which only the buyer's signatures pay
     memory_mb: int  # that a juror needs
     min_jury: int  # the smallest jury that may be seated; with 0, claims are paid unverified
-    quorum: int = 0  # approvals that suffice even if they are no majority of the jury; 0: none do
+    quorum: int = 0  # approvals that suffice even if they are no majority of the jury; 0: a majority is needed
     judging_slots: int  # after a claim, before its buyer may close the contract
     last_slot: int  # in which the contract can start
 

@@ -24,7 +24,7 @@ def majority(jurors: int) -> int:
 
 
 def approvals_needed(jurors: int, quorum: int) -> int:
-    """That pay a claim: a majority of its jury, unless the buyer has signed a smaller `quorum`."""
+    """The approvals that pay a claim: a majority of its jury, unless the buyer has signed a smaller `quorum`."""
     return min(majority(jurors), quorum or SIGNERS_MAX)
 
 

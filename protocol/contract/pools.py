@@ -45,7 +45,6 @@ PROGRAM_POOLS: Mapping[bytes, ProgramPool] = {
         ProgramPool("bf16"),
     )
 }
-"""By id."""
 
 
 def pool_for(precision: Precision, work_mflop: int, units: int) -> ProgramPool:

@@ -151,7 +151,9 @@ def _findings(receipt: dict[str, Any], found: Settled) -> list[str]:
     units = f"{contract.units} of {at_most}{contract.terms.units} units"
     if instalments:
         approved = (
-            f"{len(jurors)} jurors signed their approval" if jurors else "not verified: the job was sold without a jury"
+            f"{len(jurors)} juror{'s' * (len(jurors) > 1)} signed their approval"
+            if jurors
+            else "not verified: the job was sold without a jury"
         )
         lines.append(f"{approved}; {units} were paid" + f" in {len(instalments)} instalments" * (len(instalments) > 1))
     else:

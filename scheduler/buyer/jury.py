@@ -2,7 +2,7 @@
 
 The buyer reads the juror registry from the chain and asks each capable juror itself. So no worker's word makes a job
 unverified, and a node that was switched off a second ago does not count. Such a node is still drawn until its
-registration ends, so a job whose first claim comes sooner may have to do with a majority of those online.
+registration ends, so for a job whose first claim comes sooner, the buyer may sign a smaller quorum.
 """
 
 from __future__ import annotations
@@ -34,27 +34,37 @@ class JuryChoice:
     online: int
     registered: int
     workers: frozenset[NodeId] = frozenset()  # if any, only these may work unverified: they could judge anybody else
-    quorum: int = 0  # the approvals that suffice, if too few are online for a majority of the registered
+    needs_majority: bool = False  # of the registered: the network allows no smaller quorum
 
     @property
     def missing(self) -> int:
-        """How many more must be online. Absent jurors are drawn too, so those online must also be a majority."""
-        return 0 if self.quorum else max(0, max(1, self.min_jury, majority(self.registered)) - self.online)
+        """How many more must be online. Absent jurors are drawn too."""
+        least = max(1, self.min_jury)
+        for_majority = max(least, majority(self.registered)) - self.online
+        for_quorum = least - surely_drawn(self.online, self.registered)
+        return max(0, for_majority if self.needs_majority else min(for_majority, for_quorum))
+
+    @property
+    def quorum(self) -> int:
+        """The approvals to sign for, if too few are online for a majority of the registered; otherwise 0."""
+        if self.missing or self.online >= majority(self.registered):
+            return 0
+        return majority(surely_drawn(self.online, self.registered))
 
     @property
     def cause(self) -> str:
-        """Why there is no jury."""
-        if self.online == self.registered:
+        """Why there is no jury, or a small one."""
+        if self.online in (0, self.registered):
             online = f"only {self.online}" if self.online else "no"
             return f"{online} capable juror{'s are' if self.online > 1 else ' is'} online besides the worker"
-        return f"{self.online} of {self.registered} capable jurors are online, and a majority must approve"
+        online = f"only {self.online} of {self.registered} capable jurors {'are' if self.online > 1 else 'is'} online"
+        return online + ", and a majority must approve" * self.needs_majority
 
     @property
     def warning(self) -> str:
         """For the buyer of an unverified job, or of one with a `quorum`."""
-        if self.quorum:
-            needed = f"{self.quorum} approvals pay" if self.quorum > 1 else "one approval pays"
-            return f"only {self.online} of {self.registered} capable jurors are online, so {needed} a claim"
+        if quorum := self.quorum:
+            return f"{self.cause}, so {f'{quorum} approvals pay' if quorum > 1 else 'one approval pays'} a claim"
         return f"{self.cause}, so nobody checks the work and no juror fee is charged (--min-jurors 1 refuses this)"
 
     def refusal(self) -> LocalError | None:
@@ -77,18 +87,13 @@ def choose_jury(
 
     It signs no more than it must: every capable juror is drawn anyway, and a higher number would stall a long job once
     one of them has left."""
-
-    def jury_of(parties: int) -> JuryChoice:
-        jury = JuryChoice(max(1, least), len(online) - parties, len(registered) - parties)
-        drawn = surely_drawn(jury.online, jury.registered)
-        is_enough = jury.missing and not needs_majority and drawn >= jury.min_jury
-        return replace(jury, quorum=majority(drawn)) if is_enough else jury
-
     working = workers & online
-    jury = jury_of(bool(working or (online and not workers)))
+    is_juror = bool(working or (online and not workers))
+    jury = JuryChoice(max(1, least), len(online) - is_juror, len(registered) - is_juror, needs_majority=needs_majority)
     if least or not jury.missing:
         return jury
-    return replace(jury, min_jury=0, workers=frozenset(() if jury_of(0).missing else working or online))
+    could_judge_others = not JuryChoice(1, len(online), len(registered)).missing
+    return replace(jury, min_jury=0, workers=frozenset((working or online) if could_judge_others else ()))
 
 
 def _earliest_claim_ms(request: JobRequest, workers: Mapping[NodeId, Capability]) -> int:
@@ -130,7 +135,7 @@ class JuryFinder:
             offer = self.presence.alive().get(node)
             if offer is None or offer.disk_mb >= fetch_mb:  # as the worker counts
                 online.add(node)
-            if not JuryChoice(least, len(online) - 1, len(asked) - 1).missing:
+            if not JuryChoice(least, len(online) - 1, len(asked) - 1, needs_majority=True).missing:
                 scope.cancel()
 
         with trio.move_on_after(JURORS_ASKED_S):

@@ -161,7 +161,7 @@ class JobTerms:
     replace_after_s: int = 0  # of a worker's silence, after which another may be bought; 0: by the job's length
     min_jury: int = JURORS_MIN  # as signed for the next contract: see `jury.py`. 0: it is paid unverified
     sellers: Sellers = ANYBODY
-    quorum: int = 0  # likewise signed: see `Terms.quorum`
+    quorum: int = 0  # as signed for the next contract: see `Terms.quorum`
 
     def updated(self, given: Mapping[str, Any]) -> JobTerms:
         """With the terms among `given`, as users write them; None means not given. Raises LocalError."""

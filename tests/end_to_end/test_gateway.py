@@ -232,7 +232,7 @@ def test_any_module_is_trained_by_the_jobs_api(gateway: dict[str, Any], tmp_path
         assert (done["status"], done["budget_micro_cyx"]) == ("completed", 4_000_000)
         assert done["metrics"]["validation"]["accuracy"] > 0.5
         receipt = client.get(f"{job}/receipt").json()
-        assert any("jurors signed their approval" in line for line in verify_receipt(receipt))
+        assert any("1 juror signed their approval" in line for line in verify_receipt(receipt))
         assert receipt["result"]["uri"] == f"ipfs://{cid_of(client.get(f'{job}/result').content)}"
 
 

@@ -38,10 +38,10 @@ async def bought(laptop, job=JOB):
         (0, "ab", "ab", "a", 1, 0, ""),
         (0, "abcd", "abc", "abcd", 1, 0, ""),
         (0, "abcd", "ab", "abcd", 1, 0, ""),
-        (0, "abcd", "a", "abcd", 0, 2, "a"),
+        (0, "abcd", "a", "abcd", 0, 1, "a"),
         (1, "abcde", "ab", "ab", 1, 0, ""),
-        (2, "abcde", "ab", "ab", 2, 2, ""),
-        (0, "abcdefghi", "ab", "ab", 0, 4, ""),  # a draw of seven could miss the only one
+        (2, "abcde", "ab", "ab", 2, 1, ""),
+        (0, "abcdefghi", "ab", "ab", 0, 1, ""),  # a draw of seven could miss the only one
         (3, "ab", "ab", "ab", 3, 2, ""),
     ],
 )
