@@ -20,6 +20,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+from collections import deque
 from collections.abc import Sequence
 from importlib import invalidate_caches, metadata, util
 from pathlib import Path
@@ -33,6 +34,7 @@ TORCH_INDEX = "https://download.pytorch.org/whl"
 PYPI_TORCH_BUILD = "cu130"  # what PyPI serves for Linux at the version of constraints.txt
 INDEX_TIMEOUT_S = 10
 PROBE_TIMEOUT_S = 30
+FAILURE_LINES = 30
 
 
 class InstallError(Exception):
@@ -93,8 +95,20 @@ def _output(command: Sequence[str]) -> str | None:
 
 
 def _pip_install(*arguments: str, python: str = sys.executable, quiet: bool = False) -> bool:
-    command = [python, "-m", "pip", "install", "--disable-pip-version-check", *arguments]
-    return subprocess.run(command, stderr=subprocess.DEVNULL if quiet else None, check=False).returncode == 0
+    """Of pip's hundreds of lines it shows those that announce a wait, and the last ones if pip fails."""
+    command = [python, "-u", "-m", "pip", "install", "--disable-pip-version-check", *arguments]
+    errors, hidden = subprocess.DEVNULL if quiet else None, deque[str](maxlen=FAILURE_LINES)
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=errors, text=True, errors="replace") as pip:
+        for line in pip.stdout or ():
+            if re.match(r"\s*Downloading .*\((\d{2,}\.\d MB|[\d.]+ GB)\)|\s*Building wheel for .*started", line):
+                print(f"  {line.strip()}", flush=True)
+            elif line.startswith("Installing collected packages:") and "," in line:
+                print(f"  Installing {line.count(',') + 1} packages", flush=True)
+            elif not line.startswith("Requirement already satisfied"):
+                hidden.append(line)
+    if pip.returncode and not quiet:
+        print("".join(hidden), end="", flush=True)
+    return pip.returncode == 0
 
 
 # PyTorch
@@ -209,6 +223,7 @@ def complete_environment(options: argparse.Namespace) -> None:
     if not options.exact:
         for installed in metadata.distributions():
             pins.pop(package_name(installed.metadata["Name"] or ""), None)
+    print("Installing the dependencies. The first time, this takes a few minutes.", flush=True)
     libp2p = [text for text in wanted if package_name(text) == "libp2p"]
     with tempfile.TemporaryDirectory() as folder:
         constraints = Path(folder) / "constraints.txt"
@@ -284,6 +299,7 @@ def install_source(options: argparse.Namespace) -> None:
     """Installs cyxnode alone, and leaves the dependencies to the installer of the version that was installed."""
     source = pip_source(options.source or str(HERE))
     python = create_environment(options.venv or Path(".venv"), options.python)
+    print("Installing cyxnode.", flush=True)
     editable = ["--editable"] if options.editable else []
     if not _pip_install("--no-deps", "--force-reinstall", *editable, source, python=python):
         raise InstallError(f"pip could not install {source} (fix: see its message above)")

@@ -14,26 +14,27 @@ if TYPE_CHECKING:
     from ..dashboard.node import NodeObserver
     from ..dashboard.status import Earnings
 
-IDLE_REPORT_S = (120.0, 86_400.0)  # until it says why there is no work: at first and at most, doubling each time
+IDLE_REPORT_S = 120.0  # without work, until it says why, and then between its looks for a new reason
 
 
 async def report_earnings(observer: NodeObserver, say: Callable[[str], None]) -> None:
     """Until cancelled. The first line also covers what arrived while the node was down."""
-    known, wait_s = observer.earnings, IDLE_REPORT_S[0]
-    due_s = trio.current_time() + wait_s
+    known, reasons = observer.earnings, set[str]()
+    due_s = trio.current_time() + IDLE_REPORT_S
     while True:
         await observer.synced.wait()
         before, known = known, observer.earnings
         lines = list(earnings_lines(before, known)) if before is not None and known is not None else []
         if lines or observer.node.bidder.busy:
-            wait_s = IDLE_REPORT_S[0]
+            reasons = set()
         elif trio.current_time() >= due_s:
             await observer.read_jurors()
-            lines = [f"no work: {one.text} {one.fix}".strip() for one in observer.findings(await observer.slots())]
-            wait_s = min(2 * wait_s, IDLE_REPORT_S[1])
+            findings = observer.findings(await observer.slots())
+            lines = [f"no work: {one.text} {one.fix}".strip() for one in findings if one.code not in reasons]
+            reasons = {one.code for one in findings}
         else:
             continue
-        due_s = trio.current_time() + wait_s
+        due_s = trio.current_time() + IDLE_REPORT_S
         for line in lines:
             say(plain(line))
 

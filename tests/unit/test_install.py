@@ -110,6 +110,21 @@ def test_pip_installs_the_chosen_build_and_an_index_without_it_leaves_the_old_on
     assert build is None and "the cu999 build of PyTorch 2.13.0 is not available" in said
 
 
+@pytest.mark.parametrize("code", [0, 1])
+def test_pip_shows_its_long_steps_and_why_it_failed(tmp_path, capfd, code):
+    said = [
+        "Requirement already satisfied: trio",
+        "  Downloading msgpack-1.1.whl (426 kB)",
+        "  Downloading cudnn-9.whl (706.8 MB)",
+        "Installing collected packages: msgpack, cudnn",
+        "The conflict is caused by:",
+    ]
+    program(tmp_path, "python", "".join(f"echo '{line}'\n" for line in said) + f"exit {code}")
+    assert install._pip_install("cudnn", python=str(tmp_path / "python")) == (not code)
+    shown = ["  Downloading cudnn-9.whl (706.8 MB)", "  Installing 2 packages"]
+    assert capfd.readouterr().out.splitlines() == shown + [said[1], said[4]] * code
+
+
 def test_sources_are_paths_and_urls_and_never_names(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "clone").mkdir()

@@ -85,7 +85,7 @@ class Money:
     def parts_text(self) -> str:
         """What the cost consists of; empty where that is not known."""
         parts = {
-            "prices": self.prices_micro_cyx, "jurors' fees": self.juror_fees_micro_cyx,
+            "work": self.prices_micro_cyx, "verification": self.juror_fees_micro_cyx,
             "lost bonds": self.bonds_lost_micro_cyx,
         }  # fmt: skip
         return ", ".join(f"{name} {format_cyx(amount)}" for name, amount in parts.items() if amount)

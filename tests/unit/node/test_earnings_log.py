@@ -15,10 +15,8 @@ from observed_nodes import observed
 
 
 @pytest.mark.slow
-async def test_what_arrived_unobserved_is_said_once_and_idleness_ever_more_seldom(
-    autojump_clock, tmp_path, monkeypatch
-):
-    monkeypatch.setattr("cyxnode.node.earnings_log.IDLE_REPORT_S", (8.0, 100.0))
+async def test_what_arrived_unobserved_and_why_there_is_no_work_are_said_once(autojump_clock, tmp_path, monkeypatch):
+    monkeypatch.setattr("cyxnode.node.earnings_log.IDLE_REPORT_S", 8.0)
     monkeypatch.setattr("cyxnode.dashboard.node.SYNC_INTERVAL_S", 1.0)
     async with open_world(PLAN) as world:
         nodes = await add_nodes(world, 6)
@@ -36,7 +34,7 @@ async def test_what_arrived_unobserved_is_said_once_and_idleness_ever_more_seldo
                     with trio.move_on_after(seconds):
                         await report_earnings(observer, said.append)
             assert said[0].startswith(f"earned {paid} CYX by {how}; ") and said[0].endswith(f"{paid} in total")
-            assert [line[:24] for line in said[1:]] == ["no work: Outbid on 1 job"] * (2 if node is juror else 0)
+            assert [line[:24] for line in said[1:]] == ["no work: Outbid on 1 job"] * (node is juror)
 
 
 @pytest.mark.parametrize("error", [OverflowError("a defect"), LocalError("the disk is full", field="data dir")])

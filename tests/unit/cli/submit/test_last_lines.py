@@ -21,7 +21,7 @@ def test_files_figures_and_cost() -> None:
     lines = last_lines(replace(result, files=files, validation_metrics={"loss": 0.25, "accuracy": 0.5}))
     assert [line[14:] for line in lines[1:]] == [
         "settled", "w.safetensors", "loss 0.25  accuracy 0.5", "r.json", "1.50 s", "5.000000 CYX",
-        "prices 4.900000, jurors' fees 0.100000", "3.000000 CYX; the unspent part is refunded", "0.000065000 SOL",
+        "work 4.900000, verification 0.100000", "3.000000 CYX; the unspent part is refunded", "0.000065000 SOL",
     ]  # fmt: skip
 
 
