@@ -87,7 +87,8 @@ class Node:
         self.worker = Worker(chain, records, compute, self.bidder.leave, self.bidder.leases, self._is_live, keeper.free)
         self.bidder.starts_small = self.worker.starts_small = settings.stake_grows
         self.awards = AwardHandler(self.bidder, MarketTopics(party), data, self._engage)
-        kept, roll = KnownPeers(party.journal, party.wire.clock), partial(registered_nodes, party.ledger)
+        kept = KnownPeers(party.journal, party.wire.clock, party.wire.genesis)
+        roll = partial(registered_nodes, party.ledger)
         self.presence = PresenceService(
             party.wire, party.randomness, settings.bootstrap, self.offers.capability, roll, kept
         )

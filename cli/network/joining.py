@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shlex
 import tomllib
 from collections.abc import Iterator, Mapping
 from pathlib import Path
@@ -40,6 +41,8 @@ def join(invite: Path, home: Path, switch: bool, as_json: bool) -> None:
     result = join_network(home, invite, switch=switch)
     for place in overriding_settings(home, current_view(home, result.invite)):
         click.echo(f"warning: {place} overrides the invite (fix: remove it)", err=True)
+    if result.is_new:
+        warn_of_running_nodes(home)
     if as_json:
         click.echo(json.dumps({**invite_facts(result.invite), "new": result.is_new}))
         return
@@ -84,8 +87,20 @@ def leave(home: Path) -> None:
 
     if forget_membership(home):
         click.echo("left the network; any stake and balance stay on its chain until you join again and withdraw them")
+        warn_of_running_nodes(home)
     else:
         click.echo(f"{home} has joined no network")
+
+
+def warn_of_running_nodes(home: Path) -> None:
+    """A node reads the home's settings only when it starts."""
+    from ...client.programs import RUN_FOLDER
+    from ...node.process import NodeProcess
+
+    for identity in sorted(folder.parent for folder in home.glob(f"*/{RUN_FOLDER}")):
+        if NodeProcess(identity).find() is not None:
+            fix = f"stop it with `cyxnode down --name {shlex.quote(identity.name)}`"
+            click.echo(f"warning: a running node stays on the network on which it started (fix: {fix})", err=True)
 
 
 def invite_facts(invite: Invite) -> dict[str, Any]:

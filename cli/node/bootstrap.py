@@ -151,7 +151,7 @@ def sign_list(
     click.echo(
         json.dumps(facts)
         if as_json
-        else f"wrote {out}: {len(addresses)} addresses for {days} days\nuse it with --seeds {out} --seeds-key "
+        else f"wrote {out}: a list that is valid for {days} days\nuse it with --seeds {out} --seeds-key "
         f"{base58(pair.node_id)}"
     )
 
@@ -167,7 +167,7 @@ def verify_list(file: Path, seeds_key: str, as_json: bool) -> None:
 
     now_s = SystemClock().unix_ms() // 1000
     found = read_seed_list(file, seeds_key, now_s)
-    days = (found.expires_at_s - now_s) // 86_400
+    days = round((found.expires_at_s - now_s) / 86_400)
     if as_json:
         click.echo(json.dumps({"addresses": found.addresses, "expires_at_s": found.expires_at_s}))
     else:

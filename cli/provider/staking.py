@@ -85,16 +85,14 @@ def check_amount(plan: StakePlan, *, bids: bool) -> None:
         raise LocalError(text, field="stake", fix=f"give --stake {cyx(2 * each or 1).removesuffix(' CYX')} or more")
 
 
-def check_funds(plan: StakePlan, *, faucet: bool) -> None:
+def check_funds(plan: StakePlan) -> None:
     """Raises LocalError that says which address needs how much."""
     lacking = [cyx(plan.missing - plan.available)] if plan.missing > plan.available else []
     if plan.lamports < START_LAMPORTS:
         lacking.append(f"{format_sol(START_LAMPORTS - plan.lamports).rstrip('0').rstrip('.')} SOL")
     if lacking:
         needed = " and ".join(lacking)
-        how = (
-            f"ask the network's operator for it (`cyxnode network grant {plan.address}`)" if faucet else "send it there"
-        )
+        how = f"send it there, or ask the network's operator for it (`cyxnode network grant {plan.address}`)"
         text = f"the address {plan.address} needs {needed} more to stake {cyx(plan.missing)} and pay fees"
         raise LocalError(f"{text}; nothing was staked", field="stake", fix=f"{how}, then run this command again")
 

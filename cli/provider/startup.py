@@ -144,10 +144,10 @@ class Startup:
         if not plan.missing:
             return
         if not options.faucet:
-            staking.check_funds(plan, faucet=False)
+            staking.check_funds(plan)
         staking.confirm(plan, partial(click.echo, err=True), yes=options.yes)
         if options.faucet:
-            staking.check_funds(trio.run(partial(self._plan_stake, top_up=True)), faucet=True)
+            staking.check_funds(trio.run(partial(self._plan_stake, top_up=True)))
 
     async def _plan_stake(self, *, top_up: bool = False) -> staking.StakePlan:
         from ...client.network import funding

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from ...client.json_keys import with_standard_keys
 from ...protocol.errors import LocalError
+from ...protocol.limits.trade import UNSOLD_AFTER_S
 from ...protocol.units import MicroCyx, format_cyx, parse_cyx
 
 if TYPE_CHECKING:
@@ -29,10 +30,14 @@ def parse_budget(text: str | None, *, field: str = "budget") -> MicroCyx:
 
 def show_estimate(console: Console, estimate: Estimate, terms: JobTerms, *, limits: bool) -> None:
     """With `limits`, also what bounds the job, and which `max_cost` it needs. Without, the order follows, and says
-    itself why it cannot be sold."""
-    if estimate.reason and not limits:
-        return
+    itself why it cannot be sold; but one with a budget waits for a provider first."""
+    from ...client.requester.estimate import NO_PROVIDER
+
     lines = [str(estimate)]
+    if estimate.reason and not limits:
+        if estimate.reason != NO_PROVIDER or not terms.budget:
+            return
+        lines = [f"warning: {NO_PROVIDER}; the job waits {UNSOLD_AFTER_S:g} s for one"]
     if limits and not estimate.reason:
         default = "" if terms.budget else " (the default, which leaves room for higher prices after a failover)"
         costs = dict.fromkeys(map(format_cyx, (estimate.cost_low_micro_cyx, estimate.cost_high_micro_cyx)))

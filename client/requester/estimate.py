@@ -10,6 +10,8 @@ from ...scheduler.buyer.quote import Quote
 from ...scheduler.buyer.service import BuyerService
 from ...scheduler.buyer.spending import within_limits
 
+NO_PROVIDER = "no provider is online (fix: start one with `cyxnode up`)"
+
 
 @dataclass(frozen=True, slots=True)
 class Estimate:
@@ -59,7 +61,7 @@ def estimate_of(service: BuyerService, quote: Quote) -> Estimate:
         if (shortfall := service.shortfall(request)) is not None:
             return Estimate(reason=f"no live node fits: {shortfall}")
         if not service.presence.alive():
-            return Estimate(reason="no provider is online (fix: start one with `cyxnode up`)")
+            return Estimate(reason=NO_PROVIDER)
         fix = "compare the job's device, region and memory with `cyxnode market nodes`"
         return Estimate(reason=f"no known node meets the job's requirements (fix: {fix})")
     if jury is not None and (refusal := jury.refusal()) is not None:

@@ -19,6 +19,8 @@ from ...frontend.finetuning.settings import (
 from ...protocol.errors import LocalError
 from ...scheduler.buyer.request import News
 from ...scheduler.buyer.terms import terms_of
+from ..compose import check_network
+from ..loop import call
 from ..requester.adapter import AdapterPlan, free_folder
 from ..requester.client import Client
 from .reporters import check_reporters
@@ -85,8 +87,9 @@ def finetune(
     from ...frontend.finetuning.lora import lora_job  # says what to install if peft is missing
 
     folder = "" if output is None else str(free_folder(Path(output)))
-    _ = client or Client()  # a wrong key is told before any download
+    network = client or Client()  # a wrong key is told before any download
     check_reporters(terms_of({"report_to": training.get("report_to")}).report_to, tensorboard)
     job, terms, config = lora_job(model, data, settings, training, check_by_shapes)
+    call(check_network, network.account)  # capturing a language model takes half a minute
     plan = AdapterPlan(config, folder).encode()
     return run_job(job, terms, watch=watch, tensorboard=tensorboard, client=client, adapter=plan, output=folder)

@@ -342,7 +342,9 @@ class LedgerClient:
     def _explained(self, fault: TransactionFault, instructions: Sequence[SolanaInstruction]) -> ChainRejected:
         if fault.error in ("AccountNotFound", "InsufficientFundsForFee"):
             address = base58(self._signer)
-            fix = f"send SOL to {address}; on the local chain: cyxnode chain airdrop --to {address}"
+            fix = (
+                f"send SOL to {address} with `cyxnode network grant`, or on a local chain `cyxnode chain airdrop --to`"
+            )
             return ChainRejected(f"the wallet has too little SOL for the fee (fix: {fix})", logs=fault.logs)
         found = instruction_error(fault.error)
         if found is None or not 0 <= found[0] < len(instructions):

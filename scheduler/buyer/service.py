@@ -348,7 +348,7 @@ async def open_requester(
         records = await ports.open_contracts(nursery, tell)
         chain, party = records.chain, records.chain.party
         chain.released = books.closed_contract
-        kept, roll = KnownPeers(party.journal, ports.clock), partial(registered_nodes, party.ledger)
+        kept, roll = KnownPeers(party.journal, ports.clock, party.wire.genesis), partial(registered_nodes, party.ledger)
         presence = PresenceService(party.wire, party.randomness, bootstrap, None, roll, kept)
         await nursery.start(presence.run)
         purchases, sales = Purchases(chain, records), Sales(party, MarketTopics(party), chain.send)

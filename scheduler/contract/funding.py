@@ -35,14 +35,16 @@ async def fill_purse(
     if needed <= held and not stake and not rent:
         return ""
     address = base58(ledger.signer)
-    more = f"send %s to {address} (on a local chain add --faucet, or: cyxnode chain airdrop --to {address})"
-    if faucet is not None and (needed > held + wallet.micro_cyx or rent + FEES_KEPT_LAMPORTS > wallet.lamports):
+    more = f"ask the network's operator for %s (`cyxnode network grant {address}`)"
+    if faucet is None:
+        more += "; on a local chain, add --faucet"
+    elif needed > held + wallet.micro_cyx or rent + FEES_KEPT_LAMPORTS > wallet.lamports:
         if refusal := await faucet(needed - held):
-            more = f"ask the network's operator for %s (`cyxnode network grant {address}`): {refusal.replace('%', '')}"
+            more += f": {refusal.replace('%', '')}"
         wallet = await ledger.wallet(ledger.signer)
     if needed > held + wallet.micro_cyx:
         there = f"the escrow balance and the wallet hold {format_cyx(held + wallet.micro_cyx)} CYX"
-        fix = f"use a smaller {field}, or {more % 'tokens'}"
+        fix = f"use a smaller {field}, or {more % 'CYX'}"
         raise LocalError(f"{what} {format_cyx(needed)} CYX, {there}", field=field, fix=fix)
     if rent and rent + FEES_KEPT_LAMPORTS > wallet.lamports:
         raise LocalError(

@@ -34,19 +34,21 @@ class KnownPeer(msgspec.Struct, frozen=True, kw_only=True):
     addresses: Annotated[Addresses, Meta(min_length=1)]
     execution_class: Bytes32
     seen_at_ms: Annotated[int, Meta(ge=0)]
+    genesis: bytes = b""  # of its network; empty in the records of release 0.3.0 and earlier
 
 
 class KnownPeers(dict[NodeId, KnownPeer]):
-    """All of them, as the journal has them."""
+    """Those of the network with this `genesis`, or without it all, as the journal has them."""
 
-    def __init__(self, journal: Journal, clock: Clock) -> None:
+    def __init__(self, journal: Journal, clock: Clock, genesis: bytes = b"") -> None:
         super().__init__()
-        self.journal, self.clock = journal, clock
+        self.journal, self.clock, self.genesis = journal, clock, genesis
         for key, value in list(journal.items(PREFIX)):
             try:
                 peer = stored.decode(value, KnownPeer, "a known peer")
                 if key == PREFIX + peer.node and not self._out_of_date(peer) and len(self) < limits.PEERS_KEPT_MAX:
-                    self[NodeId(peer.node)] = peer
+                    if not genesis or peer.genesis in (b"", genesis):
+                        self[NodeId(peer.node)] = peer
                     continue
             except DamagedRecord as error:
                 log.warning("a stored peer record was dropped", cause=str(error))
@@ -61,11 +63,13 @@ class KnownPeers(dict[NodeId, KnownPeer]):
         """`node` has answered us just now. The disk is written when something changed, else seldom."""
         now_ms, known = self.clock.unix_ms(), self.get(node)
         if known is not None:
-            same = (known.addresses, known.execution_class) == (addresses, execution_class)
+            same = (known.addresses, known.execution_class, known.genesis) == (addresses, execution_class, self.genesis)
             if same and now_ms - known.seen_at_ms < limits.PEERS_WRITE_MS:
                 return
         if addresses and (known is not None or self._has_room(now_ms)):
-            peer = KnownPeer(node=node, addresses=addresses, execution_class=execution_class, seen_at_ms=now_ms)
+            peer = KnownPeer(
+                node=node, addresses=addresses, execution_class=execution_class, seen_at_ms=now_ms, genesis=self.genesis
+            )
             self[node] = peer
             self._write(PREFIX + node, stored.encode(peer))
 

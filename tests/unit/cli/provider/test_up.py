@@ -66,6 +66,19 @@ def test_without_a_terminal_it_explains_the_risk_and_stakes_nothing(up, url, hom
     assert ended.err.splitlines()[-1].startswith("error: yes: ") and is_untouched(url, home)
 
 
+def test_switching_and_leaving_name_the_node_that_stays_on_the_old_network(command, url, home, tmp_path):
+    first = write_invite(tmp_path / "first.invite", invite_to(url))
+    assert command("network", "join", str(first)).err == ""
+    with served(partial(serve_chain, "127.0.0.1", 0, None)) as other_url, NodeProcess(home / "my gpu").claimed():
+        other = write_invite(tmp_path / "other.invite", invite_to(other_url))
+        assert "--switch" in command("network", "join", str(other)).err
+        for words in ("join", str(other), "--switch"), ("leave",):
+            ended = command("network", *words)
+            assert ended.code == 0 and "stays on the network on which it started" in ended.err
+            assert "cyxnode down --name 'my gpu'" in ended.err
+    assert "has joined no network" in command("network", "leave").out
+
+
 def test_a_no_stakes_nothing(up, url, home, monkeypatch):
     monkeypatch.setattr(staking, "on_terminal", lambda: True)
     monkeypatch.setattr(click.termui, "visible_prompt_func", lambda _: "")

@@ -10,7 +10,7 @@ from rich.console import Console
 
 from cyxnode.cli.submit.prices import show_estimate
 from cyxnode.cli.submit.render import REMIND_S, JobView, waterfall
-from cyxnode.client.requester.estimate import Estimate
+from cyxnode.client.requester.estimate import NO_PROVIDER, Estimate
 from cyxnode.scheduler.buyer.log.phases import PAID_UNVERIFIED
 from cyxnode.scheduler.buyer.request import Stage
 from cyxnode.scheduler.buyer.terms import JobTerms
@@ -62,3 +62,10 @@ def test_a_refusal_is_left_to_the_order_unless_only_the_estimate_is_asked() -> N
     for only_estimate in (False, True):
         show_estimate(console, refusal, JobTerms(), limits=only_estimate)
     assert text.getvalue() == f"{refusal.reason}\n"
+
+
+def test_an_order_with_a_budget_says_that_it_waits_for_a_provider() -> None:
+    console = Console(file=(text := io.StringIO()))
+    for terms in (JobTerms(), JobTerms(budget=5_000_000)):
+        show_estimate(console, Estimate(reason=NO_PROVIDER), terms, limits=False)
+    assert text.getvalue() == f"warning: {NO_PROVIDER}; the job waits 60 s for one\n"

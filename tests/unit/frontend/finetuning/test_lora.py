@@ -285,6 +285,9 @@ def test_a_missing_network_is_named_before_the_model_is_captured(folder, tmp_pat
     monkeypatch.setattr("cyxnode.frontend.jobs.job.prepare", lambda job: pytest.fail("it was captured"))
     (data := tmp_path / "chats.jsonl").write_bytes(conversations(4))
     assert "no network is known" in in_process(tmp_path, "finetune", str(folder), str(data)).stderr
+    monkeypatch.setattr("cyxnode.client.training.train.prepare", lambda job: pytest.fail("it was captured"))
+    with pytest.raises(LocalError, match="no network is known"):
+        cyxnode.finetune(folder, data, client=cyxnode.Client(home=tmp_path))
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         port = closed.getsockname()[1]

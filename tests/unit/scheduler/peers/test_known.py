@@ -61,6 +61,15 @@ def test_who_answered_is_known_in_the_next_life_the_latest_first(clock: SetClock
     assert again[0].seen_at_ms == clock.now_ms
 
 
+def test_peers_of_another_network_are_not_dialled_and_are_known_again_on_their_own(clock: SetClock) -> None:
+    journal = MemoryJournal()
+    for number, genesis in (1, b"friends"), (2, b"lab"), (3, b""):
+        KnownPeers(journal, clock, genesis).met(node(number), address(number), CLASS)
+    assert KnownPeers(journal, clock, b"lab").keys() == {node(2), node(3)}
+    KnownPeers(journal, clock, b"lab").met(node(3), address(3), CLASS)  # a record without a network gets one
+    assert KnownPeers(journal, clock, b"friends").keys() == {node(1)}
+
+
 def test_the_disk_is_written_when_something_changed_else_seldom(clock: SetClock) -> None:
     journal = CountingJournal()
     peers = KnownPeers(journal, clock)
