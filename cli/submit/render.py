@@ -134,6 +134,9 @@ class JobView:
         self._line(f"[dim]{seconds:7.2f} s[/]  [{colour}]{label:14}[/]", detail)
 
     def _progress(self, news: Measured) -> None:
+        self.validation = news.validation or self.validation
+        if news.share >= 1 and self._last in ("claimed", "seated", "carried", "fetched"):  # overtaken by the claim
+            return
         self._last = "training"
         width = min(32, self.console.width // 8)
         if self._bar is None:
@@ -147,7 +150,7 @@ class JobView:
             )
             self._bar.start()
             self._task = self._bar.add_task("work", total=1_000_000, metrics="")
-        text, self.validation = _measures(news.batch), news.validation or self.validation
+        text = _measures(news.batch)
         if self.validation:
             text += f"  validation: {_measures(self.validation)}"
         room = max(0, self.console.width - width - BESIDE_METRICS)  # or the bar would give way to them

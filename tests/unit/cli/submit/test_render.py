@@ -12,7 +12,7 @@ from cyxnode.cli.submit.prices import show_estimate
 from cyxnode.cli.submit.render import REMIND_S, JobView, waterfall
 from cyxnode.client.requester.estimate import NO_PROVIDER, Estimate
 from cyxnode.scheduler.buyer.log.phases import PAID_UNVERIFIED
-from cyxnode.scheduler.buyer.request import Stage
+from cyxnode.scheduler.buyer.request import Measured, Stage
 from cyxnode.scheduler.buyer.terms import JobTerms
 
 
@@ -69,3 +69,12 @@ def test_an_order_with_a_budget_says_that_it_waits_for_a_provider() -> None:
     for terms in (JobTerms(), JobTerms(budget=5_000_000)):
         show_estimate(console, Estimate(reason=NO_PROVIDER), terms, limits=False)
     assert text.getvalue() == f"warning: {NO_PROVIDER}; the job waits 60 s for one\n"
+
+
+async def test_a_last_report_that_arrives_after_the_claim_does_not_hide_the_wait_for_jurors(autojump_clock) -> None:
+    view = JobView(Console(file=(text := io.StringIO()), width=200))
+    async with view.shown():
+        view.observe(Stage("seated", 0, ""))
+        view.observe(Measured(1.0, 10, 1, {}, {"loss": 0.5}, 1.0, 0.001))
+        await trio.sleep(REMIND_S + 1)
+    assert "for a majority of jurors" in text.getvalue() and view.validation == {"loss": 0.5}
