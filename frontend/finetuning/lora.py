@@ -6,6 +6,7 @@ import json
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from os import PathLike, fspath
+from pathlib import Path
 from typing import Any
 
 from ...executor.data.columns import Columns
@@ -75,6 +76,7 @@ def lora_job(
         raise LocalError(f"is {type(model).__name__}" if model else "is empty", field="model", fix=fix)
     name, settings, start = starting_point(fspath(model), settings)
     base = BaseModel(name, settings.revision)
+    terms = {**terms, "run_name": terms.get("run_name") or Path(base.name).name}
     if start is not None:
         start.check_revision(base)
     tokenizer, length = base.tokenizer(), _max_length(settings.max_length, base.context)

@@ -42,7 +42,7 @@ class Funds:
                 total = self._reserve()
                 balance, rent = total.micro_cyx, total.sales * CONTRACT_LAMPORTS
                 transaction = await fill_purse(
-                    self.ledger, "budget", "the price and fees total", balance=balance, rent=rent, faucet=self.faucet
+                    self.ledger, "budget", "budget and fees can total", balance=balance, rent=rent, faucet=self.faucet
                 )
             except BaseException:
                 self.release(number)

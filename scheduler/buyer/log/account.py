@@ -20,7 +20,8 @@ FORMER_FEES_LOCKED = 5  # beside the price, by a contract from before release 0.
 @dataclass(frozen=True, slots=True)
 class ContractMoney:
     """One contract of a job. `status` is `open`, `unknown`, or how it ended: `paid`, `refunded`, or before
-    release 0.4.0 also `condemned` and `inconclusive`. The cost of an open contract is what it has paid so far."""
+    release 0.4.0 also `condemned` and `inconclusive`. The cost of an open contract is what it has paid so far, or what
+    the buyer of a finished conversation has signed for."""
 
     job_id: str
     worker: str
@@ -218,6 +219,9 @@ def _money(record: ContractRecord) -> Money:
     if record.status == "unknown":
         line = ContractMoney(name, worker, "unknown", None, 0, most)
         return Money(None, None, None, None, None, 0, spent, most, None, (line,))
-    locked = _bounds(record)[1] if contract is None else contract.terms.price - spent
-    line = ContractMoney(name, worker, "open", spent, locked, most)
-    return Money(spent, price, spent - price, 0, 0, locked, spent, most, 0, (line,))
+    cost = spent
+    if contract is not None and record.signed_units is not None:  # the worker can collect it at any time
+        cost = price = max(spent, earned(contract.terms, record.signed_units))
+    locked = _bounds(record)[1] if contract is None else contract.terms.price - cost
+    line = ContractMoney(name, worker, "open", cost, locked, most)
+    return Money(cost, price, cost - price, 0, 0, locked, spent, most, 0, (line,))

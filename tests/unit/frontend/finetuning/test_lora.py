@@ -314,3 +314,10 @@ def test_a_dry_run_shows_one_example_with_the_trained_part_marked(folder, tmp_pa
     (data := tmp_path / "chats.jsonl").write_text("\n".join([json.dumps({"messages": turns})] * 4))
     ended = in_process(tmp_path, "finetune", str(folder), str(data), "--epochs", "1", "--dry-run")
     assert "\n<|user|>a<|end|><|assistant|>[[é<|end|>]]<|user|>c<|end|><|assistant|>[[·<|end|>]]\n" in ended.stdout
+
+
+@pytest.mark.parametrize(("given", "name"), [({}, "tiny"), ({"run_name": "mine"}, "mine")])
+def test_a_job_is_named_after_its_base_model(folder, given, name):
+    from cyxnode.frontend.finetuning.lora import lora_job
+
+    assert lora_job(folder, CHATS, FinetuneSettings(), given)[1]["run_name"] == name

@@ -68,6 +68,6 @@ async def test_an_order_that_cannot_be_paid_binds_no_money() -> None:
     pockets = TwoPockets(EACH)
     funds = funds_of(pockets)
     assert await funds.cover(1, WISH)
-    with pytest.raises(LocalError, match="price and fees"):
+    with pytest.raises(LocalError, match="budget and fees"):
         await funds.cover(2, WISH)
     assert await funds.cover(1, WISH) == ""

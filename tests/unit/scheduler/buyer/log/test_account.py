@@ -94,3 +94,9 @@ def test_a_replaced_worker_of_an_earlier_release_is_not_counted_as_free():
     assert (money.cost_micro_cyx, money.at_least_micro_cyx) == (None, 1_060)
     write_contract(journal, told.number, ended(replace(STARTED, job=b"1" * 32)))
     assert read_job_log(journal, told.number).cost == 1_060
+
+
+def test_a_conversation_costs_what_its_buyer_signed_before_the_worker_has_collected():
+    money = JobAccount((record(STARTED, signed_units=2),)).money
+    assert (money.cost_micro_cyx, money.prices_micro_cyx, money.juror_fees_micro_cyx) == (212, 212, 0)
+    assert (money.locked_micro_cyx, money.at_least_micro_cyx, money.at_most_micro_cyx) == (848, 0, 212)
