@@ -17,7 +17,7 @@ from ..protocol.limits.shared import MICRO
 from ..protocol.ports.machine import Journal
 from ..scheduler.buyer.log.costs import last_endpoint
 from ..scheduler.buyer.log.job_log import JobLog, numbers_kept, read_job_log
-from ..scheduler.buyer.log.phases import JobPhase
+from ..scheduler.buyer.log.phases import PAID_UNVERIFIED, JobPhase
 from ..scheduler.worker.throughput import PACE
 from .status import JobRow, Spending
 
@@ -34,7 +34,7 @@ def bought_row(one: JobSummary, identity: str) -> JobRow:
         name=one.name,
         what=one.what,
         kind=one.kind,
-        status="detached" if one.left else STATUSES.get(one.status, one.status),
+        status="detached" if one.left else _status(one.status, verified=bool(one.verified_by)),
         active=one.completed_at_ms is None and not one.left,
         reason=one.reason,
         peer=one.worker,
@@ -132,12 +132,19 @@ def waits_for(told: JobLog, *, running: bool) -> str:
     return f"{found.waits_for} ({declines})" if declines else found.waits_for
 
 
+def _status(phase: str, *, verified: bool) -> str:
+    return "paid" if phase == JobPhase.CARRIED.value and not verified else STATUSES.get(phase, phase)
+
+
 def _is_final(told: JobLog) -> bool:
     return told.ended and told.account.is_final
 
 
 def _events(told: JobLog) -> tuple[tuple[int, str], ...]:
-    moves = ((at_ms, STATUSES.get(phase.value, phase.value), cause) for _, at_ms, phase, cause in told.moves[-12:])
+    moves = (
+        (at_ms, _status(phase.value, verified=not cause.startswith(PAID_UNVERIFIED)), cause)
+        for _, at_ms, phase, cause in told.moves[-12:]
+    )
     return tuple((at_ms, f"{status}: {cause}" if cause else status) for at_ms, status, cause in moves)
 
 

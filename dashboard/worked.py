@@ -113,9 +113,9 @@ class WorkedJobs:
             order = decode_order(record.order)
             kind = order.kind
             if isinstance(order, TrainOrder):
-                what = f"training of {order.units} steps"
+                what = f"training of {order.units} step{'s' * (order.units != 1)}"
             elif isinstance(order, PredictOrder):
-                what = f"predictions for {order.units} batches"
+                what = f"predictions for {order.units} batch{'es' * (order.units != 1)}"
             elif isinstance(order, AnswerOrder):
                 what = f"inference for {order.units} prompt{'s' * (order.units != 1)}"
         return JobRow(

@@ -16,7 +16,7 @@ from ...client.requester.saved_checkpoints import checkpoints_json
 from ...common.text import plain, unmarked
 from ...install import shell_line
 from ...protocol.evidence.frozen.receipt5 import NOT_VERIFIED
-from ...scheduler.buyer.log.phases import FINAL, PAID_UNVERIFIED, JobPhase
+from ...scheduler.buyer.log.phases import FINAL, JobPhase, stage_label
 from ...scheduler.buyer.request import Measured, News, Stage
 
 WATERFALL = (
@@ -49,17 +49,6 @@ WAITS = {
     "waiting for worker": "the worker to come back, since no other could take the job",
 }
 """What a job waits for after each stage."""
-LABELS = {
-    "named": "job id",
-    "seated": "jury selected",
-    "carried": "approved",
-    "left": "failover",
-    "paid": "closed",
-    "fetched": "downloaded",
-    "trouble": "problem",
-    "going on": "resuming",
-}
-"""What is shown for stages whose stored names are not standard terms."""
 COLOURS = {
     "trouble": "red",
     "declined": "dim",
@@ -130,8 +119,7 @@ class JobView:
         detail = stage.detail
         if stage.name in ("claimed", "carried", "checkpoint"):
             detail = detail.replace(" units", f" {self.units}")
-        label = "paid" if detail.startswith(PAID_UNVERIFIED) else LABELS.get(stage.name, stage.name)
-        self._line(f"[dim]{seconds:7.2f} s[/]  [{colour}]{label:14}[/]", detail)
+        self._line(f"[dim]{seconds:7.2f} s[/]  [{colour}]{stage_label(stage.name, detail):14}[/]", detail)
 
     def _progress(self, news: Measured) -> None:
         self.validation = news.validation or self.validation

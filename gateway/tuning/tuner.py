@@ -28,6 +28,7 @@ from ...protocol.errors import CyxError, ExecutionFailed, LocalError
 from ...protocol.order import TrainOrder
 from ...protocol.units import JobId
 from ...scheduler.buyer.auction.sellers import Sellers
+from ...scheduler.buyer.log.phases import stage_label
 from ...scheduler.buyer.request import Measured, News
 from ...scheduler.wire.supervision import supervised
 from ..auth.keys import Key, Keys
@@ -258,7 +259,8 @@ def _plan(folder: Path) -> str:
 
 def _event(news: News) -> Event:
     if not isinstance(news, Measured):
-        return Event(created_at=news.at_ms // 1_000, message=f"{news.name} {news.detail}".strip())
+        label, detail = stage_label(news.name, news.detail), news.detail.replace(" units", " steps")
+        return Event(created_at=news.at_ms // 1_000, message=f"{label}: {detail}" if detail else label)
     data = {f"train_{name}": value for name, value in news.batch.items()}
     data |= {f"valid_{name}": value for name, value in news.validation.items()}
     message = f"step {news.step}: " + ", ".join(f"{name} {value:.4g}" for name, value in data.items())

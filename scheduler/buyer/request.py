@@ -124,9 +124,10 @@ class JobRequest:
     def what(self) -> str:
         """In a few words that tell nothing secret."""
         if isinstance(self.order, TrainOrder):
-            return f"training of {self.order.steps - self.order.first_step} steps"
+            steps = self.order.steps - self.order.first_step
+            return f"training of {steps} step{'s' * (steps != 1)}"
         if isinstance(self.order, PredictOrder):
-            return f"predictions for {self.order.units} batches"
+            return f"predictions for {self.order.units} batch{'es' * (self.order.units != 1)}"
         if isinstance(self.order, ConversationOrder):
             return f"conversation with {self.model}"
         return f"{self.order.units} prompt{'s' if self.order.units > 1 else ''} to {self.model}"

@@ -39,6 +39,22 @@ STAGES: dict[str, tuple[JobPhase, set[JobPhase]]] = {
     "failed": (JobPhase.FAILED, _OPEN),
     "cancelled": (JobPhase.CANCELLED, _OPEN),
 }
+_LABELS = {
+    "named": "job id",
+    "seated": "jury selected",
+    "carried": "approved",
+    "left": "failover",
+    "paid": "closed",
+    "fetched": "downloaded",
+    "trouble": "problem",
+    "going on": "resuming",
+}
+"""What is shown for stages whose stored names are not standard terms."""
+
+
+def stage_label(stage: str, detail: str) -> str:
+    """What a stage is called for a person."""
+    return "paid" if detail.startswith(PAID_UNVERIFIED) else _LABELS.get(stage, stage)
 
 
 def phase_after(phase: JobPhase, stage: str) -> JobPhase | None:

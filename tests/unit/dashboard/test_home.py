@@ -9,6 +9,8 @@ import pytest
 
 from commands import in_process
 from cyxnode.client.profile import identity
+from cyxnode.client.requester.summary import summarise
+from cyxnode.dashboard.bought import BoughtJobs, bought_row
 from cyxnode.dashboard.home import HomeReader
 from cyxnode.dashboard.record import Booking, EarningsRecord
 from cyxnode.dashboard.running import node_url, published
@@ -19,7 +21,8 @@ from cyxnode.executor.device.gpus import GpuReading
 from cyxnode.ledger.identity_journal import open_buyer_journal
 from cyxnode.protocol.slots import SlotStatus
 from cyxnode.scheduler.buyer.log.job_log import begin_job_log
-from cyxnode.scheduler.contract.events import Placed
+from cyxnode.scheduler.buyer.log.phases import PAID_UNVERIFIED
+from cyxnode.scheduler.contract.events import Bound, Kept, Named, Placed, Reached
 
 HOSTILE = "\x1b[2J\x9b<img src=x>[red]"
 
@@ -104,3 +107,20 @@ def test_a_gpu_slot_gets_the_sensors_of_its_own_gpu(monkeypatch):
     assert (own.utilization, own.memory_used_bytes, own.temperature_celsius, own.power_watts) == (0.9, 9e9, 71, 310)
     assert (remote.temperature_celsius, remote.memory_total_bytes) == (None, 4 * 10**6)
     assert "0" not in gpus_by_id(gpus, ["GPU-a", "GPU-b"]), "CUDA may number them otherwise"
+
+
+@pytest.mark.parametrize(("cause", "status"), [(PAID_UNVERIFIED, "paid"), ("2 jurors approved the claim", "verified")])
+def test_only_a_claim_that_jurors_approved_is_called_verified(tmp_path, cause, status):
+    journal = open_buyer_journal(tmp_path / "journal")
+    told, job = begin_job_log(journal), bytes(32)
+    placed = Placed(kind="train", what="training", price_limit=1, results="")
+    announced = placed, Named(genesis=job, program=job, job=job), Reached("announced", "")
+    votes = [Kept(what="opinion", by=job, raw=b"vote")] * (status == "verified")
+    for fact in (*announced, Bound(worker=job, price=1, deadline_ms=0), *votes, Reached("carried", cause)):
+        told.write(1, fact)
+        told.add(1, fact)
+    jobs = BoughtJobs(tmp_path)
+    jobs.refresh(1)
+    journal.close()
+    assert jobs.rows[0].events[-1][1] == f"{status}: {cause}"
+    assert bought_row(summarise(told, running=True), "requester").status == status

@@ -21,8 +21,9 @@ from cyxnode.gateway.auth.keys import Keys
 from cyxnode.gateway.auth.orders import Orders
 from cyxnode.gateway.files.files import Files
 from cyxnode.gateway.routing.market import Market
-from cyxnode.gateway.tuning.tuner import Tuner, _wanted
+from cyxnode.gateway.tuning.tuner import Tuner, _event, _wanted
 from cyxnode.gateway.tuning.tuning import Hyperparameters, Tuning
+from cyxnode.scheduler.buyer.request import Stage
 from cyxnode.scheduler.buyer.terms import TERMS, terms_of
 from cyxnode.scheduler.wire.supervision import plain_nursery
 from gateway_world import opened
@@ -151,3 +152,16 @@ async def test_a_checkpoint_is_listed_when_its_instalment_is_paid(
         assert [one.id for one in final[-2:]] == [one.id for one in early]
         assert len(Files(keys.folder_of(key)).records.all()) == len(final) + 1, "each is stored once"
         nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize(
+    ("stage", "detail", "message"),
+    [
+        ("seated", "DfRvnfeo", "jury selected: DfRvnfeo"),
+        ("carried", "1 juror approved the claim: 4 of 8 units", "approved: 1 juror approved the claim: 4 of 8 steps"),
+        ("paid", "paid", "closed: paid"),
+        ("notice", "", "notice"),
+    ],
+)
+def test_events_use_the_words_of_the_command_line(stage: str, detail: str, message: str) -> None:
+    assert _event(Stage(stage, 0, detail)).message == message
