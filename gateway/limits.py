@@ -1,7 +1,7 @@
 """The gateway: programs that speak a known API to the network."""
 
 from ..protocol.limits.compute import DIALOGUE_MAX_BYTES
-from ..protocol.limits.conversation import ANSWER_SILENT_S, CONVERSATION_IDLE_S, MODEL_LOAD_WAIT_S
+from ..protocol.limits.conversation import ANSWER_SILENT_S, CONVERSATION_IDLE_S, FIRST_TOKEN_S
 
 CONNECTIONS_MAX = 64  # contracts for one model that are open at once: as many prompts are answered side by side
 CONNECTIONS_BOUGHT_AT_ONCE = 4
@@ -18,7 +18,7 @@ FAILED_S = 10.0  # for which nothing is bought from a worker that has failed; on
 NEXT_WORD_S = 30.0  # a worker that stops in mid-answer for so long is replaced
 assert NEXT_WORD_S < ANSWER_SILENT_S, "whoever asks would give up first"
 FIRST_WORD_S = 2 * ANSWER_SILENT_S  # a worker that has not begun its answer after so long is replaced
-assert FIRST_WORD_S > MODEL_LOAD_WAIT_S, "a worker that loads its model would be taken for stalled"
+assert FIRST_WORD_S > FIRST_TOKEN_S, "a worker that loads or reads would be taken for stalled"
 STOP_AGAIN_S = 0.5
 SCORED_SHARE = 8  # one of so many answers is scored by another node
 PACE_ANSWERS = 9  # last answers of a node by which its pace is known

@@ -249,7 +249,7 @@ async def _ask(
             answer = await connection.talk.ask(task, hear, spoken.logprobs.extend)
             nursery.cancel_scope.cancel()
         return answer, pace_of(begun, next(iter(first), None), trio.current_time(), answer.generated_tokens)
-    raise RemoteError(f"it sent no token for {NEXT_WORD_S:.0f} s", peer=connection.worker)
+    raise RemoteError(f"it sent no token for {NEXT_WORD_S if first else FIRST_WORD_S:.0f} s", peer=connection.worker)
 
 
 async def _stop(connection: WorkerConnection, enough: trio.Event) -> None:

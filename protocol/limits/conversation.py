@@ -20,8 +20,10 @@ ANSWER_SILENT_S = 150.0  # a buyer that hears nothing for so long gives its work
 assert ANSWER_SILENT_S > MODEL_SERVER_BUSY_S + MODEL_SERVER_SILENCE_S, "a worker that waits would be given up"
 MODEL_TRIAL_LOAD_S = 2.0  # a conversation whose model takes longer to load starts without a trial
 MODEL_LOAD_WAIT_S = 280.0  # for which a prompt waits for its model to load; the load goes on after that
-LOADING_HEARTBEAT_S = 30.0  # meanwhile the worker sends an empty piece this often
-assert LOADING_HEARTBEAT_S < ANSWER_SILENT_S, "a worker that loads its model would be given up"
+FIRST_TOKEN_S = 290.0  # in which a worker loads its model and reads the prompt, or gives the prompt up
+assert FIRST_TOKEN_S > MODEL_LOAD_WAIT_S, "the buyer would not be told that the model is still loading"
+KEEPALIVE_S = 30.0  # meanwhile the worker sends an empty piece this often
+assert KEEPALIVE_S < ANSWER_SILENT_S, "a worker that loads or reads would be given up"
 ATTACHED_WITHIN_S = 10.0  # in which whoever opens a stream has to say for which contract
 REJOIN_DELAYS_S = (0.0, 0.2, 1.0, 5.0)  # before a buyer opens a stream again that broke
 assert sum(REJOIN_DELAYS_S) < SIGNED_WITHIN_S, "an answer would be given up before its buyer could come back"

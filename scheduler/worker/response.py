@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import struct
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -11,12 +12,12 @@ import trio
 from msgspec.structs import replace
 
 from ...protocol.causes import shortened
-from ...protocol.errors import CyxError, LocalError
+from ...protocol.errors import CyxError, LocalError, TransientError
 from ...protocol.evidence.replies import claimed_response, read_reply
 from ...protocol.inference import TokensGenerated
 from ...protocol.limits.conversation import (
-    LOADING_HEARTBEAT_S,
-    MODEL_LOAD_WAIT_S,
+    FIRST_TOKEN_S,
+    KEEPALIVE_S,
     PIECE_MAX_CHARS,
     PIECES_APART_S,
     PIECES_MAX,
@@ -40,6 +41,8 @@ class PendingResponse:
     _read: int = 0
     _written: int = 0
     _aborted: str = ""
+    _loaded_at: float = math.inf
+    _begun: trio.Event = field(default_factory=trio.Event)  # a token has come, or the end
     _scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     _changed: trio.Event = field(default_factory=trio.Event)
     _ended: trio.Event = field(default_factory=trio.Event)
@@ -49,21 +52,31 @@ class PendingResponse:
         try:
             with self._scope:
                 async with plain_nursery() as nursery:
-                    nursery.start_soon(self._send_heartbeats, loaded := trio.Event())
+                    nursery.start_soon(self._keep_alive)
                     async with models.session(self.usage.order.model, self.prompt.task) as session:
-                        loaded.set()
+                        self._loaded_at = trio.current_time()
                         await (self._judge(session) if self.prompt.reply else self._generate(session))
             if self.answered is None:
                 self.end("failed" if self._aborted else "stopped", reason=self._aborted)
         except CyxError as error:
             self.end("refused" if isinstance(error, LocalError) else "failed", reason=str(error))
 
-    async def _send_heartbeats(self, loaded: trio.Event) -> None:
-        """Send empty pieces while the model loads, so that the buyer does not time out."""
-        for _ in range(int(MODEL_LOAD_WAIT_S // LOADING_HEARTBEAT_S)):
-            with trio.move_on_after(LOADING_HEARTBEAT_S):
-                return await loaded.wait()
-            await self._hear(TokensGenerated(0, 0, (), "", last=False))
+    async def _keep_alive(self) -> None:
+        """Send empty pieces while the model loads and reads the prompt, so that the buyer does not time out. Raises
+        when that takes too long: LocalError if the prompt is to blame, since it would take as long again."""
+        with trio.move_on_after(FIRST_TOKEN_S):
+            while True:
+                with trio.move_on_after(KEEPALIVE_S):
+                    await self._begun.wait()
+                if self._begun.is_set():
+                    return
+                self._add(TokensGenerated(0, 0, (), "", last=False))
+        if self._begun.is_set():
+            return
+        if trio.current_time() - self._loaded_at < FIRST_TOKEN_S / 2:
+            raise TransientError(f"the model was loading or busy for most of {FIRST_TOKEN_S:.0f} s: retry later")
+        fix = "shorten the prompt, or choose a faster node"
+        raise LocalError(f"the node could not read it within {FIRST_TOKEN_S:.0f} s", fix=fix)
 
     async def _generate(self, session: InferenceSession) -> None:
         answers = await session.generate(self._hear)
@@ -88,6 +101,7 @@ class PendingResponse:
             generated_tokens=self._written, units=self.usage.total(self._read, self._written), excess_ppm=excess_ppm,
             digest=digest, reason=shortened(reason),
         )  # fmt: skip
+        self._begun.set()
         self._ended.set()
         self._tell()
 
@@ -117,6 +131,11 @@ class PendingResponse:
         await stream.send(seal(self.answered))
 
     async def _hear(self, event: TokensGenerated) -> None:
+        self._begun.set()
+        self._add(event)
+        await trio.lowlevel.checkpoint()
+
+    def _add(self, event: TokensGenerated) -> None:
         self._read = event.prompt_tokens + (self._read if event.vector else 0)
         # a server that tells no tokens sends each by itself, as a rule
         self._written += len(event.tokens) or bool(event.text)
@@ -136,7 +155,6 @@ class PendingResponse:
             else:
                 self.pieces.append(piece)
         self._tell()
-        await trio.lowlevel.checkpoint()
 
     def _joins(self, piece: Piece) -> bool:
         """Whether it can travel with the piece before, which is still here."""
