@@ -38,7 +38,7 @@ WAITS = {
     "bids": "the award",
     "awarded": "the winning bidder to download the job, test it and start",
     "started": "the worker's first progress report",
-    "training": "a progress report; an unresponsive worker gets notice and is replaced",
+    "training": "more progress; an unresponsive worker gets notice and is replaced",
     "claimed": "the selection of jurors",
     "seated": "a majority of jurors to approve the instalment",
     "carried": "the download of the paid instalment",
@@ -72,6 +72,7 @@ class JobView:
         self._bar: Progress | None = None
         self._task: Any = None
         self._began_ms: int | None = None
+        self._share: float | None = None
         self._last, self._heard_s, self._patience_s = "", 0.0, REMIND_S
 
     @asynccontextmanager
@@ -97,8 +98,9 @@ class JobView:
                 self._line(f"[dim]{'':9}[/]  [yellow]{'waiting':12}[/]", text)
 
     def observe(self, news: News) -> None:
-        """One piece of news."""
-        self._heard_s, self._patience_s = trio.current_time(), REMIND_S
+        """One piece of news. A report without progress does not end a silence."""
+        if isinstance(news, Stage) or news.share != self._share:
+            self._heard_s, self._patience_s = trio.current_time(), REMIND_S
         match news:
             case Stage():
                 self._stage(news)
@@ -122,7 +124,7 @@ class JobView:
         self._line(f"[dim]{seconds:7.2f} s[/]  [{colour}]{stage_label(stage.name, detail):14}[/]", detail)
 
     def _progress(self, news: Measured) -> None:
-        self.validation = news.validation or self.validation
+        self._share, self.validation = news.share, news.validation or self.validation
         if news.share >= 1 and self._last in ("claimed", "seated", "carried", "fetched"):  # overtaken by the claim
             return
         self._last = "training"

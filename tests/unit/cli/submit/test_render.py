@@ -78,3 +78,12 @@ async def test_a_last_report_that_arrives_after_the_claim_does_not_hide_the_wait
         view.observe(Measured(1.0, 10, 1, {}, {"loss": 0.5}, 1.0, 0.001))
         await trio.sleep(REMIND_S + 1)
     assert "for a majority of jurors" in text.getvalue() and view.validation == {"loss": 0.5}
+
+
+async def test_reports_without_progress_do_not_bring_more_reminders(autojump_clock: trio.testing.MockClock) -> None:
+    view = JobView(Console(file=(text := io.StringIO()), width=200))
+    async with view.shown():
+        for _ in range(20):
+            view.observe(Measured(0.0, 0, 0, {}, {}, 0.0, 0.0))
+            await trio.sleep(REMIND_S + 0.1)
+    assert text.getvalue().count("waiting") == 5, "after 1, 2, 4, 8 and 16 times as long"
