@@ -170,4 +170,5 @@ def test_a_wallet_without_sol_is_told_so(chain: Chain) -> None:
 def test_a_node_without_its_stake_does_not_start(chain: Chain) -> None:
     ended = chain.run("run", "--name", "broke", *SOMEBODY, "--simulated", "1")
     *_, last = ended.stderr.strip().splitlines()
-    assert ended.returncode == 2 and last.startswith("error: stake: ") and "cyxnode chain airdrop" in last
+    assert ended.returncode == 2 and last.startswith("error: stake: ")
+    assert "cyxnode network grant" in last and "--faucet" in last
