@@ -113,6 +113,16 @@ def test_the_precompile_stands_right_before(world: World) -> None:
     world.send([set_compute_unit_limit(100_000), signed, judge], [signs(world.worker)])
 
 
+@pytest.mark.parametrize("following", range(4))
+def test_the_first_instruction_has_none_before_it(world: World, following: int) -> None:
+    """Where its predecessor's offset would be, the sysvar has the number of instructions, which the sender chooses."""
+    contract = world.seated()
+    signed = _signed(world, contract, world.message(contract), count=1)
+    judge = world.encode(world.worker, world.approval(contract))[-1]
+    with refused(261):
+        world.send([judge, *[signed] * following], [signs(world.worker)])
+
+
 @pytest.mark.parametrize("field", [1, 3, 6], ids=["signature", "key", "message"])
 def test_offsets_into_another_instruction(world: World, field: int) -> None:
     """The precompile would check bytes of instruction 0, while the program reads those of the second."""
