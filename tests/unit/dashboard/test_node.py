@@ -49,7 +49,7 @@ async def test_status_follows_a_contract_through_its_instalments(autojump_clock,
 
             (job,), (contract,) = (await observer.report()).open_jobs, await laptop.contracts()
             for juror in jurors:
-                juror.compute.unit_s = 2.0
+                juror.compute.judge_s = 4.0  # a claim stays open for several polls
             row, text = await shown(lambda now: now.claim and now.status == "running")
             assert (row.active, row.paid_units, row.claim.jurors) == (True, 0, 3), "it trains on while jurors verify"
             assert row.claim.deposit_micro_cyx == pytest.approx(
