@@ -86,12 +86,17 @@ async def test_many_sessions_leave_nothing_behind() -> None:
             await until(lambda: len(descendants()) == still)
             return psutil.Process().num_fds(), {one.pid for one in descendants()}, warm_parent().num_fds()
 
+        def anonymous_bytes() -> int:
+            """USS would also count the pages of libraries once other processes stop using them."""
+            used = warm_parent().memory_info()
+            return used.rss - used.shared
+
         still = len(descendants())
         before = await state()
-        memory = warm_parent().memory_full_info().uss
+        memory = anonymous_bytes()
         for _ in range(20):
             assert await state() == before
-        assert warm_parent().memory_full_info().uss < memory + (4 << 20)
+        assert anonymous_bytes() < memory + (4 << 20)
 
 
 async def test_a_dead_parent_costs_no_session_and_is_replaced() -> None:
