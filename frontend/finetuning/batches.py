@@ -1,4 +1,4 @@
-"""Decides how a fine-tuning is batched, and in which precision it computes if the user has not said so."""
+"""Decides how a fine-tuning is batched, and whether its steps are large enough to need GPUs."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ from ..jobs.recipe import warn
 from .families import family_of
 from .loss import ModelLoss, Packing
 from .objectives import SFT, Objective
+from .precision import GpuPrecision, with_precision
 from .rows import (
     LONGEST_SHARE,
     NOT_PADDING,
@@ -40,7 +41,12 @@ _ATTENTION_WIDTHS = 3
 
 
 def batched(
-    job: Job, config: Any, device: str, objective: Objective = SFT, settings: FinetuneSettings | None = None
+    job: Job,
+    config: Any,
+    device: str,
+    objective: Objective = SFT,
+    settings: FinetuneSettings | None = None,
+    gpu_precision: GpuPrecision | None = None,
 ) -> Job:
     """`job`, whose data are examples for `objective`, with its batches, loss and precision. Raises LocalError.
 
@@ -53,7 +59,7 @@ def batched(
             warn("conversations are not packed, since the data has other columns than input_ids and labels")
         size = size or BATCH_SIZE
         tokens = size * (width := job.data["labels"].shape[-1])
-        job = _with_precision(job, _is_large(job, config, device, tokens, width))
+        job = with_precision(job, _is_large(job, config, device, tokens, width), gpu_precision)
         return replace(job, batch_size=size, loss=loss if job.loss is None else job.loss)
     # only to split the data: batches of one conversation drop nothing
     split = training_data(
@@ -83,7 +89,7 @@ def batched(
     data = replace(arranged(split, job, batching), preview=preview)
     packing = Packing(sequences_in(data), longest) if family.fused else None
     loss = replace(loss, packing=packing, sequences=sequences_of_a_batch(data))
-    return replace(_with_precision(job, large), data=data, validation=None, loss=loss)
+    return replace(with_precision(job, large, gpu_precision), data=data, validation=None, loss=loss)
 
 
 def _is_plain(*parts: Any) -> bool:
@@ -123,14 +129,3 @@ def _is_large(job: Job, config: Any, device: str, tokens: float, keys: float) ->
     layers = getattr(text, "num_hidden_layers", None) or 1
     forward = 2 * (layers * layer + getattr(text, "vocab_size", 0) * hidden) + 4 * layers * hidden * keys
     return bool(3 * forward * tokens * job.recipe.accumulation / LARGE_QUICKER / MICRO > LARGE_UNIT_MFLOP)
-
-
-def _with_precision(job: Job, large: bool) -> Job:
-    """A small job stays float32 even on a GPU: with the default stake, no GPU is a juror in the small bf16 pool."""
-    if job.recipe.precision is not None or not large:
-        return job
-    warn(
-        "this job is for GPUs, so it computes in bf16, in which jurors cannot exclude a small deliberate change at "
-        'each step; for the stricter check, give precision "float32"'
-    )
-    return replace(job, recipe=replace(job.recipe, precision="bf16"))

@@ -9,6 +9,7 @@ from os import PathLike, fspath
 from pathlib import Path
 from typing import Any
 
+from ...common.phases import begin_phase
 from ...executor.data.columns import Columns
 from ...protocol.causes import cause_of, shortened
 from ...protocol.errors import LocalError
@@ -26,6 +27,7 @@ from .base_model import BaseModel
 from .batches import batched
 from .loss import with_chunked_loss
 from .objectives import SFT, Objective, ObjectiveChoice
+from .precision import GpuPrecision
 from .reference import add_reference
 from .settings import (
     ALL_LINEAR,
@@ -50,6 +52,7 @@ def lora_job(
     settings: FinetuneSettings,
     training: Mapping[str, Any],
     check: Callable[[Job, Mapping[str, Any]], None] | None = None,
+    gpu_precision: GpuPrecision | None = None,
 ) -> tuple[Job, dict[str, Any], dict[str, Any]]:
     """The job, the terms among `training`, and what the adapter's configuration file will hold. Raises LocalError.
 
@@ -74,6 +77,7 @@ def lora_job(
     if not isinstance(model, str | PathLike) or not fspath(model):
         fix = "give a Hugging Face model name or a folder; for a loaded model, use cyxnode.train"
         raise LocalError(f"is {type(model).__name__}" if model else "is empty", field="model", fix=fix)
+    begin_phase("loading the model's configuration and tokenizer")
     name, settings, start = starting_point(fspath(model), settings)
     base = BaseModel(name, settings.revision)
     terms = {**terms, "run_name": terms.get("run_name") or Path(base.name).name}
@@ -82,6 +86,7 @@ def lora_job(
     tokenizer, length = base.tokenizer(), _max_length(settings.max_length, base.context)
     if settings.chat_template is not None:
         tokenizer.chat_template = settings.chat_template
+    begin_phase("reading and tokenising the data")
     train = _tokenized(data, tokenizer, length, choice := ObjectiveChoice(settings))
     objective = choice.settle()
     job = _for_objective(job, objective, given)
@@ -91,14 +96,15 @@ def lora_job(
     elif not isinstance(validation, int | float):
         validation = _tokenized(validation, tokenizer, length, choice)
         _check_form(validation, objective)
-    job = batched(
-        replace(job, data=train, validation=validation, tokenizer=tokenizer), base.config, device, objective, settings
-    )
+    job = replace(job, data=train, validation=validation, tokenizer=tokenizer)
+    job = batched(job, base.config, device, objective, settings, gpu_precision)
+    begin_phase("building the model")
     precision = job.recipe.precision or "float32"
     bare = None if settings.upload_base else base.for_nodes(precision)
     if bare is None:
         if check is not None and not base.is_local:
             check(replace(job, model=_with_adapter(base.shapes(precision), settings, seed, objective, start)), terms)
+        begin_phase("loading the model's weights" if base.is_local else "downloading the model's weights")
         bare = base.loaded(precision)
     adapted = _with_adapter(bare, settings, seed, objective, start)
     config = adapted.peft_config["default"].to_dict()

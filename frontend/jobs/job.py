@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 
 from torch import Tensor, nn
 
+from ...common.phases import begin_phase
 from ...executor.data.columns import Columns
 from ...executor.data.plan import BatchPlan
 from ...executor.steps.order import check_order
@@ -21,7 +22,7 @@ from ..capture.substitution import traceable
 from ..capture.untouched import untouched
 from ..readers.chats import tokenizer_of
 from .capturing import capture_training, warn_of_untrained
-from .data import load_job_data, training_data
+from .data import TrainingData, load_job_data, training_data
 from .data import load_named as load_named
 from .definition import Job as Job
 from .end_token import check_end_token
@@ -61,7 +62,10 @@ def prepare(job: Job, attach: Attach | None = None) -> PreparedJob:
         job = replace(job, tokenizer=tokenizer_of(job.tokenizer))
     check_here(job.model)
     warn_of_trainer_methods(job)
+    if not isinstance(job.data, TrainingData):
+        begin_phase("reading the data")
     data = training_data(job)
+    begin_phase("capturing the training step")
     step = CapturedStep(job.model, named_loss(job.loss), paired=False)
     with traceable(step), following_autocast(job.recipe.precision), untouched(step):
         fit = fitted(job.model, job.loss, job.metrics, data.train, data.held_out)
@@ -87,6 +91,7 @@ def prepare(job: Job, attach: Attach | None = None) -> PreparedJob:
     )
     warn_of_incomplete_adapter(job.model, captured)
     captured = with_quantization(captured)
+    begin_phase("packing and checking the job")
     order, blobs = order_of(captured, train, held_out, job.recipe, plan)
     if order.precision == "bf16" and not order.hub_files:  # else the worker's trial finds out
         check_training(check_order(order, blobs))
