@@ -155,8 +155,9 @@ class GraphRunner:
 
     @property
     def edged(self) -> bool:
-        """Whether rounding may decide about something: see `edges`."""
-        return any(node.operation in EDGES or node.operation in (POOL, TOP_K) for node in self._graph.nodes)
+        """Whether rounding can change which branch an operator such as ReLU takes; see `edges`. Integers are exact."""
+        inexact = (node for node in self._graph.nodes if node.result is None or "int" not in node.result.dtype)
+        return any(node.operation in EDGES or node.operation in (POOL, TOP_K) for node in inexact)
 
     def run(
         self,

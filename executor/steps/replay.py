@@ -20,6 +20,7 @@ from ...protocol.tree import STATE, Part, PartHashes, ShownState, Tree, leaf_has
 from ...protocol.units import Buffer
 from ..device.gradients import flatten, gradients_of
 from ..kernels.registry import kernels_for
+from ..program.edges import SideRecorder
 from .checkpoints import Checkpoints
 from .computation import Computation
 from .layout import Layout, aligned_copy, bytes_of
@@ -116,6 +117,8 @@ class Replay:
         if opening is None:
             if part not in STATE and step == self._first:
                 opening = b""
+            elif part is Part.SIDES and not self._computation.edged:
+                opening = SideRecorder().encoded()  # what a replay would record
             elif part is not Part.SIDES:
                 data = (yield from self._stored(step))[part] if part in STATE else (yield from self._gradient(step))
                 opening = (yield from open_slices(data, slices, self._slice_values(data))) if slices else data
