@@ -28,7 +28,7 @@ from node_world import MACHINE, PLAN, wish
 ARCHIVE = "open-contracts.tar.xz"
 STORE_BYTES = 1 << 30
 NODES = [f"node{number}" for number in range(6)]
-MOMENTS = {"working": "started", "claimed": "claimed", "judging": "juror "}
+MOMENTS = {"working": "started", "claimed": "claimed", "judging": "seated"}
 """Each snapshot is taken when the buyer reports the first stage that begins like this."""
 
 

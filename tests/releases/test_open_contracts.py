@@ -1,5 +1,8 @@
-"""After an upgrade of the whole network, a contract without an approved claim is refunded, and its job is sold again.
-Nobody loses stake. The stored home of 85a2388e has a contract that is approved (test_releases.py)."""
+"""Open contracts survive an upgrade of the whole network, and nobody loses stake.
+
+A contract of protocol 3 goes on. An older one without an approved claim is refunded, and its job is sold again. The
+stored home of 85a2388e has a contract that is approved (test_releases.py).
+"""
 
 import json
 import tarfile
@@ -23,9 +26,10 @@ from cyxnode.simulation.world.world import BALANCE, STAKE
 from releases.open_contracts import ARCHIVE, MOMENTS, stored_world
 
 pytestmark = pytest.mark.slow
+REFUNDED_RELEASES = ("156f1690", "85a2388e")
 
 
-async def resume(folder):
+async def resume(folder, is_refunded):
     async def keep(result):
         """The test reads the result from what the run returns."""
 
@@ -35,10 +39,11 @@ async def resume(folder):
         (told,) = read_job_logs(buyer.journal, 2)
         assert not told.ended and not told.damaged
         converted = await world.ledger(buyer.key).contract(told.job)
-        assert converted.closed and not converted.spent
+        assert converted.closed == is_refunded and not converted.spent
         await world.open_requester(buyer, lambda news: None)
         await buyer.service.funds.books.looked.wait()
-        assert await world.ledger(buyer.key).contract(told.job) is None, "its rent has come back by itself"
+        if is_refunded:
+            assert await world.ledger(buyer.key).contract(told.job) is None, "its rent has come back by itself"
         with trio.fail_after(16 * 3_600), buyer.service.running(keep) as run:
             result = await run.resume(told)
         await trio.sleep(10)
@@ -56,9 +61,10 @@ def test_an_open_contract_goes_on_after_the_upgrade(archive, moment, tmp_path):
         opened.extractall(tmp_path, **DATA_ONLY)
     expected, clock = json.loads((tmp_path / "expected.json").read_text()), MockClock(autojump_threshold=0)
     clock.jump(float((tmp_path / moment / "time_s").read_text()) + 20)
+    is_refunded = archive.parent.name in REFUNDED_RELEASES
 
     with capture_logs() as logs:
-        result, gains = trio.run(resume, tmp_path / moment, clock=clock)
+        result, gains = trio.run(resume, tmp_path / moment, is_refunded, clock=clock)
 
     assert [one for one in logs if "protocol version" in str(one)] == [], "nothing stored is sent in its old envelope"
     if archive.parent.name == "156f1690":  # 0.2.0 kept no order that could be sold again
@@ -67,7 +73,8 @@ def test_an_open_contract_goes_on_after_the_upgrade(archive, moment, tmp_path):
     assert (result.phase, result.result.hex()) == (JobPhase.SETTLED, expected["result"])
     assert verify_receipt(result.receipt)
     assert result.receipt["result"]["uri"] == expected["receipt"]["result"]["uri"]
-    assert result.receipt["version"] == NEWEST.version and result.receipt["job"] != expected["receipt"]["job"]
+    assert result.receipt["version"] == NEWEST.version
+    assert (result.receipt["job"] != expected["receipt"]["job"]) == is_refunded
     found, paid = open_receipt(result.receipt), result.receipt["paid"]
     assert gains[found.contract.worker] == paid["worker"] > 0
     assert min(gain for node, gain in gains.items() if node != found.contract.requester) == 0, "nobody is slashed"
