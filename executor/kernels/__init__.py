@@ -1,1 +1,1 @@
-"""BLAKE3 and Philox on the training device, so that a step never waits for the host."""
+"""Our own GPU kernels: BLAKE3 and Philox, so that a step never waits for the host, and the dequantization of NF4."""

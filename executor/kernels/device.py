@@ -7,18 +7,21 @@ from __future__ import annotations
 
 import ctypes
 from collections.abc import Sequence
-from ctypes import c_double, c_uint64, c_void_p
+from ctypes import c_double, c_float, c_uint64, c_void_p
 from enum import IntEnum
 
 import torch
 from torch import Tensor
 
+from ..limits import NF4_BLOCK
 from .launcher import THREADS, Launcher
 
 DIGEST_BYTES, CHUNK_BYTES, SUBTREE_BYTES = 32, 1024, 4096
 _BLOCK_CHUNKS = THREADS["blake3_chunks"]
 _INPUTS_MAX = 8
 _PHILOX_BLOCK_WORDS = 4 * THREADS["philox"] - 4
+_NF4_BLOCK_WORDS = 4 * THREADS["dequantize_nf4"]
+NF4_KERNEL_TYPES = torch.bfloat16, torch.float32
 
 
 class Distribution(IntEnum):
@@ -63,8 +66,19 @@ class _PhiloxArguments(ctypes.Structure):
     )
 
 
+class _Nf4Arguments(ctypes.Structure):
+    _fields_ = (
+        ("codes", c_void_p),
+        ("scales", c_void_p),
+        ("out", c_void_p),
+        ("words", c_uint64),
+        ("number_bytes", c_uint64),
+        ("levels", c_float * 16),
+    )
+
+
 class DeviceKernels:
-    """BLAKE3 and Philox on one device, in the order of torch's current stream. Launches raise KernelError."""
+    """BLAKE3, Philox and NF4 on one device, in the order of torch's current stream. Launches raise KernelError."""
 
     def __init__(self, device: torch.device, launcher: Launcher) -> None:
         self.device, self._launcher = device, launcher
@@ -141,6 +155,20 @@ class DeviceKernels:
             arguments.source = self._address(source)
         if out.numel():
             self._launcher.launch("philox", -(-distribution.words(out.numel()) // _PHILOX_BLOCK_WORDS), arguments)
+        return out
+
+    def dequantize_nf4(self, codes: Tensor, scales: Tensor, levels: Sequence[float], dtype: torch.dtype) -> Tensor:
+        """Returns the level of each 4-bit code times the scale of its block, as [blocks, 64], in one launch."""
+        blocks = scales.numel()
+        if dtype not in NF4_KERNEL_TYPES or scales.dtype != torch.float32:
+            raise ValueError("the NF4 kernel reads float32 scales, and writes bfloat16 or float32")
+        if codes.nbytes != blocks * NF4_BLOCK // 2 or self._address(codes) % 4:
+            raise ValueError(f"the NF4 kernel needs {NF4_BLOCK} codes for each scale, at a multiple of 4 bytes")
+        out = torch.empty((blocks, NF4_BLOCK), dtype=dtype, device=self.device)
+        words = codes.nbytes // 4
+        arguments = _Nf4Arguments(*map(self._address, (codes, scales, out)), words, dtype.itemsize, tuple(levels))
+        if words:
+            self._launcher.launch("dequantize_nf4", -(-words // _NF4_BLOCK_WORDS), arguments)
         return out
 
     def _address(self, tensor: Tensor) -> int:

@@ -1,4 +1,4 @@
-// BLAKE3 and Philox4x64-10. NVRTC compiles this file for a GPU, and host.cpp includes it to run it on a CPU.
+// BLAKE3, Philox4x64-10 and NF4. NVRTC compiles this file for a GPU, and host.cpp includes it to run it on a CPU.
 //
 // It includes no header, because NVRTC has none. Each kernel takes one struct, whose layout device.py repeats.
 // __syncthreads() may appear only in a kernel's own body: on the host that body is a coroutine.
@@ -243,5 +243,52 @@ KERNEL(PHILOX_THREADS) philox(const PhiloxArguments arguments) {
     case DROPOUT_BFLOAT16:
         EACH OUT(u16) = to_bfloat16(__uint_as_float((u32)IN(u16) << 16) * FACTOR);
         break;
+    }
+}
+
+// ------------------------------------------------------------------------------------------------------------- NF4
+
+// A word holds the codes of eight numbers, and eight words share a scale.
+constexpr u32 NF4_THREADS = 256, NF4_THREAD_WORDS = 4, NF4_SCALE_WORDS = 8, NF4_LEVELS = 16;
+
+struct Nf4Arguments {
+    const u32 *codes;  // two numbers in each byte, the first in the high bits
+    const float *scales;
+    Quad *out;
+    u64 words;
+    u64 number_bytes;  // 2 for bfloat16, 4 for float32
+    float levels[NF4_LEVELS];
+};
+
+// Writes level times scale for each code. Neighbouring threads take neighbouring words.
+KERNEL(NF4_THREADS) dequantize_nf4(const Nf4Arguments arguments) {
+    __shared__ float levels[NF4_LEVELS];  // each has a bank of its own, so lookups never conflict
+    if (threadIdx.x == 0) {
+#pragma unroll
+        for (u32 i = 0; i < NF4_LEVELS; i++) levels[i] = arguments.levels[i];
+    }
+    __syncthreads();
+
+#pragma unroll
+    for (u32 round = 0; round < NF4_THREAD_WORDS; round++) {
+        const u64 word = ((u64)blockIdx.x * NF4_THREAD_WORDS + round) * NF4_THREADS + threadIdx.x;
+        if (word >= arguments.words) break;
+        const u32 codes = arguments.codes[word];
+        const float scale = arguments.scales[word / NF4_SCALE_WORDS];
+        float numbers[8];
+#pragma unroll
+        for (u32 i = 0; i < 8; i++) numbers[i] = levels[codes >> 4 * (i ^ 1) & 15] * scale;
+        if (arguments.number_bytes == 2) {
+            Quad pairs;
+#pragma unroll
+            for (u32 i = 0; i < 4; i++) pairs.word[i] = to_bfloat16(numbers[2 * i]) | (u32)to_bfloat16(numbers[2 * i + 1]) << 16;
+            arguments.out[word] = pairs;
+        } else {
+            Quad halves[2];
+#pragma unroll
+            for (u32 i = 0; i < 8; i++) halves[i / 4].word[i % 4] = __float_as_uint(numbers[i]);
+            arguments.out[2 * word] = halves[0];
+            arguments.out[2 * word + 1] = halves[1];
+        }
     }
 }

@@ -1,6 +1,7 @@
 """The kernels of each device: compiled and self-tested once in a process, at first use.
 
-Without them a device gives the same hashes and random numbers, computed on the host.
+Without them a device gives the same hashes and random numbers, computed on the host, and the same NF4 weights,
+computed by several of PyTorch's kernels.
 """
 
 from __future__ import annotations

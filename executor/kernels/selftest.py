@@ -1,4 +1,4 @@
-"""Compares a device's kernels with `blake3` and numpy. A wrong digest or mask would cost a worker its deposit."""
+"""Compares a device's kernels with `blake3` and numpy. A wrong result would cost a worker its deposit."""
 
 from __future__ import annotations
 
@@ -11,7 +11,8 @@ from torch import Tensor
 
 from ...protocol.evidence.slices import slices_in
 from ...protocol.evidence.subtrees import slice_values
-from .device import DeviceKernels
+from ..limits import NF4_BLOCK
+from .device import NF4_KERNEL_TYPES, DeviceKernels
 from .launcher import KernelError
 from .philox import PhiloxStream
 
@@ -19,6 +20,7 @@ _KEY = 0xFEDCBA9876543210_8123456789ABCDEF
 _RANGES = ((0, 0), (0, 1), (0, 1024), (3, 1025), (0, 5000), (0, 131_072), (4, 131_073), (0, 700_001))
 """Offset and length in bytes: empty, partial and whole chunks, unaligned, one block of the grid, and several."""
 _NUMBERS = 9_001  # several blocks of the grid, and it leaves the stream between two counters
+_NF4_SCALES = 301  # several blocks of the grid, and a partial one
 
 
 def self_test(kernels: DeviceKernels) -> None:
@@ -40,6 +42,23 @@ def self_test(kernels: DeviceKernels) -> None:
     origin = torch.from_numpy(np.array(stream.origin, np.uint64).view(np.int64)).to(kernels.device)
     if not torch.equal(PhiloxStream(origin).uniform((_NUMBERS,), kernels).cpu(), stream.uniform((_NUMBERS,), None)):
         raise KernelError("the Philox kernel differs from numpy with a key in device memory")
+    _test_nf4(kernels)
+
+
+def _test_nf4(kernels: DeviceKernels) -> None:
+    """Compares bits, for scales from subnormal to huge, and for products that lie halfway between two bfloat16."""
+    random = np.random.Generator(np.random.Philox(key=_KEY))
+    levels = np.linspace(-1, 1, 16, dtype=np.float32)
+    codes = random.integers(0, 16, (_NF4_SCALES, NF4_BLOCK), np.uint8)
+    scales = np.logspace(-42, 38, _NF4_SCALES, dtype=np.float32)[:, None]
+    scales[:3, 0] = 0, 1 + 2**-8, 1 + 3 * 2**-8
+    expected = torch.from_numpy(levels[codes] * scales)
+    device_codes = torch.from_numpy(codes[:, ::2] * 16 + codes[:, 1::2]).to(kernels.device)
+    device_scales = torch.from_numpy(scales).to(kernels.device)
+    for dtype in NF4_KERNEL_TYPES:
+        numbers = kernels.dequantize_nf4(device_codes, device_scales, levels.tolist(), dtype).cpu()
+        if not torch.equal(numbers.view(torch.uint8), expected.to(dtype).view(torch.uint8)):
+            raise KernelError(f"the NF4 kernel differs from numpy in {dtype}")
 
 
 def _samples(kernels: DeviceKernels | None) -> Iterator[tuple[str, Tensor]]:

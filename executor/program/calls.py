@@ -28,6 +28,7 @@ from .embedding_bag import EMBEDDING_BAG, embedding_bag
 from .fused import EXPERT_LINEAR, LINEAR_CROSS_ENTROPY
 from .gpu_gaps import may_lack_kernel, with_cpu_fallback
 from .interruption import INTERRUPTION, Interrupted
+from .labelled_tokens import UploadedBatch, capacity_for, target_nodes
 from .operations import operations
 from .operators import function_of
 from .peak import Groups
@@ -140,6 +141,8 @@ class GraphRunner:
                 call.function, self._converts = upcast(call.function), True
         self.mutable = mutable_values(document.tensors, graph, flow)
         self._inputs_of: dict[range, set[int]] = {}
+        self._target_nodes = {} if device.type == "cpu" else target_nodes(document, graph, flow)
+        self._batch_shapes = 1 + len(document.other_shapes or ())
         self._confirmed = False
         self._plan_ends()
 
@@ -171,7 +174,7 @@ class GraphRunner:
         """The outputs by name. Without `draws`, torch's own generator serves, and nothing may be `recomputed`: see
         `RecomputePlan`. Raises LocalError for a false claim."""
         given = [*(tensors[name] for name in self._names), *(batch[name] for name in self._inputs)]
-        state = PassState(dict(enumerate(given)), draws, edges, tap)
+        state = PassState(dict(enumerate(given)), draws, edges, tap, self.loss_capacities(batch))
         before = [] if self._confirmed else self._versions(tensors)
         for segments in recomputed:
             run_group(self, segments, state)
@@ -182,6 +185,19 @@ class GraphRunner:
             self._confirm_held(tensors, before)
         self._confirmed = True
         return {name: materialized(state.values[slot]) for name, slot in self._graph.outputs.items()}
+
+    def loss_capacities(self, batch: Mapping[str, Tensor]) -> dict[int, int]:
+        """Returns how many tokens each loss node computes for this batch on a GPU: see `labelled_tokens`."""
+        if not isinstance(batch, UploadedBatch):
+            return {}
+        capacities = {}
+        for loss, places in self._target_nodes.items():
+            values = {slot: batch.host_columns[name] for slot, name in enumerate(self._inputs, len(self._names))}
+            for place in places:
+                call = self._calls[place]
+                values[self._first + place] = call.function(*call.filled(values), **call.named)
+            capacities[loss] = capacity_for(values[self._calls[loss].args[2]], self._batch_shapes)
+        return capacities
 
     def execute(self, places: range, state: PassState) -> None:
         """Run some consecutive nodes."""
@@ -199,6 +215,8 @@ class GraphRunner:
                 args = call.filled(values)
                 function = call.function if edges is None else _meet(edges, call, node.operation, args)
                 named = {key: materialized(_fill(one, values)) for key, one in call.named.items()} if call.named else {}
+                if place in state.loss_capacities:
+                    named["capacity"] = state.loss_capacities[place]
                 if draws is not None and call.drawn:
                     values[self._first + place] = DRAWN[node.operation](draws, *args, **named)
                 else:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Any
 
 import torch
@@ -30,13 +31,24 @@ def linear_cross_entropy(
     scale: float | None = None,
     softcap: float | None = None,
     per_token: bool = False,
+    capacity: int | None = None,
 ) -> Tensor:
     """The float32 sum of the cross entropies of all tokens whose target is not IGNORED. With `per_token`, the terms of
     that sum, and 0 for the other tokens.
 
     The logits are `scale` times the sum of each `input @ weight.T`, and then `softcap * tanh(logits / softcap)`. The
     products are in the type of the inputs. A target that is no class makes the sum NaN.
+
+    With a `capacity`, which must be at least the number of labelled tokens, only so many tokens are computed. It is
+    no argument of the operator in a graph: a node derives it from the batch, in `labelled_tokens.py`.
     """
+    if capacity is not None and capacity < len(target):
+        compact, expand = _compaction(target, capacity)
+        gather: Any = _Gather
+        rows = [gather.apply(x, compact, expand) for x in inputs]
+        labels = compact.take(target, IGNORED)
+        loss = linear_cross_entropy(rows, weights, labels, scale=scale, softcap=softcap, per_token=per_token)
+        return gather.apply(loss, expand, compact) if per_token else loss
     operands = *inputs, *weights
     wanted = [torch.is_grad_enabled() and one.requires_grad for one in operands]
     function: Any = _PerToken if per_token else _Summed
@@ -50,6 +62,42 @@ def shapes_only(
     """For fake tensors: a result of the right form that depends on the same operands."""
     total = torch.stack([one.sum(dtype=torch.float32) for one in (*inputs, *weights)]).sum()
     return total.repeat(len(target)) if per_token else total
+
+
+@dataclass(frozen=True, slots=True)
+class _RowSelection:
+    """Names the source row for each row of a result, or that the row is only padding."""
+
+    indices: Tensor
+    is_padding: Tensor
+
+    def take(self, source: Tensor, padding: int = 0) -> Tensor:
+        mask = self.is_padding if source.dim() == 1 else self.is_padding[:, None]
+        return source.index_select(0, self.indices).masked_fill_(mask, padding)
+
+
+def _compaction(target: Tensor, capacity: int) -> tuple[_RowSelection, _RowSelection]:
+    """Returns the selection that moves the labelled tokens into `capacity` rows, and the one that moves them back."""
+    has_label = target != IGNORED
+    labels_so_far = has_label.cumsum(0)
+    positions = torch.searchsorted(labels_so_far, torch.arange(1, capacity + 1, device=target.device))
+    compact = _RowSelection(positions.clamp(max=len(target) - 1), positions == len(target))
+    expand = _RowSelection((labels_so_far - 1).clamp(min=0), ~has_label)
+    return compact, expand
+
+
+class _Gather(torch.autograd.Function):
+    """Selects rows in both passes. Autograd would scatter the gradient, which a deterministic GPU does by sorting."""
+
+    @staticmethod
+    def forward(ctx: Any, source: Tensor, selection: _RowSelection, inverse: _RowSelection) -> Tensor:
+        ctx.inverse = inverse
+        return selection.take(source)
+
+    @staticmethod
+    @once_differentiable
+    def backward(ctx: Any, gradient: Tensor) -> tuple[Tensor, None, None]:
+        return ctx.inverse.take(gradient), None, None
 
 
 class _Summed(torch.autograd.Function):
@@ -112,7 +160,7 @@ def _zeros(operands: Sequence[Tensor], wanted: Sequence[bool]) -> list[Tensor | 
 
 
 def _chunks(target: Tensor, size: int) -> Sequence[slice | Tensor]:
-    """The tokens of each chunk. A CPU skips those without a target; a GPU would have to wait for the host to do so."""
+    """The tokens of each chunk. A CPU skips those without a target; a GPU needs a `capacity` for that."""
     if target.device.type != "cpu":
         return [slice(first, first + size) for first in range(0, len(target), size)]
     labelled = (target != IGNORED).nonzero()[:, 0]

@@ -15,6 +15,8 @@ from functools import cache
 import torch
 from torch import Tensor
 
+from ..kernels.device import NF4_KERNEL_TYPES
+from ..kernels.registry import kernels_for
 from ..limits import NF4_BLOCK, NF4_PIECE
 
 LEVELS = (
@@ -37,8 +39,16 @@ class Nf4Weight:
     dtype: torch.dtype  # that the graph computes with
 
     def dequantize(self) -> Tensor:
-        """Its numbers in `dtype`. Only operators that write to a given tensor touch them, so a juror's perturbation
-        leaves them alone: they are the same on every machine."""
+        """Returns its numbers in `dtype`, with the same bits on every machine."""
+        kernels = kernels_for(self.codes.device)
+        if kernels is not None and self.dtype in NF4_KERNEL_TYPES:
+            blocks = kernels.dequantize_nf4(self.codes, self.scales, LEVELS, self.dtype)
+        else:
+            blocks = self._dequantize_with_torch()
+        return blocks.view(-1)[: math.prod(self.shape)].view(self.shape)
+
+    def _dequantize_with_torch(self) -> Tensor:
+        """Uses only operators that write to a given tensor, which a juror's perturbation leaves alone."""
         device, blocks = self.codes.device, len(self.codes)
         step = min(blocks, (_CPU_PIECE if device.type == "cpu" else NF4_PIECE) // NF4_BLOCK)
         whole = torch.empty(blocks, NF4_BLOCK, dtype=self.dtype, device=device)
@@ -48,7 +58,7 @@ class Nf4Weight:
         ):
             pairs = torch.index_select(_level_pairs(device), 0, codes.view(-1).int(), out=scratch[: codes.numel()])
             torch.mul(pairs.view(torch.float32).view(piece.shape), scales, out=piece)
-        return whole.view(-1)[: math.prod(self.shape)].view(self.shape)
+        return whole
 
 
 def quantize(pieces: Iterable[Tensor], shape: torch.Size, dtype: torch.dtype, device: torch.device) -> Nf4Weight:
@@ -59,6 +69,7 @@ def quantize(pieces: Iterable[Tensor], shape: torch.Size, dtype: torch.dtype, de
     levels = torch.tensor(LEVELS)
     borders = ((levels[1:] + levels[:-1]) / 2).to(device)
     _level_pairs(device)  # now, since a step must not copy from the host
+    kernels_for(device)  # nor wait for their self-test
     for piece in pieces:
         numbers = piece.to(device).to(dtype).float()
         numbers = torch.nn.functional.pad(numbers, (0, -len(numbers) % NF4_BLOCK)).view(-1, NF4_BLOCK)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 import torch
@@ -38,6 +38,7 @@ class PassState:
     draws: RandomStream | None
     edges: Edges | None
     tap: Tap | None = None
+    loss_capacities: Mapping[int, int] = field(default_factory=dict)  # by the index of the node
 
 
 class Interpreter(Protocol):
@@ -76,7 +77,9 @@ class _Snapshot:
                     value = copies.setdefault(interpreter.mutable[slot], value.clone())
             values[slot] = value
         self._versions = [(one, one._version) for one in values.values() if isinstance(one, Tensor)]
-        self._state = PassState(values, state.draws and state.draws.fork(), state.edges and state.edges.fork())
+        draws = state.draws and state.draws.fork()
+        edges = state.edges and state.edges.fork()
+        self._state = PassState(values, draws, edges, loss_capacities=state.loss_capacities)
 
     def restore(self) -> PassState:
         """Raises DeviceFailed, never a fault of the order: a node that does not recompute would find none."""

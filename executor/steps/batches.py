@@ -17,6 +17,7 @@ from ..data.plan import cut
 from ..data.shuffle import permutation
 from ..data.tensors import TYPES
 from ..device.transfers import byte_view, transfers_for
+from ..program.labelled_tokens import UploadedBatch
 from .order import CheckedOrder
 
 Batch = dict[str, Tensor]
@@ -43,7 +44,8 @@ def gather(
 
 def upload(batch: Mapping[str, Tensor], device: torch.device) -> Batch:
     """A gathered batch on the device. The host does not wait for the copy."""
-    return dict(zip(batch, transfers_for(device).upload(list(batch.values())), strict=True))
+    columns = transfers_for(device).upload(list(batch.values()))
+    return UploadedBatch(dict(zip(batch, columns, strict=True)), batch)
 
 
 class TrainingBatches:

@@ -1,7 +1,7 @@
 """The forward and backward pass of a batch as one CUDA graph: one launch instead of thousands, with the same bits.
 
-There is a graph for each batch shape, so accumulation and ranks can combine shapes freely. Adding gradients up,
-clipping, the optimizer and hashing take a few launches each, and stay outside.
+There is a graph for each batch shape and capacity of its loss, so accumulation and ranks can combine them freely.
+Adding gradients up, clipping, the optimizer and hashing take a few launches each, and stay outside.
 
 The graphs share one memory pool. Torch cannot lend a pool's memory to other work, so all graphs are released before
 anything large runs eagerly, and captured again when they are next needed.
@@ -23,6 +23,7 @@ from ..device.transfers import transfers_for
 from ..kernels.device import DeviceKernels
 from ..program.draws import RandomStream
 from ..program.interruption import INTERRUPTION, Interrupted
+from ..program.labelled_tokens import UploadedBatch
 from .model import REFUSALS, Model, State
 from .packing import copies, copy_into, packed_copies
 
@@ -51,6 +52,12 @@ class _Shape:
     inputs: dict[str, Tensor]
     share: float | None
     eager_ms: float
+    loss_tokens: int
+
+    @property
+    def size(self) -> tuple[int, int]:
+        """Orders shapes by the memory that they need."""
+        return sum(map(torch.numel, self.inputs.values())), self.loss_tokens
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +96,8 @@ class BatchGraphs:
     def attempt(self, state: State, batch: Mapping[str, Tensor], draws: RandomStream, share: float | None) -> Result:
         """See `Model.attempt`. The next call may overwrite the gradients."""
         if not self.fallback_reason:
-            key, before = (share, *(column.shape for column in batch.values())), draws.position
+            key = share, self._model.loss_capacities(batch), *(column.shape for column in batch.values())
+            before = draws.position
             if (addresses := [state[name].data_ptr() for name in self._weights]) != self._addresses:
                 self.release()
                 self._addresses, self._state = addresses, state
@@ -120,7 +128,7 @@ class BatchGraphs:
                 self._model.attempt(state, shape.inputs, RandomStream("step"), shape.share)
 
     def _largest(self) -> object:
-        return max(self._shapes, key=lambda key: sum(map(torch.numel, self._shapes[key].inputs.values())))
+        return max(self._shapes, key=lambda key: self._shapes[key].size)
 
     def close(self) -> None:
         """Give all memory back."""
@@ -155,7 +163,10 @@ class BatchGraphs:
         expected = self._digest(result)
         del result
         _empty_cache()  # or the tensors below would keep large cached segments alive
-        self._shapes[key] = _Shape(dict(zip(batch, copies(list(batch.values())), strict=True)), share, eager_ms)
+        inputs = dict(zip(batch, copies(list(batch.values())), strict=True))
+        if isinstance(batch, UploadedBatch):  # all batches of this key have the capacities of the first
+            inputs = UploadedBatch(inputs, batch.host_columns)
+        self._shapes[key] = _Shape(inputs, share, eager_ms, sum(self._model.loss_capacities(batch)))
         if not self._gradients:
             self._gradients = {f"g{name[1:]}": torch.empty_like(state[name]) for name in self._weights}
             self._buffers = {f"b.{name}": torch.empty_like(state[f"b.{name}"]) for name in self._model.buffers}

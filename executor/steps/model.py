@@ -118,6 +118,10 @@ class Model:
         loss = self._forth(state, batch, draws, None, Tap(place, see))[0]["loss"]
         return torch.autograd.grad(loss, seen, allow_unused=True)[0] if seen else None
 
+    def loss_capacities(self, batch: Mapping[str, Tensor]) -> tuple[int, ...]:
+        """Returns how many tokens each loss computes. Batches that agree in this and in shape launch equal kernels."""
+        return tuple(self._training[self._shapes(batch)].loss_capacities(batch).values())
+
     def _shapes(self, batch: Mapping[str, Tensor]) -> Shapes:
         return tuple(tuple(batch[name].shape) for name in self._inputs)
 

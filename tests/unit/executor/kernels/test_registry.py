@@ -56,7 +56,13 @@ def test_draws_neither_wait_nor_upload(device):
 
 
 @pytest.mark.parametrize(
-    ("kernel", "reason"), [("blake3_chunks", "wrong digest"), ("blake3_merge", "wrong digest"), ("philox", "numpy")]
+    ("kernel", "reason"),
+    [
+        ("blake3_chunks", "wrong digest"),
+        ("blake3_merge", "wrong digest"),
+        ("philox", "numpy"),
+        ("dequantize_nf4", "NF4"),
+    ],
 )
 @pytest.mark.gpu
 def test_a_wrong_kernel_is_named_and_not_used(device, monkeypatch, kernel, reason):

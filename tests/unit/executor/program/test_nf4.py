@@ -8,6 +8,7 @@ import numpy as np
 import pytest
 import torch
 
+import mock_cuda
 from cyxnode.executor.judging.perturbation import Dithered
 from cyxnode.executor.program.nf4 import quantize
 
@@ -43,6 +44,22 @@ def test_the_bytes_that_all_nodes_make():
 def test_a_gpu_makes_the_same_bytes_and_numbers(device):
     packed = quantized(weight(), device)
     assert digest(packed) == FROZEN and torch.equal(packed.dequantize().cpu(), quantized(weight()).dequantize())
+
+
+@pytest.mark.parametrize("has_kernels", [True, False])
+@pytest.mark.parametrize("dtype", [torch.bfloat16, torch.float32, torch.float16])
+@pytest.mark.gpu
+def test_one_kernel_or_its_fallback_gives_the_bits_of_the_cpu(device, monkeypatch, dtype, has_kernels):
+    if not has_kernels:
+        monkeypatch.setattr("cyxnode.executor.program.nf4.kernels_for", lambda _: None)
+    plain = (weight(301, 99, torch.float32) * torch.logspace(-40, 3, 301)[:, None]).to(dtype)
+    packed = quantized(plain, device)
+    mock_cuda.take_counts()
+    numbers = packed.dequantize()
+    counts = mock_cuda.take_counts()
+    assert (counts.launches == 1) == (has_kernels and dtype != torch.float16)
+    assert not counts.syncs
+    assert torch.equal(numbers.cpu().view(torch.uint8), quantized(plain).dequantize().view(torch.uint8))
 
 
 @pytest.mark.parametrize("dtype", [torch.bfloat16, torch.float32])
