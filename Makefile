@@ -5,7 +5,10 @@ PYTHON ?= python3
 TORCH ?= auto
 VENV := .venv
 BIN := $(VENV)/bin
+# Each of these files marks a finished installation: of cyxnode alone, with the developer tools, and with further extras.
+RUNTIME_READY := $(VENV)/.runtime-ready
 READY := $(VENV)/.ready
+FINETUNE_READY := $(VENV)/.finetune-ready
 MODELS_READY := $(VENV)/.models-ready
 RAY_READY := $(VENV)/.ray-ready
 # Third-party programs that the long tests run, and the list of their conda-forge packages.
@@ -29,8 +32,8 @@ unexport PYTHONDONTWRITEBYTECODE
 	mutate-program fuzz clean distclean
 
 help:
-	@echo 'make demo       set up .venv, then run a whole network and one paid job on this machine'
-	@echo 'make setup      set up .venv only (TORCH=cpu or TORCH=cuda overrides the build of PyTorch that it chooses)'
+	@echo 'make demo       install cyxnode into .venv, then run a whole network and one paid job on this machine'
+	@echo 'make setup      install cyxnode and the developer tools (TORCH=cpu or TORCH=cuda overrides the build of PyTorch that it chooses)'
 	@echo 'make test       every test but the long ones (ARGS="-m \"not slow and not long\"" skips those that take over half a second)'
 	@echo 'make test-long  the long tests: networks of real processes, third-party programs, and larger sweeps'
 	@echo 'make test-gpu   the GPU tests, on the CUDA build of PyTorch and a mock driver (make mock-cuda only builds .venv/cuda: 5 GB)'
@@ -38,7 +41,7 @@ help:
 	@echo 'make check      format, lint, types, import contracts, program rebuild, tests; CI also runs the long ones'
 	@echo 'make format     rewrite the code in the checked format'
 	@echo 'make bench      run every script of benchmarks/'
-	@echo 'make gpu        check kernels, sandbox, determinism, verification and throughput on the GPU of this machine; writes build/gpu-report.md'
+	@echo 'make gpu        check the GPU of this machine, with a real fine-tuning beside PEFT; writes build/gpu-report.md'
 	@echo 'make sim-soak   the tests that are too costly for CI, then new seeds until one fails (SOAK="--peers 50 --faults harsh" sets the options)'
 	@echo 'make fuzz       fuzz the decoders of untrusted input and the operators of captured graphs (FUZZ_SECONDS=60 for each TARGETS="message dns")'
 	@echo 'make program    rebuild the Solana escrow program'
@@ -48,12 +51,20 @@ help:
 setup: $(READY)
 
 ifneq ($(TORCH),auto)
-.PHONY: $(READY)
+.PHONY: $(RUNTIME_READY)
 endif
-$(READY): pyproject.toml constraints.txt
-	@command -v "$(PYTHON)" >/dev/null || { echo 'error: $(PYTHON) was not found (fix: install Python 3.11 or 3.12)' >&2; exit 2; }
+$(RUNTIME_READY): pyproject.toml constraints.txt
+	@command -v "$(PYTHON)" >/dev/null || { echo 'error: $(PYTHON) was not found (fix: install Python 3.11 to 3.14)' >&2; exit 2; }
 	"$(PYTHON)" install.py --venv $(VENV) $(if $(filter file,$(origin PYTHON)),,--python "$(PYTHON)") --editable --exact \
-		--torch $(TORCH) --extras dev,data,leveldb,ollama
+		--torch $(TORCH)
+	@touch $@
+
+$(READY): $(RUNTIME_READY)
+	$(ADD_EXTRAS) dev,data,ollama
+	@touch $@
+
+$(FINETUNE_READY): $(RUNTIME_READY)
+	$(ADD_EXTRAS) finetune
 	@touch $@
 
 # What only tests want: llama.cpp, transformers, references, a real small model from the hub (tests that need it are
@@ -74,7 +85,7 @@ $(PROGRAMS)/.ready: $(PROGRAM_PACKAGES) | $(READY)
 		&& touch $@ || echo 'could not install $<: the tests that need these programs are skipped'; \
 	else echo 'micromamba is missing: the tests that need the programs of $< are skipped'; fi
 
-demo: $(READY)
+demo: $(RUNTIME_READY)
 	@$(BIN)/cyxnode demo $(ARGS)
 
 test: $(READY) $(MODELS_READY)
@@ -128,7 +139,7 @@ bench: $(READY) $(RAY_READY) mock-cuda
 		echo "== $$script"; $(BIN)/python "$$script" || missed="$$missed $$script"; done; \
 		test -z "$$missed" || { echo "missed a target:$$missed"; exit 1; }
 
-gpu: $(READY)
+gpu: $(FINETUNE_READY)
 	@$(BIN)/python scripts/check_gpu.py $(ARGS)
 
 # A new range of seeds every time.
@@ -159,7 +170,7 @@ mutate-program: $(READY)
 	$(BIN)/python scripts/mutate_program.py --out benchmarks/results/program_mutants.txt $(ARGS)
 
 clean:
-	rm -rf build dist .pytest_cache .mypy_cache .ruff_cache .import_linter_cache .hypothesis $(READY)
+	rm -rf build dist .pytest_cache .mypy_cache .ruff_cache .import_linter_cache .hypothesis $(RUNTIME_READY)
 	find . -path ./$(VENV) -prune -o -name __pycache__ -type d -exec rm -rf {} +
 
 distclean: clean

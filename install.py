@@ -3,9 +3,9 @@
     python3 install.py [SOURCE]    installs a checkout (default: this one), a wheel or a git URL into ./.venv
     python -m cyxnode.install      completes or repairs the environment that cyxnode is already in
 
-pip alone can do neither. py-libp2p requires `fastecdsa`, which has few wheels and serves only secio, a protocol
-that cyxnode does not speak, and pip cannot skip one requirement of a dependency. So py-libp2p is installed without its
-requirements, and then all of them but that one. Nor can a requirement depend on the GPU driver.
+pip alone can do neither. py-libp2p requires compiled packages that lack wheels, for features that cyxnode does not use,
+and pip cannot skip a requirement of a dependency. So py-libp2p is installed without its requirements, and then all of
+them but those. Nor can a requirement depend on the GPU driver.
 
 This file uses the standard library only, so that it runs by itself before anything is installed.
 """
@@ -28,8 +28,8 @@ from typing import NamedTuple
 
 HERE = Path(__file__).resolve().parent
 PYTHON_MIN = (3, 11)
-PYTHONS_WITH_WHEELS = ("3.12", "3.11")  # of plyvel, which the chain needs; they are for Linux on x86-64 only
-SKIPPED_REQUIREMENT = "fastecdsa"
+PYTHONS = ("3.11", "3.12", "3.13", "3.14")  # the tested versions of all packages have wheels for these
+SKIPPED_REQUIREMENTS = ("coincurve", "fastecdsa", "miniupnpc")  # of py-libp2p; see p2p/patches/unused_modules.py
 TORCH_INDEX = "https://download.pytorch.org/whl"
 PYPI_TORCH_BUILD = "cu130"  # what PyPI serves for Linux at the version of constraints.txt
 INDEX_TIMEOUT_S = 10
@@ -66,7 +66,8 @@ def requirements(package: str, extra: str = "") -> list[str]:
 def pinned_versions(constraints: Path = HERE / "constraints.txt") -> dict[str, str]:
     """The pinned version of each package, by normalized name."""
     lines = constraints.read_text("utf-8").splitlines() if constraints.exists() else []
-    return {package_name(line): line.partition("==")[2].strip() for line in lines if "==" in line and line[0] != "#"}
+    pins = (re.match(r"([\w.-]+)\s*==\s*([^\s;]+)", line) for line in lines)
+    return {package_name(pin[1]): pin[2] for pin in pins if pin}
 
 
 def shell_line(*words: str) -> str:
@@ -232,35 +233,40 @@ def complete_environment(options: argparse.Namespace) -> None:
         if not _pip_install(*common, "--no-deps", *libp2p):
             raise InstallError("pip could not install py-libp2p (fix: see its message above)")
         invalidate_caches()
-        skipped = ("libp2p", SKIPPED_REQUIREMENT)
-        rest = [text for text in (*wanted, *requirements("libp2p")) if package_name(text) not in skipped]
+        rest = [text for text in wanted if text not in libp2p]
+        rest += [text for text in requirements("libp2p") if package_name(text) not in SKIPPED_REQUIREMENTS]
         if not _pip_install(*common, *rest):
-            fix = "see its message above"
-            if "leveldb" in options.extras and sys.platform == "linux":
-                tools = "g++ libleveldb-dev python3-dev", "gcc-c++ leveldb-devel python3-devel", "gcc leveldb"
-                fix += f"; to compile plyvel, run `{system_install_command(*tools)}`"
-            raise InstallError(f"pip could not install the dependencies (fix: {fix})")
+            raise InstallError("pip could not install the dependencies (fix: see its message above)")
 
 
 # a virtual environment
 
 
 def _version(python: str) -> str | None:
-    answer = _output([python, "-c", "import sys; print('%d.%d' % sys.version_info[:2])"])
+    """Returns a version such as `3.14`, or `3.14t` for a free-threaded build. None if the interpreter does not run."""
+    program = "import sys; print('%d.%d' % sys.version_info[:2] + 't' * ('t' in getattr(sys, 'abiflags', '')))"
+    answer = _output([python, "-c", program])
     return answer.strip() if answer else None
 
 
 def choose_python(chosen: str | None) -> str:
-    """The interpreter of a new environment: this one, unless only another one here has a wheel of plyvel."""
-    others = [f"python{version}" for version in PYTHONS_WITH_WHEELS] if sys.platform == "linux" else []
-    candidates = [chosen] if chosen else [sys.executable, *others]
-    python = next((one for one in candidates if _version(one) in PYTHONS_WITH_WHEELS), candidates[0])
-    version = _version(python)
+    """Returns the interpreter of a new environment: the chosen one, this one, or the newest supported one on PATH."""
+    candidates = [chosen] if chosen else [sys.executable, *(f"python{version}" for version in reversed(PYTHONS))]
+    for python in candidates:
+        if _version(python) in PYTHONS:
+            return python
+    supported = f"Python {PYTHONS[0]} to {PYTHONS[-1]}"
+    version = _version(candidates[0])
     if version is None:
-        raise InstallError(f"--python: {python} does not run (fix: give the name or path of Python 3.11 to 3.13)")
-    if tuple(map(int, version.split("."))) < PYTHON_MIN:
-        raise InstallError(f"Python {version} is too old (fix: install Python 3.12, e.g. `uv python install 3.12`)")
-    return python
+        raise InstallError(f"--python: {candidates[0]} does not run (fix: give the name or path of {supported})")
+    if version.endswith("t"):
+        problem = "is a free-threaded build"
+    else:
+        problem = "is too old" if tuple(map(int, version.split("."))) < PYTHON_MIN else "is too new"
+    fix = f"install one, for example with `uv python install {PYTHONS[-1]}`, and run this again"
+    if chosen:
+        fix += " with that one"
+    raise InstallError(f"Python {version} {problem}: cyxnode needs a standard build of {supported} (fix: {fix})")
 
 
 def create_environment(folder: Path, chosen: str | None) -> str:
@@ -320,7 +326,7 @@ def parse_arguments(arguments: Sequence[str] | None = None) -> argparse.Namespac
     add = parser.add_argument
     add("source", nargs="?", metavar="SOURCE", help="a checkout, a wheel or a git URL")
     add("--venv", type=Path, metavar="FOLDER", help="the virtual environment, created if needed (default: .venv)")
-    add("--python", help="the interpreter of a new environment (default: Python 3.11 or 3.12 if there is one)")
+    add("--python", help="the interpreter of a new environment (default: this one, if it is supported)")
     add("--extras", type=lambda text: text.replace(",", " ").split(), default=[], help="such as data,finetune")
     add("--torch", type=_torch_choice, default="auto", help="auto (default), cpu, cuda, a build such as cu126, or none")
     add("--torch-index", default=TORCH_INDEX, metavar="URL", help="a mirror of PyTorch's package index")

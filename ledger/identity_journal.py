@@ -6,10 +6,9 @@ acts as a buyer, and a node of that identity then uses the SQLite database too.
 
 from __future__ import annotations
 
-import re
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 from ..protocol.errors import LocalError
@@ -18,13 +17,8 @@ from .journal import JOURNAL_FORMAT, JournalInUse, LevelJournal, MemoryJournal, 
 from .journal_copy import open_copy
 from .limits import JOURNAL_LOCK_RETRY_S, JOURNAL_LOCK_TIMEOUT_S
 from .locks import FileLock
-from .sqlite_journal import DATABASE_FILE, SqliteJournal, create_database
-
-_LEVELDB_FILE = re.compile(r"CURRENT|LOCK|LOG(\.old)?|MANIFEST-\d+|\d+\.(ldb|sst|log)")
-
-
-def has_sqlite(folder: Path) -> bool:
-    return (folder / DATABASE_FILE).exists()
+from .sqlite_conversion import move_to_sqlite
+from .sqlite_journal import SqliteJournal, has_sqlite
 
 
 def open_buyer_journal(folder: Path) -> SqliteJournal:
@@ -33,12 +27,12 @@ def open_buyer_journal(folder: Path) -> SqliteJournal:
     if not has_sqlite(folder):
         with _choosing_database(folder):
             if not has_sqlite(folder):
-                _move_to_sqlite(folder)
+                move_to_sqlite(folder, JOURNAL_FORMAT)
     return SqliteJournal(folder)
 
 
 def open_node_journal(folder: Path) -> LevelJournal | SqliteJournal:
-    """Where plyvel is not installed, as by default on ARM, a new node starts with SQLite."""
+    """Where plyvel is not installed, as on ARM and from Python 3.13 on, a node's journal moves to SQLite."""
     if not has_plyvel():
         return open_buyer_journal(folder)
     with _choosing_database(folder):
@@ -62,19 +56,6 @@ def read_journal(folder: Path) -> Iterator[Journal]:
         if journal is None or has_sqlite(folder):  # also if it moved while the LevelDB was copied
             journal = stack.enter_context(closing(SqliteJournal(folder, snapshot=True)))
         yield journal
-
-
-def _move_to_sqlite(folder: Path) -> None:
-    """The LevelDB counts until the complete database has its name, and is deleted only then."""
-    if not has_leveldb(folder):
-        create_database(folder, ())
-        return
-    with closing(LevelJournal(folder)) as old:
-        create_database(folder, old.items(b""))
-    for path in folder.iterdir():
-        if _LEVELDB_FILE.fullmatch(path.name):
-            with suppress(OSError):  # nothing reads it again
-                path.unlink()
 
 
 @contextmanager

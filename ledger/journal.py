@@ -1,7 +1,8 @@
 """The journal: ordered records that are on disk before `put` returns.
 
-A node's is a LevelDB with paranoid checks: a damaged record is an error, never a silent gap. One process owns it at a
-time. A buyer's is in `sqlite_journal`. `MemoryJournal` behaves alike and forgets everything; the simulator uses it.
+Where plyvel is installed, a node's is a LevelDB with paranoid checks: a damaged record is an error, never a silent gap.
+One process owns it at a time. All others are in `sqlite_journal`. `MemoryJournal` behaves alike and forgets everything;
+the simulator uses it.
 """
 
 from __future__ import annotations
@@ -10,18 +11,17 @@ import re
 import sys
 from bisect import bisect_left, insort
 from collections.abc import Iterator, Mapping
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from pathlib import Path
 
-from ..common.hints import installer_command
-from ..common.platforms import is_linux
 from ..install import shell_line
 from ..protocol.errors import LocalError
-from .store_format import FORMAT_KEY, StoreFormat, records_unchanged
+from .leveldb_files import DamagedLevelDb, read_records
+from .store_format import FORMAT_KEY, Records, StoreFormat, records_unchanged
 
 try:
-    import plyvel as plyvel
-except ImportError:  # it has wheels for few platforms, and a buyer does without it
+    import plyvel
+except ImportError:  # it has wheels for few platforms, and the others use SQLite
     plyvel = None
 
 PROBE_BYTES = 256 * 1024  # more than LevelDB needs to open
@@ -29,10 +29,10 @@ _FIELD = "data dir"
 _SIGNS_OF_DAMAGE = ("No such file", "Corruption", "missing", "Invalid argument")  # the last: a table is cut short
 
 
-def _migrate_first_release(database: plyvel.DB) -> Mapping[bytes, bytes | None]:
+def _migrate_first_release(records: Records) -> Mapping[bytes, bytes | None]:
     from .journal_migration import migrate_first_release  # it loads Solana's libraries and the scheduler
 
-    return migrate_first_release(database)
+    return migrate_first_release(records)
 
 
 JOURNAL_FORMAT = StoreFormat("journal", (records_unchanged, _migrate_first_release, records_unchanged))
@@ -52,8 +52,6 @@ def open_database(path: Path, store_format: StoreFormat, copy: Path | None = Non
     damaged, or cannot be written."""
     files = copy or path
     store_format.check(path)
-    if plyvel is None:
-        raise _needs_plyvel(path)
     if has_leveldb(files) and not (files / "CURRENT").exists():  # LevelDB would start anew, and delete the records
         raise damaged_store(path, "its file CURRENT is missing")
     try:
@@ -74,6 +72,18 @@ def open_database(path: Path, store_format: StoreFormat, copy: Path | None = Non
         if any(sign in text for sign in _SIGNS_OF_DAMAGE):
             raise damaged_store(path, text) from error
         raise unusable_store(path, text) from error
+
+
+def read_without_plyvel(path: Path, store_format: StoreFormat, copy: Path | None = None) -> dict[bytes, bytes]:
+    """Returns the migrated records of the LevelDB at `path`, or of its `copy`, and changes no file."""
+    store_format.check(path)
+    try:
+        records = read_records(copy or path)
+    except DamagedLevelDb as error:
+        raise damaged_store(path, str(error)) from error
+    except OSError as error:
+        raise unusable_store(path, str(error.strerror)) from error
+    return store_format.migrate_records(path, records)
 
 
 def has_plyvel() -> bool:
@@ -97,19 +107,6 @@ def unusable_store(path: Path, cause: str) -> LocalError:
     return LocalError(f"{path} cannot be opened: {cause}", field=_FIELD, fix=fix)
 
 
-def _needs_plyvel(path: Path) -> LocalError:
-    if path.name != "journal":
-        fix = f"install g++ and libleveldb-dev, then run: {installer_command('--extras', 'leveldb')}"
-        return LocalError(f"{path} needs plyvel, which is not installed", field="packages", fix=fix)
-    fix = (
-        f"run `cyxnode job list --name {path.parent.name}` with this release on the Linux machine that wrote it, which "
-        f"converts a buyer's journal, and copy the home again; or do without its history: {_move_away(path, 'leveldb')}"
-    )
-    if is_linux():
-        fix = f"install g++ and libleveldb-dev, then run `{installer_command('--extras', 'leveldb')}`; or {fix}"
-    return LocalError(f"{path} is a LevelDB, and plyvel, which reads it, is not installed", field=_FIELD, fix=fix)
-
-
 def _move_away(path: Path, suffix: str) -> str:
     return shell_line("move" if sys.platform == "win32" else "mv", str(path), f"{path}.{suffix}")
 
@@ -124,9 +121,10 @@ def _text_of(error: Exception, folder: Path) -> str:
 class LevelJournal:
     """A journal in a LevelDB directory. If a `copy` of it is given, that is opened, and errors still name `path`."""
 
-    def __init__(self, path: Path, copy: Path | None = None) -> None:
+    def __init__(self, path: Path, copy: Path | None = None, *, store_format: StoreFormat = JOURNAL_FORMAT) -> None:
         self._path, self._files = path, copy or path
-        self._database = open_database(path, JOURNAL_FORMAT, copy)
+        self._format = store_format
+        self._database = open_database(path, store_format, copy)
         self._torn = False
         """A record was written in part."""
 
@@ -139,13 +137,27 @@ class LevelJournal:
         self._put(key, value, sync=False)
 
     def _put(self, key: bytes, value: bytes, *, sync: bool) -> None:
-        try:
-            if self._torn:
+        if self._torn:
+            with self._write_errors():
                 self._mend()
-            if value:
-                self._database.put(key, value, sync=sync)
-            else:
-                self._database.delete(key, sync=sync)
+        self.write_batch({key: value}, sync=sync)
+
+    def write_batch(self, changes: Mapping[bytes, bytes | None], *, sync: bool) -> None:
+        """Apply all of the changes or none. An empty value or None deletes its key.
+
+        Several threads may call this. Unlike `put`, it does not recover from a full disk: its caller must stop then.
+        """
+        with self._write_errors(), self._database.write_batch(transaction=True, sync=sync) as batch:
+            for key, value in changes.items():
+                if value:
+                    batch.put(key, value)
+                else:
+                    batch.delete(key)
+
+    @contextmanager
+    def _write_errors(self) -> Iterator[None]:
+        try:
+            yield
         except (plyvel.IOError, OSError) as error:
             self._torn = True
             raise LocalError(
@@ -161,7 +173,7 @@ class LevelJournal:
         finally:
             probe.unlink(missing_ok=True)
         self._database.close()
-        self._database = open_database(self._path, JOURNAL_FORMAT, self._files)
+        self._database = open_database(self._path, self._format, self._files)
         self._torn = False
 
     def get(self, key: bytes) -> bytes | None:

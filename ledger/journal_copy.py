@@ -15,7 +15,7 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 
 from ..protocol.errors import LocalError
-from .journal import LevelJournal
+from .journal import JOURNAL_FORMAT, LevelJournal, MemoryJournal, has_plyvel, read_without_plyvel
 from .limits import JOURNAL_COPY_RETRY_S, JOURNAL_COPY_TRIES_MAX
 
 APPENDED = ".log"
@@ -24,7 +24,7 @@ _FIELD = "data dir"
 
 
 @contextmanager
-def open_copy(path: Path) -> Iterator[LevelJournal]:
+def open_copy(path: Path) -> Iterator[LevelJournal | MemoryJournal]:
     """The journal at `path` as it is now, to be read; LocalError when it is damaged, or cannot be read."""
     with tempfile.TemporaryDirectory(prefix="cyxnode-journal-", ignore_cleanup_errors=True) as folder:
         copy = Path(folder) / "journal"
@@ -33,8 +33,15 @@ def open_copy(path: Path) -> Iterator[LevelJournal]:
         except OSError as error:
             fix = "check its owner, its permissions and the free disk space"
             raise LocalError(f"{path} cannot be read: {error.strerror}", field=_FIELD, fix=fix) from error
-        with closing(LevelJournal(path, copy)) as journal:
+        with closing(LevelJournal(path, copy) if has_plyvel() else _load(path, copy)) as journal:
             yield journal
+
+
+def _load(path: Path, copy: Path) -> MemoryJournal:
+    journal = MemoryJournal()
+    for key, value in read_without_plyvel(path, JOURNAL_FORMAT, copy).items():
+        journal.put(key, value)
+    return journal
 
 
 def _copy(path: Path, copy: Path) -> None:

@@ -1,5 +1,6 @@
-"""A buyer's journal: one SQLite database in WAL mode, which several processes read and write at the same time.
+"""A journal in one SQLite database in WAL mode, which several processes read and write at the same time.
 
+Buyers always use it. Nodes and the chain use it where plyvel is not installed.
 SQLite does not notice a changed byte inside a record, so each record carries a checksum.
 """
 
@@ -9,7 +10,7 @@ import os
 import sqlite3
 import threading
 import zlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
 from pathlib import Path
 
@@ -17,6 +18,7 @@ from ..common.files import replace_file, sync_folder
 from ..protocol.errors import LocalError
 from .journal import JOURNAL_FORMAT, JournalInUse, damaged_store, unusable_store
 from .limits import JOURNAL_LOCK_TIMEOUT_S
+from .store_format import Records, StoreFormat
 
 DATABASE_FILE = "records.sqlite3"
 _SCHEMA = "CREATE TABLE records (key BLOB PRIMARY KEY, value BLOB NOT NULL, checksum INTEGER NOT NULL) WITHOUT ROWID"
@@ -25,12 +27,16 @@ _WRITE = "INSERT OR REPLACE INTO records VALUES (?, ?, ?)"
 _DAMAGE = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR}  # the last: the table is missing
 
 
-def create_database(folder: Path, records: Iterable[tuple[bytes, bytes]]) -> None:
+def has_sqlite(folder: Path) -> bool:
+    return (folder / DATABASE_FILE).exists()
+
+
+def create_database(folder: Path, records: Records, store_format: StoreFormat = JOURNAL_FORMAT) -> None:
     """After a crash the database is absent, or holds all of `records`. Only one process may call this at a time."""
     draft = folder / f"{DATABASE_FILE}.partial"
     with _local_errors(folder):
         folder.mkdir(parents=True, exist_ok=True)
-        JOURNAL_FORMAT.mark(folder)
+        store_format.mark(folder)
         for left in folder.glob(f"{DATABASE_FILE}?*"):  # an earlier draft, or the log of a deleted database
             left.unlink()
         with closing(sqlite3.connect(draft, isolation_level=None)) as database:
@@ -46,9 +52,9 @@ class SqliteJournal:
     """The port Journal over the database in `folder`. A `snapshot` is read-only, and shows the records as they were
     when it was opened. Methods raise LocalError when the database is damaged or cannot be written."""
 
-    def __init__(self, folder: Path, *, snapshot: bool = False) -> None:
+    def __init__(self, folder: Path, *, snapshot: bool = False, store_format: StoreFormat = JOURNAL_FORMAT) -> None:
         self._folder, self._mutex = folder, threading.RLock()
-        JOURNAL_FORMAT.check(folder)
+        store_format.check(folder)
         with _local_errors(folder):
             self._database = _connect(folder, snapshot)
             try:
@@ -67,6 +73,14 @@ class SqliteJournal:
     def note(self, key: bytes, value: bytes) -> None:
         """Store a record; it is with the operating system when this returns, and on disk with the next `put`."""
         self._write(key, value, "NORMAL")
+
+    def write_batch(self, changes: Mapping[bytes, bytes | None], *, sync: bool) -> None:
+        """Apply all of the changes or none. An empty value or None deletes its key. Not for use inside `exclusive`."""
+        synchronous = "FULL" if sync else "NORMAL"
+        with self._mutex, _local_errors(self._folder), self._database:  # the connection commits or rolls back
+            self._database.executescript(f"PRAGMA synchronous = {synchronous}; BEGIN IMMEDIATE")
+            for key, value in changes.items():
+                self._write(key, value or b"", synchronous)
 
     def get(self, key: bytes) -> bytes | None:
         return next((value for _, value in self._read("key = ?", key)), None)

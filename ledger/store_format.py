@@ -6,7 +6,7 @@ rewrites its files on opening and a newer store must stay untouched. A directory
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -20,11 +20,12 @@ if TYPE_CHECKING:
 
 FORMAT_FILE = "FORMAT"
 FORMAT_KEY = b"format"  # in a LevelDB: the version that its records have reached
-Migration = Callable[["plyvel.DB"], Mapping[bytes, bytes | None]]
+Records = Iterable[tuple[bytes, bytes]]
+Migration = Callable[[Records], Mapping[bytes, bytes | None]]
 """Reads a store of one version and returns the changes that lead to the next; None deletes a key."""
 
 
-def records_unchanged(database: plyvel.DB) -> Mapping[bytes, bytes | None]:
+def records_unchanged(records: Records) -> Mapping[bytes, bytes | None]:
     """The migration to a version that reads the old records as they are, but writes some that old releases cannot."""
     return {}
 
@@ -79,6 +80,14 @@ class StoreFormat:
                     else:
                         batch.put(key, value)
                 batch.put(FORMAT_KEY, b"%d" % reached)
+
+    def migrate_records(self, folder: Path, records: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
+        """Returns the records of a LevelDB in today's version, without the record that states the version."""
+        version = self._supported(folder, records.get(FORMAT_KEY, b"1"))
+        for migration in self.migrations[version - 1 :]:
+            merged = {**records, **migration(records.items())}
+            records = {key: value for key, value in sorted(merged.items()) if value is not None}
+        return {key: value for key, value in records.items() if key != FORMAT_KEY}
 
     def _supported(self, folder: Path, text: bytes) -> int:
         digits = text.strip()

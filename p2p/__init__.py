@@ -1,5 +1,5 @@
 """The libp2p implementation of the Transport and Blobs ports, peer ids and addresses."""
 
-from .patches.secio import skip_secio_without_fastecdsa
+from .patches.unused_modules import replace_unusable_modules
 
-skip_secio_without_fastecdsa()
+replace_unusable_modules()

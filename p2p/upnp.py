@@ -1,4 +1,4 @@
-"""Has the home router forward TCP ports, by UPnP (the Internet Gateway Device protocol, through miniupnpc).
+"""Has the home router forward TCP ports, by UPnP (the Internet Gateway Device protocol).
 
 A mapping is a lease, so one that a crash leaves behind ends by itself. A mapping that somebody else made is never
 changed. The library blocks, so it runs in a thread that nobody has to wait for.
@@ -18,6 +18,7 @@ from typing import Any
 import structlog
 import trio
 
+from ..common.hints import pinned_command
 from ..protocol.errors import LocalError, TransientError
 from .limits import reach as limits
 
@@ -108,6 +109,26 @@ def _may_be_behind_router(listen_host: str) -> bool:
     return address.is_unspecified or (address.version == 4 and address.is_private and not address.is_loopback)
 
 
+def _find_gateway(interface: str | None) -> Any:
+    """Returns the router, or None if none answers."""
+    try:
+        import miniupnpc
+    except ImportError:
+        try:
+            from .upnp_fallback import find_gateway
+        except ImportError:
+            raise TransientError(f"upnpclient is not installed (fix: {pinned_command('upnpclient')})") from None
+        return find_gateway()
+    gateway = miniupnpc.UPnP(interface, None, limits.UPNP_ANSWER_MS)
+    try:
+        gateway.discover()
+        gateway.selectigd()
+        gateway.statusinfo()  # where there is no router, the library selects any device, such as a TV
+    except Exception:
+        return None
+    return gateway
+
+
 class _Router:
     """The blocking side. miniupnpc raises plain Exceptions, whose text is the name of the UPnP error."""
 
@@ -144,17 +165,9 @@ class _Router:
                 self._remove_all()
 
     def _discover(self) -> Any:
-        try:
-            import miniupnpc
-        except ImportError:
-            raise TransientError("miniupnpc is not installed (fix: pip install miniupnpc)") from None
-        gateway = miniupnpc.UPnP(self._interface, None, limits.UPNP_ANSWER_MS)
-        try:
-            gateway.discover()
-            gateway.selectigd()
-            gateway.statusinfo()  # where there is no router, the library selects any device, such as a TV
-        except Exception:
-            raise TransientError(NO_ROUTER) from None
+        gateway = _find_gateway(self._interface)
+        if gateway is None:
+            raise TransientError(NO_ROUTER)
         if self._interface not in (None, gateway.lanaddr):
             raise TransientError(f"the router knows this machine as {gateway.lanaddr}, where nothing listens")
         return gateway

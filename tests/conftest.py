@@ -15,7 +15,7 @@ import pytest
 import structlog
 from hypothesis import settings
 
-import cyxnode.p2p  # noqa: F401 -- lets tests import libp2p where fastecdsa is not installed
+import cyxnode.p2p  # noqa: F401 -- lets tests import libp2p without the packages that the installer skips
 from cyxnode.ledger.contracts import layout
 
 pytest_plugins = ["clocks", "mock_cuda.fixtures", "skips"]

@@ -9,7 +9,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from ...common.text import plain
-from ...ledger.identity_journal import has_sqlite, open_buyer_journal, read_journal
+from ...ledger.identity_journal import open_buyer_journal, read_journal
+from ...ledger.sqlite_journal import has_sqlite
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import CyxError, LocalError
 from ...protocol.ports.machine import Journal

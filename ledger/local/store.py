@@ -1,4 +1,6 @@
-"""What the local chain keeps on disk, so that kill -9 loses no accepted transaction (one LevelDB).
+"""What the local chain keeps on disk, so that kill -9 loses no accepted transaction.
+
+The store is a LevelDB where plyvel is installed. Elsewhere it is, or becomes, an SQLite database, and then stays one.
 
 A transaction's record and all accounts that it could write go into one batch, synchronously, before the sender gets
 its signature; while `deferring`, several transactions share one batch (`group_commit`). Slot hashes are written without
@@ -19,7 +21,10 @@ from solders.account import Account
 from solders.pubkey import Pubkey
 
 from ...protocol.errors import LocalError
-from ..journal import open_database, plyvel
+from ..journal import JournalInUse, LevelJournal, has_plyvel, unusable_store
+from ..locks import FileLock
+from ..sqlite_conversion import move_to_sqlite
+from ..sqlite_journal import SqliteJournal, has_sqlite
 from ..store_format import StoreFormat, records_unchanged
 from .history import TransactionRecord
 
@@ -28,9 +33,11 @@ T = TypeVar("T")
 Batch = dict[bytes, bytes | None]  # keys and their new values; None deletes
 
 _HEADER = struct.Struct("<QQ?32s")
-CHAIN_FORMAT = StoreFormat("local chain", (records_unchanged, records_unchanged))
+CHAIN_FORMAT = StoreFormat("local chain", (records_unchanged, records_unchanged, records_unchanged))
 """Raised with each release that changes the Solana program, so that an older release never installs its older program
-over contracts in states that it does not know. The accounts are converted by transactions, when the chain starts."""
+over contracts in states that it does not know. The accounts are converted by transactions, when the chain starts.
+From version 4 on, the folder may hold an SQLite database."""
+_LOCK_FILE = "owner.lock"
 
 
 class ChainStore:
@@ -38,7 +45,12 @@ class ChainStore:
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self._database = open_database(path, CHAIN_FORMAT)
+        self._lock = _lock_folder(path)
+        try:
+            self._database = _open_database(path)
+        except BaseException:
+            self._lock.release()
+            raise
         self._pending: Batch = {}
         self.deferring = False
         """Whether transactions wait for `take_pending` instead of being written one by one."""
@@ -47,8 +59,7 @@ class ChainStore:
 
     def genesis(self) -> bytes | None:
         """The genesis hash, or None when the directory is new."""
-        value: bytes | None = self._read(_GENESIS)
-        return value
+        return self._database.get(_GENESIS)
 
     def begin(self, genesis: bytes, accounts: Mapping[Pubkey, Account | None]) -> None:
         """Store the genesis hash and the first accounts of a new chain."""
@@ -65,16 +76,13 @@ class ChainStore:
     def replace_accounts(self, accounts: Mapping[Pubkey, Account | None], *, backup: bytes) -> None:
         """For a migration: one atomic write, which keeps each replaced record under the key prefix `backup`."""
         records = _account_records(accounts)
-        self.write({backup + key: self._read(key) for key in records} | records)
+        self.write({backup + key: self._database.get(key) for key in records} | records)
 
     def put_slot(self, slot: int, digest: bytes, unix_s: int, expired: int) -> None:
         """Store the hash and time of a finished slot, and forget slot `expired`."""
-        try:
-            with self._database.write_batch() as batch:
-                batch.put(_SLOT + struct.pack(">Q", slot), digest + struct.pack("<q", unix_s))
-                batch.delete(_SLOT + struct.pack(">Q", max(0, expired)))
-        except plyvel.IOError as error:
-            raise self._full(error) from error
+        batch: Batch = {_SLOT + struct.pack(">Q", slot): digest + struct.pack("<q", unix_s)}
+        batch[_SLOT + struct.pack(">Q", max(0, expired))] = None
+        self._database.write_batch(batch, sync=False)
 
     def forget_transaction(self, sequence: int) -> None:
         """Drop the oldest record of a bounded history."""
@@ -82,7 +90,7 @@ class ChainStore:
         if self.deferring:
             self._pending[key] = None
         else:
-            self._database.delete(key)
+            self._database.write_batch({key: None}, sync=False)
 
     def take_pending(self) -> Batch:
         """What waits to be written, for `write`; the caller answers for it from now on."""
@@ -91,15 +99,7 @@ class ChainStore:
 
     def write(self, batch: Batch) -> None:
         """All or nothing, on disk when this returns; may run in a thread. LocalError when the disk refuses."""
-        try:
-            with self._database.write_batch(sync=True) as writing:
-                for key, value in batch.items():
-                    if value is None:
-                        writing.delete(key)
-                    else:
-                        writing.put(key, value)
-        except plyvel.IOError as error:
-            raise self._full(error) from error
+        self._database.write_batch(batch, sync=True)
 
     def accounts(self) -> Iterator[tuple[Pubkey, Account]]:
         """All stored accounts."""
@@ -123,6 +123,7 @@ class ChainStore:
                 self.write(self.take_pending())
         finally:
             self._database.close()
+            self._lock.release()
 
     def _put(self, batch: Batch) -> None:
         if self.deferring:
@@ -130,20 +131,9 @@ class ChainStore:
         else:
             self.write(batch)
 
-    def _read(self, key: bytes) -> bytes | None:
-        try:
-            value: bytes | None = self._database.get(key)
-        except (plyvel.CorruptionError, plyvel.IOError) as error:
-            raise self._damaged(error) from error
-        return value
-
     def _items(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
-        try:
-            with self._database.iterator(prefix=prefix, verify_checksums=True) as records:
-                for key, value in records:
-                    yield key[len(prefix) :], value
-        except (plyvel.CorruptionError, plyvel.IOError) as error:
-            raise self._damaged(error) from error
+        for key, value in self._database.items(prefix):
+            yield key[len(prefix) :], value
 
     def _decode(self, decode: Callable[[bytes], T], value: bytes) -> T:
         try:
@@ -151,12 +141,31 @@ class ChainStore:
         except (struct.error, ValueError, msgspec.DecodeError) as error:
             raise self._damaged(error) from error
 
-    def _full(self, error: Exception) -> LocalError:
-        return LocalError(f"{self._path}: {error}", field="data dir", fix="free some disk space and restart")
-
     def _damaged(self, error: Exception) -> LocalError:
         fix = f"restore it from a backup, or start a new chain: mv {self._path} {self._path}.damaged"
         return LocalError(f"{self._path} is damaged: {error}", field="data dir", fix=fix)
+
+
+def _lock_folder(path: Path) -> FileLock:
+    """Makes this process the only owner of the chain. SQLite by itself would let a second chain write to it."""
+    CHAIN_FORMAT.check(path)
+    try:
+        path.mkdir(parents=True, exist_ok=True)
+    except OSError as error:
+        raise unusable_store(path, str(error.strerror)) from error
+    lock = FileLock(path / _LOCK_FILE)
+    if not lock.acquire():
+        raise JournalInUse(path, "end that process, or use another --home")
+    return lock
+
+
+def _open_database(path: Path) -> LevelJournal | SqliteJournal:
+    if not has_sqlite(path):
+        if has_plyvel():
+            return LevelJournal(path, store_format=CHAIN_FORMAT)
+        move_to_sqlite(path, CHAIN_FORMAT)
+    CHAIN_FORMAT.mark(path)
+    return SqliteJournal(path, store_format=CHAIN_FORMAT)
 
 
 def _account_records(accounts: Mapping[Pubkey, Account | None]) -> Batch:

@@ -17,7 +17,7 @@ from solders.pubkey import Pubkey
 from ...common.http_server import serve_asgi
 from ..deployment.deploy import program_data
 from ..deployment.network import DeploymentPlan, deploy_network
-from ..journal import LevelJournal
+from ..identity_journal import open_node_journal
 from ..local.chain import LocalChain
 from ..local.group_commit import GroupCommit
 from ..local_chain import tick
@@ -49,7 +49,7 @@ async def open_private_chain(
     """
     with (
         closing(LocalChain(os.urandom, now_unix_s=_now_s(), path=folder / CHAIN_FOLDER, faucet=plan.payer)) as cluster,
-        closing(LevelJournal(folder / QUOTAS_FOLDER)) as journal,
+        closing(open_node_journal(folder / QUOTAS_FOLDER)) as journal,
     ):
         async with trio.open_nursery() as nursery:
             commit = GroupCommit(cluster.store)

@@ -30,6 +30,7 @@ UPNP_START_S = 2.5  # for which a start waits for the router; a later answer is 
 UPNP_STOP_S = 1.0  # for removing the mappings
 UPNP_CHECK_S = 30.0  # between two looks at the router's address and mappings
 UPNP_SEARCH_S = 300.0  # between two searches while no router has ever answered
+UPNP_DEVICES_MAX = 32  # descriptions that one search without miniupnpc reads
 UPNP_LEASE_S = 1_200
 UPNP_PORTS_TRIED = 8  # from a node's own port upwards: a neighbour may have the same one
 # relaying

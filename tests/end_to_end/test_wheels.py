@@ -1,4 +1,4 @@
-"""What the installer installs resolves to wheels on every platform of a buyer. Only metadata is downloaded."""
+"""What the installer installs resolves to wheels on every platform. Only metadata is downloaded."""
 
 import os
 import subprocess
@@ -9,12 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from cyxnode.install import SKIPPED_REQUIREMENT, package_name
+from cyxnode.install import PYTHONS, package_name
 from patience import HANG_S
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 ROOT = Path(__file__).resolve().parents[2]
 PLATFORMS = ["aarch64-apple-darwin", "x86_64-pc-windows-msvc", "aarch64-manylinux_2_28", "x86_64-manylinux_2_28"]
+TEST_EXTRAS = ("dev", "llama", "ollama", "ray", "references", "tensorboard", "wandb")
 PURE_PYTHON_SOURCES = ("varint", "python-baseconv")  # published without a wheel, and need no compiler
 
 
@@ -29,14 +30,16 @@ def uv_settings(tmp_path_factory):
     return found | {"UV_CACHE_DIR": str(tmp_path_factory.mktemp("uv"))}
 
 
-@pytest.mark.parametrize("python", ["3.11", "3.12", "3.13"])
+@pytest.mark.parametrize("python", PYTHONS)
 @pytest.mark.parametrize("platform", PLATFORMS)
-def test_a_buyer_needs_no_compiler(platform, python, uv_settings, tmp_path):
+def test_an_installation_needs_no_compiler(platform, python, uv_settings, tmp_path):
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     extras = project["optional-dependencies"]
-    (tmp_path / "wanted.txt").write_text("\n".join([*project["dependencies"], *extras["data"], *extras["finetune"]]))
-    (tmp_path / "skipped.txt").write_text(f"{SKIPPED_REQUIREMENT}; sys_platform == 'none'")
-    command = [sys.executable, "-m", "uv", "pip", "compile", "wanted.txt", "--override", "skipped.txt"]
+    names = ["data", "finetune", *(TEST_EXTRAS if platform == "x86_64-manylinux_2_28" else ())]
+    requirements = project["dependencies"] + [requirement for name in names for requirement in extras[name]]
+    (tmp_path / "wanted.txt").write_text("\n".join(requirements))
+    command = [sys.executable, "-m", "uv", "pip", "compile", "wanted.txt"]
+    command += ["--override", ROOT / "packaging" / "uv-overrides.txt"]
     command += ["--constraint", ROOT / "constraints.txt", "--python-platform", platform, "--python-version", python]
     command += ["--only-binary", ":all:", *(f"--no-binary={name}" for name in PURE_PYTHON_SOURCES)]
     command += ["--python", sys.executable, "--quiet", "--no-annotate", "--no-header"]
@@ -48,4 +51,4 @@ def test_a_buyer_needs_no_compiler(platform, python, uv_settings, tmp_path):
     assert done.returncode == 0, done.stderr
     resolved = set(map(package_name, done.stdout.splitlines()))
     assert {"libp2p", "torch", "solders"} <= resolved
-    assert ("plyvel" in resolved) == (platform == "x86_64-manylinux_2_28" and python != "3.13")
+    assert ("plyvel" in resolved) == (platform == "x86_64-manylinux_2_28" and python in ("3.11", "3.12"))

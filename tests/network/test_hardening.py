@@ -132,9 +132,9 @@ async def test_plaintext_is_not_spoken() -> None:
         assert await friend.request(victim.node_id, "/echo", b"x", timeout_s=HANG_S) == b"x"
 
 
-@pytest.mark.parametrize("kind", ["secp256k1", "ecdsa"])
+@pytest.mark.parametrize("kind", ["RSA", "Secp256k1", "ECDSA"])
 async def test_a_peer_with_another_kind_of_key_is_refused(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    from libp2p.crypto import secp256k1
+    from libp2p.crypto import rsa
     from libp2p.crypto.keys import KeyType
     from libp2p.network.exceptions import SwarmException
     from libp2p.peer.id import ID
@@ -149,9 +149,9 @@ async def test_a_peer_with_another_kind_of_key_is_refused(kind: str, monkeypatch
 
     victim, friend = Libp2pTransport(KeyPair(b"\1" * 32)), Libp2pTransport(KeyPair(b"\2" * 32))
     victim.serve("/echo", echo)
-    pair = secp256k1.create_new_key_pair()
-    if kind == "ecdsa":  # the library's own ECDSA keys need fastecdsa; the handshake ends at the key's type
-        monkeypatch.setattr(secp256k1.Secp256k1PublicKey, "get_type", lambda self: KeyType.ECDSA)
+    pair = rsa.create_new_key_pair()
+    # The library needs coincurve or fastecdsa to make the other kinds. Their handshake ends at the key's type.
+    monkeypatch.setattr(rsa.RSAPublicKey, "get_type", lambda self: KeyType[kind])
     with monkeypatch.context() as foreign:
         foreign.setattr(host, "create_new_key_pair", lambda seed: pair)
         foreign.setattr(host, "libp2p_id", lambda node: ID.from_pubkey(pair.public_key))

@@ -38,6 +38,13 @@ upnp_nat_postrouting_chain=outward
 """
 
 
+@pytest.fixture(autouse=True, params=["default", "upnpclient"])
+def library(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    if request.param == "upnpclient":
+        (tmp_path / "sitecustomize.py").write_text("import sys; sys.modules['miniupnpc'] = None")
+        monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=":")
+
+
 @pytest.fixture
 def world() -> Iterator[NatWorld]:
     if reason := why_not():

@@ -1,6 +1,6 @@
 """Networks that were killed in the middle of a job: recorded with a release, and resumed with today's code.
 
-The nodes are the real ones in the simulator's world, with LevelDB journals and a stored chain. Time is virtual, so the
+The nodes are the real ones in the simulator's world, with stored journals and a stored chain. Time is virtual, so the
 recorded deadlines never pass.
 """
 
@@ -17,7 +17,7 @@ import trio
 from trio.testing import MockClock
 
 from cyxnode.ledger.deployment.genesis import ensure_genesis
-from cyxnode.ledger.journal import LevelJournal
+from cyxnode.ledger.identity_journal import open_node_journal
 from cyxnode.ledger.local.chain import LocalChain
 from cyxnode.p2p.store.backends import MemoryStorage
 from cyxnode.p2p.store.store import BlobStore
@@ -49,7 +49,7 @@ async def stored_world(folder, *, fund):
                 for path in (folder / peer.name / "blobs").glob("*"):
                     shelf.write(path.name, 0, path.read_bytes())
                 peer.store = BlobStore(shelf, STORE_BYTES, peer.clock)
-                peer.journal = stack.enter_context(closing(LevelJournal(folder / peer.name / "journal")))
+                peer.journal = stack.enter_context(closing(open_node_journal(folder / peer.name / "journal")))
             world.peers += peers
             async with trio.open_nursery() as nursery:
                 for peer in peers:

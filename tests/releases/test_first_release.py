@@ -9,7 +9,6 @@ from contextlib import closing
 from dataclasses import asdict
 from pathlib import Path
 
-import plyvel
 import pytest
 import trio
 
@@ -29,7 +28,9 @@ from cyxnode.ledger.deployment.first_release import migrate_chain
 from cyxnode.ledger.deployment.founding import program_elf
 from cyxnode.ledger.deployment.genesis import ensure_genesis
 from cyxnode.ledger.deployment.network import DeploymentPlan, deploy_network
+from cyxnode.ledger.identity_journal import open_node_journal
 from cyxnode.ledger.journal import LevelJournal
+from cyxnode.ledger.leveldb_files import read_records
 from cyxnode.ledger.local.chain import LocalChain
 from cyxnode.ledger.runtime.addresses import LOCAL_MINT, TOKEN_PROGRAM, local_keypair
 from cyxnode.ledger.server.direct import DirectRpc
@@ -42,6 +43,7 @@ from cyxnode.protocol.evidence.receipt import load_receipt, verify_receipt
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.contract import events as facts
 from cyxnode.scheduler.peers.known import PREFIX, KnownPeer
+from databases import needs_plyvel, plyvel
 from releases.stored_home import unpack
 
 RELEASE = Path(__file__).parent / "145b2eb"
@@ -74,11 +76,6 @@ def listed(home, name="requester"):
         return [json.loads(json.dumps(asdict(summarise(told, running=False)))) for told in book.latest(99)]
 
 
-def raw_records(path):
-    with closing(plyvel.DB(str(path))) as database:
-        return dict(database)
-
-
 def open_chain(home):
     return closing(LocalChain(os.urandom, now_unix_s=0, path=home / "chain"))
 
@@ -93,6 +90,7 @@ def test_every_job_is_listed_as_that_release_listed_it(home, expected):
 
 
 @pytest.mark.parametrize("stamp", [None, b"2"])
+@needs_plyvel
 def test_a_journal_that_a_later_release_has_added_to_keeps_the_jobs_of_both(home, stamp):
     before, path = listed_in_a_copy(home), home / "requester" / "journal"
     placed = facts.Placed(kind="train", what="work_seconds", price_limit=7, results="")
@@ -107,23 +105,24 @@ def test_a_journal_that_a_later_release_has_added_to_keeps_the_jobs_of_both(home
     assert (newest["job_id"], newest["status"], newest["budget_micro_cyx"], older) == ("draft-9", "draft", 7, before)
 
 
+@needs_plyvel
 def test_a_migration_that_is_killed_loses_no_record_and_runs_again(home, monkeypatch):
     path = home / "requester" / "journal"
-    jobs, before = listed_in_a_copy(home), raw_records(path)
+    jobs, before = listed_in_a_copy(home), read_records(path)
     with monkeypatch.context() as patch:
         patch.setattr(journal_migration, "archived_record", lambda job: 1 / 0)
         with pytest.raises(ZeroDivisionError):
             LevelJournal(path)
-    assert raw_records(path) == before | {b"format": b"2"}
+    assert read_records(path) == before | {b"format": b"2"}
     LevelJournal(path).close()
     assert listed(home) == jobs
 
 
 def test_a_node_keeps_its_known_peers(home):
     path = home / "peer1" / "journal"
-    before = [value for key, value in raw_records(path).items() if key.startswith(PREFIX) and value]
+    before = [value for key, value in read_records(path).items() if key.startswith(PREFIX) and value]
     peers = [stored.decode(value, KnownPeer, "a peer") for value in before]
-    with closing(LevelJournal(path)) as journal:
+    with closing(open_node_journal(path)) as journal:
         after = {key: stored.decode(value, KnownPeer, "a peer") for key, value in journal.items(PREFIX)}
     assert peers and after == {PREFIX + peer.node: peer for peer in peers}
 

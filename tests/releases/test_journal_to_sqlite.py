@@ -2,16 +2,17 @@
 
 import os
 import shutil
-from contextlib import closing
+from contextlib import closing, nullcontext
 from pathlib import Path
 
 import pytest
 
 from cyxnode.client.requester.job_index import open_job_index
-from cyxnode.ledger.identity_journal import has_sqlite, open_buyer_journal, open_node_journal, read_journal
+from cyxnode.ledger.identity_journal import open_buyer_journal, open_node_journal, read_journal
 from cyxnode.ledger.journal import JournalInUse, LevelJournal, has_leveldb
-from cyxnode.ledger.sqlite_journal import DATABASE_FILE
+from cyxnode.ledger.sqlite_journal import DATABASE_FILE, has_sqlite
 from cyxnode.protocol.errors import LocalError
+from databases import needs_plyvel, without_plyvel
 from releases.stored_home import unpack
 
 RECORDS = {b"key/%03d" % number: os.urandom(200) for number in range(100)}
@@ -51,6 +52,7 @@ def test_listing_jobs_moves_every_record_of_a_buyer_and_leaves_a_node_alone(rele
             assert [told.name for told in book.latest(99)] == jobs
 
 
+@needs_plyvel
 def test_a_crash_at_any_step_of_the_move_loses_nothing(folder, tmp_path, monkeypatch):
     crashes = []
 
@@ -78,6 +80,7 @@ def test_a_crash_at_any_step_of_the_move_loses_nothing(folder, tmp_path, monkeyp
             assert dict(journal.items(b"")) == RECORDS
 
 
+@needs_plyvel
 def test_an_identity_that_sells_and_buys_has_one_journal(folder):
     with closing(open_node_journal(folder)) as node:
         node.put(b"sold", b"1")
@@ -91,23 +94,16 @@ def test_an_identity_that_sells_and_buys_has_one_journal(folder):
     assert int((folder / "FORMAT").read_text()) > 3, "release 0.3.0 would start an empty LevelDB here"
 
 
-@pytest.mark.parametrize("opening", [records, open_buyer_journal])
-def test_without_plyvel_a_leveldb_stays_and_the_error_names_the_fix(folder, monkeypatch, opening):
-    with monkeypatch.context() as patch:
-        patch.setattr("cyxnode.ledger.journal.plyvel", None)
-        with pytest.raises(LocalError, match=rf"{folder} is a LevelDB.*`cyxnode job list --name alice`.*mv {folder} "):
-            opening(folder)
-    assert not has_sqlite(folder) and records(folder) == RECORDS
-
-
+@pytest.mark.parametrize("installation", [nullcontext, without_plyvel])
 @pytest.mark.parametrize("opening", [records, open_buyer_journal])
 @pytest.mark.parametrize(
     "damage",
     [lambda folder: os.truncate(next(folder.glob("*.ldb")), 9_000), lambda folder: (folder / "CURRENT").unlink()],
     ids=["a table is cut", "CURRENT is lost"],
 )
-def test_a_damaged_leveldb_is_named_and_not_moved_in_part(folder, opening, damage):
+@needs_plyvel
+def test_a_damaged_leveldb_is_named_and_not_moved_in_part(folder, opening, damage, installation):
     damage(folder)
-    with pytest.raises(LocalError, match=rf"{folder} is damaged: [^'/]*\(fix: .*backup.*mv {folder} "):
+    with installation(), pytest.raises(LocalError, match=rf"{folder} is damaged: [^'/]*\(fix: .*backup.*mv {folder} "):
         opening(folder)
     assert not has_sqlite(folder) and next(folder.glob("*.ldb"))

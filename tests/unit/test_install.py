@@ -160,15 +160,32 @@ def test_an_environment_of_another_python_is_not_used_in_place_of_the_chosen_one
         install.create_environment(tmp_path, str(tmp_path / "python3.12"))
 
 
-def test_a_python_with_wheels_is_preferred_unless_one_is_chosen(tmp_path, monkeypatch):
-    for version in "3.10", "3.12", "3.14":
+@pytest.mark.parametrize(("running", "expected"), [("3.12", "3.12"), ("3.15", "3.14"), ("3.10", "3.14")])
+def test_another_python_is_taken_only_if_this_one_is_unsupported(tmp_path, monkeypatch, running, expected):
+    for version in "3.10", "3.12", "3.14", "3.15":
         program(tmp_path, f"python{version}", f"echo {version}")
     monkeypatch.setenv("PATH", str(tmp_path))
-    monkeypatch.setattr(sys, "executable", "python3.14")
-    assert (install.choose_python(None), install.choose_python("python3.14")) == ("python3.12", "python3.14")
-    for chosen, said in ("python3.10", "Python 3.10 is too old"), ("python9", "python9 does not run"):
-        with pytest.raises(InstallError, match=said):
-            install.choose_python(chosen)
+    monkeypatch.setattr(sys, "executable", f"python{running}")
+    assert install.choose_python(None) == f"python{expected}"
+
+
+@pytest.mark.parametrize("chosen", [None, "python3"])
+@pytest.mark.parametrize(
+    ("script", "problem"),
+    [
+        ("echo 3.9", "3.9 is too old"),
+        ("echo 3.15", "3.15 is too new"),
+        ("echo 3.14t", "free-threaded"),
+        ("exit 1", "does not run"),
+    ],
+)
+def test_an_unsupported_python_is_refused_before_anything_is_created(tmp_path, monkeypatch, chosen, script, problem):
+    program(tmp_path, "python3", script)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr(sys, "executable", "python3")
+    with pytest.raises(InstallError, match=rf"{problem}.*Python 3\.11 to 3\.14"):
+        install.create_environment(tmp_path / "venv", chosen)
+    assert not (tmp_path / "venv").exists()
 
 
 @pytest.mark.parametrize(

@@ -9,8 +9,9 @@ from pathlib import Path
 
 import pytest
 from hatchling.builders.wheel import WheelBuilder
+from packaging.specifiers import SpecifierSet
 
-from cyxnode.install import SKIPPED_REQUIREMENT, package_name, pinned_versions
+from cyxnode.install import PYTHONS, SKIPPED_REQUIREMENTS, package_name, pinned_versions
 
 ROOT = Path(__file__).resolve().parents[3]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
@@ -64,7 +65,15 @@ def test_every_required_package_is_imported(importers):
 def test_every_required_package_has_a_tested_version():
     pins = pinned_versions()
     assert REQUIRED - pins.keys() == set()
-    assert SKIPPED_REQUIREMENT not in pins
+    assert pins.keys() & SKIPPED_REQUIREMENTS <= REQUIRED
+    assert all(re.fullmatch(r"[\w.]+", version) for version in pins.values())
+
+
+def test_uv_and_the_installer_agree_on_skipped_packages_and_pythons():
+    _comment, *overrides = (ROOT / "packaging" / "uv-overrides.txt").read_text().splitlines()
+    assert tuple(map(package_name, overrides)) == SKIPPED_REQUIREMENTS
+    assert all(line.endswith("'never'") or line in PROJECT["dependencies"] for line in overrides)
+    assert tuple(SpecifierSet(PROJECT["requires-python"]).filter(f"3.{minor}" for minor in range(30))) == PYTHONS
 
 
 def test_nothing_tells_users_to_download_cyxnode_by_name():

@@ -12,14 +12,17 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from cyxnode.ledger.identity_journal import open_buyer_journal
+from cyxnode.ledger.identity_journal import open_buyer_journal, open_node_journal
 from cyxnode.ledger.journal import LevelJournal, MemoryJournal
 from cyxnode.ledger.store_format import FORMAT_KEY
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.ports.machine import Journal
+from databases import needs_plyvel
 
 
-@pytest.fixture(params=[LevelJournal, open_buyer_journal, lambda _: MemoryJournal()], ids=["level", "sqlite", "memory"])
+@pytest.fixture(
+    params=[open_node_journal, open_buyer_journal, lambda _: MemoryJournal()], ids=["node", "buyer", "memory"]
+)
 def journal(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Journal]:
     opened: Journal = request.param(tmp_path / "journal")
     yield opened
@@ -63,7 +66,7 @@ def full_disk(most_bytes: int) -> Iterator[None]:
         resource.setrlimit(resource.RLIMIT_FSIZE, limits)
 
 
-@pytest.mark.parametrize("open_journal", [LevelJournal, open_buyer_journal])
+@pytest.mark.parametrize("open_journal", [open_node_journal, open_buyer_journal])
 def test_what_is_written_after_a_full_disk_outlives_the_process(tmp_path: Path, open_journal: Any) -> None:
     journal = open_journal(tmp_path / "journal")
     journal.put(b"before", b"1")
@@ -92,22 +95,23 @@ def test_all_journals_agree(
     tmp_path_factory: pytest.TempPathFactory, puts: list[tuple[bytes, bytes]], prefix: bytes
 ) -> None:
     folder, memory = tmp_path_factory.mktemp("journals"), MemoryJournal()
-    with closing(LevelJournal(folder / "level")) as level, closing(open_buyer_journal(folder / "sqlite")) as sqlite:
+    with closing(open_node_journal(folder / "node")) as node, closing(open_buyer_journal(folder / "sqlite")) as sqlite:
         for key, value in puts:
-            for journal in level, sqlite, memory:
+            for journal in node, sqlite, memory:
                 journal.note(key, value)
-        assert list(level.items(prefix)) == list(sqlite.items(prefix)) == list(memory.items(prefix))
+        assert list(node.items(prefix)) == list(sqlite.items(prefix)) == list(memory.items(prefix))
 
 
 def test_records_survive_a_restart(tmp_path: Path) -> None:
-    first = LevelJournal(tmp_path)
+    first = open_node_journal(tmp_path)
     first.put(b"a", b"1")
     first.close()
-    second = LevelJournal(tmp_path)
+    second = open_node_journal(tmp_path)
     assert second.get(b"a") == b"1"
     second.close()
 
 
+@needs_plyvel
 def test_a_directory_in_use_is_refused(tmp_path: Path) -> None:
     owner = LevelJournal(tmp_path)
     with pytest.raises(LocalError, match=r"^data dir: .* in use by another process \(fix: end that process.*--name"):
@@ -124,6 +128,7 @@ def damage(folder: Path, pattern: str) -> None:
     path.write_bytes(bytes(raw))
 
 
+@needs_plyvel
 def test_a_damaged_log_is_an_error_and_not_a_gap(tmp_path: Path) -> None:
     journal = LevelJournal(tmp_path)
     for number in range(50):
@@ -136,6 +141,7 @@ def test_a_damaged_log_is_an_error_and_not_a_gap(tmp_path: Path) -> None:
     assert "mv " in caught.value.fix
 
 
+@needs_plyvel
 def test_a_lost_manifest_is_reported(tmp_path: Path) -> None:
     journal = LevelJournal(tmp_path)
     journal.put(b"a", b"1")
@@ -149,7 +155,7 @@ def test_a_file_in_place_of_the_directory_is_reported(tmp_path: Path) -> None:
     path = tmp_path / "journal"
     path.write_text("not a directory")
     with pytest.raises(LocalError, match="data dir"):
-        LevelJournal(path)
+        open_node_journal(path)
 
 
 def test_importing_the_journal_does_not_import_solana() -> None:

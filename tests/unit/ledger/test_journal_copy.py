@@ -14,6 +14,7 @@ from cyxnode.ledger.journal import LevelJournal
 from cyxnode.ledger.journal_copy import open_copy
 from cyxnode.ledger.limits import JOURNAL_COPY_TRIES_MAX
 from cyxnode.protocol.errors import LocalError
+from databases import needs_plyvel
 
 WRITER = """
 import sys
@@ -52,6 +53,7 @@ def looked(path: Path) -> int:
 
 
 @pytest.mark.long
+@needs_plyvel
 def test_what_was_written_before_the_look_is_in_it_also_after_a_kill(
     tmp_path: Path, writer: subprocess.Popen[bytes]
 ) -> None:
@@ -66,6 +68,7 @@ def test_what_was_written_before_the_look_is_in_it_also_after_a_kill(
     assert looked(tmp_path) > number
 
 
+@needs_plyvel
 def test_a_look_leaves_the_journal_as_it_is(tmp_path: Path) -> None:
     journal = LevelJournal(tmp_path)
     journal.put(b"a", b"1")
@@ -78,6 +81,7 @@ def test_a_look_leaves_the_journal_as_it_is(tmp_path: Path) -> None:
     journal.close()
 
 
+@needs_plyvel
 def test_what_is_no_journal_is_refused_by_its_own_name(tmp_path: Path) -> None:
     with pytest.raises(LocalError, match="does not exist"), open_copy(tmp_path / "none"):
         pass

@@ -2,18 +2,19 @@
 
 from contextlib import closing
 
-import plyvel
 import pytest
 
 from cyxnode.gateway.auth.keys import Keys
-from cyxnode.ledger.journal import LevelJournal, open_database
+from cyxnode.ledger.identity_journal import open_node_journal
+from cyxnode.ledger.journal import open_database
 from cyxnode.ledger.journal_copy import open_copy
 from cyxnode.ledger.local.store import ChainStore
 from cyxnode.ledger.store_format import StoreFormat
 from cyxnode.protocol.errors import DamagedRecord, LocalError
+from databases import needs_plyvel, plyvel
 
 STORES = {
-    "journal": lambda path: LevelJournal(path).close(),
+    "journal": lambda path: open_node_journal(path).close(),
     "local chain": lambda path: ChainStore(path).close(),
     "gateway store": lambda path: Keys(path).add("laptop"),
 }
@@ -24,11 +25,11 @@ def files(folder):
 
 
 def double(database):
-    return {b"balance": b"%d" % (2 * int(database.get(b"balance")))}
+    return {b"balance": b"%d" % (2 * int(dict(database).get(b"balance")))}
 
 
 def rename(database):
-    return {b"purse": database.get(b"balance"), b"balance": None}
+    return {b"purse": dict(database).get(b"balance"), b"balance": None}
 
 
 def fail_while_writing(database):
@@ -47,7 +48,7 @@ def test_a_newer_store_is_refused_by_name_and_no_byte_of_it_changes(name, tmp_pa
 
 
 def test_reading_a_copy_of_a_newer_journal_names_the_original(tmp_path):
-    LevelJournal(tmp_path).close()
+    open_node_journal(tmp_path).close()
     (tmp_path / "FORMAT").write_text("99\n")
     with pytest.raises(LocalError, match=f"the journal {tmp_path} has format version 99"), open_copy(tmp_path):
         pass
@@ -57,16 +58,18 @@ def test_reading_a_copy_of_a_newer_journal_names_the_original(tmp_path):
 def test_an_unreadable_version_is_not_taken_for_the_first(text, tmp_path):
     (tmp_path / "FORMAT").write_text(text)
     with pytest.raises(DamagedRecord, match="the format version of the journal"):
-        LevelJournal(tmp_path)
+        open_node_journal(tmp_path)
 
 
+@needs_plyvel
 def test_a_newer_journal_that_lost_its_format_file_is_still_refused(tmp_path):
     open_database(tmp_path, StoreFormat("journal", (lambda database: {},) * 50)).close()
     (tmp_path / "FORMAT").unlink()
     with pytest.raises(LocalError, match="has format version 51"):
-        LevelJournal(tmp_path)
+        open_node_journal(tmp_path)
 
 
+@needs_plyvel
 def test_an_interrupted_migration_loses_nothing_and_repeats_no_step(tmp_path):
     with closing(plyvel.DB(str(tmp_path), create_if_missing=True)) as unversioned:
         unversioned.put(b"balance", b"21")

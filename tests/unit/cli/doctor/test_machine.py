@@ -20,6 +20,7 @@ from cyxnode.client.profile import save_key
 from cyxnode.ledger.journal import LevelJournal
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import ChainUnreachable, LocalError
+from databases import needs_plyvel
 
 OK, WARNING, FAILURE = Level.OK, Level.WARNING, Level.FAILURE
 
@@ -124,6 +125,7 @@ def test_a_disk_that_is_full_or_nearly(tmp_path: Path) -> None:
     assert levels([found]) == [OK] and str(tmp_path) in found.text
 
 
+@needs_plyvel
 def test_a_journal_that_is_damaged_in_use_or_still_to_come(tmp_path: Path) -> None:
     assert levels(machine.check_journal(tmp_path)) == [OK]
     assert not (tmp_path / "journal").exists()

@@ -20,7 +20,7 @@ from cyxnode.client.profile import save_key
 from cyxnode.client.world import SystemClock, SystemRandomness
 from cyxnode.ledger.client import routes
 from cyxnode.ledger.client.routes import current_url, routes_of
-from cyxnode.ledger.journal import LevelJournal
+from cyxnode.ledger.identity_journal import open_node_journal
 from cyxnode.ledger.private.tls import load_certificate
 from cyxnode.protocol.errors import RemoteError
 from cyxnode.protocol.units import parse_id
@@ -191,7 +191,7 @@ def test_a_follower_takes_up_a_new_invite_and_respects_the_users_choices(founder
 
 
 async def test_a_move_reaches_a_member_whom_the_founder_knew_and_spreads(founder, tmp_path, autojump_clock):
-    publisher, journal = founder.start(), LevelJournal(tmp_path / "journal")
+    publisher, journal = founder.start(), open_node_journal(tmp_path / "journal")
     async with memory_world() as world, AsyncExitStack() as stack, trio.open_nursery() as nursery:
         stack.callback(journal.close)
         transports, presences = [await world.start(number) for number in range(3)], []

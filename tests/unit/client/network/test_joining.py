@@ -11,7 +11,7 @@ import trio
 from cyxnode.client.network.joining import join_network
 from cyxnode.client.network.membership import forget_membership, joined_invite
 from cyxnode.ledger.client.chain_memory import ChainMemory
-from cyxnode.ledger.journal import LevelJournal
+from cyxnode.ledger.identity_journal import open_node_journal
 from cyxnode.ledger.local_chain import serve_chain
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import LocalError
@@ -104,7 +104,7 @@ def test_another_network_needs_switch(tmp_path, invites):
 def test_a_journal_of_another_network_is_not_mixed_in_silently(tmp_path, invites):
     first, second = (write_invite(tmp_path / f"{at}.invite", invite) for at, invite in enumerate(invites))
     network = b"".join(parse_id(text, field="id") for text in (invites[0].genesis, invites[0].program))
-    with closing(LevelJournal(tmp_path / "node" / "journal")) as journal:
+    with closing(open_node_journal(tmp_path / "node" / "journal")) as journal:
         ChainMemory(journal, network).saw_slot(7)
     with pytest.raises(LocalError, match=r"history of another network \(in node\)"):
         join_network(tmp_path, second)

@@ -7,18 +7,21 @@ import os
 import signal
 import subprocess
 import sys
+from contextlib import closing, nullcontext
 from pathlib import Path
 
-import plyvel
 import pytest
 from structlog.testing import capture_logs
 
 from cyxnode.ledger.client.transaction import TransactionRefused
 from cyxnode.ledger.deployment.genesis import ensure_genesis
+from cyxnode.ledger.journal import JournalInUse
 from cyxnode.ledger.local.faucet import airdrop, give_tokens
+from cyxnode.ledger.local.store import ChainStore
 from cyxnode.ledger.runtime.addresses import CLOCK_SYSVAR, SLOT_HASHES_SYSVAR
 from cyxnode.ledger.runtime.sysvars import find_slot_hash, read_clock
 from cyxnode.protocol.errors import LocalError
+from databases import without_plyvel
 from ledger_world import SOL, START_S, lamports_of, make_cluster, payment, wallet
 
 ALICE = wallet("alice").pubkey()
@@ -36,6 +39,12 @@ for number in range(1, 10_000):
     if number % 7 == 0:
         cluster.advance(START_S + number)
 """
+
+
+@pytest.fixture(autouse=True, params=[nullcontext, without_plyvel], ids=["default", "sqlite"])
+def database(request):
+    with request.param():
+        yield
 
 
 def spend_until_killed(path: Path, transactions: int) -> list[tuple[str, bytes, int]]:
@@ -154,9 +163,8 @@ def test_a_damaged_record_is_named(tmp_path: Path) -> None:
     cluster = make_cluster(tmp_path)
     airdrop(cluster, bytes(ALICE), SOL)
     cluster.close()
-    database = plyvel.DB(str(tmp_path))
-    database.put(b"a" + bytes(ALICE), b"short")
-    database.close()
+    with closing(ChainStore(tmp_path)) as store:
+        store.write({b"a" + bytes(ALICE): b"short"})
     with pytest.raises(LocalError, match=r"data dir: .* is damaged"):
         make_cluster(tmp_path)
 
@@ -170,3 +178,16 @@ def test_records_hold_json_errors(tmp_path: Path) -> None:
     assert found is not None
     assert json.loads(found.error) == {"InstructionError": [0, {"Custom": 1}]}
     second.close()
+
+
+def test_a_chain_has_one_owner(tmp_path: Path) -> None:
+    with closing(ChainStore(tmp_path)), pytest.raises(JournalInUse):
+        ChainStore(tmp_path)
+
+
+def test_a_batch_that_fails_half_way_changes_nothing(tmp_path: Path) -> None:
+    with closing(ChainStore(tmp_path)) as store:
+        store.write({b"genesis": b"first"})
+        with pytest.raises(TypeError):
+            store.write({b"genesis": b"second", b"unwritable": object()})
+        assert store.genesis() == b"first"

@@ -26,7 +26,8 @@ from chronicles import (
     write,
 )  # fmt: skip
 from cyxnode.client.world import SystemClock
-from cyxnode.ledger.journal import LevelJournal, MemoryJournal
+from cyxnode.ledger.identity_journal import open_node_journal
+from cyxnode.ledger.journal import MemoryJournal
 from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.limits.job import JOB_LOG_NOTES_MAX
@@ -82,11 +83,11 @@ def test_a_job_that_is_named_anew_keeps_no_evidence_of_the_worker_that_left() ->
 
 
 def test_orders_are_numbered_and_the_newest_comes_first(tmp_path: Path) -> None:
-    journal = LevelJournal(tmp_path)
+    journal = open_node_journal(tmp_path)
     for state in ("draft", "settled", "cancelled"):
         write(journal, STATES[state])
     journal.close()
-    journal = LevelJournal(tmp_path)
+    journal = open_node_journal(tmp_path)
     assert [one.number for one in read_job_logs(journal, 10)] == [3, 2, 1]
     assert [one.number for one in read_job_logs(journal, 2)] == [3, 2]
     assert [one.name for one in read_job_logs(journal, 10)] == ["draft-3", base58(JOB), "draft-1"]
@@ -106,7 +107,7 @@ def test_names_are_found_by_their_beginning() -> None:
 
 
 def test_progress_is_written_over(tmp_path: Path) -> None:
-    journal = LevelJournal(tmp_path)
+    journal = open_node_journal(tmp_path)
     chronicler = begin_job_log(journal)
     tell(chronicler, AT_MS, PLACED)
     for second in range(5):

@@ -1,0 +1,42 @@
+"""Lets py-libp2p be imported without the compiled packages that cyxnode's installer leaves out.
+
+Each of them serves one module that the library always imports and a node never uses: nodes speak Noise and not secio,
+accept only Ed25519 keys, and forward ports themselves. Where the package is installed, nothing changes.
+"""
+
+from __future__ import annotations
+
+import sys
+from importlib.util import find_spec
+from types import ModuleType
+from typing import NoReturn
+
+
+class _UnsupportedKey:
+    """Refuses a secp256k1 key in the way in which the library refuses every kind of key that it does not know."""
+
+    @classmethod
+    def from_bytes(cls, data: bytes) -> NoReturn:
+        from libp2p.crypto.exceptions import MissingDeserializerError
+
+        raise MissingDeserializerError("secp256k1 keys need the package coincurve, which is not installed")
+
+
+def _missing_upnp_manager() -> NoReturn:
+    raise ModuleNotFoundError("py-libp2p's UPnP needs the package miniupnpc, which is not installed", name="miniupnpc")
+
+
+def replace_unusable_modules() -> None:
+    """This must run before libp2p is imported."""
+    _replace("libp2p.security.secio.transport", "fastecdsa")
+    _replace(
+        "libp2p.crypto.secp256k1", "coincurve", Secp256k1PublicKey=_UnsupportedKey, Secp256k1PrivateKey=_UnsupportedKey
+    )
+    _replace("libp2p.discovery.upnp.upnp", "miniupnpc", UpnpManager=_missing_upnp_manager)
+
+
+def _replace(module_name: str, required_package: str, **attributes: object) -> None:
+    if module_name not in sys.modules and find_spec(required_package) is None:
+        module = ModuleType(module_name, f"This module is unavailable, because it needs {required_package}.")
+        vars(module).update(attributes)
+        sys.modules[module_name] = module
