@@ -196,8 +196,10 @@ def install_torch(choice: str, version: str, index: str, *, exact: bool) -> None
     if present == build and (not exact or metadata.version("torch").partition("+")[0] == version):
         return
     sources = torch_sources(build, version, index)
-    if any(_pip_install("--no-deps", *source, quiet=source is not sources[-1]) for source in sources):
-        return
+    for source in sources:
+        has_fallback = choice == "auto" or source is not sources[-1]
+        if _pip_install("--no-deps", *source, quiet=has_fallback):
+            return
     problem = f"the {build} build of PyTorch {version} is not available from pip's index or from {index}"
     if choice != "auto":
         raise InstallError(f"{problem} (fix: choose another --torch, or give a mirror with --torch-index URL)")

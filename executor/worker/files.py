@@ -8,6 +8,7 @@ from contextlib import ExitStack, contextmanager
 
 from ...protocol.errors import ExecutionFailed
 from ...protocol.ports.machine import Blob, BlobFile
+from .descriptors import memfd_create
 
 
 @contextmanager
@@ -27,7 +28,7 @@ def _open(blob: Blob) -> int:
             return os.open(blob.path, os.O_RDONLY | os.O_CLOEXEC)
         except OSError as error:
             raise ExecutionFailed(f"a blob cannot be opened: {error}") from None
-    file = os.memfd_create("blob")
+    file = memfd_create("blob")
     with open(file, "wb", closefd=False) as whole:
         whole.write(blob)
     return file

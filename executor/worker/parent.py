@@ -20,6 +20,7 @@ from typing import NoReturn
 
 from ..limits import WORKER_FILES_MAX
 from . import namespaces, seccomp
+from .descriptors import pidfd_open
 from .namespaces import NEW_IPC, NEW_MOUNTS, NEW_NETWORK, NEW_PIDS, NEW_USER, NEW_UTS
 
 REPORTS = 3  # the descriptor on which frames go to the node, in every worker: 1 and 2 are for stray prints and errors
@@ -39,7 +40,7 @@ def try_sandbox() -> tuple[bool, bool]:
         worker = _fork_into_sandbox()
         if worker == 0:
             os._exit(_WALLED_AND_FILTERED if seccomp.confine() else _WALLED)
-        os.close(os.pidfd_open(worker))
+        os.close(pidfd_open(worker))
         os._exit(os.waitstatus_to_exitcode(os.waitpid(worker, 0)[1]) & 0xFF)
     code = os.waitstatus_to_exitcode(os.waitpid(trial, 0)[1])
     return code in (_WALLED, _WALLED_AND_FILTERED), code == _WALLED_AND_FILTERED
@@ -83,7 +84,7 @@ def _keep(worker: int) -> NoReturn:
     os.closerange(0, _KEEPER)
     events = select.poll()
     events.register(_KEEPER, select.POLLIN)
-    events.register(os.pidfd_open(worker), select.POLLIN)
+    events.register(pidfd_open(worker), select.POLLIN)
     events.poll()
     os.kill(worker, signal.SIGKILL)
     code = os.waitstatus_to_exitcode(os.waitpid(worker, 0)[1])

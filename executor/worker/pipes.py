@@ -11,7 +11,7 @@ import signal
 import socket
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from fcntl import F_ADD_SEALS, F_SEAL_GROW, F_SEAL_SHRINK, F_SETPIPE_SZ, fcntl
+from fcntl import F_SETPIPE_SZ, fcntl
 from typing import Self
 
 import trio
@@ -19,6 +19,7 @@ import trio
 from ...protocol.causes import shortened
 from ...protocol.errors import ExecutionFailed
 from ..limits import WORKER_EXIT_MAX_S, WORKER_FILE_BYTES_MAX, WORKER_READ_BYTES, WORKER_STDERR_TAIL_BYTES
+from .descriptors import memfd_create, seal_size
 from .process import ForkedProcess, StartedProcess, WorkerProcess
 from .wire import (
     HEADER,
@@ -45,11 +46,11 @@ class WorkerPipe:
         # and one way only: a worker must not be able to hand descriptors to the node
         ours.shutdown(socket.SHUT_RD)
         reader, reports = os.pipe()
-        self._errors = os.memfd_create("worker-stderr", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
+        self._errors = memfd_create("worker-stderr", allow_sealing=True)
         try:
             # a worker may write large files, and this one is memory that counts for nobody
             os.ftruncate(self._errors, WORKER_FILE_BYTES_MAX)
-            fcntl(self._errors, F_ADD_SEALS, F_SEAL_GROW | F_SEAL_SHRINK)
+            seal_size(self._errors)
             with suppress(OSError):
                 # a state then takes one wake-up instead of many; unprivileged users may have no more room for pipes
                 fcntl(reader, F_SETPIPE_SZ, WORKER_READ_BYTES)

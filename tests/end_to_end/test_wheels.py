@@ -1,6 +1,9 @@
-"""What the installer installs resolves to wheels on every platform. Only metadata is downloaded."""
+"""What the installer installs resolves to wheels on every platform. The documented uv command works."""
 
+import json
 import os
+import re
+import shlex
 import subprocess
 import sys
 import tomllib
@@ -9,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from commands import environment
 from cyxnode.install import PYTHONS, package_name
 from patience import HANG_S
 
@@ -20,13 +24,17 @@ PURE_PYTHON_SOURCES = ("varint", "python-baseconv")  # published without a wheel
 
 
 @pytest.fixture(scope="module")
-def uv_settings(tmp_path_factory):
-    """pip's index and certificates, as the variables that uv reads, and a cache that starts empty."""
+def pip_settings():
     listed = subprocess.run([sys.executable, "-m", "pip", "config", "list"], capture_output=True, text=True, check=True)
     pairs = (line.partition("=") for line in sorted(listed.stdout.splitlines(), reverse=True))  # `:env:` comes last
-    settings = {key.rpartition(".")[2]: value.strip("'") for key, _, value in pairs}
+    return {key.rpartition(".")[2]: value.strip("'") for key, _, value in pairs}
+
+
+@pytest.fixture(scope="module")
+def uv_settings(pip_settings, tmp_path_factory):
+    """pip's index and certificates, as the variables that uv reads, and a cache that starts empty."""
     names = {"index-url": "UV_DEFAULT_INDEX", "cert": "SSL_CERT_FILE"}
-    found = {variable: settings[key] for key, variable in names.items() if key in settings}
+    found = {variable: pip_settings[key] for key, variable in names.items() if key in pip_settings}
     return found | {"UV_CACHE_DIR": str(tmp_path_factory.mktemp("uv"))}
 
 
@@ -52,3 +60,16 @@ def test_an_installation_needs_no_compiler(platform, python, uv_settings, tmp_pa
     resolved = set(map(package_name, done.stdout.splitlines()))
     assert {"libp2p", "torch", "solders"} <= resolved
     assert ("plyvel" in resolved) == (platform == "x86_64-manylinux_2_28" and python in ("3.11", "3.12"))
+
+
+def test_the_documented_uv_command_installs_a_working_program(pip_settings, uv_settings, tmp_path):
+    (line,) = re.findall(r"^uv tool install .*", (ROOT / "docs" / "installing.md").read_text(), re.MULTILINE)
+    variables = environment(tmp_path) | uv_settings | {"CC": "false", "CXX": "false", "UV_PYTHON": sys.executable}
+    variables |= {"UV_TOOL_DIR": str(tmp_path / "tools"), "UV_TOOL_BIN_DIR": str(tmp_path / "bin")}
+    variables.pop("PYTHONPATH", None)
+    variables.pop("PYTHONDONTWRITEBYTECODE", None)
+    wheel_folders = [f"--find-links={folder}" for folder in pip_settings.get("find-links", "").split()]
+    run = partial(subprocess.run, env=variables, stdout=subprocess.PIPE, timeout=8 * HANG_S, check=True)
+    run([sys.executable, "-m", *shlex.split(line), *wheel_folders], cwd=ROOT)
+    demo = run([tmp_path / "bin" / "cyxnode", "demo", "--nodes", "2", "--json"], cwd=tmp_path)
+    assert json.loads(demo.stdout)["status"] == "settled"

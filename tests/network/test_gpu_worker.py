@@ -162,7 +162,8 @@ def attempt(name, action):
 thread = threading.Thread(target=attempt, args=("names its threads", name_thread))
 thread.start(), thread.join()
 attempt("opens the device", lambda: open(device, "r+b"))
-attempt("shares memory", lambda: os.ftruncate(os.memfd_create("driver"), 32 << 20))
+from cyxnode.executor.worker.descriptors import memfd_create
+attempt("shares memory", lambda: os.ftruncate(memfd_create("driver"), 32 << 20))
 attempt("reserves addresses", lambda: mmap.mmap(-1, 1 << 40, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS, prot=0))
 attempt("exceeds its memory", lambda: bytearray(1 << 29))
 attempt("reads a file", lambda: open(secret))
