@@ -14,7 +14,7 @@ import trio
 from ..protocol.errors import LocalError
 from ..protocol.limits.shared import MICRO
 from ..protocol.slots import SLOT_MEMORY_MIN_MB, DeviceSlot
-from .device.cores import CoreGroups, split_cores
+from .device.cores import CoreGroups, default_threads, split_cores
 from .device.determinism import CpuSettings, DeviceChoice, Instructions
 from .slot_set import SlotSet
 from .worker.budget import HostBudget
@@ -32,7 +32,7 @@ class SlotPlan:
 
     device: DeviceChoice = "auto"
     cpu_slots: int | None = None
-    threads: int | None = None  # of one job; by default 1, or all physical cores of a CPU slot
+    threads: int | None = None  # of one job; by default all physical cores of a CPU slot
     instructions: Instructions = "avx2"
     sandbox: SandboxChoice = "auto"
     memory_bytes: int | None = None  # RAM for all jobs together; by default half of the machine's
@@ -80,7 +80,7 @@ async def open_local_slots(plan: SlotPlan) -> AsyncIterator[tuple[SlotSet, list[
             log.warning("a GPU cannot be used", slot=slot.name, cause=slot.failure)
         has_cpu_slot = cores is not None or not runners
         if has_cpu_slot:
-            threads = arithmetic.threads if cores is None else cores.threads
+            threads = cores.threads if cores else plan.threads or default_threads()
             settings = replace(on_cpu, arithmetic=replace(arithmetic, threads=threads))
             cpu = await stack.enter_async_context(open_slot_runner(settings, budget, "cpu0"))
             if problems and not runners:

@@ -165,10 +165,10 @@ class ProviderConfig(PeerConfig):
     )
     threads: int | None = setting(
         1,
-        "CPU cores per training job. Large models gain from more.",
+        "CPU threads per training job.",
         callback=_unless_default,
         type=click.IntRange(1, SLOT_THREADS_MAX),
-        show_default="1, or with --slots all physical cores of a slot",
+        show_default="all physical cores of a CPU slot; 1 with --ray",
         group=Heading.HARDWARE,
     )
     memory: int | None = setting(

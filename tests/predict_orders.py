@@ -70,9 +70,9 @@ class Work:
     inner: PredictionWork
     quits: int
 
-    async def attempt(self) -> TrialResult:
+    async def attempt(self, perturbed_runs=8) -> TrialResult:
         await trio.lowlevel.checkpoint()
-        found: TrialResult = result_of(self.inner.attempt())
+        found: TrialResult = result_of(self.inner.attempt(perturbed_runs=perturbed_runs))
         return found
 
     async def work(self, emit: Callable[[BatchDone], Awaitable[None]], units: int = 0) -> WorkDone:

@@ -76,7 +76,7 @@ class ModelSession:
     attempt_: TrialResult
     fails: CyxError | None = None
 
-    async def attempt(self) -> TrialResult:
+    async def attempt(self, perturbed_runs) -> TrialResult:
         await trio.sleep(self.attempt_.unit_ms / 1_000)
         if self.fails:
             raise self.fails

@@ -20,6 +20,7 @@ from ...protocol.errors import CyxError, ExecutionFailed, LocalError, TransientE
 from ...protocol.evidence.replies import Replies, Reply, shown, tree_of
 from ...protocol.inference import InferTask, TokensGenerated, max_billable_tokens
 from ...protocol.limits.conversation import MODEL_TRIAL_LOAD_S
+from ...protocol.limits.verification import PERTURBED_RUNS_MAX
 from ...protocol.order import ConversationOrder
 from ...protocol.ports.compute import BatchDone, InferenceSession, TrialResult, WorkDone
 from ...protocol.tree import Part, ShownState, single
@@ -42,7 +43,7 @@ class AnswerWork:
         self._stopped = False
         self._writing = trio.CancelScope()
 
-    async def attempt(self) -> TrialResult:
+    async def attempt(self, perturbed_runs: int = PERTURBED_RUNS_MAX) -> TrialResult:
         """Begin the first answer, and estimate from that how long a whole one takes. All prompts are looked at."""
         begun, opened, tokens, first_s, last_s = trio.current_time(), False, 0, 0.0, 0.0
 
@@ -163,7 +164,7 @@ class ConversationTry(AnswerWork):
         self._open_session, self._is_warm, self._opening = open_session, is_warm, trio.CancelScope()
         self._units = order.units_of(tokens, 0) if dimensions else order.units_of(0, tokens)
 
-    async def attempt(self) -> TrialResult:
+    async def attempt(self, perturbed_runs: int = PERTURBED_RUNS_MAX) -> TrialResult:
         """Write a few words, and estimate from that what a unit takes. A model that is still loading is not tried:
         the buyer would give up on the contract, while its first prompt can wait for minutes."""
         with trio.move_on_after(MODEL_TRIAL_LOAD_S) as self._opening:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
@@ -45,6 +45,13 @@ def split_cores(
         message = f"{count} slots of {threads} threads need {count * threads} CPU cores, and each can have {most}"
         raise LocalError(message, field="threads", fix="lower --threads or --slots")
     return CoreGroups(groups, threads or min(each, SLOT_THREADS_MAX))
+
+
+def default_threads(environment: Mapping[str, str] = os.environ) -> int:
+    """The threads of a node's only CPU slot: one per physical core, unless OMP_NUM_THREADS asks for fewer."""
+    cores = split_cores(1).threads
+    limit = environment.get("OMP_NUM_THREADS", "")
+    return min(cores, int(limit)) if limit.isdecimal() and int(limit) else cores
 
 
 def _physical_cores(allowed: Collection[int], root: Path) -> list[tuple[int, ...]]:

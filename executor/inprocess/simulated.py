@@ -19,6 +19,7 @@ from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import ExecutionFailed, LocalError
 from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import STEPS_CHECKED
+from ...protocol.limits.verification import PERTURBED_RUNS_MAX
 from ...protocol.messages.presence import ModelOffer
 from ...protocol.order import TrainOrder
 from ...protocol.ports.compute import (
@@ -105,7 +106,7 @@ class SimulatedWork:
         self._stored = StoredStates(1, 0)
         self._result_mb = 0.0  # that the buyer has still to fetch
 
-    async def attempt(self) -> TrialResult:
+    async def attempt(self, perturbed_runs: int = PERTURBED_RUNS_MAX) -> TrialResult:
         """See the port."""
         await self._spend(self.unit_s)
         state_bytes = STATE_BYTES if self.workload is None else self.workload.state_mb * MICRO

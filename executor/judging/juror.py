@@ -104,7 +104,7 @@ def judge_claim(
     No other unit is drawn in the place of one that cannot be judged: a worker could make all its faked steps so."""
     juror = _Juror(compute, claimed, seed, {drawn[0]: probe_key} if drawn and probe_key else {})
     try:
-        yield from juror.check_ends()
+        yield from juror.check_ends(drawn)
         for unit in drawn:
             yield from juror.check_unit(unit)
         if claimed.fault:
@@ -194,7 +194,7 @@ class _Juror:
     def _is_dead(self, gradient: State, floor: float) -> bool:
         return count_active(gradients_of(gradient), scale=_LOW, enough=floor) < floor
 
-    def check_ends(self) -> Asking[None]:
+    def check_ends(self, drawn: Sequence[int]) -> Asking[None]:
         """The first leaf must be the order's first state, and the delivered weights those of the last leaf."""
         claimed, compute = self._claimed, self._compute
         hashes, _ = yield from self._fetch(0, ())
@@ -206,7 +206,7 @@ class _Juror:
         if cid_of(compute.deliver(last)) != claimed.weights:
             reason = "the delivered weights do not match the final checkpoint"
             raise _Settled(Judgement(Verdict.FALSE, reason, claimed.units))
-        if not self._floor:
+        if not self._floor or claimed.units in drawn:
             return
         # The delivered weights are here already, so they tell without a download whether the last step may be dead.
         last = of_kinds(last, "wb")

@@ -16,6 +16,7 @@ from torch import Tensor
 from .arithmetic import ROUNDING_ALLOWED
 from .bf16_outputs import batch_can_be_judged_in_bf16, judge_bf16_batch
 from .finding import StepFinding
+from .perturbation import REPETITIONS
 from .port import Batches
 from .rule import TENSOR_MAX, WHOLE_MAX, bounded_rounding
 
@@ -33,11 +34,13 @@ def judge_batch(
     return (yield from judge_outputs(lambda: compute.outputs(batch), shown, own, seed))
 
 
-def batch_can_be_judged(compute: Batches, batch: int, own: Tensor, seed: int) -> Generator[None, None, bool]:
+def batch_can_be_judged(
+    compute: Batches, batch: int, own: Tensor, seed: int, repetitions: int = REPETITIONS
+) -> Generator[None, None, bool]:
     """Whether that rule can tell honest outputs of `batch` from cheaper ones."""
     if compute.precision == "bf16":
         return (yield from batch_can_be_judged_in_bf16(compute, batch, own, seed))
-    return (yield from outputs_can_be_judged(lambda: compute.outputs(batch), own, seed))
+    return (yield from outputs_can_be_judged(lambda: compute.outputs(batch), own, seed, repetitions))
 
 
 def judge_outputs(
@@ -56,14 +59,20 @@ def judge_outputs(
     )
 
 
-def outputs_can_be_judged(attempt: Callable[[], Tensor], own: Tensor, seed: int) -> Generator[None, None, bool]:
+def outputs_can_be_judged(
+    attempt: Callable[[], Tensor], own: Tensor, seed: int, repetitions: int = REPETITIONS
+) -> Generator[None, None, bool]:
     """Whether machines would agree about a batch. A worker looks before it binds itself to an order."""
-    return (yield from _noise(attempt, own, seed)) is not None
+    return (yield from _noise(attempt, own, seed, repetitions)) is not None
 
 
-def _noise(attempt: Callable[[], Tensor], own: Tensor, seed: int) -> Generator[None, None, Tensor | None]:
+def _noise(
+    attempt: Callable[[], Tensor], own: Tensor, seed: int, repetitions: int = REPETITIONS
+) -> Generator[None, None, Tensor | None]:
     """What rounding may do to each number; None if it decides too much."""
-    noise = yield from bounded_rounding(lambda: {_OUTPUTS: _numbers(attempt())}, {_OUTPUTS: _numbers(own)}, seed)
+    noise = yield from bounded_rounding(
+        lambda: {_OUTPUTS: _numbers(attempt())}, {_OUTPUTS: _numbers(own)}, seed, repetitions
+    )
     return None if noise is None else noise[_OUTPUTS]
 
 

@@ -17,10 +17,11 @@ from torch import Tensor
 from torch.utils._python_dispatch import TorchDispatchMode
 
 from ...protocol.errors import OrderAtFault
+from ...protocol.limits.verification import PERTURBED_RUNS_MAX
 from .operand_copies import changed_copy, write_changed
 from .port import State
 
-REPETITIONS = 8  # enough that a switch which sits on its edge goes both ways at least once, in all but one of 128 cases
+REPETITIONS = PERTURBED_RUNS_MAX
 SWAYINGS = 3
 """Enough that hardly one number in a hundred million moves less than a 512th of its usual way in all of them."""
 MOVED = 2e-7

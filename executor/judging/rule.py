@@ -103,10 +103,18 @@ def judge_gradient(
 
 
 def can_be_judged(
-    compute: TrainingPort, step: int, state: State, seed: int, repetitions: int = REPETITIONS
+    compute: TrainingPort,
+    step: int,
+    state: State,
+    seed: int,
+    repetitions: int = REPETITIONS,
+    gradient: State | None = None,
 ) -> Generator[None, None, bool]:
-    """Whether machines would agree about `step` from `state`. A worker looks before it binds itself to an order."""
-    gradient = attempt_gradient(compute, state, step)
+    """Whether machines would agree about `step` from `state`. A worker looks before it binds itself to an order.
+
+    Pass the step's `gradient` if it is already computed.
+    """
+    gradient = gradient or attempt_gradient(compute, state, step)
     if gradient is None:
         return False
     if compute.precision == "bf16":

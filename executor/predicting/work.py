@@ -13,6 +13,7 @@ from functools import partial
 import torch
 
 from ...protocol.errors import DeviceFailed, LocalError, OrderAtFault
+from ...protocol.limits.verification import PERTURBED_RUNS_MAX
 from ...protocol.order import PredictOrder, as_judged, decode_order
 from ...protocol.ports.compute import BatchDone, Order, TrialResult, WorkDone
 from ...protocol.tree import Part, ShownState, Tree, part_hash, single
@@ -68,7 +69,9 @@ class PredictionWork:
             return None
         return self._checked.read(bytes_of(order.blobs[asked.first_outputs]), asked.first_batch)
 
-    def attempt(self, deadline: float = math.inf) -> Generator[None, None, TrialResult]:
+    def attempt(
+        self, deadline: float = math.inf, perturbed_runs: int = PERTURBED_RUNS_MAX
+    ) -> Generator[None, None, TrialResult]:
         """The trial: see `training/trial.py`."""
         checked, batch = self._checked, self._checked.order.first_batch
         size, mflop, needed = checked.result_bytes, checked.work_mflop, checked.judged_bytes
@@ -84,7 +87,8 @@ class PredictionWork:
             ):
                 return TrialResult(0, size, mflop, why, needed)
             raise
-        clear = yield from batch_can_be_judged(self.predictions, batch, outputs(), seed=0)
+        runs = took.perturbed_runs(deadline, perturbed_runs)
+        clear = not runs or (yield from batch_can_be_judged(self.predictions, batch, outputs(), 0, runs))
         against = "" if clear else why_unverifiable(checked.order.precision, "batch")
         return TrialResult(
             max(1, round(1_000 * took.device_s)), size, mflop, against, needed, memory_bytes=checked.memory_bytes

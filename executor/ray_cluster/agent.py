@@ -94,9 +94,9 @@ class MachineAgent:
                 await self._follow_node(channel, request)
             case OpenSession():
                 await self._hold_session(channel, request)
-            case RunTrial(session, within_s):
+            case RunTrial(session, within_s, perturbed_runs):
                 with trio.move_on_after(within_s):  # the worker plans by this deadline
-                    await channel.send(await self._session(session).attempt())
+                    await channel.send(await self._session(session).attempt(perturbed_runs))
             case RunUnits(session, units, repeat):
                 work = self._session(session)
                 done = await (work.repeat(units) if repeat else work.work(channel.send, units))

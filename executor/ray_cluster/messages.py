@@ -71,6 +71,7 @@ class SessionOpened:
 class RunTrial:
     session: int
     within_s: float  # the machines' clocks differ
+    perturbed_runs: int
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,6 +12,7 @@ import trio
 
 from ...protocol.envelope.cid import CHUNK_BYTES
 from ...protocol.errors import ExecutionFailed
+from ...protocol.limits.verification import PERTURBED_RUNS_MAX
 from ...protocol.ports.compute import BatchDone, Finding, JudgingTask, Order, RevealState, TrialResult, WorkDone
 from ...protocol.ports.machine import Blob, BlobFile
 from ...protocol.tree import Part, ShownState
@@ -47,9 +48,9 @@ class RemoteWork:
     def __init__(self, link: MachineLink, session: int, job: bytes, mirror: CheckpointMirror) -> None:
         self._link, self._session, self._job, self._mirror = link, session, job, mirror
 
-    async def attempt(self) -> TrialResult:
+    async def attempt(self, perturbed_runs: int = PERTURBED_RUNS_MAX) -> TrialResult:
         within_s = max(0.0, trio.current_effective_deadline() - trio.current_time())
-        async with self._link.request(RunTrial(self._session, within_s)) as channel:
+        async with self._link.request(RunTrial(self._session, within_s, perturbed_runs)) as channel:
             attempt: TrialResult = await channel.receive(TrialResult)
             return attempt
 

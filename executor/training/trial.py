@@ -16,6 +16,7 @@ from dataclasses import dataclass, replace
 import numpy as np
 import torch
 from numpy.typing import NDArray
+from torch import Tensor
 
 from ...protocol.dead_steps import dead_step
 from ...protocol.errors import DeviceFailed, OrderAtFault
@@ -33,11 +34,13 @@ from ..steps.model import State
 from ..steps.order import checkpoint_bytes, held_out_batches, judged_bytes, memory_bytes, step_mflop, work_mflop
 from ..steps.validation import batch_metrics, validation_batches
 
-TIMED_RUNS = 2  # after the warm-up; one only if a second would take more than TIMING_SHARE of the time that is left
+TIMED_RUNS = 2  # after the warm-up; one only for a long unit, or above TIMING_SHARE of the time that is left
+LONG_UNIT_S = 0.4  # from this duration on, one run times a unit well enough
 TIMING_SHARE = 0.2
 BINDING_S = 4.0  # of the buyer's patience, for starting the contract on the chain
 PERTURBED_COST = 3.0  # of a gradient whose operands are perturbed, in plain steps
-PERTURBED_MIN = 2
+PERTURBED_MIN = 2  # that a deadline cannot take away
+PERTURBED_FREE_S = 2.0  # perturbed runs that fit into this time are done even if fewer were asked for
 CPU_CONFIRMATION_MAX_S = 60.0
 LATER_STEPS = 3  # that a CPU tries after the first one
 LATER_STEPS_MAX_S = 0.25  # of a first step, for that: beside a longer one they would cost too much time and memory
@@ -53,10 +56,16 @@ class UnitTime:
     device_s: float
     wall_s: float
 
-    def perturbed_runs(self, deadline: float) -> int:
-        """How many perturbed runs fit before the deadline, after the two plain ones that they are compared with."""
+    def perturbed_runs(self, deadline: float, requested: int = REPETITIONS) -> int:
+        """How many perturbed runs to do: more than `requested` if they are quick, and fewer if the deadline is near.
+
+        Time is left for the two plain runs that they may be compared with.
+        """
+        if not requested:
+            return 0
+        wanted = max(requested, PERTURBED_FREE_S / (PERTURBED_COST * self.wall_s))
         units = (deadline - BINDING_S - time.monotonic()) / self.wall_s - 2
-        return int(max(PERTURBED_MIN, min(REPETITIONS, units / PERTURBED_COST)))
+        return int(min(REPETITIONS, wanted, max(PERTURBED_MIN, units / PERTURBED_COST)))
 
 
 def time_unit(unit: Callable[[], object], device: torch.device, deadline: float) -> Generator[None, None, UnitTime]:
@@ -70,9 +79,22 @@ def time_unit(unit: Callable[[], object], device: torch.device, deadline: float)
         if unit() != expected:
             raise DeviceFailed("this machine is not bitwise deterministic, so its work could not be verified")
         device_s, wall_s = min(device_s, clock() - began), min(wall_s, time.monotonic() - began_wall)
-        if wall_s > TIMING_SHARE * (deadline - time.monotonic()):
+        if device_s > LONG_UNIT_S or wall_s > TIMING_SHARE * (deadline - time.monotonic()):
             break
     return UnitTime(device_s, max(wall_s, 1e-6))
+
+
+def _time_other_unit(
+    unit: Callable[[], object], device: torch.device, deadline: float, first: UnitTime
+) -> Generator[None, None, float]:
+    """The device seconds of a unit of another shape. After a long `first` step, a CPU needs no second warm-up."""
+    if device != CPU or first.device_s <= LONG_UNIT_S:
+        return (yield from time_unit(unit, device, deadline)).device_s
+    yield
+    clock = clock_of(device)
+    start_s = clock()
+    unit()
+    return clock() - start_s
 
 
 def fault_on_cpu(unit: Callable[[], object], unit_mflop: float, deadline: float) -> str:
@@ -86,27 +108,47 @@ def fault_on_cpu(unit: Callable[[], object], unit_mflop: float, deadline: float)
     return ""
 
 
-def try_training(compute: Computation, device: torch.device, deadline: float) -> Generator[None, None, TrialResult]:
-    """The trial of a training. Raises DeviceFailed when this machine cannot do it."""
+def try_training(
+    compute: Computation, device: torch.device, deadline: float, perturbed_runs: int = REPETITIONS
+) -> Generator[None, None, TrialResult]:
+    """The trial of a training. Raises DeviceFailed when this machine cannot do it.
+
+    With 0 `perturbed_runs`, as for a job without a jury, it does not check whether jurors could verify the order.
+    """
     checked, order = compute.checked, compute.order
     devices = 1 if compute.other_ranks is None else order.ranks
     sizes = TrialResult(0, compute.layout.state_bytes, work_mflop(checked), "", judged_bytes(checked))
     sizes = replace(sizes, saved_bytes=len(order.saved_steps()) * checkpoint_bytes(checked.program))
+    first_gradient: dict[str, Tensor] = {}
+
+    def first_step() -> bytes:
+        first_gradient.clear()  # the step needs its memory
+        first_gradient.update(compute.gradient(compute.first, order.first_step))
+        return _leaf_of(compute, first_gradient, order.first_step, order.reference_entries or 0)
+
     try:
-        step = yield from time_unit(lambda: first_leaf(compute), device, deadline)
+        step = yield from time_unit(first_step, device, deadline)
+        if device != CPU:  # VRAM is scarcer than the time of one more step
+            first_gradient.clear()
         unit_s = step.device_s
         if checked.program.other_shapes:  # steps differ: time the dearest one, which also needs the most memory
             costs = step_mflop(checked)
             if why := why_front_loaded(costs):
                 return replace(sizes, objection=why)
             dearest = order.first_step + int(costs.argmax())
-            timed = yield from time_unit(lambda: _leaf_after(compute, dearest), device, deadline)
-            unit_s = max(min(unit_s, timed.device_s), timed.device_s * float(costs.mean() / costs.max()))
+            dearest_s = unit_s
+            if dearest != order.first_step:
+                dearest_s = yield from _time_other_unit(lambda: _leaf_after(compute, dearest), device, deadline, step)
+            unit_s = dearest_s * float(costs.mean() / costs.max())
+            if costs[0] <= costs.mean():  # a cheap step shows the overhead that does not shrink with the batch
+                unit_s = max(unit_s, min(step.device_s, dearest_s))
         if device == CPU and step.wall_s < LATER_STEPS_MAX_S:
             unit_s = yield from _time_later_steps(compute, unit_s, deadline)
         if batches := validation_batches(compute):  # each step's share of them; repr, because a metric may be NaN
-            batch = yield from time_unit(lambda: repr(batch_metrics(compute, compute.first, 0)), device, deadline)
-            unit_s += batch.device_s * held_out_batches(checked) / min(devices, batches) / order.units
+            batch_s = yield from _time_other_unit(
+                lambda: repr(batch_metrics(compute, compute.first, 0)), device, deadline, step
+            )
+            unit_s += batch_s * held_out_batches(checked) / min(devices, batches) / order.units
     except OrderAtFault as fault:
         return replace(sizes, objection=str(fault))
     except DeviceFailed:
@@ -116,8 +158,9 @@ def try_training(compute: Computation, device: torch.device, deadline: float) ->
         ):
             return replace(sizes, objection=why)
         raise
-    runs = replace(step, wall_s=devices * step.wall_s).perturbed_runs(deadline)
-    clear = yield from can_be_judged(compute.on_one_device(), order.first_step, compute.first, 0, runs)
+    runs = replace(step, wall_s=devices * step.wall_s).perturbed_runs(deadline, perturbed_runs)
+    as_juror = compute.on_one_device()
+    clear = not runs or (yield from can_be_judged(as_juror, order.first_step, compute.first, 0, runs, first_gradient))
     against = "" if clear else why_unverifiable(order.precision, "step")
     return replace(sizes, unit_ms=max(1, round(1_000 * unit_s)), objection=against, memory_bytes=memory_bytes(checked))
 
@@ -163,7 +206,10 @@ def first_leaf(compute: Computation) -> bytes:
 
 
 def _leaf_after(compute: Computation, step: int, reference: int = 0) -> bytes:
-    found = compute.gradient(compute.first, step)
+    return _leaf_of(compute, compute.gradient(compute.first, step), step, reference)
+
+
+def _leaf_of(compute: Computation, found: State, step: int, reference: int) -> bytes:
     state, gradients = (
         state_hash(compute.layout.hashes(compute.update(compute.first, found, step))),
         gradients_of(found),
@@ -183,6 +229,8 @@ def _first_unit(compute: Computation) -> None:
 
 
 def clock_of(device: torch.device) -> Callable[[], float]:
-    """Wall time for a GPU. For a CPU, the time that it gave us, shared among our threads."""
-    threads = torch.get_num_threads()
-    return (lambda: time.process_time() / threads) if device.type == "cpu" else time.monotonic
+    """Wall time for a GPU. For a CPU, the CPU time of the calling thread, which takes part in every operator.
+
+    That is the wall time of an idle machine, however well the step uses the other threads.
+    """
+    return time.thread_time if device.type == "cpu" else time.monotonic

@@ -15,6 +15,7 @@ import torch
 
 from ...protocol.errors import LocalError
 from ...protocol.limits.deal import INSTALMENT_LOSSES_MAX, LOSSES_MAX
+from ...protocol.limits.verification import PERTURBED_RUNS_MAX
 from ...protocol.order import TrainOrder, as_judged, decode_order
 from ...protocol.ports.compute import BatchDone, Order, TrialResult, WorkDone
 from ...protocol.tree import Part, ShownState
@@ -81,9 +82,11 @@ class TrainingWork:
         """The order's steps."""
         return self._computation
 
-    def attempt(self, deadline: float = math.inf) -> Generator[None, None, TrialResult]:
+    def attempt(
+        self, deadline: float = math.inf, perturbed_runs: int = PERTURBED_RUNS_MAX
+    ) -> Generator[None, None, TrialResult]:
         """The trial: see `trial.py`."""
-        return try_training(self._computation, self._device, deadline)
+        return try_training(self._computation, self._device, deadline, perturbed_runs)
 
     def work(self, units: int = 0) -> Generator[BatchDone | None, None, WorkDone]:
         """The first `units` (0: all), or until one fails, or until `stop`."""

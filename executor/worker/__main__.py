@@ -221,8 +221,8 @@ class WorkerService(Service):
                 self._order = Order(encoded, {cid: map_file(file, size) for (cid, size), file in blobs})
                 self._in_part = in_part
                 return Alive()
-            case TryUnit(deadline):
-                return self._drive(self._working().attempt(deadline))
+            case TryUnit(deadline, perturbed_runs):
+                return self._drive(self._working().attempt(deadline, perturbed_runs))
             case DoUnits(units, repeat):
                 work = self._working()
                 done = self._drive(work.repeat(units) if repeat else work.work(units))

@@ -12,6 +12,7 @@ import trio
 from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import ExecutionFailed
 from ...protocol.limits.shared import STATE_MAX_BYTES
+from ...protocol.limits.verification import PERTURBED_RUNS_MAX
 from ...protocol.ports.compute import BatchDone, ClaimStatus, Finding, JudgingTask, RevealState, TrialResult, WorkDone
 from ...protocol.tree import Part, ShownState
 from ...protocol.units import Buffer
@@ -51,10 +52,10 @@ class ProcessWork:
         """`worked` is called when all that is left to do serves a claim."""
         self._talk, self._collector, self._stopped, self._worked = talk, collector, False, worked
 
-    async def attempt(self) -> TrialResult:
+    async def attempt(self, perturbed_runs: int = PERTURBED_RUNS_MAX) -> TrialResult:
         """Compute the first unit, and forget it. The worker plans by the deadline of the caller's cancel scope."""
         left_s = trio.current_effective_deadline() - trio.current_time()
-        return await self._talk.ask(TryUnit(time.monotonic() + left_s), TrialResult)
+        return await self._talk.ask(TryUnit(time.monotonic() + left_s, perturbed_runs), TrialResult)
 
     async def work(self, emit: Callable[[BatchDone], Awaitable[None]], units: int = 0) -> WorkDone:
         """Hand each event to `emit`; while it waits, the worker soon waits too."""

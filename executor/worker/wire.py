@@ -18,7 +18,7 @@ from ...protocol.causes import cause_of
 from ...protocol.errors import CyxError, DeviceFailed, ExecutionFailed, LocalError, RemoteError
 from ...protocol.inference import Generated, InferenceCheck, InferTask, TokensGenerated
 from ...protocol.limits.compute import ANSWERS_MAX_BYTES
-from ...protocol.limits.verification import PIECE_BYTES
+from ...protocol.limits.verification import PERTURBED_RUNS_MAX, PIECE_BYTES
 from ...protocol.ports.compute import BatchDone, Finding, TrialResult, WorkDone
 from ...protocol.tree import ShownState
 from ...protocol.units import Buffer
@@ -75,6 +75,7 @@ class TryUnit:
     """Node to worker: compute the first unit, and forget it."""
 
     deadline: float = math.inf  # at which the node gives up the award, by `time.monotonic`
+    perturbed_runs: int = PERTURBED_RUNS_MAX
 
 
 @dataclass(frozen=True, slots=True)

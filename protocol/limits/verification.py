@@ -2,6 +2,8 @@
 
 from .shared import FRAME_MAX_BYTES
 
+PERTURBED_RUNS_MAX = 8
+"""Runs of a step with perturbed rounding. A branch that rounding decides goes both ways in all but one of 128 cases."""
 # slices
 SLICED_FROM_BYTES = 64 * 10**6  # a larger state is judged on a sample of slices
 SLICE_BYTES = 4_096  # four BLAKE3 chunks, 1,024 weights

@@ -17,6 +17,7 @@ from msgspec import Meta
 from ..inference import Generated, InferenceCheck, InferTask, TokensGenerated
 from ..limits.compute import METRICS_MAX
 from ..limits.deal import LOSSES_MAX
+from ..limits.verification import PERTURBED_RUNS_MAX
 from ..messages.deal import ClaimFile, Leaf, Metrics
 from ..messages.presence import ModelOffer
 from ..probe import PROBE_BYTES
@@ -139,8 +140,9 @@ class WorkSession(Protocol):
     """One order in one single-use, sandboxed process, for one instalment. Raises LocalError when
     the order is invalid, ExecutionFailed when the computation died."""
 
-    async def attempt(self) -> TrialResult:
-        """Compute the first unit, and forget it."""
+    async def attempt(self, perturbed_runs: int = PERTURBED_RUNS_MAX) -> TrialResult:
+        """Compute the first unit, and forget it. `perturbed_runs` says how thoroughly to check that jurors could verify
+        it; 0 skips that check."""
 
     async def work(self, emit: Callable[[BatchDone], Awaitable[None]], units: int = 0) -> WorkDone:
         """Compute the order's first `units` (0: all), or until one fails, or until `stop`."""

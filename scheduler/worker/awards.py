@@ -68,7 +68,9 @@ from ..wire.supervision import plain_nursery, supervised
 from ..wire.wire import Wire
 from .bidding import Bidder
 from .quoting import Unfit, objection, overstated, too_slow
+from .self_checks import perturbed_runs
 from .session import HeldSession, open_session
+from .throughput import serial_slowdown
 
 OURS = (Reason.BUSY, Reason.MEMORY, Reason.STAKE, Reason.DRAINING, Reason.DISK)
 """Reasons to leave an award that are no buyer's."""
@@ -221,7 +223,7 @@ class AwardHandler:
         most_s = max(attempt_ms(award.announce, award.bid) / 1_000, UNSOLD_AFTER_S)
         with trio.CancelScope(deadline=trio.current_time() + most_s) as patience:
             held = await open_session(nursery, self.bidder.compute, order)
-            attempt = await held.session.attempt()
+            attempt = await held.session.attempt(perturbed_runs(award.terms, self.bidder.config))
             patience.deadline = math.inf
             if award.announce.pool not in self.bidder.pools:
                 raise Unfit(Reason.DRAINING, "this node no longer serves the model")
@@ -233,7 +235,7 @@ class AwardHandler:
                 raise Unfit(Reason.FEE, against)
             if len(group) == 1:
                 self.bidder.pace_of(group[0]).show(award.announce, 1, attempt.unit_ms, attempt.work_mflop)
-            if against := too_slow(award.announce, award.bid, attempt):
+            if against := too_slow(award.announce, award.bid, attempt, serial_slowdown(group)):
                 raise Unfit(Reason.SLOW, against)
             if away := self.bidder.offer(award.announce.pool, group).away:
                 raise Unfit(Reason.DRAINING, away)

@@ -26,6 +26,7 @@ from .jurors import IsLive
 from .progress import ProgressReporter
 from .readiness import funding, why_no_jury
 from .runner import Instalment, InstalmentRunner
+from .self_checks import RecheckPlan, plan_rechecks
 from .signatures import SignatureCollector
 
 WorkAhead = Callable[[ClaimEvidence, Instalment, HeldClaim, trio.CancelScope], Awaitable[None]]
@@ -64,14 +65,17 @@ class ClaimSender:
             raise GiveUp("this node has no record of its own claim")
         return held
 
+    def recheck_plan(self, held: HeldClaim) -> RecheckPlan:
+        """How many units of this claim the worker verifies itself. An audit's claim is meant to be refused."""
+        if self._audit:
+            return RecheckPlan()
+        return plan_rechecks(self.contract.terms, held.claim.charged, self._chain.config, self._chain.slot_s)
+
     async def recheck(self, instalment: Instalment, held: HeldClaim, units: Sequence[int]) -> None:
         """A step that our own other kernels dispute would cost the deposit, and give jurors the result for nothing."""
-        terms = self.contract.terms
-        bid_s = terms.work_slots * self._chain.slot_s * held.claim.charged / terms.units
-        checked = units if terms.min_jury and bid_s >= limits.RECHECKED_FROM_S and not self._audit else ()
-        if not checked and self._runner.has_states_of(held.claim):
+        if not units and self._runner.has_states_of(held.claim):
             return
-        if reason := await self._runner.ask(instalment, held.claim, lambda session: session.recheck(checked)):
+        if reason := await self._runner.ask(instalment, held.claim, lambda session: session.recheck(units)):
             raise GiveUp(f"jurors could not approve the work: {reason}")
 
     async def send(self, instalment: Instalment, held: HeldClaim) -> None:
@@ -120,7 +124,7 @@ class ClaimSender:
             return ""
         evidence = ClaimEvidence(self._records, self._runner, instalment, held, claim)
         if not evidence.was_shown:
-            await self._recheck_drawn(instalment, held, evidence.drawn)
+            await self._recheck_drawn(instalment, held, evidence.drawn[: self.recheck_plan(held).after_draw])
         self.evidence = evidence
         collector = SignatureCollector(self._chain, contract, held, evidence.probes, asks_all=self._audit)
         async with plain_nursery() as nursery:

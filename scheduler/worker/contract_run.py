@@ -37,6 +37,7 @@ from .metering import WorkMeter
 from .overrun import wait_for_overrun
 from .progress import ProgressReporter
 from .runner import Instalment, InstalmentRunner
+from .throughput import serial_slowdown
 
 
 class ContractRun:
@@ -209,6 +210,7 @@ class ContractRun:
                 return 0 if self.runner.is_moving else max(0, self.progress.reached() - instalment.done)
 
             unit_s = max(1.0, terms.work_slots * self._chain.slot_s) / terms.units
+            unit_s *= serial_slowdown(self.runner.slots())
             cause = await wait_for_overrun(unit_s, instalment.units, reached, self.progress.evaluated_units)
             self._chain.trouble(self.job, f"stopping early: {cause}")
             self.stop(cause, at_once=True)
@@ -250,7 +252,8 @@ class ContractRun:
         return held
 
     def _sample(self, held: HeldClaim) -> tuple[int, ...]:
-        return drawn_units(self._chain.party.randomness.bytes(32), self.job, held.claim.units, limits.STEPS_RECHECKED)
+        count = self.claims.recheck_plan(held).before_claim
+        return drawn_units(self._chain.party.randomness.bytes(32), self.job, held.claim.units, count)
 
     # while a claim is judged ------------------------------------------------------------------------------------------
 

@@ -233,10 +233,10 @@ def overstated(announce: Announce, terms: Terms, attempt: TrialResult) -> str:
     return ""
 
 
-def too_slow(announce: Announce, bid: Bid, attempt: TrialResult) -> str:
+def too_slow(announce: Announce, bid: Bid, attempt: TrialResult, slowdown: float = 1.0) -> str:
     """Why this machine should not do what it has bid for, whoever's fault that is; empty when it can. A machine that is
-    only somewhat slower than it thought does the work for its word."""
-    if attempt.unit_ms <= unit_ms(announce, bid):
+    only somewhat slower than it thought does the work for its word. `slowdown` widens that tolerance."""
+    if attempt.unit_ms <= slowdown * unit_ms(announce, bid):
         return ""
     whole_s = attempt.unit_ms * announce.units / 1_000
     return f"the work would take {whole_s:.0f} s on this node, but the bid was for {bid.work_ms / 1000:.0f} s"

@@ -7,6 +7,8 @@ nobody can price a competitor out.
 
 from __future__ import annotations
 
+import math
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 import msgspec
@@ -18,11 +20,19 @@ from ...protocol.limits import trade as limits
 from ...protocol.messages.trade import Announce
 from ...protocol.ports.machine import Clock, Journal
 from ...protocol.precision import PRECISIONS
-from ...protocol.slots import SlotKind
+from ...protocol.slots import DeviceSlot, SlotKind
 from ...protocol.units import Precision
 
 PACE = b"sale/pace"
 SHOWN_LEAST_MS = 10  # what took less is told too roughly to say anything
+
+
+def serial_slowdown(slots: Iterable[DeviceSlot]) -> float:
+    """The factor by which a job may be slower than bid because its operators are too small to use all CPU threads.
+
+    Throughput is measured with large operators. The square root is a rough estimate of what threads gain there.
+    """
+    return math.sqrt(max((slot.threads for slot in slots if slot.kind == "cpu"), default=1))
 
 
 class Known(msgspec.Struct, frozen=True):

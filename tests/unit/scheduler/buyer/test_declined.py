@@ -36,7 +36,7 @@ async def test_a_budget_below_every_price(autojump_clock):
 
 
 async def test_an_order_that_every_winner_finds_impossible(autojump_clock, monkeypatch):
-    async def attempt(self):
+    async def attempt(self, perturbed_runs):
         await trio.sleep(0.2)
         return TrialResult(unit_ms=1, state_bytes=1, work_mflop=0, objection="label 10 does not exist")
 
