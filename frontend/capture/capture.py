@@ -30,7 +30,7 @@ from .holding import Holding, check_here
 from .placeholders import has_numbers, is_shapes_only
 from .reference_run import evaluate, run_on_shapes, run_reference
 from .step import Batch, Loss, TrainingStep, columns, program_name, single_numbers
-from .substitution import traceable
+from .substitution import fake_batch, traceable
 from .traced import Traced
 from .tracing import trace
 from .untouched import untouched
@@ -66,6 +66,7 @@ def capture(
     other_shapes: Sequence[Batch] = (),
     train_loss: bool = False,
     attach: Attach | None = None,
+    on_shapes: bool = False,
 ) -> CapturedTraining:
     """The program that trains `module` on batches like this one; evaluation may take another size of batch.
 
@@ -76,6 +77,7 @@ def capture(
     `other_shapes` has a batch of each further shape. All are traced, and the last one is rehearsed too.
     `train_loss` also trains the parameters of modules that the loss uses, unless they are frozen.
     `attach` adds tensors to the state, which no step changes and the result has.
+    `on_shapes` computes no batch, and so does not compare the graph with the module.
 
     Module and batches may lie on a GPU. Of a module with placeholders only shapes are checked, which a warning says.
 
@@ -86,7 +88,11 @@ def capture(
     held_out = examples if validation is None else columns(validation, "validation")
     others = [columns(one, "batch") for one in other_shapes]
     _check_module(module)
-    shapes_only = is_shapes_only(step)
+    shapes_only = on_shapes or is_shapes_only(step)
+
+    def inputs_for(batch: dict[str, Tensor]) -> dict[str, Tensor]:
+        return fake_batch(batch) if on_shapes else batch
+
     with traceable(step), following_autocast(precision) as autocast, untouched(step) as restore:
 
         def begin() -> None:
@@ -95,19 +101,19 @@ def capture(
 
         begin()
         watch = StateWatch(step)
-        rehearsal = (run_on_shapes if shapes_only else run_reference)(step, examples)
-        watch.check(examples, begin)
+        rehearsal = (run_on_shapes if shapes_only else run_reference)(step, inputs_for(examples))
+        watch.check(inputs_for(examples), begin)
         begin()
         training = trace(step, examples, rehearsal.answers)
         reshaped = []
         for other in others:
             begin()
-            answers = evaluate(step, other)[1]
+            answers = evaluate(step, inputs_for(other))[1]
             begin()
             reshaped.append((trace(step, other, answers), other))
         restore()
         module.eval()
-        results, answers = evaluate(step, held_out)
+        results, answers = evaluate(step, inputs_for(held_out))
         restore()
         module.eval()
         evaluation = trace(step, held_out, answers)

@@ -38,7 +38,7 @@ class Holding:
         parameters = step.named_parameters(remove_duplicate=False)
         for path, value in (*parameters, *step.named_buffers(remove_duplicate=False)):
             name = program_name(path)
-            first = holding._names.setdefault(_identity(value), name)
+            first = holding._names.setdefault(tensor_identity(value), name)
             if first != name:
                 holding.aliases[name] = first
         return holding
@@ -48,7 +48,7 @@ class Holding:
         found = {}
         for target in used:
             value = held[target]
-            name = self._names.get(_identity(value)) or self._names.setdefault(_content(value), self._free_name())
+            name = self._names.get(tensor_identity(value)) or self._names.setdefault(_content(value), self._free_name())
             self.tensors.setdefault(name, value.detach().contiguous())
             found[target] = name
         return found
@@ -89,7 +89,7 @@ def check_here(module: nn.Module) -> None:
             )
 
 
-def _identity(value: Tensor) -> object:
+def tensor_identity(value: Tensor) -> object:
     """Equal for weights that are tied."""
     return (
         (value.data_ptr(), value.shape, value.stride(), value.dtype)

@@ -86,11 +86,15 @@ class PythonState:
             self.objects[id(value)] = name, value
             if isinstance(value, _PLAIN):
                 continue
-            waiting.extend(_fixed_parts(name, value))
-            for holder in _holders(name, value):
+            if type(value) in _CONTAINERS:  # most objects are a module's empty tables of hooks
+                holders = [Holder(name, value, type(value))]
+            else:
+                waiting.extend(_fixed_parts(name, value))
+                holders = list(_holders(name, value))
+            for holder in holders:
                 self.held.append((holder, items := holder.items()))
-                if len(items) <= _ITEMS_MAX:
-                    waiting.extend((holder.name_of(key), one) for key, one in items)
+                if 0 < len(items) <= _ITEMS_MAX:
+                    waiting.extend((holder.name_of(key), item) for key, item in items if id(item) not in self.objects)
 
     def changed(self) -> list[str]:
         """The names of what has been replaced, added or removed since."""

@@ -52,10 +52,15 @@ def traceable(root: nn.Module) -> Iterator[None]:
             table[name] = substitutes.of(value)
         if any(not isinstance(value, Placeholder) for _, _, value, _ in found):
             stack.enter_context(_OnCpu(substitutes))
-        if any(isinstance(value, Placeholder) for _, _, value, _ in found):
-            stack.enter_context(warnings.catch_warnings())  # PyTorch reads .grad of each real tensor that meets a fake
-            warnings.filterwarnings("ignore", "The .grad attribute of a Tensor that is not a leaf")
+        stack.enter_context(warnings.catch_warnings())  # PyTorch reads .grad of each real tensor that meets a fake
+        warnings.filterwarnings("ignore", "The .grad attribute of a Tensor that is not a leaf")
         yield
+
+
+def fake_batch(batch: Mapping[str, Tensor]) -> dict[str, Tensor]:
+    """A batch of the same shapes without values. Whatever depends on it is not computed."""
+    substitutes = _Substitutes()
+    return {name: substitutes.fake(column) for name, column in batch.items()}
 
 
 def _is_on_accelerator(value: object) -> bool:
@@ -71,7 +76,7 @@ class _Substitutes:
 
     def of(self, value: Tensor) -> Tensor:
         if id(value) not in self._made:
-            made = self._fake(value) if isinstance(value, Placeholder) else value.detach().to(_CPU)
+            made = self.fake(value) if isinstance(value, Placeholder) else value.detach().to(_CPU)
             if isinstance(value, nn.Parameter):
                 made = nn.Parameter(made, value.requires_grad)
             for hook in (value._backward_hooks or {}).values():  # or capture would not notice that it loses them
@@ -79,7 +84,7 @@ class _Substitutes:
             self._made[id(value)] = value, made
         return self._made[id(value)][1]
 
-    def _fake(self, value: Tensor) -> Tensor:
+    def fake(self, value: Tensor) -> Tensor:
         if self._mode is None:
             self._mode = FakeTensorMode(allow_non_fake_inputs=True, shape_env=ShapeEnv(), static_shapes=True)
         with self._mode:

@@ -16,6 +16,7 @@ from peft.tuners.lora import LoraLayer
 from torch import Tensor, nn
 from torch.nn import functional
 
+from ..capture.equal_layers import few_layers
 from ..capture.substitution import traceable
 from ..capture.tracing import quietly_exporting
 from ..capture.untouched import untouched
@@ -46,7 +47,7 @@ def probed_head(model: Any, forward: Callable[[Tensor], Any]) -> Head | None:
     tokens = torch.arange(_TOKENS)[None] % classes
     given = torch.randn(1, _TOKENS, classes, generator=generator) * torch.logspace(-1, 2, _TOKENS)[:, None]
     given[0, -1, 0], given[0, -1, 1 % classes] = _TINY, -_HUGE  # the second is negative, so that it adds no loss
-    with traceable(model), untouched(model), torch.enable_grad(), quietly_exporting():
+    with few_layers(model), traceable(model), untouched(model), torch.enable_grad(), quietly_exporting():
         try:
             return _probed(model, lambda: forward(tokens), given.requires_grad_(), tokens[0])
         except Exception:  # whatever the model raises: capture reports it, with its line

@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import Any, ClassVar
 
 import torch
 from peft.tuners.lora import LoraLayer
@@ -36,6 +36,7 @@ class Packing:
 class ModelLoss(ABC):
     """The loss of an objective. This base class runs the model and gives it the cross entropy of the next tokens."""
 
+    is_objective: ClassVar[bool] = True  # lets `capture_training` take its shortcuts
     packing: Packing | None = None  # without it, the model keeps its attention
     head: Head | None = None  # without it, the model computes all logits
     sequences: int = 0  # of a batch, at most, if the batches have SEQUENCE_IDS

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from functools import cache
+from functools import cache, partial
 from typing import Any
 
 from torch import Tensor, nn
 
 from ...executor.data.columns import Columns
 from ...executor.data.scratch import in_pieces
-from ..capture.capture import CapturedTraining, capture
+from ..capture.capture import CapturedTraining
+from ..capture.equal_layers import capture_with_few_layers
+from ..capture.large_batches import capture_cheaply
+from .fitting import model_loss
 from ..capture.step import TrainingStep as CapturedStep
 from .class_loss import ClassLossCall, Step, counting_items
 from .optimizers import optimizer_object, training_only, warn_of_unused
@@ -38,8 +41,14 @@ def capture_training(
         return recipe.accumulation != 1 or recipe.gpus != 1 or occurs(call.ignore_index)
 
     counted = counting_items(step, weights_differ)
+    # The losses of `finetune` are compared with the models' own in the tests, and read no particular layer.
+    is_objective = getattr(step, "is_objective", False)
+    options = {"precision": recipe.precision, "train_loss": optimizer is not None, **more}
+    capture = partial(capture_cheaply, model, counted, batch, needs_comparison=not is_objective, **options)
     with training_only(optimizer, CapturedStep(model, counted, paired=False)):
-        return capture(model, counted, batch, precision=recipe.precision, train_loss=optimizer is not None, **more)
+        if (is_objective or step is model_loss) and more.get("attach") is None:  # `attach` reads every layer
+            return capture_with_few_layers(model, capture)
+        return capture()
 
 
 def warn_of_untrained(loss: Any, model: nn.Module, recipe: Recipe) -> None:

@@ -65,7 +65,7 @@ def fitted(
     if not set(wanted or ()) <= {PERPLEXITY}:
         fix = "return them with the loss: {'loss': …, 'accuracy': …}"
         raise LocalError("are for losses that compare outputs with targets", field="metrics", fix=fix)
-    own = loss or _asked
+    own = loss or model_loss
     if not train.as_tuple:
         return Fitted(own, train, held_out, dict.fromkeys(map(str, wanted or ())))
 
@@ -84,7 +84,7 @@ def _without_targets(columns: Columns) -> LocalError:
     return columns.refusal(message, "give (x, y), or a loss of your own, which takes (module, batch)")
 
 
-def _asked(module: nn.Module, batch: Mapping[str, Tensor]) -> Tensor:
+def model_loss(module: nn.Module, batch: Mapping[str, Tensor]) -> Tensor:
     """Models that know their loss are asked for it, as those of transformers."""
     found = getattr(module(**batch), "loss", None)
     if not isinstance(found, Tensor):

@@ -1,0 +1,149 @@
+"""Finds the equal layers of a language model, so that capture has to run and trace only a few of them.
+
+Leaving layers out is safe only if the code around them treats all alike, which no graph of the remaining ones can show.
+So it is limited to families of transformers for which the tests compare the result with a full capture.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, replace
+from types import MethodType
+
+from torch import Tensor, nn
+
+from ...executor.program.document import decode_document, encode_document
+from ...protocol.errors import LocalError
+from .capture import CapturedTraining
+from .holding import tensor_identity
+from .repetition import LayersDiffer, Repetition, repeat_layers
+
+REPEATING_FAMILIES = frozenset(
+    (
+        "cohere", "cohere2", "gemma", "gemma2", "gemma3_text", "gpt2", "gpt_neox", "granite", "llama", "ministral",
+        "ministral3", "mistral", "mixtral", "olmo2", "olmo3", "phi", "phi3", "qwen2", "qwen3", "qwen3_5_text",
+        "qwen3_moe", "smollm3", "starcoder2",
+    )
+)  # fmt: skip
+_LIBRARIES = ("torch.", "transformers.", "peft.", f"{__name__.partition('.')[0]}.")
+
+
+@dataclass(frozen=True, slots=True)
+class _EqualLayers:
+    layers: nn.ModuleList
+    repetition: Repetition
+
+
+def capture_with_few_layers(model: nn.Module, capture: Callable[[], CapturedTraining]) -> CapturedTraining:
+    """The result of `capture` for the whole model, which is called on a shortened model if that gives the same.
+
+    The captured loss must not depend on the number of layers, or read a particular one. Raises LocalError.
+    """
+    if equal := _find_equal_layers(model):
+        with suppress(LayersDiffer, LocalError):  # the full capture reports an error with the layers' true names
+            with _shortened(equal):
+                captured = capture()
+            return _for_whole_model(captured, equal)
+    return capture()
+
+
+@contextmanager
+def few_layers(model: nn.Module) -> Iterator[None]:
+    """Leaves out most of the model's equal layers while it is open, for a pass whose purpose lies outside them."""
+    if equal := _find_equal_layers(model):
+        with _shortened(equal):
+            yield
+    else:
+        yield
+
+
+@contextmanager
+def _shortened(equal: _EqualLayers) -> Iterator[None]:
+    """The two compared blocks come from both ends, so that a layer whose work depends on its index is noticed."""
+    block_layers = equal.repetition.block_layers
+    all_layers = equal.layers._modules
+    kept_layers = list(all_layers.values())
+    del kept_layers[2 * block_layers : (2 + equal.repetition.omitted_blocks) * block_layers]
+    equal.layers._modules = {str(index): layer for index, layer in enumerate(kept_layers)}
+    try:
+        yield
+    finally:
+        equal.layers._modules = all_layers
+
+
+def _for_whole_model(captured: CapturedTraining, equal: _EqualLayers) -> CapturedTraining:
+    document = repeat_layers(decode_document(captured.document), equal.repetition)
+    path = equal.repetition.prefix.removesuffix(".")
+    parameters = dict(equal.layers.named_parameters(path))
+    values = {**captured.tensors, **parameters, **dict(equal.layers.named_buffers(path))}
+    tensors = {tensor.name: values[tensor.name].detach().cpu().contiguous() for tensor in document.tensors}
+    return replace(
+        captured, document=encode_document(document), tensors=tensors, parameters={**captured.parameters, **parameters}
+    )
+
+
+def _find_equal_layers(model: nn.Module) -> _EqualLayers | None:
+    modules = dict(model.named_modules())
+    stacks = [
+        (f"{path}.{name}.".removeprefix("."), child, vars(owner.config))
+        for path, owner in modules.items()
+        if getattr(vars(owner).get("config"), "model_type", None) in REPEATING_FAMILIES
+        for name, child in owner.named_children()
+        if isinstance(child, nn.ModuleList) and len(child) == getattr(owner.config, "num_hidden_layers", None)
+    ]
+    if len(stacks) != 1 or not all(map(_is_library_code, modules.values())):
+        return None
+    prefix, layers, config = stacks[0]
+    if _shares_tensors(model, prefix):
+        return None
+    per_layer = [
+        values for values in config.values() if isinstance(values, list | tuple) and len(values) == len(layers)
+    ]
+    signatures = [(_signature(layer), [values[index] for values in per_layer]) for index, layer in enumerate(layers)]
+    repetition = _shortest_repetition(prefix, signatures)
+    return repetition and _EqualLayers(layers, repetition)
+
+
+def _shortest_repetition(prefix: str, signatures: Sequence[object]) -> Repetition | None:
+    """A head of one block, two more blocks and a tail of at least one layer stay in the model."""
+    for block_layers in range(1, (len(signatures) - 1) // 4 + 1):
+        if signatures[block_layers:-block_layers] == signatures[2 * block_layers :]:
+            return Repetition(prefix, block_layers, (len(signatures) - 1) // block_layers - 3)
+    return None
+
+
+def _is_library_code(module: nn.Module) -> bool:
+    code = (type(module), module.forward, *module._forward_hooks.values(), *module._forward_pre_hooks.values())
+    return all(str(getattr(function, "__module__", "")).startswith(_LIBRARIES) for function in code)
+
+
+def _shares_tensors(model: nn.Module, prefix: str) -> bool:
+    """Whether a tensor of a layer also has another name, in any part of the model."""
+    first_names: dict[object, str] = {}
+    for name, tensor in (*model.named_parameters(remove_duplicate=False), *model.named_buffers(remove_duplicate=False)):
+        first_name = first_names.setdefault(tensor_identity(tensor), name)
+        if first_name != name and (name.startswith(prefix) or first_name.startswith(prefix)):
+            return True
+    return False
+
+
+def _signature(value: object) -> object:
+    """A comparable description of all that decides what a layer computes, apart from its index and its weights."""
+    if value is None or isinstance(value, int | float | str):
+        return value
+    if isinstance(value, dict):
+        return [(key, _signature(item)) for key, item in value.items()]
+    if isinstance(value, list | tuple | set):
+        return [_signature(item) for item in value]
+    if isinstance(value, nn.Module):
+        attributes = {**vars(value), "layer_idx": None, "kwargs": None}  # PEFT keeps the layer's name in `kwargs`
+        tensors = {**attributes.pop("_parameters"), **attributes.pop("_buffers")}
+        return type(value), _signature(attributes), [(name, _tensor_signature(tensors[name])) for name in tensors]
+    return value.__func__ if isinstance(value, MethodType) else id(value)
+
+
+def _tensor_signature(tensor: Tensor | None) -> object:
+    if tensor is None:
+        return None
+    return tensor.dtype, tensor.shape, tensor.stride(), tensor.requires_grad, list(tensor._backward_hooks or ())
