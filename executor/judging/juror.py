@@ -143,6 +143,8 @@ class _Juror:
         self._spans, self._device = spans_of(first), next(iter(first.values())).device
         self._sliced = sum(value.nbytes for value in first.values()) > SLICED_FROM_BYTES
         self._moments = tuple(part for part in STATE[1:3] if of_kinds(first, part.value))
+        self._first_gradient: State | None = None
+        """Kept from the check of the reference if it is small, in case the first step is drawn too."""
         self._findings: dict[int, StepFinding] = {}
         stated = claimed.order.reference_entries
         self._reference = claimed.reference_entries if stated is UNSET else stated
@@ -222,6 +224,7 @@ class _Juror:
         gradient = attempt_gradient(self._compute, weights, self._claimed.step_of_leaf(0))
         if gradient is None:
             return self._doubt(Verdict.UNCLEAR, "the first step fails when it is recomputed", 1)
+        self._first_gradient = None if self._sliced else gradient
         least, most = (count_active(gradients_of(gradient), scale=scale) for scale in (_HIGH, _LOW))
         if not ROUNDING_MARGIN * least <= self._reference <= most / ROUNDING_MARGIN:
             reason = f"the first step has about {least} active gradient entries, and the claim says {self._reference}"
@@ -269,7 +272,8 @@ class _Juror:
             return update
         before, after = of_kinds(before, "wb"), of_kinds(after, "gb")  # the activations need the memory
         self._take_probe(unit, before)
-        own = attempt_gradient(self._compute, before, step)
+        known = self._first_gradient if unit == 1 else None
+        own = known or attempt_gradient(self._compute, before, step)
         # The worker has counted these very numbers, so rounding is no excuse. But it could add noise to them.
         shown_is_dead = self._is_dead(after, JUROR_FLOOR * self._reference)
         own_is_dead = own is not None and self._is_dead(own, max(1, self._floor))

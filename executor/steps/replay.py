@@ -1,12 +1,12 @@
 """Opens any state of a finished job for jurors: from a checkpoint, or replayed from the nearest one before it.
 
 A replayed state is stored, so the other jurors get it at no further cost. A gradient is computed again from the state
-before it. Nothing stays in the device's memory.
+before it, unless the trainer has kept it. Nothing stays in the device's memory.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Generator, Iterator, Sequence
+from collections.abc import Collection, Generator, Iterator, Mapping, Sequence
 
 import numpy as np
 from blake3 import blake3
@@ -15,6 +15,7 @@ from ...protocol.bounded_dict import BoundedDict
 from ...protocol.errors import ExecutionFailed, RemoteError
 from ...protocol.evidence.slices import open_slices
 from ...protocol.evidence.subtrees import Words
+from ...protocol.limits.trade import STEPS_CHECKED
 from ...protocol.limits.verification import PIECE_BYTES, REBUILT_KEPT
 from ...protocol.tree import STATE, Part, PartHashes, ShownState, Tree, leaf_hash, part_hash
 from ...protocol.units import Buffer
@@ -22,12 +23,28 @@ from ..device.gradients import flatten, gradients_of
 from ..kernels.registry import kernels_for
 from ..program.edges import SideRecorder
 from .checkpoints import Checkpoints
-from .computation import Computation
+from .computation import Computation, StepGradient
 from .layout import Layout, aligned_copy, bytes_of
 from .model import State
 from .step_journal import StepDigest
 
 _OPENINGS_KEPT, _OPENINGS_KEPT_BYTES = 64, 512 * 1024**2  # of slices, gradients and activation masks
+_KEPT_GRADIENTS_BYTES = 64 * 1024**2
+
+
+def gradients_to_keep(computation: Computation) -> int:
+    """How many of an instalment's last gradients are worth keeping in memory instead of replaying them.
+
+    Every jury gets the last one, and the jury of a very short claim gets all. A GPU would have to wait for the copy.
+    """
+    if computation.device.type != "cpu":
+        return 0
+    return min(STEPS_CHECKED, _KEPT_GRADIENTS_BYTES // max(1, computation.layout.part_bytes(Part.WEIGHTS)))
+
+
+def gradient_bytes(attempt: StepGradient) -> memoryview:
+    """A step's gradient in the form that is hashed and shown to jurors."""
+    return bytes_of(flatten(gradients_of(attempt.tensors)))
 
 
 def pieces_of(layout: Layout, state: State) -> Iterator[memoryview]:
@@ -64,8 +81,14 @@ class Replay:
     """The states behind `leaves`, of which `checkpoints` holds some. `digests` belong to the leaves after the first."""
 
     def __init__(
-        self, computation: Computation, checkpoints: Checkpoints, leaves: Sequence[bytes], digests: Sequence[StepDigest]
+        self,
+        computation: Computation,
+        checkpoints: Checkpoints,
+        leaves: Sequence[bytes],
+        digests: Sequence[StepDigest],
+        kept_gradients: Mapping[int, memoryview],
     ) -> None:
+        self._kept_gradients = kept_gradients
         self._digests = digests
         self._computation, self._checkpoints, self._leaves = computation, checkpoints, leaves
         self._first, self._tree = computation.order.first_step, Tree(leaves)
@@ -133,9 +156,10 @@ class Replay:
         """The bytes of the gradient that led to the state after `step` steps."""
         if (kept := self._openings.get((step, Part.GRADIENT, b""))) is not None:
             return memoryview(kept)
-        state = yield from self.state(step - 1)
-        self.replayed += 1
-        data = bytes_of(flatten(gradients_of(self._computation.attempt(state, step - 1).tensors)))
+        if (data := self._kept_gradients.get(step)) is None:
+            state = yield from self.state(step - 1)
+            self.replayed += 1
+            data = gradient_bytes(self._computation.attempt(state, step - 1))
         if part_hash(data, blake3.AUTO) != self._digests[step - self._first - 1].gradient:
             raise ExecutionFailed(f"replay does not reproduce the gradient of step {step - 1}")
         return data

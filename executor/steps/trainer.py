@@ -31,7 +31,7 @@ from .computation import Computation
 from .events import EpochDone, Event, Leaves, StepProgress, TrainingOutcome
 from .model import State
 from .recorder import StepRecord, open_recorder
-from .replay import Replay, pieces_of, rebuild
+from .replay import Replay, gradient_bytes, gradients_to_keep, pieces_of, rebuild
 from .step_journal import StepDigest, StepJournal, journal_bytes
 from .validation import evaluate, to_micro
 
@@ -92,6 +92,8 @@ class Trainer:
             if order.eval_steps and compute.evaluates_after(step) and not repeating:  # it may have died in this one
                 yield EpochDone(compute.epoch_of(step - 1), (yield from self._evaluate(step, state)))
         refusal: OrderAtFault | None = None
+        kept_gradients: dict[int, memoryview] = {}
+        keep_after = end - gradients_to_keep(compute)
         with (
             open_recorder(compute, checkpoints, self._reference(log)) as recorder,
             compute.batches.prefetching(),
@@ -111,6 +113,8 @@ class Trainer:
                     break
                 step += 1
                 recorder.record(step, state, attempt)  # leaf, faults, and a checkpoint if one is due
+                if step > keep_after:
+                    kept_gradients[step] = gradient_bytes(attempt)
                 del attempt  # the next step needs the gradients' memory
                 evaluates = compute.evaluates_after(step)
                 log.extend(recorder.take(wait=evaluates))
@@ -128,7 +132,7 @@ class Trainer:
         yield from log.news(compute)
         due = self._stopped or step == order.steps or compute.evaluates_after(step)
         figures = (yield from self._evaluate(step, state)) if due and not repeating else None
-        self.replay = Replay(compute, checkpoints, log.leaves, log.digests)
+        self.replay = Replay(compute, checkpoints, log.leaves, log.digests, kept_gradients)
         weights = compute.deliver(state)
         units, reference = len(log.digests), self._reference(log) or 0
         ended = self._stopped if step < end else ""

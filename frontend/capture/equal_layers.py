@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from types import MethodType
 
 from torch import Tensor, nn
@@ -136,6 +137,8 @@ def _signature(value: object) -> object:
         return [(key, _signature(item)) for key, item in value.items()]
     if isinstance(value, list | tuple | set):
         return [_signature(item) for item in value]
+    if isinstance(value, partial):
+        return _signature([value.func, value.args, value.keywords])
     if isinstance(value, nn.Module):
         attributes = {**vars(value), "layer_idx": None, "kwargs": None}  # PEFT keeps the layer's name in `kwargs`
         tensors = {**attributes.pop("_parameters"), **attributes.pop("_buffers")}

@@ -13,9 +13,9 @@ from ...executor.data.scratch import in_pieces
 from ..capture.capture import CapturedTraining
 from ..capture.equal_layers import capture_with_few_layers
 from ..capture.large_batches import capture_cheaply
-from .fitting import model_loss
 from ..capture.step import TrainingStep as CapturedStep
 from .class_loss import ClassLossCall, Step, counting_items
+from .fitting import model_loss
 from .optimizers import optimizer_object, training_only, warn_of_unused
 from .recipe import Recipe, warn
 
@@ -41,14 +41,17 @@ def capture_training(
         return recipe.accumulation != 1 or recipe.gpus != 1 or occurs(call.ignore_index)
 
     counted = counting_items(step, weights_differ)
-    # The losses of `finetune` are compared with the models' own in the tests, and read no particular layer.
-    is_objective = getattr(step, "is_objective", False)
     options = {"precision": recipe.precision, "train_loss": optimizer is not None, **more}
-    capture = partial(capture_cheaply, model, counted, batch, needs_comparison=not is_objective, **options)
+    capture = partial(capture_cheaply, model, counted, batch, needs_comparison=not is_objective(step), **options)
     with training_only(optimizer, CapturedStep(model, counted, paired=False)):
-        if (is_objective or step is model_loss) and more.get("attach") is None:  # `attach` reads every layer
+        if (is_objective(step) or step is model_loss) and more.get("attach") is None:  # `attach` reads every layer
             return capture_with_few_layers(model, capture)
         return capture()
+
+
+def is_objective(loss: object) -> bool:
+    """Whether this is a loss of `finetune`. Those read no particular layer, and tests compare them with TRL's."""
+    return getattr(loss, "is_objective", False)
 
 
 def warn_of_untrained(loss: Any, model: nn.Module, recipe: Recipe) -> None:

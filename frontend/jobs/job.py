@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import nullcontext
 from dataclasses import dataclass, replace
 
 from torch import Tensor, nn
@@ -15,13 +16,14 @@ from ...protocol.errors import LocalError
 from ...protocol.order import TrainOrder
 from ..capture.autocast import following_autocast
 from ..capture.capture import Attach, CapturedTraining
+from ..capture.equal_layers import few_layers
 from ..capture.holding import check_here
 from ..capture.placeholders import stays_shapes_only
 from ..capture.step import TrainingStep as CapturedStep
 from ..capture.substitution import traceable
 from ..capture.untouched import untouched
 from ..readers.chats import tokenizer_of
-from .capturing import capture_training, warn_of_untrained
+from .capturing import capture_training, is_objective, warn_of_untrained
 from .data import TrainingData, load_job_data, training_data
 from .data import load_named as load_named
 from .definition import Job as Job
@@ -67,7 +69,8 @@ def prepare(job: Job, attach: Attach | None = None) -> PreparedJob:
     data = training_data(job)
     begin_phase("capturing the training step")
     step = CapturedStep(job.model, named_loss(job.loss), paired=False)
-    with traceable(step), following_autocast(job.recipe.precision), untouched(step):
+    layers = few_layers(job.model) if is_objective(job.loss) else nullcontext()
+    with layers, traceable(step), following_autocast(job.recipe.precision), untouched(step):
         fit = fitted(job.model, job.loss, job.metrics, data.train, data.held_out)
     train, held_out = fit.train, fit.held_out
     if fit.whole_metrics and held_out is not None and stays_shapes_only(job.model):

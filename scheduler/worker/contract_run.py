@@ -21,12 +21,12 @@ from ...protocol.limits import deal as limits
 from ...protocol.limits.verification import DRAWN_SAVED_AFTER_S
 from ...protocol.order import AnswerOrder, decode_order
 from ...protocol.ports.compute import BatchDone
-from ...protocol.units import JobId, format_cyx
+from ...protocol.units import JobId, base58, format_cyx
 from ..contract import instalments
 from ..contract.events import ending
 from ..contract.records import ContractStore, HeldClaim
 from ..contract.stake import FreeStake
-from ..contract.watcher import FollowedContract, backoff
+from ..contract.watcher import FollowedContract, backoff, log
 from ..wire.supervision import plain_nursery
 from .claim_writer import note_evaluation, write_claim
 from .claims import ClaimSender, GiveUp
@@ -228,6 +228,7 @@ class ContractRun:
             self._computing = None
         total = instalment.done + done.units
         self._chain.reached(self.job, "worked", f"{total} units; {done.ended or 'the instalment is done'}")
+        log.info("computed", job=base58(self.job), units=total)
         if done.ended or total == self._order.units:
             self._computed(0 if previous is not None else done.units)
         if not done.units:

@@ -15,8 +15,8 @@ from ...protocol.limits.verification import PERTURBED_RUNS_MAX
 
 UNITS_PER_PERTURBED_RUN = 16
 """A perturbed run costs about three steps, once for the whole contract."""
-UNITS_PER_RECHECK = 80
-"""A recheck costs up to two and a half steps for each claim, which is 3 % of what it protects."""
+UNITS_PER_RECHECK = 100
+"""A recheck costs up to two and a half steps for each claim, which is 2.5 % of what it protects."""
 
 
 @dataclass(frozen=True, slots=True)

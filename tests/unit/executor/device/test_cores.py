@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from cyxnode.executor.device.cores import split_cores
+from cyxnode.executor.device.cores import CoreGroups, default_threads, split_cores
 from cyxnode.protocol.errors import LocalError
 
 V2 = {
@@ -56,3 +56,9 @@ def test_groups_are_equal_and_keep_hyperthreads_together(tmp_path, asked, groups
 def test_more_than_the_machine_has_is_refused(tmp_path, asked, said):
     with pytest.raises(LocalError, match=said):
         split(tmp_path, **asked)
+
+
+@pytest.mark.parametrize(("limit", "threads"), [(None, 8), ("2", 2), ("64", 8), ("0", 8), ("many", 8)])
+def test_a_single_slot_uses_all_cores_unless_the_environment_limits_it(monkeypatch, limit, threads):
+    monkeypatch.setattr("cyxnode.executor.device.cores.split_cores", lambda count: CoreGroups((), 8))
+    assert default_threads({} if limit is None else {"OMP_NUM_THREADS": limit}) == threads

@@ -32,6 +32,15 @@ def test_a_state_is_rebuilt_once_for_all_jurors():
     assert trainer.replay.replayed == replayed
 
 
+def test_the_last_gradient_and_empty_activation_masks_need_no_step(monkeypatch):
+    compute, trainer = trained(slots=20)
+    monkeypatch.setattr(compute, "attempt", None)
+    monkeypatch.setattr(compute._model, "edged", False)
+    result_of(trainer.show(256, HASHED)).check(trainer.replay.root, 257, 256)
+    compute.taking(result_of(trainer.show(256, (Part.SIDES,))).parts[Part.SIDES])
+    assert trainer.replay.replayed == 0
+
+
 def test_a_state_that_comes_out_differently_is_not_shown(monkeypatch):
     compute, trainer = trained(slots=2)
     optimizer = compute.optimizer

@@ -37,14 +37,16 @@ class Unit:
 
 
 def test_a_cold_start_is_not_the_time_of_a_step(monkeypatch):
-    unit = Unit(monkeypatch, [5.0, 0.5, 0.25])
+    unit = Unit(monkeypatch, [5.0, 0.375, 0.25])
     assert result_of(trial.time_unit(unit, CPU, math.inf)).device_s == 0.25
 
 
-@pytest.mark.parametrize(("digests", "deadline"), [(b"aba", math.inf), (b"aab", math.inf), (b"ab", 0.0)])
-def test_bits_are_compared_however_long_a_step_takes(monkeypatch, digests, deadline):
+@pytest.mark.parametrize(
+    ("digests", "step_s", "deadline"), [(b"aba", 60, math.inf), (b"aab", 0.1, math.inf), (b"ab", 60, 0.0)]
+)
+def test_bits_are_compared_however_long_a_step_takes(monkeypatch, digests, step_s, deadline):
     with pytest.raises(DeviceFailed, match="bitwise deterministic"):
-        result_of(trial.time_unit(Unit(monkeypatch, [60.0] * 3, digests), CPU, deadline))
+        result_of(trial.time_unit(Unit(monkeypatch, [step_s] * 3, digests), CPU, deadline))
 
 
 @pytest.mark.parametrize("step_s", [0.01, 1.0, 5.0, 15.0, 25.0])
@@ -63,6 +65,7 @@ async def test_a_worker_process_learns_the_deadline_of_the_trial():
 
     work = ProcessWork(Echo(), None)
     assert (await work.attempt()).deadline == math.inf
+    assert (await work.attempt(3)).perturbed_runs == 3
     with trio.move_on_after(1_000):
         assert 500 < (await work.attempt()).deadline - time.monotonic() < 1_001
 
@@ -113,6 +116,16 @@ def test_a_step_soon_after_the_first_that_is_much_slower_counts(monkeypatch, slo
     monkeypatch.setattr(trial, "time", SimpleNamespace(monotonic=lambda: clock.now_s))
     monkeypatch.setattr(trial, "clock_of", lambda device: lambda: clock.now_s)
     assert result_of(work.attempt()).unit_ms == unit_ms
+
+
+@pytest.mark.parametrize(("perturbed_runs", "steps"), [(0, 2), (1, 3), (8, 10)])
+def test_a_long_step_is_computed_twice_and_once_for_each_perturbed_run(monkeypatch, perturbed_runs, steps):
+    work = TrainingWork(posted(), CPU)
+    unit = Unit(monkeypatch, [1.0] * 20, bytes(20))
+    gradient = trial.Computation.gradient
+    monkeypatch.setattr(trial.Computation, "gradient", lambda *args: unit() or gradient(*args))
+    assert result_of(work.attempt(perturbed_runs=perturbed_runs)).objection == ""
+    assert unit.runs == steps
 
 
 def test_expensive_steps_may_come_anywhere_but_all_at_the_start():

@@ -9,8 +9,8 @@ from cyxnode.frontend.capture.capture import capture
 from cyxnode.frontend.capture.equal_layers import REPEATING_FAMILIES, capture_with_few_layers
 from cyxnode.frontend.finetuning.head import Head
 from cyxnode.frontend.finetuning.loss import Packing
-from cyxnode.frontend.finetuning.objectives.dpo import DpoLoss
-from cyxnode.frontend.finetuning.objectives.sft import SftLoss
+from cyxnode.frontend.finetuning.objectives.dpo import PreferenceLoss
+from cyxnode.frontend.finetuning.objectives.sft import CausalLoss
 from cyxnode.frontend.finetuning.reference import add_reference
 from cyxnode.frontend.jobs.capturing import capture_training
 from cyxnode.frontend.jobs.fused_layers import fuse_layers
@@ -21,7 +21,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:.*(tie_word_e
 TOKENS = torch.arange(3, 19)[None]
 BATCH = {"input_ids": TOKENS, "labels": TOKENS.clone(), "position_ids": torch.arange(16)[None] % 8}
 FUSED = {"packing": Packing(2, 8), "head": Head(classes=96, scale=None, softcap=None, calls_loss_function=True)}
-SFT = SftLoss(**FUSED)
+SFT = CausalLoss(**FUSED)
 IN_CI = ("llama", "gemma3_text")
 
 
@@ -71,14 +71,19 @@ def test_two_passes_and_several_batch_shapes_are_repeated():
     add_reference(model)
     batch = BATCH | {"sequence_ids": 1 + torch.arange(16)[None] // 8}
     shorter = {name: column[:, :12] for name, column in batch.items()}
-    assert captured_depths(model, DpoLoss(**FUSED, beta=0.1, sequences=2), batch, other_shapes=[shorter]) == [4]
+    assert captured_depths(model, PreferenceLoss(**FUSED, beta=0.1, sequences=2), batch, other_shapes=[shorter]) == [4]
 
 
-@pytest.mark.parametrize(
-    ("family", "setting"), [("gpt2", "scale_attn_by_inverse_layer_idx"), ("mixtral", "output_router_logits")]
-)
-def test_layers_that_only_look_equal_are_captured_in_full(family, setting):
-    assert captured_depths(deep_model(family, 5, **{setting: True})) == [4, 5]
+@pytest.mark.parametrize("difference", ["index", "collected"])
+def test_layers_that_only_look_equal_are_captured_in_full(difference):
+    def loss(module, batch):
+        hidden = [batch["x"]]
+        for layer in layers_of(module):
+            is_late = difference == "index" and layer.self_attn.layer_idx > 3
+            hidden.append(layer.self_attn.q_proj(hidden[-1]) * (2 if is_late else 1))
+        return (torch.stack(hidden) if difference == "collected" else hidden[-1]).mean()
+
+    assert captured_depths(deep_model(), loss, {"x": torch.ones(2, 32)}) == [4, 6]
 
 
 CHANGES = {
@@ -101,7 +106,8 @@ def test_a_layer_that_differs_is_not_left_out(change):
 def test_only_an_objective_is_trusted_to_treat_layers_alike(monkeypatch):
     model = deep_model()
     monkeypatch.setattr(
-        "cyxnode.frontend.jobs.capturing.capture_cheaply", lambda *_, **__: pytest.fail(f"{len(layers_of(model))} layers")
+        "cyxnode.frontend.jobs.capturing.capture_cheaply",
+        lambda *_, **__: pytest.fail(f"{len(layers_of(model))} layers"),
     )
     for loss, depth in ((SFT, 4), (lambda module, batch: SFT(module, batch), 6)):
         with pytest.raises(pytest.fail.Exception, match=f"{depth} layers"):

@@ -1,0 +1,50 @@
+"""What a fine-tuning costs from the command to the adapter, beside TRL and PEFT.
+
+Each module of `finetuning_parts/` that is named in PARTS states its method. The parts download SmolLM2-135M-Instruct,
+and `roofline` needs `make mock-cuda`. Together they take about half an hour.
+
+    .venv/bin/python benchmarks/end_to_end.py [--json] [--only PART ...]
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import sys
+from contextlib import redirect_stdout
+from importlib import import_module
+
+PARTS = ("whole_job", "real_steps", "claim_cost", "large_data", "roofline")
+LIMITS = {
+    "job_of_trl": 2.5,
+    "unverified_job_of_trl": 1.5,
+    "step_of_trl": 0.65,
+    "claim_in_steps": 10,
+    "upload_of_file": 1.5,
+    "disk_of_file": 3,
+    "buyer_peak_gb": 1,
+    "roofline_of_peft": 0.6,
+}
+
+
+def main() -> int:
+    """Print the figures. The exit code is 1 if one exceeds its limit."""
+    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
+    parser.add_argument("--json", action="store_true")
+    parser.add_argument("--only", nargs="+", choices=PARTS, default=PARTS)
+    options = parser.parse_args()
+    figures: dict[str, float] = {}
+    with redirect_stdout(sys.stderr):
+        for part in options.only:
+            figures |= import_module(f"finetuning_parts.{part}").measure()
+    figures = {name: round(value, 3) for name, value in figures.items()}
+    if options.json:
+        print(json.dumps(figures, indent=2))
+    else:
+        for name, value in figures.items():
+            print(f"{name}: {value}" + (f" (at most {LIMITS[name]})" if name in LIMITS else ""))
+    return int(any(figures.get(name, 0) > limit for name, limit in LIMITS.items()))
+
+
+if __name__ == "__main__":
+    sys.exit(main())
