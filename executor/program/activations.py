@@ -201,6 +201,8 @@ class _ActivationWalk:
         beside = _SAVED_BESIDE.get(name, 0) * 4 * sum(math.prod(form.shape) for form in result_forms(node))
         if node.operation.endswith(".input") and family_of(node) == "recurrent":
             beside *= min(max(1, node.args[4]), _LAYERS_COUNTED)
+        if name == "rms_norm" and self._differentiable.isdisjoint(read[1:]):
+            beside = max(0, beside - made)  # without a trained weight it saves only its input, in float32 on a CPU
         beside *= not _drops_nothing(node)
         for one in self._saved_by(node, slot, read):
             self._saved_at.setdefault(self._owners[one], place)
@@ -223,6 +225,8 @@ class _ActivationWalk:
             return [one for one in read if not _is_float(self._form(one))]
         if name in _SAVE_RESULT:
             return [slot]
+        if name == "addmm":  # the summand is no factor
+            read = read[1:]
         if family in ("matmul", "einsum") or name == "mul":  # a factor is needed for the gradients of the others
             return [one for at, one in enumerate(read) if self._differentiable & {*read[:at], *read[at + 1 :]}]
         return [*read, slot] if family in ("attention", "recurrent") else read

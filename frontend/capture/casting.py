@@ -19,6 +19,7 @@ from ...protocol.units import Precision
 from .autocast import Autocast
 from .autocast_policy import BF16, FLOAT32, FOLLOWING, PROMOTING
 from .flattening import FlatGraph
+from .fusion import with_fused_operators
 
 _CAST_TYPES: tuple[Type, ...] = ("bfloat16", "float32")  # autocast leaves all others alone
 _STRICT_VIEWS = ("view_as_complex", "meshgrid", "broadcast_tensors")  # they cannot follow their first operand
@@ -51,6 +52,8 @@ def in_precision(
         document = replace(document, **graphs, other_shapes=others or UNSET)
     if precision == "bf16" or training is None:
         check_precision(document, precision)
+    if training is not None:
+        document = with_fused_operators(document)
     return document, precision
 
 
