@@ -19,8 +19,11 @@ import torch
 from torch import nn
 
 import cyxnode
-from cyxnode.client.training.train import run_job
+from cyxnode.client.training.train import run_training
+from cyxnode.client.training.training import Training
+from cyxnode.frontend.jobs.job import prepare
 from cyxnode.frontend.jobs.job_file import read_job
+from cyxnode.scheduler.buyer.terms import terms_of
 
 EXAMPLES = Path(__file__).resolve().parent.parent / "examples"
 NODES, GAP_MAX = 4, 1.0
@@ -38,7 +41,8 @@ def job_of(name: str) -> cyxnode.Job:
 
 def accuracy(job: cyxnode.Job, **team: int) -> float:
     """In percent."""
-    run = run_job(job, team, watch=None, tensorboard=None, client=None)
+    terms = terms_of(team)
+    run = run_training(Training(prepare(job), terms), terms, watch=None, tensorboard=None, client=None, pin=False)
     return round(100 * run.metrics[-1]["validation_accuracy"], 2)
 
 

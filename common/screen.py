@@ -1,4 +1,4 @@
-"""Where the user of a program looks: at a terminal, at a notebook, or nowhere. Nothing is shown to nobody.
+"""Shows progress to the user of a program: as a bar on a terminal or in a notebook, and as lines in a log.
 
 Standard output stays the program's own.
 """
@@ -6,11 +6,23 @@ Standard output stays the program's own.
 from __future__ import annotations
 
 import sys
+import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
+from contextvars import ContextVar
 from html import escape
 from importlib import import_module
-from typing import Any
+from typing import TYPE_CHECKING, Any
+
+from .phases import reporting_phases
+from .text import elapsed_text, plain
+
+if TYPE_CHECKING:
+    from rich.console import Console
+
+PHASE_LINES_S = 10.0  # between two lines about how far one phase is
+BAR_REFRESHES_PER_S = 2
+_start_s: ContextVar[float | None] = ContextVar("start_s", default=None)
 
 Show = Callable[[float, str], None]  # moves a bar to a share from 0 to 1, with a few words beside it
 
@@ -33,13 +45,56 @@ def tell(notes: Iterable[str]) -> None:
         sys.stderr.write(f"note: {note}\n")
 
 
+def elapsed_s() -> float:
+    """Return the time since `showing_phases` began, or 0 outside of it."""
+    start_s = _start_s.get()
+    return 0.0 if start_s is None else time.monotonic() - start_s
+
+
+def log_line(seconds: float, label: str, text: str) -> None:
+    """Write one line of a job's log to standard error."""
+    if sys.stderr is not None:
+        sys.stderr.write(f"{elapsed_text(seconds):>9}  {label:14} {plain(text)}\n")
+
+
+class _PhaseLines:
+    """Shows phases as whole lines, since warnings, download bars and the user's own output come between them."""
+
+    def __init__(self) -> None:
+        self._description = ""
+        self._line_s = 0.0
+
+    def begin(self, description: str) -> None:
+        self._description = description
+        self._write(description)
+
+    def advance(self, detail: str) -> None:
+        if elapsed_s() >= self._line_s + PHASE_LINES_S:
+            self._write(f"{self._description}: {detail}")
+
+    def _write(self, text: str) -> None:
+        self._line_s = elapsed_s()
+        log_line(self._line_s, "preparing", text)
+
+
+@contextmanager
+def showing_phases() -> Iterator[None]:
+    """Start the clock of a job's log, and write a line for each phase of its preparation."""
+    token = _start_s.set(time.monotonic())
+    try:
+        with reporting_phases(_PhaseLines()):
+            yield
+    finally:
+        _start_s.reset(token)
+
+
 @contextmanager
 def progress_bar(title: str) -> Iterator[Show]:
     """A bar while the context is open."""
     if in_notebook():
         yield _notebook_bar(title)
     elif is_watched():
-        with _terminal_bar(title) as show:
+        with terminal_bar() as show:
             yield show
     else:
         yield lambda share, text: None
@@ -57,13 +112,33 @@ def _notebook_bar(title: str) -> Show:
 
 
 @contextmanager
-def _terminal_bar(title: str) -> Iterator[Show]:
+def terminal_bar(console: Console | None = None) -> Iterator[Show]:
+    """Draw a bar in one line. On a given `console`, whose other lines tell the outcome, it vanishes at the end."""
     from rich.console import Console
-    from rich.markup import escape as unmarked
-    from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn, TimeElapsedColumn
+    from rich.live import Live
+    from rich.text import Text
 
-    said = TextColumn("{task.fields[said]}")
-    columns = (TextColumn("{task.description}"), BarColumn(32), TaskProgressColumn(), said, TimeElapsedColumn())
-    with Progress(*columns, console=Console(stderr=True)) as progress:
-        task = progress.add_task(unmarked(title), total=1.0, said="")
-        yield lambda share, text: progress.update(task, completed=share, said=unmarked(text))
+    screen = console or Console(stderr=True)
+    start_s = time.monotonic() - elapsed_s()
+    full, empty = ("#", "-") if screen.options.ascii_only else ("━", "─")
+    state = (0.0, "")
+
+    def line() -> Text:
+        share, text = state
+        filled = round(14 * share)
+        clock = f"{elapsed_text(time.monotonic() - start_s):>9}  "
+        bar = ((full * filled, "green"), (empty * (14 - filled), "dim"))
+        return Text.assemble((clock, "dim"), *bar, f" {plain(text)}", no_wrap=True, overflow="ellipsis")
+
+    def show(share: float, text: str) -> None:
+        nonlocal state
+        state = (share, text)
+
+    with Live(
+        console=screen,
+        get_renderable=line,
+        refresh_per_second=BAR_REFRESHES_PER_S,
+        transient=console is not None,
+        redirect_stdout=sys.stdout is not None and sys.stdout.isatty(),
+    ):
+        yield show

@@ -55,6 +55,21 @@ def size_text(size: int) -> str:
     return f"{size / 1e6:.1f} MB" if size >= 1e6 else f"{-(-size // 1000)} kB"
 
 
+def duration_text(seconds: float) -> str:
+    """Return a rounded duration, such as '45 s', '29 min' or '3.5 h'."""
+    if seconds < 120:
+        return f"{max(1, seconds):.0f} s"
+    return f"{seconds / 60:.0f} min" if seconds < 7_200 else f"{seconds / 3_600:.1f} h"
+
+
+def elapsed_text(seconds: float) -> str:
+    """Return a measured time, such as '1.25 s' or '1:05:09'."""
+    if seconds < 60:
+        return f"{seconds:.2f} s"
+    minutes, rest = divmod(round(seconds), 60)
+    return f"{minutes // 60}:{minutes % 60:02}:{rest:02}"
+
+
 def aligned(rows: Sequence[tuple[str, ...]]) -> list[str]:
     """Rows of a table with columns of equal width."""
     widths = [max(_width(row[column]) for row in rows) for column in range(len(rows[0]))]

@@ -50,6 +50,7 @@ class TuningRequest(msgspec.Struct, frozen=True, kw_only=True):
     learning_rate: float
     seed: int
     precision: Precision | None = None
+    gpu_precision: Precision = "bf16"  # the default of a GPU-sized job
     objective: str | None = None
     beta: float | None = None
     intervals: dict[str, Any] = {}  # `eval_steps`, `save_steps` and `best` of `Recipe`
@@ -133,7 +134,7 @@ def _finetuning(given: bytes, folder: Path) -> tuple[JobRequest, tuple[str, ...]
     data = _named(folder / "train.jsonl", wanted.train)
     settings = FinetuneSettings(objective=wanted.objective, beta=wanted.beta)
     training |= {name: value for name, value in (wanted.intervals | wanted.terms).items() if value is not None}
-    job, terms, config = lora_job(wanted.model, data, settings, training, check_by_shapes)
+    job, terms, config = lora_job(wanted.model, data, settings, training, check_by_shapes, lambda: wanted.gpu_precision)
     write_adapter_config(config, folder)
     return prepare_request(job, **terms), ()
 

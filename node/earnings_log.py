@@ -25,7 +25,7 @@ async def report_earnings(observer: NodeObserver, say: Callable[[str], None]) ->
         await observer.synced.wait()
         before, known = known, observer.earnings
         lines = list(earnings_lines(before, known)) if before is not None and known is not None else []
-        if lines or observer.node.bidder.busy:
+        if lines or observer.node.bidder.busy or observer.node.worker.runs:  # a claim holds no slot
             reasons = set()
         elif trio.current_time() >= due_s:
             await observer.read_jurors()

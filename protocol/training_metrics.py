@@ -5,13 +5,14 @@ They are the worker's word: no juror checks them.
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Mapping, Sequence
 
 import msgspec
 from msgspec.structs import replace
 
 from .limits.shared import MICRO
-from .loss_curve import LossCurve, MetricPoint, extended
+from .loss_curve import LOSS_MAX, LossCurve, MetricPoint, extended
 from .messages.deal import Moment, Progress
 
 STANDARD = "loss", "accuracy"  # the metrics that have a batch_, an epoch_ and a final_ name
@@ -37,6 +38,9 @@ class TrainingMetrics(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     result_micro: dict[str, int] = {}  # that evaluation
     is_best: bool = False  # they were chosen for it
     other_curves: dict[str, tuple[MetricPoint, ...]] = {}  # of every metric but the loss, by name
+    first_loss_micro: int | None = None  # of the job's first step, which sees the untrained weights
+    last_loss_micro: int = 0  # the mean over the last `last_steps` paid steps
+    last_steps: int = 0
 
     def after(self, news: Progress, moment: Moment, names: Sequence[str]) -> TrainingMetrics:
         """With one moment of `news`. `names` are those of the program's metrics."""
@@ -88,6 +92,26 @@ class TrainingMetrics(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
                 *earlier, last = (points[at] for at in sorted(points))
                 curves[name] = extended(tuple(earlier), last)
         return replace(self, other_curves=curves)
+
+    def with_claimed_losses(self, first_step: int, steps: int, losses: bytes) -> TrainingMetrics:
+        """Add the first and last losses of a paid claim, which has them as float32 at evenly spread steps."""
+        values = struct.unpack_from(f"<{len(losses) // 4}f", losses)
+        tail = values[-max(1, len(values) // 10) :]
+        if not values or not all(abs(value) < LOSS_MAX for value in (values[0], *tail)):
+            return self
+        return replace(
+            self,
+            first_loss_micro=self.first_loss_micro if first_step else round(MICRO * values[0]),
+            last_loss_micro=round(MICRO * sum(tail) / len(tail)),
+            last_steps=max(1, steps * len(tail) // len(values)),
+        )
+
+    def training_loss(self) -> dict[str, float]:
+        """Return the first step's loss as `before`, and the mean of the last `after_steps` steps as `after`."""
+        if self.first_loss_micro is None:
+            return {}
+        before = self.first_loss_micro / MICRO
+        return {"before": before, "after": self.last_loss_micro / MICRO, "after_steps": self.last_steps}
 
     def charts(self) -> dict[str, tuple[tuple[int, float | None, float | None], ...]]:
         """The curves of all metrics but the loss, in the units that users see."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from typing import NamedTuple
 
@@ -20,9 +21,14 @@ class Ended(NamedTuple):
 Command = Callable[..., Ended]  # runs `cyxnode ARGUMENTS`: the fixture `command`
 
 
+def without_phases(stderr: str) -> list[str]:
+    """Return the lines that do not announce a phase of preparing a job."""
+    return [line for line in stderr.strip().splitlines() if not re.match(r" *[\d.:]+( s)?  preparing  ", line)]
+
+
 def refused(ended: Ended, field: str, text: str = "", code: int = 2) -> None:
     """A refusal: one line that names the field and a fix, and nothing on standard output."""
-    (line,) = (line for line in ended.err.strip().splitlines() if not line.startswith("note: "))
+    (line,) = (line for line in without_phases(ended.err) if not line.startswith("note: "))
     assert line.startswith(f"error: {field}: "), line
     assert "(fix: " in line and line.endswith(")"), line
     assert text in line, line

@@ -18,6 +18,7 @@ from unittest.mock import patch
 
 import psutil
 
+from command_line import without_phases
 from patience import HANG_S
 
 CYXNODE = [sys.executable, "-m", "cyxnode.cli.main"]
@@ -182,7 +183,7 @@ def seen(log: Path) -> set[str]:
 
 def assert_one_line(ended: subprocess.CompletedProcess[str], field: str, code: int) -> None:
     """A refusal: one line that names the field and a fix, and the exit code."""
-    lines = ended.stderr.strip().splitlines()
+    lines = without_phases(ended.stderr)
     assert len(lines) == 1, ended.stderr
     assert lines[0].startswith(f"error: {field}: "), lines[0]
     assert "(fix: " in lines[0] and lines[0].endswith(")"), lines[0]

@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 import json
+import math
+import os
+import struct
 from pathlib import Path
+from typing import Any
 
 TEMPLATE = (
     "{% for message in messages %}<|{{ message['role'] }}|>{{ message['content'] }}<|end|>{% endfor %}"
@@ -31,6 +35,24 @@ def save_tiny_model(folder: Path) -> Path:
     sizes = {"hidden_size": 32, "intermediate_size": 64, "num_hidden_layers": 2, "num_attention_heads": 2}
     LlamaForCausalLM(LlamaConfig(vocab_size=len(tokenizer), **sizes)).save_pretrained(folder)
     return folder
+
+
+def write_shapes(folder: Path, config: Any) -> None:
+    """Write the configuration of a model of any size, and a sparse file of its bf16 weights."""
+    import torch
+    from transformers import AutoModelForCausalLM
+
+    config.save_pretrained(folder)
+    with torch.device("meta"):
+        model = AutoModelForCausalLM.from_config(config)
+    header, size = {}, 0
+    for name, weight in model.named_parameters():
+        offsets = [size, size := size + 2 * math.prod(weight.shape)]
+        header[name] = {"dtype": "BF16", "shape": list(weight.shape), "data_offsets": offsets}
+    text = json.dumps(header).encode()
+    text = text.ljust(len(text) + -len(text) % 8)
+    (folder / "model.safetensors").write_bytes(struct.pack("<Q", len(text)) + text)
+    os.truncate(folder / "model.safetensors", 8 + len(text) + size)
 
 
 def conversations(count: int) -> bytes:

@@ -2,11 +2,7 @@
 
 from __future__ import annotations
 
-import json
-import math
 import mmap
-import os
-import struct
 import tempfile
 import warnings
 from dataclasses import replace
@@ -15,15 +11,14 @@ from typing import Any
 
 import msgspec
 import pytest
-import torch
-from transformers import AutoModelForCausalLM, LlamaConfig, Qwen3Config
+from transformers import LlamaConfig, Qwen3Config
 
 from cyxnode.executor.steps.order import CheckedOrder, check_order
 from cyxnode.frontend.finetuning.lora import lora_job
 from cyxnode.frontend.finetuning.settings import FinetuneSettings
 from cyxnode.frontend.jobs.job import prepare
 from hub_server import serving, use_hub
-from tiny_model import save_tiny_model
+from tiny_model import save_tiny_model, write_shapes
 
 _LONG = {"max_position_embeddings": 32_768, "num_key_value_heads": 8, "num_attention_heads": 32}
 MODELS = {
@@ -55,7 +50,7 @@ def lora_order(config: Any, rows: int, tokens: int, precision: str, quantize: st
     ):
         use_hub(hub, patches)
         hub.digests = {"model.safetensors": "ab" * 32}
-        _write_shapes(save_tiny_model(Path(folder, "shapes/model")), config)
+        write_shapes(save_tiny_model(Path(folder, "shapes/model")), config)
         ready = prepare(lora_job("shapes/model", chats, FinetuneSettings(quantize=quantize), training)[0])
     (file,) = ready.order.hub_files
     zeros = mmap.mmap(-1, file.size, mmap.MAP_PRIVATE, mmap.PROT_READ)  # which take no RAM
@@ -68,18 +63,3 @@ def unquantized(checked: CheckedOrder) -> CheckedOrder:
     tensors = [replace(one, nf4=False) for one in checked.frozen.tensors]
     frozen = replace(checked.frozen, tensors=tensors, memory_bytes=sum(one.memory_bytes for one in tensors))
     return replace(checked, program=replace(checked.program, document=document), frozen=frozen)
-
-
-def _write_shapes(folder: Path, config: Any) -> None:
-    """Beside a tokenizer of bytes: the configuration, and a sparse file of bf16 weights."""
-    config.save_pretrained(folder)
-    with torch.device("meta"):
-        model = AutoModelForCausalLM.from_config(config)
-    header, size = {}, 0
-    for name, weight in model.named_parameters():
-        offsets = [size, size := size + 2 * math.prod(weight.shape)]
-        header[name] = {"dtype": "BF16", "shape": list(weight.shape), "data_offsets": offsets}
-    text = json.dumps(header).encode()
-    text = text.ljust(len(text) + -len(text) % 8)
-    (folder / "model.safetensors").write_bytes(struct.pack("<Q", len(text)) + text)
-    os.truncate(folder / "model.safetensors", 8 + len(text) + size)

@@ -34,6 +34,7 @@ def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool,
     from ...client.requester.finishing import finish
     from ...client.requester.integrity import set_aside_damaged
     from ...client.requester.pinning import check_pin
+    from ...client.requester.progress import loss_lines
     from ...client.requester.result import Result, read_result
     from ...client.requester.saved_checkpoints import read_index
     from ...protocol.evidence.frozen.receipt5 import NOT_VERIFIED
@@ -78,6 +79,9 @@ def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool,
     code = _say(ended.job, ended.status, ended.reason, dict(ended.files), ended.money, as_json=as_json)
     if not as_json and (told.unverified or (ended.receipt or {}).get("verification") == NOT_VERIFIED):
         click.echo("not verified  work was paid without a juror's approval")
+    if not as_json and "adapter" in ended.files:
+        for label, text in loss_lines(ended.training_loss):
+            click.echo(f"{label:13} {text}")
     return code
 
 

@@ -12,7 +12,7 @@ from ...client.json_keys import with_standard_keys
 from ...client.requester.explanation import Explanation
 from ...client.requester.job_index import RESULTS
 from ...client.requester.summary import ID_SHOWN, JobPart, JobSummary, PhaseSpan
-from ...common.text import plain, unmarked, utc_text
+from ...common.text import elapsed_text, plain, unmarked, utc_text
 from ...protocol.evidence.frozen.protocol1 import AuditedAward
 from ...protocol.units import base58, format_cyx
 from ...scheduler.buyer.log.job_log import JobLog
@@ -169,7 +169,7 @@ def show_trace(console: Console, told: JobLog, steps: list[PhaseSpan], way: list
 
     table = Table(box=None, padding=(0, 2, 0, 0), show_header=False)
     for step in steps:
-        lasted = f"{step.lasted_ms} ms" if step.lasted_ms is not None else ""
+        lasted = elapsed_text(step.lasted_ms / 1_000) if step.lasted_ms is not None else ""
         at = f"{(step.at_ms - told.placed_at_ms) / 1000:.2f} s"
         drawn = bar(step.at_ms, step.lasted_ms or 0)
         table.add_row(step.id, at, step.state, f"{lasted:>10}", drawn, unmarked(step.cause))
@@ -177,7 +177,9 @@ def show_trace(console: Console, told: JobLog, steps: list[PhaseSpan], way: list
     totals = Table(box=None, padding=(0, 2, 0, 0), show_header=False)
     for part in way:
         totals.add_row(
-            PART_LABELS.get(part.name, part.name), f"{part.lasted_ms:>7} ms", bar(part.began_ms, part.lasted_ms)
+            PART_LABELS.get(part.name, part.name),
+            f"{elapsed_text(part.lasted_ms / 1_000):>9}",
+            bar(part.began_ms, part.lasted_ms),
         )
     console.print(totals)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import AsyncIterator
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -22,6 +22,7 @@ from ...protocol.messages.deal import Moment, Progress
 from ...protocol.ports.ledger import Ledger
 from ...protocol.training_metrics import TrainingMetrics
 from ...protocol.units import JobId, base58, format_cyx, parse_id
+from ...scheduler.buyer.request import Measured
 from ..limits import GOSSIP_QUEUE_MAX
 from ..options.paying import sends_no_transaction
 from ..options.seeding import IN_HOME, seed_options
@@ -30,6 +31,7 @@ from ..submit.options import term_options
 
 if TYPE_CHECKING:
     from ...scheduler.peers.service import PresenceService
+    from ..submit.render import JobView
 
 POLL_S = 1.0
 
@@ -47,24 +49,33 @@ def watch(
 ) -> None:
     """Follow the contract and progress of any buyer's job, by its full JOB_ID, until it ends. --report-to gets the
     losses and the learning rate from now on."""
+    from rich.console import Console
+
     from ...client.training.reporters import open_reporters
     from ...client.world import SystemClock, SystemRandomness
     from ...p2p.transport import Libp2pTransport
     from ...scheduler.node import open_presence
     from ...scheduler.wire.wire import Wire
     from ..chain.session import open_wallet
+    from ..submit.render import JobView
 
     job = JobId(parse_id(job_id, field="job_id"))
     key, peers = KeyPair.generate(), seeds(home, current_sources(home, rpc, bootstrap))
     if not peers:
         raise no_peers_error(home)
 
-    def say(text: str, facts: dict[str, Any]) -> None:
-        click.echo(json.dumps({"job": base58(job), **facts}) if as_json else text)
+    view = JobView(Console())
+
+    def say(facts: dict[str, Any]) -> None:
+        click.echo(json.dumps({"job": base58(job), **facts}))
 
     async def say_progress(presence: PresenceService) -> None:
         async for digest in follow_progress(presence, job):
-            say(progress_text(digest), progress_json(digest))
+            if as_json:
+                say(progress_json(digest))
+            else:
+                for moment in digest.moments:
+                    view.observe(report_of(digest, moment))
             for row in progress_rows(digest):
                 record(row)
 
@@ -75,11 +86,15 @@ def watch(
             async with (
                 transport.run(),
                 open_presence(wire, SystemRandomness(), peers) as presence,
+                nullcontext() if as_json else view.shown(),
                 trio.open_nursery() as nursery,
             ):
                 nursery.start_soon(say_progress, presence)
                 async for contract in follow_contract(reader.ledger, job):
-                    say(contract_text(contract), contract_json(contract))
+                    if as_json:
+                        say(contract_json(contract))
+                    else:
+                        show_contract(view, contract)
                 nursery.cancel_scope.cancel()
 
     with open_reporters(terms.get("report_to", ()), name=base58(job)) as record:
@@ -154,14 +169,27 @@ def _state(contract: Contract) -> str:
     return "ended" if contract.closed else "working" if contract.claim is None else "claimed"
 
 
-def progress_text(digest: Progress) -> str:
-    """How far the worker is."""
-    now = digest.moments[-1]
-    return f"{now.progress_ppm / 10_000:.1f} %  epoch {now.epoch}  loss {_loss(now) / 1e6:.4f}"
+def show_contract(view: JobView, contract: Contract | None) -> None:
+    """Print a contract's new state, and tell the view what the job now waits for."""
+    stage = "completed"
+    if contract is not None and not contract.closed:
+        view.progress.total = contract.terms.units
+        view.progress.is_verified = bool(contract.terms.fee)
+        stage = "started" if contract.claim is None else "seated" if contract.claim.jury else "claimed"
+    view.enter(stage, ("contract", contract_text(contract)))
+
+
+def report_of(digest: Progress, moment: Moment) -> Measured:
+    """Return a moment as a buyer would hear it. Only the buyer knows the names of other metrics than the loss."""
+    batch = {"loss": moment.batch_micro[0] / 1e6} if moment.batch_micro else {}
+    validation = {"loss": moment.validation_micro[0] / 1e6} if moment.validation_micro else {}
+    share = moment.progress_ppm / 1e6
+    step_s = digest.step_time_us / 1e6
+    return Measured(share, moment.step, moment.epoch, batch, validation, step_s, moment.learning_rate_nano / 1e9)
 
 
 def progress_json(digest: Progress) -> dict[str, Any]:
-    """The same for a program."""
+    """Return how far the worker is, for a program."""
     now = digest.moments[-1]
     named = TrainingMetrics().after(digest, now, ("loss",)).named(ended=False)  # only the buyer knows the other names
     return {"progress_ppm": now.progress_ppm, "epoch": now.epoch, "loss_micro": _loss(now), **named}

@@ -8,11 +8,13 @@ from pathlib import Path
 import click
 
 from ...client.requester.packed import write_packed
+from ...common.phases import begin_phase
 from ...common.text import plain_lines, size_text
 from ...executor.device.determinism import choose_device, configure_environment, pin_torch
 from ...executor.worker.programs import open_work
 from ...frontend.jobs.preview import Preview
 from ...protocol.contract.draw import SIGNERS_MAX
+from ...protocol.contract.pools import is_large
 from ...protocol.errors import LocalError
 from ...protocol.order import ProgramOrder, encode_order
 from ...protocol.ports.compute import Order, TrialResult
@@ -25,12 +27,12 @@ from ...scheduler.buyer.spending import check_max_cost
 
 def try_here(request: JobRequest, *, as_json: bool, pack: Path | None = None, preview: Preview | None = None) -> int:
     """Do what a node does before it binds itself, and say what it found. Raises LocalError where it would decline.
-    A training that works is written to `pack`. An order with weights on a hub is checked, and not tried."""
+    A training that works is written to `pack`. An order for GPUs, or with weights on a hub, is only checked."""
     order = request.order
     assert isinstance(order, ProgramOrder)
     units, unit = ("steps", "step") if request.kind == "train" else ("batches", "batch")
     check_max_cost(request.terms.max_cost, 1, request.cost_of(1))  # of all prices, only a juror's least fee is known
-    unit_ms = None if order.hub_files else _tried(request).unit_ms
+    unit_ms = None if order.hub_files or is_large(request.pool) else _tried(request).unit_ms
     if pack is not None:
         write_packed(request, pack)
     facts = {
@@ -57,9 +59,10 @@ def try_here(request: JobRequest, *, as_json: bool, pack: Path | None = None, pr
         _print_preview(preview)
     told = ", ".join(request.metrics) or f"{size_text(request.size.state_bytes)} of outputs"
     if unit_ms is None:
+        from_hub = f"nodes fetch {size_text(request.hub_bytes)} of weights from the hub"
         outcome = (
             f"the order of {request.units} {units} is valid, and needs {request.size.memory_mb} MB of memory\n"
-            f"no {unit} was tried here: nodes fetch {size_text(request.hub_bytes)} of weights from the hub"
+            f"no {unit} was tried here: {from_hub if order.hub_files else 'it needs a GPU'}"
         )
     else:
         outcome = f"it works: {request.units} {units} take {request.units * unit_ms / 1000:.1f} s on this machine"
@@ -107,6 +110,7 @@ def _print_preview(preview: Preview) -> None:
 
 
 def _tried(request: JobRequest) -> TrialResult:
+    begin_phase("trying the job on this machine")
     configure_environment()
     pin_torch()
     trying = open_work(Order(encode_order(request.order), request.blobs), choose_device("cpu")).attempt()

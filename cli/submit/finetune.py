@@ -7,9 +7,9 @@ from pathlib import Path
 from typing import Literal
 
 import click
-import trio
 from click.core import ParameterSource
 
+from ...client.training.preflight import check_finetuning, check_validation
 from ...common.options import Heading, grouped, stacked
 from ...frontend.finetuning.settings import (
     ALL_LINEAR,
@@ -24,7 +24,9 @@ from ...frontend.finetuning.settings import (
     module_names,
 )
 from ...protocol.errors import LocalError
+from ...scheduler.buyer.terms import terms_of
 from ..options.settings import bundled
+from .startup import collecting_rarely, importing, show_phases
 from .train import TrainOptions, submit_training, training_options
 
 
@@ -150,24 +152,24 @@ def finetune(
     """Fine-tune a language model with LoRA, and get a PEFT adapter. MODEL is OWNER/NAME on Hugging Face, a model's
     folder, or an adapter's. DATA is a JSONL, JSON, Parquet or CSV file of conversations or texts (SFT), or of
     preference pairs (DPO); the worker and the jurors can read them."""
-    from ...client.requester.adapter import AdapterPlan, free_folder
-
-    options.check()
-    folder = "" if options.output is None or options.stays_here else str(free_folder(options.output))
-
-    from ...client.compose import check_network
-    from ...client.training.training import check_by_shapes
-    from ...frontend.finetuning.lora import lora_job
-    from ...frontend.jobs.job import prepare
-    from ...scheduler.buyer.terms import terms_of
-
     given = asdict(training) | {"validation": _share_or_path(training.validation)}
     given |= {"precision": options.precision, "gpus": options.gpus, **options.intervals, **options.terms}
     given = {name: one for name, one in given.items() if one is not None}
-    job, terms, config = lora_job(model, data, settings, given, check_by_shapes)
-    if not options.stays_here:  # capturing a language model takes half a minute
-        trio.run(check_network, options.account)
-    return submit_training(options, model, prepare(job), terms_of(terms), AdapterPlan(config, folder).encode())
+    check_finetuning(model, data, settings, given)
+    check_validation(data, given)
+    show_phases()
+    with collecting_rarely():
+        from ...client.requester.adapter import AdapterPlan, free_folder
+
+        folder = "" if options.output is None or options.stays_here else str(free_folder(options.output))
+        options.check()
+        with importing("PyTorch and transformers"):
+            from ...client.training.finetuning import Finetuning
+        client = None if options.stays_here else options.client()
+        finetuning = Finetuning(model, data, settings, given, client, as_flags=True)
+    plan = AdapterPlan(finetuning.config, folder).encode()
+    with finetuning.advising():
+        return submit_training(options, model, finetuning.prepared, terms_of(finetuning.terms), plan, finetuning.advise)
 
 
 def _share_or_path(given: str | None) -> float | str | None:

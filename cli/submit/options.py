@@ -9,11 +9,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
+import trio
 
 from ...client.account import Account
 from ...client.profile import Profile
 from ...client.seeds import SeedSources
 from ...common.options import Heading, option
+from ...common.phases import begin_phase
 from ...protocol.errors import LocalError
 from ...protocol.units import NodeId, parse_id
 from ...scheduler.buyer.terms import TERMS, terms_of
@@ -22,6 +24,7 @@ from ..options.settings import Command
 
 if TYPE_CHECKING:
     from ...client.compose import Opened
+    from ...client.requester.client import Client
 
 PROGRAM_TERMS = (
     "budget", "max_cost", "instalment", "value_of_time", "memory_mb", "region", "required_device", "min_jurors",
@@ -114,6 +117,14 @@ class AccountOptions:
 
         return connection(self.account)
 
+    def client(self) -> Client:
+        """Return a client of this account that is not connected yet."""
+        from ...client.requester.client import Client
+
+        client = Client(home=self.profile.home)
+        client.account = self.account
+        return client
+
 
 @dataclass(frozen=True, slots=True)
 class BuyerOptions(AccountOptions):
@@ -133,6 +144,14 @@ class SubmitOptions(AccountOptions):
     replace_after: int | None = field(default=None, kw_only=True)
     detach: bool = field(default=False, kw_only=True)
     pin: bool = field(default=False, kw_only=True)
+
+    def check_network(self) -> None:
+        """Raise for a wrong key, an unwritable folder or a missing network, before the job is prepared."""
+        begin_phase("checking the network")
+        from ...client.compose import check_network
+
+        self.results_folder()
+        trio.run(check_network, self.account)
 
     def results_folder(self) -> Path:
         """Raises LocalError for a wrong key, a folder that cannot be written, and --pin without Kubo."""

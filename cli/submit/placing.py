@@ -11,16 +11,21 @@ from typing import TYPE_CHECKING, Any
 import click
 import trio
 
+from ...common.phases import begin_phase
 from ...common.text import plain_lines
 from .options import SubmitOptions
 from .prices import estimate_json, show_estimate
 
 if TYPE_CHECKING:
+    from ...client.requester.estimate import Estimate
     from ...client.requester.result import Result
+    from ...protocol.errors import LocalError
+    from ...scheduler.buyer.capacity import NoNodeFits
     from ...scheduler.buyer.request import JobRequest, News
     from ...scheduler.buyer.service import BuyerService
     from .render import JobView
 
+    Advise = Callable[[NoNodeFits], LocalError]
     MakeRequest = Callable[[BuyerService], Awaitable[JobRequest]]
 
 WITHOUT_RESULT = 7
@@ -30,37 +35,63 @@ def place(options: SubmitOptions, job: JobRequest | MakeRequest, file: Path | No
     """Show a job from its estimate to its end; returns the exit code. Predictions also go to `file`."""
     from .render import JobView
 
+    if options.estimate:
+        return estimate_job(options, job)
     result = show_job(options, job, view := JobView())
-    return 0 if result is None else conclude(result, view, as_json=options.as_json, file=file)
+    return conclude(result, view, as_json=options.as_json, file=file)
+
+
+def estimate_job(options: SubmitOptions, job: JobRequest | MakeRequest, advise: Advise | None = None) -> int:
+    """Print a job's estimate and return the exit code. `advise` improves the advice for a job that fits no node."""
+    from ...client.requester.estimate import no_fit
+    from ...client.requester.session import open_session
+    from ...scheduler.buyer.quote import Quote
+    from .render import JobView
+
+    options.results_folder()
+    begin_phase("asking the network for prices")
+    view = JobView()
+
+    async def ask() -> tuple[Estimate, NoNodeFits | None]:
+        async with view.shown(), open_session(options.account) as session:
+            request = await job(session.service) if callable(job) else job
+            estimate = await session.estimate(request)
+            refusal = await session.shortfall(request) if advise is not None and estimate.reason else None
+            if refusal is None:
+                show_estimate(view.console, estimate, request.terms, limits=True)
+                session.service.check_max_cost((await session.service.with_jury(Quote.of(request))).request)
+            return estimate, refusal
+
+    estimate, refusal = trio.run(ask)
+    if advise is not None and refusal is not None:
+        estimate = no_fit(advise(refusal))
+        click.echo(estimate, err=True)
+    if options.as_json:
+        click.echo(estimate_json(estimate))
+    return 0
 
 
 def show_job(
     options: SubmitOptions, job: JobRequest | MakeRequest, view: JobView, hear: Callable[[News], None] | None = None
-) -> Result | None:
-    """Show its estimate and its events, which `hear` gets too. None if the options ask only for the estimate."""
+) -> Result:
+    """Show its estimate and its events, which `hear` gets too."""
     from ...client.requester.session import open_session
-    from ...scheduler.buyer.quote import Quote
     from .cancelling import cancelling
 
     results = options.results_folder()
+    begin_phase("asking the network for prices")
 
     def observe(news: News) -> None:
         view.observe(news)
         if hear is not None:
             hear(news)
 
-    async def work() -> Result | None:
+    async def work() -> Result:
         async with view.shown(), open_session(options.account, observe) as session:
             request = await job(session.service) if callable(job) else job
             request = request.with_terms(replace_after_s=options.replace_after or 0)
-            view.units = {"train": "steps", "predict": "batches"}.get(request.kind, view.units)
-            estimate = await session.estimate(request)
-            show_estimate(view.console, estimate, request.terms, limits=options.estimate)
-            if options.estimate:
-                session.service.check_max_cost((await session.service.with_jury(Quote.of(request))).request)
-                if options.as_json:
-                    click.echo(estimate_json(estimate))
-                return None
+            view.progress.expect(request)
+            show_estimate(view.console, await session.estimate(request), request.terms, limits=False)
             async with cancelling(session.service.cancel, view.console):
                 name = await session.submit(request, results, detach=options.detach)
                 await session.ended(name)
@@ -80,7 +111,7 @@ def conclude(result: Result, view: JobView, *, as_json: bool, file: Path | None 
 
         write_outputs(Path(result.files["outputs"]), file)
         result = replace(result, files={**result.files, "outputs": str(file)})
-    result = replace(result, validation_metrics={**view.validation, **result.validation_metrics})
+    result = replace(result, validation_metrics={**view.progress.validation, **result.validation_metrics})
     if as_json:
         click.echo(json.dumps(summary(result) | more))
     else:

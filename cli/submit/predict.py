@@ -7,7 +7,9 @@ from pathlib import Path
 
 import click
 
+from ...client.training.preflight import check_data, check_path
 from ...common.options import Heading, option
+from ...common.phases import begin_phase
 from ...protocol.errors import LocalError
 from ...protocol.precision import PRECISIONS
 from ...protocol.units import Precision
@@ -16,6 +18,7 @@ from ..options.settings import bundled, faucet_option, profile_options
 from .options import PROGRAM_TERMS, SubmitOptions, absence_options, term_options
 from .placing import place
 from .prices import parse_budget
+from .startup import importing, show_phases
 
 FORMATS = (".csv", ".npy", ".safetensors")
 
@@ -92,20 +95,30 @@ def submit_predict(job: Path, options: PredictOptions) -> int:
     The worker and its jurors can read the model, inputs and outputs, and so can their replacements after a failover.
     """
     from ...client.requester.results import check_free_space, writable
-    from ...frontend.jobs.predictions import read_predictions
 
     if options.detach and options.output is not None and options.output.suffix in FORMATS:
         fix = "name a folder: `job result` puts the outputs there, as safetensors"
         raise LocalError("a detached job cannot write this file", field="output", fix=fix)
     parse_budget(options.terms.get("budget"))
+    check_path(job, "job", "give the path of a Python file")
+    check_path(options.weights, "weights")
+    check_data(options.data)
+    file = options.output if options.output is not None and options.output.suffix in FORMATS else None
+    show_phases()
+    if file is not None and not options.dry_run:
+        writable(file.parent)
+        options = replace(options, output=None)
+    if not options.dry_run:
+        options.check_network()
+    with importing("PyTorch"):
+        from ...frontend.jobs.predictions import read_predictions
+    begin_phase(f"reading {job} and its data, and capturing the model")
     request = read_predictions(job, options.weights, options.data, options.size, options.terms, options.precision)
     if options.dry_run:
         from .capturing import try_here
 
         return try_here(request, as_json=options.as_json)
 
-    file = options.output
-    if file is None or file.suffix not in FORMATS:
-        return place(options, request)
-    check_free_space(writable(file.parent), request.size.state_bytes)
-    return place(replace(options, output=None), request, file=file)
+    if file is not None:
+        check_free_space(file.parent, request.size.state_bytes)
+    return place(options, request, file=file)

@@ -3,21 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Mapping
-from contextlib import asynccontextmanager
-from typing import Any
+from contextlib import ExitStack, asynccontextmanager
 
 import trio
 from rich.console import Console
-from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
 from rich.table import Table
 
+from ...client.requester.progress import TICK_S, JobProgress, Line, loss_lines, metrics_text
 from ...client.requester.result import Result
 from ...client.requester.saved_checkpoints import checkpoints_json
-from ...common.text import plain, unmarked
+from ...common.screen import Show, elapsed_s, terminal_bar
+from ...common.text import elapsed_text, plain, unmarked
 from ...install import shell_line
 from ...protocol.evidence.frozen.receipt5 import NOT_VERIFIED
-from ...scheduler.buyer.log.phases import FINAL, JobPhase, stage_label
-from ...scheduler.buyer.request import Measured, News, Stage
+from ...scheduler.buyer.log.phases import FINAL, JobPhase
+from ...scheduler.buyer.request import News, Stage
 
 WATERFALL = (
     ("deposit", "submitted", "deposited"),
@@ -30,25 +30,6 @@ WATERFALL = (
 )
 """A timeline has the first time of each stage, so `work` and `verify` are those of the first instalment."""
 
-
-REMIND_S = 10.0
-WAITS = {
-    "": "the network",
-    "announced": "a bid",
-    "bids": "the award",
-    "awarded": "the winning bidder to download the job, test it and start",
-    "started": "the worker's first progress report",
-    "training": "more progress; an unresponsive worker gets notice and is replaced",
-    "claimed": "the selection of jurors",
-    "seated": "a majority of jurors to approve the instalment",
-    "carried": "the download of the paid instalment",
-    "fetched": "the worker to close the contract",
-    "checkpoint": "the next instalment",
-    "notice": "the worker's last claim, or the end of the notice period",
-    "left": "another worker",
-    "waiting for worker": "the worker to come back, since no other could take the job",
-}
-"""What a job waits for after each stage."""
 COLOURS = {
     "trouble": "red",
     "declined": "dim",
@@ -56,105 +37,73 @@ COLOURS = {
     "left": "yellow",
     "not verified": "yellow",
     "small jury": "yellow",
+    "waiting": "dim",
 }
-BESIDE_METRICS = 43  # columns that the words, the share and the time of a live bar take
 
 
 class JobView:
-    """Shows the news of one job. Everything goes to `console`, so results on standard output stay clean."""
+    """Shows the events of one job. Everything goes to `console`, so results on standard output stay clean."""
 
     def __init__(self, console: Console | None = None) -> None:
         self.console = console or Console(stderr=True)
-        self.validation: Mapping[str, float] = {}
-        """Held-out metrics by name, as the worker says."""
-        self.units = "units"
-        """What the job's contract counts."""
-        self._bar: Progress | None = None
-        self._task: Any = None
-        self._began_ms: int | None = None
-        self._share: float | None = None
-        self._last, self._heard_s, self._patience_s = "", 0.0, REMIND_S
+        self.progress = JobProgress()
+        self._bar: Show | None = None
+        self._bar_context = ExitStack()
+        self._draws_bar = False
+        self._start_s: float | None = None
 
     @asynccontextmanager
     async def shown(self) -> AsyncIterator[None]:
-        """While the context is open, silence is explained after REMIND_S, and again each time it has lasted twice as
-        long."""
+        """While the context is open, a terminal has a live bar, and a log gets a line at least once a minute."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._remind)
+            nursery.start_soon(self._keep_current)
+            self._draws_bar = self.console.is_interactive
             try:
                 yield
             finally:
-                self.stop()
+                self._draws_bar = False
+                self._update_bar()
             nursery.cancel_scope.cancel()
 
-    async def _remind(self) -> None:
-        began_s = self._heard_s = trio.current_time()
+    async def _keep_current(self) -> None:
         while True:
-            await trio.sleep_until(min(self._heard_s + self._patience_s, trio.current_time() + REMIND_S))
-            now_s = trio.current_time()
-            if now_s >= self._heard_s + self._patience_s:
-                self._patience_s *= 2
-                text = f"for {WAITS.get(self._last, 'the end')} ({now_s - began_s:.0f} s so far)"
-                self._line(f"[dim]{'':9}[/]  [yellow]{'waiting':12}[/]", text)
+            if self._bar is None:
+                self._print(self.progress.due_lines(self._now_s()))
+            self._update_bar()
+            await trio.sleep(TICK_S)
 
     def observe(self, news: News) -> None:
-        """One piece of news. A report without progress does not end a silence."""
-        if isinstance(news, Stage) or news.share != self._share:
-            self._heard_s, self._patience_s = trio.current_time(), REMIND_S
-        match news:
-            case Stage():
-                self._stage(news)
-            case Measured():
-                self._progress(news)
+        """Show the job's next event."""
+        lines = self.progress.update(news, self._now_s())
+        self._update_bar()
+        if isinstance(news, Stage) and news.name != "evaluated":
+            self._print([self.progress.stage_line(news)], COLOURS.get(news.name, ""))
+        self._print(lines)
 
-    def _line(self, marked: str, text: str) -> None:
-        self.console.print(marked, unmarked(text), highlight=False, soft_wrap=True)
+    def enter(self, stage: str, line: Line) -> None:
+        """Show a stage that was read from the chain, in the caller's own words."""
+        self.progress.update(Stage(stage, 0, ""), self._now_s())
+        self._print([line])
 
-    def _stage(self, stage: Stage) -> None:
-        if self._began_ms is None or stage.name == "submitted":
-            self._began_ms = stage.at_ms
-        if stage.name in ("claimed", "left", "completed", "cancelled"):
-            self.stop()
-        self._last = stage.name if stage.name in WAITS else self._last
-        seconds = (stage.at_ms - self._began_ms) / 1000
-        colour = COLOURS.get(stage.name, "cyan")
-        detail = stage.detail
-        if stage.name in ("claimed", "carried", "checkpoint"):
-            detail = detail.replace(" units", f" {self.units}")
-        self._line(f"[dim]{seconds:7.2f} s[/]  [{colour}]{stage_label(stage.name, detail):14}[/]", detail)
+    def _now_s(self) -> float:
+        if self._start_s is None:
+            self._start_s = trio.current_time() - elapsed_s()
+        return trio.current_time() - self._start_s
 
-    def _progress(self, news: Measured) -> None:
-        self._share, self.validation = news.share, news.validation or self.validation
-        if news.share >= 1 and self._last in ("claimed", "seated", "carried", "fetched"):  # overtaken by the claim
-            return
-        self._last = "training"
-        width = min(32, self.console.width // 8)
-        if self._bar is None:
-            self._bar = Progress(
-                TextColumn("           working     "),
-                BarColumn(bar_width=width),
-                TextColumn("{task.percentage:5.1f} %  {task.fields[metrics]}"),
-                TimeElapsedColumn(),
-                console=self.console,
-                transient=not self.console.is_terminal,
-            )
-            self._bar.start()
-            self._task = self._bar.add_task("work", total=1_000_000, metrics="")
-        text = _measures(news.batch)
-        if self.validation:
-            text += f"  validation: {_measures(self.validation)}"
-        room = max(0, self.console.width - width - BESIDE_METRICS)  # or the bar would give way to them
-        self._bar.update(self._task, completed=round(1_000_000 * news.share), metrics=text[:room])
-
-    def stop(self) -> None:
-        """End the live bar."""
-        if self._bar is not None:
-            self._bar.stop()
+    def _update_bar(self) -> None:
+        """Keep a bar only while a job is open, so that callers can print before and after it."""
+        if not self._draws_bar or not self.progress.stage or self.progress.has_ended:
+            self._bar_context.close()
             self._bar = None
+            return
+        if self._bar is None:
+            self._bar = self._bar_context.enter_context(terminal_bar(self.console))
+        self._bar(self.progress.share, self.progress.status(self._now_s()))
 
-
-def _measures(metrics: Mapping[str, float]) -> str:
-    return "  ".join(f"{plain(name)} {value:.4g}" for name, value in metrics.items())
+    def _print(self, lines: list[Line], colour: str = "") -> None:
+        for label, text in lines:
+            head = f"[dim]{elapsed_text(self._now_s()):>9}[/]  [{colour or COLOURS.get(label, 'cyan')}]{label:14}[/]"
+            self.console.print(head, unmarked(text), highlight=False, soft_wrap=True)
 
 
 def waterfall(timeline_ms: Mapping[str, int]) -> list[tuple[str, int, int]]:
@@ -175,7 +124,7 @@ def show_waterfall(console: Console, timeline_ms: Mapping[str, int]) -> None:
     table = Table(title="waterfall", title_justify="left", box=None, padding=(0, 1), show_header=False)
     for name, start, length in rows:
         left, width = round(40 * start / total), max(1, round(40 * length / total))
-        table.add_row(name, f"{length:>7} ms", " " * left + "█" * width)
+        table.add_row(name, f"{elapsed_text(length / 1_000):>9}", " " * left + "█" * width)
     console.print(table)
 
 
@@ -195,7 +144,7 @@ def last_lines(result: Result) -> list[str]:
     lines += [
         f"result        {next((path for what, path in files.items() if what != 'receipt'), '-')}",
         f"receipt       {files.get('receipt') or '-'}",
-        f"completed in  {receipt.get('completed_in_ms', 0) / 1000:.2f} s",
+        f"completed in  {elapsed_text(receipt.get('completed_in_ms', 0) / 1_000)}",
         *money,
     ]
     if "pinned" in files:
@@ -204,7 +153,7 @@ def last_lines(result: Result) -> list[str]:
         lines.insert(3, f"adapter       {files['adapter']}")
     lines[3:3] = (f"{what:13} {value}" for what, value in checkpoints_json(files, result.job).items())
     if held_out:
-        lines.insert(3, f"validation    {_measures(held_out)}")
+        lines.insert(3, f"validation    {metrics_text(held_out)}")
     lines += _end_metrics(result)
     if verified:
         lines.append(f"verified by   {', '.join(verified)}")
@@ -212,6 +161,7 @@ def last_lines(result: Result) -> list[str]:
         lines.append(f"not verified  no juror checked {'some of ' * bool(verified)}the work")
     if "adapter" in files:
         lines += adapter_hints(files["adapter"])
+        lines += [f"{label:13} {text}" for label, text in loss_lines(result.training_loss)]
     return lines
 
 
@@ -230,10 +180,10 @@ def _end_metrics(result: Result) -> list[str]:
     ended = {name: result.training_metrics[name] for name in names if name in result.training_metrics}
     figures, work = result.worker_figures, list[str]()
     if "compute_time_ms" in figures:
-        work.append(f"{figures['compute_time_ms'] / 1000:.2f} s")
+        work.append(elapsed_text(figures["compute_time_ms"] / 1_000))
     if "tokens_generated" in figures:
         work.append(f"{figures['tokens_generated']:,} tokens")
     if "gpu_utilization" in figures:
         work.append(f"GPU utilisation {figures['gpu_utilization']:.0%}")
-    lines = [f"end metrics   {_measures(ended)}"] if ended else []
+    lines = [f"end metrics   {metrics_text(ended)}"] if ended else []
     return [*lines, f"compute       {', '.join(work)}, as reported by the worker"] if work else lines

@@ -7,13 +7,11 @@ import json
 import click
 
 from ...client.json_keys import with_standard_keys
-from ...client.requester.client import Client
 from ...client.requester.results import check_free_space, money_json, save_combined
 from ...client.training.chart import HELD_OUT
-from ...client.training.following import ProgressTracker, end_metrics
+from ...client.training.following import end_metrics, tracking
 from ...client.training.reporters import Record
 from ...client.training.training import Training
-from ...common.screen import progress_bar
 from ...common.text import plain
 from ...protocol.errors import LocalError
 from ...protocol.units import format_cyx
@@ -34,15 +32,9 @@ def check_team(options: SubmitOptions) -> None:
             raise LocalError(f"does not work with nodes: {reason}", field=name, fix=f"leave out --{name} or nodes")
 
 
-def _client(options: SubmitOptions) -> Client:
-    client = Client(home=options.profile.home)
-    client.account = options.account
-    return client
-
-
 def estimate_team(options: SubmitOptions, training: Training) -> int:
     """Print the estimate for all jobs together."""
-    with _client(options) as client:
+    with options.client() as client:
         found = training.estimate(client)
     needed = "" if found.reason else f"; a max_cost has to cover {format_cyx(found.cost_low_micro_cyx)} CYX"
     click.echo(estimate_json(found) if options.as_json else f"{found}{needed}")
@@ -52,8 +44,8 @@ def estimate_team(options: SubmitOptions, training: Training) -> int:
 def train_team(options: SubmitOptions, training: Training, record: Record) -> int:
     """Run all rounds, and save the combined weights with each job's receipt."""
     check_free_space(folder := options.results_folder(), training.request.size.state_bytes)
-    with (client := _client(options)), progress_bar("training") as show:
-        result, jobs = training.run(client, diary := ProgressTracker(show, record))
+    with options.client() as client, tracking(training.request, record) as diary:
+        result, jobs = training.run(client, diary)
     assert result.weights is not None
     by_job = {job.job: job.receipt for job in jobs if job.receipt is not None}
     weights, receipts = save_combined(result.job, result.weights, by_job, folder)

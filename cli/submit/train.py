@@ -11,7 +11,9 @@ from typing import TYPE_CHECKING
 
 import click
 
+from ...client.training.preflight import check_path, check_settings
 from ...common.options import Heading, option
+from ...common.phases import begin_phase
 from ...protocol.errors import LocalError
 from ...protocol.precision import PRECISIONS
 from ...protocol.units import Precision
@@ -19,12 +21,14 @@ from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import Command, bundled, faucet_option, profile_options
 from .infer import submit_infer
 from .options import PROGRAM_TERMS, SubmitOptions, absence_options, term_options
-from .placing import conclude, place, show_job
+from .placing import conclude, estimate_job, show_job
 from .predict import submit_predict
+from .startup import importing, show_phases
 
 if TYPE_CHECKING:
     from ...frontend.jobs.job import PreparedJob
     from ...scheduler.buyer.terms import JobTerms
+    from .placing import Advise
 
 
 @click.group()
@@ -58,14 +62,16 @@ class TrainOptions(SubmitOptions):
         return bool(self.dry_run or self.pack or self.show or self.picture)
 
     def check(self) -> None:
-        """Raises LocalError for a wrong key or reporter before the model is captured, which takes a while."""
+        """Raise for a wrong option, key or reporter, or a missing network, before the model is captured."""
         from ...client.training.reporters import check_reporters
 
-        if not self.stays_here:
-            self.results_folder()
+        check_settings({"gpus": self.gpus, **self.intervals})
+        check_path(self.pack.parent if self.pack else None, "pack")
         if not self.stays_here and not self.estimate:
             self.check_detach(self.terms.get("report_to"))
             check_reporters(self.terms.get("report_to"))
+        if not self.stays_here:
+            self.check_network()
 
     def check_detach(self, report_to: tuple[str, ...] | None) -> None:
         if self.detach and report_to not in (None, (), ("none",)):
@@ -174,16 +180,24 @@ def submit_train(job: Path, options: TrainOptions) -> int:
     JSON or TOML file with a model graph also works. Flags override the file. The worker and its jurors can read the
     captured model and the data, and so can their replacements after a failover.
     """
-    from ...frontend.request import read_training
-
-    if job.is_file():
-        options.check()
+    check_path(job, "job", "give the path of a Python file")
+    show_phases()
+    options.check()
+    with importing("PyTorch"):
+        from ...frontend.jobs import job_file  # noqa: F401 -- `read_training` imports it only when it is called
+        from ...frontend.request import read_training
+    begin_phase(f"reading {job}")
     prepared, terms = read_training(job, options.terms, options.precision, options.gpus, options.intervals)
     return submit_training(options, job.name, prepared, terms)
 
 
 def submit_training(
-    options: TrainOptions, title: str, prepared: PreparedJob, terms: JobTerms, adapter: str = ""
+    options: TrainOptions,
+    title: str,
+    prepared: PreparedJob,
+    terms: JobTerms,
+    adapter: str = "",
+    advise: Advise | None = None,
 ) -> int:
     """Show, try or submit a captured training, as the options say; returns the exit code."""
     from ...client.requester.finishing import finish
@@ -191,7 +205,6 @@ def submit_training(
     from ...client.training.reporters import open_reporters
     from ...client.training.training import Training
     from ...frontend.jobs.hub_upload import upload_instead
-    from .capturing import try_here
     from .render import JobView
     from .showing import show
     from .team import check_team, estimate_team, train_team
@@ -208,18 +221,19 @@ def submit_training(
     if options.dry_run or options.pack:
         if team is not None:
             click.echo(f"the training takes {team.jobs} jobs in {team.rounds} rounds; this is the first one", err=True)
+        from .capturing import try_here
+
         return try_here(request, as_json=options.as_json, pack=options.pack, preview=prepared.preview)
     if options.estimate:
-        return place(options, request) if team is None else estimate_team(options, training)
+        return estimate_job(options, request, advise) if team is None else estimate_team(options, training)
     options.check_detach(terms.report_to)
     with open_reporters(terms.report_to or (), name=terms.name, output=options.output) as record:
         if team is not None:
             return train_team(options, training, record)
         diary = ProgressTracker(lambda share, text: None, record, warns=False)
         result = show_job(options, request, view := JobView(), diary.hear)
-        if result is not None and not result.is_there and (other := upload_instead(request, result.reason)):
+        if not result.is_there and (other := upload_instead(request, result.reason)):
             result = show_job(options, other, view := JobView(), diary.hear)
-        assert result is not None
         result = finish(result, measure=training.measure)
         diary.conclude(result, prepared.order.steps)
         return conclude(result, view, as_json=options.as_json)

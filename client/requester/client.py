@@ -8,17 +8,20 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
+from contextlib import nullcontext
 from datetime import timedelta
 from os import PathLike
 from typing import TYPE_CHECKING, Concatenate, ParamSpec, TypeVar
 
 import trio
 
+from ...common.phases import begin_phase
 from ...frontend.request import prepare_request
 from ...scheduler.buyer.request import JobRequest, News, Stage
 from ...scheduler.contract.watcher import NO_JOB
 from ...scheduler.wire.supervision import supervised
 from ..account import find_account
+from ..compose import check_network
 from ..limits import JOBS_LISTED_MAX
 from ..loop import OpenContext, call, call_async, share
 from .estimate import Estimate
@@ -106,6 +109,7 @@ class Client(Joining):
 
     def estimate(self, order: Orderable, *, budget: str | float | None = None) -> Estimate:
         """Return what live nodes would ask for what `submit` takes, and how long they would take. It pays nothing."""
+        self._check_before_capture(order)
         return self._at(JobSession.estimate, prepare_request(order, budget=budget))
 
     def submit(
@@ -127,6 +131,7 @@ class Client(Joining):
         then exit: the job runs to its end, and `result` downloads it later. With `wait=False` the call returns as soon
         as the job is announced, and the process must keep running until a worker has the data.
         """
+        self._check_before_capture(order)
         request = _request_for(order, budget=budget, max_cost=max_cost, instalment=instalment)
         return self._at(_submit_and_bind if wait else JobSession.submit, request)
 
@@ -155,11 +160,30 @@ class Client(Joining):
         """Return the funds that this identity can spend."""
         return self._at(JobSession.balance)
 
+    def _check_before_capture(self, order: Orderable) -> None:
+        if not isinstance(order, JobRequest):
+            check_reachable(self)
+
     def _at(self, work: Callable[Concatenate[JobSession, P], Awaitable[T]], *args: P.args, **options: P.kwargs) -> T:
         async def there() -> T:
             return await work(await self._join(), *args, **options)
 
         return call(there)
+
+
+def check_reachable(client: Client) -> None:
+    """Raise the error that connecting would raise, without connecting. This is for use before slow preparations."""
+    if isinstance(client, Client) and client._session is None:  # a program may pass a wrapper of its own
+        begin_phase("checking the network")
+        call(check_network, client.account)
+
+
+def in_session(
+    client: Client, work: Callable[Concatenate[JobSession, P], Awaitable[T]], *args: P.args, **options: P.kwargs
+) -> T:
+    """Run a method of the client's session. A client that was not connected is disconnected again."""
+    with client if client._session is None else nullcontext():
+        return client._at(work, *args, **options)
 
 
 class AsyncClient(Joining):
@@ -178,6 +202,7 @@ class AsyncClient(Joining):
 
     async def estimate(self, order: Orderable, *, budget: str | float | None = None) -> Estimate:
         """See `Client.estimate`. Capturing the model blocks the event loop."""
+        await call_async(self._join)  # a missing network is reported before the capture
         return await self._at(JobSession.estimate, prepare_request(order, budget=budget))
 
     async def submit(
@@ -190,6 +215,7 @@ class AsyncClient(Joining):
         wait: bool = True,
     ) -> str:
         """See `Client.submit`. Capturing the model blocks the event loop."""
+        await call_async(self._join)  # a missing network is reported before the capture
         request = _request_for(order, budget=budget, max_cost=max_cost, instalment=instalment)
         return await self._at(_submit_and_bind if wait else JobSession.submit, request)
 

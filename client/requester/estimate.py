@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
+from ...common.text import duration_text
+from ...protocol.errors import LocalError
 from ...protocol.order import ProgramOrder
 from ...protocol.units import format_cyx
+from ...scheduler.buyer.duration import duration_range_s
 from ...scheduler.buyer.quote import Quote
 from ...scheduler.buyer.service import BuyerService
 from ...scheduler.buyer.spending import within_limits
@@ -24,7 +27,7 @@ class Estimate:
     cost_high_micro_cyx: int = 0
     budget_micro_cyx: int = 0  # the job's own, or the default
     starts_in_s: int | None = None  # until the first of them is free
-    duration_low_s: int | None = None  # to download, compute and upload, without verification; None for prompts
+    duration_low_s: int | None = None  # from order to result, with transfers and verification; None for prompts
     duration_high_s: int | None = None
     jobs: int = 1  # of a training on several nodes; the figures are for all of them
     reason: str = ""
@@ -38,20 +41,15 @@ class Estimate:
         text = f"live prices{f' of all {self.jobs} jobs' * (self.jobs > 1)}: {prices} CYX"
         text += "" if self.not_verified else f", and up to {fees} for jurors"
         if self.duration_low_s is not None and self.duration_high_s is not None:
-            times = dict.fromkeys(map(_duration_text, (self.duration_low_s, self.duration_high_s)))
-            text += f"; about {' to '.join(times)} of work"
+            times = dict.fromkeys(map(duration_text, (self.duration_low_s, self.duration_high_s)))
+            text += f"; about {' to '.join(times)} in all"
         text += f"; all are busy for about {-(-self.starts_in_s // 60)} minutes" if self.starts_in_s else ""
         return text + (f"; not verified: {self.not_verified}" if self.not_verified else "")
 
 
-def _duration_text(seconds: int) -> str:
-    return (
-        f"{seconds} s"
-        if seconds < 120
-        else f"{seconds / 60:.0f} min"
-        if seconds < 7_200
-        else f"{seconds / 3_600:.1f} h"
-    )
+def no_fit(refusal: LocalError) -> Estimate:
+    """Return the estimate of a job that is too large for every live node."""
+    return Estimate(reason=f"no live node fits: {refusal}")
 
 
 def estimate_of(service: BuyerService, quote: Quote) -> Estimate:
@@ -59,7 +57,7 @@ def estimate_of(service: BuyerService, quote: Quote) -> Estimate:
     request, jury = quote.request, quote.jury
     if not (offers := service.offers(request).values()):
         if (shortfall := service.shortfall(request)) is not None:
-            return Estimate(reason=f"no live node fits: {shortfall}")
+            return no_fit(shortfall)
         if not service.presence.alive():
             return Estimate(reason=NO_PROVIDER)
         fix = "compare the job's device, region and memory with `cyxnode market nodes`"
@@ -74,8 +72,8 @@ def estimate_of(service: BuyerService, quote: Quote) -> Estimate:
         found = replace(found, not_verified=jury.cause)
     if not isinstance(request.order, ProgramOrder):
         return found
-    seconds = [-(-sum(request.times_ms(one)) // 1_000) for one in offers]
-    return replace(found, duration_low_s=min(seconds), duration_high_s=max(seconds))
+    durations = [seconds for offer in offers for seconds in duration_range_s(request, offer)]
+    return replace(found, duration_low_s=min(durations), duration_high_s=max(durations))
 
 
 def repeated(one: Estimate, jobs: int, rounds: int) -> Estimate:

@@ -45,6 +45,8 @@ class Result:
     checkpoints: Mapping[int, Path] = field(default_factory=dict)  # with `save_steps`: a weights file by step
     validation_loss: Mapping[int, float] = field(default_factory=dict)  # with `eval_steps`: by step; not verified
     best_step: int | None = None  # with `best`: the step whose checkpoint `weights` is
+    training_loss: Mapping[str, float] = field(default_factory=dict)
+    """The first step's loss as `before`, and the mean of the last `after_steps` steps as `after`."""
 
     def __post_init__(self) -> None:
         if self.cost_micro_cyx and self.money == Money():  # made by a program that does not know `money`
@@ -92,4 +94,5 @@ def read_result(told: JobLog, files: Mapping[str, str], *, exact: bool = True) -
     return replace(
         result, checkpoints=checkpoint_files(folder, told.name), validation_loss=index.validation_loss,
         best_step=index.best_step, validation_metrics={name: micro / MICRO for name, micro in of_best.items()},
+        training_loss={} if told.worked is None else told.worked[1].metrics.training_loss(),
     )  # fmt: skip

@@ -156,6 +156,7 @@ def summary(result: Result) -> dict[str, Any]:
         "verified_by": receipt.get("verified_by", []),
         "held_out": dict(result.validation_metrics),
         "training_metrics": dict(result.training_metrics),
+        "training_loss": dict(result.training_loss),
         **result.worker_figures,
         "timeline_ms": receipt.get("timeline_ms", {}),
         **{what: files[what] for what in ("adapter", "pinned") if what in files},

@@ -15,13 +15,15 @@ import trio
 from ...protocol.contract.statements import FLOAT32
 from ...protocol.errors import LocalError
 from ...protocol.order import ProgramOrder
-from ...protocol.units import base58, format_cyx, format_sol
+from ...protocol.units import Precision, base58, format_cyx, format_sol
+from ...scheduler.buyer.capacity import NoNodeFits
 from ...scheduler.buyer.job_run import JobRun
 from ...scheduler.buyer.log.job_log import JobLog, numbers_kept, numbers_named, read_job_log
 from ...scheduler.buyer.log.phases import JobPhase
 from ...scheduler.buyer.quote import Quote
 from ...scheduler.buyer.request import JobRequest, JobResult, Measured, News
 from ...scheduler.buyer.service import BuyerService
+from ...scheduler.buyer.terms import JobTerms
 from ...scheduler.wire.supervision import plain_nursery
 from ..account import Account
 from ..cache import Cache
@@ -87,6 +89,14 @@ class JobSession:
                 if quiet.cancelled_caught and (service.offers(request) or service.shortfall(request)):
                     break
         return estimate_of(service, await service.with_jury(Quote.of(request)))
+
+    async def gpu_precision(self, terms: JobTerms) -> Precision:
+        """Return the default precision of a GPU-sized job on this network."""
+        return await self.service.gpu_precision(terms)
+
+    async def shortfall(self, request: JobRequest) -> NoNodeFits | None:
+        """Return why none of the nodes that `estimate` has found can hold the job, if that is so."""
+        return self.service.shortfall((await self.service.with_jury(Quote.of(request))).request)
 
     async def submit(self, job: JobRequest | Quote, results: Path | None = None, *, detach: bool = False) -> str:
         """Place an order; returns the job's id when it is about to be announced. Raises what keeps it from that.

@@ -5,19 +5,23 @@ from __future__ import annotations
 from contextlib import nullcontext
 from dataclasses import fields
 from os import PathLike, fspath
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from torch import nn
-
+from ...common.phases import begin_phase
+from ...common.screen import showing_phases
 from ...frontend.finetuning.settings import FinetuneSettings, module_names
-from ...frontend.jobs.job import prepare
-from ...frontend.jobs.job_file import OTHER_NAMES
-from ...frontend.jobs.settings import job_and_rest
 from ...protocol.errors import LocalError
 from ...scheduler.buyer.terms import terms_of
-from ..requester.client import Client
-from ..requester.estimate import Estimate
-from .training import Training, check_by_shapes
+from ..requester.client import Client, check_reachable, in_session
+from ..requester.estimate import Estimate, no_fit
+from ..requester.session import JobSession
+from .preflight import check_data, check_finetuning, check_settings
+
+if TYPE_CHECKING:
+    from torch import nn
+
+    from .finetuning import Finetuning
+    from .training import Training
 
 _ABOUT_THE_RESULT = ("output", "pin", "report_to", "tensorboard", "watch")
 
@@ -31,19 +35,46 @@ def estimate(
     `Client.estimate` does the same for a `Job`, a `PredictJob` or a job file. Raises LocalError for invalid input.
     """
     settings = {name: value for name, value in settings.items() if name not in _ABOUT_THE_RESULT}
-    try:
-        if isinstance(model, str | PathLike):
-            from ...frontend.finetuning.lora import lora_job  # says what to install if peft is missing
+    with showing_phases():
+        try:
+            training, finetuning = _prepare(model, data, settings, client or Client())
+        except LocalError as error:
+            raise error.with_traceback(None) from None  # it names the user's own line, and ours would hide it
+        with Client() if client is None else nullcontext(client) as network:
+            result = training.estimate(network)
+            if finetuning is None or not result.reason:
+                return result
+            refusal = in_session(network, JobSession.shortfall, training.request)
+        return result if refusal is None else no_fit(finetuning.advise(refusal))
 
-            own = {one.name: settings.pop(one.name) for one in fields(FinetuneSettings) if one.name in settings}
-            own = {name: fspath(one) if isinstance(one, PathLike) else one for name, one in own.items()}
-            own["target_modules"] = module_names(own.get("target_modules"))
-            job, rest, _ = lora_job(model, data, FinetuneSettings(**own), settings, check_by_shapes)
-        else:
-            job, rest = job_and_rest({**settings, "model": model, "data": data}, OTHER_NAMES)
-        terms = terms_of(rest)
-        training = Training(prepare(job), terms)
-    except LocalError as error:
-        raise error.with_traceback(None) from None  # it names the user's own line, and ours would hide it
-    with Client() if client is None else nullcontext(client) as network:
-        return training.estimate(network)
+
+def _prepare(
+    model: nn.Module | str | PathLike[str], data: Any, settings: dict[str, Any], client: Client
+) -> tuple[Training, Finetuning | None]:
+    if not isinstance(model, str | PathLike):
+        return _prepare_module(model, data, settings, client), None
+    own = {field.name: settings.pop(field.name) for field in fields(FinetuneSettings) if field.name in settings}
+    own = {name: fspath(value) if isinstance(value, PathLike) else value for name, value in own.items()}
+    own["target_modules"] = module_names(own.get("target_modules"))
+    adapter_settings = FinetuneSettings(**own)
+    check_finetuning(model, data, adapter_settings, settings)
+    check_reachable(client)
+    begin_phase("loading PyTorch and transformers")
+    from .finetuning import Finetuning  # says what to install if peft is missing
+    from .training import Training
+
+    finetuning = Finetuning(model, data, adapter_settings, settings, client)
+    return Training(finetuning.prepared, terms_of(finetuning.terms)), finetuning
+
+
+def _prepare_module(module: nn.Module, data: Any, settings: dict[str, Any], client: Client) -> Training:
+    from ...frontend.jobs.job import prepare
+    from ...frontend.jobs.job_file import OTHER_NAMES
+    from ...frontend.jobs.settings import job_and_rest
+    from .training import Training
+
+    job, rest = job_and_rest({**settings, "model": module, "data": data}, OTHER_NAMES)
+    check_settings(settings)
+    check_data(data)
+    check_reachable(client)
+    return Training(prepare(job), terms_of(rest))

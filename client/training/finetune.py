@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from os import PathLike, fspath
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
+from ...common.phases import begin_phase
+from ...common.screen import elapsed_s, log_line, showing_phases
 from ...frontend.finetuning.settings import (
     DEFAULT_DROPOUT,
     DEFAULT_RANK,
@@ -19,14 +21,14 @@ from ...frontend.finetuning.settings import (
 from ...protocol.errors import LocalError
 from ...scheduler.buyer.request import News
 from ...scheduler.buyer.terms import terms_of
-from ..compose import check_network
-from ..loop import call
 from ..requester.adapter import AdapterPlan, free_folder
-from ..requester.client import Client
+from ..requester.client import Client, check_reachable
+from ..requester.progress import loss_lines
+from .preflight import check_finetuning
 from .reporters import check_reporters
-from .run import Run
-from .train import run_job
-from .training import check_by_shapes
+
+if TYPE_CHECKING:
+    from .run import Run
 
 _PEFT_NAMES = {"r": "rank", "lora_r": "rank", "lora_alpha": "alpha", "lora_dropout": "dropout", "output_dir": "output"}
 
@@ -62,7 +64,7 @@ def finetune(
     All other settings are those of `train`, such as `epochs` (3), `learning_rate` (0.0002, or 0.00001 for DPO),
     `validation` (none), `budget` and `max_cost`. Examples are packed into rows of up to 2,048 tokens, unless
     `batch_size` says how many a batch has.
-    Without `precision`, a job for the large GPU pools is bf16, and any other float32.
+    Without `precision`, a job for the large GPU pools is bf16 if the network's GPUs support it, and any other float32.
 
     Raises LocalError for invalid input, and ExecutionFailed if the job produced no result.
     """
@@ -84,12 +86,24 @@ def finetune(
         beta=beta,
         **{name: training.pop(name) for name in OBJECTIVE_OPTIONS if name in training},
     )
-    from ...frontend.finetuning.lora import lora_job  # says what to install if peft is missing
-
+    check_finetuning(model, data, settings, training)
     folder = "" if output is None else str(free_folder(Path(output)))
-    network = client or Client()  # a wrong key is told before any download
-    check_reporters(terms_of({"report_to": training.get("report_to")}).report_to, tensorboard)
-    job, terms, config = lora_job(model, data, settings, training, check_by_shapes)
-    call(check_network, network.account)  # capturing a language model takes half a minute
-    plan = AdapterPlan(config, folder).encode()
-    return run_job(job, terms, watch=watch, tensorboard=tensorboard, client=client, adapter=plan, output=folder)
+    with showing_phases():
+        network = client or Client()
+        check_reporters(terms_of({"report_to": training.get("report_to")}).report_to, tensorboard)
+        check_reachable(network)
+        begin_phase("loading PyTorch and transformers")
+        from .finetuning import Finetuning  # says what to install if peft is missing
+        from .train import run_training
+        from .training import Training, checked_terms
+
+        checked_terms(training)
+        finetuning = Finetuning(model, data, settings, training, network)
+        terms = terms_of(finetuning.terms)
+        captured = Training(finetuning.prepared, terms, AdapterPlan(finetuning.config, folder).encode())
+        with finetuning.advising():
+            pin = finetuning.terms.get("pin", False)
+            run = run_training(captured, terms, watch, tensorboard, client, pin=pin, output=folder)
+        for label, text in loss_lines(run.training_loss):
+            log_line(elapsed_s(), label, text)
+    return run

@@ -2,33 +2,22 @@
 
 from __future__ import annotations
 
+import threading
+import time
 import warnings
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 
-from ...common.screen import Show
+from ...common.screen import Show, elapsed_s, is_watched, log_line, progress_bar, tell
 from ...protocol.errors import ExecutionFailed
 from ...protocol.training_metrics import STANDARD
-from ...scheduler.buyer.request import Measured, News, Stage
+from ...scheduler.buyer.request import JobRequest, Measured, News, Stage
 from ..requester.client import Client
+from ..requester.progress import TICK_S, JobProgress, Line
 from ..requester.result import Result
 from .chart import HELD_OUT
 from .reporters import Record
-
-PHASES = {
-    "submitted": "depositing into escrow",
-    "announced": "finding a worker",
-    "awarded": "starting",
-    "started": "working",
-    "claimed": "verifying",
-    "carried": "downloading",
-    "checkpoint": "working",
-    "notice": "waiting for the last claim",
-    "going on": "finding another worker",
-    "completed": "done",
-    "cancelled": "done",
-}
-"""What a job does after each stage."""
 
 
 def follow(client: Client, job: str, diary: ProgressTracker) -> Result:
@@ -41,7 +30,7 @@ def follow(client: Client, job: str, diary: ProgressTracker) -> Result:
             diary.hear(news)
     except BaseException as error:
         client.cancel(job)
-        diary.show(diary.share, "cancelling: completed work is paid; press Ctrl-C again to detach from the job")
+        tell(["cancelling: completed work is paid; press Ctrl-C again to detach from the job"])
         for news in client.watch(job, after=heard):
             if isinstance(error, KeyboardInterrupt):
                 diary.hear(news)
@@ -79,21 +68,39 @@ class ProgressTracker:
     warns: bool = True  # of a job that is not verified, which a progress bar would not keep
     rows: list[dict[str, float]] = field(default_factory=list)
     share: float = 0.0  # of the work that is done, from 0 to 1
-    _phase: str = ""
-    _held_out: dict[str, float] = field(default_factory=dict)
+    progress: JobProgress = field(default_factory=JobProgress)
+    writes_log: bool = False
+    _start_s: float = field(default_factory=lambda: time.monotonic() - elapsed_s())
+    _lock: threading.Lock = field(default_factory=threading.Lock)  # `tick` runs in a thread of its own
+
+    def tick(self) -> None:
+        """Keep the bar and the log current while no event arrives."""
+        with self._lock:
+            self._display(self.progress.due_lines(self._now_s()))
+
+    def _now_s(self) -> float:
+        return time.monotonic() - self._start_s
+
+    def _display(self, lines: list[Line]) -> None:
+        self.show(self.share, self.progress.bar_text(self._now_s()))
+        for label, text in lines if self.writes_log else ():
+            log_line(self._now_s(), label, text)
 
     def hear(self, news: News) -> None:
-        """The next one."""
+        """Take the job's next event."""
+        lines = []
         match news:
             case Stage():
                 if news.name == "not verified" and self.warns:
                     self.warns = False  # once for all jobs of a training
                     warnings.warn_explicit(f"this job is not verified: {news.detail}", UserWarning, "cyxnode", 0)
-                self._phase = PHASES.get(news.name, self._phase)
                 self.share = 1.0 if news.name in ("completed", "cancelled") else self.share
-                self.show(self.share, self._phase)
+                if news.name not in ("evaluated", "not verified"):
+                    lines.append(self.progress.stage_line(news))
             case Measured():
                 self._measured(news)
+        with self._lock:
+            self._display(lines + self.progress.update(news, self._now_s()))
         if self.watch is not None:
             self.watch(news)
 
@@ -121,11 +128,8 @@ class ProgressTracker:
     def _measured(self, news: Measured) -> None:
         self.share = news.share
         if not news.batch and not news.validation:
-            return self.show(news.share, self._phase)
+            return
         held_out = {HELD_OUT + name: value for name, value in news.validation.items()}
-        self._held_out = held_out or self._held_out
-        said = {**news.batch, **self._held_out}
-        self.show(news.share, "  ".join(f"{name} {value:.4g}" for name, value in said.items()))
         row = {"step": news.step, "epoch": news.epoch, "learning_rate": news.learning_rate, **news.batch, **held_out}
         row |= {name: value for name, value in news.metrics.items() if name.startswith(("batch_", "total_"))}
         row |= {f"epoch_{name}": news.epoch_means[name] for name in STANDARD if name in news.epoch_means}
@@ -136,3 +140,26 @@ class ProgressTracker:
         if self.rows[-1] != self.rows[-1] | row:
             self.rows[-1] |= row
             self.record(row)
+
+
+@contextmanager
+def tracking(
+    request: JobRequest, record: Record, watch: Callable[[News], None] | None = None
+) -> Iterator[ProgressTracker]:
+    """Yield a tracker that shows a bar to a user who is watching, and otherwise writes lines to standard error."""
+    ended = threading.Event()
+
+    def keep_current() -> None:
+        while not ended.wait(TICK_S):
+            tracker.tick()
+
+    with progress_bar("training" if request.kind == "train" else "predicting") as show:
+        tracker = ProgressTracker(show, record, watch, writes_log=not is_watched())
+        tracker.progress.expect(request)
+        ticker = threading.Thread(target=keep_current, name="cyxnode-progress", daemon=True)
+        ticker.start()
+        try:
+            yield tracker
+        finally:
+            ended.set()
+            ticker.join()

@@ -12,7 +12,6 @@ from typing import Any, Unpack, overload
 import torch
 from torch import Tensor, nn
 
-from ...common.screen import progress_bar
 from ...executor.data.tensors import read_tensors
 from ...executor.steps.layout import aligned_copy
 from ...executor.steps.predictions import OUTPUTS
@@ -26,11 +25,12 @@ from ...protocol.units import Precision
 from ...scheduler.buyer.request import JobRequest, News
 from ...scheduler.buyer.terms import TermKeywords, terms_of
 from ..limits import EVALUATION_BATCH
-from ..requester.client import Client
+from ..requester.client import Client, check_reachable
 from ..requester.finishing import finish, warn_of_errors
 from ..requester.pinning import check_pin
 from ..requester.result import Result
-from .following import ProgressTracker, follow
+from .following import follow, tracking
+from .preflight import check_data, check_settings
 
 
 class Buying(TermKeywords, total=False):
@@ -85,15 +85,20 @@ def predict(
     `data` is anything that `train` accepts, with or without targets. `size` resizes images to that height and width.
     `run.predict` uses the weights and input columns of a training run instead.
     """
-    check_local(budget, more)
+    check_prediction(data, budget, more)
     examples = model_inputs(module, load_named(data, size=size))
     if budget is None:
         return outputs(module, examples)
     return buy(wanted(module, examples, budget, more), examples.columns.rows, more)
 
 
-def check_local(budget: str | float | None, more: Buying) -> None:
-    """Raises LocalError for what a prediction on this machine would ignore."""
+def check_prediction(data: Any, budget: str | float | None, more: Buying) -> None:
+    """Raise for a missing file or network, and for settings that a prediction on this machine would ignore."""
+    if budget is not None:
+        check_settings({**more, "budget": budget})
+        check_data(data)
+        check_pin(more.get("pin", False))
+        check_reachable(more.get("client") or Client())
     for name in ("precision", "max_cost", "instalment", "min_jurors", "pin"):
         if budget is None and more.get(name) is not None:
             raise LocalError("applies only to predictions on the network", field=name, fix="give a budget too")
@@ -127,13 +132,10 @@ def wanted(module: nn.Module, examples: ModelInputs, budget: str | float, more: 
 def buy(request: JobRequest, rows: int, more: Buying) -> Predictions:
     """Have it done for so many examples, and wait. Raises ExecutionFailed when nothing came of it, and warns when there
     are outputs for some of them only."""
-    check_pin(more.get("pin", False))
     with ExitStack() as stack:
         network = more.get("client") or stack.enter_context(Client())
-        show = stack.enter_context(progress_bar("predicting"))
-        result = follow(
-            network, network.submit(request, wait=False), ProgressTracker(show, lambda row: None, more.get("watch"))
-        )
+        tracker = stack.enter_context(tracking(request, lambda row: None, more.get("watch")))
+        result = follow(network, network.submit(request, wait=False), tracker)
     found = Predictions(warn_of_errors(finish(result, pin=more.get("pin", False))))
     if len(found.outputs) < rows:
         message = f"there are outputs for the first {len(found.outputs)} of {rows} examples: {found.reason}"

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from ...common.hints import pip_command
+from ...common.phases import begin_phase
 from ...common.screen import tell
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
@@ -35,6 +36,7 @@ def check_reporters(report_to: Collection[str] | None, tensorboard: Folder = Non
     """Raises LocalError for a missing library or login. It asks no server."""
     wanted = _resolved(report_to)
     if "tensorboard" in wanted or tensorboard is not None:
+        begin_phase("loading TensorBoard")
         _summary_writer()
     if "wandb" in wanted:
         _wandb()

@@ -23,7 +23,7 @@ from ...frontend.jobs.predictions import model_inputs
 from ..requester.result import Result
 from .chart import DERIVED, draw
 from .following import end_metrics
-from .predict import Buying, Predictions, buy, check_local, outputs, wanted
+from .predict import Buying, Predictions, buy, check_prediction, outputs, wanted
 
 Module = TypeVar("Module", bound=nn.Module)
 
@@ -61,6 +61,8 @@ class Run:
         also have epoch_loss, epoch_accuracy, and the metrics of held-out data, which begin with `validation_`."""
         self.final_metrics = end_metrics(self.metrics, result.best_step)
         """total_time_ms, final_loss, final_accuracy, best_epoch and best_step, as far as they exist."""
+        self.training_loss = dict(result.training_loss)
+        """The first step's loss as `before`, and the mean of the last `after_steps` steps as `after`."""
         self.checkpoints = dict(result.checkpoints)
         """With `save_steps`: the weights file of each saved step."""
         self.classes = learnt.classes.get("y", ()) if learnt is not None else ()
@@ -121,7 +123,7 @@ class Run:
     ) -> Tensor | Predictions:
         """Return the trained module's output for each example; see `cyxnode.predict`. For a table, only the columns
         used in training are read."""
-        check_local(budget, more)
+        check_prediction(data, budget, more)
         with self.trained() as module:
             train = self._encoding
             columns = (

@@ -6,7 +6,7 @@ happen: it is done, it is cancelled and what was done is paid, or nobody took it
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from os import PathLike
 from typing import Any, Literal, Unpack
@@ -14,10 +14,10 @@ from typing import Any, Literal, Unpack
 from torch import nn
 from torch.optim import Optimizer
 
-from ...common.screen import progress_bar
-from ...frontend.jobs.aliases import TrainerNames
+from ...common.screen import showing_phases
+from ...frontend.jobs.aliases import TrainerNames, resolve_aliases
 from ...frontend.jobs.fitting import Step
-from ...frontend.jobs.job import Job, prepare
+from ...frontend.jobs.job import prepare
 from ...frontend.jobs.job_file import OTHER_NAMES
 from ...frontend.jobs.metrics import Measure
 from ...frontend.jobs.recipe import OptimizerName, Recipe, Scheduler
@@ -26,10 +26,11 @@ from ...frontend.readers.chats import ChatTokenizer
 from ...protocol.errors import LocalError
 from ...protocol.units import Precision
 from ...scheduler.buyer.request import News
-from ...scheduler.buyer.terms import TermKeywords
-from ..requester.client import Client
+from ...scheduler.buyer.terms import JobTerms, TermKeywords
+from ..requester.client import Client, check_reachable
 from ..requester.finishing import warn_of_errors
-from .following import ProgressTracker
+from .following import tracking
+from .preflight import check_data, check_settings
 from .reporters import open_reporters
 from .run import Run
 from .training import Training, checked_terms
@@ -124,34 +125,36 @@ def train(
     optional |= {"budget": budget, "patience": patience}
     given |= {name: value for name, value in optional.items() if value is not None}
     given |= only_given(model=module, data=data, validation=validation)
-    try:
-        job, rest = job_and_rest({**given, **more}, OTHER_NAMES)
-    except LocalError as error:
-        raise error.with_traceback(None) from None
-    return run_job(job, rest, watch=watch, tensorboard=tensorboard, client=client)
+    with showing_phases():
+        try:
+            job, rest = job_and_rest({**given, **more}, OTHER_NAMES)
+            check_settings(resolve_aliases({**given, **more}))
+            check_data(data)
+            terms = checked_terms(rest)
+            check_reachable(client or Client())
+            training = Training(prepare(job), terms)
+        except LocalError as error:
+            raise error.with_traceback(None) from None  # it names the user's own line, and ours would hide it
+        return run_training(training, terms, watch, tensorboard, client, pin=rest.get("pin", False))
 
 
-def run_job(
-    job: Job,
-    rest: Mapping[str, Any],
-    *,
+def run_training(
+    training: Training,
+    terms: JobTerms,
     watch: Callable[[News], None] | None,
     tensorboard: str | PathLike[str] | None,
     client: Client | None,
-    adapter: str = "",
+    *,
+    pin: bool,
     output: str = "",
 ) -> Run:
-    """What `train` does with a job. `rest` has the settings in OTHER_NAMES; `adapter`: see `JobRequest`."""
-    try:
-        terms = checked_terms(rest)
-        training = Training(prepared := prepare(job), terms, adapter)
-    except LocalError as error:
-        raise error.with_traceback(None) from None  # it names the user's own line, and ours would hide it
+    """Submit a captured training, show its progress and return its result."""
+    prepared = training.prepared
     with ExitStack() as stack:
         record = stack.enter_context(open_reporters(terms.report_to, tensorboard, name=terms.name, output=output))
         network = client or stack.enter_context(Client())
-        diary = ProgressTracker(stack.enter_context(progress_bar("training")), record, watch)
-        result, jobs = training.run(network, diary, pin=rest.get("pin", False))
-    if adapter and "adapter" not in result.files:
+        diary = stack.enter_context(tracking(training.request, record, watch))
+        result, jobs = training.run(network, diary, pin=pin)
+    if training.request.adapter and "adapter" not in result.files:
         raise result.errors[0]
-    return Run(job.model, warn_of_errors(result), diary.rows, prepared.train, jobs, prepared.captured.parameters)
+    return Run(prepared.model, warn_of_errors(result), diary.rows, prepared.train, jobs, prepared.captured.parameters)

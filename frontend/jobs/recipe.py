@@ -5,7 +5,6 @@ from __future__ import annotations
 import warnings
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from numbers import Real
 from typing import Any, Literal, TypeVar
 
 from torch.optim import Optimizer
@@ -14,6 +13,8 @@ from torch.optim.lr_scheduler import LRScheduler
 from ...protocol.errors import LocalError
 from ...protocol.order import OptimizerName as OptimizerName
 from ...protocol.units import Precision
+from .values import number as number
+from .values import whole as whole
 
 Word = TypeVar("Word", bound=str)
 Scheduler = LRScheduler | Callable[[Optimizer, int], LRScheduler] | Callable[[Optimizer], LRScheduler]
@@ -61,22 +62,8 @@ class Recipe:
         return name in self.explicit or bool(getattr(self, name) != self.__dataclass_fields__[name].default)
 
 
-def whole(name: str, value: Any, low: int, high: int) -> int:
-    """`value`, if it is a whole number in range. Raises LocalError."""
-    if type(value) is not int or not low <= value <= high:
-        raise LocalError(f"{value!r:.60} is not allowed", field=name, fix=f"a whole number from {low} to {high}")
-    return int(value)
-
-
-def number(name: str, value: Any, low: float, high: float) -> float:
-    """The same of any number."""
-    if isinstance(value, bool) or not isinstance(value, Real) or not low <= value <= high:  # type: ignore[operator]
-        raise LocalError(f"{value!r:.60} is not allowed", field=name, fix=f"a number from {low:g} to {high:g}")
-    return float(value)
-
-
 def word(name: str, value: Any, known: tuple[Word, ...]) -> Word:
-    """The same of one of some words."""
+    """Return `value` if it is one of the `known` words. Raises LocalError."""
     if not isinstance(value, str) or value not in known:
         said = repr(value) if isinstance(value, str) else getattr(value, "__name__", type(value).__name__)
         raise LocalError(f"{said} is unknown", field=name, fix=f"one of {', '.join(map(repr, known))}")
@@ -84,7 +71,7 @@ def word(name: str, value: Any, known: tuple[Word, ...]) -> Word:
 
 
 def flag(name: str, value: Any) -> bool:
-    """The same of True or False."""
+    """Return `value` if it is True or False. Raises LocalError."""
     if type(value) is not bool:
         raise LocalError(f"{value!r:.60} is not allowed", field=name, fix="True or False")
     return value

@@ -30,6 +30,7 @@ from ...protocol.units import JobId
 from ...scheduler.buyer.auction.sellers import Sellers
 from ...scheduler.buyer.log.phases import stage_label
 from ...scheduler.buyer.request import Measured, News
+from ...scheduler.buyer.terms import terms_of
 from ...scheduler.wire.supervision import supervised
 from ..auth.keys import Key, Keys
 from ..auth.orders import Orders
@@ -145,6 +146,9 @@ class Tuner:
         async with self._memory:
             await trio.Path(folder).mkdir(parents=True, exist_ok=True, mode=0o700)
             wanted = await trio.to_thread.run_sync(_wanted, job, Files(self.keys.folder_of(key)), folder)
+            if wanted.precision is None:
+                terms = dataclasses.replace(terms_of(wanted.terms), sellers=Sellers(only=self.market.only))
+                wanted = replace(wanted, gpu_precision=await self.session.gpu_precision(terms))
             try:
                 request, notes = await capture(wanted, folder)
             except ExecutionFailed as error:

@@ -1,4 +1,4 @@
-"""Explains to a buyer why no live node can hold its job: what it needs, against the most that is on offer. Pure."""
+"""Compares a job with what live nodes offer: why none can hold it, and which precision suits them. Pure."""
 
 from __future__ import annotations
 
@@ -9,10 +9,20 @@ from ...protocol.contract import footprint
 from ...protocol.contract.pools import ProgramPool
 from ...protocol.errors import LocalError
 from ...protocol.limits.shared import MICRO
-from ...protocol.limits.trade import LARGE_POOL_MIN_MFLOP_PER_S, REFERENCE_MFLOP_PER_S, UPLOAD_MAX_S
+from ...protocol.limits.trade import LARGE_POOL_MIN_MFLOP_PER_S, LARGE_UNIT_MFLOP, REFERENCE_MFLOP_PER_S, UPLOAD_MAX_S
 from ...protocol.messages.presence import Capability
+from ...protocol.units import Precision
 
-FEWER_WEIGHTS = "train fewer weights (LoRA)"
+FEWER_WEIGHTS = "train fewer weights (LoRA, or a lower rank)"
+
+
+class NoNodeFits(LocalError):
+    """A job is too large for all live nodes. The attributes let a caller check a smaller job against the same nodes."""
+
+    nodes: tuple[Capability, ...] = ()
+    offered: int = 0  # the most of the scarce resource that a node has
+    excess: float = 1.0  # how many times too large the job is
+    min_jury: int = 0  # which decides how much the worker uploads
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,7 +33,8 @@ class Requirement:
     needed: int
     offered: Callable[[Capability], int]
     message: str
-    fix: str
+    fix: Callable[[int], str]  # also gets the most that is on offer
+    excess: float = 0.0  # see `NoNodeFits`; 0 if it follows from what is needed and offered
 
     def is_met(self, node: Capability) -> bool:
         return self.offered(node) >= self.needed
@@ -40,33 +51,55 @@ def requirements(
     state_mb: int,
     saved_mb: int = 0,
     judged: bool = True,
+    frozen_mb: int = 0,
+    trained_mb: int = 0,
+    asked_mb: int = 0,
 ) -> Iterator[Requirement]:
-    """What a node must announce, so that it would bid."""
+    """What a node must announce, so that it would bid.
+
+    The last three sizes choose the advice: the memory of frozen and of trained weights, and the user's own minimum."""
 
     def throughput(node: Capability) -> int:
         return node.throughput(pool.precision)
 
+    save_less = "raise save_steps, or " if saved_mb else ""
+    smaller_result = save_less + FEWER_WEIGHTS if kind == "train" else "predict fewer examples in one job"
+
+    def memory_fix(offered_mb: int) -> str:
+        if asked_mb > offered_mb:
+            return f"lower memory_mb to {offered_mb}, or leave it out"
+        if frozen_mb >= offered_mb:
+            return f"use a smaller model: its frozen weights alone take {frozen_mb:,} MB"
+        if frozen_mb + trained_mb >= offered_mb:
+            return FEWER_WEIGHTS
+        return f"use a smaller batch_size{' with more gradient accumulation' * (kind == 'train')}, or shorter examples"
+
+    def disk_fix(offered_mb: int) -> str:
+        if data_mb < offered_mb:
+            return smaller_result
+        return f"use {'a smaller model' if frozen_mb >= offered_mb else 'less data'}, or free a provider's disk"
+
     if pool.precision != "float32":
         message = f"no live node supports {pool.precision}"
-        yield Requirement("precision", 1, throughput, message, 'use precision="float32"')
+        yield Requirement("precision", 1, throughput, message, lambda _: 'use precision="float32"')
     yield Requirement(
         "memory_mb", memory_mb, lambda node: node.memory_mb,
         f"the job needs {memory_mb:,} MB of memory, and the largest live node offers {{:,}} MB",
-        f"use a smaller batch_size with more gradient accumulation, {FEWER_WEIGHTS}, or lower a given memory_mb",
+        memory_fix,
     )  # fmt: skip
     if pool.large:
         yield Requirement(
             "batch_size", LARGE_POOL_MIN_MFLOP_PER_S, throughput,
             f"one step takes a CPU core about {work_mflop // (units * REFERENCE_MFLOP_PER_S):,} s, so the job needs "
             f"nodes of {LARGE_POOL_MIN_MFLOP_PER_S:,} MFLOP/s (GPUs), and the fastest live node has {{:,}} MFLOP/s",
-            "use smaller steps (batch_size, accumulation, sequence length), or wait for GPU nodes",
+            lambda _: "use smaller steps (batch_size, accumulation, sequence length), or wait for GPU nodes",
+            excess=work_mflop / (units * LARGE_UNIT_MFLOP),
         )  # fmt: skip
-    save_less = "raise save_steps, or " if saved_mb else ""
     disk_mb = footprint.disk_mb(kind, data_mb, state_mb, units, saved_mb)
     yield Requirement(
         "data", disk_mb, lambda node: node.disk_mb,
         f"the job needs {disk_mb:,} MB of disk for data and checkpoints, and the largest live node offers {{:,}} MB",
-        f"{save_less}use less data, or {FEWER_WEIGHTS}",
+        disk_fix,
     )  # fmt: skip
     upload_mb = footprint.upload_mb(kind, state_mb, saved_mb=saved_mb, judged=judged)
     receivers = "jurors and buyer" if judged else "the buyer"
@@ -74,16 +107,34 @@ def requirements(
         "model", upload_mb, lambda node: node.uplink_kb_per_s * 1_000 * UPLOAD_MAX_S // MICRO,
         f"the worker must upload {upload_mb:,} MB for {receivers} within {UPLOAD_MAX_S // 60} minutes, and the "
         "fastest uplink of a live node carries {:,} MB",
-        f"{save_less}{FEWER_WEIGHTS}; a node's operator states its uplink with `cyxnode run --uplink`",
+        lambda _: f"{smaller_result}; a node's operator states its uplink with `cyxnode run --uplink`",
     )  # fmt: skip
 
 
-def shortfall(needs: Collection[Requirement], nodes: Collection[Capability]) -> LocalError | None:
+def shortfall(needs: Collection[Requirement], nodes: Collection[Capability]) -> NoNodeFits | None:
     """The first requirement that none of the nodes meets which meet those before it. None when a node meets all, or
     when there is no node to compare with."""
+    remaining = nodes
     for need in needs if nodes else ():
-        able = [node for node in nodes if need.is_met(node)]
+        able = [node for node in remaining if need.is_met(node)]
         if not able:
-            return LocalError(need.message.format(max(map(need.offered, nodes))), field=need.field, fix=need.fix)
-        nodes = able
+            offered = max(map(need.offered, remaining))
+            refusal = NoNodeFits(need.message.format(offered), field=need.field, fix=need.fix(offered))
+            refusal.nodes = tuple(nodes)
+            refusal.offered = offered
+            refusal.excess = need.excess or need.needed / max(1, offered)
+            return refusal
+        remaining = able
     return None
+
+
+def gpu_precision(nodes: Collection[Capability], min_jury: int) -> Precision:
+    """Return the default precision of a GPU-sized job: bf16, unless only float32 finds a worker or the least jury."""
+
+    def support(precision: Precision) -> tuple[bool, bool, bool]:
+        pool = ProgramPool(precision, large=True)
+        members = [node for node in nodes if pool.admits(node.throughput(precision))]
+        has_worker = any(not node.judge_only for node in members)
+        return has_worker, len(members) > min_jury, any(node.throughput(precision) for node in nodes)
+
+    return "bf16" if support("bf16") >= support("float32") else "float32"

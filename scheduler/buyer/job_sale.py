@@ -17,6 +17,7 @@ from .funds import Funds
 from .purchase.purchases import Purchases
 from .quote import Quote
 from .recorder import JobRecorder
+from .upload_meter import UploadMeter
 
 
 @dataclass(slots=True)
@@ -68,7 +69,8 @@ class JobSeller:
             self.record.stage("not verified", quote.jury.warning)
         elif quote.jury is not None and quote.jury.quorum:
             self.record.stage("small jury", quote.jury.warning)
-        self._sale = Sale(self.sales, announce, encoded, self.record.tell, sellers)
+        upload = UploadMeter(self.record, quote.request.data_bytes - quote.request.hub_bytes)
+        self._sale = Sale(self.sales, announce, encoded, self.record.tell, sellers, upload.add)
         until_ms = self.record.clock.unix_ms() + round(1_000 * limits.ORDER_KEPT_S)
         for cid in quote.request.blobs:
             data.grant(cid, self._sale.admitted, job=job, until_ms=until_ms)

@@ -27,6 +27,10 @@ from .request import JobResult, Measured, News, Stage
 log = structlog.get_logger()
 
 
+def evaluation_text(step: int, metrics: Mapping[str, float]) -> str:
+    return f"step {step}: validation " + ", ".join(f"{name} {value:.4g}" for name, value in metrics.items())
+
+
 @dataclass(slots=True)
 class EarlyStopping:
     """Early stopping: a training has learnt what it can when its held-out loss does not fall any more. `epochs` is how
@@ -110,7 +114,8 @@ class JobRecorder:
         self._write_progress()
         now_ms, needed = self.clock.unix_ms(), self.told.needs(fact)
         stage, detail = stage_of(fact)
-        if stage and not needed and self.told.details.get(stage) == detail:
+        # Successive claims may have the same jury.
+        if stage not in ("", "seated") and not needed and self.told.details.get(stage) == detail:
             return  # nothing new
         try:
             self.told.write(now_ms, fact)
@@ -154,13 +159,14 @@ class JobRecorder:
                 curve = with_claimed(curve, first_step, claim.units, claim.losses, validation)
             evaluations = {one[0]: one[1:] for one in claim.evaluations if one[0] in validation}
             metrics = metrics.with_evaluations(evaluations, self.metrics)
+            metrics = metrics.with_claimed_losses(first_step, claim.units, claim.losses)
             first_step += claim.units
         if (metrics := structs.replace(metrics, curve=curve)) != self._so_far:
             self._store(metrics)
 
     def show_evaluation(self, step: int, metrics: Mapping[str, float]) -> None:
         """Of a job with `eval_steps`, as a line that stays. The log has it in the loss curve."""
-        detail = f"step {step}: validation " + ", ".join(f"{name} {value:.4g}" for name, value in metrics.items())
+        detail = evaluation_text(step, metrics)
         if metrics and self._evaluated.get(step) != detail:
             self._evaluated[step] = detail
             self.observe(Stage("evaluated", self.clock.unix_ms(), detail))

@@ -142,6 +142,11 @@ class JobRequest:
         return max(1, self.size.juror_memory_mb or self.size.memory_mb)
 
     @property
+    def trained_memory_mb(self) -> int:
+        """The approximate memory of the trained weights with their optimizer state and gradients."""
+        return in_mb(3 * self.size.state_bytes) if self.kind == "train" else 0
+
+    @property
     def billed_size(self) -> JobSize:
         return JobSize(
             kind=self.kind, pool=self.pool, units=self.units, work_mflop=self.size.work_mflop,
@@ -172,6 +177,8 @@ class JobRequest:
             self.kind, PROGRAM_POOLS[self.pool], units=self.units, work_mflop=self.size.work_mflop,
             memory_mb=self.size.memory_mb, data_mb=in_mb(self.data_bytes), state_mb=in_mb(self.size.state_bytes),
             saved_mb=in_mb(self.saved_bytes), judged=bool(self.terms.min_jury),
+            frozen_mb=in_mb(self.hub_bytes + len(self.blobs.get(self.order.fixed or "", b""))),
+            trained_mb=self.trained_memory_mb, asked_mb=self.terms.min_memory_mb,
         )  # fmt: skip
         return tuple(needs)
 

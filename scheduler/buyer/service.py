@@ -13,6 +13,7 @@ from functools import partial
 from statistics import median_low
 
 import trio
+from msgspec import structs
 
 from ...protocol.contract.accounts import NO_DIGEST, Contract
 from ...protocol.contract.draw import JURORS_MIN
@@ -32,7 +33,7 @@ from ...protocol.messages.deal import Progress
 from ...protocol.messages.presence import Capability
 from ...protocol.messages.trade import Reason
 from ...protocol.order import ConversationOrder, ProgramOrder, encode_order
-from ...protocol.units import JobId, MicroCyx, NodeId
+from ...protocol.units import JobId, MicroCyx, NodeId, Precision
 from ..contract.events import JobEvent, Kept, ending
 from ..contract.market import MarketTopics
 from ..contract.ports import Ports, registered_nodes
@@ -46,7 +47,7 @@ from .auction.declines import CHANGING, QUEUEING
 from .auction.sale import Sales
 from .auction.sellers import Sellers
 from .bookkeeper import Bookkeeper
-from .capacity import shortfall
+from .capacity import NoNodeFits, gpu_precision, shortfall
 from .conversation import Conversation, open_conversation
 from .funds import Funds
 from .job_run import JobRun
@@ -58,6 +59,7 @@ from .quote import Quote
 from .recorder import JobRecorder
 from .request import JobRequest, JobResult, News
 from .spending import check_max_cost, within_limits
+from .terms import JobTerms
 
 
 async def _keep_nothing(result: bytes | memoryview) -> None:
@@ -273,11 +275,28 @@ class BuyerService:
         again = replace(again, price_limit=MicroCyx(min(again.price_limit, most)))
         return within_limits(again) if again.price_limit >= max(again.going_price, quote.price_limit + 1) else None
 
-    def shortfall(self, request: JobRequest) -> LocalError | None:
+    def shortfall(self, request: JobRequest) -> NoNodeFits | None:
         """Why no live node can hold a training or predictions, with the numbers; None if one can, or none is known."""
         alive = self.presence.alive(FLOAT32).items()
         nodes = [offer for node, offer in alive if request.terms.sellers.admit(node) and request.is_placed(offer)]
-        return shortfall(request.requirements, nodes)
+        if (refusal := shortfall(request.requirements, nodes)) is not None:
+            refusal.min_jury = request.terms.min_jury
+        return refusal
+
+    async def gpu_precision(self, terms: JobTerms) -> Precision:
+        """Ask who is online, and return the default precision of a GPU-sized job with these terms."""
+        for _ in range(PRICE_LOOKS):
+            await self.presence.exchange.survey(FLOAT32)
+            if self.presence.alive(FLOAT32):
+                break
+            await trio.sleep(PRICE_LOOK_S)
+        nodes = [
+            structs.replace(offer, judge_only=True)
+            if not terms.sellers.admit(node) or terms.region not in ("", offer.region)
+            else offer
+            for node, offer in self.presence.alive(FLOAT32).items()
+        ]
+        return gpu_precision(nodes, max(self.juries.network_min, terms.min_jurors))
 
     async def priced(self, job: JobRequest | Quote) -> Quote:
         """`quoted` after a look at who is there, with the job's limits fixed. LocalError when no node can hold the job,

@@ -57,7 +57,7 @@ class DataService:
     hub: HubFetcher = field(default_factory=HubFetcher)
     by_contract: Callable[[str, JobId, NodeId], Awaitable[bool]] | None = None
     """Whether a contract in the journal entitles a node to a blob. Asked where there is no grant."""
-    on_sent: Callable[[JobId, NodeId], None] = lambda job, node: None
+    on_sent: Callable[[JobId, NodeId, int], None] = lambda job, node, size: None
     """Told of each chunk that a node has taken for a job."""
     _grants: dict[tuple[str, JobId], tuple[May, int]] = field(default_factory=dict)
     """Who may have a blob for a job, and until when (Unix ms)."""
@@ -124,7 +124,7 @@ class DataService:
                 if chunk is None or not left:
                     return
                 await send_frame(stream, chunk, limits.CHUNK_TAKEN_S)
-                self.on_sent(JobId(asked.job), stream.peer)
+                self.on_sent(JobId(asked.job), stream.peer, len(chunk))
                 left -= 1
         await self._heard(stream, REQUEST_TIMEOUT_S)
 

@@ -51,6 +51,7 @@ class ProgressReporter:
     _step_time_us: int = 0
     _earlier_ms: int = 0  # of training in the instalments before this one
     _ended: list[Moment] = field(default_factory=list)  # ends of epochs that the buyer has not heard of
+    _evaluation: Moment | None = None  # the latest, until watchers have heard of it
     _news: trio.Event = field(default_factory=trio.Event)
     _changed: trio.Event = field(default_factory=trio.Event)
 
@@ -73,6 +74,8 @@ class ProgressReporter:
             self._ended = [*(one for one in self._ended if one.step < step), now]
             if len(self._ended) == MOMENTS_MAX:
                 del self._ended[::2]
+        if event.validation_micro:
+            self._evaluation = now
         self._news.set()
 
     def reached(self) -> int:
@@ -100,7 +103,9 @@ class ProgressReporter:
         wire, job = self.chain.party.wire, self.contract.job
         while True:
             await trio.sleep(STATUS_DIGEST_INTERVAL_MS / 1_000)
-            await wire.publish(job_topic(job), self._progress(self._now))
+            evaluation, self._evaluation = self._evaluation, None
+            missed = () if evaluation is None or evaluation.step >= self._now.step else (evaluation,)
+            await wire.publish(job_topic(job), self._progress(*missed, self._now))
 
     async def _tell_buyer(self) -> None:
         while True:

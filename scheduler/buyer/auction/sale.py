@@ -64,10 +64,11 @@ class Sales:
         """Whether a job has been announced several times, and no node has bid or declined."""
         return any(sale.is_unanswered for sale in self.sales.values())
 
-    def see_upload(self, job: JobId, node: NodeId) -> None:
+    def see_upload(self, job: JobId, node: NodeId, size: int) -> None:
         """A node has taken a chunk of a job's data."""
         if (sale := self.sales.get(job)) is not None:
             sale.see_upload(node)
+            sale.on_upload(node, size)
 
     async def next_number(self) -> int:
         """A job number that was never given out: what this returns is on disk."""
@@ -111,6 +112,7 @@ class Sale:
     order: bytes
     tell: Callable[[JobEvent], None]
     sellers: Sellers = ANYBODY
+    on_upload: Callable[[NodeId, int], None] = lambda node, size: None  # gets the bytes of each chunk that is sent
     admitted: set[NodeId] = field(default_factory=set)  # who has shown an award, and may have order and data
     started: dict[NodeId, str] = field(default_factory=dict)  # who says so, and by which transaction
     told: trio.Event = field(default_factory=trio.Event)  # set when somebody says so

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import struct
 from dataclasses import replace
 
 from cyxnode.cli.submit.render import last_lines
 from cyxnode.client.requester.result import Result
+from cyxnode.protocol.training_metrics import TrainingMetrics
 from cyxnode.scheduler.buyer.log.account import Money
 from cyxnode.scheduler.buyer.log.phases import JobPhase
 
@@ -23,6 +25,18 @@ def test_files_figures_and_cost() -> None:
         "settled", "w.safetensors", "loss 0.25  accuracy 0.5", "r.json", "1.50 s", "5.000000 CYX",
         "work 4.900000, verification 0.100000", "3.000000 CYX; the unspent part is refunded", "0.000065000 SOL",
     ]  # fmt: skip
+
+
+def test_a_fine_tuning_ends_with_the_losses_of_its_first_and_last_claim() -> None:
+    metrics = TrainingMetrics().with_claimed_losses(0, 2, struct.pack("<2f", 3.5, 3))
+    metrics = metrics.with_claimed_losses(2, 20, struct.pack("<20f", *[2] * 18, 0.75, 0.25))
+    for unusable in (b"", b"abc", struct.pack("<f", float("nan"))):
+        assert metrics.with_claimed_losses(22, 1, unusable) == metrics
+    result = replace(ended(JobPhase.SETTLED, "", {}), files={"adapter": "out"}, training_loss=metrics.training_loss())
+    assert last_lines(result)[-2:] == [
+        "loss before   3.5 (training loss of the first step, as reported by the worker)",
+        "loss after    0.5 (mean training loss of the last 2 steps)",
+    ]
 
 
 def test_of_a_job_that_nobody_took_there_is_only_the_reason() -> None:

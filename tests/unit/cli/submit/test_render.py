@@ -3,34 +3,20 @@
 from __future__ import annotations
 
 import io
+import re
+from contextlib import asynccontextmanager
 
+import pytest
 import trio
 import trio.testing
 from rich.console import Console
 
 from cyxnode.cli.submit.prices import show_estimate
-from cyxnode.cli.submit.render import REMIND_S, JobView, waterfall
+from cyxnode.cli.submit.render import JobView, show_waterfall, waterfall
 from cyxnode.client.requester.estimate import NO_PROVIDER, Estimate
 from cyxnode.scheduler.buyer.log.phases import PAID_UNVERIFIED
 from cyxnode.scheduler.buyer.request import Measured, Stage
 from cyxnode.scheduler.buyer.terms import JobTerms
-
-
-async def test_silence_is_explained_and_news_is_not_repeated(autojump_clock: trio.testing.MockClock) -> None:
-    text = io.StringIO()
-    view = JobView(Console(file=text, width=200))
-    async with view.shown():
-        view.observe(Stage("announced", 1_000, "topic"))
-        await trio.sleep(REMIND_S - 1)
-        assert "waiting" not in text.getvalue()
-        view.observe(Stage("claimed", 2_000, ""))
-        await trio.sleep(REMIND_S - 1)
-        assert "waiting" not in text.getvalue()
-        await trio.sleep(1 + 7 * REMIND_S + 0.5)
-    lines = [line for line in text.getvalue().splitlines() if "waiting" in line]
-    assert len(lines) == 4, "after one, two, four and eight times as long"
-    assert all("for the selection of jurors" in line for line in lines)
-    assert "(19 s so far)" in lines[0]
 
 
 def test_unverified_work_lasts_until_it_is_paid() -> None:
@@ -71,19 +57,69 @@ def test_an_order_with_a_budget_says_that_it_waits_for_a_provider() -> None:
     assert text.getvalue() == f"warning: {NO_PROVIDER}; the job waits 60 s for one\n"
 
 
+def report(step: int, step_s: float = 11.0, validation: float | None = None, steps: int = 255) -> Measured:
+    share = 10**6 * step // steps / 10**6
+    return Measured(share, step, 0, {"loss": 1.5}, {"loss": validation} if validation else {}, step_s, 0.001)
+
+
+@asynccontextmanager
+async def logged(stage: str, **console: bool):
+    text = io.StringIO()
+    view = JobView(Console(file=text, width=80, _environ={"TERM": "xterm"}, **console))
+    async with view.shown():
+        view.observe(Stage(stage, 0, ""))
+        yield view, text
+
+
+@pytest.mark.parametrize("step_s", [11, 200])
+async def test_a_healthy_job_logs_step_loss_and_time_left_every_minute(autojump_clock, step_s) -> None:
+    async with logged("started") as (view, text):
+        for minute in range(20):
+            start = text.tell()
+            for second in range(60 * minute, 60 * minute + 60, 10):
+                view.observe(report(1 + second // step_s, step_s))
+                await trio.sleep(10)
+            lines = text.getvalue()[start:].splitlines()
+            assert 1 <= len(lines) <= (7 if minute < 4 else 2)
+            assert all(re.search(r"training +step \d+/255  loss 1.5  [\d.]+ (min|h) left$", line) for line in lines)
+
+
+async def test_a_worker_is_silent_only_when_it_is_late_by_its_own_step_time(autojump_clock) -> None:
+    async with logged("started") as (view, text):
+        view.observe(report(1, step_s=100))
+        await trio.sleep(299)
+        assert "silent" not in text.getvalue()
+        await trio.sleep(60)
+        assert "the worker has been silent for" in text.getvalue()
+        view.observe(report(1, step_s=100))
+        await trio.sleep(60)
+        assert text.getvalue().endswith("but the worker is online)\n")
+
+
+async def test_each_evaluation_gets_one_line(autojump_clock) -> None:
+    async with logged("started") as (view, text):
+        for step in (85, 85, 170):
+            view.observe(report(step, validation=0.5))
+        view.observe(Stage("evaluated", 0, "step 170: validation loss 0.5"))
+    assert re.findall(r"evaluated +step (\d+): validation loss 0.5", text.getvalue()) == ["85", "170"]
+
+
 async def test_a_last_report_that_arrives_after_the_claim_does_not_hide_the_wait_for_jurors(autojump_clock) -> None:
-    view = JobView(Console(file=(text := io.StringIO()), width=200))
-    async with view.shown():
-        view.observe(Stage("seated", 0, ""))
-        view.observe(Measured(1.0, 10, 1, {}, {"loss": 0.5}, 1.0, 0.001))
-        await trio.sleep(REMIND_S + 1)
-    assert "for a majority of jurors" in text.getvalue() and view.validation == {"loss": 0.5}
+    async with logged("seated") as (view, text):
+        view.observe(report(255, validation=0.5))
+        await trio.sleep(600)
+    assert "jurors are verifying the work" in text.getvalue().splitlines()[-1]
+    assert view.progress.validation == {"loss": 0.5}
 
 
-async def test_reports_without_progress_do_not_bring_more_reminders(autojump_clock: trio.testing.MockClock) -> None:
-    view = JobView(Console(file=(text := io.StringIO()), width=200))
-    async with view.shown():
-        for _ in range(20):
-            view.observe(Measured(0.0, 0, 0, {}, {}, 0.0, 0.0))
-            await trio.sleep(REMIND_S + 0.1)
-    assert text.getvalue().count("waiting") == 5, "after 1, 2, 4, 8 and 16 times as long"
+async def test_a_terminal_has_the_same_facts_in_a_bar(autojump_clock) -> None:
+    async with logged("started", force_terminal=True) as (view, text):
+        view.observe(Stage("not verified", 0, ""))
+        view.observe(report(1))
+        view.observe(report(135))
+    assert re.search(r"━{7}\S*─{7}\S* step 135/255  loss 1.5  22 min left", text.getvalue())
+
+
+def test_a_long_stage_is_shown_in_minutes() -> None:
+    show_waterfall(Console(file=(text := io.StringIO())), {"started": 0, "claimed": 1_726_196})
+    assert "0:28:46" in text.getvalue()

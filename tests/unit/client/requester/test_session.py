@@ -31,7 +31,7 @@ async def test_an_estimate_pays_nothing_and_foretells_price_and_time(autojump_cl
         result = await session.result(await session.submit(job, tmp_path / "elsewhere"))
     assert estimate.cost_low_micro_cyx >= result.cost_micro_cyx >= estimate.price_low_micro_cyx > 0
     timeline = result.receipt["timeline_ms"]
-    assert 0.8 < (timeline["claimed"] - timeline["awarded"]) / 1_000 / estimate.duration_high_s < 1.2
+    assert 0.8 < (timeline["completed"] - timeline["submitted"]) / 1_000 / estimate.duration_high_s < 1.2
     assert result.files["weights"] == str(tmp_path / "elsewhere" / f"{result.job}.safetensors")
     assert heard[0].name == "submitted"
 
@@ -75,7 +75,7 @@ async def test_checkpoints_and_their_adapters_are_written_when_their_instalment_
 def test_several_nodes_multiply_the_price_by_jobs_and_the_time_by_rounds():
     one = Estimate(1, 2, 3, 4, 5, 6, starts_in_s=7, duration_low_s=80, duration_high_s=9_000)
     assert repeated(one, 6, 2) == Estimate(6, 12, 18, 24, 30, 36, 7, 160, 18_000, jobs=6)
-    assert "about 3 min to 5.0 h of work" in str(repeated(one, 6, 2))
+    assert "about 3 min to 5.0 h in all" in str(repeated(one, 6, 2))
 
 
 def test_an_adapter_that_cannot_be_written_does_not_cost_the_result(tmp_path):

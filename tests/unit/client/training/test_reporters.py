@@ -137,7 +137,7 @@ def test_a_missing_login_is_refused_before_anything_is_ordered(wandb):
         cyxnode.train(torch.nn.Linear(1, 1), None, report_to="wandb", client=object())
 
 
-@pytest.mark.parametrize("command", ["finetune model data", f"job watch {'1' * 32}"])
+@pytest.mark.parametrize("command", ["finetune model digits", f"job watch {'1' * 32}"])
 def test_a_missing_library_is_refused_first(command, tmp_path, monkeypatch):
     monkeypatch.setitem(sys.modules, "wandb", None)
     monkeypatch.setattr("cyxnode.cli.submit.options.SubmitOptions.results_folder", lambda _: tmp_path)

@@ -289,9 +289,11 @@ def test_a_result_that_could_not_hold_the_optimizer_state_is_refused_before_it_i
 
 def test_the_command_prints_the_combined_result_as_json(tmp_path, monkeypatch):
     class MarketClient(Market, nullcontext):
-        enter_result = None
+        def __enter__(self):
+            return self
 
-    monkeypatch.setattr("cyxnode.cli.submit.team.Client", lambda home: MarketClient())
+    monkeypatch.setattr("cyxnode.cli.submit.options.SubmitOptions.client", lambda _: MarketClient())
+    monkeypatch.setattr("cyxnode.cli.submit.options.SubmitOptions.check_network", lambda _: None)
     monkeypatch.setattr("cyxnode.cli.submit.options.SubmitOptions.results_folder", lambda _: tmp_path)
     (tmp_path / "job.py").write_text(
         "import torch\n"

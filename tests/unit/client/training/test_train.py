@@ -9,8 +9,9 @@ import pytest
 
 from cyxnode.client.requester.client import Client
 from cyxnode.client.requester.result import Result
-from cyxnode.client.training.following import ProgressTracker, follow
+from cyxnode.client.training.following import ProgressTracker, follow, tracking
 from cyxnode.scheduler.buyer.request import Measured, News, Stage
+from node_world import wish
 
 NEWS: list[News] = [
     Stage("submitted", 0, ""),
@@ -52,8 +53,17 @@ def test_news_become_rows_and_a_bar() -> None:
     result, diary, shown = followed(Market())
     assert result.status == "settled"
     assert diary.rows == [{"step": 5, "epoch": 1, "learning_rate": 0.01, "loss": 0.5, "validation_loss": 0.7}]
-    assert shown[1] == (0.0, "working") and shown[-1] == (1.0, "done")
-    assert (0.5, "loss 0.5  validation_loss 0.7") in shown
+    assert shown[1] == (0.0, "working") and shown[-1] == (1.0, "done  validation: loss 0.7")
+    assert (0.5, "step 5/10  loss 0.5  2 s left  validation: loss 0.7") in shown
+
+
+def test_a_program_without_a_terminal_logs_stages_steps_and_evaluations(capsys) -> None:
+    with tracking(wish(10), lambda row: None) as tracker:
+        follow(cast(Client, Market()), "job", tracker)
+    output = capsys.readouterr()
+    assert output.out == ""
+    for text in ("started", "step 5/10  loss 0.5  2 s left", "step 5: validation loss 0.7", "completed"):
+        assert text in output.err
 
 
 def test_rows_tell_each_step_once_and_forget_what_was_done_again() -> None:
@@ -76,7 +86,7 @@ def test_rows_tell_each_step_once_and_forget_what_was_done_again() -> None:
 def test_an_interruption_cancels_and_brings_what_is_done() -> None:
     result, diary, shown = followed(Market(), KeyboardInterrupt())
     assert result.status == "cancelled" and len(diary.rows) == 1
-    assert shown[-1] == (1.0, "done")
+    assert shown[-1] == (1.0, "done  validation: loss 0.7")
 
 
 def test_an_interruption_that_brings_nothing_is_raised() -> None:

@@ -239,7 +239,8 @@ def test_a_missing_extra_is_named(tmp_path, monkeypatch):
     monkeypatch.setitem(sys.modules, "peft", None)
     for name in ("lora", "base_model"):
         monkeypatch.delitem(sys.modules, f"cyxnode.frontend.finetuning.{name}", raising=False)
-    ended = in_process(tmp_path, "finetune", "me/tiny", "chats.jsonl")
+    monkeypatch.delitem(sys.modules, "cyxnode.client.training.finetuning", raising=False)
+    ended = in_process(tmp_path, "finetune", "me/tiny", __file__, "--dry-run")
     assert ended.stderr == f"error: finetune: needs peft (fix: {extra_command('finetune')})\n"
 
 
@@ -267,10 +268,10 @@ def test_only_a_given_batch_size_counts_conversations(folder, tmp_path, options,
         ("--rank 0", "rank"),
         ("--dropout 1", "dropout"),
         ("--alpha nan", "alpha"),
-        ("--max-length 4096", "max_length"),
-        ("--target-modules q_proj,v_prj", "target_modules"),
-        ("--target-modules norm", "target_modules"),
-        ("--revision v1", "revision"),
+        ("--max-length 4096 --dry-run", "max_length"),
+        ("--target-modules q_proj,v_prj --dry-run", "target_modules"),
+        ("--target-modules norm --dry-run", "target_modules"),
+        ("--revision v1 --dry-run", "revision"),
         ("--chat-template missing.jinja", "chat_template"),
         ("--output {folder}", "output"),
     ],
@@ -282,10 +283,9 @@ def test_bad_options_get_one_line_before_any_network_is_needed(folder, tmp_path,
 
 
 def test_a_missing_network_is_named_before_the_model_is_captured(folder, tmp_path, monkeypatch):
-    monkeypatch.setattr("cyxnode.frontend.jobs.job.prepare", lambda job: pytest.fail("it was captured"))
+    monkeypatch.setattr("cyxnode.client.training.finetuning.prepare", lambda job: pytest.fail("it was captured"))
     (data := tmp_path / "chats.jsonl").write_bytes(conversations(4))
     assert "no network is known" in in_process(tmp_path, "finetune", str(folder), str(data)).stderr
-    monkeypatch.setattr("cyxnode.client.training.train.prepare", lambda job: pytest.fail("it was captured"))
     with pytest.raises(LocalError, match="no network is known"):
         cyxnode.finetune(folder, data, client=cyxnode.Client(home=tmp_path))
     with socket.socket() as closed:

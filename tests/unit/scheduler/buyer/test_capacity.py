@@ -8,10 +8,13 @@ from msgspec.structs import replace as altered
 
 from cyxnode.protocol.contract.instructions import CheckIn, Stake
 from cyxnode.protocol.errors import LocalError
+from cyxnode.scheduler.buyer.capacity import gpu_precision, shortfall
+from cyxnode.scheduler.buyer.duration import duration_range_s
 from cyxnode.scheduler.buyer.quote import Quote
 from cyxnode.simulation.workloads import CPU_WORKLOADS, GPU_WORKLOADS, workload_request
 from cyxnode.simulation.world.world import BALANCE, STAKE, open_world
 from node_world import MACHINE, PLAN, POOL, add_nodes, wish
+from offers import gpu_offer
 
 RESNET18 = CPU_WORKLOADS["resnet18"]
 TOO_LARGE = {
@@ -37,6 +40,7 @@ async def test_what_no_node_can_hold_is_refused_with_the_numbers(autojump_clock)
         buyer = world.new_peer("buyer")  # without a purse: nothing may be deposited
         await world.open_requester(buyer, lambda news: None)
         await trio.sleep(3)
+        assert await buyer.service.gpu_precision(wish().terms) == "float32"
         for message, job in TOO_LARGE.items():
             for budget in 0, 100 * 10**6:
                 began = trio.current_time()
@@ -57,3 +61,41 @@ async def test_with_a_budget_it_is_announced_if_the_chain_shows_larger_nodes_tha
         await trio.sleep(3)
         job = wish().with_size(memory_mb=90_000).with_terms(budget=10**6)
         assert await buyer.service.priced(job) == Quote(job, 10**6, job_budget=10**6)
+
+
+OLD_GPU = gpu_offer(bf16_mflop_per_s=0)
+BF16_CPU = gpu_offer(device="cpu", mflop_per_s=5_000, bf16_mflop_per_s=5_000)
+
+
+@pytest.mark.parametrize(
+    ("nodes", "min_jury", "precision"),
+    [
+        ([], 0, "bf16"),
+        ([OLD_GPU], 0, "float32"),
+        ([OLD_GPU, BF16_CPU], 0, "float32"),
+        ([OLD_GPU, gpu_offer(judge_only=True)], 0, "float32"),
+        ([OLD_GPU, gpu_offer()], 0, "bf16"),
+        ([OLD_GPU, gpu_offer()], 1, "float32"),
+        ([OLD_GPU, gpu_offer(), gpu_offer()], 1, "bf16"),
+    ],
+)
+def test_the_default_precision_is_one_that_finds_a_worker_and_a_jury(nodes, min_jury, precision):
+    assert gpu_precision(nodes, min_jury) == precision
+
+
+def test_the_advice_names_what_takes_the_memory():
+    def advice(request):
+        return shortfall(request.requirements, [gpu_offer(memory_mb=4)]).fix
+
+    job = wish()
+    assert advice(job).startswith("use a smaller batch_size")
+    assert advice(job.with_terms(min_memory_mb=9)).startswith("lower memory_mb to 4")
+    assert advice(job.with_size(state_bytes=2 * 10**6)).startswith("train fewer weights")
+    frozen = replace(job, order=altered(job.order, fixed="weights"), blobs={"weights": bytes(5 * 10**6)})
+    assert advice(frozen) == "use a smaller model: its frozen weights alone take 5 MB"
+
+
+def test_the_duration_covers_trial_claims_and_the_jurors_download():
+    job = wish(360).with_size(work_mflop=360 * 10 * 500_000, judged_bytes=1_000 * 10**6)  # an hour, in two claims
+    assert duration_range_s(job.with_terms(min_jury=0), gpu_offer()) == pytest.approx((3_630, 3_630), abs=5)
+    assert duration_range_s(job, gpu_offer()) == pytest.approx((4_100 + 10, 4_100 + 80), abs=5)

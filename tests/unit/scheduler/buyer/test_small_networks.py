@@ -179,8 +179,18 @@ async def test_an_unverified_job_needs_no_uplink_for_jurors(autojump_clock):
     async with open_laptop(1, machine, min_jurors=0) as laptop:
         service = await switched_off(laptop, 0)
         quote = await service.priced(job)
-        assert not quote.jury.min_jury and estimate_of(service, quote).duration_high_s == 5 + 120
+        assert not quote.jury.min_jury and estimate_of(service, quote).duration_high_s == 8 + 120
         await add_nodes(laptop.world, 1, machine)
         await trio.sleep(15)
         with pytest.raises(LocalError, match="3,180 MB for jurors and buyer"):
             await service.priced(job)
+
+
+async def test_every_claim_shows_its_jury_even_if_it_is_the_same(autojump_clock):
+    async with open_laptop(2, min_jurors=0) as laptop:
+        service = await switched_off(laptop, 0)
+        events = []
+        service.observe = events.append
+        await service.submit(wish(1_200).with_terms(instalment_s=30))
+    stages = [getattr(event, "name", "") for event in events]
+    assert stages.count("seated") == stages.count("claimed") == 2

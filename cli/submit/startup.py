@@ -1,0 +1,55 @@
+"""Shows the phases of a command that prepares a job, and keeps the garbage collector from slowing them down.
+
+The collector is tuned only in the command's own process, which is one that has not imported torch yet.
+"""
+
+from __future__ import annotations
+
+import gc
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import click
+
+from ...common.phases import begin_phase
+from ...common.screen import showing_phases
+
+YOUNG_OBJECTS_MAX = 500_000  # between two collections while a fine-tuning is prepared: some tens of MB
+
+
+def show_phases() -> None:
+    """Write each phase to standard error until the current command ends."""
+    click.get_current_context().with_resource(showing_phases())
+
+
+@contextmanager
+def importing(libraries: str) -> Iterator[None]:
+    """Pause the collector while libraries are imported, and keep their objects out of all later collections."""
+    if "torch" in sys.modules:
+        yield
+        return
+    begin_phase(f"loading {libraries}")
+    gc.disable()
+    try:
+        yield
+    finally:
+        gc.freeze()
+        gc.enable()
+
+
+@contextmanager
+def collecting_rarely() -> Iterator[None]:
+    """Collect rarely, which still bounds the garbage of a large dataset, and then freeze what is left.
+
+    This is not for a job file, whose garbage may hold large tensors or open files."""
+    if "torch" in sys.modules:
+        yield
+        return
+    thresholds = gc.get_threshold()
+    gc.set_threshold(YOUNG_OBJECTS_MAX)
+    try:
+        yield
+    finally:
+        gc.freeze()
+        gc.set_threshold(*thresholds)

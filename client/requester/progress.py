@@ -1,0 +1,227 @@
+"""Turns a job's events into the text of its progress bar and the lines of its log. Time is an argument."""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from ...common.text import duration_text, plain, size_text
+from ...protocol.limits.deal import ALIVE_INTERVAL_S
+from ...protocol.limits.shared import MICRO
+from ...protocol.limits.trade import INSTALMENT_S
+from ...scheduler.buyer.duration import verification_steps
+from ...scheduler.buyer.log.phases import stage_label
+from ...scheduler.buyer.recorder import evaluation_text
+from ...scheduler.buyer.request import JobRequest, Measured, News, Stage
+
+TICK_S = 1.0  # between two calls of `due_lines`
+FIRST_LINES_S = 10.0  # between the lines of a log at the start of a stage; the interval then grows
+LINES_S = 50.0  # the longest interval
+LATE_STEPS = 3  # a worker is late after so many of its own steps, or of its signs of life if those take longer
+EVALUATIONS_IN_FULL = 200  # after so many lines, a log gets at most one evaluation a second
+
+WORKING = "working"
+ACTIVITIES = {
+    "": "connecting to the network",
+    "submitted": "depositing into escrow",
+    "announced": "finding a worker",
+    "awarded": "the worker downloads the job and runs its trial",
+    "started": WORKING,
+    "claimed": "jurors are being selected",
+    "seated": "jurors are verifying the work",
+    "carried": "downloading the result",
+    "fetched": "the worker is closing the contract",
+    "checkpoint": WORKING,
+    "notice": "the worker has notice, and may make its last claim",
+    "left": "finding another worker",
+    "waiting for worker": "the worker is away, and no other can take the job",
+    "completed": "done",
+    "cancelled": "done",
+    "failed": "done",
+    "unsold": "done",
+}
+"""What goes on after each stage."""
+_UNDER_CONTRACT = ("started", "claimed", "seated", "carried", "fetched", "checkpoint")
+
+Line = tuple[str, str]
+"""A label and its text."""
+
+
+def metrics_text(metrics: Mapping[str, float]) -> str:
+    return "  ".join(f"{plain(name)} {value:.4g}" for name, value in metrics.items())
+
+
+def loss_lines(training_loss: Mapping[str, float]) -> list[Line]:
+    """Return the lines that compare the loss at both ends of a training. See `Result.training_loss`."""
+    if not training_loss:
+        return []
+    steps = int(training_loss["after_steps"])
+    last = f"mean training loss of the last {steps:,} steps" if steps > 1 else "training loss of the last step"
+    return [
+        ("loss before", f"{training_loss['before']:.4g} (training loss of the first step, as reported by the worker)"),
+        ("loss after", f"{training_loss['after']:.4g} ({last})"),
+    ]
+
+
+@dataclass(slots=True)
+class JobProgress:
+    """Tracks how far a job is. A `total` that is unknown, or only that of one contract, is derived from the reports."""
+
+    total: int = 0
+    units: str = "units"
+    is_verified: bool = True
+    instalment_s: int = INSTALMENT_S
+    stage: str = ""
+    validation: Mapping[str, float] = field(default_factory=dict)
+    _download: str = ""
+    _report: Measured | None = None
+    _stage_s: float = 0.0  # when the stage began
+    _report_s: float = 0.0  # when the worker last reported anything
+    _step_s: float = 0.0  # when it last reported a new step
+    _line_s: float | None = None  # when the log last got a line about the progress
+    _evaluation_s: float = 0.0
+    _evaluations: deque[str] = field(default_factory=lambda: deque(maxlen=EVALUATIONS_IN_FULL))
+
+    def expect(self, request: JobRequest) -> None:
+        """Take the job's length and size from its request."""
+        self.total = request.units
+        self.units = {"train": "steps", "predict": "batches"}.get(request.kind, self.units)
+        self.instalment_s = request.terms.instalment_s
+        sizes = {"this machine": request.data_bytes - request.hub_bytes, "the hub": request.hub_bytes}
+        self._download = ", ".join(f"{size_text(size)} from {source}" for source, size in sizes.items() if size)
+
+    def update(self, event: News, now_s: float) -> list[Line]:
+        """Take the next event, and return the lines that a log gets for it immediately."""
+        return self._on_stage(event, now_s) if isinstance(event, Stage) else self._on_report(event, now_s)
+
+    def due_lines(self, now_s: float) -> list[Line]:
+        """Return the line that keeps a log current, if it is time for one."""
+        if self._line_s is None:
+            self._line_s = self._stage_s = now_s
+        interval_s = min(max(FIRST_LINES_S, (now_s - self._stage_s) / 4), LINES_S)
+        if now_s < self._line_s + interval_s or self.has_ended:
+            return []
+        self._line_s = now_s
+        if self._report is not None and self.is_working:
+            return [(self.label, self.status(now_s))]
+        return [("waiting", f"{self.status(now_s)} ({duration_text(now_s - self._stage_s)} so far)")]
+
+    @property
+    def share(self) -> float:
+        return 0.0 if self._report is None else self._report.share
+
+    @property
+    def has_ended(self) -> bool:
+        return ACTIVITIES[self.stage] == "done"
+
+    @property
+    def is_working(self) -> bool:
+        """Whether a worker has steps left to do. It goes on while an instalment is verified."""
+        return self.stage in _UNDER_CONTRACT and self._report is not None and self.share < 1
+
+    @property
+    def label(self) -> str:
+        return "training" if self._report is not None and self._report.batch else WORKING
+
+    def status(self, now_s: float) -> str:
+        """Say in one line what the job is doing. A narrow terminal cuts it, so the main facts come first."""
+        activity = self._activity(now_s)
+        if self._report is None or not self.is_working:
+            return activity
+        return self._step_text(self._report, "" if activity == WORKING else f"({activity})")
+
+    def bar_text(self, now_s: float) -> str:
+        """Return the status with the latest evaluation, for which a bar has no line of its own."""
+        return self.status(now_s) + (f"  validation: {metrics_text(self.validation)}" if self.validation else "")
+
+    def stage_line(self, stage: Stage) -> Line:
+        """Return the line that reports a stage."""
+        detail = stage.detail
+        if stage.name in ("claimed", "carried", "checkpoint"):
+            detail = detail.replace(" units", f" {self.units}")
+        return stage_label(stage.name, detail), detail
+
+    def _activity(self, now_s: float) -> str:
+        activity = ACTIVITIES[self.stage]
+        late_s = LATE_STEPS * max(ALIVE_INTERVAL_S, self._report.step_s if self._report else 0)
+        if (activity == WORKING or self.is_working) and now_s - self._report_s > late_s:
+            return f"the worker has been silent for {duration_text(now_s - self._report_s)}"
+        if activity != WORKING or self._report is None:
+            return activity
+        if self.share >= 1:
+            return "the worker is finishing and preparing its claim"
+        if now_s - self._step_s > late_s:
+            return f"no new step for {duration_text(now_s - self._step_s)}, but the worker is online"
+        return activity
+
+    def _on_stage(self, stage: Stage, now_s: float) -> list[Line]:
+        if stage.name == "evaluated":
+            return self._evaluation_lines(stage.detail, now_s)
+        if stage.name in ("named", "not verified"):  # each contract gets a new id before its jury is chosen
+            self.is_verified = stage.name == "named"
+        # The jury of the next claim may be selected before the last instalment is downloaded.
+        is_overtaken = self.stage in ("claimed", "seated") and stage.name in ("fetched", "checkpoint")
+        if stage.name not in ACTIVITIES or stage.name == self.stage or is_overtaken:
+            return []
+        was_working = self.is_working  # a watcher returns to "started" after each claim
+        self.stage = stage.name
+        self._stage_s = now_s
+        if stage.name in ("submitted", "started") and not was_working:
+            self._report = None
+            self._report_s = now_s
+        if not self.is_working:
+            self._line_s = now_s
+        if stage.name == "awarded" and self._download:
+            return [("starting", f"the worker downloads the job ({self._download}) and runs its trial")]
+        return []
+
+    def _on_report(self, report: Measured, now_s: float) -> list[Line]:
+        self._report_s = now_s
+        if self.stage in ("", "waiting for worker"):
+            self.stage = "started"
+        if not report.step:
+            return []
+        previous = self._report
+        self._report = report
+        lines = []
+        if previous is None or report.step != previous.step:
+            self._step_s = now_s
+            if previous is None or report.share >= 1:
+                self._line_s = self._stage_s = now_s
+                lines.append((self.label, self._step_text(report)))
+        if report.validation:
+            self.validation = report.validation
+            if len(self._evaluations) < EVALUATIONS_IN_FULL or now_s >= self._evaluation_s + 1 or report.share >= 1:
+                lines += self._evaluation_lines(evaluation_text(report.step, report.validation), now_s)
+        return lines
+
+    def _evaluation_lines(self, text: str, now_s: float) -> list[Line]:
+        if text in self._evaluations:
+            return []
+        self._evaluations.append(text)
+        self._evaluation_s = now_s
+        return [("evaluated", text)]
+
+    def _step_text(self, report: Measured, remark: str = "") -> str:
+        total, is_exact = self._total_of(report)
+        count = f"{report.step:,}/{'' if is_exact else '~'}{total:,}"
+        metrics = list(report.batch.items())
+        parts = [f"step {count}" if metrics else f"{count} {self.units}", metrics_text(dict(metrics[:1]))]
+        if report.step < total and report.step_s:
+            parts.append(f"{duration_text(self._left_s(report, total))} left")
+        return "  ".join(filter(None, [*parts, remark, metrics_text(dict(metrics[1:]))]))
+
+    def _total_of(self, report: Measured) -> tuple[int, bool]:
+        """Return the steps of the whole job, and whether that number is exact. A share has six decimals."""
+        if self.total and abs(report.step / self.total - report.share) < 2 / MICRO:
+            return self.total, True
+        total = round(report.step / max(report.share, 1 / MICRO))
+        return total, 2 * total < report.share * MICRO
+
+    def _left_s(self, report: Measured, total: int) -> float:
+        steps = total - report.step
+        if self.is_verified:
+            steps += verification_steps(total, math.ceil(steps * report.step_s / self.instalment_s))
+        return steps * report.step_s
