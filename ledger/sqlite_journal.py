@@ -136,7 +136,9 @@ def _connect(folder: Path, snapshot: bool) -> sqlite3.Connection:
     # A reader of a WAL database creates files beside it, which it cannot do on a read-only disk.
     frozen = snapshot and not os.access(folder, os.W_OK) and not path.with_name(f"{path.name}-wal").exists()
     target = f"{path.as_uri()}?immutable=1" if frozen else path
-    return sqlite3.connect(target, JOURNAL_LOCK_TIMEOUT_S, isolation_level=None, check_same_thread=False, uri=frozen)
+    return sqlite3.connect(
+        target, timeout=JOURNAL_LOCK_TIMEOUT_S, isolation_level=None, check_same_thread=False, uri=frozen
+    )
 
 
 def _checksum(key: bytes, value: bytes) -> int:
