@@ -8,6 +8,9 @@ from ..protocol.limits.shared import STATE_MAX_BYTES
 # tensors and data
 DATASET_MAX_BYTES = 64 * 1024**3  # of each part. Nodes read it from their disks.
 EXAMPLES_MAX = 10_000_000
+STREAM_INDEX_MAX = 8 * EXAMPLES_MAX  # sequences in all batches of a token stream
+BATCH_SEQUENCES_MAX = 4_096  # in one batch of a token stream
+BATCH_TOKENS_MAX = 1 << 22  # in one batch of a token stream, padding included
 COLUMNS_MAX = 4_096
 CLASSES_MAX = 65_536  # different texts in one column
 TABLE_CLASSES_MAX = 4 * CLASSES_MAX  # the same in all columns together

@@ -125,6 +125,8 @@ class TrainOrder(_Order, frozen=True, kw_only=True, tag="train"):
     save_steps: Annotated[int, Meta(ge=1, le=STEPS_MAX)] | UnsetType = UNSET
     """Also deliver the weights after each multiple of it (`saved_weights.py`)."""
     result: Literal["best"] | UnsetType = UNSET  # the buyer takes the saved weights with the lowest validation loss
+    data_format: Literal["token_stream"] | UnsetType = UNSET
+    """The form of `train` and `validation` (`executor/data/token_stream.py`). Absent: they have columns."""
 
     def __post_init__(self) -> None:
         for name, most in ("eval_steps", EVALUATIONS_MAX), ("save_steps", SAVED_MAX):

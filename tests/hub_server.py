@@ -56,6 +56,8 @@ class _Handler(BaseHTTPRequestHandler):
                 return self._headers(403 if token else 401, 0, {"X-Error-Code": code})
         if hub.redirect:
             return self._headers(302, 0, {"Location": hub.redirect + self.path})
+        if "/additional_chat_templates" in self.path:
+            return self._headers(404, 0, {"X-Error-Code": "EntryNotFound"})
         asked = re.fullmatch(r"/([\w.-]+/[\w.-]+)/resolve/(\w+)/([\w./-]+)", self.path)
         if asked is None or not (hub.folder / asked[1]).is_dir():
             return self._headers(404, 0, {"X-Error-Code": "RepoNotFound"})

@@ -36,8 +36,8 @@ def by_data(batch_size: int | None = None) -> dict[str, float]:
     for name, (median, longest) in DATA.items():
         lengths = long_tailed(CONVERSATIONS, median, longest)
         data = conversations(lengths, config.vocab_size)
-        plan = batched(Job(data=data, validation=0, recipe=Recipe(precision="bf16"), **given), config, "").data.plan
-        found[name] = sum(math.prod(plan.shapes[shape][0]) for shape in plan.entries[0, :, 0]) / int(lengths.sum())
+        plan = batched(Job(data=data, validation=0, recipe=Recipe(precision="bf16"), **given), config, "").data.train
+        found[name] = sum(math.prod(plan.shapes[shape]) for shape in plan.entries[0, :, 0]) / int(lengths.sum())
     return found
 
 

@@ -27,7 +27,7 @@ from ...protocol.stored import refuse_newer
 from ...scheduler.buyer.request import JobRequest
 from ..limits import PACKED_HEAD_MAX_BYTES
 
-PACKED_VERSION = 2
+PACKED_VERSION = 3  # for a token stream
 _MAGIC = b"cyx/order/%d\n"
 _ANY_MAGIC = re.compile(rb"cyx/order/([0-9]{1,9})\n")
 _FIELDS_OF_VERSION_1 = frozenset([
@@ -76,7 +76,8 @@ def write_packed(request: JobRequest, path: Path) -> None:
     intervals = flat["evaluation_mflop"], flat["checkpoint_bytes"]
     fields = _PackedHeader(encode_order(request.order), tuple(map(len, blobs)), terms, *intervals)
     used = {name for part in (fields, terms, request.order) for name in msgspec.to_builtins(part)}
-    head, version = codec.encode(fields), 1 if used <= _FIELDS_OF_VERSION_1 else PACKED_VERSION
+    head = codec.encode(fields)
+    version = 1 if used <= _FIELDS_OF_VERSION_1 else 3 if "data_format" in used else 2
     try:
         with path.open("wb") as file:
             file.writelines([_MAGIC % version, len(head).to_bytes(4, "little"), head, *blobs])
@@ -94,7 +95,7 @@ def read_packed(path: Path) -> JobRequest:
             first_line = file.readline(32)
             if named := _ANY_MAGIC.fullmatch(first_line):
                 refuse_newer("the packed order", int(named[1]), PACKED_VERSION, field="file")
-            if first_line not in (_MAGIC % 1, _MAGIC % PACKED_VERSION):
+            if first_line not in [_MAGIC % version for version in range(1, PACKED_VERSION + 1)]:
                 raise RemoteError("it has an unknown header")
             return _unpacked(memoryview(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ))[len(first_line) :])
     except OSError as error:

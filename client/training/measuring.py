@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import math
 import warnings
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 
 import torch
 from torch import Tensor, nn
 
 from ...executor.data.columns import Columns
 from ...executor.data.tensors import Array, read_tensors
+from ...executor.data.token_stream import TokenBatches
 from ...executor.program.check import LOSS_ITEMS, METRIC_ITEMS, read_program
 from ...executor.steps.order import pass_mflop
 from ...frontend.capture.placeholders import is_shapes_only
@@ -53,7 +54,7 @@ def _measured(prepared: PreparedJob, held_out: Columns, weights: bytes | memoryv
     found, module = dict[str, float](), prepared.model
     with using_weights(module, read_tensors(weights)):
         if PERPLEXITY in prepared.whole_metrics:
-            found[PERPLEXITY] = math.exp(mean_metrics(prepared.step, module, held_out)["loss"])
+            found[PERPLEXITY] = math.exp(mean_metrics(prepared.step, module, _validation_set(prepared))["loss"])
         if compared := {name: measure for name, measure in prepared.whole_metrics.items() if measure is not None}:
             output, target = outputs(module, model_inputs(module, held_out)), tensors_of(held_out, slice(None))["y"]
             found |= {name: float(measure(output, target)) for name, measure in compared.items()}
@@ -66,16 +67,27 @@ def measured_means(prepared: PreparedJob, weights: Mapping[str, Array]) -> dict[
     if prepared.held_out is None or is_shapes_only(prepared.model) or is_too_large_here(prepared):
         return {}
     with using_weights(prepared.model, weights):
-        return mean_metrics(prepared.step, prepared.model, prepared.held_out)
+        return mean_metrics(prepared.step, prepared.model, _validation_set(prepared))
 
 
-def mean_metrics(step: Step, module: nn.Module, columns: Columns) -> dict[str, float]:
+def _validation_set(prepared: PreparedJob) -> Columns | TokenBatches:
+    data = prepared.held_out if prepared.tokens is None else prepared.tokens.held_out
+    assert data is not None
+    return data
+
+
+def _batches_of(data: Columns | TokenBatches) -> Iterator[dict[str, Tensor]]:
+    if isinstance(data, TokenBatches):
+        return (tensors_of(data.batch(number), slice(None)) for number in range(data.batches_per_epoch))
+    return (tensors_of(data, slice(first, first + EVALUATION_BATCH)) for first in range(0, data.rows, EVALUATION_BATCH))
+
+
+def mean_metrics(step: Step, module: nn.Module, data: Columns | TokenBatches) -> dict[str, float]:
     """Over all examples, the loss first. A loss for classes and its metrics are means over the labelled targets."""
     total, items, counted = dict[str, float](), 0.0, counting_items(step, lambda _: True)
     with untouched(module), mixing_types(module), torch.no_grad():
         module.eval()
-        for first in range(0, columns.rows, EVALUATION_BATCH):
-            batch = tensors_of(columns, slice(first, first + EVALUATION_BATCH))
+        for batch in _batches_of(data):
             found = counted(module, on_model_device(module, batch))
             figures = {"loss": found} if isinstance(found, Tensor) else dict(found)
             weight = float(figures.pop(LOSS_ITEMS, len(next(iter(batch.values())))))

@@ -10,6 +10,7 @@ import torch
 from torch.nn.modules.batchnorm import _BatchNorm
 
 from ...executor.data.columns import Columns
+from ...executor.data.token_stream import TokenBatches
 from ...executor.program.check import CheckedGraph
 from ...executor.steps.layout import array_of
 from ...executor.steps.order import pass_mflop
@@ -30,13 +31,13 @@ def sample_loss(prepared: PreparedJob, training: CheckedGraph) -> TryWeights | N
     rows = min(SAMPLE_ROWS_MAX, int(SAMPLE_MFLOP * training.rows / pass_mflop(training)))
     if rows < SAMPLE_ROWS_MIN or is_shapes_only(prepared.model) or _is_padded(prepared):
         return None
-    drawn = np.random.default_rng(prepared.order.seed).permutation(prepared.train.rows)[:rows]
-    sample = prepared.train.take(np.sort(drawn))
+    sample = _sample(prepared, rows, training.rows)
 
     def try_weights(weights: Weights) -> tuple[float, Weights]:
         try:
-            with using_weights(prepared.model, weights):
-                weights = weights | _norm_statistics(prepared, sample, weights)
+            if isinstance(sample, Columns):
+                with using_weights(prepared.model, weights):
+                    weights = weights | _norm_statistics(prepared, sample, weights)
             with using_weights(prepared.model, weights):
                 return mean_metrics(prepared.step, prepared.model, sample)["loss"], weights
         except Exception as error:  # the user's code may need its own batch size; a paid round must not be lost
@@ -44,6 +45,14 @@ def sample_loss(prepared: PreparedJob, training: CheckedGraph) -> TryWeights | N
             return math.nan, weights
 
     return try_weights
+
+
+def _sample(prepared: PreparedJob, rows: int, batch_rows: int) -> Columns | TokenBatches:
+    if prepared.tokens is not None:
+        batches = prepared.tokens.train
+        return batches.share(range(1), np.arange(min(batches.batches_per_epoch, math.ceil(rows / batch_rows))))
+    drawn = np.random.default_rng(prepared.order.seed).permutation(prepared.train.rows)[:rows]
+    return prepared.train.take(np.sort(drawn))
 
 
 def _is_padded(prepared: PreparedJob) -> bool:

@@ -21,6 +21,7 @@ from ...executor.data.columns import blob
 from ...executor.data.plan import training_blob
 from ...executor.data.scratch import joined
 from ...executor.data.tensors import write_tensors
+from ...executor.data.token_blob import write_token_blob
 from ...executor.program.check import read_program
 from ...executor.steps.delivery import OPTIMIZER_STATE, first_weights, split_result
 from ...executor.steps.optimizer import table_of
@@ -66,12 +67,15 @@ class Team:
         self.jobs = nodes * self.rounds
         budget, max_cost = (max(1, limit // self.jobs) if limit else 0 for limit in (terms.budget, terms.max_cost))
         self._terms_of_each = replace(terms, budget=MicroCyx(budget), max_cost=max_cost, patience=None)
-        self._program, plan = read_program(prepared.captured.document), prepared.plan
+        self._program = read_program(prepared.captured.document)
+        plan = prepared.plan if prepared.tokens is None else prepared.tokens.train
         rows = self._program.training.rows
         self._batches = prepared.train.rows // nodes // rows if plan is None else plan.batches_per_epoch // nodes
         """Of each node, in each epoch."""
         if not steps_of(prepared.order, self._batches):
             message = f"leave {prepared.train.rows // nodes} examples per node, and a step needs {rows} or more"
+            if prepared.tokens is not None:
+                message = f"leave {self._batches} batches per node, and a step needs {prepared.order.accumulation}"
             raise LocalError(message, field="nodes", fix="use fewer nodes, or a smaller batch_size")
         self._shares: list[tuple[str, bytes | memoryview]] = []
         self._whole_per_epoch = (
@@ -123,11 +127,14 @@ class Team:
     def _share(self, place: int, epochs: range) -> bytes | memoryview:
         """One node's data: every n-th example, or the batches of every n-th step of the batch plan."""
         train, plan, nodes = self._prepared.train, self._prepared.plan, self._nodes
-        if plan is None:
-            return blob(train.take(slice(place, train.rows // nodes * nodes, nodes)))
         per_step = self._prepared.order.accumulation
         steps = np.arange(self._batches // per_step * nodes * per_step).reshape(-1, per_step)
-        return training_blob(*plan.share(train, epochs, steps[place::nodes].reshape(-1)))
+        batches = steps[place::nodes].reshape(-1)
+        if self._prepared.tokens is not None:
+            return write_token_blob(self._prepared.tokens.train.share(epochs, batches))
+        if plan is None:
+            return blob(train.take(slice(place, train.rows // nodes * nodes, nodes)))
+        return training_blob(*plan.share(train, epochs, batches))
 
     def _round(self, number: int, states: Sequence[bytes | memoryview]) -> list[JobRequest]:
         """An order for each share. It goes through its part of the whole training's schedule, in fewer steps."""
@@ -135,7 +142,7 @@ class Team:
         epochs = whole.epochs // self.rounds
         per_epoch = self._batches // whole.accumulation
         steps = _steps_of_round(whole, self._whole_per_epoch, per_epoch, number * epochs, epochs)
-        if not self._shares or prepared.plan is not None:
+        if not self._shares or prepared.plan is not None or prepared.tokens is not None:
             shares = (self._share(place, range(number * epochs, (number + 1) * epochs)) for place in range(self._nodes))
             self._shares = [(cid_of(share), share) for share in shares]
         table = None if self._table is None else self._table.at_steps(steps).encode()

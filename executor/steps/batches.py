@@ -16,6 +16,7 @@ from ..data.examples import Examples
 from ..data.plan import cut
 from ..data.shuffle import permutation
 from ..data.tensors import TYPES
+from ..data.token_blob import TokenBlob
 from ..device.transfers import byte_view, transfers_for
 from ..program.labelled_tokens import UploadedBatch
 from .order import CheckedOrder
@@ -39,6 +40,15 @@ def gather(
             np.take(column, rows, axis=0, out=target, mode="clip")  # all rows exist, and "raise" would buffer them
         else:
             target[...] = cut(column, rows, shape[1:])
+    return batch
+
+
+def gather_tokens(blob: TokenBlob, number: int, device: torch.device) -> Batch:
+    """Build a batch of a token stream, in host memory from which `upload` can copy it to `device`."""
+    batch = {}
+    for name, values in blob.batch(number).items():
+        batch[name] = transfers_for(device).host_empty(values.shape, torch.int64)
+        batch[name].numpy()[...] = values
     return batch
 
 
@@ -81,6 +91,9 @@ class TrainingBatches:
 
     def _gather(self, number: int) -> Batch:
         epoch, place = divmod(number, self._per_epoch)
+        if isinstance(self._examples, TokenBlob):
+            epochs, per_epoch = self._examples.shape_numbers.shape
+            return gather_tokens(self._examples, epoch % epochs * per_epoch + place, self._device)
         if (plan := self._examples.plan) is not None:
             at = epoch % self._examples.plan_epochs * self._checked.batches_per_epoch + place
             plan.need(np.array([at]))

@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
+from typing import Literal
 
 import numpy as np
 from numpy.typing import NDArray
@@ -21,6 +22,8 @@ from ...protocol.saved_weights import HEAD_MAX_BYTES
 from ..data.columns import PLAN
 from ..data.examples import Bring, Examples, read_examples
 from ..data.scratch import in_pieces
+from ..data.tensors import Array
+from ..data.token_blob import TokenBlob
 from ..limits import BATCH_COST_SPREAD_MAX
 from ..optimizers.registry import OPTIMIZERS
 from ..program.check import CheckedGraph, Program, form_bytes, read_program
@@ -30,6 +33,7 @@ from ..program.variants import variant_graph
 from .delivery import check_deliverable
 from .frozen import FrozenWeights, read_frozen
 from .optimizer_table import OptimizerTable, read_table
+from .unequal_steps import priced_mflop
 
 NODE_MFLOP = 0.25
 """What an operation of a step takes, there and back, beside its arithmetic: as long as so much of that would."""
@@ -54,16 +58,31 @@ class CheckedOrder:
     order: TrainOrder
     program: Program
     frozen: FrozenWeights
-    train: Examples
-    validation: Examples | None
+    train: Examples | TokenBlob
+    validation: Examples | TokenBlob | None
     first_state: bytes | memoryview  # as `Layout.save` wrote it
     optimizer_table: OptimizerTable | None = None
 
     @property
+    def shape_numbers(self) -> Array | None:
+        """Each batch's place in `Program.passes`, by epoch, if the data lists its batches. Jurors lack the values."""
+        if isinstance(self.train, TokenBlob):
+            return self.train.shape_numbers
+        plan = self.train.plan
+        return None if plan is None else plan.columns[PLAN][:, 0].reshape(self.train.plan_epochs, -1)
+
+    @property
     def batches_per_epoch(self) -> int:
         """As the batch plan has them, or as many whole batches as the examples make."""
-        plan = self.train.plan
-        return len(self.train) // self.program.training.rows if plan is None else len(plan) // self.train.plan_epochs
+        shapes = self.shape_numbers
+        return len(self.train) // self.program.training.rows if shapes is None else int(shapes.shape[1])
+
+    @property
+    def validation_batches(self) -> int:
+        """The number of batches in one evaluation. Examples that fill no whole batch are left out."""
+        if isinstance(self.validation, TokenBlob):
+            return self.validation.shape_numbers.size
+        return 0 if self.validation is None else len(self.validation) // self.program.evaluation.rows
 
 
 def state_bytes(program: Program, optimizer: OptimizerName) -> int:
@@ -117,25 +136,35 @@ def pass_mflop(one: CheckedGraph) -> float:
 
 
 def step_mflop(checked: CheckedOrder) -> NDArray[np.float64]:
-    """The forward passes of each step that is left to do. It reads the whole batch plan, which jurors do not have."""
-    order, plan = checked.order, checked.train.plan
-    costs = np.array([pass_mflop(one) for one in checked.program.passes])
-    if plan is None or len(costs) == 1:
-        return np.broadcast_to(costs[0] * order.accumulation, order.units)
-    per_epoch = min(order.steps, checked.batches_per_epoch // order.accumulation)
-    shapes = plan.columns[PLAN][:, 0].reshape(checked.train.plan_epochs, -1)[: order.epochs]
-    steps = (costs[epoch[: per_epoch * order.accumulation]].reshape(per_epoch, -1).sum(1) for epoch in shapes)
-    return np.resize(np.concatenate(list(steps)), order.steps)[order.first_step :]
+    """Return the work of both passes of each step that is left. This reads the whole batch plan, which jurors lack."""
+    return all_steps_mflop(checked.order, checked.program, checked.shape_numbers)[checked.order.first_step :]
+
+
+def all_steps_mflop(order: TrainOrder, program: Program, shape_numbers: Array | None) -> NDArray[np.float64]:
+    """Return the work of each step from step 0 on. A backward pass costs two forward ones."""
+    costs = 3 * np.array([pass_mflop(graph) for graph in program.passes])
+    if shape_numbers is None or len(costs) == 1:
+        return np.broadcast_to(costs[0] * order.accumulation, order.steps)
+    per_epoch = min(order.steps, shape_numbers.shape[1] // order.accumulation)
+    epochs = shape_numbers[: order.epochs, : per_epoch * order.accumulation]
+    return np.resize(np.concatenate([costs[epoch].reshape(per_epoch, -1).sum(1) for epoch in epochs]), order.steps)
+
+
+def priced_step_mflop(checked: CheckedOrder) -> float:
+    """Return the work that each step counts for. That of a token stream stays the same when the job is resumed."""
+    if isinstance(checked.train, TokenBlob):
+        return priced_mflop(all_steps_mflop(checked.order, checked.program, checked.shape_numbers))
+    return float(step_mflop(checked).mean())
 
 
 def work_mflop(checked: CheckedOrder) -> int:
     """10^6 floating-point operations that are left to do: only for estimates before a job.
 
-    A backward pass costs two forward ones. However small a tensor is, an operation takes some time to begin.
+    However small a tensor is, an operation takes some time to begin.
     """
     order, program = checked.order, checked.program
     steps = order.steps - order.first_step
-    batches = 3 * float(step_mflop(checked).sum())
+    batches = steps * priced_step_mflop(checked)
     further_groups = 0 if checked.optimizer_table is None else checked.optimizer_table.groups - 1
     beside = steps * further_groups * NODE_MFLOP
     beside += steps * (STEP_MFLOP + WEIGHT_FLOP * (program.bytes_of("trained") // 4) / MICRO)
@@ -144,23 +173,24 @@ def work_mflop(checked: CheckedOrder) -> int:
 
 def evaluation_mflop(checked: CheckedOrder) -> int:
     """The same of one pass over the validation set."""
-    evaluation = checked.program.evaluation
-    return 0 if checked.validation is None else int(len(checked.validation) // evaluation.rows * pass_mflop(evaluation))
+    return int(checked.validation_batches * pass_mflop(checked.program.evaluation))
 
 
 def held_out_batches(checked: CheckedOrder) -> int:
     """Those of all evaluations that are left to do."""
-    if checked.validation is None:
-        return 0
-    return checked.order.evaluations * (len(checked.validation) // checked.program.evaluation.rows)
+    return checked.order.evaluations * checked.validation_batches
 
 
 def judged_bytes(checked: CheckedOrder) -> int:
     """What a juror fetches of the data at most: each example from another place."""
-    batches, plan = UNITS_COMPUTED * checked.order.accumulation, checked.train.plan
-    data = checked.train.fetched_bytes(batches * max(one.rows for one in checked.program.passes), 1)
+    batches = UNITS_COMPUTED * checked.order.accumulation
+    if isinstance(checked.train, TokenBlob):
+        data = checked.train.fetched_bytes(batches)
+    else:
+        data = checked.train.fetched_bytes(batches * max(graph.rows for graph in checked.program.passes), 1)
+        data += 0 if checked.train.plan is None else checked.train.plan.fetched_bytes(batches, 1)
     data += 0 if checked.optimizer_table is None else checked.optimizer_table.nbytes
-    return checked.frozen.fetched_bytes + data + (0 if plan is None else plan.fetched_bytes(batches, 1))
+    return checked.frozen.fetched_bytes + data
 
 
 def check_blobs(order: ProgramOrder, blobs: Mapping[str, bytes | memoryview]) -> None:
@@ -184,10 +214,10 @@ def check_order(order: TrainOrder, blobs: Mapping[str, bytes | memoryview], brin
     program = program_in(program, order.precision)
     document = program.document
     check_deliverable(order, document)
-    train = read_examples(blobs[order.train], document, program.training.graph, part="train", bring=bring)
+    train = _read_data(blobs[order.train], order, program, "train", bring)
     held_out = None
     if order.validation is not None:
-        held_out = read_examples(blobs[order.validation], document, program.evaluation.graph, part="validation")
+        held_out = _read_data(blobs[order.validation], order, program, "validation", None)
     table = None
     if isinstance(order.optimizer_table, str):
         tensors = len(document.names("trained"))
@@ -205,14 +235,27 @@ def check_order(order: TrainOrder, blobs: Mapping[str, bytes | memoryview], brin
         )
     if not steps - steps // order.epochs < order.steps <= steps:  # the last epoch may end early
         raise LocalError(f"is {order.steps}, but this dataset gives {steps}", field="steps", fix=f"set it to {steps}")
-    if bring is None and program.other_shapes:
+    if bring is None and program.other_shapes and isinstance(train, Examples):  # a token stream pays for its spread
         _check_spread(checked)
     return checked
 
 
+def _read_data(
+    blob: bytes | memoryview,
+    order: TrainOrder,
+    program: Program,
+    part: Literal["train", "validation"],
+    bring: Bring | None,
+) -> Examples | TokenBlob:
+    graphs = [checked.graph for checked in program.passes] if part == "train" else [program.evaluation.graph]
+    if order.data_format == "token_stream":
+        return TokenBlob(blob, program.document, graphs, f"data.{part}", bring)
+    return read_examples(blob, program.document, graphs[0], part=part, bring=bring)
+
+
 def _check_spread(checked: CheckedOrder) -> None:
-    assert checked.train.plan is not None, "read_examples demands it of several shapes"
-    shapes, passes = checked.train.plan.columns[PLAN][:, 0], checked.program.passes
+    assert checked.shape_numbers is not None, "read_examples demands a plan of several shapes"
+    shapes, passes = checked.shape_numbers.reshape(-1), checked.program.passes
     costs = np.array([pass_mflop(one) for one in passes])
     counts = np.sum([np.bincount(shapes[piece], minlength=len(passes)) for piece in in_pieces(shapes)], axis=0)
     if (spread := costs[counts > 0].max() * len(shapes) / (costs * counts).sum()) > BATCH_COST_SPREAD_MAX:

@@ -9,17 +9,17 @@ import numpy as np
 from torch import Tensor
 
 from ...protocol.limits.shared import MICRO
+from ..data.token_blob import TokenBlob
 from ..device.readback import Readback
 from ..limits import METRIC_MICRO_MAX
-from .batches import gather, upload
+from .batches import gather, gather_tokens, upload
 from .computation import Computation
 from .model import State
 
 
 def validation_batches(compute: Computation) -> int:
-    """The number of batches in one evaluation. Examples that fill no whole batch are left out."""
-    checked = compute.checked
-    return 0 if checked.validation is None else len(checked.validation) // checked.program.evaluation.rows
+    """The number of batches in one evaluation."""
+    return compute.checked.validation_batches
 
 
 def evaluate(compute: Computation, state: State) -> Generator[None, None, tuple[int, ...]]:
@@ -58,8 +58,11 @@ def _launch_batch(compute: Computation, state: State, number: int) -> list[Tenso
     """The metrics, and their numbers of items if the program counts them."""
     examples, size, device = compute.checked.validation, compute.checked.program.evaluation.rows, compute.device
     assert examples is not None, "the order has no validation set"
-    rows = np.arange(number * size, (number + 1) * size)
-    outputs = compute.predict(state, upload(gather(examples, rows, device), device), number)
+    if isinstance(examples, TokenBlob):
+        batch = gather_tokens(examples, number, device)
+    else:
+        batch = gather(examples, np.arange(number * size, (number + 1) * size), device)
+    outputs = compute.predict(state, upload(batch, device), number)
     return [outputs[name] for name in (*compute.metrics, *compute.item_outputs)]
 
 

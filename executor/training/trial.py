@@ -20,7 +20,7 @@ from torch import Tensor
 
 from ...protocol.dead_steps import dead_step
 from ...protocol.errors import DeviceFailed, OrderAtFault
-from ...protocol.limits.trade import REFERENCE_MFLOP_PER_S
+from ...protocol.limits.trade import LONG_STEP_MFLOP, LONG_STEP_UNITS, REFERENCE_MFLOP_PER_S
 from ...protocol.ports.compute import TrialResult
 from ...protocol.tree import state_hash
 from ..device.description import CPU
@@ -31,7 +31,16 @@ from ..kernels.registry import kernels_for
 from ..steps.computation import Computation
 from ..steps.layout import bytes_of, hash_pieces
 from ..steps.model import State
-from ..steps.order import checkpoint_bytes, held_out_batches, judged_bytes, memory_bytes, step_mflop, work_mflop
+from ..steps.order import (
+    checkpoint_bytes,
+    held_out_batches,
+    judged_bytes,
+    memory_bytes,
+    priced_step_mflop,
+    step_mflop,
+    work_mflop,
+)
+from ..steps.unequal_steps import step_to_time
 from ..steps.validation import batch_metrics, validation_batches
 
 TIMED_RUNS = 2  # after the warm-up; one only for a long unit, or above TIMING_SHARE of the time that is left
@@ -131,15 +140,18 @@ def try_training(
         if device != CPU:  # VRAM is scarcer than the time of one more step
             first_gradient.clear()
         unit_s = step.device_s
-        if checked.program.other_shapes:  # steps differ: time the dearest one, which also needs the most memory
+        if checked.program.other_shapes:  # steps differ: time an expensive one, which also needs more memory
             costs = step_mflop(checked)
-            if why := why_front_loaded(costs):
+            priced = priced_step_mflop(checked)
+            long_step = LONG_STEP_UNITS * priced + LONG_STEP_MFLOP if order.data_format else 0
+            if why := why_front_loaded(costs, priced, long_step):
                 return replace(sizes, objection=why)
-            dearest = order.first_step + int(costs.argmax())
+            timed = step_to_time(costs) if order.data_format else int(costs.argmax())
+            dearest = order.first_step + timed
             dearest_s = unit_s
             if dearest != order.first_step:
                 dearest_s = yield from _time_other_unit(lambda: _leaf_after(compute, dearest), device, deadline, step)
-            unit_s = dearest_s * float(costs.mean() / costs.max())
+            unit_s = dearest_s * priced / float(costs[timed])
             if costs[0] <= costs.mean():  # a cheap step shows the overhead that does not shrink with the batch
                 unit_s = max(unit_s, min(step.device_s, dearest_s))
         if device == CPU and step.wall_s < LATER_STEPS_MAX_S:
@@ -165,12 +177,16 @@ def try_training(
     return replace(sizes, unit_ms=max(1, round(1_000 * unit_s)), objection=against, memory_bytes=memory_bytes(checked))
 
 
-def why_front_loaded(costs: NDArray[np.float64]) -> str:
+def why_front_loaded(costs: NDArray[np.float64], priced: float = 0, long_step: float = 0) -> str:
     """The reason to decline steps of these costs, or nothing. Every step is paid alike, so a buyer could put the
-    expensive ones first and cancel the rest."""
-    spent = np.cumsum(costs) / costs.mean()
+    expensive ones first and cancel the rest.
+
+    A step is paid as `priced`, by default the mean. One step that costs up to `long_step` may come at any time.
+    """
+    priced = priced or float(costs.mean())
+    spent = np.cumsum(costs) / priced
     excess = spent - EARLY_COST_MAX * np.arange(1, len(costs) + 1)
-    if excess.max() <= EARLY_COST_SLACK:
+    if excess.max() <= EARLY_COST_SLACK + long_step / priced:
         return ""
     steps = int(excess.argmax()) + 1
     times = spent[steps - 1] / steps
@@ -185,8 +201,11 @@ def _time_later_steps(compute: Computation, unit_s: float, deadline: float) -> G
     def advance(before: State, step: int) -> State:
         return compute.update(before, compute.gradient(before, step), step)
 
+    costs = step_mflop(compute.checked)
     with suppress(OrderAtFault):
         for step in range(order.first_step, order.first_step + min(order.units, 1 + LATER_STEPS)):
+            if costs[step - order.first_step] > EARLY_COST_MAX * costs.mean():
+                continue  # It is slow by its size, which the price includes.
             yield
             began = clock()
             before, state = state, advance(state, step)

@@ -7,37 +7,33 @@ from typing import Any
 
 import numpy as np
 
+from ...common.phases import begin_phase
 from ...executor.data.columns import Columns
 from ...executor.data.scratch import in_pieces
+from ...executor.data.token_stream import NOT_PADDING, POSITIONS, SEQUENCE_IDS, TokenBatches
 from ...executor.program.fused import QUERIES_MAX
 from ...executor.steps.order import LARGE_QUICKER
+from ...protocol.errors import LocalError
 from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import LARGE_UNIT_MFLOP
-from ..jobs.data import TrainingData, training_data
+from ..datasets.token_examples import TokenExamples, labelled_lengths, without_padding
+from ..jobs.data import TokenData, share_of
 from ..jobs.definition import Job
 from ..jobs.preview import preview_of
 from ..jobs.recipe import warn
 from .families import family_of
 from .loss import ModelLoss, Packing
 from .objectives import SFT, Objective
+from .outliers import usual_limit
 from .precision import GpuPrecision, with_precision
-from .rows import (
-    LONGEST_SHARE,
-    NOT_PADDING,
-    POSITIONS,
-    SEQUENCE_IDS,
-    Batching,
-    arranged,
-    example_lengths,
-    lengths_of,
-    sequences_in,
-    sequences_of_a_batch,
-    step_tokens,
-)
+from .rows import Batching, BatchPlanner
 from .settings import BATCH_SIZE, FinetuneSettings
+from .widths import Lengths, rounded
 
-_ATTENTION_WIDTHS = 3
-"""In a row of so many times the hidden size, attention costs no more than the other layers. Most models have 5."""
+STEP_TOKENS = 2_048  # enough to keep a GPU busy
+_STEPS_WANTED = 128  # of an epoch, before a GPU's steps grow beyond BATCH_SIZE conversations
+_CONVERSATIONS_MAX = 32  # of mean length in a step: FlashAttention needs scratch memory for each
+_ATTENTION_WIDTHS = 6  # In a row of about so many times the hidden size, attention costs as much as the other layers.
 
 
 def batched(
@@ -57,39 +53,109 @@ def batched(
     if objective is SFT and (job.loss is not None or not _is_plain(job.data, job.validation)):
         if job.loss is None:
             warn("conversations are not packed, since the data has other columns than input_ids and labels")
+        job = replace(job, data=_padded(job.data), validation=_padded(job.validation))
         size = size or BATCH_SIZE
         tokens = size * (width := job.data["labels"].shape[-1])
         job = with_precision(job, _is_large(job, config, device, tokens, width), gpu_precision)
         return replace(job, batch_size=size, loss=loss if job.loss is None else job.loss)
-    # only to split the data: batches of one conversation drop nothing
-    split = training_data(
-        replace(job, batch_size=1, trim_padding=False, recipe=replace(job.recipe, gpus=1, accumulation=1))
-    )
-    lengths = np.maximum(example_lengths(split.train), 1)
+    begin_phase("planning the batches")
+    notes: list[str] = []
+    train, validation = _split(job, notes)
+    longest = max(int(part.lengths.max()) for part in (train, validation) if part is not None)
+    lengths = train.lengths.sum(axis=1)
+    lengths = lengths[lengths <= usual_limit(lengths)]
     tokens = (
-        step_tokens(lengths, for_gpu=device == "cuda") if size is None else min(size, len(lengths)) * lengths.mean()
+        _step_tokens(lengths, for_gpu=device == "cuda") if size is None else min(size, len(lengths)) * lengths.mean()
     )
-    longest = _longest(split)
-    tokens = tokens if size else max(tokens, gpus * LONGEST_SHARE * max(longest, lengths.max()))
-    large = _is_large(job, config, device, tokens, min(tokens, longest + QUERIES_MAX))
+    tokens = max(tokens, gpus * lengths.mean())
+    large = _is_large(job, config, device, tokens, min(tokens, lengths.max() + QUERIES_MAX))
     family = family_of(config, longest)
     if family.not_packed:
-        warn(f"conversations are not packed, since {family.not_packed}: batches are grouped by length")
+        warn(f"conversations are not packed, since {family.not_packed}: each has its own padded row")
+    optional = {POSITIONS: family.fused, NOT_PADDING: family.balances_experts, SEQUENCE_IDS: objective.sequences}
     batching = Batching(
         packed=not family.not_packed,
         size=size,
-        tokens=step_tokens(lengths, for_gpu=large or device == "cuda"),
+        tokens=_step_tokens(lengths, for_gpu=large or device == "cuda"),
+        divisible=not family.balances_experts,
         attention_tokens=_ATTENTION_WIDTHS * _hidden_size(config),
-        extra_columns=(POSITIONS,) * family.fused
-        + (NOT_PADDING,) * family.balances_experts
-        + (SEQUENCE_IDS,) * bool(objective.sequences),
+        names=("input_ids", "labels", *(name for name, is_needed in optional.items() if is_needed)),
         noun=objective.noun,
     )
-    preview = preview_of(split.train, job.tokenizer, objective.title, objective.sequences)
-    data = replace(arranged(split, job, batching), preview=preview)
-    packing = Packing(sequences_in(data), longest) if family.fused else None
-    loss = replace(loss, packing=packing, sequences=sequences_of_a_batch(data))
+    planner = BatchPlanner(train, job, batching)
+    batches = planner.training_batches()
+    held_out = None if validation is None else planner.validation_batches(validation, batches)
+    first_example = train.padded(range(1), int(train.lengths[0].max()))
+    preview = preview_of(first_example, job.tokenizer, objective.title, objective.sequences)
+    data = TokenData(batches, held_out, (*notes, *planner.notes), preview)
+    parts = [batches] if held_out is None else [batches, held_out]
+    sequences = max(int(part.entries[..., 2].max()) for part in parts) if objective.sequences else 0
+    loss = replace(loss, packing=_packing_of(parts) if family.fused else None, sequences=sequences)
+    job = replace(job, recipe=replace(job.recipe, accumulation=planner.accumulation))
     return replace(with_precision(job, large, gpu_precision), data=data, validation=None, loss=loss)
+
+
+def _step_tokens(lengths: Lengths, *, for_gpu: bool) -> int:
+    """Return the tokens of a batch whose size is not given.
+
+    They are those of BATCH_SIZE mean conversations, so that small data keeps its steps. On a GPU, larger data gets
+    larger batches.
+    """
+    tokens = BATCH_SIZE * lengths.mean()
+    if for_gpu:
+        tokens = max(tokens, min(lengths.sum() / _STEPS_WANTED, _CONVERSATIONS_MAX * lengths.mean()))
+    return rounded(min(tokens, STEP_TOKENS))
+
+
+def _split(job: Job, notes: list[str]) -> tuple[TokenExamples, TokenExamples | None]:
+    """Return the training and the validation set."""
+    for name in ("size", "categorical"):
+        if getattr(job, name):
+            raise LocalError("does not apply to text", field=name, fix="leave it out")
+    examples = _unpadded(job.data)
+    share = share_of(job.validation)
+    train, validation = examples.split(share or 0)
+    if examples.held_out and not share:
+        notes.append(f"the source's own validation set of {examples.held_out:,} examples is not used")
+    if share is None:
+        if not isinstance(job.validation, Columns | TokenExamples):
+            fix = "give a fraction such as 0.1, or conversations"
+            raise LocalError(f"is {type(job.validation).__name__}", field="validation", fix=fix)
+        validation = _unpadded(job.validation)
+    return _labelled(train, "training", notes), validation and _labelled(validation, "validation", notes)
+
+
+def _unpadded(data: Columns | TokenExamples) -> TokenExamples:
+    return without_padding(data) if isinstance(data, Columns) else data.up_to_last_labels()
+
+
+def _padded(data: Any) -> Any:
+    return data.padded(range(data.rows), int(data.lengths.max())) if isinstance(data, TokenExamples) else data
+
+
+def _labelled(examples: TokenExamples, part: str, notes: list[str]) -> TokenExamples:
+    """Data that came as tokens may have rows without labels, and a batch of those would have no gradient."""
+    kept = np.flatnonzero(examples.lengths.all(axis=1))
+    if not len(kept):
+        fix = "set labels to the tokens to be learnt"
+        raise LocalError(f"has no labelled token for {part}", field=examples.source, fix=fix)
+    if len(kept) < examples.rows:
+        notes.append(f"{examples.rows - len(kept):,} rows for {part} have no labels, and are left out")
+    return examples.take(kept)
+
+
+def _packing_of(parts: list[TokenBatches]) -> Packing:
+    """Measure each width by itself, so that a long example does not raise the price of other rows' attention."""
+    bounds: dict[int, tuple[int, int]] = {}
+    for part in parts:
+        shape_numbers, firsts, counts = part.entries.reshape(-1, 3).T
+        longest_of_batch = np.maximum.reduceat(part.stream.lengths[part.members], firsts)
+        for number, (rows, width) in enumerate(part.shapes):
+            has_shape = shape_numbers == number
+            sequences, longest = bounds.get(width, (0, 0))
+            with_padding = 1 + (int(counts[has_shape].max()) if rows == 1 else 1)
+            bounds[width] = max(sequences, with_padding), max(longest, int(longest_of_batch[has_shape].max()))
+    return Packing(bounds)
 
 
 def _is_plain(*parts: Any) -> bool:
@@ -101,14 +167,10 @@ def _is_plain(*parts: Any) -> bool:
         if any(columns[name].dtype.kind not in "iu" for name in ("input_ids", "labels")):
             return False
         if (mask := columns.get("attention_mask")) is not None:
-            lengths, places = lengths_of(columns), np.arange(mask.shape[1])
+            lengths, places = labelled_lengths(columns["labels"]), np.arange(mask.shape[1])
             if any(((mask[rows] == 0) & (places < lengths[rows, None])).any() for rows in in_pieces(mask)):
                 return False
     return True
-
-
-def _longest(data: TrainingData) -> int:
-    return max(int(lengths_of(part).max()) for part in (data.train, data.held_out) if part is not None)
 
 
 def _hidden_size(config: Any) -> int:

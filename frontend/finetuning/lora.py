@@ -9,6 +9,7 @@ from os import PathLike, fspath
 from pathlib import Path
 from typing import Any
 
+from ...common.files import default_home
 from ...common.phases import begin_phase
 from ...executor.data.columns import Columns
 from ...protocol.causes import cause_of, shortened
@@ -16,13 +17,16 @@ from ...protocol.errors import LocalError
 from ...protocol.limits.compute import CONTEXT_MAX
 from ...protocol.precision import parse_precision
 from ...scheduler.buyer.terms import terms_of
+from ..datasets.store import source_of
+from ..datasets.token_examples import TokenExamples
 from ..jobs.aliases import resolve_aliases
 from ..jobs.gpus import check_gpus, gpus_of
-from ..jobs.job import Job, load_named
+from ..jobs.job import Job
 from ..jobs.job_file import OTHER_NAMES
 from ..jobs.quantization import mark_nf4
 from ..jobs.recipe import whole
 from ..jobs.settings import JOB_NAMES, job_and_rest
+from ..readers.load import load_tokens
 from .base_model import BaseModel
 from .batches import batched
 from .loss import with_chunked_loss
@@ -126,8 +130,10 @@ def _for_objective(job: Job, objective: Objective, given: Mapping[str, Any]) -> 
     return replace(job, recipe=replace(job.recipe, learning_rate=objective.learning_rate))
 
 
-def _check_form(examples: Columns, objective: Objective) -> None:
+def _check_form(examples: TokenExamples | Columns, objective: Objective) -> None:
     """Data that is tokenized already has not been through the objective's format."""
+    if isinstance(examples, TokenExamples):
+        return
     if objective.sequences and examples["labels"].shape[1:-1] != (len(objective.sequences),):
         raise examples.refusal(f"has no {objective.noun}", "give records of text, not tokens")
 
@@ -138,8 +144,10 @@ def _max_length(given: int | None, context: int | None) -> int:
     return given or min(context or CONTEXT_MAX, CONTEXT_MAX)
 
 
-def _tokenized(source: Any, tokenizer: Any, length: int, choice: ObjectiveChoice) -> Columns:
-    columns = load_named(source, tokenizer=tokenizer, length=length, pad_to_length=False, record_format=choice)
+def _tokenized(source: Any, tokenizer: Any, length: int, choice: ObjectiveChoice) -> TokenExamples | Columns:
+    columns = load_tokens(source_of(default_home(), source), tokenizer, length, choice)
+    if isinstance(columns, TokenExamples):
+        return replace(columns, notes=())
     if not {"input_ids", "labels"} <= columns.keys():
         fix = "give conversations, or tokens as input_ids and labels"
         raise columns.refusal(f"has no conversations, only {shortened(', '.join(columns), 120)}", fix)

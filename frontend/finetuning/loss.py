@@ -14,22 +14,26 @@ from torch import Tensor
 from torch.nn import functional
 from transformers import AttentionInterface
 
+from ...executor.data.token_stream import NOT_PADDING, POSITIONS, SEQUENCE_IDS
 from ...executor.program.fused import IGNORED
 from ...executor.program.operators import fused_linear_cross_entropy, fused_packed_attention
 from ..jobs.definition import Job
 from ..jobs.recipe import warn
 from .head import LOSS_FUNCTION, Head, probed_head, replaced
-from .rows import NOT_PADDING, POSITIONS, SEQUENCE_IDS
 
 _ATTENTION = "cyxnode_packed"  # transformers builds no mask for an implementation that has no function for masks
 
 
 @dataclass(frozen=True, slots=True)
 class Packing:
-    """The rows of `rows.py` that have positions."""
+    """Describes the rows that have positions."""
 
-    sequences: int  # of a row, at most
-    longest: int  # tokens of a conversation
+    by_width: Mapping[int, tuple[int, int]]
+
+    def bounds(self, width: int) -> tuple[int, int]:
+        """Return the most sequences that a row of this width has, and the tokens of the longest."""
+        sequences, longest = map(max, zip(*self.by_width.values(), strict=True))
+        return self.by_width.get(width, (sequences, longest))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -94,7 +98,7 @@ class ModelLoss(ABC):
         inputs.pop(SEQUENCE_IDS, None)
         if self.packing is None:
             return model(**inputs, use_cache=False)
-        packed = batch[POSITIONS], self.packing.sequences, self.packing.longest
+        packed = batch[POSITIONS], *self.packing.bounds(batch[POSITIONS].shape[1])
         with _packed_attention(model.config.get_text_config()):
             return model(**inputs, use_cache=False, packed=packed)
 

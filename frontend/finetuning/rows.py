@@ -1,231 +1,276 @@
-"""From tokenized conversations to the rows and the batch plan that nodes train on.
+"""Plans the batches of all epochs of a fine-tuning, and those of its validation set.
 
-A packed row has `input_ids`, `labels`, and `position_ids` that begin at 0 with each conversation. Its padding comes
-first: a juror compares each step with the first half of its batch, and could not tell them apart if the second half
-were only padding.
-
-An example is one conversation, or several that the loss needs together: columns of (examples, sequences, tokens). Those
-stay in one batch, and `sequence_ids` numbers the sequences of a batch from 1, with 0 for padding.
+The plan is first made without the outliers. Each of those is then inserted as a batch of its own, so that it changes
+no other batch.
 """
 
 from __future__ import annotations
 
-import math
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from itertools import chain
 
 import numpy as np
 
-from ...executor.data.columns import IGNORED, Columns
-from ...executor.data.plan import plan_of
-from ...executor.data.scratch import allocated, computed, in_pieces
 from ...executor.data.shuffle import permutation
-from ...executor.data.tensors import Array
+from ...executor.data.token_stream import TokenBatches, TokenShape, batch_entries
+from ...executor.limits import BATCH_SEQUENCES_MAX
 from ...protocol.errors import LocalError
-from ..jobs.data import TrainingData, training_length
+from ...protocol.limits.compute import ACCUMULATION_MAX
+from ..datasets.notes import warn
+from ..datasets.token_examples import TokenExamples
+from ..jobs.data import training_length
 from ..jobs.definition import Job
-from .packing import (
-    Lengths,
-    PackedBatch,
-    Row,
-    balanced_rows,
-    grouped_by_count,
-    grouped_by_tokens,
-    one_row_each,
-    packed_rows,
-    rounded,
-)
-from .settings import BATCH_SIZE
+from .outliers import outlier_warning, usual_limit
+from .packing import Group, Order, group_within_steps, pack_by_count, pack_by_tokens, pack_epochs
+from .widths import TRACE_TOKENS, Lengths, few_widths, rounded
 
-POSITIONS, NOT_PADDING, SEQUENCE_IDS = "position_ids", "not_padding", "sequence_ids"
-STEP_TOKENS = 2_048  # enough to keep a GPU busy
-_STEPS_WANTED = 128  # of an epoch, before a GPU's steps grow beyond BATCH_SIZE conversations
-_CONVERSATIONS_MAX = 32  # of mean length in a step: FlashAttention needs scratch memory for each
-LONGEST_SHARE = 1 / 4  # of the longest conversation that every step has, so that none costs many times the mean
-_DRAWS_MAX = 4  # epochs that drop different conversations, each of which is stored
-_PLANNED_MAX = 1 << 20  # batches; later epochs repeat the plan
+_PLANNED_EXAMPLES_MAX = 1 << 21  # in all epochs together; later epochs repeat the plan
+_PLANNED_EPOCHS_MIN = 4
+_PLANNED_EPOCHS_MAX = 256
+_MICRO_BATCHES_MAX = 4
+_MICRO_BATCH_STEPS_MIN = 16  # of an epoch, so that an incomplete last step loses little
+_MICRO_BATCH_SAVING_MIN = 0.15  # of the tokens, since smaller batches use a GPU less well
+_GOLDEN_RATIO = 0.6180339887  # Its multiples spread evenly from 0 to 1, however many are taken.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Batching:
-    """How conversations become batches."""
+    """Says how examples become batches."""
 
-    packed: bool  # whether a row has several
-    size: int | None  # conversations in a batch of all GPUs together; None for about `tokens`
+    packed: bool  # whether a row has several examples
+    size: int | None  # examples in a batch of all GPUs together; None for about `tokens`
     tokens: int
-    attention_tokens: float  # see `one_row_each`
-    extra_columns: tuple[str, ...]  # of POSITIONS, NOT_PADDING and SEQUENCE_IDS
-    noun: str = "conversations"  # what notes call the examples
+    divisible: bool  # whether the loss stays the same if a batch is computed in parts
+    attention_tokens: float  # the width at which attention costs as much as all other layers
+    names: tuple[str, ...]  # the model's inputs
+    noun: str  # what messages call the examples
+
+    def widths_of(self, examples: TokenExamples) -> Lengths:
+        """Return the width that each example needs."""
+        widths: Lengths = examples.lengths.sum(axis=1) if self.packed else examples.lengths.max(axis=1)
+        return widths
+
+    def rows_for(self, sequences: int) -> int:
+        """Return the rows of a batch of so many sequences."""
+        return 1 if self.packed else sequences
 
 
-def lengths_of(conversations: Columns) -> Lengths:
-    """Up to the last label of each: no earlier token depends on what follows. 0 for one without any."""
-    labels = _sequences(conversations, "labels")
-    places = np.arange(2, labels.shape[1] + 1)
-    return computed(len(labels), lambda rows: ((labels[rows, 1:] != IGNORED) * places).max(1, initial=0))
+@dataclass(frozen=True, slots=True)
+class _Batch:
+    examples: Group
+    shape: TokenShape
 
 
-def example_lengths(examples: Columns, *, packed: bool = True) -> Lengths:
-    """The width that each needs: for its sequences one after another if `packed`, else for the longest."""
-    lengths = lengths_of(examples).reshape(examples.rows, -1)
-    widths: Lengths = lengths.sum(1) if packed else lengths.max(1)
-    return widths
+class BatchPlanner:
+    """Plans one job. After `training_batches`, the job must take over `accumulation` and show `notes`."""
+
+    def __init__(self, examples: TokenExamples, job: Job, batching: Batching) -> None:
+        self._examples = examples
+        self._batching = batching
+        self._seed = job.recipe.seed
+        self._gpus = job.recipe.gpus
+        self._length = training_length(job)
+        self._widths = batching.widths_of(examples)
+        self._limit = self._outlier_limit(self._widths)
+        self._usual = np.flatnonzero(self._widths <= self._limit)
+        self._outliers = np.flatnonzero(self._widths > self._limit)
+        self._usual_length = int(examples.lengths[self._usual].max())
+        self.notes: list[str] = []
+
+    @property
+    def accumulation(self) -> int:
+        """The batches that each GPU computes in a step."""
+        return self._length.accumulation
+
+    @property
+    def _per_step(self) -> int:
+        return self.accumulation * self._gpus
+
+    def training_batches(self) -> TokenBatches:
+        """Plan all epochs, and warn of outliers. Raises LocalError."""
+        if not self._batching.packed:
+            groups = self._unpacked_groups()
+        elif self._batching.size is None:
+            groups = self._packed_by_tokens()
+        else:
+            groups = self._packed_by_count(self._batching.size)
+        epochs = self._with_shapes(groups)
+        count = len(epochs[0]) + len(self._outliers)
+        if count < self._per_step:
+            message = f"{self._examples.rows} {self._batching.noun} make {count} batches"
+            fix = "use a smaller batch_size, accumulation or gpus"
+            raise LocalError(f"{message}, and a step needs {self._per_step}", field="batch_size", fix=fix)
+        if rest := count % self._per_step:
+            self.notes.append(f"each epoch drops {rest} random batches of {count:,}, which do not fill the last step")
+        if len(self._outliers):
+            self._insert_outliers(epochs, rest)
+        batches = _indexed(self._examples, [epoch[: count - rest] for epoch in epochs], self._batching)
+        self.notes.append(self._summary(batches))
+        return batches
+
+    def validation_batches(self, examples: TokenExamples, training: TokenBatches) -> TokenBatches:
+        """Put every example into batches of one shape, since there is one graph for evaluation."""
+        widths = self._batching.widths_of(examples)
+        groups = [[number] for number in range(examples.rows)]
+        if self._batching.packed:
+            commonest_shape = training.shapes[np.bincount(training.entries[0, :, 0]).argmax()]
+            tokens = max(commonest_shape[1], rounded(widths.max()))
+            (groups,) = pack_epochs([permutation(0, 0, examples.rows)], widths, tokens)
+        width = rounded(max(widths[group].sum() for group in groups))
+        is_outlier = widths > max(self._limit, usual_limit(widths))
+        if is_outlier.any():
+            usual = int(examples.lengths[~is_outlier].max(initial=self._usual_length))
+            cost = f"every validation batch is {width:,} tokens wide"
+            noun = f"validation {self._batching.noun}"
+            warn(examples.source, [outlier_warning(examples, np.flatnonzero(is_outlier), noun, cost, usual)])
+        shape = self._batching.rows_for(examples.sequences), width
+        return _indexed(examples, [[_Batch(group, shape) for group in groups]], self._batching)
+
+    def _outlier_limit(self, widths: Lengths) -> int:
+        """An example that fits into an ordinary packed row is no outlier."""
+        limit = usual_limit(widths)
+        size = self._batching.size
+        tokens = self._batching.tokens if size is None else int(size * widths[widths <= limit].mean())
+        return max(limit, tokens // self._gpus) if self._batching.packed else limit
+
+    def _order(self, epoch: int) -> Order:
+        return self._usual[permutation(self._seed, epoch, len(self._usual))]
+
+    def _orders(self, batches_per_epoch: int) -> list[Order]:
+        limit = min(_PLANNED_EPOCHS_MAX, max(_PLANNED_EPOCHS_MIN, _PLANNED_EXAMPLES_MAX // len(self._usual)))
+        epochs = self._length.epochs_for(batches_per_epoch // self._gpus)
+        if epochs > limit and batches_per_epoch > 1:
+            self.notes.append(f"the batches repeat after {limit} epochs")
+        return [self._order(epoch) for epoch in range(min(epochs, limit))]
+
+    def _trained_epochs(self, batches_per_epoch: int) -> float:
+        steps = self._length.max_steps
+        return self._length.epochs if steps is None else steps * self._per_step / batches_per_epoch
+
+    def _packed_by_tokens(self) -> list[list[Group]]:
+        total = self._widths[self._usual].sum()
+        tokens = rounded(min(self._batching.tokens, total / self.accumulation) / self._gpus)
+        orders = self._orders(len(pack_by_tokens(self._order(0), self._widths, tokens)))
+        epochs = pack_epochs(orders, self._widths, tokens, self._per_step)
+        # The rows that were packed last have the examples that fitted nowhere else.
+        return [[rows[at] for at in permutation(self._seed, epoch, len(rows))] for epoch, rows in enumerate(epochs)]
+
+    def _packed_by_count(self, batch_size: int) -> list[list[Group]]:
+        size, orders = self._whole_batches(batch_size)
+        totals = np.concatenate([self._widths[order].reshape(-1, size).sum(axis=1) for order in orders])
+        widths = np.unique(few_widths(totals, self._trained_epochs(len(orders[0]) // size) / len(orders)))
+        return [pack_by_count(order, self._widths, size, widths) for order in orders]
+
+    def _whole_batches(self, batch_size: int) -> tuple[int, list[Order]]:
+        """Return the size of a batch on one GPU, and each epoch without the examples that fill no batch."""
+        size = max(1, min(batch_size, len(self._usual)) // self._gpus)
+        if size * self._examples.sequences > BATCH_SEQUENCES_MAX:
+            fix = f"at most {BATCH_SEQUENCES_MAX // self._examples.sequences} for each GPU; use accumulation for more"
+            raise LocalError(f"{batch_size} is too large", field="batch_size", fix=fix)
+        if rest := len(self._usual) % min(size * self._gpus, len(self._usual)):
+            examples = f"{rest} random {self._batching.noun} of {self._examples.rows:,}"
+            self.notes.append(f"each epoch drops {examples}, which do not fill a batch")
+        return size, [order[rest:] for order in self._orders(len(self._usual) // size)]
+
+    def _unpacked_groups(self) -> list[list[Group]]:
+        if self._batching.size is None:
+            mean = self._examples.lengths[self._usual].sum(axis=1).mean()
+            size = max(1, min(round(self._batching.tokens / mean / self._gpus), len(self._usual) // self._per_step))
+            if size > _MICRO_BATCHES_MAX:
+                size -= size % _MICRO_BATCHES_MAX
+            orders = self._orders(len(self._usual) // size)
+        else:
+            size, orders = self._whole_batches(self._batching.size)
+        parts = self._micro_batches(orders[0], size)
+        if parts > 1:
+            self._length = replace(self._length, accumulation=self.accumulation * parts)
+            self.notes.append(f"to save padding, each step is sorted by length and has {parts} times as many batches")
+        return [group_within_steps(order, self._widths, size // parts, self._per_step) for order in orders]
+
+    def _micro_batches(self, order: Order, size: int) -> int:
+        """Return into how many parts a batch of unpacked rows is best divided."""
+
+        def padded_tokens(parts: int) -> float:
+            groups = group_within_steps(order, self._widths, size // parts, self._per_step * parts)
+            tokens = size // parts * sum(int(self._widths[group[-1]]) for group in groups)
+            return tokens * self._trained_epochs(len(order) // size) + parts * TRACE_TOKENS
+
+        if not self._batching.divisible or len(order) < _MICRO_BATCH_STEPS_MIN * size * self._per_step:
+            return 1
+        best = 1
+        limit = min(_MICRO_BATCHES_MAX, ACCUMULATION_MAX // self._per_step)
+        for parts in range(2, limit + 1):
+            if size % parts == 0 and padded_tokens(parts) < (1 - _MICRO_BATCH_SAVING_MIN) * padded_tokens(best):
+                best = parts
+        return best
+
+    def _with_shapes(self, epochs: Sequence[Sequence[Group]]) -> list[list[_Batch]]:
+        groups = list(chain.from_iterable(epochs))
+        rows = self._batching.rows_for(max(map(len, groups)) * self._examples.sequences)
+        width_of = self._widths.tolist().__getitem__
+        measure = sum if self._batching.packed else max
+        needed = np.array([measure(map(width_of, group)) for group in groups])
+        repeats = rows * self._trained_epochs(len(epochs[0])) / len(epochs)
+        widths = iter(few_widths(needed, repeats).tolist())
+        return [[_Batch(group, (rows, next(widths))) for group in epoch] for epoch in epochs]
+
+    def _insert_outliers(self, epochs: list[list[_Batch]], dropped: int) -> None:
+        """Spread the outliers evenly over each epoch, since workers decline a job whose expensive steps come first.
+
+        None is in the first step, which a worker's trial repeats, or among the `dropped` batches at the end.
+        """
+        outliers = self._outliers
+        rows = self._batching.rows_for(self._examples.sequences)
+        count = len(epochs[0])
+        widths = few_widths(self._widths[outliers], rows * self._trained_epochs(count), self._widths[self._usual].sum())
+        batches = [_Batch([int(row)], (rows, int(width))) for row, width in zip(outliers, widths, strict=True)]
+        self._warn_of_outliers(epochs[0], batches)
+        last = max(0, count - dropped)
+        first = min(self._per_step, last)
+        for number, epoch in enumerate(epochs):
+            shuffled = permutation(self._seed, number, len(batches))
+            widest_first = shuffled[np.argsort(-widths[shuffled], kind="stable")]
+            start = permutation(self._seed, number, count)[0] / count
+            shares = (start + _GOLDEN_RATIO * np.arange(len(batches))) % 1
+            places = first + (shares * (last - first)).astype(int)
+            all_batches = epoch + batches
+            epoch[:] = [all_batches[at] for at in np.insert(np.arange(count), places, count + widest_first)]
+
+    def _warn_of_outliers(self, usual: Sequence[_Batch], outliers: Sequence[_Batch]) -> None:
+        def work_and_tokens(batches: Sequence[_Batch]) -> tuple[float, int]:
+            rows, widths = np.array([batch.shape for batch in batches]).T
+            return (rows * widths * (1 + widths / self._batching.attention_tokens)).sum(), (rows * widths).max()
+
+        usual_work, usual_tokens = work_and_tokens(usual)
+        outlier_work, outlier_tokens = work_and_tokens(outliers)
+        cost = f"that adds about {max(0.01, outlier_work / usual_work):.0%} to the work"
+        if outlier_tokens > usual_tokens:
+            cost += f", and needs memory for a batch of {outlier_tokens:,} tokens instead of {usual_tokens:,}"
+        warning = outlier_warning(self._examples, self._outliers, self._batching.noun, cost, self._usual_length)
+        warn(self._examples.source, [warning])
+
+    def _summary(self, batches: TokenBatches) -> str:
+        sizes = np.prod(batches.shapes, axis=1)[batches.entries[..., 0]]
+        padding = 1 - batches.stream.lengths[batches.members].sum() / sizes.sum()
+        noun = self._batching.noun
+        examples = (
+            f"1 {noun.removesuffix('s')} is" if self._examples.rows == 1 else f"{self._examples.rows:,} {noun} are"
+        )
+        count = batches.batches_per_epoch
+        return (
+            f"{examples} {'packed' if self._batching.packed else 'grouped'} into {count:,} batch{'es' * (count > 1)} "
+            f"of up to {sizes.max():,} tokens, with {padding:.1%} padding"
+        )
 
 
-def _sequences(examples: Columns, name: str) -> Array:
-    column = examples[name]
-    return column if column.ndim == 2 else column.reshape(-1, column.shape[-1])
-
-
-def _sequences_per_example(examples: Columns) -> int:
-    return math.prod(examples["labels"].shape[1:-1])
-
-
-def step_tokens(lengths: Lengths, *, for_gpu: bool) -> int:
-    """The tokens of a batch whose size is not given: those of BATCH_SIZE mean conversations, so that small data keeps
-    its steps. On a GPU, larger data gets larger batches."""
-    tokens = BATCH_SIZE * lengths.mean()
-    if for_gpu:
-        tokens = max(tokens, min(lengths.sum() / _STEPS_WANTED, _CONVERSATIONS_MAX * lengths.mean()))
-    return rounded(min(tokens, STEP_TOKENS))
-
-
-def arranged(data: TrainingData, job: Job, batching: Batching) -> TrainingData:
-    """`data`, which has one example a row, in batches. Raises LocalError."""
-    recipe, notes = job.recipe, list[str]()
-    train = _labelled(data.train, "training", notes)
-    lengths, per_step = example_lengths(train, packed=batching.packed), recipe.accumulation * recipe.gpus
-    rows = 1 if batching.packed else _sequences_per_example(train)  # of an example
-    draws = _by_count(lengths, batching, job, notes) if batching.size else [_by_tokens(lengths, rows, batching, job)]
-    count = len(draws[0])
-    if count < per_step:
-        message = f"{train.rows} {batching.noun} make {count} batches, and a step needs {per_step}"
-        raise LocalError(message, field="batch_size", fix="use a smaller batch_size, accumulation or gpus")
-    if rest := count % per_step:
-        notes.append(f"each epoch drops {rest} random batches of {count:,}, which do not fill the last step")
-    batches = _of_sequences([batch for draw in draws for batch in draw], train, batching)
-    columns = _columns(train, batches, batching)
-    firsts = np.cumsum([0, *(len(batch.rows) for batch in batches)])
-    epochs = min(training_length(job).epochs_for(count // recipe.gpus), max(1, _PLANNED_MAX // count))
-    order = [
-        epoch % len(draws) * count + number
-        for epoch in range(epochs)
-        for number in permutation(recipe.seed, epoch, count)[: count - rest].tolist()
-    ]
-    shapes = [((len(batches[number].rows), batches[number].width),) * len(columns) for number in order]
-    plan = plan_of(shapes, np.concatenate([np.arange(*firsts[number : number + 2]) for number in order]), epochs, 1)
-    held_out = None
-    if data.held_out is not None:
-        held_out = _validation(_labelled(data.held_out, "validation", notes), batching, plan.shapes[-1][0][1])
-    sizes = [len(batch.rows) * batch.width for batch in batches]
-    lengths = lengths_of(train)
-    padding = 1 - sum(lengths[row].sum() for batch in batches for row in batch.rows) / sum(sizes)
-    how = "packed into" if batching.packed else "grouped by length into"
-    examples = f"1 {batching.noun.removesuffix('s')} is" if train.rows == 1 else f"{train.rows:,} {batching.noun} are"
-    notes.append(
-        f"{examples} {how} {count:,} batch{'es' * (count > 1)} of up to "
-        f"{max(sizes):,} tokens, with {padding:.1%} padding"
-    )
-    return TrainingData(columns, held_out, plan, 1, (*data.notes, *notes), evaluation_rows=rows)
-
-
-def sequences_in(data: TrainingData) -> int:
-    """The most that any row has, its padding included."""
-    columns = [part[POSITIONS] for part in (data.train, data.held_out) if part is not None]
-    return max(int((one[piece] == 0).sum(1).max()) for one in columns for piece in in_pieces(one))
-
-
-def sequences_of_a_batch(data: TrainingData) -> int:
-    """The most that any batch has; 0 if they are not numbered."""
-    columns = [part[SEQUENCE_IDS] for part in (data.train, data.held_out) if part is not None and SEQUENCE_IDS in part]
-    return max((int(one[piece].max()) for one in columns for piece in in_pieces(one)), default=0)
-
-
-def _of_sequences(batches: list[PackedBatch], examples: Columns, batching: Batching) -> list[PackedBatch]:
-    """The same batches with the numbers of sequences in place of those of examples."""
-    count = _sequences_per_example(examples)
-
-    def rows_of(row: Row) -> list[Row]:
-        if batching.packed:
-            return [[count * example + number for example in row for number in range(count)]]
-        return [[count * example + number for example in row] for number in range(count)]
-
-    return [PackedBatch([one for row in batch.rows for one in rows_of(row)], batch.width) for batch in batches]
-
-
-def _labelled(conversations: Columns, part: str, notes: list[str]) -> Columns:
-    """Data that came as tokens may have rows without labels, and a batch of those would have no gradient."""
-    kept = np.flatnonzero(example_lengths(conversations))
-    if not len(kept):
-        raise conversations.refusal(f"has no labelled token for {part}", "set labels to the tokens to be learnt")
-    if len(kept) == conversations.rows:
-        return conversations
-    notes.append(f"{conversations.rows - len(kept):,} rows for {part} have no labels, and are left out")
-    return conversations.take(kept)
-
-
-def _by_tokens(lengths: Lengths, rows: int, batching: Batching, job: Job) -> list[PackedBatch]:
-    gpus = job.recipe.gpus
-    tokens = min(batching.tokens / rows, lengths.sum() / job.recipe.accumulation) / gpus
-    tokens = rounded(max(tokens, LONGEST_SHARE * lengths.max()))
-    if not batching.packed:
-        return grouped_by_tokens(lengths, tokens)
-    return one_row_each(packed_rows(lengths, tokens), lengths, batching.attention_tokens)
-
-
-def _by_count(lengths: Lengths, batching: Batching, job: Job, notes: list[str]) -> list[list[PackedBatch]]:
-    """The batches of each different epoch."""
-    assert batching.size is not None
-    gpus, size = job.recipe.gpus, min(batching.size, len(lengths) - len(lengths) % job.recipe.gpus)
-    if not size:
-        return [[]]
-    count, rest = divmod(len(lengths), size)
-    if rest:
-        notes.append(f"each epoch drops {rest} random {batching.noun} of {len(lengths):,}, which do not fill a batch")
-    draws = min(_DRAWS_MAX, training_length(job).epochs_for(count)) if rest else 1
-    kept = [permutation(job.recipe.seed, draw, len(lengths))[rest:] for draw in range(draws)]
-    if batching.packed:
-        rows = [numbers[row].tolist() for numbers in kept for row in balanced_rows(lengths[numbers], size // gpus)]
-        batches = one_row_each(rows, lengths, batching.attention_tokens)
-    else:
-        groups = [numbers[np.argsort(lengths[numbers], kind="stable")].reshape(-1, size // gpus) for numbers in kept]
-        batches = grouped_by_count(np.concatenate(groups), lengths, batching.attention_tokens)
-    return [batches[first : first + count * gpus] for first in range(0, len(batches), count * gpus)]
-
-
-def _validation(conversations: Columns, batching: Batching, training_width: int) -> Columns:
-    """Rows of one width, since there is one graph for evaluation. Each packed row, or else each example, is a
-    batch, so none is left over."""
-    lengths = example_lengths(conversations, packed=batching.packed)
-    rows = [[number] for number in range(len(lengths))]
-    if batching.packed:
-        rows = packed_rows(lengths, max(training_width, rounded(lengths.max())))
-    width = rounded(max(lengths[row].sum() for row in rows))
-    return _columns(
-        conversations, _of_sequences([PackedBatch([row], width) for row in rows], conversations, batching), batching
-    )
-
-
-def _columns(conversations: Columns, batches: Sequence[PackedBatch], batching: Batching) -> Columns:
-    """The rows of all batches, one after another. A batch takes the start of its rows."""
-    lengths, names = lengths_of(conversations), ("input_ids", "labels", *batching.extra_columns)
-    all_ids, all_labels = _sequences(conversations, "input_ids"), _sequences(conversations, "labels")
-    rows = [(row, batch.width, at == 0) for batch in batches for at, row in enumerate(batch.rows)]
-    widest, count = max(batch.width for batch in batches), 0
-    arrays = dict(zip(names, allocated(len(rows), [(np.dtype(np.int64), (widest,))] * len(names)), strict=True))
-    for number, (row, width, begins_batch) in enumerate(rows):
-        ids, labels = arrays["input_ids"][number], arrays["labels"][number]
-        positions, sequence_ids = np.ones(widest, np.int64), np.zeros(widest, np.int64)
-        labels[:], positions[0] = IGNORED, 0  # padding is one more sequence, at positions that every model has
-        first, count = width - lengths[row].sum() if batching.packed else 0, 0 if begins_batch else count
-        for conversation in row:
-            length, count = lengths[conversation], count + 1
-            ids[first : first + length] = all_ids[conversation, :length]
-            # nothing predicts a conversation's first token
-            labels[first + 1 : first + length] = all_labels[conversation, 1:length]
-            positions[first : first + length], sequence_ids[first : first + length] = np.arange(length), count
-            first += length
-        extra = {POSITIONS: positions, NOT_PADDING: sequence_ids > 0, SEQUENCE_IDS: sequence_ids}
-        for name in batching.extra_columns:
-            arrays[name][number] = extra[name]
-    return Columns(arrays, conversations.source)
+def _indexed(examples: TokenExamples, epochs: Sequence[Sequence[_Batch]], batching: Batching) -> TokenBatches:
+    batches = list(chain.from_iterable(epochs))
+    # Capture learns the most from the widest shape, so that comes first.
+    shapes = sorted({batch.shape for batch in batches}, key=lambda shape: shape[::-1], reverse=True)
+    shape_numbers = np.array([shapes.index(batch.shape) for batch in batches])
+    counts = examples.sequences * np.array([len(batch.examples) for batch in batches])
+    rows = np.fromiter(chain.from_iterable(batch.examples for batch in batches), np.int64)
+    members = examples.sequence_numbers(rows).astype(np.int32)
+    entries = batch_entries(shape_numbers, counts, len(epochs))
+    return TokenBatches(examples.stream, entries, members, tuple(shapes), batching.names)

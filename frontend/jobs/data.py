@@ -19,6 +19,7 @@ from torch.utils.data import DataLoader, IterableDataset
 from ...common.files import default_home
 from ...executor.data.columns import Columns, check_finite, check_share, split, split_rows
 from ...executor.data.plan import BatchPlan, trimmed_plan
+from ...executor.data.token_stream import TokenBatches
 from ...protocol.errors import LocalError
 from ...protocol.limits.compute import ACCUMULATION_MAX, STEPS_MAX
 from ...scheduler.buyer.terms import EPOCHS_MAX
@@ -50,8 +51,22 @@ class TrainingData:
     plan: BatchPlan | None  # None: nodes shuffle `train` into batches of `batch_size`
     batch_size: int  # on one GPU
     notes: tuple[str, ...]
-    evaluation_rows: int | None = None  # of a validation batch, where the data decides that
-    preview: Preview | None = None  # of one example, where the rows no longer tell them apart
+
+
+@dataclass(frozen=True, slots=True)
+class TokenData:
+    """The data of a fine-tuning, which has planned its own batches."""
+
+    train: TokenBatches
+    held_out: TokenBatches | None
+    notes: tuple[str, ...]
+    preview: Preview | None
+
+    def first_batches(self) -> TrainingData:
+        """Return the first training and validation batch as columns, which show what inputs the model gets."""
+        train = Columns(self.train.batch(0))
+        held_out = None if self.held_out is None else Columns(self.held_out.batch(0))
+        return TrainingData(train, held_out, None, train.rows, self.notes)
 
 
 def load_named(source: Any, target: str | None = None, **choices: Any) -> Columns:
@@ -102,12 +117,10 @@ def load_job_data(job: Job, *, paired: bool = True) -> Columns:
 
 def training_data(job: Job) -> TrainingData:
     """Read, split and draw. Raises LocalError for whatever could not be trained as it is."""
-    if isinstance(job.data, TrainingData):  # `finetune` makes its own batches
-        return job.data
     if job.gives_batch_size:
         whole("batch_size", job.batch_size, 1, 2**31)
     check_gpus(job)
-    share = _share_of(job.validation)
+    share = share_of(job.validation)
     if (splits := transformed_splits(job.data)) is not None:
         data, held = splits
         return training_data(replace(job, data=data, validation=held if share and held is not None else job.validation))
@@ -221,7 +234,7 @@ def _of_examples(job: Job, share: float | None) -> tuple[Recorded, Columns | Non
     return Recorded(train, None, tuple(notes)), held_out
 
 
-def _share_of(validation: Any) -> float | None:
+def share_of(validation: Any) -> float | None:
     """The share that is held out; None if validation data is given."""
     if validation is None:
         return 0.0

@@ -24,7 +24,7 @@ from ..capture.substitution import traceable
 from ..capture.untouched import untouched
 from ..readers.chats import tokenizer_of
 from .capturing import capture_training, is_objective, warn_of_untrained
-from .data import TrainingData, load_job_data, training_data
+from .data import TokenData, load_job_data, training_data
 from .data import load_named as load_named
 from .definition import Job as Job
 from .end_token import check_end_token
@@ -53,6 +53,8 @@ class PreparedJob:
     plan: BatchPlan | None = None
     notes: tuple[str, ...] = ()  # routine changes to the data, for the user
     preview: Preview | None = None  # of conversations: one of them
+    tokens: TokenData | None = None
+    """All data of a fine-tuning. With it, `train` and `held_out` are only its first batches."""
 
 
 def prepare(job: Job, attach: Attach | None = None) -> PreparedJob:
@@ -64,9 +66,10 @@ def prepare(job: Job, attach: Attach | None = None) -> PreparedJob:
         job = replace(job, tokenizer=tokenizer_of(job.tokenizer))
     check_here(job.model)
     warn_of_trainer_methods(job)
-    if not isinstance(job.data, TrainingData):
+    tokens = job.data if isinstance(job.data, TokenData) else None
+    if tokens is None:
         begin_phase("reading the data")
-    data = training_data(job)
+    data = training_data(job) if tokens is None else tokens.first_batches()
     begin_phase("capturing the training step")
     step = CapturedStep(job.model, named_loss(job.loss), paired=False)
     layers = few_layers(job.model) if is_objective(job.loss) else nullcontext()
@@ -76,15 +79,18 @@ def prepare(job: Job, attach: Attach | None = None) -> PreparedJob:
     if fit.whole_metrics and held_out is not None and stays_shapes_only(job.model):
         message = f"{next(iter(fit.whole_metrics))} is computed on this machine, where the model cannot run"
         raise LocalError(message, field="metrics", fix="leave it out, or return it from your loss for each batch")
-    preview = data.preview or preview_of(data.train, job.tokenizer)
+    preview = preview_of(data.train, job.tokenizer) if tokens is None else tokens.preview
     notes = [*data.notes, *fit.notes, *(check_end_token(job.model, job.tokenizer) if preview else ())]
     notes += eval_mode_notes(job.model)
     plan = data.plan and data.plan.following(data.train, train)
-    first, *others = _first_batches(train, plan, data.batch_size)
+    if tokens is None:
+        first, *others = _first_batches(train, plan, data.batch_size)
+    else:
+        first, *others = (tensors_of(batch, slice(None)) for batch in tokens.train.first_of_each_shape())
     tried = None
     if held_out is not None:
         batch_size = max(len(next(iter(one.values()))) for one in (first, *others))
-        rows = data.evaluation_rows or _rows_evaluated(held_out.rows, batch_size)
+        rows = _rows_evaluated(held_out.rows, batch_size) if tokens is None else held_out.rows
         tried = _batch(held_out, rows)
         if rest := held_out.rows % rows:
             notes.append(f"validation drops the last {rest} of {held_out.rows:,} examples, which do not fill a batch")
@@ -95,11 +101,23 @@ def prepare(job: Job, attach: Attach | None = None) -> PreparedJob:
     warn_of_incomplete_adapter(job.model, captured)
     captured = with_quantization(captured)
     begin_phase("packing and checking the job")
-    order, blobs = order_of(captured, train, held_out, job.recipe, plan)
+    uploaded = fit if tokens is None else tokens
+    order, blobs = order_of(captured, uploaded.train, uploaded.held_out, job.recipe, plan)
     if order.precision == "bf16" and not order.hub_files:  # else the worker's trial finds out
         check_training(check_order(order, blobs))
     return PreparedJob(
-        job.model, captured, order, blobs, fit.step, train, held_out, fit.whole_metrics, plan, tuple(notes), preview
+        job.model,
+        captured,
+        order,
+        blobs,
+        fit.step,
+        train,
+        held_out,
+        fit.whole_metrics,
+        plan,
+        tuple(notes),
+        preview,
+        tokens,
     )
 
 

@@ -10,14 +10,17 @@ from collections.abc import Mapping, Sequence
 
 from msgspec import UNSET
 
-from ...executor.data.columns import Columns, blob
+from ...executor.data.columns import Columns
 from ...executor.data.plan import BatchPlan, training_blob
 from ...executor.data.scratch import joined
 from ...executor.data.tensors import Array
+from ...executor.data.token_blob import write_token_blob
+from ...executor.data.token_stream import TokenBatches
 from ...executor.program.check import read_program
 from ...executor.program.document import ProgramDocument
 from ...executor.steps.layout import array_of
 from ...executor.steps.order import (
+    all_steps_mflop,
     check_order,
     checkpoint_bytes,
     evaluation_mflop,
@@ -26,6 +29,7 @@ from ...executor.steps.order import (
     state_bytes,
     work_mflop,
 )
+from ...executor.steps.unequal_steps import priced_mflop
 from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import LocalError
 from ...protocol.limits.compute import ACCUMULATION_MAX, STEPS_MAX
@@ -39,15 +43,16 @@ from .hub_weights import access_key_of, frozen_sources
 from .intervals import intervals_of
 from .optimization import optimization_of
 from .recipe import Recipe as Recipe
-from .recipe import flag, number, whole
+from .recipe import flag, number, warn, whole
 
 MEMORY_LEAST_MB = 1_024
+_SURCHARGE_SHOWN = 1.01
 
 
 def order_of(
     captured: CapturedTraining,
-    train: Columns,
-    validation: Columns | None,
+    train: Columns | TokenBatches,
+    validation: Columns | TokenBatches | None,
     recipe: Recipe,
     plan: BatchPlan | None = None,
 ) -> tuple[TrainOrder, dict[str, bytes | memoryview]]:
@@ -59,14 +64,15 @@ def order_of(
     gpus = gpus_of(recipe)
     accumulation = gpus * whole("accumulation", recipe.accumulation, 1, ACCUMULATION_MAX // gpus)
     rows = program.training.rows * accumulation
-    per_epoch = train.rows // rows if plan is None else plan.batches_per_epoch // accumulation
-    if not per_epoch:
+    if isinstance(train, TokenBatches):
+        per_epoch = train.batches_per_epoch // accumulation
+    elif not (per_epoch := train.rows // rows if plan is None else plan.batches_per_epoch // accumulation):
         message = f"{train.rows} examples make 0 steps of {rows} in {recipe.epochs} epochs"
         raise LocalError(message, field="batch_size", fix="use a smaller batch_size or accumulation")
     epochs, steps = _length_of(recipe, per_epoch)
     parameters = [captured.parameters.get(name) for name in program.document.names("trained")]
     optimization, table = optimization_of(recipe, parameters, steps, per_epoch)
-    data = training_blob(train, plan), blob(validation) if validation is not None else None
+    data = _data_blob(train, plan), None if validation is None else _data_blob(validation, None)
     cids, blobs = named_blobs(
         (captured.document, state, frozen.upload, *data, None if table is None else table.encode())
     )
@@ -91,8 +97,23 @@ def order_of(
         mixed_precision=mixed_precision_of(captured.precision),
         gpus=gpus if gpus > 1 else UNSET,
         reference_entries=UNSET if flag("stop_on_dead_gradient", recipe.stop_on_dead_gradient) else 0,
+        data_format="token_stream" if isinstance(train, TokenBatches) else UNSET,
     )
+    if isinstance(train, TokenBatches):
+        _warn_of_surcharge(all_steps_mflop(order, program, train.entries[..., 0]))
     return order, blobs
+
+
+def _data_blob(data: Columns | TokenBatches, plan: BatchPlan | None) -> bytes | memoryview:
+    return write_token_blob(data) if isinstance(data, TokenBatches) else training_blob(data, plan)
+
+
+def _warn_of_surcharge(costs: Array) -> None:
+    if (factor := priced_mflop(costs) / costs.mean()) >= _SURCHARGE_SHOWN:
+        warn(
+            f"the longest step costs {costs.max() / costs.mean():.0f} times the mean, and jurors must be able to "
+            f"verify it, so the steps are priced at {factor:.2f} times their work; a lower --max-length avoids that"
+        )
 
 
 def _length_of(recipe: Recipe, steps_per_epoch: int) -> tuple[int, int]:

@@ -1,6 +1,6 @@
 """Tokens and labels of a conversation, by the tokenizer's own chat template.
 
-Every token comes from `apply_chat_template`. An answer is what its message adds to the prompt that the model would get
+All text comes from `apply_chat_template`. An answer is what its message adds to the prompt that the model would get
 at inference. Some templates write an answer differently once the conversation goes on: they close it with another
 token, or remove its reasoning. If only the framing changes, the answer is trained where it stands in the whole
 conversation. If part of it is removed, it gets an example of its own, which ends with it.
@@ -18,6 +18,7 @@ from typing import Any, Protocol
 from ...common.hints import extra_command
 from ...protocol.causes import cause_of
 from .chat_forms import REASONING_KEYS, ChatTranscript, ConversationError, Message
+from .prefix_tokens import PrefixTokenizer, can_reuse_prefixes
 from .special_tokens import SpecialTokens
 
 IGNORED = -100  # the label that cross_entropy skips
@@ -73,6 +74,7 @@ class ChatEncoder:
         self._kinds: dict[str | None, set[type]] = {}
         self.has_template = bool(getattr(tokenizer, "chat_template", True))
         self.special = SpecialTokens.of(tokenizer)
+        self._prefixes = PrefixTokenizer(tokenizer) if can_reuse_prefixes(tokenizer) else None
 
     def encode(self, conversation: ChatTranscript) -> list[Example]:
         """One example, or several if the template rewrites earlier answers. Raises ConversationError."""
@@ -82,6 +84,8 @@ class ChatEncoder:
             raise ConversationError(
                 f": chat_template_kwargs sets {min(reserved)}", "keep only the template's variables"
             )
+        if self._prefixes is not None:
+            self._prefixes.set_conversation(self._render(conversation, conversation.messages))
         answers = {index: self._answer(conversation, index) for index in conversation.answers}
         examples, count = [], len(conversation.messages)
         while answers:
@@ -213,7 +217,8 @@ class ChatEncoder:
 
     def _end(self, prompt: Tokens, tokens: Tokens, start: int) -> int:
         """Some templates always end with the header of a next answer. Only their end-of-turn token is trained."""
-        like_prompt = range(len(tokens) - _common_prefix(tokens[start:][::-1], prompt[::-1]), len(tokens))
+        answer = tokens[start:]
+        like_prompt = range(len(tokens) - _common_prefix(answer[::-1], prompt[-len(answer) :][::-1]), len(tokens))
         return next((at + 1 for at in like_prompt if tokens[at] in self._added_tokens), len(tokens))
 
     def _start(self, conversation: ChatTranscript, prompt: Tokens, tokens: Tokens) -> int | None:
@@ -244,7 +249,7 @@ class ChatEncoder:
             end = at + len(body)
             if tokens[at:end] != body:
                 return None
-        if shared := _common_prefix(tokens[end:], closing):
+        if shared := _common_prefix(tokens[end : end + len(closing)], closing):
             return slice(start, end + shared)
         # Another token ends the turn here than at the end of a conversation, or only the next role's header does.
         if (closing or not framing.after_last) and self._added_tokens.intersection(tokens[end : end + 1]):
@@ -278,6 +283,8 @@ class ChatEncoder:
                 raise ConversationError(f": the chat template does not render {part}", _OTHER_TEMPLATE)
 
     def _tokens(self, conversation: ChatTranscript, messages: list[Message], *, prompted: bool = False) -> Tokens:
+        if self._prefixes is not None:
+            return self._prefixes.encode(self._render(conversation, messages, prompted=prompted))
         return list(map(int, self._render(conversation, messages, prompted=prompted, tokenize=True)))
 
     def _render(

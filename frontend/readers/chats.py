@@ -1,33 +1,35 @@
 """Conversations as training data: `input_ids`, and `labels` that are -100 outside the assistant's answers.
 
 chat_records.py reads the source, chat_forms.py knows the usual forms, chat_template.py makes the tokens, and
-chat_examples.py truncates them and notes everything that it changes. This file pads them into columns.
+chat_examples.py truncates them and notes everything that it changes. This file joins them into one stream.
 """
 
 from __future__ import annotations
 
 import tempfile
+from array import array
 from collections.abc import Iterator, Mapping
-from dataclasses import replace
-from itertools import islice
 from pathlib import Path
-from typing import Any
+from typing import IO, Any
 
 import numpy as np
 
 from ...common.hints import extra_command
+from ...common.phases import advance_phase
 from ...executor.data.columns import Columns
-from ...executor.data.scratch import folder
-from ...executor.limits import EXAMPLES_MAX, PIECE_MAX_BYTES
+from ...executor.data.scratch import folder, no_space_error
+from ...executor.data.token_stream import TokenStream, masked_tokens
+from ...executor.limits import DATASET_MAX_BYTES, EXAMPLES_MAX, PIECE_MAX_BYTES
 from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError
 from ...protocol.limits.compute import CONTEXT_MAX
+from ..datasets.token_examples import TokenExamples
 from .chat_examples import SKIPPED, Changes, RecordFormat, supervised_examples
 from .chat_forms import ConversationError, has_messages
 from .chat_forms import Message as Message
 from .chat_masks import PREFERENCE_FIX
-from .chat_records import JSON_SUFFIXES, TABLE_SUFFIXES, ChatRecord, is_instance, read_records
-from .chat_template import IGNORED, ChatEncoder
+from .chat_records import JSON_SUFFIXES, TABLE_SUFFIXES, is_instance, read_records
+from .chat_template import ChatEncoder, Example
 from .chat_template import ChatTokenizer as ChatTokenizer
 
 _TABLES = (("datasets", "Dataset"), ("datasets", "DatasetDict"), ("pandas", "DataFrame"), ("pyarrow", "Table"))
@@ -73,6 +75,17 @@ def chat_pieces(
 
     Conversations are cut after `length` tokens. The width is `length` if `pad_to_length`, else that of the longest.
     A `record_format` whose examples have several sequences gives (count, sequences, width)."""
+    examples = chat_tokens(source, tokenizer, length, record_format)
+    width = length if length and pad_to_length else int(examples.lengths.max())
+    rows = max(1, PIECE_MAX_BYTES // (16 * examples.sequences * width))
+    for first in range(0, examples.rows, rows):
+        yield examples.padded(range(first, min(first + rows, examples.rows)), width)
+
+
+def chat_tokens(
+    source: Any, tokenizer: ChatTokenizer | str | None, length: int | None, record_format: RecordFormat | None = None
+) -> TokenExamples:
+    """Tokenize all records into one stream in a temporary file, each cut after `length` tokens. Raises LocalError."""
     name = str(source) if isinstance(source, str | Path) else "data"
     if tokenizer is None:
         fix = "give the tokenizer, or its folder"
@@ -80,45 +93,64 @@ def chat_pieces(
     if length is not None and (type(length) is not int or not 2 <= length <= CONTEXT_MAX):
         raise LocalError(f"{length!r} is not allowed", field="length", fix=f"a whole number from 2 to {CONTEXT_MAX}")
     encoder = ChatEncoder(tokenizer_of(tokenizer))
-    changes, kept = Changes(length), list[tuple[ChatRecord, list[int]]]()
-    with tempfile.TemporaryFile(dir=folder()) as spool:  # the width is known only after the last conversation
+    changes = Changes(length)
+    lengths = array("q")
+    places = array("q")
+    held_out = 0
+    with tempfile.TemporaryFile(dir=folder(), buffering=0) as file:
         for record in read_records(source):
             try:
                 examples = (record_format or supervised_examples)(record, encoder, changes)
             except ConversationError as error:
                 raise LocalError(record.place + error.problem, field=name, fix=error.fix) from None
             for example in examples:
-                spool.writelines(np.array([one.tokens, one.labels], np.int32).tobytes() for one in example)
-                kept.append((replace(record, value=None), [len(one.tokens) for one in example]))
-            if len(kept) > EXAMPLES_MAX:
+                for sequence in example:
+                    _append(file, sequence)
+                    lengths.append(len(sequence.tokens))
+                places.append(record.number)
+                held_out += record.validation
+            if len(places) > EXAMPLES_MAX:
                 raise LocalError(f"has over {EXAMPLES_MAX} examples", field=name, fix="split it")
-        if place := changes.labels.first_bad_answer:
-            fix = f"{PREFERENCE_FIX}; if the column label means something else, remove it"
-            raise LocalError(f"{place} is preference data: its label marks a bad answer", field=name, fix=fix)
-        if not kept and changes.shortest_prompt is not None:
-            message = f"no answer begins within the first {length} tokens ({changes.places(SKIPPED)})"
-            raise LocalError(message, field=name, fix=f"raise the maximum length above {changes.shortest_prompt}")
-        if not kept and changes.notes():
-            raise LocalError(f"has nothing to learn: {changes.notes()[0]}", field=name, fix="check these records")
-        width = length if length and pad_to_length else max((max(sizes) for _, sizes in kept), default=1)
-        sequences = len(kept[0][1]) if kept else 1
-        shape = (-1, width) if sequences == 1 else (-1, sequences, width)
-        spool.seek(0)
-        rows, notes = iter(kept), changes.notes()
-        while some := list(islice(rows, max(1, PIECE_MAX_BYTES // (16 * sequences * width)))):
-            sizes = [size for _, of_example in some for size in of_example]
-            tokens, labels = np.zeros((len(sizes), width), np.int64), np.full((len(sizes), width), IGNORED, np.int64)
-            for row, size in enumerate(sizes):
-                tokens[row, :size], labels[row, :size] = np.frombuffer(spool.read(8 * size), np.int32).reshape(2, size)
-            yield Columns(
-                {"input_ids": tokens.reshape(shape), "labels": labels.reshape(shape)},
-                name,
-                places=np.array([record.number for record, _ in some], np.int64),
-                in_lines=some[0][0].in_lines,
-                held_out=sum(record.validation for record, _ in some),
-                notes=notes,
-            )
-            notes = ()
+            if file.tell() > DATASET_MAX_BYTES:
+                raise LocalError(f"has over {DATASET_MAX_BYTES >> 30} GiB of tokens", field=name, fix="split it")
+            advance_phase(f"{len(places):,} examples")
+        _check_learnable(changes, len(places), name)
+        try:
+            tokens = np.asarray(np.memmap(file, np.int32, "r"))
+        except OSError as error:
+            raise no_space_error(error, file.tell()) from None
+    return TokenExamples(
+        stream=TokenStream(tokens, np.cumsum(lengths) - np.array(lengths), np.array(lengths)),
+        sequences=len(lengths) // len(places),
+        source=name,
+        places=np.array(places),
+        in_lines=record.in_lines,
+        held_out=held_out,
+        notes=changes.notes(),
+    )
+
+
+def _append(file: IO[bytes], sequence: Example) -> None:
+    data = masked_tokens(np.array(sequence.tokens, np.int32), np.array(sequence.labels, np.int32)).tobytes()
+    try:
+        while data:
+            data = data[file.write(data) :]
+    except OSError as error:
+        raise no_space_error(error, 2 * file.tell()) from None
+
+
+def _check_learnable(changes: Changes, examples: int, name: str) -> None:
+    if place := changes.labels.first_bad_answer:
+        fix = f"{PREFERENCE_FIX}; if the column label means something else, remove it"
+        raise LocalError(f"{place} is preference data: its label marks a bad answer", field=name, fix=fix)
+    if examples:
+        return
+    if changes.shortest_prompt is not None:
+        message = f"no answer begins within the first {changes.length} tokens ({changes.places(SKIPPED)})"
+        raise LocalError(message, field=name, fix=f"raise the maximum length above {changes.shortest_prompt}")
+    if changes.notes():
+        raise LocalError(f"has nothing to learn: {changes.notes()[0]}", field=name, fix="check these records")
+    raise LocalError("has no examples", field=name, fix="provide at least one")
 
 
 def tokenizer_of(given: ChatTokenizer | str | Path) -> ChatTokenizer:

@@ -10,6 +10,7 @@ import shutil
 import tempfile
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -28,10 +29,17 @@ _downloaded = dict[IpfsUri, Path]()
 
 def ipfs_pieces(uri: str, read: Callable[[Path], Iterator[Columns]]) -> Iterator[Columns]:
     """What `read` makes of the download. Messages name the URI, and not the temporary copy."""
-    path = download(uri)
-    try:
+    with downloaded(uri) as path:
         for piece in read(path):
             yield replace(piece, source=uri, notes=tuple(note.replace(str(path), uri) for note in piece.notes))
+
+
+@contextmanager
+def downloaded(uri: str) -> Iterator[Path]:
+    """Yield a verified copy. A LocalError in the context names the URI instead of that path."""
+    path = download(uri)
+    try:
+        yield path
     except LocalError as error:
         message, field, fix = (text.replace(str(path), uri) for text in (error.message, error.field, error.fix))
         raise LocalError(message, field=field, fix=fix) from None

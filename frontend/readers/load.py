@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -18,13 +19,15 @@ from ..datasets.dataset import MANIFEST, Dataset
 from ..datasets.joining import join
 from ..datasets.notes import warn
 from ..datasets.targets import chosen
+from ..datasets.token_examples import TokenExamples
 from ..ipfs.uri import is_ipfs
 from .arrays import bunch_columns, columns_of, digits
-from .chats import chat_pieces, is_chats
+from .chat_examples import RecordFormat
+from .chats import chat_pieces, chat_tokens, is_chats
 from .csv import csv_pieces
 from .examples import example_pieces
 from .folders import folder_pieces
-from .ipfs import ipfs_pieces
+from .ipfs import downloaded, ipfs_pieces
 from .loaders import loader_columns
 from .npz import npy_pieces, npz_pieces
 from .parquet import parquet_pieces
@@ -49,6 +52,20 @@ def load(source: Any, *, target: str | None = None, inputs: Sequence[str] | None
     columns = join(pieces(source, Reading(**{"keep": keep, "learnt": target, **choices})), _name(source))
     warn(columns.source, columns.notes)
     return chosen(columns, target, inputs, choices.get("categorical", ()))
+
+
+def load_tokens(source: Any, tokenizer: Any, length: int, record_format: RecordFormat) -> TokenExamples | Columns:
+    """Read a source as `load` does, but leave conversations and texts unpadded."""
+    if is_ipfs(source):
+        with downloaded(str(source)) as path:
+            is_text = is_chats(path, tokenizer)
+            examples = chat_tokens(path, tokenizer, length, record_format) if is_text else None
+    else:
+        examples = chat_tokens(source, tokenizer, length, record_format) if is_chats(source, tokenizer) else None
+    if examples is None:
+        return load(source)
+    warn(_name(source), examples.notes)
+    return replace(examples, source=_name(source))
 
 
 def is_indexed_dataset(source: Any) -> bool:

@@ -75,6 +75,9 @@ JUROR_COST_MICRO = 25_000  # to come at all; and JUROR_COST_MICRO_PER_MB for all
 JUROR_COST_MICRO_PER_MB = 1_000  # a reference core receives, decrypts and hashes 20 MB a second
 HUB_CHEAPER = 8  # times that a byte from a hub costs less than one from a peer: plain HTTPS, and kept for later jobs
 STATES_JUDGED = 13  # states that a juror fetches, as a rule, where they are too small to be judged on slices
+LONG_STEP_UNITS = 32
+LONG_STEP_MFLOP = 300_000
+"""One step of a token stream may cost what LONG_STEP_UNITS steps are priced at, plus this minute of a CPU core."""
 UNITS_COMPUTED = 8  # a juror's work in units: STEPS_CHECKED, some of them twice, and the claim's two ends
 assert UNITS_COMPUTED >= STEPS_CHECKED, "looking would cost more than it pays"
 BF16_JUDGING_CPU, BF16_JUDGING_GPU = 2, 5

@@ -19,7 +19,7 @@ from ...protocol.contract.money import break_even_units, claim_price, first_clai
 from ...protocol.errors import ChainReset, CyxError, ExecutionFailed, LocalError
 from ...protocol.limits import deal as limits
 from ...protocol.limits.verification import DRAWN_SAVED_AFTER_S
-from ...protocol.order import AnswerOrder, decode_order
+from ...protocol.order import AnswerOrder, TrainOrder, decode_order
 from ...protocol.ports.compute import BatchDone
 from ...protocol.units import JobId, base58, format_cyx
 from ..contract import instalments
@@ -211,7 +211,10 @@ class ContractRun:
 
             unit_s = max(1.0, terms.work_slots * self._chain.slot_s) / terms.units
             unit_s *= serial_slowdown(self.runner.slots())
-            cause = await wait_for_overrun(unit_s, instalment.units, reached, self.progress.evaluated_units)
+            is_stream = isinstance(self._order, TrainOrder) and self._order.data_format == "token_stream"
+            cause = await wait_for_overrun(
+                unit_s, instalment.units, reached, self.progress.evaluated_units, has_long_steps=is_stream
+            )
             self._chain.trouble(self.job, f"stopping early: {cause}")
             self.stop(cause, at_once=True)
 

@@ -11,19 +11,27 @@ from collections.abc import Callable
 
 import trio
 
+from ...protocol.limits.trade import LONG_STEP_MFLOP, LONG_STEP_UNITS, REFERENCE_MFLOP_PER_S
 from ...protocol.limits.verification import OVERRUN_CHECK_S, OVERRUN_LEAST_S, OVERRUN_TIMES
 
 
 async def wait_for_overrun(
-    unit_s: float, units: int, reached: Callable[[], int], evaluated_units: Callable[[], int] = lambda: 0
+    unit_s: float,
+    units: int,
+    reached: Callable[[], int],
+    evaluated_units: Callable[[], int] = lambda: 0,
+    *,
+    has_long_steps: bool = False,
 ) -> str:
     """Returns, with the reason, once the work has fallen OVERRUN_LEAST_S behind a pace of OVERRUN_TIMES the bid.
 
     Loading is not counted, and cheap steps build up no credit for expensive ones after them. While an evaluation
     runs, `evaluated_units` are the steps whose price includes it, and it may take OVERRUN_TIMES as long as they do.
+    The price of an order that `has_long_steps` includes them, so it may fall behind by one such step more.
     """
     behind_s, stalled_s, done = 0.0, 0.0, 0
-    while behind_s <= OVERRUN_LEAST_S + OVERRUN_TIMES * unit_s:
+    longest_s = LONG_STEP_UNITS * unit_s + LONG_STEP_MFLOP / REFERENCE_MFLOP_PER_S if has_long_steps else unit_s
+    while behind_s <= OVERRUN_LEAST_S + OVERRUN_TIMES * longest_s:
         await trio.sleep(OVERRUN_CHECK_S)
         before, done = done, reached()
         stalled_s = stalled_s + OVERRUN_CHECK_S if done == before else 0.0

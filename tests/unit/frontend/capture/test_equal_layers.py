@@ -20,7 +20,7 @@ from tiny_families import TEXT, tiny_adapted, tiny_config
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:.*(tie_word_embeddings|fan_in_fan_out)")]
 TOKENS = torch.arange(3, 19)[None]
 BATCH = {"input_ids": TOKENS, "labels": TOKENS.clone(), "position_ids": torch.arange(16)[None] % 8}
-FUSED = {"packing": Packing(2, 8), "head": Head(classes=96, scale=None, softcap=None, calls_loss_function=True)}
+FUSED = {"packing": Packing({8: (2, 8)}), "head": Head(classes=96, scale=None, softcap=None, calls_loss_function=True)}
 SFT = CausalLoss(**FUSED)
 IN_CI = ("llama", "gemma3_text")
 

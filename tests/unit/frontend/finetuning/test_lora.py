@@ -222,7 +222,7 @@ def test_validation_data_is_cut_like_the_training_data(folder):
     long = [{"prompt": "Hi", "completion": "x" * 50}]
     with pytest.warns(UserWarning, match="cut after 20 tokens"):
         job, _ = job_of(folder, validation=long, max_length=20)
-    assert (job.data.train["position_ids"].max(), job.data.held_out["position_ids"].max()) == (9, 19)
+    assert (job.data.train.batch(0)["position_ids"].max(), job.data.held_out.batch(0)["position_ids"].max()) == (9, 19)
 
 
 def test_another_adapter_in_the_planned_folder_is_kept(tmp_path):

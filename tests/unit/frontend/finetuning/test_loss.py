@@ -55,7 +55,7 @@ def own_loss(model, lengths=LENGTHS):
 
 def assert_equals_own(model, job):
     fuse_layers(fused := copy.deepcopy(model))
-    found, wanted = job.loss(fused, tensors_of(job.data.train, slice(None)))["loss"], own_loss(model)
+    found, wanted = job.loss(fused, tensors_of(job.data.train.batch(0), slice(None)))["loss"], own_loss(model)
     torch.testing.assert_close(found, wanted, rtol=1e-5, atol=0)
     torch.testing.assert_close(gradient_of(fused, found), gradient_of(model, wanted), rtol=1e-3, atol=2e-5)
 
@@ -64,7 +64,7 @@ def assert_equals_own(model, job):
 def test_loss_and_gradient_are_the_models_own(kind):
     model = tiny_adapted(tiny_config(kind))
     job = job_of(model)
-    assert job.data.train.rows == 1 and job.loss.head
+    assert len(job.data.train.batch(0)["labels"]) == 1 and job.loss.head
     assert_equals_own(model, job)
 
 
@@ -111,7 +111,7 @@ def test_a_loss_of_another_form_stays_the_models_own_and_says_so(kind):
         model.get_output_embeddings().register_forward_hook(lambda _, __, logits: logits.clamp(min=-1))
     with pytest.warns(UserWarning, match="holds all logits"):
         job = job_of(model)
-    batch = tensors_of(job.data.train, slice(None))
+    batch = tensors_of(job.data.train.batch(0), slice(None))
     wanted = own_loss(model) if kind == "llama" else model(**batch).loss
     torch.testing.assert_close(job.loss(model, batch)["loss"], wanted)
 
@@ -128,7 +128,7 @@ def test_attention_with_dropout_keeps_conversations_apart_too(kind, name):
     assert_equals_own(model, job_of(model))
     model = tiny_adapted(tiny_config(kind, **{name: 0.5}))
     job = job_of(model)
-    batch = tensors_of(job.data.train, slice(None))
+    batch = tensors_of(job.data.train.batch(0), slice(None))
     assert job.loss(model, batch)["loss"] != job.loss(model, batch)["loss"]
 
 
@@ -150,12 +150,12 @@ def test_attention_with_dropout_keeps_conversations_apart_too(kind, name):
 def test_a_model_that_might_leak_is_not_packed_and_says_so(kind, changes, reason):
     with pytest.warns(UserWarning, match=f"not packed.*{reason}"):
         job = job_of(tiny_adapted(tiny_config(kind, **changes)))
-    assert job.data.train.rows == len(LENGTHS)
+    assert len(job.data.train.batch(0)["labels"]) == len(LENGTHS)
 
 
 def test_attention_with_dropout_is_packed_and_holds_no_matrix():
     job = job_of(tiny_adapted(tiny_config("gpt2", attn_pdrop=0.1, num_hidden_layers=1)), [32] * 8)
-    assert job.data.train.rows == 1 and largest_tensor(job) < (32 * 8) ** 2
+    assert len(job.data.train.batch(0)["labels"]) == 1 and largest_tensor(job) < (32 * 8) ** 2
 
 
 def computation_of(job):
@@ -192,7 +192,7 @@ def test_a_node_computes_the_models_own_gradient(kind, precision, tolerance):
 def test_the_validation_loss_is_the_mean_over_all_its_tokens(kind):
     model, lengths = tiny_adapted(tiny_config(kind)), [40, 5, 33, 8, 21, 13, 30]
     job = job_of(model, validation=conversations(lengths))
-    assert job.data.held_out.rows > 1
+    assert job.data.held_out.batches_per_epoch > 1
     compute = computation_of(job)
     with pytest.raises(StopIteration) as ended:
         evaluation = evaluate(compute, compute.first)
@@ -203,6 +203,6 @@ def test_the_validation_loss_is_the_mean_over_all_its_tokens(kind):
 
 def test_a_label_beyond_the_vocabulary_is_refused_before_any_node_sees_it():
     job = job_of(tiny_adapted(tiny_config("llama")), [13] * 8, batch_size=4)
-    job.data.train["labels"][job.data.plan.entries[0, 1, 1], 20] = 96
+    job.data.train.stream.sequence(job.data.train.members[4])[-1] = 96
     with pytest.raises(LocalError, match="holds 96, and there are 96 classes"):
         computation_of(job)

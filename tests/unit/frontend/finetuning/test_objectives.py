@@ -19,9 +19,9 @@ from cyxnode.executor.program.recompute import _Segment
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.training.trial import try_training
+from cyxnode.frontend.datasets.token_examples import without_padding
 from cyxnode.frontend.finetuning.lora import lora_job
 from cyxnode.frontend.finetuning.objectives import ObjectiveChoice
-from cyxnode.frontend.finetuning.rows import lengths_of
 from cyxnode.frontend.finetuning.settings import FinetuneSettings
 from cyxnode.frontend.jobs.fitting import tensors_of
 from cyxnode.frontend.jobs.job import load_named, prepare
@@ -93,7 +93,10 @@ def sequences(records, tokenizer, length=None):
     """The tokens and the labels of each."""
     columns = load_named(records, tokenizer=tokenizer, length=length, record_format=ObjectiveChoice(FinetuneSettings()))
     ids, labels = (columns[name].reshape(-1, columns[name].shape[-1]).tolist() for name in ("input_ids", "labels"))
-    return [(one[:end], own[:end]) for one, own, end in zip(ids, labels, lengths_of(columns), strict=True)]
+    return [
+        (one[:end], own[:end])
+        for one, own, end in zip(ids, labels, without_padding(columns).stream.lengths, strict=True)
+    ]
 
 
 def trained(model):
@@ -219,10 +222,7 @@ def test_the_loss_of_other_models_is_the_formula_without_dropout(folder, tmp_pat
     tokenizer.save_pretrained(tmp_path)
     job, _ = job_of(tmp_path, PAIRS, {"batch_size": 3}, target_modules=targets)
     move(model := job.model)
-    batch = {
-        name: torch.tensor(one)
-        for name, one in job.data.plan.batch(job.data.train, job.data.plan.entries[0, 0]).items()
-    }
+    batch = {name: torch.tensor(one) for name, one in job.data.train.batch(0).items()}
     found = job.loss(model, batch)["loss"]
 
     def log_probability(ids, labels):
@@ -240,7 +240,7 @@ def test_the_loss_of_other_models_is_the_formula_without_dropout(folder, tmp_pat
 
 def test_a_batch_of_pairs_that_are_learnt_is_no_dead_step(folder):
     job, _ = job_of(folder, PAIRS[:1], beta=100)
-    batch = tensors_of(job.data.train, slice(None))
+    batch = tensors_of(job.data.train.batch(0), slice(None))
     first = gradient_of(job.model, job.loss(job.model, batch)["loss"])
     for name, parameter in trained(job.model).items():
         parameter.data -= 0.02 * first[name].sign()
@@ -296,7 +296,7 @@ def test_a_continued_adapter_begins_where_it_was_and_has_the_reported_loss_in_pe
         trainer = trl_trainer("SFT", model, texts, AutoTokenizer.from_pretrained(folder), tmp_path)
         return trainer.compute_loss(model.eval(), trainer.data_collator(list(trainer.train_dataset))).item()
 
-    first = job.loss(job.model, tensors_of(job.data.train, slice(None)))["loss"].item()
+    first = job.loss(job.model, tensors_of(job.data.train.batch(0), slice(None)))["loss"].item()
     assert [first, outcome.metrics_micro[0] / 1e6] == pytest.approx([*map(loss_in_trl, (adapter, result))], abs=1e-5)
     assert outcome.metrics_micro[0] / 1e6 < first - 0.01
 

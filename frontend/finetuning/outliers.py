@@ -1,0 +1,32 @@
+"""Finds the examples that are far longer than the others, and tells the user what they cost."""
+
+from __future__ import annotations
+
+import numpy as np
+from numpy.typing import NDArray
+
+from ..datasets.notes import some_of
+from ..datasets.token_examples import TokenExamples
+from .widths import Lengths, rounded
+
+_USUAL_SHARE = 0.9
+_OUTLIER_FACTOR = 4  # times the length that this share of the examples does not exceed
+_OUTLIER_MIN_TOKENS = 256
+_PLACES_SHOWN = 5
+
+
+def usual_limit(lengths: Lengths) -> int:
+    """Return the length above which an example is an outlier. A few of them do not change it."""
+    return max(_OUTLIER_MIN_TOKENS, _OUTLIER_FACTOR * int(np.quantile(lengths, _USUAL_SHARE, method="lower")))
+
+
+def outlier_warning(examples: TokenExamples, outliers: NDArray[np.int64], noun: str, cost: str, usual: int) -> str:
+    """Name the longest outliers, their `cost`, and the maximum length that leaves sequences of `usual` tokens whole."""
+    lengths = examples.lengths.max(axis=1)
+    longest_first = outliers[np.argsort(-lengths[outliers], kind="stable")]
+    places = some_of([f"{examples.place(row)} has {lengths[row]:,} tokens" for row in longest_first], _PLACES_SHOWN)
+    verb, pronoun = ("is", "it") if len(outliers) == 1 else ("are", "them")
+    return (
+        f"{len(outliers):,} of {examples.rows:,} {noun} {verb} far longer than the others ({places}): {cost}; "
+        f"to cut {pronoun}, give --max-length {rounded(usual)}"
+    )
