@@ -22,6 +22,7 @@ from .worker.capacity import default_memory_bytes
 from .worker.launch import WorkerSettings, gpus_to_try, no_gpu
 from .worker.runner import ProcessRunner, open_slot_runner
 from .worker.sandbox import SandboxChoice, choose_sandbox
+from .worker.sandbox_layers import SandboxLayer
 
 log = structlog.get_logger()
 
@@ -39,6 +40,7 @@ class SlotPlan:
     scratch: Path | None = None  # folder for checkpoints
     scratch_bytes: int | None = None
     pinned: bool = True  # False where Ray has granted a number of CPUs, and not particular cores
+    disable_gpu_sandbox: tuple[SandboxLayer, ...] = ()
 
 
 @asynccontextmanager
@@ -67,7 +69,10 @@ async def open_local_slots(plan: SlotPlan) -> AsyncIterator[tuple[SlotSet, list[
         if plan.cpu_slots is not None and plan.pinned:
             _check_memory(budget.memory_bytes, len(gpus) + plan.cpu_slots)
         for index, gpu in enumerate(gpus):
-            on_gpu, name = replace(on_cpu, device="cuda", gpu=gpu), f"gpu{index}"
+            on_gpu, name = (
+                replace(on_cpu, device="cuda", gpu=gpu, disabled_layers=plan.disable_gpu_sandbox),
+                f"gpu{index}",
+            )
             try:
                 runners.append(await stack.enter_async_context(open_slot_runner(on_gpu, budget, name)))
             except LocalError as error:

@@ -22,6 +22,7 @@ from ..common.options import Heading, section, setting
 from ..common.text import plain_name
 from ..executor.limits import SLOT_THREADS_MAX
 from ..executor.ray_cluster.address import checked_ray_address
+from ..executor.worker.sandbox_layers import LAYER_RISKS, SandboxLayer
 from ..p2p.admission.deny_list import DenyList
 from ..protocol.contract.footprint import mbit_text
 from ..protocol.errors import LocalError
@@ -181,6 +182,14 @@ class ProviderConfig(PeerConfig):
     )
     sandbox: SandboxChoice = setting(
         "auto", "Sandbox for job processes.", type=click.Choice(["auto", "bubblewrap", "none"]), group=Heading.HARDWARE
+    )
+    disable_gpu_sandbox: tuple[SandboxLayer, ...] = setting(
+        (),
+        "Run GPU jobs without this layer of the sandbox, if `doctor --gpu` finds that it stops CUDA. This weakens "
+        "your protection against hostile jobs. Repeatable.",
+        type=click.Choice(list(LAYER_RISKS)),
+        multiple=True,
+        group=Heading.HARDWARE,
     )
     ray: str | None = setting(
         None,

@@ -23,6 +23,7 @@ from ..executor.inprocess.simulated import SimulatedCompute
 from ..executor.local_slots import SlotPlan, open_local_slots
 from ..executor.models.registry import ModelRegistry
 from ..executor.worker.capacity import default_memory_bytes
+from ..executor.worker.sandbox_layers import LAYER_RISKS
 from ..ledger.client.policy import SendPolicy
 from ..ledger.journal_migration import FIRST_RELEASE_KEY
 from ..p2p.upnp import PortForwarding
@@ -181,6 +182,10 @@ async def _open_compute(
         scratch=folder / "scratch",
         scratch_bytes=owner.disk_share,
     )
+    for layer in dict.fromkeys(config.disable_gpu_sandbox):
+        log.warning(
+            "GPU jobs run in a weakened sandbox (--disable-gpu-sandbox)", without=layer, risk=LAYER_RISKS[layer]
+        )
     opening = open_local_slots(plan) if config.ray is None else open_configured_slots(config, plan, say)
     async with opening as (slots, runners):
         await qualify_gpus(runners, arithmetic_of(config), folder, say)

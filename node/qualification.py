@@ -26,6 +26,7 @@ from ..scheduler.worker.bidding import Bidder
 MEASURED_AFTER_S = 60.0  # a machine has enough to do while a node, or a whole network, is being started
 TIMEOUTS_S = {"throughput": 120.0, "compare": 600.0}
 CHECKED_FOLDER = "gpu-checked"  # an empty file for each precision, hardware and version that has passed
+WITHOUT_KERNELS = "NF4 takes several kernels and checkpoints are hashed on the CPU, which is slower"
 T = TypeVar("T")
 log = structlog.get_logger()
 
@@ -41,7 +42,7 @@ def slot_lines(slots: Sequence[DeviceSlot], about: Mapping[str, str]) -> list[st
     if "gpu_problem" in about:
         lines.append(f"the GPU is NOT used: {about['gpu_problem']} (fix: {about['gpu_fix']})")
     if "kernel_fallback" in about:
-        lines.append(f"checkpoints are hashed on the CPU, which is slower: {about['kernel_fallback']}")
+        lines.append(f"{WITHOUT_KERNELS}: {about['kernel_fallback']}")
     return lines
 
 
@@ -74,7 +75,7 @@ async def qualify_gpu(
                 (folder / CHECKED_FOLDER).mkdir(parents=True, exist_ok=True)
                 _marker(folder, slot, precision).touch()
             elif precision == "float32":
-                fix = "run `make gpu` and report its result; --device cpu works without the GPU"
+                fix = "run `cyxnode doctor --gpu` and report its result; --device cpu works without the GPU"
                 raise LocalError(f"jurors would reject what this GPU computes: {problem}", field="device", fix=fix)
             else:
                 say(f"no {precision} jobs are taken, since jurors would not accept them: {problem}")
@@ -127,7 +128,7 @@ async def _required(
     try:
         return await _run(task, kind, slot, arithmetic, precisions)
     except (DeviceFailed, TransientError) as error:
-        fix = "stop other programs that use the GPU, or run `make gpu` to see what fails"
+        fix = "stop other programs that use the GPU, or run `cyxnode doctor --gpu` to see what fails"
         raise LocalError(f"the GPU cannot be measured: {error}", field="device", fix=fix) from None
 
 

@@ -128,7 +128,7 @@ def count_peft(config: Any) -> OperationLog:
     with torch.device("meta"):
         base = AutoModelForCausalLM.from_config(config, dtype=torch.bfloat16)
         model = get_peft_model(base, adapter, autocast_adapter_dtype=False)
-    model.to_empty(device=GPU).train()
+    model.to_empty(device=GPU)
     for name, layer in model.named_modules():
         if name.endswith("base_layer"):  # PEFT's 4-bit layer clones the result too
             layer.forward = lambda x, layer=layer: QuantizedProduct.apply(x, layer.weight).clone()

@@ -9,7 +9,6 @@ from collections.abc import Mapping
 import click
 
 from ...common.hints import cyxnode_program
-from ...install import HERE
 
 CARRIED_OPTIONS = ("home", "name", "key", "rpc", "program")
 _COMMAND = re.compile(r"(?<![\w/.-])cyxnode ((?:(?:wallet|chain) )?[a-z]+)")
@@ -37,6 +36,4 @@ def runnable(fix: str, options: Mapping[str, str]) -> str:
         carried = [f"--{name} {shlex.quote(value)}" for name, value in options.items() if f"--{name}" in flags]
         return " ".join([cyxnode_program(), match[1], *carried])
 
-    in_checkout = (HERE / "Makefile").exists()
-    make = f"`make -C {shlex.quote(str(HERE))} gpu`" if in_checkout else "`make gpu` in a clone of the repository"
-    return _COMMAND.sub(complete, fix).replace("`make gpu`", make)
+    return _COMMAND.sub(complete, fix)

@@ -8,6 +8,7 @@ import trio
 
 from ...executor.device.availability import find_gpu
 from ...executor.worker.runner import open_runner
+from ...node.qualification import WITHOUT_KERNELS
 from ...protocol.errors import LocalError
 from .checkup import CheckResult, fine, warning
 
@@ -24,5 +25,5 @@ async def check_gpu() -> Sequence[CheckResult]:
     name = f"{about.get('gpu', about['device'])}, driver {about.get('driver', 'unknown')}, PyTorch {about['torch']}"
     found = [fine(f"{name}: {slot.vram_mb} MB of VRAM are free, for {' and '.join(slot.precisions)}")]
     if fallback := about.get("kernel_fallback"):
-        found.append(warning(f"checkpoints are hashed on the CPU, which is slower: {fallback}", "run `make gpu`"))
+        found.append(warning(f"{WITHOUT_KERNELS}: {fallback}", "run `cyxnode doctor --gpu`"))
     return found

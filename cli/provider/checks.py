@@ -28,6 +28,8 @@ async def check_machine(options: NodeConfig, say: Callable[[str], None], *, netw
     """Print each warning and failure. Raises ChecksFailed if there is a failure."""
     host, port = options.listen
     skipped = SKIPPED_CHECKS | (set() if network else NETWORK_CHECKS) | ({"gpu"} if options.device == "cpu" else set())
+    if options.disable_gpu_sandbox or options.sandbox == "none":  # the check would try the GPU in the whole sandbox
+        skipped |= {"gpu"}
     examination = Examination(
         options.profile, options.bootstrap, f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
     )

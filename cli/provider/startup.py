@@ -177,6 +177,7 @@ class Startup:
         options = self.options
         self.say("starting the local network: a chain, a bootstrap node and three jurors")
         hardware = ["--device", options.device, "--instructions", options.instructions, "--sandbox", options.sandbox]
+        hardware += [f"--disable-gpu-sandbox={layer}" for layer in options.disable_gpu_sandbox]
         if options.simulated is not None:
             hardware += ["--simulated", str(options.simulated)]
         async with local.open_local_network(options.profile.home, hardware) as network:

@@ -55,7 +55,7 @@ def explain(error: str, cuda: str) -> LocalError:
         "too old|insufficient": f"install a driver for CUDA {cuda} or newer, or a PyTorch for this one: {rebuild}",
         "Error 80[34]|mismatch": "reboot: the driver was updated, and the old kernel module is still loaded",
         "Error 802": "sudo systemctl start nvidia-fabricmanager",
-        "Error 304": "run `make gpu` to see whether the sandbox is the cause, and report that",
+        "Error 304": "run `cyxnode doctor --gpu` to see whether the sandbox is the cause, and report that",
         "no NVIDIA driver": "install NVIDIA's driver with libcuda.so.1; start a container with `--gpus all`",
         "No CUDA GPUs": "check CUDA_VISIBLE_DEVICES against `nvidia-smi -L`",
         "busy or unavailable": "let processes share the GPU: sudo nvidia-smi --compute-mode=DEFAULT",

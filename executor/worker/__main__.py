@@ -31,7 +31,17 @@ from ..text.model import ModelFiles
 from ..training.case import WantedChunks
 from . import landlock, parent, seccomp
 from .large import RESULT, pieces_of
-from .sandbox import GPU_FILES, GPU_SCRATCH, allow_mapped, limit_memory, limit_self, limit_threads, lower_memory_limit
+from .sandbox import (
+    GPU_FILES,
+    GPU_SCRATCH,
+    allow_mapped,
+    disable_limits,
+    limit_memory,
+    limit_self,
+    limit_threads,
+    lower_memory_limit,
+)
+from .sandbox_layers import disabling_option
 from .service import Service
 from .wire import (
     OTHER_KERNELS,
@@ -88,7 +98,7 @@ Command = (
 def main(arguments: list[str]) -> None:
     """Entry point: DEVICE, MEMORY_BYTES, INSTRUCTIONS, THREADS and options as arguments."""
     arithmetic, memory_bytes, gpu, options = read_arguments(arguments)
-    limit_self(memory_bytes=None, gpu=gpu)
+    limit_worker(options, gpu=gpu)
     end_with_input(True)
     worker = WorkerService(arithmetic, memory_bytes, gpu=gpu)
     worker.keep_output()
@@ -105,6 +115,13 @@ def read_arguments(arguments: list[str]) -> tuple[CpuSettings, int, bool, list[s
     """Arithmetic, bytes of memory, whether it computes on a GPU, and options."""
     arithmetic = CpuSettings(cast(Instructions, arguments[2]), int(arguments[3]))
     return arithmetic, int(arguments[1]), arguments[0] != "cpu", arguments[4:]
+
+
+def limit_worker(options: Collection[str], *, gpu: bool) -> None:
+    """Sets the resource limits that apply before torch is loaded."""
+    if disabling_option("rlimits") in options:
+        disable_limits()
+    limit_self(memory_bytes=None, gpu=gpu)
 
 
 def end_with_input(wanted: bool) -> None:
@@ -142,6 +159,8 @@ class WorkerService(Service):
 
     def start(self, options: Collection[str]) -> None:
         """Load torch and measure the class. Returns in the process that is to do the work."""
+        self._uses_landlock = bool(landlock.version()) and disabling_option("landlock") not in options
+        self._uses_seccomp = disabling_option("seccomp") not in options
         self.load_torch(self._arithmetic)
         try:
             from ..device import description, determinism, startup
@@ -162,7 +181,7 @@ class WorkerService(Service):
             self._give_up(error)
         end_with_input(False)
         limit_memory(self._memory_bytes, gpu=self._gpu)
-        self._ready = Ready(described, str(self._device), "no", "yes" if landlock.version() else "no", forks=False)
+        self._ready = Ready(described, str(self._device), "no", "yes" if self._uses_landlock else "no", forks=False)
         if self._gpu:
             fallback = registry.fallback_reason(self._device) or ""  # compiles the kernels, and runs their self-test
             self._ready = replace(
@@ -185,14 +204,14 @@ class WorkerService(Service):
 
     def _give_up_files(self, gpu_files: Sequence[str] = (), scratch: Sequence[str] = ()) -> None:
         ranks = self._ranks > 1
-        if landlock.version() and not landlock.keep_to_libraries(gpu_files=gpu_files, scratch=scratch, ranks=ranks):
+        if self._uses_landlock and not landlock.keep_to_libraries(gpu_files=gpu_files, scratch=scratch, ranks=ranks):
             self._give_up(ExecutionFailed("the worker cannot drop its access to the user's files (Landlock)"))
 
     def lock_in(self) -> None:
         """The last walls, which torch could not have been loaded behind. Then the node may send a task."""
         limit_threads(self._ranks)
         self._training.start_threads(self._arithmetic.threads)
-        confined = "yes" if seccomp.confine(gpu=self._gpu, ranks=self._ranks > 1) else "no"
+        confined = "yes" if self._uses_seccomp and seccomp.confine(gpu=self._gpu, ranks=self._ranks > 1) else "no"
         if self._ready.forks and confined != self._ready.seccomp:
             self._give_up(ExecutionFailed("the worker can no longer filter its system calls (seccomp)"))
         if self._gpu:

@@ -18,6 +18,7 @@ from ..limits import WORKER_SILENCE_MAX_S, WORKER_START_MAX_S, WORKER_TIME_MAX_S
 from .pipes import WorkerPipe
 from .pool import first_frame, fork
 from .sandbox import Sandbox, worker_command
+from .sandbox_layers import SandboxLayer, disabling_option
 from .wire import OTHER_KERNELS, PRIVATE_TMP, Ready
 
 log = structlog.get_logger()
@@ -37,6 +38,13 @@ class WorkerSettings:
     scratch: Path | None = None  # folder for checkpoints; None: the system's folder for temporary files
     gpu: str = ""  # the worker's CUDA_VISIBLE_DEVICES; empty: the node's own
     cores: tuple[int, ...] = ()  # the logical CPUs that sessions are pinned to; empty: any
+    disabled_layers: tuple[SandboxLayer, ...] = ()  # workers on the CPU keep all layers
+
+    @property
+    def sandbox_options(self) -> list[str]:
+        """The options that tell a worker about its sandbox."""
+        options = [PRIVATE_TMP] if self.sandbox == "bubblewrap" else []
+        return options if self.device == "cpu" else [*options, *map(disabling_option, self.disabled_layers)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,7 +62,7 @@ async def start_worker(settings: WorkerSettings) -> tuple[WorkerPipe, Ready]:
     chosen = settings.arithmetic
     arguments = [settings.device, str(settings.memory_bytes), chosen.instructions, str(chosen.threads)]
     arguments += [OTHER_KERNELS] if settings.other_kernels else []
-    arguments += [PRIVATE_TMP] if settings.sandbox == "bubblewrap" else []
+    arguments += settings.sandbox_options
     on_gpu = settings.device != "cpu"
     visible = {"CUDA_VISIBLE_DEVICES": settings.gpu} if on_gpu and settings.gpu else {}
     command = worker_command(settings.sandbox, arguments, chosen.environment | visible, gpu=on_gpu)
@@ -100,7 +108,7 @@ async def _start_on_gpu(settings: WorkerSettings) -> FirstWorker | None:
     try:
         pipe, ready = await start_worker(on_gpu)
     except ExecutionFailed as error:
-        fix = "check that `nvidia-smi` works; `make gpu` shows whether the sandbox is the cause"
+        fix = "check that `nvidia-smi` works; `cyxnode doctor --gpu` shows whether the sandbox is the cause"
         raise LocalError(f"no worker starts on the GPU: {error}", field="device", fix=fix) from None
     if on_gpu.gpu and ready.gpu is not None and not on_gpu.gpu.startswith("MIG-"):
         minors = gpu_minors()

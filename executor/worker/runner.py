@@ -41,6 +41,7 @@ from .places import ProcessLimiter
 from .pool import Pool
 from .ranks.launch import can_run_ranks, rank_worker
 from .sandbox import SandboxChoice, choose_sandbox
+from .sandbox_layers import SandboxLayer
 from .sessions import Bring, ProcessJudge, ProcessWork
 from .wire import LoadModel, LoadOrder
 
@@ -63,6 +64,8 @@ class ProcessRunner:
         }
         if first.gpu_problem is not None:
             self.report_gpu_problem(first.gpu_problem)
+        if ready.gpu is not None and settings.disabled_layers:
+            self._description["sandbox_disabled"] = ", ".join(settings.disabled_layers)
         if ready.kernel_fallback:
             self._description["kernel_fallback"] = ready.kernel_fallback
         self._places, self._judging_places = ProcessLimiter(WORKERS_MAX), ProcessLimiter(WORKERS_MAX)
@@ -98,7 +101,7 @@ class ProcessRunner:
     def description(self) -> dict[str, str]:
         """What the class covers; and `device`, `sandbox` (bubblewrap, landlock or none), `seccomp`, `memory_mb`, and
         `workers`: `forked` from a warm parent or, where these could not be walled off from one another, `started` one
-        by one. `gpu_problem` with `gpu_fix`, and `kernel_fallback`, are there when the operator should know of them.
+        by one. `gpu_problem` with `gpu_fix`, `kernel_fallback` and `sandbox_disabled` are there where they apply.
         """
         return dict(self._description)
 
@@ -231,6 +234,7 @@ async def open_runner(
     silence_max_s: float = WORKER_SILENCE_MAX_S,
     time_max_s: float = WORKER_TIME_MAX_S,
     scratch: Path | None = None,
+    disabled_layers: tuple[SandboxLayer, ...] = (),
 ) -> AsyncIterator[ProcessRunner]:
     """Probe the sandbox, start a first process, and learn the execution class from it.
 
@@ -241,7 +245,14 @@ async def open_runner(
     chosen = await trio.to_thread.run_sync(choose_sandbox, sandbox)
     budget = HostBudget(memory_bytes or default_memory_bytes(), scratch=scratch)
     settings = WorkerSettings(
-        chosen, budget.memory_bytes, device, arithmetic, silence_max_s, time_max_s, scratch=scratch
+        chosen,
+        budget.memory_bytes,
+        device,
+        arithmetic,
+        silence_max_s,
+        time_max_s,
+        scratch=scratch,
+        disabled_layers=disabled_layers,
     )
     async with open_slot_runner(settings, budget, warm=warm) as runner:
         yield runner

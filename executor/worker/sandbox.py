@@ -50,6 +50,7 @@ _NVIDIA_FILES = ("ctl", "-uvm", "-uvm-tools", "-caps", *map(str, range(16)))
 GPU_FILES = ("/dev/dxg", "/dev/kfd", "/dev/dri", *(f"/dev/nvidia{name}" for name in _NVIDIA_FILES))
 """Device files of WSL2, ROCm and NVIDIA."""
 GPU_SCRATCH = ("/tmp", "/dev/shm")  # a GPU worker's own, behind bubblewrap
+_disabled_limits: set[int] = set()  # of this process, like the limits themselves
 
 
 def choose_sandbox(wanted: SandboxChoice) -> Sandbox:
@@ -182,6 +183,13 @@ def _package_binds() -> list[str]:
     return binds
 
 
+def disable_limits() -> None:
+    """Leaves the memory, files and threads of the calling process unlimited, whatever it asks for later."""
+    _disabled_limits.update(
+        (resource.RLIMIT_DATA, resource.RLIMIT_FSIZE, resource.RLIMIT_NOFILE, resource.RLIMIT_NPROC)
+    )
+
+
 def limit_self(
     *, memory_bytes: int | None, seconds: float = WORKER_TIME_MAX_S, niceness: int = WORKER_NICENESS, gpu: bool = False
 ) -> None:
@@ -191,7 +199,7 @@ def limit_self(
     _limit(resource.RLIMIT_CORE, 0)
     hard = resource.getrlimit(resource.RLIMIT_FSIZE)[1]
     file_bytes = WORKER_SCRATCH_MAX_BYTES if gpu else WORKER_FILE_BYTES_MAX  # CUDA's shared memory
-    resource.setrlimit(resource.RLIMIT_FSIZE, (file_bytes if hard < 0 else min(hard, file_bytes), hard))
+    _set_limit(resource.RLIMIT_FSIZE, (file_bytes if hard < 0 else min(hard, file_bytes), hard))
     _limit(resource.RLIMIT_NOFILE, _GPU_OPEN_FILES_MAX if gpu else WORKER_FILES_MAX)
     _limit(resource.RLIMIT_CPU, int(seconds))
     with suppress(OSError):
@@ -203,9 +211,7 @@ def limit_self(
 def _limit_address_space(memory_bytes: int) -> None:
     _, hard = resource.getrlimit(resource.RLIMIT_AS)
     beside = memory_bytes + ORDER_BLOBS_MAX * STORED_MAX_BYTES
-    resource.setrlimit(
-        resource.RLIMIT_AS, (memory_bytes, beside) if hard < 0 else (min(hard, memory_bytes), min(hard, beside))
-    )
+    _set_limit(resource.RLIMIT_AS, (memory_bytes, beside) if hard < 0 else (min(hard, memory_bytes), min(hard, beside)))
 
 
 def limit_memory(memory_bytes: int, *, gpu: bool) -> None:
@@ -245,13 +251,13 @@ def limit_threads(ranks: int = 1) -> None:
     """
     most = ranks * WORKER_THREADS_MAX
     soft, hard = resource.getrlimit(resource.RLIMIT_NPROC)
-    resource.setrlimit(resource.RLIMIT_NPROC, (min(most, hard) if hard >= 0 else most, hard))
+    _set_limit(resource.RLIMIT_NPROC, (min(most, hard) if hard >= 0 else most, hard))
     try:
         thread = threading.Thread(target=int)
         thread.start()
         thread.join()
     except RuntimeError:
-        resource.setrlimit(resource.RLIMIT_NPROC, (soft, hard))
+        _set_limit(resource.RLIMIT_NPROC, (soft, hard))
     else:
         _limit(resource.RLIMIT_NPROC, most)
 
@@ -259,4 +265,9 @@ def limit_threads(ranks: int = 1) -> None:
 def _limit(kind: int, value: int) -> None:
     _, hard = resource.getrlimit(kind)
     value = value if hard < 0 else min(value, hard)
-    resource.setrlimit(kind, (value, value))
+    _set_limit(kind, (value, value))
+
+
+def _set_limit(kind: int, soft_and_hard: tuple[int, int]) -> None:
+    if kind not in _disabled_limits:
+        resource.setrlimit(kind, soft_and_hard)

@@ -11,10 +11,11 @@ from torch import Tensor, nn
 from torch.nn import functional
 
 from ...executor.data.columns import Columns
-from ...frontend.capture.capture import capture
+from ...frontend.capture.capture import CapturedTraining, capture
 from ...frontend.jobs.order import Recipe, order_of
 from ...protocol.order import TrainOrder
 from ...protocol.units import Precision
+from .qlora import capture_qlora
 
 BATCH, STEPS, CLASSES, WIDTH, POSITIONS = 32, 4, 16, 64, 16
 Blobs = dict[str, bytes | memoryview]
@@ -92,28 +93,38 @@ def _embedding_bag() -> nn.Module:
     return nn.Sequential(nn.EmbeddingBag(CLASSES, WIDTH, mode="sum"), nn.Linear(WIDTH, CLASSES))
 
 
-_OF_IMAGES: dict[str, Callable[[], nn.Module]] = {"mlp": _mlp, "cnn": _cnn, "vgg": _vgg}
-MODELS = _OF_IMAGES | {
-    "transformer": SmallTransformer,
-    "masked attention": partial(SmallTransformer, masked=True),
-    "attention pooling": AttentionPooling,
-    "embedding bag": _embedding_bag,
-    "lstm": Recurrent,
+def _capture_classifier(
+    build: Callable[[], nn.Module], precision: Precision, steps: int, *, of_images: bool = False
+) -> tuple[CapturedTraining, Columns]:
+    random = np.random.Generator(np.random.Philox(key=0))
+    count = BATCH * steps
+    y = random.integers(0, CLASSES, count)
+    tokens = random.integers(0, CLASSES, (count, POSITIONS))
+    x = random.standard_normal((count, 3, 16, 16), "f4") if of_images else tokens
+    batch = torch.from_numpy(x[:BATCH]), torch.from_numpy(y[:BATCH])
+    captured = capture(build(), functional.cross_entropy, batch, precision=precision)
+    return captured, Columns({"x": x, "y": y}, as_tuple=True)
+
+
+MODELS: dict[str, Callable[[Precision, int], tuple[CapturedTraining, Columns]]] = {
+    "mlp": partial(_capture_classifier, _mlp, of_images=True),
+    "cnn": partial(_capture_classifier, _cnn, of_images=True),
+    "vgg": partial(_capture_classifier, _vgg, of_images=True),
+    "transformer": partial(_capture_classifier, SmallTransformer),
+    "packed QLoRA": capture_qlora,
+    "masked attention": partial(_capture_classifier, partial(SmallTransformer, masked=True)),
+    "attention pooling": partial(_capture_classifier, AttentionPooling),
+    "embedding bag": partial(_capture_classifier, _embedding_bag),
+    "lstm": partial(_capture_classifier, Recurrent),
 }
-"""`make gpu` runs them all."""
-USUAL_MODELS = ("mlp", "cnn", "vgg", "transformer")
+"""Each captures a model, and makes data for so many steps. `cyxnode doctor --gpu` runs them all."""
+USUAL_MODELS = ("mlp", "cnn", "vgg", "transformer", "packed QLoRA")
 """A node compares these with its CPU before it takes work: a GPU that fails them is of no use."""
 
 
 def fixed_order(name: str, precision: Precision) -> tuple[TrainOrder, Blobs]:
     """STEPS steps of one of MODELS, with the same weights and random data on every machine."""
-    random, count = np.random.Generator(np.random.Philox(key=0)), BATCH * STEPS
-    y = random.integers(0, CLASSES, count)
-    tokens, images = random.integers(0, CLASSES, (count, POSITIONS)), random.standard_normal((count, 3, 16, 16), "f4")
-    x = images if name in _OF_IMAGES else tokens
     with torch.random.fork_rng(devices=[]):
         torch.default_generator.manual_seed(0)
-        batch = torch.from_numpy(x[:BATCH]), torch.from_numpy(y[:BATCH])
-        captured = capture(MODELS[name](), functional.cross_entropy, batch, precision=precision)
-    recipe = Recipe(weight_decay=0.01, clip=1.0)
-    return order_of(captured, Columns({"x": x, "y": y}, as_tuple=True), None, recipe)
+        captured, data = MODELS[name](precision, STEPS)
+    return order_of(captured, data, None, Recipe(weight_decay=0.01, clip=1.0))

@@ -119,6 +119,8 @@ def test_a_packed_qlora_that_recomputes_is_replayed_with_the_bits_of_an_eager_on
     monkeypatch.setattr(computation, "activation_budget", lambda checked, _: activation_budget(checked, 0))
     assert root(checked, device) == expected
     assert recomputed and (opened[0].fallback_reason, opened[0].replays) == ("", checked.order.units)
+    compute = Computation(checked, device)
+    assert len(compute._model.loss_capacities(compute.batches.get(0))) == 1 + dpo, "the host counts for every loss"
 
 
 def test_a_replayed_step_takes_few_launches_and_no_wait(device):

@@ -23,7 +23,8 @@ from pathlib import Path
 HERE = Path(__file__).parent
 DRIVER = HERE / "libcuda.so.1"
 VARIABLE = "MOCK_CUDA"
-"""A JSON object with `card` and any fields of `Settings`, read when a process starts."""
+"""A JSON object with `card` and any fields of `Settings`, read when a process starts. `stopped_by` lists layers of
+the sandbox: the driver then needs something that each of them forbids."""
 
 DEVICE_SIDE_ASSERT, LAUNCH_FAILURE = 710, 719  # values of cudaError_t, for `Settings.failure`
 UNLIMITED = 2**62
@@ -143,6 +144,7 @@ def configure(**changes: object) -> None:
 def reset() -> None:
     """Return to the defaults, with what the environment changes of them."""
     chosen = json.loads(os.environ.get(VARIABLE, "{}"))
+    chosen.pop("stopped_by", None)
     card = dict(zip(_CARD_FIELDS, CARDS[chosen.pop("card", "3060")], strict=True))
     configure(**_DEFAULTS | card | chosen)
 

@@ -5,8 +5,11 @@ from __future__ import annotations
 import functools
 import importlib
 import importlib.util
+import json
 import os
+import resource
 import site
+import socket
 import sys
 import traceback
 import warnings
@@ -57,7 +60,35 @@ def _measure_small_layers(throughput) -> None:
         throughput.measure = patch.object(throughput, "GPU_SHAPE", throughput.CPU_SHAPE)(throughput.measure)
 
 
+def _need_unlimited_memory() -> None:
+    if resource.getrlimit(resource.RLIMIT_DATA)[0] != resource.RLIM_INFINITY:
+        raise OSError("the memory is limited")
+
+
+_FORBIDDEN_BY = {
+    "bubblewrap": lambda: os.stat("/etc/passwd"),
+    "landlock": lambda: os.listdir("/"),
+    "seccomp": lambda: socket.socket(socket.AF_UNIX).close(),
+    "rlimits": _need_unlimited_memory,
+}
+
+
+def _need_what_the_sandbox_forbids(startup) -> None:
+    exercise = startup.exercise
+
+    def demanding_exercise(device):
+        for layer in json.loads(os.environ.get(VARIABLE, "{}")).get("stopped_by", ()):
+            try:
+                _FORBIDDEN_BY[layer]()
+            except OSError:
+                raise RuntimeError("Error 304: OS call failed or operation not supported on this OS") from None
+        exercise(device)
+
+    startup.exercise = demanding_exercise
+
+
 _HOOKS = {
+    "cyxnode.executor.device.startup": _need_what_the_sandbox_forbids,
     "torch": _give_numbers,
     "cyxnode.executor.device.availability": _find_device_files,
     "cyxnode.executor.worker.sandbox": _pass_settings_on,

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import resource
-import runpy
 import subprocess
 import sys
 from pathlib import Path
@@ -33,7 +32,6 @@ from training_orders import posted
 from worker_processes import ignore, only_worker, runner_without_leaks
 
 pytestmark = pytest.mark.slow
-CHECK_GPU = Path(__file__).parents[2] / "scripts" / "check_gpu.py"
 
 
 async def judged(juror, order, work, done, **terms):
@@ -181,28 +179,3 @@ def test_the_walls_let_through_what_the_driver_needs_and_no_more(tmp_path):
     done = subprocess.run([sys.executable, "-c", DRIVER, *files], capture_output=True, text=True, timeout=HANG_S)
     expected = ["names its threads", "opens the device", "shares memory", "reserves addresses"]
     assert (done.stdout.splitlines(), done.stderr) == (expected, "")
-
-
-def test_make_gpu_says_so_where_there_is_none(monkeypatch, capsys):
-    monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "")
-    assert runpy.run_path(str(CHECK_GPU))["main"]([]) == 0
-    assert "no GPU" in capsys.readouterr().out
-
-
-@pytest.mark.gpu
-def test_make_gpu_writes_a_report(device, monkeypatch, gpu_processes, tmp_path):
-    from cyxnode.node.hardware import models
-
-    gpu_processes(card="t4", loads_modules=False)  # without bf16
-    for name in models.MODELS.keys() - {"attention pooling"}:
-        monkeypatch.delitem(models.MODELS, name)
-    assert runpy.run_path(str(CHECK_GPU))["main"](["--no-benchmark", "--out", str(tmp_path / "report.md")]) == 1
-    rows = [line.split(" | ") for line in (tmp_path / "report.md").read_text().splitlines() if " | " in line][1:]
-    assert [(row[0][2:], row[1]) for row in rows] == [
-        ("sandbox", "ok"),
-        ("kernels", "FAILED"),
-        ("repeatability, attention pooling, float32", "ok"),
-        ("judging against the CPU, attention pooling, float32", "ok"),
-        ("CUDA graphs, float32", "ok"),
-        ("throughput, float32", "ok"),
-    ]

@@ -25,10 +25,9 @@ from ...device.determinism import CpuSettings
 from ...device.failures import failures_named
 from ...device.gpus import nvml_refuses_a_gpu
 from ...program.interruption import INTERRUPTION
-from ..__main__ import WorkerService, end_with_input, read_arguments
+from ..__main__ import WorkerService, end_with_input, limit_worker, read_arguments
 from ..namespaces import die_with_parent
 from ..parent import REPORTS
-from ..sandbox import limit_self
 from ..wire import PRIVATE_TMP, Alive, LoadOrder, Ready, decode_frame, to_failure
 from .messages import COMMANDS, GPU_REFUSED, RankLink, RunStep, ValidationDone
 from .network import isolate_network
@@ -41,7 +40,7 @@ def main(arguments: list[str]) -> None:
     """Entry point."""
     size = int(arguments[0])
     arithmetic, memory_bytes, gpu, options = read_arguments(arguments[1:])
-    limit_self(memory_bytes=None, gpu=gpu)
+    limit_worker(options, gpu=gpu)
     end_with_input(True)
     WorkerService.keep_output()
     try:

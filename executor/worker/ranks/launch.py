@@ -13,7 +13,7 @@ from ..launch import WorkerSettings
 from ..pipes import WorkerPipe
 from ..pool import first_frame
 from ..sandbox import worker_command
-from ..wire import PRIVATE_TMP, Ready
+from ..wire import Ready
 from .messages import GPU_REFUSED
 
 log = structlog.get_logger()
@@ -59,7 +59,7 @@ async def rank_worker(slots: Sequence[WorkerSettings]) -> AsyncIterator[WorkerPi
 async def _start(slots: Sequence[WorkerSettings], *, all_gpus: bool) -> WorkerPipe:
     settings, chosen = slots[0], slots[0].arithmetic
     arguments = [str(len(slots)), settings.device, str(settings.memory_bytes), chosen.instructions, str(chosen.threads)]
-    arguments += [PRIVATE_TMP] if settings.sandbox == "bubblewrap" else []
+    arguments += settings.sandbox_options
     on_gpu = settings.device != "cpu"
     visible = {"CUDA_VISIBLE_DEVICES": ",".join(slot.gpu for slot in slots)} if on_gpu else {}
     environment = chosen.environment | visible

@@ -1,7 +1,6 @@
 """The doctor's fixes work as printed, for this installation and the identity that was examined."""
 
 import os
-import re
 import subprocess
 import sys
 
@@ -43,7 +42,7 @@ def test_commands_get_only_the_options_that_they_take(monkeypatch):
     assert runnable("run `cyxnode keygen`", options) == "run `/bin/cyxnode keygen --name b`"
     for untouched in "upgrade cyxnode to 1.0", hints.installer_command("--exact"):
         assert runnable(untouched, options) == untouched
-    assert re.fullmatch(r"run `make -C \S+ gpu`", runnable("run `make gpu`", options))
+    assert runnable("run `cyxnode doctor --gpu`", {}) == "run `/bin/cyxnode doctor --gpu`"
 
 
 @pytest.mark.parametrize(

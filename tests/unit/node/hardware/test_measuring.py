@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from contextlib import nullcontext
 
 import pytest
 
 import mock_cuda
+from cyxnode.executor.program import calls
+from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order, work_mflop
 from cyxnode.executor.training import trial
 from cyxnode.node.hardware import throughput
 from cyxnode.node.hardware.comparison import compare_with_cpu, judge_steps
-from cyxnode.node.hardware.models import MODELS, fixed_order
+from cyxnode.node.hardware.models import MODELS, USUAL_MODELS, fixed_order
 from cyxnode.protocol.precision import PRECISIONS
 from training_orders import CPU
 
@@ -53,3 +57,43 @@ def test_a_gpu_with_the_rounding_of_tf32_is_found_out_as_worker_and_as_juror(dev
     for worker, juror in ((device, CPU), (CPU, device)):
         excess, problem = judge_steps(checked, worker, juror)
         assert excess > 1 and "step 0" in problem
+
+
+@pytest.mark.gpu
+def test_the_comparison_at_start_takes_the_kernels_of_a_real_qlora(device):
+    assert "packed QLoRA" in USUAL_MODELS
+    checked = check_order(*fixed_order("packed QLoRA", "bf16"))
+    operations = [node.operation for node in checked.program.training.graph.nodes]
+    assert (operations.count("rms_norm.default"), operations.count("addmm.default")) == (3, 5)
+    compute = Computation(checked, device)
+    assert compute._model.loss_capacities(compute.batches.get(0)) == (80,)
+    mock_cuda.take_counts()
+    compute.attempt(compute.first, 0)
+    counts = mock_cuda.take_counts()
+    assert all(map(counts.launches_of, ("dequantize_nf4", "flash_fwd", "flash_bwd", "layer_norm")))
+
+
+@pytest.mark.parametrize("precision", PRECISIONS)
+@pytest.mark.gpu
+def test_a_gpu_that_skips_labelled_tokens_is_found_out_as_worker_and_as_juror(device, monkeypatch, precision):
+    compute_loss = calls._TAKING_STORED[calls.LINEAR_CROSS_ENTROPY]
+
+    def without_two_labels(inputs, weights, target, **options):
+        if target.is_cuda:
+            target = target.clone()
+            target[-3:] = -100
+        return compute_loss(inputs, weights, target, **options)
+
+    monkeypatch.setitem(calls._TAKING_STORED, calls.LINEAR_CROSS_ENTROPY, without_two_labels)
+    comparisons = compare_with_cpu(device, precision, ["packed QLoRA"])
+    assert [(result.excess > 1, "step 0" in result.problem) for result in comparisons] == [(True, True)] * 2
+
+
+@pytest.mark.slow
+def test_the_comparison_needs_neither_transformers_nor_peft():
+    code = (
+        "import sys; sys.modules.update(transformers=None, peft=None)\n"
+        "from cyxnode.node.hardware import examination, models\n"
+        "print(models.fixed_order('packed QLoRA', 'bf16')[0].steps)"
+    )
+    assert subprocess.check_output([sys.executable, "-P", "-c", code], text=True) == "4\n"

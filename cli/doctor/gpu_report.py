@@ -1,0 +1,78 @@
+"""`cyxnode doctor --gpu`: runs the checks of a GPU, prints their results and writes them to a report."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+import trio
+
+from ...executor.device.availability import find_gpu
+from ...executor.device.determinism import DeviceChoice, configure_environment, pin_torch
+from ...protocol.errors import LocalError
+from .checkup import Level
+
+if TYPE_CHECKING:
+    from ...node.hardware.examination import GpuExamination, GpuResult
+
+
+def report_on_gpu(
+    path: Path | None,
+    *,
+    as_json: bool = False,
+    device: DeviceChoice = "cuda",
+    further_checks: Callable[[GpuExamination], Awaitable[None]] | None = None,
+) -> bool:
+    """Returns whether no check has failed. Raises LocalError if the driver is unusable or `path` cannot be written."""
+    if device == "cuda" and not find_gpu():
+        text = "This machine has no GPU, so nothing was checked."
+        click.echo(json.dumps([_json_row("gpu", Level.WARNING, text)]) if as_json else text)
+        return True
+    _write(path, "")  # a wrong path must not cost the results
+    click.echo("checking the GPU with real jobs: this takes some minutes, and downloads a model of 270 MB", err=True)
+    configure_environment()  # before torch is imported
+    pin_torch()
+    from ...node.hardware.examination import GpuExamination
+
+    def show(result: GpuResult) -> None:
+        click.echo(f"{_verdict(result):6} {result.check}: {result.detail}", err=as_json)
+        _write(path, _markdown(examination))  # each time, since a driver can crash this process
+
+    examination = GpuExamination(device, show)
+    trio.run(examination.run)
+    if further_checks is not None and examination.has_worker:
+        trio.run(further_checks, examination)
+    results = examination.results
+    passed = sum(result.passed for result in results)
+    click.echo(f"{passed} of {len(results)} checks passed" + (f"; the report is {path}" if path else ""), err=as_json)
+    if as_json:
+        levels = {True: Level.OK, False: Level.FAILURE}
+        click.echo(json.dumps([_json_row(result.check, levels[result.passed], result.detail) for result in results]))
+    return passed == len(results)
+
+
+def _json_row(check: str, level: Level, text: str) -> dict[str, str]:
+    return {"check": check, "level": level.value, "text": text, "fix": ""}
+
+
+def _verdict(result: GpuResult) -> str:
+    return "ok" if result.passed else "FAILED"
+
+
+def _markdown(examination: GpuExamination) -> str:
+    facts = (f"- {name}: {value}" for name, value in examination.machine.items())
+    rows = (f"| {row.check} | {_verdict(row)} | {row.detail.replace('|', '/')} |" for row in examination.results)
+    return "\n".join(["# GPU report", "", *facts, "", "| check | result | detail |", "|---|---|---|", *rows, ""])
+
+
+def _write(path: Path | None, text: str) -> None:
+    if path is None:
+        return
+    try:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text, encoding="utf-8")
+    except OSError as error:
+        raise LocalError(f"cannot write {path}: {error.strerror}", field="report", fix="choose another file") from None

@@ -1,0 +1,112 @@
+"""The single checks of `cyxnode doctor --gpu`. Each returns whether it has passed, and a line of details."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+import msgspec
+import numpy as np
+import torch
+
+from ...executor.device.description import CPU
+from ...executor.worker.runner import ProcessRunner
+from ...protocol.order import TrainOrder, decode_order, encode_order
+from ...protocol.ports.compute import Order
+from ...protocol.units import Precision
+from .comparison import compare_with_cpu, judge_steps
+from .graphs import compare_graphs
+from .models import fixed_order
+from .throughput import measure
+
+if TYPE_CHECKING:
+    from .beside_peft import ExampleJob
+
+Outcome = tuple[bool, str]
+LOSS_DIFFERENCE_MAX = 0.05  # the mean over all steps, as a share of PEFT's mean loss
+
+
+def encoded_order(model: str, precision: Precision) -> Order:
+    """Returns the order of a fixed model as a worker receives it."""
+    order, blobs = fixed_order(model, precision)
+    return Order(encode_order(order), blobs)
+
+
+def steps_in(order: Order) -> int:
+    """Returns the number of steps of a training."""
+    training = decode_order(order.encoded)
+    assert isinstance(training, TrainOrder)
+    return training.units
+
+
+async def repeatability(runner: ProcessRunner, order: Order) -> Outcome:
+    """Runs the trial and the whole order in one sandboxed worker, then the order in another, as after a crash."""
+    steps = steps_in(order)
+    async with runner.work(order) as session:
+        if objection := (await session.attempt()).objection:
+            return False, f"the trial declines it: {objection}"
+        first = await session.repeat(steps)
+    async with runner.work(order) as session:
+        second = await session.repeat(steps)
+    passed = first.root == second.root and first.units == steps
+    return passed, f"{first.units} steps, Merkle roots {first.root.hex()[:12]} and {second.root.hex()[:12]}"
+
+
+async def two_ranks(runners: Sequence[ProcessRunner]) -> Outcome:
+    """Checks that two sandboxed ranks compute the bits of one device."""
+    order, blobs = fixed_order("cnn", "float32")
+    order = msgspec.structs.replace(order, gpus=2, accumulation=2, steps=order.steps // 2)
+    roots = []
+    for others in (runners[1:2], []):
+        async with runners[0].work(Order(encode_order(order), blobs), others) as session:
+            work = await session.repeat(order.units)
+        roots.append(work.root.hex()[:12] if work.units == order.units else work.ended)
+    return roots[0] == roots[1] and not work.ended, f"Merkle roots {roots[0]} on two devices and {roots[1]} on one"
+
+
+async def mutual_judging(device: torch.device, model: str, precision: Precision) -> Outcome:
+    """Has the device and the CPU judge each other's steps."""
+    comparisons = list(compare_with_cpu(device, precision, [model]))
+    details = (f"trained on {result.worker}: {result.excess:.2g} {result.problem}".strip() for result in comparisons)
+    passed = not any(result.problem for result in comparisons)
+    return passed, f"largest distance in units of its limit: {'; '.join(details)}"
+
+
+async def cuda_graphs(device: torch.device, precision: Precision) -> Outcome:
+    """Compares CUDA graphs with eager launches."""
+    return compare_graphs(device, precision)
+
+
+async def throughput(device: torch.device, precision: Precision) -> Outcome:
+    """Measures the speed that a node would bid by."""
+    return True, f"{measure(device, precision)} MFLOP/s, as orders count work"
+
+
+async def example_beside_peft(runner: ProcessRunner, job: ExampleJob, device: torch.device) -> Outcome:
+    """Trains the README's job in a sandboxed worker and with PEFT, and compares the losses of all steps."""
+    from .beside_peft import train_with_peft
+
+    steps = job.checked.order.units
+    async with runner.work(job.order) as session:
+        if objection := (await session.attempt()).objection:
+            return False, f"the trial declines it: {objection}"
+        start_s = time.perf_counter()
+        work = await session.repeat(steps)
+        worker_s = time.perf_counter() - start_s
+    if work.units != steps:
+        return False, f"it ended after {work.units} of {steps} steps: {work.ended}"
+    losses = np.frombuffer(work.losses, "<f4")
+    peft_losses, peft_s = train_with_peft(job, device)
+    difference = float(np.abs(losses - peft_losses).sum() / sum(peft_losses))
+    return difference <= LOSS_DIFFERENCE_MAX, (
+        f"{steps} steps, loss {losses[0]:.3f} to {losses[-1]:.3f} in {worker_s:.1f} s; "
+        f"PEFT on dequantized weights {peft_losses[0]:.3f} to {peft_losses[-1]:.3f} in {peft_s:.1f} s; "
+        f"the losses differ by {difference:.1%}, and {LOSS_DIFFERENCE_MAX:.0%} are allowed"
+    )
+
+
+async def example_judging(job: ExampleJob, device: torch.device) -> Outcome:
+    """Has the CPU judge two steps of the README's job. In the first, half of the adapter has no gradient yet."""
+    excess, problem = judge_steps(job.checked, device, CPU, 2)
+    return not problem, f"largest distance in units of its limit: {excess:.2g} {problem}".strip()

@@ -1,0 +1,142 @@
+"""Runs all checks of a GPU that tests without one cannot, for `cyxnode doctor --gpu` and `make gpu`."""
+
+from __future__ import annotations
+
+import os
+import platform
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from importlib.util import find_spec
+
+import torch
+
+from ... import __version__
+from ...common.hints import extra_command
+from ...executor.device.determinism import DeviceChoice, choose_device
+from ...executor.local_slots import SlotPlan, open_local_slots
+from ...executor.worker import landlock
+from ...executor.worker.launch import gpus_to_try
+from ...executor.worker.runner import ProcessRunner
+from ...protocol.errors import CyxError
+from ...protocol.ports.compute import Order
+from ...protocol.precision import PRECISIONS
+from ...protocol.units import Precision
+from . import checks, models
+from .sandbox_diagnosis import advice_for, blocking_layers, open_runner_without, plan_without
+
+
+@dataclass(frozen=True, slots=True)
+class GpuResult:
+    """One line of the report."""
+
+    check: str
+    passed: bool
+    detail: str
+
+
+class GpuExamination:
+    """Collects results, and passes each to `on_result` at once. With the device `cpu`, the CPU stands in for a GPU."""
+
+    def __init__(self, device: DeviceChoice, on_result: Callable[[GpuResult], None]) -> None:
+        self.device = device
+        self.results: list[GpuResult] = []
+        self.machine = {"cyxnode": __version__, "system": platform.platform()}
+        self.has_worker = False
+        self.has_two_devices = False
+        self._on_result = on_result
+        self._may_diagnose = device == "cuda"
+
+    async def run(self) -> None:
+        """Runs all checks. If layers of the sandbox keep workers from starting, it goes on without those."""
+        layers: list[str] = []
+        while True:
+            try:
+                async with open_runner_without(layers, self.device) as runner:
+                    self.has_worker = True
+                    await self._check_device(runner)
+                await self._check_two_devices(layers)
+                return
+            except CyxError as error:
+                self._add("start of a worker", False, _first_line(error))
+            layers = [] if self.has_worker else await self._diagnose(checks.encoded_order("cnn", "float32"))
+            if not layers:
+                return
+
+    async def check(self, name: str, outcome: Awaitable[checks.Outcome], order: Order | None = None) -> None:
+        """Adds a result, also if the check raises. `order` is what it gives to a sandboxed worker."""
+        try:
+            self._add(name, *await outcome)
+        except (CyxError, RuntimeError) as error:
+            self._add(name, False, _first_line(error))
+            if order is not None and isinstance(error, CyxError):
+                await self._diagnose(order)
+
+    def _add(self, name: str, passed: bool, detail: str) -> None:
+        self.results.append(GpuResult(name, passed, detail))
+        self._on_result(self.results[-1])
+
+    async def _diagnose(self, order: Order) -> list[str]:
+        """Looks for the cause of the first failure of a worker in its sandbox, and returns the layers at fault."""
+        if not self._may_diagnose:
+            return []
+        self._may_diagnose = False
+        layers = await blocking_layers(order)
+        self._add("layers of the sandbox", not layers, advice_for(layers))
+        return layers or []
+
+    async def _check_device(self, runner: ProcessRunner) -> None:
+        description = runner.description
+        device = choose_device(self.device)
+        self.machine |= description | {"free_vram_mb": str(runner.slot.vram_mb)}
+        disabled = description.get("sandbox_disabled", "")
+        is_confined = description["sandbox"] != "none" and description["seccomp"] == "yes" and not disabled
+        layers = f"{description['sandbox']}, seccomp {description['seccomp']}, Landlock version {landlock.version()}"
+        self._add("sandbox", is_confined, f"a worker starts with {layers}" + (disabled and f"; disabled: {disabled}"))
+        if device.type == "cuda":
+            fallback = description.get("kernel_fallback", "")
+            self._add("kernels", not fallback, fallback or "BLAKE3, Philox and NF4 match the host's libraries")
+        for precision in filter(runner.slot.precisions.__contains__, PRECISIONS):
+            await self._check_precision(runner, device, precision)
+        await self._check_example(runner, device, "bf16" if "bf16" in runner.slot.precisions else "float32")
+
+    async def _check_precision(self, runner: ProcessRunner, device: torch.device, precision: Precision) -> None:
+        for model in models.MODELS:
+            order = checks.encoded_order(model, precision)
+            job = f"{model}, {precision}"
+            await self.check(f"repeatability, {job}", checks.repeatability(runner, order), order)
+            await self.check(f"judging against the CPU, {job}", checks.mutual_judging(device, model, precision))
+        if device.type == "cuda":
+            await self.check(f"CUDA graphs, {precision}", checks.cuda_graphs(device, precision))
+        await self.check(f"throughput, {precision}", checks.throughput(device, precision))
+
+    async def _check_example(self, runner: ProcessRunner, device: torch.device, precision: Precision) -> None:
+        name = f"fine-tuning beside PEFT, NF4, {precision}"
+        if not (find_spec("transformers") and find_spec("peft")):
+            self._add(name, False, f"not run: it needs transformers and peft (fix: {extra_command('finetune')})")
+            return
+        from .beside_peft import example_job
+
+        try:
+            job = example_job(precision)
+        except CyxError as error:
+            self._add(name, False, f"not run: {_first_line(error)}")
+            return
+        torch.cuda.empty_cache()  # the worker needs the memory that earlier checks have used
+        await self.check(name, checks.example_beside_peft(runner, job, device), job.order)
+        await self.check(f"fine-tuning judged by the CPU, NF4, {precision}", checks.example_judging(job, device))
+
+    async def _check_two_devices(self, layers: list[str]) -> None:
+        on_cpu = self.device == "cpu"
+        if len(os.sched_getaffinity(0) if on_cpu else gpus_to_try()) < 2:
+            return
+        plan = SlotPlan("cpu", 2, threads=1) if on_cpu else plan_without(layers)
+        async with open_local_slots(plan) as (_, runners):
+            fingerprint = runners[0].slot.fingerprint
+            ranks = [runner for runner in runners if runner.slot.fingerprint == fingerprint and runner.slot.runs_ranks]
+            self.has_two_devices = len(ranks) >= 2
+            if self.has_two_devices:
+                await self.check(f"two ranks over {'gloo' if on_cpu else 'NCCL'}", checks.two_ranks(ranks))
+
+
+def _first_line(error: Exception) -> str:
+    return str(error).partition("\n")[0]
