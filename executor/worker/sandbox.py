@@ -124,7 +124,7 @@ def bubblewrap(
             wrapped += ["--ro-bind", str(root), str(root)]
     for optional in ("/etc/ld.so.cache", "/sys/devices/system/cpu"):
         wrapped += ["--ro-bind-try", optional, optional]
-    for prefix in dict.fromkeys((sys.base_prefix, sys.prefix)):
+    for prefix in _prefixes():
         if not Path(prefix).is_relative_to("/usr"):
             wrapped += ["--ro-bind", prefix, prefix]
     wrapped += _interpreter_link()
@@ -162,13 +162,18 @@ def _python() -> str:
     return os.path.normpath(sys.executable)
 
 
+def _prefixes() -> list[str]:
+    """Returns the folders of Python and of its virtual environment. Python 3.14 leaves `..` in their paths."""
+    return list(dict.fromkeys(os.path.normpath(prefix) for prefix in (sys.base_prefix, sys.prefix)))
+
+
 def _interpreter_link() -> list[str]:
     """A virtual environment may reach Python through a link that the sandbox hides, such as ~/.local/bin/python3."""
-    path, visible = Path(_python()), ("/usr", "/bin", sys.prefix, sys.base_prefix)
+    path, visible = Path(_python()), ("/usr", "/bin", *_prefixes())
     while path.is_symlink():
         if not any(map(path.is_relative_to, visible)):
             real, base = path.resolve(), Path(sys.base_prefix).resolve()
-            target = sys.base_prefix / real.relative_to(base) if real.is_relative_to(base) else real
+            target = _prefixes()[0] / real.relative_to(base) if real.is_relative_to(base) else real
             return ["--symlink", str(target), str(path)]
         path = Path(os.path.normpath(path.parent / path.readlink()))
     return []

@@ -93,8 +93,12 @@ class LocalChain:
         """Told of each new slot."""
         self.observers: list[ChainObserver] = []
         self.faucet: Keypair = faucet or local_keypair("faucet")
-        self.genesis_hash = self._begin() if self.store is None else self._load(self.store)
-        self.advance(now_unix_s)
+        try:
+            self.genesis_hash = self._begin() if self.store is None else self._load(self.store)
+            self.advance(now_unix_s)
+        except BaseException:
+            self.close()
+            raise
 
     # time
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -16,13 +18,19 @@ from ledger_world import SOL, lamports_of, make_cluster, payment, wallet
 ALICE = wallet("alice").pubkey()
 
 
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[LocalChain]:
+    with closing(make_cluster(tmp_path)) as chain:
+        yield chain
+
+
 def on_disk(cluster: LocalChain) -> int:
     assert cluster.store is not None
     return sum(1 for _ in cluster.store.transactions())
 
 
 async def test_what_is_durable_is_on_disk_and_many_share_one_sync(
-    tmp_path: Path, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+    cluster: LocalChain, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     batches: list[Batch] = []
     plain = ChainStore.write
@@ -31,7 +39,6 @@ async def test_what_is_durable_is_on_disk_and_many_share_one_sync(
         batches.append(batch)
         plain(store, batch)
 
-    cluster = make_cluster(tmp_path)
     monkeypatch.setattr(ChainStore, "write", watched)
     commit = GroupCommit(cluster.store)
     nursery.start_soon(commit.run)
@@ -46,9 +53,8 @@ async def test_what_is_durable_is_on_disk_and_many_share_one_sync(
 
 
 async def test_a_transaction_during_a_sync_waits_for_the_next_one(
-    tmp_path: Path, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+    cluster: LocalChain, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    cluster = make_cluster(tmp_path)
     plain, entered, may_go_on = ChainStore.write, trio.Event(), trio.Event()
 
     def slow(store: ChainStore, batch: Batch) -> None:
@@ -79,12 +85,11 @@ async def test_a_transaction_during_a_sync_waits_for_the_next_one(
 
 
 async def test_a_disk_that_refuses_ends_the_chain_and_tells_nobody(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    cluster: LocalChain, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(store: ChainStore, batch: Batch) -> None:
         raise LocalError("full", field="data dir")
 
-    cluster = make_cluster(tmp_path)
     monkeypatch.setattr(ChainStore, "write", full)
     commit = GroupCommit(cluster.store)
     cluster.send(payment(cluster, ALICE, SOL))

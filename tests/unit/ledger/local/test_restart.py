@@ -95,6 +95,7 @@ def test_a_start_with_a_clock_two_hours_ahead_leaves_no_trace_in_the_time(tmp_pa
     wrong.close()
     with capture_logs() as logs:
         right = make_cluster(tmp_path)
+    right.close()
     assert read_clock(right.account(bytes(CLOCK_SYSVAR)).data) == (right.slot, START_S)
     assert [line["seconds"] for line in logs if line["log_level"] == "warning"] == [7_201]
 
@@ -167,6 +168,7 @@ def test_a_damaged_record_is_named(tmp_path: Path) -> None:
         store.write({b"a" + bytes(ALICE): b"short"})
     with pytest.raises(LocalError, match=r"data dir: .* is damaged"):
         make_cluster(tmp_path)
+    ChainStore(tmp_path).close()  # the failed start has released the folder
 
 
 def test_records_hold_json_errors(tmp_path: Path) -> None:
