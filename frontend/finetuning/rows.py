@@ -244,7 +244,8 @@ class BatchPlanner:
 
         usual_work, usual_tokens = work_and_tokens(usual)
         outlier_work, outlier_tokens = work_and_tokens(outliers)
-        cost = f"that adds about {max(0.01, outlier_work / usual_work):.0%} to the work"
+        share = np.clip(outlier_work / (usual_work + outlier_work), 0.01, 0.99)
+        cost = f"that is about {share:.0%} of an epoch's work"
         if outlier_tokens > usual_tokens:
             cost += f", and needs memory for a batch of {outlier_tokens:,} tokens instead of {usual_tokens:,}"
         warning = outlier_warning(self._examples, self._outliers, self._batching.noun, cost, self._usual_length)

@@ -14,6 +14,7 @@ from transformers import LlamaConfig, Qwen3NextConfig
 from cyxnode.executor.data.columns import Columns
 from cyxnode.executor.data.token_blob import write_token_blob
 from cyxnode.frontend.datasets.notes import DataWarning
+from cyxnode.frontend.datasets.token_examples import without_padding
 from cyxnode.frontend.finetuning.batches import batched
 from cyxnode.frontend.jobs.job import Job
 from cyxnode.frontend.jobs.recipe import Recipe
@@ -120,7 +121,7 @@ def test_each_step_of_a_sorted_file_is_a_random_sample_by_seed_and_epoch(options
 def test_one_long_conversation_changes_no_other_batch_and_is_named(options):
     lengths = long_tailed(400, 30, 100)
     usual = job_of(lengths, epochs=2, **options)
-    with pytest.warns(DataWarning, match=r"1 of 401 .*row 401 has 5,000 tokens.* \d+% to the work.*--max-length 104"):
+    with pytest.warns(DataWarning, match=r"1 of 401 .*row 401 has 5,000 tokens.* \d+% of an epoch.*--max-length 104"):
         job = job_of([*lengths, 5_000], epochs=2, **options)
     assert job.recipe == usual.recipe
     for epoch in range(2):
@@ -200,3 +201,9 @@ def test_a_job_for_gpus_is_bf16_and_says_so(config, device):
 @pytest.mark.parametrize(("config", "device"), [(LLAMA_8B, "cpu"), (SMOLLM2, ""), (SMOLLM2, "cuda")])
 def test_a_job_for_cpus_or_a_small_pool_stays_float32(config, device):
     assert job_of([500] * 8, config, device).recipe.precision is None
+
+
+def test_a_loss_of_the_user_gets_padded_columns():
+    columns = conversations([9, 5])
+    job = Job(model=None, data=without_padding(columns), validation=0, loss=lambda model, batch: model(**batch).loss)
+    np.testing.assert_equal(dict(batched(job, SMOLLM2, "").data), dict(columns))

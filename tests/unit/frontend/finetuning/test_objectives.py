@@ -354,3 +354,12 @@ def test_a_dry_run_shows_the_objective_and_both_answers(folder, adapter, tmp_pat
 def test_the_learning_rate_follows_the_objective_unless_it_is_given(folder):
     cases = (PAIRS, {}), (PAIRS, {"lr": 2e-4}), ([{"text": "Some text."}], {})
     assert [job_of(folder, *one)[0].recipe.learning_rate for one in cases] == [1e-5, 2e-4, 2e-4]
+
+
+def test_a_long_pair_is_named_and_has_a_batch_of_its_own(folder):
+    long_pair = {**PAIRS[0], "rejected": [assistant("x" * 900)]}
+    with pytest.warns(UserWarning, match=r"1 of 13 preference pairs .*row 13 has 9\d\d tokens.*--max-length"):
+        job, _ = job_of(folder, [*PAIRS * 4, long_pair])
+    widest, usual = job.data.train.first_of_each_shape()
+    assert set(widest["sequence_ids"].flat) - {0} == {1, 2}
+    assert usual["input_ids"].size < 256
