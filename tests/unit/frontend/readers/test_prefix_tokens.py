@@ -1,7 +1,7 @@
 """Reusing a conversation's tokens gives the tokenizer's own result, and encodes each text only once."""
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from chat_tokenizers import assistant, tokenizer_of, user
@@ -28,6 +28,7 @@ def tokenizer(request):
 
 @settings(max_examples=200, deadline=None, derandomize=True, database=None)
 @given(conversation=TEXTS, ending=TEXTS)
+@example(conversation="a<i>", ending="b")
 def test_every_text_gets_the_tokens_of_the_tokenizer(tokenizer, conversation, ending):
     prefixes = PrefixTokenizer(tokenizer)
     prefixes.set_conversation(conversation)
