@@ -139,9 +139,8 @@ def contract_text(contract: Contract | None) -> str:
     paid = f"{contract.paid_units} of {terms.units} units paid"
     parts = [_state(contract), f"{paid}, {format_cyx(contract.spent)} of {format_cyx(terms.price)} CYX"]
     if claim is not None:
-        parts.append(
-            f"an instalment of {claim.units} awaits {f'{len(claim.jury)} jurors' if claim.jury else 'its jury'}"
-        )
+        jurors = "1 juror" if len(claim.jury) == 1 else f"{len(claim.jury)} jurors"
+        parts.append(f"an instalment of {claim.units} awaits {jurors if claim.jury else 'its jury'}")
     if contract.notice_slot and not contract.closed:
         parts.append("the buyer has given notice")
     return "  ".join([*parts, f"worker {base58(contract.worker)}"])

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 import trio
 
@@ -48,3 +50,19 @@ async def test_a_failing_record_is_reported_and_does_not_stop_the_node(autojump_
         monkeypatch.undo()
         await observer.synced.wait()
         assert "record" not in [one.code for one in (await observer.report()).findings]
+
+
+@pytest.mark.parametrize(("contracts", "expected"), [({}, ["no work: Outbid."]), ({b"job": None}, [])])
+async def test_a_worker_whose_claim_is_being_verified_is_not_idle(autojump_clock, contracts, expected):
+    observer = SimpleNamespace(
+        earnings=None,
+        node=SimpleNamespace(bidder=SimpleNamespace(busy=False), worker=SimpleNamespace(runs=contracts)),
+        synced=SimpleNamespace(wait=lambda: trio.sleep(10)),
+        read_jurors=trio.lowlevel.checkpoint,
+        slots=trio.lowlevel.checkpoint,
+        findings=lambda slots: [SimpleNamespace(code="outbid", text="Outbid.", fix="")],
+    )
+    lines = []
+    with trio.move_on_after(600):
+        await report_earnings(observer, lines.append)
+    assert lines == expected
