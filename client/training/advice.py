@@ -119,8 +119,8 @@ def _smaller_steps(job: Candidate, settings: Changes, share: float) -> Iterator[
     if longest > USUAL_LENGTH:
         yield {"max_length": max(length, USUAL_LENGTH)}
     yield {"batch_size": ranks}
-    if longest > LENGTH_MIN:
-        yield {"max_length": max(length, LENGTH_MIN)}
+    if longest > LENGTH_MIN:  # without a batch size, shorter examples would be packed into equally long rows
+        yield {"max_length": max(length, LENGTH_MIN), "batch_size": ranks}
 
 
 def _lower_rank(job: Candidate, share: float) -> Iterator[Changes]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -57,7 +58,7 @@ async def test_a_worker_whose_claim_is_being_verified_is_not_idle(autojump_clock
     observer = SimpleNamespace(
         earnings=None,
         node=SimpleNamespace(bidder=SimpleNamespace(busy=False), worker=SimpleNamespace(runs=contracts)),
-        synced=SimpleNamespace(wait=lambda: trio.sleep(10)),
+        synced=SimpleNamespace(wait=partial(trio.sleep, 10)),
         read_jurors=trio.lowlevel.checkpoint,
         slots=trio.lowlevel.checkpoint,
         findings=lambda slots: [SimpleNamespace(code="outbid", text="Outbid.", fix="")],

@@ -3,12 +3,14 @@
 import pytest
 
 from commands import in_process
+from cyxnode.client.training.advice import Candidate, advised
 from cyxnode.frontend.finetuning.settings import FinetuneSettings
 from cyxnode.frontend.request import training_request
 from cyxnode.protocol.errors import LocalError
 from cyxnode.scheduler.buyer.capacity import shortfall
 from cyxnode.scheduler.buyer.terms import terms_of
 from hub_server import serving, use_hub
+from node_world import wish
 from offers import gpu_offer
 from tiny_model import save_tiny_model, write_shapes
 
@@ -55,6 +57,15 @@ def refusal_of(model, tokens, node, **training):
 )
 def test_the_fix_names_the_settings_that_fit(wide_model, tokens, node, training, advice):
     assert advice in refusal_of(wide_model, tokens, gpu_offer(**node), **training).fix
+
+
+def test_short_examples_are_advised_with_a_batch_size_since_packing_would_undo_them():
+    def capture(changes):
+        tokens = changes.get("max_length", 2_048) if changes.get("batch_size") else 2_048
+        return Candidate(wish().with_size(memory_mb=4 * tokens), frozen_mb=0, row_tokens=tokens, rank=8)
+
+    refusal = shortfall(capture({}).request.requirements, [gpu_offer(memory_mb=3_000)])
+    assert advised(refusal, capture({}), {}, capture, as_flags=False).fix == "it fits with max_length=512, batch_size=1"
 
 
 @pytest.mark.parametrize("precision", ["float32", "bf16"])
