@@ -13,6 +13,7 @@ import json
 import sys
 from contextlib import redirect_stdout
 from importlib import import_module
+from pathlib import Path
 
 PARTS = ("whole_job", "real_steps", "claim_cost", "large_data", "roofline")
 LIMITS = {
@@ -33,6 +34,7 @@ def main() -> int:
     parser.add_argument("--json", action="store_true")
     parser.add_argument("--only", nargs="+", choices=PARTS, default=PARTS)
     options = parser.parse_args()
+    sys.path.append(str(Path(__file__).parents[1] / "tests"))  # for the model hub on loopback
     figures: dict[str, float] = {}
     with redirect_stdout(sys.stderr):
         for part in options.only:

@@ -109,8 +109,8 @@ def signal_group(process: subprocess.Popen[bytes], number: signal.Signals) -> No
 
 
 def last_error(log: Path) -> str:
-    """The last line of a log, which is where a command says why it ended."""
-    lines = log.read_text(errors="replace").strip().splitlines()
+    """The last line of a log, which is where a command says why it ended. An exception group's frame is skipped."""
+    lines = [line.lstrip(" |") for line in log.read_text(errors="replace").splitlines() if line.strip(" +-|")]
     return lines[-1] if lines else f"its log {log} is empty"
 
 

@@ -103,7 +103,7 @@ def _find_equal_layers(model: nn.Module) -> _EqualLayers | None:
     ]
     signatures = [(_signature(layer), [values[index] for values in per_layer]) for index, layer in enumerate(layers)]
     repetition = _shortest_repetition(prefix, signatures)
-    return repetition and _EqualLayers(layers, repetition)
+    return None if repetition is None else _EqualLayers(layers, repetition)
 
 
 def _shortest_repetition(prefix: str, signatures: Sequence[object]) -> Repetition | None:

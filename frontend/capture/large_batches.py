@@ -72,7 +72,7 @@ def _affordable_rows(
     with traceable(step), following_autocast(precision), untouched(step), FlopCounterMode(display=False) as counter:
         begin_training(module)
         evaluate(step, fake_batch(batch))
-    step_flop = 3 * counter.get_total_flops()
+    step_flop: int = 3 * counter.get_total_flops()
     if step_flop <= LOCAL_STEP_MAX_FLOP:
         return None
     return max(_ROWS_MIN, len(next(iter(batch.values()))) * LOCAL_STEP_MAX_FLOP // step_flop)

@@ -113,6 +113,7 @@ class BaseModel:
                 dtype=dtype,
                 attn_implementation=self._attention,
                 trust_remote_code=False,
+                use_kernels=False,  # they are code from the hub
                 output_loading_info=True,
             )
         if missing := sorted(report["missing_keys"]):
