@@ -14,8 +14,8 @@ from ...executor.device.determinism import choose_device, configure_environment,
 from ...executor.worker.programs import open_work
 from ...frontend.jobs.preview import Preview
 from ...protocol.contract.draw import SIGNERS_MAX
-from ...protocol.contract.pools import is_large
 from ...protocol.errors import LocalError
+from ...protocol.limits.trade import REFERENCE_MFLOP_PER_S
 from ...protocol.order import ProgramOrder, encode_order
 from ...protocol.ports.compute import Order, TrialResult
 from ...protocol.precision import guarantee
@@ -24,15 +24,18 @@ from ...scheduler.buyer.log.account import highest_price
 from ...scheduler.buyer.request import JobRequest
 from ...scheduler.buyer.spending import check_max_cost
 
+TRIED_UNIT_MAX_MFLOP = 10 * REFERENCE_MFLOP_PER_S  # ten seconds of a CPU core
+
 
 def try_here(request: JobRequest, *, as_json: bool, pack: Path | None = None, preview: Preview | None = None) -> int:
     """Do what a node does before it binds itself, and say what it found. Raises LocalError where it would decline.
-    A training that works is written to `pack`. An order for GPUs, or with weights on a hub, is only checked."""
+    A training that works is written to `pack`. An order with large steps, or with weights on a hub, is only checked."""
     order = request.order
     assert isinstance(order, ProgramOrder)
     units, unit = ("steps", "step") if request.kind == "train" else ("batches", "batch")
     check_max_cost(request.terms.max_cost, 1, request.cost_of(1))  # of all prices, only a juror's least fee is known
-    unit_ms = None if order.hub_files or is_large(request.pool) else _tried(request).unit_ms
+    is_large = request.size.work_mflop > TRIED_UNIT_MAX_MFLOP * request.units
+    unit_ms = None if order.hub_files or is_large else _tried(request).unit_ms
     if pack is not None:
         write_packed(request, pack)
     facts = {
@@ -62,7 +65,7 @@ def try_here(request: JobRequest, *, as_json: bool, pack: Path | None = None, pr
         from_hub = f"nodes fetch {size_text(request.hub_bytes)} of weights from the hub"
         outcome = (
             f"the order of {request.units} {units} is valid, and needs {request.size.memory_mb} MB of memory\n"
-            f"no {unit} was tried here: {from_hub if order.hub_files else 'it needs a GPU'}"
+            f"no {unit} was tried here: {from_hub if order.hub_files else 'it would take too long'}"
         )
     else:
         outcome = f"it works: {request.units} {units} take {request.units * unit_ms / 1000:.1f} s on this machine"
@@ -113,7 +116,9 @@ def _tried(request: JobRequest) -> TrialResult:
     begin_phase("trying the job on this machine")
     configure_environment()
     pin_torch()
-    trying = open_work(Order(encode_order(request.order), request.blobs), choose_device("cpu")).attempt()
+    trying = open_work(Order(encode_order(request.order), request.blobs), choose_device("cpu")).attempt(
+        perturbed_runs=2
+    )
     while True:
         try:
             next(trying)

@@ -12,8 +12,7 @@ from torch import Tensor, nn
 from ...executor.data.columns import Columns
 from ...executor.data.tensors import Array, read_tensors
 from ...executor.data.token_stream import TokenBatches
-from ...executor.program.check import LOSS_ITEMS, METRIC_ITEMS, read_program
-from ...executor.steps.order import pass_mflop
+from ...executor.program.check import LOSS_ITEMS, METRIC_ITEMS
 from ...frontend.capture.placeholders import is_shapes_only
 from ...frontend.capture.untouched import untouched
 from ...frontend.jobs.class_loss import counting_items
@@ -22,26 +21,14 @@ from ...frontend.jobs.job import PreparedJob
 from ...frontend.jobs.metrics import PERPLEXITY
 from ...frontend.jobs.module import mixing_types, on_model_device, using_weights
 from ...frontend.jobs.predictions import model_inputs
-from ...protocol.limits.trade import LARGE_UNIT_MFLOP
 from ..limits import EVALUATION_BATCH
 from .predict import outputs
-
-
-def is_too_large_here(prepared: PreparedJob) -> bool:
-    """Return whether one batch of the job is work for a GPU, while the user's model is on the CPU."""
-    if any(parameter.device.type not in ("cpu", "meta") for parameter in prepared.model.parameters()):
-        return False
-    return 3 * pass_mflop(read_program(prepared.captured.document).training) > LARGE_UNIT_MFLOP
 
 
 def measured_whole(prepared: PreparedJob, weights: bytes | memoryview) -> dict[str, float]:
     """By name; `weights` are what came back. Empty when nothing was held out, and with a warning when the module fails:
     a result that is paid is not lost for its metrics."""
     if prepared.held_out is None or not prepared.whole_metrics:
-        return {}
-    if is_too_large_here(prepared):
-        names = ", ".join(prepared.whole_metrics)
-        warnings.warn(f"{names} is not computed: the job needs a GPU, and the model is on the CPU", stacklevel=2)
         return {}
     try:
         return _measured(prepared, prepared.held_out, weights)
@@ -64,7 +51,7 @@ def _measured(prepared: PreparedJob, held_out: Columns, weights: bytes | memoryv
 def measured_means(prepared: PreparedJob, weights: Mapping[str, Array]) -> dict[str, float]:
     """Loss and metrics of a step with these weights, as means over all held-out examples; empty without any, and
     where the model cannot run on this machine."""
-    if prepared.held_out is None or is_shapes_only(prepared.model) or is_too_large_here(prepared):
+    if prepared.held_out is None or is_shapes_only(prepared.model):
         return {}
     with using_weights(prepared.model, weights):
         return mean_metrics(prepared.step, prepared.model, _validation_set(prepared))

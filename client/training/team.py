@@ -42,7 +42,7 @@ from ..requester.client import Client
 from ..requester.result import Result
 from .chart import HELD_OUT
 from .following import ProgressTracker, end_metrics
-from .measuring import is_too_large_here, measured_means
+from .measuring import measured_means
 from .outer_step import OuterOptimizer
 from .sample_loss import sample_loss
 
@@ -60,7 +60,7 @@ class Team:
         if epochs % self.rounds:
             fix = f"a whole number that divides {epochs} epochs"
             raise LocalError(f"{rounds!r} is not allowed", field="rounds", fix=fix)
-        if terms.patience is not None and (stays_shapes_only(prepared.model) or is_too_large_here(prepared)):
+        if terms.patience is not None and stays_shapes_only(prepared.model):
             message = "needs the validation loss of the averaged weights, and the model cannot run on this machine"
             raise LocalError(message, field="patience", fix="leave it out, or train on one node")
         self._prepared, self._terms, self._nodes = prepared, terms, nodes

@@ -13,7 +13,7 @@ SLOW_FETCH_MB_PER_S = 12.5  # a home connection of 100 Mbit/s
 TRADE_S = 2  # for the auction and the transactions
 # These costs are counted in steps of the job.
 TRIAL_STEPS_MIN = 3
-TRIAL_STEPS_MAX = 20
+TRIAL_STEPS_MAX = 26
 CLAIM_STEPS = 10
 JUROR_STEPS = 10
 
@@ -35,7 +35,7 @@ def duration_range_s(request: JobRequest, offer: Capability) -> tuple[int, int]:
     extra_steps = TRIAL_STEPS_MIN
     if request.terms.min_jury:
         claims = request.billed_size.instalments(held_ms, upload_ms, request.terms.instalment_s)
-        trial_steps = min(max(TRIAL_STEPS_MIN, request.units // 10), TRIAL_STEPS_MAX)
+        trial_steps = min(max(TRIAL_STEPS_MIN, 2 + request.units // 5), TRIAL_STEPS_MAX)
         extra_steps = trial_steps + verification_steps(request.units, claims)
         download_mb += in_mb(request.size.judged_bytes)
     rest_s = TRADE_S + work_s * (1 + extra_steps / request.units) + upload_ms / 1_000

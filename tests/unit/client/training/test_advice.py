@@ -84,4 +84,4 @@ def test_a_dry_run_does_not_try_a_step_that_needs_a_gpu(tmp_path):
         "loss, validation, batch_size, accumulation = 'mse', 0, 32, 256\n"
     )
     process = in_process(tmp_path, "submit", "train", str(tmp_path / "job.py"), "--dry-run")
-    assert "no step was tried here: it needs a GPU" in process.stdout, process.stderr
+    assert "no step was tried here: it would take too long" in process.stdout, process.stderr
