@@ -47,7 +47,10 @@ WORKER_FILE_BYTES_MAX = 1024**2
 WORKER_SCRATCH_MAX_BYTES = 256 * 1024**2
 """Of files in each folder that a worker may write to, as it may where the CUDA driver wants that."""
 WORKER_THREADS_MAX = 64
-SLOT_THREADS_MAX = WORKER_THREADS_MAX // 2  # that compute; torch and the worker itself start others
+SLOT_THREADS_MAX = 32  # that compute; torch and the worker itself start others
+THREADS_PER_CORE = 4
+"""A worker starts up to so many for each further compute thread: steps, recording and hashing have their own pools."""
+THREAD_STACK_BYTES = 8 * 1024**2
 GPU_RETRY_S = 60.0  # after which a worker is started again on a GPU on which that has failed
 WORKER_NICENESS = 5
 WORKER_PACKAGE_PARTS = ("executor", "protocol", "common", "install.py", "constraints.txt")  # all that a worker sees

@@ -41,6 +41,7 @@ ENVIRONMENT = {
     # fresh pages from the system cost more than much of the arithmetic: keep what was freed, and take large pages
     "MALLOC_MMAP_THRESHOLD_": str(1024**3),
     "MALLOC_TRIM_THRESHOLD_": str(1024**3),
+    "MALLOC_ARENA_MAX": "4",  # each thread's own heap would take 64 MB of the address space that a job may use
     "THP_MEM_ALLOC_ENABLE": "1",
 }
 """Set before torch is imported, most of it before the process begins, with what `CpuSettings` adds."""

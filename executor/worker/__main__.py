@@ -27,6 +27,7 @@ from ...protocol.units import Buffer
 from ..data.mapped import map_file
 from ..device.determinism import CpuSettings, Instructions, configure_environment
 from ..device.failures import OUT_OF_MEMORY, failures_named
+from ..limits import THREAD_STACK_BYTES, THREADS_PER_CORE, WORKER_TIME_MAX_S
 from ..text.model import ModelFiles
 from ..training.case import WantedChunks
 from . import landlock, parent, seccomp
@@ -98,7 +99,7 @@ Command = (
 def main(arguments: list[str]) -> None:
     """Entry point: DEVICE, MEMORY_BYTES, INSTRUCTIONS, THREADS and options as arguments."""
     arithmetic, memory_bytes, gpu, options = read_arguments(arguments)
-    limit_worker(options, gpu=gpu)
+    limit_worker(options, arithmetic.threads, gpu=gpu)
     end_with_input(True)
     worker = WorkerService(arithmetic, memory_bytes, gpu=gpu)
     worker.keep_output()
@@ -117,11 +118,11 @@ def read_arguments(arguments: list[str]) -> tuple[CpuSettings, int, bool, list[s
     return arithmetic, int(arguments[1]), arguments[0] != "cpu", arguments[4:]
 
 
-def limit_worker(options: Collection[str], *, gpu: bool) -> None:
+def limit_worker(options: Collection[str], threads: int, *, gpu: bool) -> None:
     """Sets the resource limits that apply before torch is loaded."""
     if disabling_option("rlimits") in options:
         disable_limits()
-    limit_self(memory_bytes=None, gpu=gpu)
+    limit_self(memory_bytes=None, seconds=threads * WORKER_TIME_MAX_S, gpu=gpu)
 
 
 def end_with_input(wanted: bool) -> None:
@@ -180,7 +181,7 @@ class WorkerService(Service):
         except CyxError as error:
             self._give_up(error)
         end_with_input(False)
-        limit_memory(self._memory_bytes, gpu=self._gpu)
+        limit_memory(self._memory_bytes + self._pool_threads * THREAD_STACK_BYTES, gpu=self._gpu)
         self._ready = Ready(described, str(self._device), "no", "yes" if self._uses_landlock else "no", forks=False)
         if self._gpu:
             fallback = registry.fallback_reason(self._device) or ""  # compiles the kernels, and runs their self-test
@@ -194,6 +195,11 @@ class WorkerService(Service):
             self._send(self._ready)
             parent.serve_requests()
         self._give_up_files()
+
+    @property
+    def _pool_threads(self) -> int:
+        """The most threads that this worker has beyond those of a single-threaded one."""
+        return THREADS_PER_CORE * (self._arithmetic.threads - 1)
 
     def _open_gpu(self, options: Collection[str]) -> torch.device:
         # first, because Landlock does not reach threads that exist already, and the driver starts some
@@ -209,7 +215,7 @@ class WorkerService(Service):
 
     def lock_in(self) -> None:
         """The last walls, which torch could not have been loaded behind. Then the node may send a task."""
-        limit_threads(self._ranks)
+        limit_threads(self._ranks, self._pool_threads)
         self._training.start_threads(self._arithmetic.threads)
         confined = "yes" if self._uses_seccomp and seccomp.confine(gpu=self._gpu, ranks=self._ranks > 1) else "no"
         if self._ready.forks and confined != self._ready.seccomp:

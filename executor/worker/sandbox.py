@@ -249,12 +249,12 @@ def allow_mapped(count: int, *, scratch_bytes: int = 0) -> None:
         _limit(resource.RLIMIT_AS, memory_bytes + count)
 
 
-def limit_threads(ranks: int = 1) -> None:
+def limit_threads(ranks: int = 1, pool_threads: int = 0) -> None:
     """Bound processes and threads, where the kernel counts them per namespace; otherwise leave them alone.
 
     Elsewhere the count includes all of the user's processes, and the limit could forbid our own threads.
     """
-    most = ranks * WORKER_THREADS_MAX
+    most = ranks * (WORKER_THREADS_MAX + pool_threads)
     soft, hard = resource.getrlimit(resource.RLIMIT_NPROC)
     _set_limit(resource.RLIMIT_NPROC, (min(most, hard) if hard >= 0 else most, hard))
     try:

@@ -17,6 +17,7 @@ import trio
 from msgspec.structs import replace
 
 from cyxnode.executor.data.mapped import bytes_of
+from cyxnode.executor.device.determinism import CpuSettings
 from cyxnode.executor.worker import landlock
 from cyxnode.executor.worker.pipes import WorkerPipe
 from cyxnode.executor.worker.runner import ProcessRunner, open_runner
@@ -387,3 +388,15 @@ async def test_demands_that_cannot_be_met(monkeypatch: pytest.MonkeyPatch) -> No
     with pytest.raises(LocalError, match="sandbox"):
         async with open_runner(sandbox="bubblewrap"):
             pass
+
+
+async def test_the_threads_of_a_large_cpu_do_not_use_up_a_jobs_limits() -> None:
+    async with (
+        runner_without_leaks(arithmetic=CpuSettings(threads=32), memory_bytes=200_000_000) as runner,
+        runner.work(posted()) as session,
+    ):
+        assert (await session.work(ignore, 2)).units == 2
+        worker = max(descendants(), key=psutil.Process.num_threads)
+        assert worker.num_threads() >= 32
+        assert worker.rlimit(psutil.RLIMIT_NPROC)[0] > 3 * 32
+        assert worker.rlimit(psutil.RLIMIT_CPU)[0] == 32 * 24 * 3_600

@@ -40,7 +40,7 @@ def main(arguments: list[str]) -> None:
     """Entry point."""
     size = int(arguments[0])
     arithmetic, memory_bytes, gpu, options = read_arguments(arguments[1:])
-    limit_worker(options, gpu=gpu)
+    limit_worker(options, arithmetic.threads, gpu=gpu)
     end_with_input(True)
     WorkerService.keep_output()
     try:
