@@ -109,5 +109,6 @@ def postponed(modules: Collection[str]) -> Iterator[None]:
 
 
 def is_loaded(name: str) -> bool:
-    """Whether a module is there and its code has run."""
-    return name in sys.modules and type(sys.modules[name]) is not _Module
+    """Whether a module is there and its code has run. A placeholder that was never imported does not count."""
+    module = sys.modules.get(name)
+    return module is not None and module.__spec__ is not None and type(module) is not _Module

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from multiprocessing import resource_tracker
 
 import psutil
 
@@ -13,8 +14,13 @@ from patience import until
 
 
 def descendants(pid: int | None = None) -> list[psutil.Process]:
-    """Children and theirs, of this process or another."""
-    return psutil.Process(pid).children(recursive=True)
+    """Children and theirs, of this process or another.
+
+    The resource tracker of `multiprocessing` is left out. From Python 3.14 on, any earlier test that has created a
+    multiprocessing lock, as tqdm does, has started it for the rest of the run.
+    """
+    tracker_pid = resource_tracker._resource_tracker._pid
+    return [process for process in psutil.Process(pid).children(recursive=True) if process.pid != tracker_pid]
 
 
 def running(processes: list[psutil.Process]) -> list[psutil.Process]:
