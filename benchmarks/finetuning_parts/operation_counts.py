@@ -18,9 +18,12 @@ from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import CheckedOrder, activation_budget
 from cyxnode.executor.training.work import VRAM_SHARE
 
-ROWS, TOKENS = 4, 512
+ROWS = 4
+TOKENS = 512
 GPU = torch.device("cuda", 0)
-EFFICIENCY, ATTENTION_EFFICIENCY, LAUNCH_S = 0.85, 0.6, 3e-6
+EFFICIENCY = 0.85
+ATTENTION_EFFICIENCY = 0.6
+LAUNCH_S = 3e-6
 NF4_BYTES = 4.5 / 8  # per weight, with its share of the scale
 _FIRST_OPERAND_UNREAD = "copy_", "embedding", "gather", "fill_"
 

@@ -176,8 +176,8 @@ def _lora_update(editor: _GraphEditor, slot: int, node: GraphNode) -> GraphNode 
     rows = math.prod(form.shape[:-1])
     width, rank = up_form.shape
 
-    def insert(operation: str, args: list[Any], shape: tuple[int, int], **named: Any) -> dict[str, int]:
-        return editor.insert(slot, GraphNode(operation, args, named, node.grad, TensorSpec(form.dtype, shape)))
+    def insert(operation: str, args: list[Any], shape: tuple[int, int], **options: Any) -> dict[str, int]:
+        return editor.insert(slot, GraphNode(operation, args, options, node.grad, TensorSpec(form.dtype, shape)))
 
     matrices = [
         insert("reshape.default", [base, [rows, width]], (rows, width)),

@@ -94,5 +94,4 @@ def _peft_model(job: ExampleJob, compute: Computation) -> Any:
     for name, weight in model.named_parameters():
         if weight.requires_grad:
             weight.copy_(compute.first[f"w.{name}"])
-    # The example has no dropout, and `train()` can make transformers download GPU kernels, which are code.
-    return model
+    return model.train()

@@ -14,6 +14,7 @@ from cyxnode.cli.doctor.doctor import DOCTOR_FOUND_FAILURES, doctor
 from cyxnode.executor.worker import landlock
 from cyxnode.executor.worker.launch import WorkerSettings
 from cyxnode.node.hardware import beside_peft, checks, examination, models, sandbox_diagnosis
+from gpu_network import WORKER, gpu_network
 from hub_server import serving, use_hub
 from tiny_model import conversations, save_tiny_model
 from worker_processes import runner_without_leaks
@@ -91,6 +92,14 @@ def test_the_layers_that_stop_cuda_are_named_and_the_checks_go_on_without_them(
     assert f"`cyxnode up {options}`, but then" in diagnosis["text"]
     assert (sandbox["level"], kernels["level"], example["level"]) == ("failure", "ok", "failure")
     assert "not run: it needs transformers" in example["text"]
+
+
+@pytest.mark.gpu
+def test_a_node_uses_its_gpu_without_the_layer_and_warns(gpu_processes):
+    gpu_processes(card="t4", stopped_by=["seccomp"])
+    with gpu_network("--disable-gpu-sandbox", "seccomp") as network:
+        log = (network.home / f"{WORKER}.log").read_text()
+    assert "weakened sandbox" in log and "any system call" in log
 
 
 @pytest.mark.parametrize(
