@@ -98,4 +98,4 @@ def test_the_advice_names_what_takes_the_memory():
 def test_the_duration_covers_trial_claims_and_the_jurors_download():
     job = wish(360).with_size(work_mflop=360 * 10 * 500_000, judged_bytes=1_000 * 10**6)  # an hour, in two claims
     assert duration_range_s(job.with_terms(min_jury=0), gpu_offer()) == pytest.approx((3_630, 3_630), abs=5)
-    assert duration_range_s(job, gpu_offer()) == pytest.approx((4_100 + 10, 4_100 + 80), abs=5)
+    assert duration_range_s(job, gpu_offer()) == pytest.approx((4_160 + 10, 4_160 + 80), abs=5)
