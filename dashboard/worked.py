@@ -14,9 +14,9 @@ from ..protocol.contract.money import claim_price, deposit
 from ..protocol.limits.shared import MICRO
 from ..protocol.messages.deal import Progress
 from ..protocol.order import AnswerOrder, PredictOrder, TrainOrder, decode_order
-from ..protocol.training_metrics import TrainingMetrics
 from ..protocol.units import JobId, base58
 from ..scheduler.contract.events import PAID, JobEvent, Paid, Reached, Troubled
+from ..scheduler.contract.training_metrics import TrainingMetrics
 from ..scheduler.node import Node
 from ..scheduler.worker.contract_run import ContractRun
 from .earnings import blocking, now_ms

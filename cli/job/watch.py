@@ -20,9 +20,9 @@ from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import LocalError
 from ...protocol.messages.deal import Moment, Progress
 from ...protocol.ports.ledger import Ledger
-from ...protocol.training_metrics import TrainingMetrics
 from ...protocol.units import JobId, base58, format_cyx, parse_id
 from ...scheduler.buyer.request import Measured
+from ...scheduler.contract.training_metrics import TrainingMetrics
 from ..limits import GOSSIP_QUEUE_MAX
 from ..options.paying import sends_no_transaction
 from ..options.seeding import IN_HOME, seed_options

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from ...common.text import plain, svg_text
-from ...protocol.training_metrics import STANDARD
+from ...scheduler.contract.training_metrics import STANDARD
 
 Row = Mapping[str, float]
 Points = list[tuple[float, float]]

@@ -11,8 +11,8 @@ from dataclasses import dataclass, field
 
 from ...common.screen import Show, elapsed_s, is_watched, log_line, progress_bar, tell
 from ...protocol.errors import ExecutionFailed
-from ...protocol.training_metrics import STANDARD
 from ...scheduler.buyer.request import JobRequest, Measured, News, Stage
+from ...scheduler.contract.training_metrics import STANDARD
 from ..requester.client import Client
 from ..requester.progress import TICK_S, JobProgress, Line
 from ..requester.result import Result

@@ -17,8 +17,8 @@ from ...protocol.loss_curve import with_claimed
 from ...protocol.messages.deal import ClaimFile, Moment, Progress
 from ...protocol.ports.machine import Clock, Journal
 from ...protocol.ports.programs import Programs, SingleProgram
-from ...protocol.training_metrics import TrainingMetrics
 from ..contract.events import JobEvent, Placed, Reached, Troubled, Worked, clipped, stage_of
+from ..contract.training_metrics import TrainingMetrics
 from .log.job_log import JobLog, begin_job_log, read_job_log
 from .purchase.saved_states import SavedStates
 from .quote import Quote

@@ -15,8 +15,8 @@ from ...protocol.contract.accounts import Contract
 from ...protocol.limits.job import JOB_LOG_RECORD_MAX_BYTES
 from ...protocol.limits.shared import ID_BYTES
 from ...protocol.messages.fields import Amount, Count, Micro, Ppm, Text, UInt53, Word
-from ...protocol.training_metrics import TrainingMetrics
 from ...protocol.units import Bytes32, JobKind, base58, format_cyx
+from .training_metrics import TrainingMetrics
 
 PAID = "paid"  # the worker, for its approved or signed units; the rest came back to the buyer
 REFUNDED = "refunded"  # everything came back to the buyer

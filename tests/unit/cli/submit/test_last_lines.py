@@ -7,9 +7,9 @@ from dataclasses import replace
 
 from cyxnode.cli.submit.render import last_lines
 from cyxnode.client.requester.result import Result
-from cyxnode.protocol.training_metrics import TrainingMetrics
 from cyxnode.scheduler.buyer.log.account import Money
 from cyxnode.scheduler.buyer.log.phases import JobPhase
+from cyxnode.scheduler.contract.training_metrics import TrainingMetrics
 
 
 def ended(phase: JobPhase, reason: str, receipt: dict[str, object] | None) -> Result:

@@ -10,11 +10,11 @@ from msgspec.structs import replace
 from cyxnode.client.requester.checkpoint import last_checkpoint
 from cyxnode.client.world import SystemClock
 from cyxnode.ledger.journal import MemoryJournal
-from cyxnode.protocol.training_metrics import TrainingMetrics
 from cyxnode.scheduler.buyer.log.job_log import read_job_log
 from cyxnode.scheduler.buyer.quote import Quote
 from cyxnode.scheduler.buyer.recorder import JobRecorder
 from cyxnode.scheduler.contract.events import Worked
+from cyxnode.scheduler.contract.training_metrics import TrainingMetrics
 from laptop_world import open_laptop
 from node_world import wish
 from sample_messages import CLAIM_FILE

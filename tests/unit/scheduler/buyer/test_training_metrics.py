@@ -16,9 +16,9 @@ from cyxnode.ledger.journal import MemoryJournal
 from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.messages.deal import Moment, Progress
 from cyxnode.protocol.order import decode_order
-from cyxnode.protocol.training_metrics import TrainingMetrics
 from cyxnode.scheduler.buyer.log.job_log import begin_job_log, read_job_log
 from cyxnode.scheduler.buyer.recorder import JobRecorder
+from cyxnode.scheduler.contract.training_metrics import TrainingMetrics
 from cyxnode.scheduler.worker.progress import ProgressReporter
 from training_orders import CPU, posted
 

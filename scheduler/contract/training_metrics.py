@@ -11,9 +11,9 @@ from collections.abc import Mapping, Sequence
 import msgspec
 from msgspec.structs import replace
 
-from .limits.shared import MICRO
-from .loss_curve import LOSS_MAX, LossCurve, MetricPoint, extended
-from .messages.deal import Moment, Progress
+from ...protocol.limits.shared import MICRO
+from ...protocol.loss_curve import LOSS_MAX, LossCurve, MetricPoint, extended
+from ...protocol.messages.deal import Moment, Progress
 
 STANDARD = "loss", "accuracy"  # the metrics that have a batch_, an epoch_ and a final_ name
 LEARNING_RATE, STEP_TIME = "learning rate", "step time, ms"
