@@ -98,7 +98,8 @@ def _output(command: Sequence[str]) -> str | None:
 def _pip_install(*arguments: str, python: str = sys.executable, quiet: bool = False) -> bool:
     """Of pip's hundreds of lines it shows those that announce a wait, and the last ones if pip fails."""
     command = [python, "-u", "-m", "pip", "install", "--disable-pip-version-check", *arguments]
-    errors, hidden = subprocess.DEVNULL if quiet else None, deque[str](maxlen=FAILURE_LINES)
+    errors = subprocess.DEVNULL if quiet else None
+    hidden = deque[str](maxlen=FAILURE_LINES)
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=errors, text=True, errors="replace") as pip:
         for line in pip.stdout or ():
             if re.match(r"\s*Downloading .*\((\d{2,}\.\d MB|[\d.]+ GB)\)|\s*Building wheel for .*started", line):
@@ -133,7 +134,8 @@ def choose_torch_build(gpus: NvidiaGpus | None) -> tuple[str, str]:
     """
     if gpus is None:
         return "cpu", "no NVIDIA driver was found"
-    driver, oldest = f"NVIDIA driver {gpus.driver}", min(gpus.capabilities, default=7.5)
+    driver = f"NVIDIA driver {gpus.driver}"
+    oldest = min(gpus.capabilities, default=7.5)
     if gpus.driver >= 580 and oldest >= 7.5:
         return "cu130", driver
     if max(gpus.capabilities, default=0) >= 10:
@@ -189,7 +191,8 @@ def install_torch(choice: str, version: str, index: str, *, exact: bool) -> None
     """Installs PyTorch without its requirements. One that suits stays, at any version unless `exact`."""
     present = installed_torch_build()
     if choice == "auto" and sys.platform != "linux":
-        build, reason = present or "cpu", "a buyer needs no GPU"
+        build = present or "cpu"
+        reason = "a buyer needs no GPU"
     else:
         build, reason = resolve_torch_choice(choice, find_nvidia_gpus(), present)
     print(f"PyTorch: the {build} build ({reason}).", flush=True)

@@ -33,7 +33,9 @@ sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
 import mock_cuda
 
 LIMITS = {"syncs_per_step": 0.1, "bytes_to_host_per_step": 1_000, "launch_ratio": 1.15}
-WARM_UP, COUNTED, BATCH = 4, 24, 2
+WARM_UP = 4
+COUNTED = 24
+BATCH = 2
 MODELS = {
     "mlp": models.mlp,
     "cnn": models.cnn,
@@ -97,7 +99,8 @@ def main() -> int:
     options = parser.parse_args()
     mock_cuda.restart_on_mock()
     pin_torch()
-    device, figures = choose_device("cuda"), {}
+    device = choose_device("cuda")
+    figures = {}
     for name in options.only:
         for precision in options.precision:
             label = name if precision == "float32" else f"{name}_{precision}"

@@ -41,7 +41,8 @@ class Connection:
     """One keep-alive connection, without the cost of a full client."""
 
     def __init__(self, stream: trio.SocketStream) -> None:
-        self._stream, self._buffer = stream, b""
+        self._stream = stream
+        self._buffer = b""
 
     async def call(self, method: str, *params: Any) -> Any:
         """The result of one call."""
@@ -54,7 +55,8 @@ class Connection:
         length = int(headers.lower().split(b"content-length: ")[1].split(b"\r\n")[0])
         while len(self._buffer) < length:
             self._buffer += await self._stream.receive_some(65536)
-        answer, self._buffer = json.loads(self._buffer[:length]), self._buffer[length:]
+        answer = json.loads(self._buffer[:length])
+        self._buffer = self._buffer[length:]
         if "error" in answer:
             raise RuntimeError(answer["error"])
         return answer["result"]
@@ -70,7 +72,8 @@ class Transfers:
 
     def __init__(self, mint: bytes) -> None:
         self._mint = Pubkey.from_bytes(mint)
-        self._payer, self._receiver = Keypair(), Keypair().pubkey()
+        self._payer = Keypair()
+        self._receiver = Keypair().pubkey()
         self._amount = 0
 
     async def fund(self, url: str) -> None:
@@ -136,7 +139,8 @@ async def latency(url: str, transfers: Transfers, count: int) -> tuple[list[floa
 
 async def landed(url: str, signatures: list[str]) -> int:
     """How many of `signatures` succeeded on the chain."""
-    connection, found = await connect(url), 0
+    connection = await connect(url)
+    found = 0
     for at in range(0, len(signatures), STATUSES_PER_CALL):
         statuses = await connection.call("getSignatureStatuses", signatures[at : at + STATUSES_PER_CALL])
         found += sum(status is not None and status["err"] is None for status in statuses["value"])
@@ -152,7 +156,8 @@ async def measure(count: int) -> dict[str, Any]:
     """Run a chain and both loads."""
     with tempfile.TemporaryDirectory(prefix="cyxnode-bench-") as folder:
         async with open_child("chain", ["chain", "run", "--port", "0"], Path(folder)) as chain:
-            url, server = chain.facts["url"], psutil.Process(chain.process.pid)
+            url = chain.facts["url"]
+            server = psutil.Process(chain.process.pid)
             transfers = Transfers(bytes(Pubkey.from_string(chain.facts["mint"])))
             await transfers.fund(url)
             before = server.cpu_times()
@@ -161,7 +166,8 @@ async def measure(count: int) -> dict[str, Any]:
             took_ms, steady = await latency(url, transfers, count)
             found = await landed(url, fast + steady)
     cpu_ms = 1000 * (after.user + after.system - before.user - before.system) / count
-    per_s, p99 = count / seconds, percentile(took_ms, 0.99)
+    per_s = count / seconds
+    p99 = percentile(took_ms, 0.99)
     return {
         "machine": f"{os.cpu_count()} cores, {platform.machine()}, Python {platform.python_version()}",
         "load_average_1min": os.getloadavg()[0],

@@ -42,11 +42,14 @@ from cyxnode.protocol.errors import CyxError
 from cyxnode.protocol.limits.shared import PEERS_KNOWN_MAX
 from cyxnode.protocol.ports.transport import GossipMessage, GossipVerdict
 
-TOPIC, ECHO = "cyx/1/benchmark", "/cyx/1/echo"
+TOPIC = "cyx/1/benchmark"
+ECHO = "/cyx/1/echo"
 AT_ONCE = 40
 KINDS = ("well",) * 6 + ("vanish", "silent socket", "garbage", "half a handshake")
 SILENT_FOR_GOOD = 0.005  # share of the connections whose peer stays, and never says a word again
-RSS_GROWTH_MAX_BYTES, COUNT_GROWTH_MAX, TABLE_GROWTH_SHARE = 8_000_000, 8, 0.02
+RSS_GROWTH_MAX_BYTES = 8_000_000
+COUNT_GROWTH_MAX = 8
+TABLE_GROWTH_SHARE = 0.02
 PEERS = PEERS_REMEMBERED_MAX + 512  # that the library's table may hold: it is cut down every few seconds
 BOUNDED = {
     "Buckets._tokens": 4 * PEERS_KNOWN_MAX,
@@ -98,7 +101,9 @@ async def _known(address: str, kind: str, for_good: bool) -> None:
         (connection,) = [one for group in transport._network.connections.values() for one in group]
         muxed = connection.muxed_conn
         if for_good:
-            muxed._write_frame, muxed.send_data_now, muxed.send_now = _nothing, lambda *_: True, lambda _frame: None
+            muxed._write_frame = _nothing
+            muxed.send_data_now = lambda *_: True
+            muxed.send_now = lambda _frame: None
             await muxed.event_shutting_down.wait()
         elif kind == "vanish":
             muxed._socket.close()
@@ -110,11 +115,13 @@ async def _nothing(_frame: bytes) -> None:
 
 async def crowd(address: str, count: int) -> None:
     """`count` strangers, AT_ONCE at a time; a line on standard output for every tenth of them."""
-    seats, draw = trio.CapacityLimiter(AT_ONCE), random.Random(count)
+    seats = trio.CapacityLimiter(AT_ONCE)
+    draw = random.Random(count)
     failed: Counter[str] = Counter()
 
     async def visit(number: int) -> None:
-        kind, for_good = KINDS[number % len(KINDS)], draw.random() < SILENT_FOR_GOOD
+        kind = KINDS[number % len(KINDS)]
+        for_good = draw.random() < SILENT_FOR_GOOD
         try:
             await stranger(address, kind, for_good and kind == "well")
         except (CyxError, OSError, trio.BrokenResourceError) as error:
@@ -140,7 +147,8 @@ async def crowd(address: str, count: int) -> None:
 def tables(root: object) -> Counter[str]:
     """Lengths of the containers of objects, ours or the library's, reachable from `root`, by their names."""
     sizes: Counter[str] = Counter()
-    seen, waiting = {id(root)}, deque([root])
+    seen = {id(root)}
+    waiting = deque([root])
     while waiting:
         one = waiting.popleft()
         for name, value in _attributes(one):
@@ -211,7 +219,8 @@ async def soak(count: int) -> dict[str, Any]:
 
     transport.serve(ECHO, echo)
     async with transport.run(), transport.subscribe(TOPIC, accept):
-        began, cpu = time.monotonic(), time.process_time()
+        began = time.monotonic()
+        cpu = time.process_time()
         early, failed_early = await visited(transport, count // 10)
         late, failed_late = await visited(transport, count - count // 10)
         return {

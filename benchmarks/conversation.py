@@ -37,7 +37,8 @@ class OneModel:
     """The port Models over one loaded file."""
 
     def __init__(self, loaded: LlamaModel, offer: ModelOffer) -> None:
-        self._loaded, self._offer = loaded, offer
+        self._loaded = loaded
+        self._offer = offer
 
     def offers(self) -> tuple[ModelOffer, ...]:
         return (self._offer,)
@@ -68,12 +69,14 @@ async def measure(repetitions: int) -> None:
     """In turns, with one loaded model."""
     model = small_model(512)
     loaded = await LlamaInference().load(model)
-    manifest, task = model.manifest, InferTask(prompts=("Who was Napoleon?",), num_predict=4)
+    manifest = model.manifest
+    task = InferTask(prompts=("Who was Napoleon?",), num_predict=4)
     offer = ModelOffer(
         name=manifest.name, kind="gguf", model=model_id(manifest), backend=bytes(32), quantisation="Q8_0",
         context_length=manifest.context_length, price=4, tokens_per_s_micro=0, warm=True,
     )  # fmt: skip
-    bare, bought = list[float](), list[float]()
+    bare = list[float]()
+    bought = list[float]()
     async with conversations(OneModel(loaded, offer)) as world:
         order = msgspec.structs.replace(ORDER, model=offer.model)
         contract = world.start(serve=False)
@@ -81,7 +84,8 @@ async def measure(repetitions: int) -> None:
         talk = open_conversation(world.offices["buyer"], contract, order)
         for _ in range(repetitions):
             bare.append(await alone(loaded, task))
-            first, began = list[float](), time.perf_counter()
+            first = list[float]()
+            began = time.perf_counter()
             await talk.ask(task, lambda _, first=first: first.append(time.perf_counter()))  # type: ignore[misc]
             bought.append(1000 * (first[0] - began))
         await talk.close()

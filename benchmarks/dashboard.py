@@ -17,13 +17,15 @@ from cyxnode.dashboard.home import HomeReader
 from cyxnode.dashboard.record import Booking, EarningsRecord
 from cyxnode.dashboard.status import JobRow
 
-BATCH, SPAN_S = 1_000, 3 * 365 * 86_400
+BATCH = 1_000
+SPAN_S = 3 * 365 * 86_400
 CURVE = tuple((step, 10**6 // step, None) for step in range(1, 101))
 
 
 def fill(record: EarningsRecord, jobs: int) -> None:
     """Over three years; every fourth job was worked on, and the others were judged."""
-    account, first_s = record.account((bytes(32), bytes(32)), bytes(32)), int(time.time()) - SPAN_S
+    account = record.account((bytes(32), bytes(32)), bytes(32))
+    first_s = int(time.time()) - SPAN_S
     record.update(account, 0, is_node=True)
     for start in range(0, jobs, BATCH):
         listed = [(f"{n:088}", n, first_s + SPAN_S * n // jobs) for n in range(start, min(jobs, start + BATCH))]
@@ -42,7 +44,8 @@ async def main(jobs: int) -> None:
     with tempfile.TemporaryDirectory() as home:
         (folder := Path(home) / "node").mkdir()
         fill(record := EarningsRecord(folder), jobs)
-        reader, took = HomeReader(Path(home)), []
+        reader = HomeReader(Path(home))
+        took = []
         for _ in range(11):
             began = time.perf_counter()
             status = await reader.status()

@@ -36,9 +36,13 @@ from cyxnode.protocol.units import JobId
 from cyxnode.scheduler.data.service import DataService
 from cyxnode.scheduler.wire.wire import Wire
 
-CPU_MAX_RATIO, MEMORY_MAX_MIB = 1.2, 32.0
-MIB, FRAME_BYTES, FOREVER_MS = 1024**2, 128 * 1024, 2**50
-JOB, WHOLE = JobId(bytes(32)), "/cyx/1/benchmark"
+CPU_MAX_RATIO = 1.2
+MEMORY_MAX_MIB = 32.0
+MIB = 1024**2
+FRAME_BYTES = 128 * 1024
+FOREVER_MS = 2**50
+JOB = JobId(bytes(32))
+WHOLE = "/cyx/1/benchmark"
 Bring = Callable[[], Awaitable[None]]
 
 
@@ -85,7 +89,8 @@ async def in_one_piece(near: Libp2pTransport, far: Libp2pTransport, folder: Path
         await stream.receive()
 
     async def bring() -> None:
-        stream, data = await near.open_stream(far.node_id, WHOLE), bytearray()
+        stream = await near.open_stream(far.node_id, WHOLE)
+        data = bytearray()
         while frame := await stream.receive():
             data += frame
         await stream.close()
@@ -106,13 +111,17 @@ async def measure(way: str, mib: int) -> dict[str, float]:
         with (folder / "source").open("wb") as file:
             for _ in range(mib):
                 file.write(os.urandom(MIB))
-        near, far = Libp2pTransport(KeyPair.generate()), Libp2pTransport(KeyPair.generate())
+        near = Libp2pTransport(KeyPair.generate())
+        far = Libp2pTransport(KeyPair.generate())
         async with near.run(), far.run():
             near.learn(far.node_id, far.addresses())
             bring = await WAYS[way](near, far, folder, folder / "source")
-            before, cpu, began = psutil.Process().memory_info().rss, time.process_time(), time.monotonic()
+            before = psutil.Process().memory_info().rss
+            cpu = time.process_time()
+            began = time.monotonic()
             await bring()
-            cpu, took = time.process_time() - cpu, time.monotonic() - began
+            cpu = time.process_time() - cpu
+            took = time.monotonic() - began
     peak = 1024 * resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
     return {
         "cpu_s_per_gib": round(cpu * 1024 / mib, 2),
@@ -138,7 +147,8 @@ def main() -> int:
             printed = subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout
             figures.append(json.loads(printed.splitlines()[-1]))
     medians = {way: {name: median(one[name] for one in found) for name in found[0]} for way, found in runs.items()}
-    chunks, whole = medians["by chunks"], medians["in one piece"]
+    chunks = medians["by chunks"]
+    whole = medians["in one piece"]
     ratio = round(chunks["cpu_s_per_gib"] / whole["cpu_s_per_gib"], 2)
     passed = {
         f"CPU at most {CPU_MAX_RATIO} times that of one piece": ratio <= CPU_MAX_RATIO,

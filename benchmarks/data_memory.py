@@ -119,7 +119,8 @@ def measure(kind: str, path: Path, rows: int) -> float:
     from cyxnode.frontend.jobs.recipe import Recipe
 
     job = Job(model=nn.Identity(), recipe=Recipe(epochs=2), **source_of(kind, path, rows))
-    samples, done = [anonymous_mib()], threading.Event()
+    samples = [anonymous_mib()]
+    done = threading.Event()
 
     def watch() -> None:
         while not done.wait(0.005):
@@ -133,7 +134,8 @@ def measure(kind: str, path: Path, rows: int) -> float:
 
 
 def run(kind: str, mib: int) -> float:
-    rows, ending = mib * MIB // (4 * WIDTH), "parquet" if kind == "hugging face" else kind
+    rows = mib * MIB // (4 * WIDTH)
+    ending = "parquet" if kind == "hugging face" else kind
     with tempfile.TemporaryDirectory(prefix="cyxnode-bench-") as folder:
         path = Path(folder, f"data.{ending}")
         if ending in FILES:

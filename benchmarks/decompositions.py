@@ -19,7 +19,8 @@ from cyxnode.executor.program.draws import RandomStream
 from cyxnode.frontend.capture.capture import capture
 
 REPETITIONS = 3
-GRID, LABELS = torch.rand(4, 64, 64, 2) * 2 - 1, torch.randint(0, 21, (4, 128, 128))
+GRID = torch.rand(4, 64, 64, 2) * 2 - 1
+LABELS = torch.randint(0, 21, (4, 128, 128))
 CASES: dict[str, tuple[tuple[int, ...], Callable[[Tensor], Tensor]]] = {
     "bilinear, 64 to 128": ((4, 32, 64, 64), lambda x: functional.interpolate(x, 128, mode="bilinear")),
     "bilinear, 256 to 512": ((1, 8, 256, 256), lambda x: functional.interpolate(x, 512, mode="bilinear")),
@@ -47,11 +48,13 @@ def least_ms(work: Callable[[], object]) -> float:
 
 def compare(shape: tuple[int, ...], operation: Callable[[Tensor], Tensor]) -> tuple[float, float]:
     """Milliseconds of torch's kernel, and of the captured graph."""
-    module, batch = nn.ParameterList([torch.randn(shape)]), {"x": torch.ones(1)}
+    module = nn.ParameterList([torch.randn(shape)])
+    batch = {"x": torch.ones(1)}
     captured = capture(module, lambda module, _: operation(module[0]).square().mean(), batch)
     document = read_program(captured.document).document
     assert document.training is not None
-    calls, tensors = GraphRunner(document, document.training, torch.device("cpu")), captured.tensors | {"0": module[0]}
+    calls = GraphRunner(document, document.training, torch.device("cpu"))
+    tensors = captured.tensors | {"0": module[0]}
     return (
         least_ms(lambda: torch.autograd.grad(operation(module[0]).square().mean(), module[0])),
         least_ms(lambda: torch.autograd.grad(calls.run(tensors, batch, None)["loss"], module[0])),

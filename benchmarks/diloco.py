@@ -26,7 +26,8 @@ from cyxnode.frontend.jobs.job_file import read_job
 from cyxnode.scheduler.buyer.terms import terms_of
 
 EXAMPLES = Path(__file__).resolve().parent.parent / "examples"
-NODES, GAP_MAX = 4, 1.0
+NODES = 4
+GAP_MAX = 1.0
 
 
 def job_of(name: str) -> cyxnode.Job:

@@ -84,7 +84,8 @@ def measure(make: Callable[[], Any], pixels: int) -> dict[str, float]:
     job = Job(model=Logits(make()), data=(pictures, rng.integers(0, 2, 2 * BATCH)), batch_size=BATCH, validation=None)
     prepared = prepare(job)
     compute = Computation(check_order(prepared.order, prepared.blobs), torch.device("cpu"))
-    first, began = compute.first, time.process_time()
+    first = compute.first
+    began = time.process_time()
     own = {name: value for name, value in compute.gradient(first, 0).items() if name[0] == "g"}
     took = time.process_time() - began
     sides = compute.sides(first, 0, cautious=True)

@@ -36,13 +36,16 @@ from cyxnode.simulation.world.world import REAL_BALANCE, open_world, stake_of
 STEP_MS = {"resnet50": (43, 133), "gpt2": (170, 1_000), "lora-1b": (100, 620), "lora-8b": (440, 3_700)}
 """On an A100: in bf16, and in float32."""
 CORE = Machine(REFERENCE_MICRO_PER_S, REFERENCE_MFLOP_PER_S, 32_000, REFERENCE_MFLOP_PER_S, disk_mb=200_000)
-GPUS, NODES, SHARE_MAX = 8, 9, 0.06
+GPUS = 8
+NODES = 9
+SHARE_MAX = 0.06
 Figures = dict[str, float | str]
 
 
 async def measure(name: str, minutes: float, gpus: int) -> Figures:
     """One job, from its order to its payment. Money is in CYX."""
-    workload, (bf16_ms, float32_ms) = GPU_WORKLOADS[name], STEP_MS[name]
+    workload = GPU_WORKLOADS[name]
+    (bf16_ms, float32_ms) = STEP_MS[name]
     speed = 1_000 * workload.step_mflop
     gpu = replace(A100, mflop_per_s=speed // float32_ms, bf16_mflop_per_s=speed // bf16_ms)
     wish = workload_request(workload, round(60_000 * minutes / bf16_ms))
@@ -60,9 +63,11 @@ async def measure(name: str, minutes: float, gpus: int) -> Figures:
         if ended.result is None or auditor.violations:
             raise RuntimeError(f"{name} ended as {ended.phase.value}: {ended.reason} {auditor.violations}")
         [(job, contract)] = auditor.contracts.items()
-        moved, worker = auditor.moved[job], next(peer for peer in world.peers if peer.node_id == contract.worker)
+        moved = auditor.moved[job]
+        worker = next(peer for peer in world.peers if peer.node_id == contract.worker)
         jurors = [peer for peer in world.peers if peer.compute.judged]
-        fees, paid = sum(moved[peer.node_id] for peer in jurors), -moved[buyer.node_id]
+        fees = sum(moved[peer.node_id] for peer in jurors)
+        paid = -moved[buyer.node_id]
         extra_s = worker.compute.worked_s - wish.units * worker.compute.hardware.step_s(workload.step_mflop, "bf16")
         return {
             "pool": PROGRAM_POOLS[wish.pool].name,

@@ -35,7 +35,8 @@ from cyxnode.client.requester.results import saver
 from cyxnode.frontend.request import prepare_request
 from cyxnode.protocol.errors import CyxError
 
-TARGET_S, GIVE_UP_S = 60.0, 300.0
+TARGET_S = 60.0
+GIVE_UP_S = 300.0
 ONE_MACHINE = (
     *("--host", "127.0.0.1", "--listen", "127.0.0.1", "--rpc-port", "0", "--peer-port", "0"),
     *("--faucet-per-address", "5000", "--jurors-per-address", "8"),  # every member has the same IP address

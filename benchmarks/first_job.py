@@ -37,7 +37,8 @@ from cyxnode.ledger.contracts.layout import LOCAL_PROGRAM_ID
 from cyxnode.scheduler.buyer.request import News, Stage
 
 NODES = 5
-SETTLE_IN_S, IDLE_S = WARM_IDLE_MAX_S + 5, 10.0
+SETTLE_IN_S = WARM_IDLE_MAX_S + 5
+IDLE_S = 10.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,9 +73,11 @@ async def idle_nodes(network: DemoNetwork) -> dict[str, dict[str, float]]:
     """Resident and proportional memory in MB, and CPU in per cent of one core, of each node."""
     await trio.sleep(SETTLE_IN_S)
     families = {name: family(name, network.home) for name in network.nodes}
-    before, began = {name: cpu_s(one) for name, one in families.items()}, time.monotonic()
+    before = {name: cpu_s(one) for name, one in families.items()}
+    began = time.monotonic()
     await trio.sleep(IDLE_S)
-    seconds, result = time.monotonic() - began, {}
+    seconds = time.monotonic() - began
+    result = {}
     for name, one in families.items():
         memory = [process.memory_full_info() for process in one]
         result[name] = {
@@ -88,7 +91,8 @@ async def idle_nodes(network: DemoNetwork) -> dict[str, dict[str, float]]:
 
 async def run_jobs(network: DemoNetwork, count: int, echo: Any) -> list[dict[str, Any]]:
     """`count` jobs one after another; each with its stages in milliseconds, and how it ended."""
-    wish, rows = prepare_request(example_order()), []
+    wish = prepare_request(example_order())
+    rows = []
     pair, folder = identity(network.home, "requester", None)
     news: list[News] = []
     results = network.home / "results"
@@ -117,7 +121,8 @@ def costs(stages: dict[str, int]) -> dict[str, int]:
     """Milliseconds of the parts that the targets name; empty when the job was not paid."""
     if not {"announced", "awarded", "started", "claimed", "paid"} <= stages.keys():
         return {}
-    work, trial = stages["claimed"] - stages["started"], stages["started"] - stages["awarded"]
+    work = stages["claimed"] - stages["started"]
+    trial = stages["started"] - stages["awarded"]
     return {
         "award_ms": stages["awarded"] - stages["submitted"],
         "start_ms": stages["started"] - stages["submitted"],

@@ -28,10 +28,8 @@ from cyxnode.gateway.limits import SOUGHT_AGAIN_S
 from cyxnode.protocol.inference import InferTask, TokensGenerated
 from small_model import small_gguf, small_model
 
-LEAST, MOST = (
-    {"throughput_share": 0.98},
-    {"first_token_added_ms": 25, "streams_lost": 0, "unknown_model_ms": 50, "memory_resident_mb": 150},
-)
+LEAST = {"throughput_share": 0.98}
+MOST = {"first_token_added_ms": 25, "streams_lost": 0, "unknown_model_ms": 50, "memory_resident_mb": 150}
 PROMPT, TOKENS = "{}: tell me a long story about a harbour.", 96  # a new one each time, or it would be known already
 SHORT = 4  # tokens of each of many streams
 Times = tuple[float, float]  # seconds to the first token, and from there to the last
@@ -54,7 +52,9 @@ async def streamed(client: httpx.AsyncClient, number: int, tokens: int) -> Times
     """The same through the gateway; None for an answer without an end."""
     said = [{"role": "user", "content": PROMPT.format(number)}]
     body = {"model": "smollm2", "messages": said, "max_tokens": tokens, "temperature": 0, "stream": True}
-    first, line, began = 0.0, "", time.perf_counter()
+    first = 0.0
+    line = ""
+    began = time.perf_counter()
     async with client.stream("POST", "/v1/chat/completions", json=body) as reply:
         async for line in reply.aiter_lines():
             if '"content":"' in line and '"content":""' not in line:
@@ -78,7 +78,8 @@ async def measure(client: httpx.AsyncClient, gateway: psutil.Process, repetition
     """In turns. To the first token the least times, which other work on the machine has slowed least; of the pace the
     median of all pairs, since whole answers differ by a tenth on a shared machine, the fastest ones too."""
     files = small_model(4_096)
-    loaded, pairs = await LlamaInference().load(files), list[tuple[Times, Times]]()
+    loaded = await LlamaInference().load(files)
+    pairs = list[tuple[Times, Times]]()
     await streamed(client, 0, SHORT)  # buys the contract
     await alone(loaded, 0)
     worked_s = _worked_s(gateway)
@@ -92,7 +93,8 @@ async def measure(client: httpx.AsyncClient, gateway: psutil.Process, repetition
     shares = sorted(own[1] / through[1] for own, through in pairs)
     outside = max(0, int(repetitions / 2 - 0.98 * repetitions**0.5) - 1)  # of the median's 95 % interval, on each side
     sought = [await unknown(client, SOUGHT_AGAIN_S) for _ in range(11)]  # nodes are asked for each of these
-    strange, ends = [await unknown(client) for _ in range(repetitions)], list[Times | None]()
+    strange = [await unknown(client) for _ in range(repetitions)]
+    ends = list[Times | None]()
 
     async def one(number: int) -> None:
         ends.append(await streamed(client, number, SHORT))
@@ -124,7 +126,8 @@ def _worked_s(process: psutil.Process) -> float:
 
 async def with_client(ready: dict[str, Any], gateway: psutil.Process, repetitions: int, streams: int) -> dict[str, Any]:
     """Of a gateway that is ready."""
-    limits, headers = httpx.Limits(max_connections=None), {"x-api-key": ready["key"]}
+    limits = httpx.Limits(max_connections=None)
+    headers = {"x-api-key": ready["key"]}
     async with httpx.AsyncClient(base_url=ready["url"], headers=headers, timeout=600, limits=limits) as client:
         return await measure(client, gateway, repetitions, streams)
 

@@ -29,11 +29,14 @@ from typing import Any
 import structlog
 import trio
 
-CPU_MAX_MS, P99_MAX_MS = 1.3, 60.0
+CPU_MAX_MS = 1.3
+P99_MAX_MS = 60.0
 WAYS = ("fast", "cures", "vanilla")
 TOPIC = "cyx/1/benchmark"
 STAMP = struct.Struct(">dII")
-IDLE_S, SETTLE_S, TAIL_S = 4.0, 3.0, 20.0
+IDLE_S = 4.0
+SETTLE_S = 3.0
+TAIL_S = 20.0
 JS_FOLDER = Path(__file__).parents[1] / "tests" / "network" / "js_libp2p"
 
 
@@ -66,7 +69,8 @@ async def measure(options: argparse.Namespace, way: str) -> dict[str, float]:
     from cyxnode.protocol.envelope.identity import KeyPair
     from cyxnode.protocol.ports.transport import GossipMessage, GossipVerdict
 
-    chance, counter = random.Random(options.seed), Counter()
+    chance = random.Random(options.seed)
+    counter = Counter()
     nodes = [
         Libp2pTransport(KeyPair(number.to_bytes(32, "big")), fast_gossip=way == "fast")
         for number in range(1, options.peers + 1)
@@ -99,7 +103,8 @@ async def publish(
     options: argparse.Namespace, chance: random.Random, nodes: list[Any], counter: Counter, idle: float
 ) -> dict[str, float]:
     """Publish at the given rate and wait for the last delivery, at most TAIL_S."""
-    wall_began, cpu_began = time.perf_counter(), time.process_time()
+    wall_began = time.perf_counter()
+    cpu_began = time.process_time()
     due = trio.current_time()
     for number in range(options.messages):
         author = chance.randrange(len(nodes))
@@ -111,7 +116,8 @@ async def publish(
     with trio.move_on_after(TAIL_S):
         while len(counter.got) < expected:  # noqa: ASYNC110 -- deliveries of twenty nodes
             await trio.sleep(0.05)
-    wall, cpu = time.perf_counter() - wall_began, time.process_time() - cpu_began
+    wall = time.perf_counter() - wall_began
+    cpu = time.process_time() - cpu_began
     delivered = max(1, len(counter.got))
     ordered = sorted(counter.latencies_ms) or [float("nan")]
     return {

@@ -34,14 +34,19 @@ sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
 from commands import LOGGED, job_file, ready_line, started, until
 from nat_world import NatWorld, why_not
 
-COMMANDS_TARGET, MOVE_TARGET_S, OFF_TARGET_S, GIVE_UP_S = 4, 120.0, 60.0, 600.0
+COMMANDS_TARGET = 4
+MOVE_TARGET_S = 120.0
+OFF_TARGET_S = 60.0
+GIVE_UP_S = 600.0
 
 
 class Group:
     """Machines with a home each. `typed` lists the commands that their owners have given."""
 
     def __init__(self, folder: Path, stack: ExitStack) -> None:
-        self.folder, self._stack, self.typed = folder, stack, list[str]()
+        self.folder = folder
+        self._stack = stack
+        self.typed = list[str]()
         self.world = stack.enter_context(closing(NatWorld()))
         self._job = str(job_file(folder, epochs="1"))
         self._served: dict[str, subprocess.Popen[bytes]] = {}
@@ -80,7 +85,8 @@ class Group:
     def _start(self, host: str, *arguments: str) -> subprocess.Popen[bytes]:
         (home := self.folder / host).mkdir(exist_ok=True)
         self.typed.append(f"{host}: cyxnode {' '.join(arguments)}".replace(f"{self.folder}/", ""))
-        log, prefix = home / f"{len(self.typed)}-{arguments[0]}.log", self.world.command(host)
+        log = home / f"{len(self.typed)}-{arguments[0]}.log"
+        prefix = self.world.command(host)
         return self._stack.enter_context(started(home, *LOGGED, *arguments, "--json", log=log, prefix=prefix))
 
 
@@ -94,7 +100,9 @@ def count_commands(group: Group) -> dict[str, Any]:
 
 
 def time_move(group: Group) -> dict[str, Any]:
-    world, old, new = group.world, "11.0.0.1", "11.0.0.77"
+    world = group.world
+    old = "11.0.0.1"
+    new = "11.0.0.77"
     world.public("founder", old)
     world.public("juror", "11.0.0.2")
     world.home("worker", "11.0.0.10", "10.1.0")
@@ -122,7 +130,8 @@ def time_move(group: Group) -> dict[str, Any]:
 
 
 def time_switch_off(group: Group) -> dict[str, Any]:
-    invite, hosts = group.found_at_home(), {}
+    invite = group.found_at_home()
+    hosts = {}
     for number in range(2, 6):
         group.world.home(host := f"pc{number}", f"11.0.0.1{number}", f"10.{number}.0")
         hosts[group.serve(host, "up", invite, "--yes", "--skip-checks")["node"]] = host

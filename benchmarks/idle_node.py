@@ -29,8 +29,11 @@ from cyxnode.p2p.transport import Libp2pTransport
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.ports.transport import GossipMessage, GossipVerdict
 
-FIRST_GOSSIP_MAX_S, IDLE_CPU_MAX_PERCENT, IDLE_RSS_MAX_MB = 3.0, 1.0, 150.0
-TOPIC, SETTLE_S = "cyx/1/benchmark", WARM_IDLE_MAX_S + 5
+FIRST_GOSSIP_MAX_S = 3.0
+IDLE_CPU_MAX_PERCENT = 1.0
+IDLE_RSS_MAX_MB = 150.0
+TOPIC = "cyx/1/benchmark"
+SETTLE_S = WARM_IDLE_MAX_S + 5
 NEWCOMER = """
 import sys, trio
 from cyxnode.p2p.transport import Libp2pTransport

@@ -44,8 +44,11 @@ from inference_models import TEXT, Talker, files, random_model, trained_model
 
 T = TypeVar("T")
 CPU = torch.device("cpu")
-TOKENS, PROMPT_TOKENS = 128, 32
-CHEAPER_MIN, FIRST_TOKEN_MAX_MS, OVERHEAD_MAX = 12.0, 20.0, 1.02
+TOKENS = 128
+PROMPT_TOKENS = 32
+CHEAPER_MIN = 12.0
+FIRST_TOKEN_MAX_MS = 20.0
+OVERHEAD_MAX = 1.02
 UNTRAINED = {"context": 160, "width": 64, "blocks": 4}
 MODES = {"greedy": 0, "sampled": 800_000}
 
@@ -68,7 +71,8 @@ def checking_cost(model: ModelFiles, repetitions: int) -> dict[str, object]:
     figures: dict[str, object] = {}
     for mode, temperature in MODES.items():
         writer = generation.TorchGenerator(model, speed_task(temperature), CPU)
-        made, checked = [], []
+        made = []
+        checked = []
         for _ in range(repetitions):
             started = time.process_time()
             claim = run(generation.generate(writer))[0]
@@ -103,7 +107,11 @@ async def streaming_cost(model: ModelFiles, repetitions: int, sandbox: str) -> d
     """A worker process beside the bare loop, interleaved. Both have the model loaded and the kernels warm."""
     task = speed_task(MODES["sampled"])
     writer = generation.TorchGenerator(model, task, CPU)
-    direct_cpu, direct_first, streamed_cpu, streamed_first, node_cpu = [], [], [], [], []
+    direct_cpu = []
+    direct_first = []
+    streamed_cpu = []
+    streamed_first = []
+    node_cpu = []
     events = 0
     async with (
         open_runner(sandbox=sandbox, device="cpu", warm=0) as runner,  # type: ignore[arg-type]
@@ -117,10 +125,12 @@ async def streaming_cost(model: ModelFiles, repetitions: int, sandbox: str) -> d
 
         async def emit(_: TokensGenerated) -> None:
             nonlocal first, events
-            first, events = first or time.monotonic(), events + 1
+            first = first or time.monotonic()
+            events = events + 1
 
         for _ in range(repetitions):
-            started, began = time.process_time(), time.monotonic()
+            started = time.process_time()
+            began = time.monotonic()
             steps = generation.generate(writer)
             next(steps)
             direct_first.append(time.monotonic() - began)
@@ -186,7 +196,8 @@ def retold(claim: Generated, tokens: tuple[int, ...], **changes: Any) -> Generat
 
 def lies(claim: Generated, other: Generated, writer: generation.TorchGenerator) -> Iterator[tuple[str, Generated]]:
     """What can be claimed instead of an honest answer of at least four tokens."""
-    place, tokens = len(claim.tokens) // 2, claim.tokens
+    place = len(claim.tokens) // 2
+    tokens = claim.tokens
     (passed,) = writer.engine.choices(writer.prompts[0], tokens[: place + 1])
     logits = passed[-1].copy()
     logits[tokens[place]] = -np.inf

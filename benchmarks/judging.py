@@ -33,7 +33,10 @@ from cyxnode.protocol.tree import ShownState
 
 EXAMPLE = Path(__file__).parents[1] / "examples" / "digits.py"
 CPU = torch.device("cpu")
-LIMIT, JURORS, JUDGED, REPETITIONS = 0.03, 3, 4, 3
+LIMIT = 0.03
+JURORS = 3
+JUDGED = 4
+REPETITIONS = 3
 T = TypeVar("T")
 
 
@@ -105,9 +108,11 @@ def measure(epochs: int, room: int) -> dict[str, object]:
     asked = [list(questions(work, trainer)) for work in jurors()]
     begun = time.process_time()
     answers = [[finish(trainer.show(ask.step, ask.parts)) for ask, _ in each] for each in asked]
-    again, judging = time.process_time() - begun, math.inf
+    again = time.process_time() - begun
+    judging = math.inf
     for _ in range(REPETITIONS):
-        ready, begun = jurors(), time.process_time()
+        ready = jurors()
+        begun = time.process_time()
         for work, given in zip(ready, answers, strict=True):
             answer(work, iter(given))
         judging = min(judging, time.process_time() - begun)

@@ -49,9 +49,11 @@ from cyxnode.simulation.world.buyers import simulated_request
 from cyxnode.simulation.world.world import BALANCE, STAKE, Peer, World, open_world
 
 SIZES = (20, 200, 1_000)
-LINKS, MEMORY_MB = 12, 16_000
+LINKS = 12
+MEMORY_MB = 16_000
 WATCHED_S = 10.0  # by then a job is sold, or all have been asked more often than once
-SOLD_KB_MAX, UNSOLD_KB_MAX = 20.0, 60.0
+SOLD_KB_MAX = 20.0
+UNSOLD_KB_MAX = 60.0
 
 
 @dataclass(slots=True)
@@ -83,7 +85,8 @@ class Heard:
 
 async def sell(world: World, peer: Peer, task_status: trio.TaskStatus[None]) -> None:
     """What a node does on the market, and nothing else: it bids, tries, starts, and then only holds its contract."""
-    ports, settings = world.ports(peer), peer.settings
+    ports = world.ports(peer)
+    settings = peer.settings
     assert isinstance(ports.transport, MemoryTransport)
     near = Random(f"{world.plan.seed}/{peer.name}/links").sample(world.peers, min(len(world.peers), LINKS // 2))
     world.peers.append(peer)
@@ -113,7 +116,8 @@ async def play(plan: Plan) -> dict[str, Any]:
         for number in range(plan.peers):
             peer = world.new_peer(f"peer{number}", machine(plan, number), micro_cyx=STAKE)
             await world.nursery.start(sell, world, peer)
-        buyer, news = world.new_peer("buyer", micro_cyx=BALANCE), list[News]()
+        buyer = world.new_peer("buyer", micro_cyx=BALANCE)
+        news = list[News]()
         await world.open_requester(buyer, news.append)
         assert buyer.service is not None
         for peer in world.peers[:LINKS]:

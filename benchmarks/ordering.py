@@ -24,7 +24,9 @@ from typing import Any
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
 
 PEAK_MAX_MB = 4_000
-REPOSITORY, SHARDS, TOKENS = "example/llama-8b", 4, 2_048
+REPOSITORY = "example/llama-8b"
+SHARDS = 4
+TOKENS = 2_048
 LLAMA_8B = {
     "vocab_size": 128_256, "hidden_size": 4_096, "intermediate_size": 14_336, "num_attention_heads": 32,
     "num_key_value_heads": 8, "max_position_embeddings": 8_192, "tie_word_embeddings": False,

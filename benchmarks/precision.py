@@ -66,7 +66,8 @@ def work(machine: str, task: Path) -> None:
     """In a process of its own: replace the jobs in the file by what each of the machine's kernels computes."""
     results = []
     for order, blobs, states, use in pickle.loads(task.read_bytes()):
-        compute, predictions = Computation(check_order(order, blobs), CPU), load_predictions(*use)
+        compute = Computation(check_order(order, blobs), CPU)
+        predictions = load_predictions(*use)
         found = {}
         for name, kernel in MACHINES[machine][1].items():
             with kernel():
@@ -105,7 +106,8 @@ def judged(chosen: list[Plan]) -> Iterator[Row]:
                 yield Row("steps", family, name, True, judge(gradients[step]))
             for name, gradient in job.cheated_gradients(step) if number % CHEATED_EVERY == 0 else ():
                 yield Row("steps", family, name, False, judge(gradient))
-        honest, skipping = load_predictions(*task[3]), load_predictions(*job.predictions(skipping=True))
+        honest = load_predictions(*task[3])
+        skipping = load_predictions(*job.predictions(skipping=True))
         for batch in range(job.plan.batches):
             judge = batch_judge(honest, batch)
             for name, (_, outputs) in kernels.items():

@@ -57,7 +57,8 @@ load of a node goes up and down between network sizes, by what its cell holds.""
 START_S = 20.0
 LAMP_PEERS = 1_000
 KEPT = 12  # old acquaintances of its cell that a peer has on its disk
-CLASS, GENESIS = sha256(b"one class").digest(), sha256(b"one network").digest()
+CLASS = sha256(b"one class").digest()
+GENESIS = sha256(b"one network").digest()
 
 
 @dataclass(slots=True)
@@ -126,7 +127,8 @@ class Peers:
         cells: dict[Any, list[NodeId]] = {}
         for node in names:
             cells.setdefault(cell_of(node, CLASS, self.count), []).append(node)
-        disks, rng = [], Random(f"{self.seed}/disks")
+        disks = []
+        rng = Random(f"{self.seed}/disks")
         for node in names:
             mates = [one for one in cells[cell_of(node, CLASS, self.count)] if one != node]
             disk = KnownPeers(MemoryJournal(), VirtualClock())
@@ -144,10 +146,12 @@ class Peers:
 
 async def play(seed: int, count: int, warm_up_s: float, seconds: float) -> dict[str, Any]:
     """One world, and what its peers received per second."""
-    geography, load = Geography(jitter=0.1), Received()
+    geography = Geography(jitter=0.1)
+    load = Received()
     network = MemoryNetwork(Random(f"{seed}/network"), latency=geography.latency, grain_s=GRAIN_S)
     network.traffic = load.note
-    world, rng = Peers(seed, count, network, geography), Random(f"{seed}/starts")
+    world = Peers(seed, count, network, geography)
+    rng = Random(f"{seed}/starts")
     async with network.run(), trio.open_nursery() as nursery:
         addresses: list[tuple[str, ...]] = []
         for number in range(max(1, count // LAMP_PEERS)):
@@ -169,7 +173,8 @@ async def play(seed: int, count: int, warm_up_s: float, seconds: float) -> dict[
 
 def figures(world: Peers, load: Received, seconds: float) -> dict[str, Any]:
     """What was received, per node and second; and whether everybody hears everybody of its cell."""
-    nodes, lamps = [one.wire.me for one in world.services], [one.wire.me for one in world.lamps]
+    nodes = [one.wire.me for one in world.services]
+    lamps = [one.wire.me for one in world.lamps]
     cells = Counter(one.cell for one in world.services)
     deaf = sum(1 for one in world.services if len(one.split.voices) != cells[one.cell] - 1)
     each = sorted(load.messages[node] / seconds for node in nodes)

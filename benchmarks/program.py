@@ -32,7 +32,8 @@ from cyxnode.protocol.contract.statements import acceptance_message, approval_me
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.units import JobId, Lamports, MicroCyx
 
-CYX, SOL = 10**6, 10**9
+CYX = 10**6
+SOL = 10**9
 POOL = pool_id("float32")
 JOB_FEES_MAX_LAMPORTS = 50_000
 WHOLE_JOB = ("start", "claim", "seat", "judge, close", "release")
@@ -52,7 +53,8 @@ class Play:
     """A buyer, a worker and fourteen jurors; every transaction is noted under its name."""
 
     def __init__(self, cluster: LocalChain) -> None:
-        self.cluster, self.rpc = cluster, Busy(cluster)
+        self.cluster = cluster
+        self.rpc = Busy(cluster)
         self.keys = [KeyPair(bytes([number]) * 32) for number in range(1, 17)]
         self.by_id = {key.node_id: key for key in self.keys}
         self.ledgers = {key.node_id: LedgerClient(self.rpc, key, LOCAL_PROGRAM_ID) for key in self.keys}
@@ -77,7 +79,8 @@ class Play:
         return ix.Accept(contract.job, 10, self.buyer.sign(message))
 
     def approval(self, contract: Contract) -> ix.Judge:
-        claim, network = contract.claim, (self.cluster.genesis_hash, LOCAL_PROGRAM_ID)
+        claim = contract.claim
+        network = (self.cluster.genesis_hash, LOCAL_PROGRAM_ID)
         assert claim is not None
         message = approval_message(*network, contract, claim.number, claim.units, claim.digest)
         return ix.Judge(contract.job, tuple((one, self.by_id[one].sign(message)) for one in claim.jury[:SIGNERS_MAX]))
@@ -89,7 +92,8 @@ class Play:
             instalment=5, memory_mb=8, min_jury=3, judging_slots=4_500, last_slot=self.cluster.slot + 150,
             work_price=MicroCyx(50 * CYX), work_slots=9_000, judged_mflop=1, fetch_mb=1,
         )  # fmt: skip
-        buyer, worker = self.buyer, self.worker
+        buyer = self.buyer
+        worker = self.worker
         award = award_message(self.cluster.genesis_hash, LOCAL_PROGRAM_ID, buyer.node_id, worker.node_id, terms)
         await self.send("start", worker, ix.Start(buyer.node_id, terms, buyer.sign(award)))
         return job_id(buyer.node_id, self.jobs)

@@ -92,7 +92,8 @@ def _profit(plan: Plan, report: Report) -> float:
 
 
 def absent(play: Play, options: argparse.Namespace) -> Figures:
-    plans, seed = list[Plan](), 0
+    plans = list[Plan]()
+    seed = 0
     while len(plans) < 4 * options.seeds:
         plan = Plan(seed=(seed := seed + 1), peers=10, minutes=4.0, jobs=8, decoys=0, absent=0.1, long_jobs=0.3)
         plans += [plan] if sum(isinstance(one.what, JurorVanishes) for one in schedule(plan)) == 1 else []

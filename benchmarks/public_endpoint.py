@@ -66,7 +66,8 @@ async def submit(network: DemoNetwork, buyer: str, jobs: list[Job], count: int) 
 
 async def started_contracts(rpc: FaucetRpc, buyer: KeyPair) -> list[bytes]:
     """The address of every contract that was started with the buyer's purse, oldest first."""
-    purse, contracts = bytes(purse_address(PROGRAM, buyer.node_id)), []
+    purse = bytes(purse_address(PROGRAM, buyer.node_id))
+    contracts = []
     for signature, _ in reversed(signatures_and_slots(await rpc.signatures(purse, limit=SIGNATURES_PAGE_MAX))):
         past = await read_transaction(rpc, signature)
         for one in past.instructions if past is not None and past.error is None else ():
@@ -77,15 +78,19 @@ async def started_contracts(rpc: FaucetRpc, buyer: KeyPair) -> list[bytes]:
 
 async def audit(rpc: FaucetRpc, buyer: KeyPair, jobs: list[Job]) -> tuple[int, int]:
     """How many of a buyer's jobs were paid exactly once, and how many contracts it started."""
-    ledger, started = LedgerClient(rpc, buyer, LOCAL_PROGRAM_ID), await started_contracts(rpc, buyer)
-    wallet, purse = await ledger.wallet(buyer.node_id), await ledger.purse(buyer.node_id)
+    ledger = LedgerClient(rpc, buyer, LOCAL_PROGRAM_ID)
+    started = await started_contracts(rpc, buyer)
+    wallet = await ledger.wallet(buyer.node_id)
+    purse = await ledger.purse(buyer.node_id)
     unexplained = FUNDS_MICRO_CYX - wallet.micro_cyx - (purse.balance + purse.stake if purse else 0)
-    once, position = 0, 0
+    once = 0
+    position = 0
     for job in jobs:
         if job["status"] == "settled":
             contract = open_receipt(load_receipt(await trio.Path(job["receipt"]).read_bytes())).contract
             address = bytes(contract_address(PROGRAM, contract.job))
-            earlier, position = started.index(address) - position, started.index(address) + 1
+            earlier = started.index(address) - position
+            position = started.index(address) + 1
             account = await ledger.contract(contract.job)  # gone once its rent is taken back
             once += earlier == 0 and (account is None or account.closed)
             unexplained -= sum(job["paid"][party] for party in ("worker", "jurors", "treasury"))
@@ -114,11 +119,13 @@ async def measure(home: Path, options: argparse.Namespace) -> dict[str, Any]:
             await request_airdrop(rpc, key.node_id, 10**9)
             await request_tokens(rpc, key.node_id, FUNDS_MICRO_CYX)
         await submit(network, "alone", jobs["alone"], options.alone)
-        before, began = await endpoint_stats(network.rpc), time.monotonic()
+        before = await endpoint_stats(network.rpc)
+        began = time.monotonic()
         async with trio.open_nursery() as nursery:
             for name, count in lanes.items():
                 nursery.start_soon(submit, network, name, jobs[name], count)
-        wall_s, after = time.monotonic() - began, await endpoint_stats(network.rpc)
+        wall_s = time.monotonic() - began
+        after = await endpoint_stats(network.rpc)
         audits = [await audit(rpc, keys[name], jobs[name]) for name in lanes]
     together = [job for name in lanes for job in jobs[name]]
     return {

@@ -130,7 +130,9 @@ def ddp_seconds(case: Case, ranks: int, kind: str) -> float:
 
 async def measure(options: argparse.Namespace) -> dict[str, dict[str, float]]:
     """The figures of each model."""
-    on_cpu, ranks, figures = options.device == "cpu", options.ranks, {}
+    on_cpu = options.device == "cpu"
+    ranks = options.ranks
+    figures = {}
     plan = SlotPlan("cpu", ranks, threads=1) if on_cpu else SlotPlan("cuda")
     async with open_local_slots(plan) as (_, runners):
         if len(runners) < ranks:
@@ -139,11 +141,13 @@ async def measure(options: argparse.Namespace) -> dict[str, dict[str, float]]:
             if name not in options.only:
                 continue
             epochs = 1 + EPOCHS if options.short else ORDERED_EPOCHS
-            order, times = order_for(case, ranks, "float32" if on_cpu else "bf16", epochs), []
+            order = order_for(case, ranks, "float32" if on_cpu else "bf16", epochs)
+            times = []
             for _turn in range(options.turns):
                 times.append((await job_seconds(runners[:ranks], order), ddp_seconds(case, ranks, options.device)))
             job_s, ddp_s = map(sum, zip(*times, strict=True))
-            steps, ratios = options.turns * EPOCHS * case.steps, [ddp / job for job, ddp in times]
+            steps = options.turns * EPOCHS * case.steps
+            ratios = [ddp / job for job, ddp in times]
             figures[name] = {
                 "ratio": round(ddp_s / job_s, 3),
                 "ratio_min": round(min(ratios), 3),

@@ -35,7 +35,8 @@ from ray_world import ADDRESS, ray_world, why_not
 from training_orders import examples, posted
 
 RATIO_MIN = 0.95
-FEATURES, BATCH = 512, 256
+FEATURES = 512
+BATCH = 256
 
 
 def mlp() -> nn.Module:
@@ -82,7 +83,8 @@ async def compare(folder: Path, seconds: float, data_mb: int, rounds: int) -> di
         epoch_s, _ = await run_job(local, await trio.to_thread.run_sync(make_order, folder, 0, data_mb, 2))
         epochs = max(1, round(2 * seconds / epoch_s))
         for number in range(1, rounds + 1):
-            order, roots = await trio.to_thread.run_sync(make_order, folder, number, data_mb, epochs), set()
+            order = await trio.to_thread.run_sync(make_order, folder, number, data_mb, epochs)
+            roots = set()
             for name, slots in [("local", local), ("ray", remote)][:: 1 if number % 2 else -1]:
                 took_s, root = await run_job(slots, order)
                 times[name].append(round(took_s, 2))

@@ -31,16 +31,21 @@ def cpu_s(process: psutil.Process) -> float:
 
 async def measure(sessions: int, sandbox: str) -> dict[str, object]:
     """The first process, then sessions one after another."""
-    wish, family = prepare_request(example_order()), psutil.Process()
+    wish = prepare_request(example_order())
+    family = psutil.Process()
     order = Order(encode_order(wish.order), wish.blobs)
-    started, spent, held = [], [], []
+    started = []
+    spent = []
+    held = []
     began = time.monotonic()
     async with open_runner(sandbox=sandbox, device="cpu", warm=0) as runner:  # type: ignore[arg-type]
-        open_s, warm = time.monotonic() - began, family.children(recursive=True)
+        open_s = time.monotonic() - began
+        warm = family.children(recursive=True)
         open_cpu_s = sum(map(cpu_s, warm))
         warm_mb = sum(process.memory_full_info().pss for process in warm) / 1e6
         for _ in range(sessions):
-            before, began = sum(map(cpu_s, warm)), time.monotonic()
+            before = sum(map(cpu_s, warm))
+            began = time.monotonic()
             async with runner.work(order):
                 started.append(1000 * (time.monotonic() - began))
                 spent.append(1000 * (sum(map(cpu_s, family.children(recursive=True))) - before))

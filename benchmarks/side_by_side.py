@@ -73,7 +73,8 @@ async def serve() -> None:
 
 async def one(client: httpx.AsyncClient, took: list[float]) -> None:
     """Seconds from the first to the last word of an answer that is whole."""
-    first, words = 0.0, 0
+    first = 0.0
+    words = 0
     said = [{"role": "user", "content": "Count."}]
     body = {"model": "scripted", "messages": said, "max_tokens": TOKENS, "stream": True}
     async with client.stream("POST", "/v1/chat/completions", json=body) as reply:
@@ -85,10 +86,13 @@ async def one(client: httpx.AsyncClient, took: list[float]) -> None:
 
 
 async def rounds(ready: dict[str, Any], processes: list[psutil.Process], streams: int) -> dict[str, Any]:
-    limits, headers = httpx.Limits(max_connections=None), {"x-api-key": ready["key"]}
+    limits = httpx.Limits(max_connections=None)
+    headers = {"x-api-key": ready["key"]}
     async with httpx.AsyncClient(base_url=ready["url"], headers=headers, timeout=600, limits=limits) as client:
         for _ in range(2):
-            took, began, worked_s = list[float](), time.perf_counter(), cpu_s(processes)
+            took = list[float]()
+            began = time.perf_counter()
+            worked_s = cpu_s(processes)
             async with trio.open_nursery() as nursery:
                 for _ in range(streams):
                     nursery.start_soon(one, client, took)
@@ -120,7 +124,8 @@ def main() -> int:
         url = server.stdout.readline().decode().strip()
         command = ("gateway", "--local", "--from", f"{url}/v1", "--json", "--until-stdin-closes")
         with started(Path(folder), *command, "--listen", "127.0.0.1:0", log=Path(folder) / "log") as process:
-            ready, gateway = ready_line(process), psutil.Process(process.pid)
+            ready = ready_line(process)
+            gateway = psutil.Process(process.pid)
             found = trio.run(rounds, ready, [gateway, *gateway.children(recursive=True)], options.streams)
             assert process.stdin is not None
             process.stdin.close()

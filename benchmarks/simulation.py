@@ -15,7 +15,8 @@ import sys
 from cyxnode.simulation.plan import Plan
 from cyxnode.simulation.sweep.process import RunProcesses
 
-CPU_S, MEMORY_MIB = 120, 500
+CPU_S = 120
+MEMORY_MIB = 500
 
 
 def main() -> int:

@@ -34,7 +34,8 @@ from judged_orders import Cheating, claim_of, drive, judged_order, mlp, pictures
 from jumps import cut, freeze, jumping, mute, zero
 from training_orders import CPU, make_order, result_of
 
-REPLAY_LIMIT, DOWNLOAD_LIMIT = 0.03, 3.0
+REPLAY_LIMIT = 0.03
+DOWNLOAD_LIMIT = 3.0
 HALF_HOURS = {
     "ResNet-18 on a CPU": (134e6, 1.0, True),
     "DistilBERT on a CPU": (804e6, 2.0, True),
@@ -56,8 +57,11 @@ class Claim:
 
     def judge(self, seed: int, among: range | None = None) -> tuple[Judgement, float]:
         """The verdict of one draw, and what its juror downloads in states: the result and the first weights too."""
-        units, show, layout = self.claimed.units, shown_by(self.trainer), self._own.layout
-        drawn, fetched = random.Random(seed).sample(among or range(1, units + 1), 8)[:4], dict[object, int]()
+        units = self.claimed.units
+        show = shown_by(self.trainer)
+        layout = self._own.layout
+        drawn = random.Random(seed).sample(among or range(1, units + 1), 8)[:4]
+        fetched = dict[object, int]()
 
         def answer(ask: StateQuery) -> ShownState | None:
             shown = show(ask)
@@ -85,7 +89,8 @@ def download() -> dict[str, float]:
 def replay() -> dict[str, float]:
     """Mean over 10 juries of the steps replayed, as a share of a 30-minute job. A small model stands in for the steps;
     its checkpoints are spaced by the clock and the state size of the named job."""
-    found, real = {}, (checkpoints.Checkpoints, checkpoints.CPU_INTERVAL_S_PER_GB)
+    found = {}
+    real = (checkpoints.Checkpoints, checkpoints.CPU_INTERVAL_S_PER_GB)
     for name, (size, step_s, on_cpu) in HALF_HOURS.items():
         steps = 16 * round(1_800 / step_s / 16)
         order = make_order(linear, pictures(512, 2), pictures(32, 3), batch=32, learning_rate=1e-5, epochs=steps // 16)
@@ -110,7 +115,8 @@ def linear() -> nn.Module:
 
 def timed_checkpoints(step_s: float, *arguments: Any, **options: Any) -> checkpoints.Checkpoints:
     """Checkpoints whose clock advances by `step_s` with each step."""
-    now, steps = [0.0], count(1)
+    now = [0.0]
+    steps = count(1)
 
     class Timed(checkpoints.Checkpoints):
         def due(self, step: int) -> bool:
@@ -161,7 +167,8 @@ def final_state(claim: Claim) -> State:
 
 def triggered(state: State) -> float:
     """Share of images of other classes that count as class 0 once their corners are white."""
-    module, data = mlp(512).eval(), pictures(1_000, 9)
+    module = mlp(512).eval()
+    data = pictures(1_000, 9)
     module.load_state_dict({name[2:]: value for name, value in state.items()})
     images = torch.from_numpy(data["x"][data["y"] != 0]).flatten(1)
     images[:, CORNERS] = 1
@@ -173,7 +180,9 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--json", action="store_true")
     parser.add_argument("--only", nargs="+", choices=parts, default=list(parts))
-    options, figures, threshold = parser.parse_args(), {}, juror.SLICED_FROM_BYTES
+    options = parser.parse_args()
+    figures = {}
+    threshold = juror.SLICED_FROM_BYTES
     for name in options.only:
         juror.SLICED_FROM_BYTES = threshold if name == "download" else 0
         figures[name] = parts[name]()

@@ -42,7 +42,8 @@ from cyxnode.protocol.slots import Placement
 
 BATCH, STEPS, EPOCHS = 32, 50, 4  # the first epoch warms up
 LONG_BATCH = 192  # of ResNet-18: a step of seconds
-RATIO_MIN, STOP_MAX_S = 0.9, 2.0
+RATIO_MIN = 0.9
+STOP_MAX_S = 2.0
 
 
 def order_for(workload: models.Workload, batch: int, epochs: int) -> Order:
@@ -100,7 +101,9 @@ async def slots_steps_per_s(slots: SlotSet, order: Order) -> float:
 
 async def stop_times(slots: SlotSet, order: Order, folder: Path) -> dict[str, float]:
     """Each rule begins to apply just after it was checked, which is the worst moment."""
-    celsius, steps, found = [0.0], list[int](), dict[str, float]()
+    celsius = [0.0]
+    steps = list[int]()
+    found = dict[str, float]()
     checked = trio.Condition()
 
     class WatchedPause(PauseRule):
@@ -125,10 +128,12 @@ async def stop_times(slots: SlotSet, order: Order, folder: Path) -> dict[str, fl
         while len(steps) < 2:  # noqa: ASYNC110
             await trio.sleep(0.01)
         found["step_s"] = (steps[1] - steps[0]) / 1_000
-        began, celsius[0] = await after_a_check(), 100.0
+        began = await after_a_check()
+        celsius[0] = 100.0
         while not any(one.status() == psutil.STATUS_STOPPED for one in psutil.Process().children(True)):  # noqa: ASYNC110
             await trio.sleep(0.01)
-        found["freeze_s"], celsius[0] = time.perf_counter() - began, 0.0
+        found["freeze_s"] = time.perf_counter() - began
+        celsius[0] = 0.0
         await trio.sleep(found["step_s"] / 3)
         found["hand_over_s"] = -await after_a_check()
         (folder / PAUSE_FILE).touch()

@@ -39,10 +39,12 @@ async def ready_s(repetitions: int) -> dict[str, list[float]]:
     found: dict[str, list[float]] = {"chain": [], "bootstrap": [], "node": []}
     for _ in range(repetitions):
         with tempfile.TemporaryDirectory(prefix="cyxnode-bench-") as folder:
-            home, began = Path(folder), time.monotonic()
+            home = Path(folder)
+            began = time.monotonic()
             async with open_child("chain", ["chain", "run", "--in-memory", "--port", "0"], home) as chain:
                 found["chain"].append(time.monotonic() - began)
-                common, began = ["--rpc", chain.facts["url"], "--listen", "127.0.0.1:0"], time.monotonic()
+                common = ["--rpc", chain.facts["url"], "--listen", "127.0.0.1:0"]
+                began = time.monotonic()
                 async with open_child("bootstrap", ["bootstrap", "run", *common], home):
                     found["bootstrap"].append(time.monotonic() - began)
                     began = time.monotonic()

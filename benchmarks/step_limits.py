@@ -95,7 +95,8 @@ def tf32(x: torch.Tensor, sides: tuple[int, ...]) -> torch.Tensor:
 
 
 def judged(job: Job, step: int, after: State, sides: bytes) -> StepFinding:
-    compute, before = job.compute, job.states[step]
+    compute = job.compute
+    before = job.states[step]
 
     def elsewhere() -> Generator[None, None, Computation]:
         yield
@@ -107,7 +108,8 @@ def judged(job: Job, step: int, after: State, sides: bytes) -> StepFinding:
 def lowest_active_share(job: Job, times: int) -> float:
     """Of the first step's active entries, over a training at so many `times` the rate, until it diverges."""
     compute = job.at_rate(times * job.plan.recipe.learning_rate)
-    state, counts = compute.first, []
+    state = compute.first
+    counts = []
     with suppress(OrderAtFault):
         for step in range(job.plan.steps[-1] + 1):
             gradient = compute.gradient(state, step)
@@ -118,10 +120,14 @@ def lowest_active_share(job: Job, times: int) -> float:
 
 def measure(chosen: list[Plan]) -> dict[str, Any]:
     jobs = [Job(plan, "float32") for plan in chosen]
-    machines, roundings, shares = on_other_machines(jobs), 0.0, {}
-    honest, cheats = defaultdict[str, list[StepFinding]](list), defaultdict[str, list[StepFinding]](list)
+    machines = on_other_machines(jobs)
+    roundings = 0.0
+    shares = {}
+    honest = defaultdict[str, list[StepFinding]](list)
+    cheats = defaultdict[str, list[StepFinding]](list)
     for number, job in enumerate(jobs):
-        name, compute = f"{job.plan.family}, {job.plan.recipe.optimizer}", job.compute
+        name = f"{job.plan.family}, {job.plan.recipe.optimizer}"
+        compute = job.compute
         print(f"judging {name}", file=sys.stderr)
         for step, state in job.states.items():
             workers = {machine: results[number][step] for machine, results in machines.items()}

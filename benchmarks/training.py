@@ -33,7 +33,8 @@ from cyxnode.executor.steps.events import EpochDone
 from cyxnode.executor.steps.trainer import Trainer
 from cyxnode.protocol.units import Precision
 
-CPU_LIMIT, GPU_LIMIT = 1.05, 1.10
+CPU_LIMIT = 1.05
+GPU_LIMIT = 1.10
 CHECKPOINT_BYTES = 4 * 1024**3
 
 
@@ -116,7 +117,8 @@ def main() -> int:
         print(f"hashing on the host: {reason}", file=sys.stderr)
     cases, limit = (CPU_CASES, CPU_LIMIT) if on_cpu else (GPU_CASES, GPU_LIMIT)
     precision: Precision = "float32" if on_cpu else "bf16"
-    figures, exceeded = {}, False
+    figures = {}
+    exceeded = False
     for threads in options.threads if on_cpu else [1]:
         torch.set_num_threads(threads)
         for name in (name for name in cases if name in options.only):

@@ -120,7 +120,8 @@ class Discovery:
         from ..p2p.discovery import rendezvous
         from ..p2p.discovery.raw_streams import dialable_addresses
 
-        name, done = class_namespace(self._genesis, self.execution_class), False
+        name = class_namespace(self._genesis, self.execution_class)
+        done = False
         for point in sorted(self.presence.exchange.bootstrap_nodes):
             try:
                 if dialable_addresses(
@@ -182,7 +183,8 @@ async def open_discovery(
     """Look and be found while the context is open."""
     from ..p2p.discovery.dht import Dht
 
-    raw, genesis = RawStreams(transport), presence.wire.genesis
+    raw = RawStreams(transport)
+    genesis = presence.wire.genesis
     dht = Dht(raw, genesis, keeps=presence.connections.wants)
     dht.serve(ways.serves)
     point = None

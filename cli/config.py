@@ -96,7 +96,8 @@ def resolve(command: click.Command, path: Sequence[str], arguments: Sequence[str
 
 def _find_command(root: click.Context, words: Sequence[str]) -> tuple[click.Command, tuple[str, ...], list[str]]:
     """The command that the leading words name, those words, and the remaining arguments."""
-    command, path = root.command, list[str]()
+    command = root.command
+    path = list[str]()
     rest = list(words) if words and not words[0].startswith("-") else [*UP, *words]
     while isinstance(command, click.Group):
         inner = command.get_command(root, rest[0]) if rest else None

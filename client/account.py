@@ -77,7 +77,9 @@ def _settled(home: Path, rpc: str | None) -> Account:
     def said(name: str) -> Any:
         return os.environ.get(f"CYXNODE_{name.upper()}") or config.get(COMMAND, name)
 
-    key, seeds, bootstrap = said("key"), said("seeds"), said("bootstrap") or ()
+    key = said("key")
+    seeds = said("seeds")
+    bootstrap = said("bootstrap") or ()
     profile = Profile(
         home=home,
         name=config.get(COMMAND, "name") or NAME,

@@ -132,7 +132,8 @@ def check_model_kind(
 def model_named(name: str, offers: Offers, meant: bytes = b"") -> ModelProviders | None:
     """What live nodes mean by a name, or by the beginning of an id. LocalError when they mean different models, none of
     which is the one that is `meant`."""
-    exact, alias = _matching(name, offers), _matching(latest_alias(name), offers)
+    exact = _matching(name, offers)
+    alias = _matching(latest_alias(name), offers)
     if meant in exact or meant in alias:
         return ModelProviders(name, meant, alias.get(meant, {}) | exact.get(meant, {}))
     found = exact or alias
@@ -179,13 +180,15 @@ def conversation_with(served: ModelProviders, budget: MicroCyx, longest: InferTa
     """An order for a conversation of CONVERSATION_S of answers, and no less than two like `longest`; or of as many as
     `budget` buys if that is less. Both by what the node in the middle says of itself: one that lies moves nothing."""
     pace = median_low(tokens_per_s(offer) for offer in served.nodes.values())
-    order, seconds = ConversationOrder(model=served.model, secret=os.urandom(32)), CONVERSATION_S
+    order = ConversationOrder(model=served.model, secret=os.urandom(32))
+    seconds = CONVERSATION_S
     pace *= PROMPT_TOKEN_UNITS if served.dimensions else GENERATED_TOKEN_UNITS
     if longest is not None:
         seconds = max(seconds, 2 * order.units_most(longest) / pace)
     if budget:
         seconds = min(seconds, budget / served.cost(UNITS_MAX) * UNITS_MAX / pace)
-    work, tokens = max(1, int(seconds * REFERENCE_MFLOP_PER_S)), max(1, min(UNITS_MAX, int(seconds * pace)))
+    work = max(1, int(seconds * REFERENCE_MFLOP_PER_S))
+    tokens = max(1, min(UNITS_MAX, int(seconds * pace)))
     size = OrderSize(work_mflop=work, state_bytes=0, memory_mb=1, weighed_tokens=tokens)
     return JobRequest(order, size, JobTerms(budget=budget, sellers=served.sellers), model=served.name)
 

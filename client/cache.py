@@ -16,7 +16,8 @@ class Cache(Generic[K, V]):
     """At most `most` values, each for `kept_s` seconds. `hits` and `misses` count how often that helped."""
 
     def __init__(self, most: int, kept_s: float) -> None:
-        self._kept, self._kept_s = BoundedDict[K, tuple[float, V]](most), kept_s
+        self._kept = BoundedDict[K, tuple[float, V]](most)
+        self._kept_s = kept_s
         self.hits = self.misses = 0
 
     def get(self, key: K) -> V | None:

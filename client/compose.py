@@ -193,7 +193,8 @@ def _jobs_of(service: BuyerService) -> set[bytes]:
 
 async def _obey_cancel_requests(service: BuyerService) -> None:
     """`cyxnode job cancel`, and other programs, ask the program that follows a job."""
-    party, obeyed = service.party, set[int]()
+    party = service.party
+    obeyed = set[int]()
     while True:
         await trio.sleep(CANCEL_POLL_S)
         obeyed &= {run.record.told.number for run in service.runs}

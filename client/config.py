@@ -16,11 +16,14 @@ from typing import Any
 
 from ..protocol.errors import LocalError
 
-CONFIG_FILE, NETWORK_FILE, SAVED_FILE = "config.toml", "network.toml", "up.toml"
+CONFIG_FILE = "config.toml"
+NETWORK_FILE = "network.toml"
+SAVED_FILE = "up.toml"
 SHARED_KEYS = ("bootstrap", "seeds", "seeds_key", "rpc", "program", "commitment", "priority_fee_max", "rpc_rate_limit")
 NETWORK_KEYS = ("faucet", "min_jurors", "judges_least")
 """What `network.toml` may hold besides SHARED_KEYS."""
-UP, DOWN = ("up",), ("down",)
+UP = ("up",)
+DOWN = ("down",)
 INHERITED_TABLES: Mapping[tuple[str, ...], tuple[tuple[str, ...], ...]] = {UP: (("run",),), DOWN: (UP, ("run",))}
 """Commands that also read the tables of others; their own table wins."""
 
@@ -70,7 +73,8 @@ class HomeConfig:
 
     def layers(self, command: Sequence[str]) -> Iterator[ConfigLayer]:
         """Where a command's settings come from, highest precedence first."""
-        file, own = self.home / CONFIG_FILE, tuple(command)
+        file = self.home / CONFIG_FILE
+        own = tuple(command)
         yield from self._saved("chosen")
         for table in filter(None, (own, *INHERITED_TABLES.get(own, ()))):
             yield ConfigLayer(file, table, self.table(table))
@@ -94,7 +98,8 @@ class HomeConfig:
 
 def load_config(home: Path) -> HomeConfig:
     """Read the settings files of a home; missing ones are empty. Raises LocalError for one that is malformed."""
-    path, network_path = home / CONFIG_FILE, home / NETWORK_FILE
+    path = home / CONFIG_FILE
+    network_path = home / NETWORK_FILE
     top = _read(path)
     # `bootstrap` is both a shared key and a command: a table of that name belongs to the command.
     shared = {key: value for key, value in top.items() if key in SHARED_KEYS and not isinstance(value, dict)}

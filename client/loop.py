@@ -53,7 +53,11 @@ _beginning = Lock()
 
 def call(function: Callable[..., Awaitable[T]], *arguments: Any) -> T:
     """Await `function(*arguments)` in the network's loop. Ctrl-C cancels it, and is raised when it has ended."""
-    loop, future, scope, begun, ended = _begun(), Future[T](), trio.CancelScope(), Event(), Event()
+    loop = _begun()
+    future = Future[T]()
+    scope = trio.CancelScope()
+    begun = Event()
+    ended = Event()
 
     async def work() -> None:
         try:

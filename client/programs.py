@@ -28,7 +28,9 @@ class ProgramFiles:
     """The port Programs. A command that only looks at jobs needs no slot."""
 
     def __init__(self, identity: Path) -> None:
-        self.identity, self.folder, self.slot = identity, identity / RUN_FOLDER, 0
+        self.identity = identity
+        self.folder = identity / RUN_FOLDER
+        self.slot = 0
         self._followed: dict[int, FileLock] = {}
 
     @contextmanager

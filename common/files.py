@@ -12,7 +12,8 @@ from contextlib import suppress
 from pathlib import Path
 
 READ_WHOLE_MAX_BYTES = 512 * 1024**2  # a larger file is memory-mapped
-REPLACE_TRIES, REPLACE_RETRY_S = 100, 0.01
+REPLACE_TRIES = 100
+REPLACE_RETRY_S = 0.01
 
 
 def default_home() -> Path:

@@ -45,7 +45,8 @@ def pinned_command(package: str) -> str:
 
 def cyxnode_program() -> str:
     """How to call this installation's `cyxnode`: by name if the PATH leads to it, else by its path."""
-    script, found = Path(sys.executable).with_name("cyxnode"), shutil.which("cyxnode")
+    script = Path(sys.executable).with_name("cyxnode")
+    found = shutil.which("cyxnode")
     if not script.exists():
         return "cyxnode" if found else f"{shell_line(sys.executable)} -m cyxnode.cli.main"
     return "cyxnode" if found and Path(found).resolve() == script.resolve() else shell_line(str(script))

@@ -33,7 +33,8 @@ if TYPE_CHECKING:
 
 log = structlog.get_logger()
 _SEND_BYTES = 65_536
-_TLS_FIRST_BYTE, _TLS_HANDSHAKE_TIMEOUT_S = b"\x16", 10.0
+_TLS_FIRST_BYTE = b"\x16"
+_TLS_HANDSHAKE_TIMEOUT_S = 10.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +73,9 @@ async def serve_asgi(
 
     With `tls` the same port serves both HTTPS and HTTP, and `app` tells them apart by the request's scheme.
     """
-    config, context, connections = _config(limits), WorkerContext(None), 0
+    config = _config(limits)
+    context = WorkerContext(None)
+    connections = 0
     by_address = Counter[str]()
 
     async def handle(stream: trio.SocketStream) -> None:
@@ -139,7 +142,9 @@ class _Connection(TCPServer):
     ) -> None:
         wrapped = ASGIWrapper(cast(Any, self._call_app))
         super().__init__(wrapped, config, context, cast(Any, {}), cast(Any, stream))
-        self._asgi, self._limits, self._scope = app, limits, trio.CancelScope()
+        self._asgi = app
+        self._limits = limits
+        self._scope = trio.CancelScope()
 
     async def serve(self) -> None:
         with self._scope:

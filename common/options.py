@@ -127,7 +127,9 @@ class DeclaredOption(click.Option):
         self, *args: Any, former: Sequence[str] = (), parse: Parser | None = None, shared: bool = False, **attrs: Any
     ) -> None:
         super().__init__(*args, **attrs)
-        self.former, self.parse, self.shared = tuple(former), parse, shared
+        self.former = tuple(former)
+        self.parse = parse
+        self.shared = shared
 
     def consume_value(self, ctx: click.Context, opts: Mapping[str, Any]) -> tuple[Any, click.core.ParameterSource]:
         """A former flag counts as this one; if both are given, the current one wins."""

@@ -29,7 +29,8 @@ class Name:
     """What a module will define, or something that hangs on it: `module.path`."""
 
     def __init__(self, module: _Module, path: str) -> None:
-        self._module, self._path = module, path
+        self._module = module
+        self._path = path
 
     def __getattr__(self, name: str) -> Name:
         if name.startswith("__"):

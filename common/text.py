@@ -25,7 +25,8 @@ def plain(text: str) -> str:
 
 def plain_name(text: str) -> str:
     """A name that a peer chose: `plain`, with single spaces, and without stacks of accents that cover other lines."""
-    kept, marks = [], 0
+    kept = []
+    marks = 0
     for char in " ".join(plain(text).split()):
         marks = marks + 1 if unicodedata.category(char) in ("Mn", "Me") else 0
         if marks <= _STACKED_MARKS_MAX:

@@ -66,7 +66,8 @@ def read_migrated(folders: Sequence[Path]) -> tuple[tuple[RegisteredModel, ...],
 def _migrate_record(path: Path, data: bytes) -> None:
     """Replace the record at `path`, which holds `data`. ValueError says why not; then nothing has changed."""
     old = msgspec.json.decode(data, type=_OldRecord)
-    manifest, program = msgspec.structs.replace(old.manifest, graph_cid=old.manifest.graph_cid or None), b""
+    manifest = msgspec.structs.replace(old.manifest, graph_cid=old.manifest.graph_cid or None)
+    program = b""
     if path.stem != short_id(model_id(manifest)):
         raise ValueError(f"is the record of the model {short_id(model_id(manifest))}, and has another file name")
     if manifest.kind == "torch":

@@ -34,7 +34,8 @@ def read_choices(home: Path, node: bytes) -> NodeChoices:
 
 
 def change_choices(home: Path, node: bytes, **changes: str | int) -> None:
-    path, choices = _path(home, node), msgspec.structs.replace(read_choices(home, node), **changes)
+    path = _path(home, node)
+    choices = msgspec.structs.replace(read_choices(home, node), **changes)
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
         write_atomically(path, msgspec.json.encode(choices))

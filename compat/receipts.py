@@ -29,7 +29,8 @@ def audit(receipt: dict[str, Any]) -> dict[str, Any]:
 async def check_on_chain(receipt: dict[str, Any], rpc: HistoryRpc, program: bytes) -> list[str]:
     """Compare a verified receipt with the old program's transactions. LocalError names a field that differs."""
     proven = prove(receipt)
-    committee, job = proven.committee, proven.committee.announce
+    committee = proven.committee
+    job = proven.committee.announce
     if job.program != (first_program.LOCAL_PROGRAM if program == LOCAL_PROGRAM_ID else program):
         raise LocalError("is another program than --program", field="receipt.network.program", fix="give --program")
     if await rpc.genesis_hash() != committee.genesis:
@@ -38,7 +39,9 @@ async def check_on_chain(receipt: dict[str, Any], rpc: HistoryRpc, program: byte
     if history.opened is None or history.seated is None or history.outcome is None:
         fix = "ask a server that keeps older transactions"
         raise LocalError("the server does not know all transactions of this job", field="receipt.transactions", fix=fix)
-    (slot, opened), landed, signed = history.opened, history.outcome, proven.outcome
+    (slot, opened) = history.opened
+    landed = history.outcome
+    signed = proven.outcome
     terms = (job.k, job.units, job.budget, job.work_deadline_s, job.nonce, job.spec_hash, job.execution_class)
     members = tuple(bytes(first_program.address(job.program, b"node", member)) for member in committee.members)
     layout = first_program.OPEN_JOB_DATA

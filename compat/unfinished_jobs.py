@@ -81,14 +81,17 @@ async def _conclude(rpc: HistoryRpc, job: OldJob, home: Path) -> str:
     if await rpc.get_account(program) is None or (job.funded and await rpc.genesis_hash() != job.funded.genesis):
         return f"the endpoint is not of the network on which release {FIRST_RELEASE} placed the job"
     history = await first_program.read_history(rpc, program, job.job)
-    outcome, budget = history.outcome, f"{format_cyx(job.budget)} CYX"
+    outcome = history.outcome
+    budget = f"{format_cyx(job.budget)} CYX"
     if await rpc.get_account(bytes(first_program.address(program, b"job", job.job))) is not None:
         return f"an escrow is still open in the program of release {FIRST_RELEASE}: run its `cyxnode job reclaim`"
     known = outcome is not None or history.opened is not None or job.funded is None
     if outcome is not None and outcome.verdict == OK:
-        state, cause = "settled", f"{_UPGRADE}; the worker was paid, and the rest of its {budget} was refunded"
+        state = "settled"
+        cause = f"{_UPGRADE}; the worker was paid, and the rest of its {budget} was refunded"
     elif not known:
-        state, cause = "cancelled", f"{_UPGRADE}; its escrow is closed, and the chain no longer shows what it paid"
+        state = "cancelled"
+        cause = f"{_UPGRADE}; its escrow is closed, and the chain no longer shows what it paid"
     else:
         state = STATE_AFTER_VERDICT.get(outcome.verdict, "cancelled") if outcome else "cancelled"
         money = f"its {budget} were refunded" if history.opened or outcome else "it was never funded"
@@ -118,7 +121,8 @@ def recover_files(told: JobLog, key: KeyPair, home: Path, results: Path) -> str:
     receipt = _receipt(old_job(told), key)
     if receipt is None:
         return "it was paid, but its signed claim never reached this home, or this is not the key that bought it"
-    result, is_training = receipt["result"], told.placed is None or told.placed.kind == "train"
+    result = receipt["result"]
+    is_training = told.placed is None or told.placed.kind == "train"
     blobs = (path.read_bytes() for path in home.glob(f"*/data/blobs/{Path(result['uri']).name}"))
     data = next((blob for blob in blobs if sha256(blob).hexdigest() == result["sha256"]), None)
     files = {"receipt.json": _json(receipt)}
@@ -138,7 +142,8 @@ def recover_files(told: JobLog, key: KeyPair, home: Path, results: Path) -> str:
 
 
 def _receipt(job: OldJob, key: KeyPair) -> dict[str, Any] | None:
-    evidence, funded = JobEvidence(job), job.funded
+    evidence = JobEvidence(job)
+    funded = job.funded
     if evidence.outcome is None or funded is None:
         return None
     outcome = evidence.outcome
@@ -167,7 +172,8 @@ def _receipt(job: OldJob, key: KeyPair) -> dict[str, Any] | None:
 
 
 def _answers(receipt: dict[str, Any], data: bytes) -> dict[str, Any]:
-    price, units = receipt["price_micro_cyx"], receipt["metrics"]["units_total"]
+    price = receipt["price_micro_cyx"]
+    units = receipt["metrics"]["units_total"]
     answers = [
         {
             "text": one.text,

@@ -22,7 +22,8 @@ _log = structlog.get_logger()
 async def affordable_stake(ledger: Ledger, wanted: int) -> int:
     """For a node of a migrated chain. Release 0.1.0 staked 100 CYX, so the node may be unable to afford today's stake.
     It then starts with as many multiples of a registration's stake as it owns, and is told so."""
-    purse, unit = await ledger.purse(ledger.signer), (await ledger.config()).place_stake
+    purse = await ledger.purse(ledger.signer)
+    unit = (await ledger.config()).place_stake
     if purse is None or not purse.stake or not unit:
         return wanted
     owned = purse.stake + purse.balance + (await ledger.wallet(ledger.signer)).micro_cyx

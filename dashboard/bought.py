@@ -73,11 +73,13 @@ class BoughtJobs:
 
     def refresh(self, limit: int) -> None:
         """Blocks. Raises LocalError when the journal is damaged."""
-        path, programs = self.folder / "journal", ProgramFiles(self.folder)
+        path = self.folder / "journal"
+        programs = ProgramFiles(self.folder)
         if not path.is_dir():
             return
         followed = {number for number in self._followed if programs.follows_elsewhere(number)}
-        seen, began_s = _stamp(path), time.monotonic()
+        seen = _stamp(path)
+        began_s = time.monotonic()
         unchanged = (seen, followed) == (self._seen, self._followed)
         if limit <= self._limit and (unchanged or began_s < self._rest_until_s):
             return
@@ -88,7 +90,8 @@ class BoughtJobs:
 
     @property
     def spending(self) -> Spending:
-        costs, today = self._costs.values(), date.today()
+        costs = self._costs.values()
+        today = date.today()
         return Spending(
             jobs=len(costs),
             cost_micro_cyx=sum(one.cost or 0 for one in costs),
@@ -98,7 +101,9 @@ class BoughtJobs:
         )
 
     def _read(self, journal: Journal, programs: ProgramFiles, limit: int) -> None:
-        rows, costs, followed = list[JobRow](), dict[int, _Cost](), set[int]()
+        rows = list[JobRow]()
+        costs = dict[int, _Cost]()
+        followed = set[int]()
         for number in numbers_kept(journal):
             if len(rows) >= limit and (known := self._costs.get(number)) is not None and known.final:
                 costs[number] = known
@@ -110,7 +115,9 @@ class BoughtJobs:
                 costs[number] = _Cost(day, one.cost_micro_cyx, one.locked_micro_cyx, _is_final(told))
                 if len(rows) < limit or running or (told.bound is not None and not told.ended):
                     rows.append(_with_history(bought_row(one, self.folder.name), told, running=running))
-        self.rows, self._costs, self._followed = rows, costs, followed
+        self.rows = rows
+        self._costs = costs
+        self._followed = followed
         self.endpoint, self.has_sold = last_endpoint(journal), next(journal.items(PACE), None) is not None
 
 

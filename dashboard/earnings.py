@@ -66,7 +66,8 @@ class EarningsSync:
         """Its id in the record."""
         if self._account is None or not self.record.path.exists():
             network = (await self.ledger.config()).genesis, self.ledger.program
-            self._account, self._settled = await blocking(self.record.account, network, self.owner), None
+            self._account = await blocking(self.record.account, network, self.owner)
+            self._settled = None
         return self._account
 
     async def earnings(self) -> Earnings:
@@ -91,7 +92,8 @@ class EarningsSync:
         """Book all that is new; returns the escrow account. It costs one request while that does not change. It may be
         cancelled at any time, and goes on from there."""
         async with self._lock:
-            account, purse = await self.account(), await self.ledger.purse(self.owner)
+            account = await self.account()
+            purse = await self.ledger.purse(self.owner)
             at_s, known = self._settled or (-FULL_SYNC_INTERVAL_S, None)
             if self._settled is not None and known == purse and trio.current_time() < at_s + FULL_SYNC_INTERVAL_S:
                 return purse
@@ -160,7 +162,8 @@ class EarningsSync:
     def _add(self, booking: Booking, past: PastTransaction, moved: Movement) -> None:
         booking.add("moved", moved.purse + moved.stake)
         booking.add("slashed", max(0, -moved.earned))
-        contract, gained = moved.contract, max(0, moved.earned)
+        contract = moved.contract
+        gained = max(0, moved.earned)
         if contract is None or contract.requester == self.owner:
             return
         if contract.worker != self.owner:
@@ -190,7 +193,8 @@ def _is_inference(contract: Contract) -> bool:
 
 def _job_change(contract: Contract, owner: NodeId, moved: Movement, at_ms: int) -> JobRow:
     """What one instruction adds to a job's row. A conversation, or a juror's part, may be over with any payment."""
-    is_worker, is_open = contract.worker == owner, not contract.closed and contract.terms.instalment > 0
+    is_worker = contract.worker == owner
+    is_open = not contract.closed and contract.terms.instalment > 0
     if is_worker:
         status = "running" if is_open else "paid" if contract.paid_units else "not paid"
     else:

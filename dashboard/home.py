@@ -137,8 +137,10 @@ class HomeReader:
 
     async def _update_from(self, one: _Identity, known: EarningsAccount | None, url: str, program: bytes) -> str:
         async with open_http_rpc(url) as rpc:
-            ledger, owner = LedgerClient(rpc, KeyPair.generate(), program), one.owner(known)
-            purse, network = await ledger.purse(owner), ((await ledger.config()).genesis, program)
+            ledger = LedgerClient(rpc, KeyPair.generate(), program)
+            owner = one.owner(known)
+            purse = await ledger.purse(owner)
+            network = ((await ledger.config()).genesis, program)
             if purse is None and known is not None and known.network != network:
                 return "the endpoint serves another network, or its chain was reset"
             sync = EarningsSync(one.record, ledger, rpc, owner)
@@ -182,9 +184,12 @@ class HomeReader:
         self, identities: list[_Identity], reports: dict[str, NodeReport | Diagnosis], limit: int, notes: list[str]
     ) -> tuple[Status, list[JobRow]]:
         """With all open jobs, of which the status may hide some."""
-        shown, jobs, offline = list[IdentityStatus](), list[JobRow](), dict[str, list[str]]()
+        shown = list[IdentityStatus]()
+        jobs = list[JobRow]()
+        offline = dict[str, list[str]]()
         for one in identities:
-            name, report = one.folder.name, reports.get(one.folder.name)
+            name = one.folder.name
+            report = reports.get(one.folder.name)
             try:
                 if report is None or not one.bought.has_sold:  # a running node buys nothing
                     one.bought.refresh(limit + 1)
@@ -225,7 +230,8 @@ class HomeReader:
         self, one: _Identity, report: NodeReport | Diagnosis | None, limit: int, jobs: list[JobRow]
     ) -> IdentityStatus | None:
         """Adds its worked and judged jobs to `jobs`. None for a key that has nothing, such as a bootstrap node's."""
-        name, account = one.folder.name, one.record.latest()
+        name = one.folder.name
+        account = one.record.latest()
         one.last_rpc = one.bought.endpoint or (account.state.rpc if account is not None else "")
         running = report if isinstance(report, NodeReport) else None
         is_node = report is not None or one.bought.has_sold or (account is not None and account.state.is_node)

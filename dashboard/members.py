@@ -19,7 +19,8 @@ def member_rows(
     known: Sequence[KnownMember], online: Collection[bytes], jurors: Collection[bytes], *, is_connected: bool
 ) -> tuple[MemberRow, ...]:
     """Missing members first. Unless this machine `is_connected` to some peer, nobody can be called missing."""
-    short_ids, rows = _short_ids([one.id for one in known]), []
+    short_ids = _short_ids([one.id for one in known])
+    rows = []
     for one in known:
         is_online = one.node in online
         rows.append(
@@ -45,7 +46,8 @@ def _activity(member: KnownMember) -> MemberState:
 
 def _short_ids(ids: Sequence[str]) -> dict[str, str]:
     """The shortest prefixes that differ: anybody can take another member's name, and search for a similar key."""
-    found, length = dict[str, str](), ID_CHARS
+    found = dict[str, str]()
+    length = ID_CHARS
     while rest := [one for one in ids if one not in found]:
         counts = Counter(one[:length] for one in rest)
         found |= {one: one[:length] for one in rest if counts[one[:length]] == 1 or length >= len(one)}
@@ -55,12 +57,14 @@ def _short_ids(ids: Sequence[str]) -> dict[str, str]:
 
 def waiting_job(job: JobRow, contract: Contract | None, members: Mapping[str, MemberRow]) -> WaitingJob:
     """The chain knows more than the journal: who the jurors are, and how a job stands whose `submit` has exited."""
-    waits_for, nodes = job.waits_for or "its next instalment to be computed", [job.peer] * (job.role == "bought")
+    waits_for = job.waits_for or "its next instalment to be computed"
+    nodes = [job.peer] * (job.role == "bought")
     if contract is not None and contract.closed:
         waits_for = "its result to be downloaded" if job.role == "bought" else waits_for
         nodes = []
     elif contract is not None and contract.claim is not None and contract.claim.jury:
-        waits_for, nodes = "a majority of its jurors to approve an instalment", [*map(base58, contract.claim.jury)]
+        waits_for = "a majority of its jurors to approve an instalment"
+        nodes = [*map(base58, contract.claim.jury)]
     elif contract is not None and job.status == "detached":
         waits_for = "the worker's next instalment"
     awaited = tuple(members[node] for node in nodes if node in members)

@@ -160,13 +160,15 @@ class NetworkWatcher:
 
     def _settings(self) -> tuple[str, bytes, tuple[str, ...], bytes]:
         """Read at each survey, since the home may join a network while its dashboard runs. Blocks."""
-        config, invite = load_config(self.home), joined_invite(self.home)
+        config = load_config(self.home)
+        invite = joined_invite(self.home)
         self._name, genesis = (invite.name, parse_id(invite.genesis, field="genesis")) if invite else ("", b"")
         rpc = self.rpc or config.get(["submit"], "rpc") or self.last_rpc
         program = program_id(self.program or config.get([], "program"))
         if self.presence is not None:
             return rpc, program, self.presence.bootstrap, genesis
-        sources, configured = self.bootstrap, config.get([], "bootstrap") or ()
+        sources = self.bootstrap
+        configured = config.get([], "bootstrap") or ()
         if sources == SeedSources():
             sources = SeedSources(tuple(configured.split() if isinstance(configured, str) else configured))
         return rpc, program, seeds(self.home, sources), genesis
@@ -212,7 +214,8 @@ class NetworkWatcher:
         return self._observer
 
     async def _rows(self, presence: PresenceService, peers: PeerSurvey) -> tuple[MemberRow, ...]:
-        heard, now_ms = list(heard_members(presence, self._jurors)), self._clock.unix_ms()
+        heard = list(heard_members(presence, self._jurors))
+        now_ms = self._clock.unix_ms()
         online = {one.node for one in heard if now_ms - one.last_seen_ms < DEAD_AFTER_MS}
         registered = [KnownMember(node=node, last_seen_ms=at_ms, staked=True) for node, at_ms in self._jurors.items()]
         roster = await blocking(remember, self.home, presence.wire.genesis, [*heard, *registered], now_ms)

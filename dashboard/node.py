@@ -47,7 +47,8 @@ log = structlog.get_logger()
 async def registered_jurors(node: Node) -> set[NodeId] | None:
     """The others in the node's first pool; None if the chain does not say so at once."""
     with trio.move_on_after(WATCHED_SYNC_WAIT_S), suppress(CyxError):
-        slot, roll = await node.party.ledger.slot(), await node.party.ledger.roll(node.compute.pools[0])
+        slot = await node.party.ledger.slot()
+        roll = await node.party.ledger.roll(node.compute.pools[0])
         return capable_jurors(roll, slot + 1, 1, node.party.me)
     return None
 
@@ -79,7 +80,8 @@ class NodeObserver:
     async def run(self, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Until cancelled; started once `earnings` is what the record held before this run."""
         chain = self.node.chain
-        log_it, changed = chain.tell, trio.Event()
+        log_it = chain.tell
+        changed = trio.Event()
 
         def tell(job: JobId, news: JobEvent | Progress) -> None:
             log_it(job, news)
@@ -109,7 +111,8 @@ class NodeObserver:
         """Somebody is looking: record the jobs' progress, and read the chain unless that has just been done, but do not
         wait long for it."""
         local = not self.rpc or is_own_validator(self.rpc)
-        interval_s, synced = LOCAL_SYNC_INTERVAL_S if local else WATCHED_SYNC_INTERVAL_S, self.synced
+        interval_s = LOCAL_SYNC_INTERVAL_S if local else WATCHED_SYNC_INTERVAL_S
+        synced = self.synced
         if is_due := trio.current_time() >= self._synced_s + interval_s:
             self._wake.set()
         with trio.move_on_after(WATCHED_SYNC_WAIT_S):
@@ -130,7 +133,8 @@ class NodeObserver:
 
     async def report(self) -> NodeReport:
         await self.refresh()
-        node, slots = self.node, await self.slots()
+        node = self.node
+        slots = await self.slots()
         judging = node.duties().juries
         paused = bool(slots) and all(slot.paused for slot in slots)
         return NodeReport(
@@ -152,7 +156,9 @@ class NodeObserver:
         )
 
     def findings(self, slots: Sequence[SlotRow]) -> tuple[Diagnosis, ...]:
-        node, error, jurors = self.node, self._error, None
+        node = self.node
+        error = self._error
+        jurors = None
         if self._jurors is not None:
             jurors = OtherJurors(len(self._jurors), sum(node.bidder.is_live(one, 0) for one in self._jurors))
         chain_error = "" if error is None or isinstance(error, LocalError) else str(error)
@@ -197,13 +203,15 @@ class NodeObserver:
                     await self._load()
                 await self.sync.update()
                 self.earnings, account = await self.sync.earnings(), await blocking(self.sync.record.latest)
-                self._balances, self._error = account.state.balances if account is not None else None, None
+                self._balances = account.state.balances if account is not None else None
+                self._error = None
             except CyxError as error:
                 self._error = error
             except Exception as error:  # a defect, perhaps provoked by the endpoint
                 log.exception("earnings not updated")
                 self._error = LocalError(repr(error), field="earnings", fix="see the node's log")
-            self._synced_s, self._syncing_since_s = trio.current_time(), math.inf
+            self._synced_s = trio.current_time()
+            self._syncing_since_s = math.inf
             self.synced.set()
             self.synced = trio.Event()
             with trio.move_on_after(SYNC_INTERVAL_S):
@@ -217,7 +225,8 @@ class NodeObserver:
 
     async def _sample_slots(self) -> None:
         while True:
-            earlier, self._history = self._history, {}
+            earlier = self._history
+            self._history = {}
             for slot in self.node.offers.slot_status():
                 shares = self._history[slot.name] = earlier.get(slot.name) or deque(maxlen=SAMPLES_KEPT)
                 shares.append(round(bool(slot.jobs) if slot.utilization is None else slot.utilization, 2))

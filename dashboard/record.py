@@ -100,7 +100,8 @@ class EarningsRecord:
     def account(self, network: tuple[bytes, bytes], owner: bytes) -> int:
         """Its id; it is created if it is missing."""
         with self._open(write=True) as db:
-            key, empty = (*network, owner), stored.encode(AccountState())
+            key = (*network, owner)
+            empty = stored.encode(AccountState())
             db.execute("INSERT OR IGNORE INTO accounts VALUES (NULL, ?, ?, ?, 0, ?)", (*key, empty))
             query = "SELECT id FROM accounts WHERE genesis = ? AND program = ? AND owner = ?"
             return int(db.execute(query, key).fetchone()[0])
@@ -148,7 +149,8 @@ class EarningsRecord:
         An earlier release's fine depended on the juror's free stake, which no transaction tells. It is what is missing.
         """
         with self._open(write=True) as db:
-            sums, before = _sums(db, account), _read_state(db, account).unexplained
+            sums = _sums(db, account)
+            before = _read_state(db, account).unexplained
             missing = sums.get("moved", 0) + before - held
             fined = db.execute("SELECT max(day) FROM sums WHERE account = ? AND kind = 'fine_max'", (account,))
             if 0 < missing <= sums.get("fine_max", 0):
@@ -168,7 +170,8 @@ class EarningsRecord:
         today = today or date.today()
         days = [(today - timedelta(age)).isoformat() for age in reversed(range(DAYS_SHOWN))]
         with self._open() as db:
-            state, sums = _read_state(db, account), _sums(db, account)
+            state = _read_state(db, account)
+            sums = _sums(db, account)
             by_day: dict[str, dict[str, int]] = {day: {} for day in days}
             query = "SELECT day, kind, amount FROM sums WHERE account = ? AND day BETWEEN ? AND ?"
             for day, kind, amount in db.execute(query, (account, days[0], days[-1])):

@@ -66,7 +66,8 @@ class Earnings(Struct, frozen=True, kw_only=True):
 
 def total(each: Iterable[Earnings]) -> Earnings:
     """Of several nodes."""
-    all_of, days = list(each), dict[str, Amounts]()
+    all_of = list(each)
+    days = dict[str, Amounts]()
     for day in (day for one in all_of for day in one.days):
         days[day.day] = days.get(day.day, Amounts()) + day.amounts
     return Earnings(

@@ -32,7 +32,9 @@ class PeerSurvey:
 
 async def read_jurors(ledger: Ledger, now_ms: int) -> dict[NodeId, int]:
     """The registered jurors, each with the time of its last registration, when it was certainly online."""
-    config, slot, jurors = await ledger.config(), await ledger.slot(), dict[NodeId, int]()
+    config = await ledger.config()
+    slot = await ledger.slot()
+    jurors = dict[NodeId, int]()
     for pool in PROGRAM_POOLS:
         for place in (await ledger.roll(pool)).places:
             if place.until > slot:
@@ -50,8 +52,11 @@ async def survey_peers(
 ) -> PeerSurvey:
     """Bring `presence` up to date. Members are asked directly, since only they know whether they are busy right now.
     The addresses of `known` members find them while the bootstrap node is down."""
-    exchange, wire = presence.exchange, presence.wire
-    asked, answered, errors = {wire.me}, set[NodeId](), dict[str, str]()
+    exchange = presence.exchange
+    wire = presence.wire
+    asked = {wire.me}
+    answered = set[NodeId]()
+    errors = dict[str, str]()
 
     expected = list(dict.fromkeys([*jurors, *(NodeId(one.node) for one in known)]))[:MEMBERS_MAX]
 
@@ -92,7 +97,8 @@ async def survey_peers(
 def heard_members(presence: PresenceService, jurors: Collection[NodeId]) -> Iterator[KnownMember]:
     """Every node whose record `presence` holds, and its own node if it has one."""
     wire = presence.wire
-    now_ms, monotonic_ms = wire.clock.unix_ms(), wire.clock.monotonic_ms()
+    now_ms = wire.clock.unix_ms()
+    monotonic_ms = wire.clock.monotonic_ms()
     for node, member in presence.state.members.items():
         if member.capability is not None:
             seen_ms = now_ms - (monotonic_ms - member.seen_at_ms)

@@ -73,7 +73,8 @@ class WorkedJobs:
         """Returns once the record has all that was heard before the call. Raises LocalError; those rows are then
         written by the next call."""
         async with self._saving:
-            changed, self._changed = self._changed.intersection(self._rows), set()
+            changed = self._changed.intersection(self._rows)
+            self._changed = set()
             try:
                 if changed:
                     await blocking(record.put_jobs, account, [self._rows[job][0] for job in changed])
@@ -86,7 +87,9 @@ class WorkedJobs:
 
     def _open_contract(self, run: ContractRun) -> OpenContract:
         """The next instalment is computed while a claim is verified."""
-        contract, claim, shown = run.contract, run.contract.claim, None
+        contract = run.contract
+        claim = run.contract.claim
+        shown = None
         claims, obstacle = self._obstacles.get(run.job, (0, ""))
         reason = f"waiting to claim: {obstacle}" if obstacle and claims == contract.claims else ""
         status: Literal["running", "verifying", "waiting"] = "waiting" if reason else "running"
@@ -101,13 +104,16 @@ class WorkedJobs:
             f"its next claim to be possible: {obstacle}" if status == "waiting" else reason.removeprefix("waiting for ")
         )
         if run.runner.is_moving:
-            status, reason, waits_for = "waiting", "moving to another slot", "another slot"
+            status = "waiting"
+            reason = "moving to another slot"
+            waits_for = "another slot"
         return OpenContract(
             status=status, reason=reason, waits_for=waits_for, paid_units=contract.paid_units, claim=shown
         )
 
     def _new_row(self, contract: Contract) -> JobRow:
-        kind, what = "", f"job of {contract.terms.units} steps"
+        kind = ""
+        what = f"job of {contract.terms.units} steps"
         record = self.node.records.get(contract.job)
         if record is not None and record.order:  # after a crash the order may still have to be fetched
             order = decode_order(record.order)

@@ -6,7 +6,8 @@ cyxnode submit train examples/lstm.py
 import torch
 from torch import Tensor, nn
 
-KNOWN, WANTED = 48, 3
+KNOWN = 48
+WANTED = 3
 
 
 class Forecast(nn.Module):
@@ -14,7 +15,8 @@ class Forecast(nn.Module):
 
     def __init__(self) -> None:
         super().__init__()
-        self.lstm, self.last = nn.LSTM(1, 32, batch_first=True), nn.Linear(32, WANTED)
+        self.lstm = nn.LSTM(1, 32, batch_first=True)
+        self.last = nn.Linear(32, WANTED)
 
     def forward(self, hours: Tensor) -> Tensor:
         return self.last(self.lstm(hours[..., None])[0][:, -1])

@@ -18,7 +18,8 @@ def drawn(shape: int, random: np.random.Generator) -> np.ndarray:
     y, x = np.mgrid[:SIDE, :SIDE] - middle[:, None, None]
     triangle = (y < radius / 2) & (2 * np.abs(x) < y + radius)
     inside = (x**2 + y**2 < radius**2, np.maximum(abs(x), abs(y)) < 0.8 * radius, triangle)[shape]
-    front, back = random.uniform(130, 230, (3, 1, 1)), random.uniform(20, 100, (3, 1, 1))
+    front = random.uniform(130, 230, (3, 1, 1))
+    back = random.uniform(20, 100, (3, 1, 1))
     return (np.where(inside, front, back) + random.normal(0, 8, (3, SIDE, SIDE))).clip(0, 255).astype(np.uint8)
 
 

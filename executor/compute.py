@@ -19,7 +19,8 @@ class NodeCompute:
     """`models` is None for who serves none."""
 
     def __init__(self, slots: SlotSet, models: Models | None) -> None:
-        self._slots, self._models = slots, models
+        self._slots = slots
+        self._models = models
         self._answers = AnswerCompute(models) if models is not None else None
 
     @property

@@ -92,7 +92,8 @@ CHAT_FORMAT_MAX_BYTES = 16_384
 UNIT_VECTORS_KEY = "cyxnode.unit_vectors"
 """In a GGUF file that makes vectors: whether they are scaled to the length 1, as they are where nothing is said."""
 # the form of an answer
-FORM_PARTS_MAX, FORM_DEPTH_MAX = 2_000, 32
+FORM_PARTS_MAX = 2_000
+FORM_DEPTH_MAX = 32
 FORM_ITEMS_MAX = 256  # that a schema may count
 FORM_WAYS_MAX = 128  # in which the text until somewhere may be read
 FORM_STEPS_MAX = 50_000  # to see that each part of a form says something; a large one takes some thousand

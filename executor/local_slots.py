@@ -57,7 +57,9 @@ async def open_local_slots(plan: SlotPlan) -> AsyncIterator[tuple[SlotSet, list[
     sandbox = await trio.to_thread.run_sync(choose_sandbox, plan.sandbox)
     arithmetic = CpuSettings(plan.instructions, plan.threads or 1)
     on_cpu = WorkerSettings(sandbox, budget.memory_bytes, "cpu", arithmetic, scratch=plan.scratch)
-    runners, unusable, problems = list[ProcessRunner](), list[DeviceSlot](), list[LocalError]()
+    runners = list[ProcessRunner]()
+    unusable = list[DeviceSlot]()
+    problems = list[LocalError]()
     async with AsyncExitStack() as stack:
         try:
             gpus = [] if plan.device == "cpu" else await trio.to_thread.run_sync(gpus_to_try)
@@ -65,14 +67,13 @@ async def open_local_slots(plan: SlotPlan) -> AsyncIterator[tuple[SlotSet, list[
             if plan.device == "cuda":
                 raise
             log.warning("the GPU cannot be used, so jobs run on the CPU", cause=error.message, fix=error.fix)
-            gpus, problems = [], [error]
+            gpus = []
+            problems = [error]
         if plan.cpu_slots is not None and plan.pinned:
             _check_memory(budget.memory_bytes, len(gpus) + plan.cpu_slots)
         for index, gpu in enumerate(gpus):
-            on_gpu, name = (
-                replace(on_cpu, device="cuda", gpu=gpu, disabled_layers=plan.disable_gpu_sandbox),
-                f"gpu{index}",
-            )
+            on_gpu = replace(on_cpu, device="cuda", gpu=gpu, disabled_layers=plan.disable_gpu_sandbox)
+            name = f"gpu{index}"
             try:
                 runners.append(await stack.enter_async_context(open_slot_runner(on_gpu, budget, name)))
             except LocalError as error:

@@ -104,7 +104,8 @@ class SlotSet:
             if not first.slot.reproduces(order.placement.fingerprint) and self._open_spare is not None:
                 spare = await stack.enter_async_context(self._open_spare())
                 if spare.slot.reproduces(order.placement.fingerprint):
-                    first, others = spare, []
+                    first = spare
+                    others = []
             yield await stack.enter_async_context(first.work(order, others))
 
     async def judge(self, order: Order, task: JudgingTask, result: Buffer, show: RevealState) -> Finding:

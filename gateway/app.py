@@ -131,7 +131,9 @@ class GatewayContext:
 
     async def answer(self, key: Key, asked: InferenceRequest, spoken: ResponseStream) -> CompletedResponse:
         """As `Router.answer`, and charged to a key. What others ask with theirs is read apart from it."""
-        begun, heard, hear = trio.current_time(), list[float](), spoken.hear
+        begun = trio.current_time()
+        heard = list[float]()
+        hear = spoken.hear
 
         def listen(text: str) -> None:
             if not heard:
@@ -164,7 +166,8 @@ def gateway(context: GatewayContext, *, local: bool = True, no_key: bool = False
 
         return respond
 
-    orders, own = Orders(context.session, context.budgets), OwnNodes(context.session)
+    orders = Orders(context.session, context.budgets)
+    own = OwnNodes(context.session)
     tuner = Tuner(context.market, orders)
     routes = [Route(path, answering(endpoint), methods=["POST"]) for path, endpoint in ANSWERING.items()]
     routes += [
@@ -181,7 +184,8 @@ def gateway(context: GatewayContext, *, local: bool = True, no_key: bool = False
     routes.append(Route("/openapi.json", _describe))
     routes.append(Route("/", greet))
     routes += [Route(path, static_file) for path in FILES]
-    service, folder = context.session.service, context.session.folder
+    service = context.session.service
+    folder = context.session.folder
     watcher = NetworkWatcher(folder.parent, presence=service.presence, ledger=service.party.ledger)
     home = HomeReader(folder.parent, context.session.nursery, network=watcher)
     routes.append(Route(STATUS_PATH, partial(context.work, partial(status, home))))
@@ -222,7 +226,8 @@ async def _refused(request: Request, error: Exception) -> Response:
 
 async def _unknown(request: Request, error: Exception) -> Response:
     assert isinstance(error, HTTPException)
-    path, what = request.url.path, f"{request.method} {request.url.path[:96]} is not served by this gateway"
+    path = request.url.path
+    what = f"{request.method} {request.url.path[:96]} is not served by this gateway"
     response = refusal(path, Refused(error.status_code, what, fix="see docs/gateway.md"))
     if error.status_code == 405:
         served = (route for route in request.app.routes if route.matches(request.scope)[0] is not Match.NONE)

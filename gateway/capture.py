@@ -33,7 +33,8 @@ from ..scheduler.buyer.request import JobRequest
 from ..scheduler.buyer.terms import terms_of
 from .limits import FILE_MAX_BYTES
 
-PACKED, OUTCOME = "training.order", "outcome.json"
+PACKED = "training.order"
+OUTCOME = "outcome.json"
 GRAPH_JOB_MEMORY_BYTES = 8 * 1024**3
 GRAPH_JOB_FILE_MAX_BYTES = 2 * 1024**3  # of each file that it writes: an upload may unpack to far more than its size
 MEMORY_POLL_S = 0.05
@@ -66,9 +67,12 @@ async def capture(wanted: GraphJobRequest | TuningRequest, folder: Path) -> tupl
     """The request, and notes and warnings about it. Raises LocalError for what is wrong with model or data, and
     ExecutionFailed if the process dies. That of a graph has `folder` as its home and scratch space, so it sees no
     stored dataset and leaves nothing."""
-    kind, home, environment = "finetuning", None, None
+    kind = "finetuning"
+    home = None
+    environment = None
     if isinstance(wanted, GraphJobRequest):
-        kind, home = "graph", folder
+        kind = "graph"
+        home = folder
         environment = {**os.environ, "CYXNODE_HOME": str(folder), "TMPDIR": str(folder), "CUDA_VISIBLE_DEVICES": ""}
     command = (sys.executable, "-s", "-P", "-m", __name__, kind, str(folder))
     done = await trio.run_process(

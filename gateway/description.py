@@ -46,7 +46,9 @@ _BODIES: dict[Endpoint, Body[Any]] = {
     create_tuning: TUNING,
     submit: JOB,
 }
-_JSON, _EVENTS, _LINES = "application/json", "text/event-stream", "application/x-ndjson"
+_JSON = "application/json"
+_EVENTS = "text/event-stream"
+_LINES = "application/x-ndjson"
 _KINDS: dict[Endpoint, tuple[str, ...]] = {
     openai.chat: (_JSON, _EVENTS),
     openai.complete: (_JSON, _EVENTS),
@@ -84,7 +86,8 @@ def described(endpoints: Iterable[tuple[str, str, Endpoint]], free: Collection[s
     paths = dict[str, dict[str, Any]]()
     for method, path, endpoint in endpoints:
         path = path.replace(":path}", "}")
-        said, kinds = (endpoint.__doc__ or "").partition("\n")[0], _KINDS.get(endpoint, (_JSON,))
+        said = (endpoint.__doc__ or "").partition("\n")[0]
+        kinds = _KINDS.get(endpoint, (_JSON,))
         done: dict[str, Any] = {"description": "Success"} | ({"content": {kind: {} for kind in kinds}} if kinds else {})
         refused = {"description": "Error", "content": {_JSON: {}}}
         operation: dict[str, Any] = {"summary": said, "responses": {"2XX": done, "default": refused}}

@@ -65,7 +65,8 @@ def _choosing_database(folder: Path) -> Iterator[None]:
         folder.parent.mkdir(parents=True, exist_ok=True)
     except OSError as error:
         raise unusable_store(folder, str(error.strerror)) from error
-    lock, deadline_s = FileLock(folder.with_name(f"{folder.name}.open")), time.monotonic() + JOURNAL_LOCK_TIMEOUT_S
+    lock = FileLock(folder.with_name(f"{folder.name}.open"))
+    deadline_s = time.monotonic() + JOURNAL_LOCK_TIMEOUT_S
     while not lock.acquire():
         if time.monotonic() > deadline_s:
             raise JournalInUse(folder)

@@ -122,7 +122,8 @@ class LevelJournal:
     """A journal in a LevelDB directory. If a `copy` of it is given, that is opened, and errors still name `path`."""
 
     def __init__(self, path: Path, copy: Path | None = None, *, store_format: StoreFormat = JOURNAL_FORMAT) -> None:
-        self._path, self._files = path, copy or path
+        self._path = path
+        self._files = copy or path
         self._format = store_format
         self._database = open_database(path, store_format, copy)
         self._torn = False

@@ -29,7 +29,8 @@ _FIRST_RELEASE_KEYS = re.compile(rb"peers/\d{5}\Z|kept/|nonce/|open/|run/|signed
 _FIRST_RELEASE_JOB = re.compile(
     rb"\x82\xa5at_ms.{1,9}\xa4fact.(?:\xa4fact\xa5moved|\xa4fact\xa6placed.*\xa1k[\x00-\x07]\xa7wait_ms)", re.S
 )
-PLACED_AT, NAMED_AT = 1, 2
+PLACED_AT = 1
+NAMED_AT = 2
 _PHASES = {phase.value: phase for phase in FINAL}  # every other state counts as `failed` today
 
 
@@ -50,7 +51,9 @@ def migrate_first_release(database: Iterable[tuple[bytes, bytes]]) -> dict[bytes
 def _changes(records: Iterable[tuple[bytes, bytes]]) -> dict[bytes, bytes | None]:
     """The changes to a journal with these records, for one atomic batch."""
     changes: dict[bytes, bytes | None] = {FIRST_RELEASE_KEY: FIRST_RELEASE.encode()}
-    jobs, old, peers = defaultdict[int, dict[int, bytes]](dict), set[int](), dict[bytes, known.KnownPeer]()
+    jobs = defaultdict[int, dict[int, bytes]](dict)
+    old = set[int]()
+    peers = dict[bytes, known.KnownPeer]()
     for key, value in records:
         if not value:  # how that release deleted a key
             changes[key] = None
@@ -76,7 +79,8 @@ def record_key(number: int, place: int) -> bytes:
 
 
 def archived_record(job: OldJob) -> bytes:
-    phase, cost = _PHASES.get(job.state, JobPhase.FAILED), JobEvidence(job).cost
+    phase = _PHASES.get(job.state, JobPhase.FAILED)
+    cost = JobEvidence(job).cost
     return stored.encode(
         ArchivedJob(phase=phase, since_ms=job.since_ms, cause=reason(job), cost=cost, records=job.records)
     )

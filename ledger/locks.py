@@ -61,7 +61,8 @@ class PosixFileLock:
 
     def release(self, *, remove: bool = False) -> None:
         """Harmless when repeated. Unlocks explicitly, since a forked child may hold a copy of the descriptor."""
-        descriptor, self._descriptor = self._descriptor, None
+        descriptor = self._descriptor
+        self._descriptor = None
         if descriptor is not None:
             if remove:
                 self.path.unlink(missing_ok=True)
@@ -87,7 +88,8 @@ class SqliteFileLock:
     """The same, as an exclusive transaction on an empty database beside the file."""
 
     def __init__(self, path: Path) -> None:
-        self.path, self._file = path, path.with_name(f"{path.name}.db")
+        self.path = path
+        self._file = path.with_name(f"{path.name}.db")
         self._database: sqlite3.Connection | None = None
 
     @property
@@ -99,7 +101,8 @@ class SqliteFileLock:
         return self.held
 
     def release(self, *, remove: bool = False) -> None:
-        database, self._database = self._database, None
+        database = self._database
+        self._database = None
         if database is not None:
             database.close()
             for path in (self.path, self._file) if remove else ():

@@ -53,7 +53,8 @@ class SqliteJournal:
     when it was opened. Methods raise LocalError when the database is damaged or cannot be written."""
 
     def __init__(self, folder: Path, *, snapshot: bool = False, store_format: StoreFormat = JOURNAL_FORMAT) -> None:
-        self._folder, self._mutex = folder, threading.RLock()
+        self._folder = folder
+        self._mutex = threading.RLock()
         store_format.check(folder)
         with _local_errors(folder):
             self._database = _connect(folder, snapshot)

@@ -19,11 +19,13 @@ IDLE_REPORT_S = 120.0  # without work, until it says why, and then between its l
 
 async def report_earnings(observer: NodeObserver, say: Callable[[str], None]) -> None:
     """Until cancelled. The first line also covers what arrived while the node was down."""
-    known, reasons = observer.earnings, set[str]()
+    known = observer.earnings
+    reasons = set[str]()
     due_s = trio.current_time() + IDLE_REPORT_S
     while True:
         await observer.synced.wait()
-        before, known = known, observer.earnings
+        before = known
+        known = observer.earnings
         lines = list(earnings_lines(before, known)) if before is not None and known is not None else []
         if lines or observer.node.bidder.busy or observer.node.worker.runs:  # a claim holds no slot
             reasons = set()
@@ -41,7 +43,8 @@ async def report_earnings(observer: NodeObserver, say: Callable[[str], None]) ->
 
 def earnings_lines(before: Earnings, now: Earnings) -> Iterator[str]:
     """What the record has gained between two readings."""
-    old, new = before.lifetime, now.lifetime
+    old = before.lifetime
+    new = now.lifetime
     gains = {
         "working": new.work_micro_cyx - old.work_micro_cyx,
         "serving tokens": new.inference_micro_cyx - old.inference_micro_cyx,

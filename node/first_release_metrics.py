@@ -28,7 +28,8 @@ ROWS = (
 
 def first_release_samples(node: Node, today: Samples) -> Samples:
     """`today` are the samples of the current metrics."""
-    counts, verifying = node.party.counts, today["cyxnode_verifications_running"][()]
+    counts = node.party.counts
+    verifying = today["cyxnode_verifications_running"][()]
     ended = {ending: counts[f"jobs_ended/{ending}"] for ending in (PAID, REFUNDED)}
     found: Samples = {
         "cyxnode_jobs_open": {(): today["cyxnode_contracts_open"][()] + verifying},

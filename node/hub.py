@@ -83,7 +83,8 @@ class HttpHub:
     """The hub at `url`. It may redirect to any of `allowed`, and over HTTPS to their subdomains and to Hugging Face."""
 
     def __init__(self, url: str, allowed: Sequence[str], token: str = "") -> None:
-        self.url, self._token = url, token
+        self.url = url
+        self._token = token
         self._origins = {origin for one in allowed if (origin := _origin(one)) is not None}
         hosts = {host for _, host, _ in self._origins}
         self._domains = tuple(f".{host}" for host in (*hosts, *_STORAGE_HOSTS))
@@ -107,7 +108,9 @@ class HttpHub:
 
         from ..common.proxies import AsyncRoutedTransport
 
-        received, pauses, asked_s = 0, iter(HUB_PAUSES_S), 0.0
+        received = 0
+        pauses = iter(HUB_PAUSES_S)
+        asked_s = 0.0
         async with httpx2.AsyncClient(
             timeout=HUB_TIMEOUT_S, transport=AsyncRoutedTransport(), trust_env=False
         ) as client:
@@ -130,7 +133,8 @@ class HttpHub:
                     retry = _Retry(f"does not respond: {str(error) or type(error).__name__}")
                 if received == file.size:
                     return
-                pause_s, asked_s = next(pauses, None), asked_s + retry.pause_s
+                pause_s = next(pauses, None)
+                asked_s = asked_s + retry.pause_s
                 if pause_s is None or asked_s > HUB_WAIT_MAX_S:
                     raise HubFailed(f"{self.url} {retry}")
                 if not wait and not received:

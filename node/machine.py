@@ -15,7 +15,9 @@ CORE_SENSORS = ("coretemp", "k10temp", "zenpower", "cpu_thermal")  # Linux' name
 
 def read_machine(seen: Callable[[], tuple[GpuReading, ...]] = read_gpus) -> Samples:
     """Blocks for some milliseconds."""
-    cores, memory, swap = psutil.cpu_times(percpu=True), psutil.virtual_memory(), psutil.swap_memory()
+    cores = psutil.cpu_times(percpu=True)
+    memory = psutil.virtual_memory()
+    swap = psutil.swap_memory()
     sent = psutil.net_io_counters()
     found: Samples = {
         "cyxnode_cpu_seconds_total": {(str(core),): sum(times[:3]) for core, times in enumerate(cores)},

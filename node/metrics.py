@@ -76,7 +76,9 @@ class Gauges:
         """Read the chain anew when what is known is old; a chain that is away costs METRICS_TIMEOUT_S at most."""
         if self.node is None or trio.current_time() - self._read_at_s < CHAIN_FIGURES_AGE_S:
             return
-        party, self._read_at_s, ok = self.node.party, trio.current_time(), False
+        party = self.node.party
+        self._read_at_s = trio.current_time()
+        ok = False
         with trio.move_on_after(METRICS_TIMEOUT_S / 2):
             try:
                 self._purse = await party.ledger.purse(party.me)
@@ -126,7 +128,8 @@ class Gauges:
         }
 
     def _of_node(self, node: Node) -> Samples:
-        counts, purse = node.party.counts, self._purse
+        counts = node.party.counts
+        purse = self._purse
         return {
             "cyxnode_peers_stored": {(): len(self.presence.kept or ())},
             "cyxnode_partition_alarm": {(): float(bool(self.presence.split.alarm))},
@@ -226,7 +229,9 @@ def of_reach(figures: ReachFigures) -> Samples:
 
 def of_discovery(discovery: Discovery) -> Samples:
     """The samples of the DHT, of a rendezvous point, and of the LAN."""
-    dht, point, lan = discovery.dht, discovery.point, discovery.lan
+    dht = discovery.dht
+    point = discovery.point
+    lan = discovery.lan
     return {
         "cyxnode_dht_peers": {(): dht.table.size()},
         "cyxnode_dht_providers": {(): len(dht.providers)},

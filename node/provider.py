@@ -79,7 +79,9 @@ async def open_provider(
     check_simulated(config)
     pair, folder = config.profile.identity()
     peers = seeds(config.profile.home, config.bootstrap, folder)
-    (host, port), rpc, program = config.listen, config.profile.rpc, program_id(config.profile.program)
+    (host, port) = config.listen
+    rpc = config.profile.rpc
+    program = program_id(config.profile.program)
     ways = DiscoveryModes(lan=wants_lan(host, config.mdns))
     place = Endpoints(
         rpc,
@@ -94,7 +96,8 @@ async def open_provider(
         store_bytes=config.owner.disk_share,
     )
     follower = AddressFollower.of(config.profile.home, rpc, program)
-    settings, rules = replace(_settings(config, peers), stake_grows=not fixed_stake), list["Rule"]()
+    settings = replace(_settings(config, peers), stake_grows=not fixed_stake)
+    rules = list["Rule"]()
 
     def is_audit(order: bytes) -> bool:
         return config.decoys and is_marked(folder, order)
@@ -171,7 +174,8 @@ async def _open_compute(
             return DecoyCompute(slots, models, folder)
         return NodeCompute(slots, models)
 
-    folder, owner = config.profile.identity()[1], config.owner
+    folder = config.profile.identity()[1]
+    owner = config.owner
     wanted_bytes = config.memory * MICRO if config.memory else default_memory_bytes()
     memory_bytes = owner.memory_share(wanted_bytes, config.slots or 1)
     plan = filled_from(

@@ -47,7 +47,8 @@ def agent_arguments(plan: SlotPlan) -> tuple[str, ...]:
 def versions() -> tuple[str, str]:
     """Of cyxnode, with a digest of the code that computes, since two checkouts share a version number; and of torch
     without its build, since a node on a CPU may have machines with GPUs."""
-    root, digest = Path(__file__).resolve().parents[1], sha256()
+    root = Path(__file__).resolve().parents[1]
+    digest = sha256()
     for file in sorted(file for package in ("executor", "protocol") for file in (root / package).rglob("*.py")):
         digest.update(file.read_bytes())
     return f"{__version__} (source {digest.hexdigest()[:8]})", importlib.metadata.version("torch").partition("+")[0]
@@ -74,7 +75,8 @@ async def _serve(control: socket.socket, plan: SlotPlan, home: Path, folder: Pat
         await wait_for_hangup(control.fileno())
         nursery.cancel_scope.cancel()
 
-    scratch, arithmetic = folder / "scratch", CpuSettings(plan.instructions, plan.threads or 1)
+    scratch = folder / "scratch"
+    arithmetic = CpuSettings(plan.instructions, plan.threads or 1)
     async with plain_nursery() as nursery:
         nursery.start_soon(end_with_actor)
         async with open_local_slots(replace(plan, scratch=scratch)) as (slots, runners):

@@ -92,7 +92,8 @@ async def tell_changes(
 ) -> None:
     """`announce` our addresses anew when they change, and say so once nothing has changed for a moment: no relay can
     have been found yet when one is first needed. Until cancelled."""
-    said, relays = reachability_line(transport.reach_report, port), transport.reach_report.relays
+    said = reachability_line(transport.reach_report, port)
+    relays = transport.reach_report.relays
     while True:
         changed = transport.reach_changed
         if transport.reach_report.relays != relays:

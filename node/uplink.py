@@ -8,7 +8,8 @@ from collections.abc import Sequence
 
 from ..protocol.errors import LocalError
 
-UPLINK_MBIT_MIN, UPLINK_MBIT_MAX = 0.1, 1_000_000.0
+UPLINK_MBIT_MIN = 0.1
+UPLINK_MBIT_MAX = 1_000_000.0
 LOOPBACK_BYTES_PER_S = 25_000_000  # what one node process sends through an encrypted connection, cautiously
 BYTES_PER_MBIT = 125_000
 

@@ -80,7 +80,9 @@ class Libp2pTransport:
     ) -> None:
         hardening.apply()
         fast = internals.chosen(fast_gossip)
-        self._node_id, self._port, self._is_dual_stack = key.node_id, port, host in ALL_INTERFACES
+        self._node_id = key.node_id
+        self._port = port
+        self._is_dual_stack = host in ALL_INTERFACES
         self._listen = listen_address("0.0.0.0" if self._is_dual_stack else host, port)
         self._forwarded: tuple[str, ...] = ()
         self._host, self._network = build_host(key, announce, fast=fast)

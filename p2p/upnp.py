@@ -134,10 +134,12 @@ class _Router:
 
     def __init__(self, listen_host: str, ports: Sequence[int], tries: int) -> None:
         self._interface = None if ipaddress.ip_address(listen_host).is_unspecified else listen_host
-        self._ports, self._tries = ports, tries
+        self._ports = ports
+        self._tries = tries
         self._gateway: Any = None
         self._renew_at_s: dict[int, float] = {}  # by the external port, of the mappings that we have made
-        self._lock, self._closed = threading.Lock(), False
+        self._lock = threading.Lock()
+        self._closed = False
         self.has_answered = False
 
     def refresh(self) -> PortForwarding:

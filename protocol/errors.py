@@ -26,7 +26,9 @@ class LocalError(CyxError):
     exit_code = 2
 
     def __init__(self, message: str, *, field: str = "", fix: str = "") -> None:
-        self.message, self.field, self.fix = message, field, fix
+        self.message = message
+        self.field = field
+        self.fix = fix
         text = f"{field}: {message}" if field else message
         super().__init__(f"{text} (fix: {fix})" if fix else text)
 
@@ -122,7 +124,8 @@ class ChainRejected(CyxError):
     exit_code = 5
 
     def __init__(self, message: str, *, code: int | None = None, logs: tuple[str, ...] = ()) -> None:
-        self.code, self.logs = code, logs
+        self.code = code
+        self.logs = logs
         super().__init__(message)
 
 

@@ -21,7 +21,8 @@ def extended(curve: tuple[Point, ...], point: Point) -> tuple[Point, ...]:
     points = [*(one for one in curve if one[0] < point[0]), point]
     if len(points) <= LOSS_POINTS_MAX:
         return tuple(points)
-    first, span = points[0][0], point[0] - points[0][0]
+    first = points[0][0]
+    span = point[0] - points[0][0]
     kept: dict[int, Point] = {}  # one for each of equal ranges of steps; a validation loss is preferred
     for one in points[1:-1]:
         index = (one[0] - first) * (LOSS_POINTS_MAX // 2) // span
@@ -35,7 +36,8 @@ def with_claimed(
 ) -> LossCurve:
     """`curve` with the losses of a claim, which are float32 at evenly spread steps after `first_step`, and with its
     `validation` losses by step. Points that the curve has are kept, since they may have validation losses."""
-    count, points = len(losses) // 4, dict[int, LossPoint]()
+    count = len(losses) // 4
+    points = dict[int, LossPoint]()
     for index, (loss,) in enumerate(struct.iter_unpack("<f", losses[: 4 * count])):
         if abs(loss) < LOSS_MAX:  # also false for NaN
             step = first_step + 1 + index * (steps - 1) // max(1, count - 1)

@@ -157,7 +157,8 @@ class TrainOrder(_Order, frozen=True, kw_only=True, tag="train"):
     def saved_steps(self, after: int = 0, units: int = STEPS_MAX) -> range:
         """The steps whose weights are saved, among the `units` that follow step `after`, or `first_step` if that is
         later. The last step is never one of them: its weights are the result."""
-        after, every = max(after, self.first_step), self.save_steps
+        after = max(after, self.first_step)
+        every = self.save_steps
         return range(after - after % every + every, min(after + units + 1, self.steps), every) if every else range(0)
 
 

@@ -44,6 +44,7 @@ def check_saved(blob: Buffer, root: bytes, units: int, leaf: int) -> tuple[int, 
         head = msgspec.msgpack.decode(view[_LENGTH_BYTES : min(start, HEAD_MAX_BYTES)], type=_SavedHeader)
     except msgspec.MsgspecError as error:
         raise RemoteError(f"its head cannot be read: {cause_of(error, 200)}") from None
-    weights, buffers = view[start : start + head.weights_bytes], view[start + head.weights_bytes :]
+    weights = view[start : start + head.weights_bytes]
+    buffers = view[start + head.weights_bytes :]
     ShownState({Part.WEIGHTS: weights, Part.BUFFERS: buffers}, head.hashes, head.proof).check(root, units + 1, leaf)
     return len(weights), len(buffers)

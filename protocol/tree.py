@@ -20,7 +20,8 @@ from .errors import RemoteError
 from .limits.deal import PROOF_MAX
 from .units import Buffer
 
-HASH_BYTES, LOSS_BYTES = 32, 4
+HASH_BYTES = 32
+LOSS_BYTES = 4
 Hash = Annotated[bytes, Meta(min_length=HASH_BYTES, max_length=HASH_BYTES)]
 SHARED_FROM_BYTES = 4_000_000  # less is not worth the start of threads
 
@@ -154,4 +155,6 @@ def _partners(index: int, count: int) -> Iterator[tuple[int, int]]:
     while count > 1:
         if index ^ 1 < count:
             yield depth, index ^ 1
-        index, count, depth = index // 2, (count + 1) // 2, depth + 1
+        index = index // 2
+        count = (count + 1) // 2
+        depth = depth + 1

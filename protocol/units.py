@@ -33,7 +33,8 @@ _ALPHABET = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"
 @lru_cache(maxsize=PEERS_KNOWN_MAX)
 def base58(data: bytes) -> str:
     """Encode public bytes as base58 (Bitcoin alphabet); the latest are remembered, since logs name them often."""
-    number, digits = int.from_bytes(data, "big"), ""
+    number = int.from_bytes(data, "big")
+    digits = ""
     while number:
         number, rest = divmod(number, 58)
         digits = _ALPHABET[rest] + digits

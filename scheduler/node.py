@@ -73,9 +73,16 @@ class Node:
         conversations: ConversationWorker | None,
         faucet: Faucet | None = None,
     ) -> None:
-        chain, data, party = records.chain, records.data, records.chain.party
-        self.chain, self.data, self.party, self.records = chain, data, party, records
-        self.compute, self.settings, self.conversations = compute, settings, conversations
+        chain = records.chain
+        data = records.data
+        party = records.chain.party
+        self.chain = chain
+        self.data = data
+        self.party = party
+        self.records = records
+        self.compute = compute
+        self.settings = settings
+        self.conversations = conversations
         self.juror = Juror(chain, records, compute, settings.rate_micro_per_s)
         keeper = StakeKeeper(party.ledger, settings.stake_grows and faucet is not None, faucet)
         self.registrar = JurorRegistrar(chain, compute, data.store, settings.judges_least)
@@ -123,7 +130,9 @@ class Node:
     async def _engage(self, contract: Contract, order: Order, session: HeldSession) -> None:
         """Do what we have bound ourselves to."""
         self.party.counts["jobs_started"] += 1
-        decoded, ignored, began_ms = decode_order(order.encoded), self.bidder.ignored["converse"], self.bidder.now_ms()
+        decoded = decode_order(order.encoded)
+        ignored = self.bidder.ignored["converse"]
+        began_ms = self.bidder.now_ms()
         if not isinstance(decoded, ConversationOrder):
             return await self.worker.fulfil(contract, order, session)
         assert self.conversations is not None, "a conversation was sold without models"
@@ -191,9 +200,11 @@ class Node:
         nor ask for what is gone."""
         told = None
         while True:
-            addresses, pace = self.party.wire.transport.addresses(), self.bidder.pace
+            addresses = self.party.wire.transport.addresses()
+            pace = self.bidder.pace
             speeds = [(f"{pace.current(precision):.1e}", pace.is_measured(precision)) for precision in PRECISIONS]
-            before, told = told, (addresses, self.compute.offers(), speeds, self.bidder.free_at_ms, self.bidder.pools)
+            before = told
+            told = (addresses, self.compute.offers(), speeds, self.bidder.free_at_ms, self.bidder.pools)
             if before not in (None, told):
                 self.attend()
                 await self.presence.announce_capability()
@@ -224,7 +235,8 @@ async def open_node(
         nursery.start_soon(node.tell_of_changes)
         if ports.faucet is not None:
             nursery.start_soon(keep_sol, ports.faucet)
-        me, addresses = base58(node.party.me), ports.transport.addresses()
+        me = base58(node.party.me)
+        addresses = ports.transport.addresses()
         log.info("node ready", node=me, stake=settings.stake, addresses=addresses)
         yield node
         nursery.cancel_scope.cancel()

@@ -73,7 +73,8 @@ def _record(name: str) -> str:
 
 def api_reference() -> str:
     """Each public name with its arguments, its summary and its methods."""
-    parts, errors = [], []
+    parts = []
+    errors = []
     for name in sorted(set(cyxnode.__all__) - set(RECORDS), key=str.lower):
         thing = getattr(cyxnode, name)
         if inspect.isclass(thing) and issubclass(thing, Exception):

@@ -74,8 +74,10 @@ async def timed(name: str, step: Callable[[], Awaitable[str]]) -> StepResult:
 
 async def return_funds(run: ClusterRun) -> str:
     """Return the participants' SOL and the program's rent to the payer. Can be repeated after a failure."""
-    payer, program = load_key(run.payer_file), signer(run.key("program")).pubkey()
-    before, config = await lamports_of(run.rpc, payer.node_id), await read_config(run.rpc, program)
+    payer = load_key(run.payer_file)
+    program = signer(run.key("program")).pubkey()
+    before = await lamports_of(run.rpc, payer.node_id)
+    config = await read_config(run.rpc, program)
     if config is not None and await run.rpc.get_account(bytes(program_data_address(program))) is not None:
         keys = (payer, *(run.key(name) for name in (*NODES, BUYER)))
         await end_contracts(run.rpc, bytes(program), keys[:-1], keys[-1])
@@ -118,7 +120,8 @@ async def check(arguments: argparse.Namespace) -> int:
         if genesis == MAINNET_GENESIS:
             raise LocalError("this is mainnet, where a run costs real SOL", field="RPC", fix="use devnet or testnet")
         payer_file, home = prepare(folder, arguments.key, arguments.recover)
-        run, results = ClusterRun(arguments.rpc, rpc, payer_file, home, AsyncExitStack(), say), list[StepResult]()
+        run = ClusterRun(arguments.rpc, rpc, payer_file, home, AsyncExitStack(), say)
+        results = list[StepResult]()
         # The commands must use this run's keys and peers, whatever the user's own settings are.
         for name in [name for name in os.environ if name.startswith("CYXNODE_") and name not in INHERITED_SETTINGS]:
             del os.environ[name]

@@ -69,7 +69,8 @@ def option_lines(command: click.Command) -> Lines:
         text = JSON_HELP if USUAL_JSON.fullmatch(option.help or "") else option.help or ""
         default = "" if "(default" in text else _default(option)
         if written := WRITTEN_DEFAULT.fullmatch(text):
-            text, default = f"{written[1]}.", written[2]
+            text = f"{written[1]}."
+            default = written[2]
         lines[flag] = f"- `{usage}`{f' [{default}]' if default else ''}: {text}"
     return lines
 
@@ -111,7 +112,8 @@ def command_reference() -> str:
     parts.append("## Commands")
     first_use: dict[str, str] = {}
     for path, command in found.items():
-        base, context = bases[path], click.Context(command)
+        base = bases[path]
+        context = click.Context(command)
         arguments = " ".join(one.make_metavar(context) for one in command.params if isinstance(one, click.Argument))
         without = " ".join(flag for flag in lines.get(base, {}) if flag not in lines[path])
         text = [
@@ -143,7 +145,9 @@ def _shared_names(own: Lines, shared: Lines, sets: dict[str, Lines]) -> str:
 
 def _base(path: str, lines: dict[str, Lines]) -> str:
     """The related command that has the most options in common with `path`, and next to no others; or ""."""
-    order, mine, group = list(lines), lines[path], path.split()[1]
+    order = list(lines)
+    mine = lines[path]
+    group = path.split()[1]
     related = {"up": "run", "finetune": "submit"}.get(group, group)
     common = {
         other: len(theirs.items() & mine.items()) - 2 * len(theirs.keys() - mine.keys())

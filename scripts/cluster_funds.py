@@ -23,7 +23,8 @@ from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import ChainRejected, ChainUnreachable, LocalError
 from cyxnode.protocol.units import Lamports, MicroCyx, base58, format_sol
 
-AIRDROP_LAMPORTS, AIRDROP_MIN_LAMPORTS = 10**9, 10**8
+AIRDROP_LAMPORTS = 10**9
+AIRDROP_MIN_LAMPORTS = 10**8
 AIRDROP_REFUSALS_MAX = 5
 AIRDROP_PAUSE_S = 10.0
 FUNDED_PER_TRANSACTION = 4
@@ -46,13 +47,15 @@ async def top_up(rpc: FaucetRpc, address: bytes, needed: int, say: Callable[[str
 
     LocalError after AIRDROP_REFUSALS_MAX refusals.
     """
-    asked, refusals = AIRDROP_LAMPORTS, 0
+    asked = AIRDROP_LAMPORTS
+    refusals = 0
     while (missing := needed - await lamports_of(rpc, address)) > 0:
         try:
             await request_airdrop(rpc, address, asked)
             say(f"airdrop of {format_sol(asked)} SOL")
         except (ChainRejected, ChainUnreachable) as error:
-            asked, refusals = max(AIRDROP_MIN_LAMPORTS, asked // 2), refusals + 1
+            asked = max(AIRDROP_MIN_LAMPORTS, asked // 2)
+            refusals = refusals + 1
             if refusals == AIRDROP_REFUSALS_MAX:
                 fix = f"send {format_sol(missing)} SOL to {base58(address)} and run again, or pass KEY=FUNDED.json"
                 raise LocalError(f"the faucet gives too little: {error}", field="payer", fix=fix) from error
@@ -62,12 +65,14 @@ async def top_up(rpc: FaucetRpc, address: bytes, needed: int, say: Callable[[str
 
 async def fund(rpc: Rpc, payer: KeyPair, mint: bytes, keys: Iterable[KeyPair], lamports: int, micro_cyx: int) -> None:
     """Send SOL and CYX from the payer to each key."""
-    source, token = signer(payer).pubkey(), Pubkey.from_bytes(mint)
+    source = signer(payer).pubkey()
+    token = Pubkey.from_bytes(mint)
     owners = [signer(key).pubkey() for key in keys]
     for start in range(0, len(owners), FUNDED_PER_TRANSACTION):
         instructions = []
         for owner in owners[start : start + FUNDED_PER_TRANSACTION]:
-            tokens_from, tokens_to = associated_token_address(source, token), associated_token_address(owner, token)
+            tokens_from = associated_token_address(source, token)
+            tokens_to = associated_token_address(owner, token)
             instructions += [
                 transfer(TransferParams(from_pubkey=source, to_pubkey=owner, lamports=lamports)),
                 create_associated(source, owner, token),
@@ -78,7 +83,8 @@ async def fund(rpc: Rpc, payer: KeyPair, mint: bytes, keys: Iterable[KeyPair], l
 
 async def end_contracts(rpc: FaucetRpc, program: bytes, workers: Iterable[KeyPair], buyer: KeyPair) -> None:
     """Close the buyer's contracts with their workers' keys, and return their rent to its purse."""
-    ledger, keys = LedgerClient(rpc, buyer, program), {key.node_id: key for key in workers}
+    ledger = LedgerClient(rpc, buyer, program)
+    keys = {key.node_id: key for key in workers}
     if not await lamports_of(rpc, buyer.node_id):  # never funded, or already swept
         return
     for contract in await ledger.contracts(buyer.node_id):
@@ -89,7 +95,9 @@ async def end_contracts(rpc: FaucetRpc, program: bytes, workers: Iterable[KeyPai
 
 async def sweep(rpc: FaucetRpc, payer: KeyPair, program: bytes, mint: bytes, key: KeyPair) -> None:
     """Return to the payer the SOL of a key's purse, token account and wallet. Its test tokens are burnt."""
-    ledger, owner, receiver = LedgerClient(rpc, key, program), signer(key).pubkey(), signer(payer).pubkey()
+    ledger = LedgerClient(rpc, key, program)
+    owner = signer(key).pubkey()
+    receiver = signer(payer).pubkey()
     token = Pubkey.from_bytes(mint)
     tokens = associated_token_address(owner, token)
     purse = await ledger.purse(key.node_id)
@@ -98,7 +106,8 @@ async def sweep(rpc: FaucetRpc, payer: KeyPair, program: bytes, mint: bytes, key
     wallet, account = await rpc.get_accounts([key.node_id, bytes(tokens)])
     instructions = []
     if account is not None and (held := read_token_account(account.data)) is not None:
-        account_meta, owner_meta = meta(tokens, writable=True), meta(owner, signer=True)
+        account_meta = meta(tokens, writable=True)
+        owner_meta = meta(owner, signer=True)
         burn = struct.pack("<BQ", _BURN, held.amount)
         instructions += [
             Instruction(TOKEN_PROGRAM, burn, [account_meta, meta(token, writable=True), owner_meta]),

@@ -29,10 +29,14 @@ from cyxnode.protocol.limits.shared import MICRO
 from cyxnode.protocol.units import Lamports, MicroCyx, base58, format_cyx, format_sol
 
 EXAMPLES = Path(__file__).resolve().parent.parent / "examples"
-NODES, BUYER, TREASURY = ("node1", "node2", "node3", "node4"), "buyer", "treasury"
+NODES = ("node1", "node2", "node3", "node4")
+BUYER = "buyer"
+TREASURY = "treasury"
 CHEATER = NODES[-1]
-MODEL, PROMPT = "tiny-lm", "A harbour at "
-PARTICIPANT_LAMPORTS, PARTICIPANT_MICRO_CYX = 50_000_000, 1_000 * MICRO
+MODEL = "tiny-lm"
+PROMPT = "A harbour at "
+PARTICIPANT_LAMPORTS = 50_000_000
+PARTICIPANT_MICRO_CYX = 1_000 * MICRO
 OTHER_COSTS_LAMPORTS = 50_000_000  # Config, the vault, the mint, token accounts and fees
 NOTICE_PRICE = MicroCyx(3 * MICRO)
 COMMAND_TIMEOUT_S = 900.0
@@ -82,11 +86,13 @@ class ClusterRun:
 
     async def deploy(self) -> str:
         """Deploy the program, create the mint, and fund the nodes and the buyer."""
-        program, treasury = self.key("program"), self.key(TREASURY)
+        program = self.key("program")
+        treasury = self.key(TREASURY)
         keys = ("--payer", str(self.payer_file), "--program-key", str(self.home / "program" / "key.json"))
         terms = ("--create-mint", "--treasury", base58(treasury.node_id))
         facts = json.loads(await self._command("deploy", "chain", "deploy", *keys, *terms, "--json"))
-        participants, mint = [self.key(name) for name in (*NODES, BUYER)], (await self.ledger.config()).mint
+        participants = [self.key(name) for name in (*NODES, BUYER)]
+        mint = (await self.ledger.config()).mint
         await fund(self.rpc, load_key(self.payer_file), mint, participants, PARTICIPANT_LAMPORTS, PARTICIPANT_MICRO_CYX)
         return (
             f"program {base58(program.node_id)}, {facts['bytes']} bytes, SHA-256 {facts['verified_sha256']}, "
@@ -124,7 +130,8 @@ class ClusterRun:
 
     async def train(self) -> str:
         """Buy the training of a small language model, and compare its receipt with the chain."""
-        before, job = await self._holdings(), str(EXAMPLES / "tiny_lm.py")
+        before = await self._holdings()
+        job = str(EXAMPLES / "tiny_lm.py")
         ended = json.loads(await self._command("train", "submit", "train", job, "--name", BUYER, "--json"))
         _require(ended["status"] == "settled", f"the job ended as {ended['status']}")
         await self._command(
@@ -151,7 +158,8 @@ class ClusterRun:
 
     async def cheat(self) -> str:
         """Have one node train with the wrong learning rate, and see its claim fail."""
-        before, job = await self._holdings(), str(EXAMPLES / "digits.py")
+        before = await self._holdings()
+        job = str(EXAMPLES / "digits.py")
         said = await self._command("cheat", "treasury", "decoy", job, "--worker", CHEATER, "--name", BUYER)
         gains, stakes = await self._changes(before)
         lost = -stakes.pop(CHEATER)
@@ -163,11 +171,14 @@ class ClusterRun:
     async def give_notice(self) -> str:
         """Send what the short jobs above do not: a second instalment, and a notice. The payer is the worker, and the
         contract asks for no jury."""
-        own, key = load_key(self.payer_file), self.key(BUYER)
-        worker, buyer = self.ledger, LedgerClient(self.rpc, key, self.ledger.program)
+        own = load_key(self.payer_file)
+        key = self.key(BUYER)
+        worker = self.ledger
+        buyer = LedgerClient(self.rpc, key, self.ledger.program)
         await worker.submit(ix.Deposit(MicroCyx(0), Lamports(0)))
         await buyer.submit(ix.Deposit(NOTICE_PRICE, Lamports(await self.rpc.rent(2 * CONTRACT_BYTES))))
-        config, before = await buyer.config(), await buyer.purse(key.node_id)
+        config = await buyer.config()
+        before = await buyer.purse(key.node_id)
         assert before is not None
         terms = Terms(
             number=before.newest_number + 1, pool=FLOAT32, spec_hash=bytes(32), price=NOTICE_PRICE, fee=MicroCyx(0),
@@ -191,12 +202,14 @@ class ClusterRun:
         return f"two of three instalments were paid with {format_cyx(cost)} CYX, and the rest was refunded"
 
     async def _holdings(self) -> dict[str, Holdings]:
-        ledger, found = self.ledger, {}
+        ledger = self.ledger
+        found = {}
         await ledger.config()
 
         async def read(name: str) -> None:
             owner = self.key(name).node_id
-            wallet, purse = await ledger.wallet(owner), await ledger.purse(owner)
+            wallet = await ledger.wallet(owner)
+            purse = await ledger.purse(owner)
             found[name] = Holdings(wallet.micro_cyx + (purse.balance if purse else 0), purse.stake if purse else 0)
 
         async with trio.open_nursery() as nursery:  # the client merges concurrent reads into one call
@@ -221,7 +234,8 @@ class ClusterRun:
 
     async def _command(self, name: str, *arguments: str, stdin: str = "") -> str:
         """The standard output of a cyxnode command. Its standard error goes to NAME.log."""
-        log, command = self.home / f"{name}.log", [sys.executable, "-m", "cyxnode.cli.main", *arguments]
+        log = self.home / f"{name}.log"
+        command = [sys.executable, "-m", "cyxnode.cli.main", *arguments]
         with log.open("wb") as sink, trio.move_on_after(COMMAND_TIMEOUT_S):
             ended = await trio.run_process(
                 command, stdin=stdin.encode(), capture_stdout=True, stderr=sink, check=False,

@@ -38,7 +38,8 @@ path { fill: none; stroke-linejoin: round; stroke-linecap: round } .line { strok
 .area { fill: $work; fill-opacity: .12 } .winner { fill: $work; fill-opacity: .08 }
 .bid { fill: $line } .won { fill: $work } .page { fill: $page; stroke: $line }
 """)
-WIDTH, MARGIN = 830, 24
+WIDTH = 830
+MARGIN = 24
 MARKET, WORK, CHECK, PAID = 124, 318, 560, WIDTH - MARGIN  # left edges of the columns, and the right one of the last
 HEAD, ROW, WINNER = 80, 38, 124  # heights
 
@@ -46,7 +47,8 @@ HEAD, ROW, WINNER = 80, 38, 124  # heights
 def record() -> dict[str, Any]:
     """Run the demo, and keep what it said on the way and at its end."""
     screen, terminal = os.openpty()  # only a terminal shows the loss twice a second
-    environment, said = {**os.environ, "TERM": "xterm", "COLUMNS": "200"}, b""
+    environment = {**os.environ, "TERM": "xterm", "COLUMNS": "200"}
+    said = b""
     with subprocess.Popen(
         [CYXNODE, "demo", "--json"], stdout=subprocess.PIPE, stderr=terminal, env=environment
     ) as demo:
@@ -72,7 +74,8 @@ def told(said: str, end: dict[str, Any], receipt: dict[str, Any], audit: dict[st
     if len(losses) < 5:
         sys.exit("the live progress broke off, as it may on a busy machine: run this again")
     losses = [loss for loss in losses for _ in range(LOSSES)]  # so that each point of the curve has some
-    before, after = end["balances_before"], end["balances_after"]
+    before = end["balances_before"]
+    after = end["balances_after"]
     return {
         "timeline_ms": end["timeline_ms"],
         "budget_cyx": audit["limit_micro_cyx"] / 1e6,
@@ -96,7 +99,8 @@ def draw(run: dict[str, Any], scheme: str) -> str:
     nodes = [name for name in run["changes_cyx"] if name not in ("requester", "treasury")]
     nodes.sort(key=lambda name: (name != run["worker"], name not in run["jurors"], name))
     rows = ["requester", *nodes, "treasury"]
-    shapes, y = _head(run["timeline_ms"]), HEAD
+    shapes = _head(run["timeline_ms"])
+    y = HEAD
     for name, above in zip(rows, ["", *rows], strict=False):
         height = WINNER if name == run["worker"] else ROW
         if run["worker"] not in (name, above):
@@ -128,8 +132,11 @@ def _head(at_ms: dict[str, int]) -> list[str]:
 
 def _row(run: dict[str, Any], name: str, y: float, height: float) -> list[str]:
     """What one party did, from left to right, and what it has more or less in the end."""
-    won, judged, bid = name == run["worker"], name in run["jurors"], run["bids_cyx"].get(name)
-    change, base = run["changes_cyx"][name], y + height / 2 + 4.5
+    won = name == run["worker"]
+    judged = name in run["jurors"]
+    bid = run["bids_cyx"].get(name)
+    change = run["changes_cyx"][name]
+    base = y + height / 2 + 4.5
     shapes = [_box(8, y, WIDTH - 16, height, "winner", 8), *_training(run, y)] if won else []
     shapes.append(_text(MARGIN, base, name.replace("requester", "buyer"), "name"))
     if name == "requester":
@@ -155,7 +162,9 @@ def _row(run: dict[str, Any], name: str, y: float, height: float) -> list[str]:
 
 def _training(run: dict[str, Any], y: float) -> list[str]:
     """The loss, on a logarithmic scale, and what came of it."""
-    right, top, bottom = CHECK - 36, y + 18, y + WINNER - 16
+    right = CHECK - 36
+    top = y + 18
+    bottom = y + WINNER - 16
     logs = [math.log(loss) for loss in run["losses"]]
     points = [
         (

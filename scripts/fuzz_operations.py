@@ -65,7 +65,8 @@ def argument(kind: str, dice: random.Random, empty: bool) -> Any:
 def attempt(operation: Operation, calls: int) -> int:
     """How many calls gave a result."""
     function = function_of(operation.name)
-    given, empty = 0, operation.family in EMPTY_ALLOWED
+    given = 0
+    empty = operation.family in EMPTY_ALLOWED
     for seed in range(calls):
         dice = random.Random(f"{operation.name} {seed}")
         torch.manual_seed(seed)

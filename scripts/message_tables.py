@@ -15,7 +15,9 @@ from cyxnode.protocol.messages import deal, presence
 from cyxnode.scheduler.wire import protocols, wire
 from cyxnode.scheduler.wire.protocols import CONVERSATION, ORDER, STARTED
 
-PRESENCE, POOL, JOBS = "gossip, presence topic", "gossip, topic of a pool", "gossip, job topic"
+PRESENCE = "gossip, presence topic"
+POOL = "gossip, topic of a pool"
+JOBS = "gossip, job topic"
 TALK = f"`{CONVERSATION}`"
 SUMMONS = f"`{protocols.SUMMONS}`"
 TRAVELS: dict[str, str] = {

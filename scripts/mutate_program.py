@@ -34,8 +34,11 @@ TESTS = ROOT / "tests" / "chain"
 FIRST = ("test_contracts_money.py", "test_contracts_refusals.py", "test_contracts_accounts.py")
 LEFT_OUT = tuple(f"test_contracts_{name}.py" for name in ("sources", "mutants", "sizes", "idl", "model"))
 """They look at sources, run mutants themselves, measure, or are played before."""
-SHORT_GAME, SHORT_SEED, SHORT_TURNS = "a short game", 3, 120
-NOT_BUILT, SURVIVED = "does not build", "SURVIVED"
+SHORT_GAME = "a short game"
+SHORT_SEED = 3
+SHORT_TURNS = 120
+NOT_BUILT = "does not build"
+SURVIVED = "SURVIVED"
 
 
 @dataclass(frozen=True, slots=True)

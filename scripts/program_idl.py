@@ -125,7 +125,8 @@ def _pda(name: str, about: str | None) -> Json:
 
 
 def _instruction(name: str, tag: int, structs: Container[str]) -> Json:
-    accounts, struct = [], "".join(word.capitalize() for word in name.split("_")) + "Data"
+    accounts = []
+    struct = "".join(word.capitalize() for word in name.split("_")) + "Data"
     for entry in ACCOUNTS[name]:
         account, _, flags = entry.partition(" ")
         made: Json = {
@@ -152,10 +153,12 @@ def _instruction(name: str, tag: int, structs: Container[str]) -> Json:
 
 def idl() -> Json:
     """The whole IDL, as Codama's root node."""
-    header, errors = (HEADERS / "layout.h").read_text(), (HEADERS / "errors.h").read_text()
+    header = (HEADERS / "layout.h").read_text()
+    errors = (HEADERS / "errors.h").read_text()
     numbers = {name: int(value, 0) for name, value in re.findall(r"\b([A-Z_]+) = (0x[0-9A-F]+|\d+)\b", header)}
     sizes = {name: int(size) for name, size in re.findall(r"\}[^;\n]* (\w+); /\* (\d+)", header)}
-    version, layout = numbers["CONTRACT_VERSION"], numbers["LAYOUT_VERSION"]
+    version = numbers["CONTRACT_VERSION"]
+    layout = numbers["LAYOUT_VERSION"]
     program = {
         "kind": "programNode", "name": "cyxContracts", "docs": [],
         "publicKey": PLACEHOLDER, "version": f"{version}.0.0",

@@ -53,7 +53,9 @@ def _balanced(text: str, start: int) -> int:
 
 def _parts(condition: str) -> list[str]:
     """The operands of && or || at the top of a condition."""
-    depth, parts, last = 0, [], 0
+    depth = 0
+    parts = []
+    last = 0
     for at, letter in enumerate(condition):
         depth += (letter == "(") - (letter == ")")
         if depth == 0 and condition[at : at + 4] in (" && ", " || "):
@@ -88,7 +90,8 @@ def _lines(text: str) -> Iterator[tuple[int, int, str, str]]:
     for line in text.split("\n"):
         code = _COMMENT.sub(lambda found: " " * len(found[0]), line)
         flat = re.sub(r"\s+", " ", code.strip())
-        start, at = at, at + len(line) + 1
+        start = at
+        at = at + len(line) + 1
         define = _DEFINE.match(line)
         if define:
             for change in ("+ 1", "- 1"):

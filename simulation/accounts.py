@@ -35,14 +35,16 @@ async def check_accounts(auditor: Auditor, jobs: Iterable[MarketJob]) -> None:
 async def _check_buyer(auditor: Auditor, peer: Peer, jobs: list[MarketJob]) -> None:
     """What `job list` shows after a look at the chain, and what `submit` said at the end of each job."""
     ledger = LedgerClient(DirectRpc(auditor.world.cluster), peer.key, LOCAL_PROGRAM_ID)
-    books, listed = Bookkeeper(ledger, peer.journal, peer.clock), set[JobId]()
+    books = Bookkeeper(ledger, peer.journal, peer.clock)
+    listed = set[JobId]()
     for number in numbers_kept(peer.journal):
         await books.update(number)
         if (told := read_job_log(peer.journal, number)) is None:
             continue
         contracts = {JobId(named.job) for named in told.jobs} & auditor.contracts.keys()
         listed |= contracts
-        cost, money = -sum(auditor.moved[job][peer.node_id] for job in contracts), told.account.money
+        cost = -sum(auditor.moved[job][peer.node_id] for job in contracts)
+        money = told.account.money
         forgotten = any(auditor.world.cluster.transaction(auditor.transactions[job][0]) is None for job in contracts)
         if money.locked_micro_cyx or not (_allows(money, cost) if forgotten else money.cost_micro_cyx == cost):
             auditor.broken(REPORTS_ARE_TRUE, f"job {told.name[:8]} cost {cost} micro-CYX, but is listed with {money}")
@@ -80,7 +82,8 @@ def _check_limits(auditor: Auditor, told: JobLog, job: MarketJob | None, prices:
 
 async def _check_histories(auditor: Auditor) -> None:
     """What `wallet history` shows each honest buyer, worker and juror, as far as the chain still has transactions."""
-    world, config = auditor.world, auditor.config
+    world = auditor.world
+    config = auditor.config
     honest = {peer.node_id: peer.name for peer in (*world.peers, *world.requesters) if not peer.cheat}
     for job, moved in auditor.moved.items():
         history = ContractHistory(DirectRpc(world.cluster), LOCAL_PROGRAM_ID)

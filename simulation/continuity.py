@@ -11,7 +11,9 @@ from .world.buyers import MarketJob
 
 def continuity_faults(record: MarketJob, contracts: Sequence[Contract], *, honest: bool) -> Iterator[str]:
     """For the `contracts` of an honest buyer's training, as they stood last. `honest`: so were all their workers."""
-    result, whole, bought = record.result, record.units, sum(contract.paid_units for contract in contracts)
+    result = record.result
+    whole = record.units
+    bought = sum(contract.paid_units for contract in contracts)
     if not bought or not whole:
         return
     if bought > whole:

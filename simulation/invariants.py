@@ -93,7 +93,8 @@ class Auditor:
         self.world.trace.event("transaction", record.signature)
         if record.error:
             return
-        seen, gains = list[Contract](), dict[NodeId, int]()
+        seen = list[Contract]()
+        gains = dict[NodeId, int]()
         for address in record.addresses:
             account = self.world.cluster.account(address)
             data = bytes(account.data) if account is not None else b""
@@ -118,12 +119,15 @@ class Auditor:
     def _gain(self, data: bytes) -> dict[NodeId, int]:
         """What a purse has gained since it was last seen."""
         purse = decode_purse(data, self.config, slot=0, lamports=0)
-        before, self.purses[purse.owner] = self.purses.get(purse.owner, purse), purse
+        before = self.purses.get(purse.owner, purse)
+        self.purses[purse.owner] = purse
         return {purse.owner: purse.balance + purse.stake - before.balance - before.stake}
 
     def _check(self, record: TransactionRecord, new: Contract, gains: dict[NodeId, int]) -> None:
-        job, worker = new.job, new.worker
-        old, self.contracts[job] = self.contracts.get(job), new
+        job = new.job
+        worker = new.worker
+        old = self.contracts.get(job)
+        self.contracts[job] = new
         self.moved[job].update(gains)
         gains[new.requester] = gains.get(new.requester, 0) + _locked(new) - (0 if old is None else _locked(old))
         old = old or Contract(job=job, requester=new.requester, worker=worker, terms=new.terms, started_slot=0)

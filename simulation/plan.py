@@ -207,7 +207,8 @@ def schedule(plan: Plan) -> list[Happening]:
     Each job and each node draws its own fate, so a plan with fewer of them has the same happenings, less those; and a
     shorter one has the same troubles up to its end.
     """
-    rng, profile = Random(f"{plan.seed}/schedule"), PROFILES[plan.faults]
+    rng = Random(f"{plan.seed}/schedule")
+    profile = PROFILES[plan.faults]
     end_s = plan.minutes * 60
     drawn: list[tuple[float, What]] = []
     for number in range(plan.jobs):
@@ -303,7 +304,8 @@ class Location:
 
 def place(plan: Plan, name: str) -> Location:
     """The place of a participant follows from the seed and its name alone."""
-    profile, rng = PROFILES[plan.faults], Random(f"{plan.seed}/{name}")
+    profile = PROFILES[plan.faults]
+    rng = Random(f"{plan.seed}/{name}")
     region = rng.choice(REGIONS)
     slow = profile.slow_factor if rng.random() < profile.slow_share else 1.0
     return Location(region, slow, rng.randint(-profile.skew_ms, profile.skew_ms))

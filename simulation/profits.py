@@ -16,7 +16,9 @@ from .invariants import Auditor
 from .world.buyers import MarketJob
 from .world.world import Peer, World
 
-HONEST, JUROR, BUYER = "honest", "juror", "buyer"
+HONEST = "honest"
+JUROR = "juror"
+BUYER = "buyer"
 COST_PERCENT = 60  # of what a node asks for a second: its power, its wear
 LEAST_NODES = 10  # of a kind, before an average says anything
 ERRORS = 3  # standard errors by which a cheater must be above honest nodes before that is no chance
@@ -95,7 +97,8 @@ def _error(total: Total) -> float:
 def against(profits: Mapping[str, Total]) -> list[str]:
     """Which averages should not be: a kind of cheater above honest nodes, or jurors that lose money."""
     known = {kind: total for kind, total in profits.items() if total[2] >= LEAST_NODES}
-    means, found = mean(known), list[str]()
+    means = mean(known)
+    found = list[str]()
     for kind in sorted(known.keys() - {HONEST, JUROR, BUYER, TREASURY}) if HONEST in known else ():
         if means[kind] - means[HONEST] > ERRORS * math.hypot(_error(known[kind]), _error(known[HONEST])):
             found.append(f"{kind} earns {means[kind]} micro-CYX per node, honest work {means[HONEST]}")

@@ -40,7 +40,8 @@ class ContractChange:
     @property
     def failed_price(self) -> int | None:
         """Of the claim that it replaced or closed unpaid; None if no claim failed."""
-        claim, now = self.old.claim, self.new.claim
+        claim = self.old.claim
+        now = self.new.claim
         if claim is None or self.paid_units or (now is not None and now.number == claim.number):
             return None
         return self._worth(claim.units)
@@ -51,7 +52,8 @@ class ContractChange:
         return 0 if price is None else 4 * self.old.terms.fee + price // self.config.deposit_divisor
 
     def _worth(self, units: int) -> int:
-        terms, before = self.old.terms, self.old.paid_units
+        terms = self.old.terms
+        before = self.old.paid_units
         return terms.price * (before + units) // terms.units - terms.price * before // terms.units
 
 
@@ -63,7 +65,8 @@ def breaches(change: ContractChange) -> Iterator[Breach]:
 
 
 def _against_worker(change: ContractChange) -> Iterator[str]:
-    terms, gained = change.old.terms, change.gains.get(change.old.worker, 0)
+    terms = change.old.terms
+    gained = change.gains.get(change.old.worker, 0)
     fees = 4 * terms.fee if change.paid_units else 0
     if gained < (least := change.price * 9 // 10 - fees - change.lost_deposit):
         yield f"its worker gained {gained} micro-CYX where {least} are the least"
@@ -72,7 +75,9 @@ def _against_worker(change: ContractChange) -> Iterator[str]:
 
 
 def _against_buyer(change: ContractChange) -> Iterator[str]:
-    old, new, cost = change.old, change.new, -change.gains.get(change.old.requester, 0)
+    old = change.old
+    new = change.new
+    cost = -change.gains.get(change.old.requester, 0)
     if not old.paid_units <= new.paid_units <= old.terms.units or (old.closed and new != old):
         yield f"its paid units went from {old.paid_units} to {new.paid_units}, or it changed after it was closed"
     if cost > change.price:
@@ -82,7 +87,9 @@ def _against_buyer(change: ContractChange) -> Iterator[str]:
 
 
 def _is_approved(change: ContractChange) -> bool:
-    old, claim, signers = change.old, change.old.claim, set(change.new.signers)
+    old = change.old
+    claim = change.old.claim
+    signers = set(change.new.signers)
     if not old.terms.min_jury:
         return change.paid_units <= old.terms.instalment
     if claim is None or (claim.units, claim.digest) != (change.paid_units, change.new.result):
@@ -93,7 +100,8 @@ def _is_approved(change: ContractChange) -> bool:
 
 
 def _against_others(change: ContractChange) -> Iterator[str]:
-    old, treasury = change.old, change.config.treasury
+    old = change.old
+    treasury = change.config.treasury
     signers = change.new.signers if change.paid_units else ()
     for key, gained in change.gains.items():
         if key not in (old.requester, old.worker, treasury) and not 0 <= gained <= old.terms.fee * (key in signers):
@@ -110,7 +118,9 @@ class NoticeWatch:
     could_close: bool = False
 
     def breaches(self, change: ContractChange) -> Iterator[Breach]:
-        old, new, waits = change.old, change.new, change.config.waits
+        old = change.old
+        new = change.new
+        waits = change.config.waits
         if (closable := closable_from(old, waits)) is None:
             return
         self.unsigned_units += 0 if change.is_signed else change.paid_units

@@ -77,7 +77,8 @@ async def _main(plan: Plan, jobs: list[MarketJob], prepare: Prepare) -> Simulati
     async with open_world(plan) as world:
         _populate(world)
         prepare(world)
-        desks, treasury = [SimulatedBuyer(world, peer) for peer in world.requesters], add_treasury(world)
+        desks = [SimulatedBuyer(world, peer) for peer in world.requesters]
+        treasury = add_treasury(world)
         auditor = Auditor(world, await world.ledger(world.peers[0].key).config())
         await _start(world, desks)
         for peer in (*world.peers, *world.requesters):
@@ -112,7 +113,8 @@ async def _main(plan: Plan, jobs: list[MarketJob], prepare: Prepare) -> Simulati
 def _populate(world: World) -> None:
     """All nodes and requesters of the plan, funded; its share of them cheats."""
     plan = world.plan
-    machines, balance = [machine(plan, at) for at in range(plan.peers)], REAL_BALANCE if plan.gpus else BALANCE
+    machines = [machine(plan, at) for at in range(plan.peers)]
+    balance = REAL_BALANCE if plan.gpus else BALANCE
     world.peers += [world.new_peer(f"peer{at}", one, micro_cyx=stake_of(one)) for at, one in enumerate(machines)]
     world.requesters += [world.new_peer(f"requester{at}", micro_cyx=balance) for at in range(plan.requesters)]
     recruit(world)
@@ -154,7 +156,10 @@ class _Pulse(trio.abc.Instrument):
     """Tells how far a run is, from beside it: nothing in the world can notice."""
 
     def __init__(self, tell: Tell, jobs: list[MarketJob]) -> None:
-        self._tell, self._jobs, self._passes, self._told = tell, jobs, 0, time.monotonic()
+        self._tell = tell
+        self._jobs = jobs
+        self._passes = 0
+        self._told = time.monotonic()
 
     def before_io_wait(self, timeout: float) -> None:
         """Looks at the wall clock now and then."""

@@ -17,7 +17,8 @@ def nn_transformer() -> Example:
     class Translator(nn.Module):
         def __init__(self) -> None:
             super().__init__()
-            self.embed, self.out = nn.Embedding(20, 16), nn.Linear(16, 20)
+            self.embed = nn.Embedding(20, 16)
+            self.out = nn.Linear(16, 20)
             self.net = nn.Transformer(16, 2, 1, 1, 32, batch_first=True)
 
         def forward(self, x: Tensor, y: Tensor) -> Tensor:
@@ -34,7 +35,8 @@ def nn_transformer_encoder() -> Example:
         def __init__(self) -> None:
             super().__init__()
             layer = nn.TransformerEncoderLayer(16, 4, 32, activation="gelu", batch_first=True, norm_first=True)
-            self.embed, self.out = nn.Embedding(20, 16, padding_idx=0), nn.Linear(16, 5)
+            self.embed = nn.Embedding(20, 16, padding_idx=0)
+            self.out = nn.Linear(16, 5)
             self.net = nn.TransformerEncoder(layer, 2, enable_nested_tensor=False)
 
         def forward(self, x: Tensor) -> Tensor:
@@ -50,8 +52,11 @@ class Block(nn.Module):
 
     def __init__(self, width: int, heads: int) -> None:
         super().__init__()
-        self.norm1, self.norm2, self.heads = nn.LayerNorm(width), nn.LayerNorm(width), heads
-        self.qkv, self.join = nn.Linear(width, 3 * width), nn.Linear(width, width)
+        self.norm1 = nn.LayerNorm(width)
+        self.norm2 = nn.LayerNorm(width)
+        self.heads = heads
+        self.qkv = nn.Linear(width, 3 * width)
+        self.join = nn.Linear(width, width)
         self.inner = nn.Sequential(nn.Linear(width, 4 * width), nn.GELU(), nn.Linear(4 * width, width), nn.Dropout(0.1))
 
     def forward(self, x: Tensor) -> Tensor:
@@ -66,8 +71,11 @@ class Block(nn.Module):
 class NanoGPT(nn.Module):
     def __init__(self, checkpointed: bool = False) -> None:
         super().__init__()
-        self.words, self.places, self.checkpointed = nn.Embedding(50, 32), nn.Embedding(16, 32), checkpointed
-        self.blocks, self.norm = nn.ModuleList(Block(32, 4) for _ in range(2)), nn.LayerNorm(32)
+        self.words = nn.Embedding(50, 32)
+        self.places = nn.Embedding(16, 32)
+        self.checkpointed = checkpointed
+        self.blocks = nn.ModuleList(Block(32, 4) for _ in range(2))
+        self.norm = nn.LayerNorm(32)
         self.head = nn.Linear(32, 50, bias=False)
         self.head.weight = self.words.weight
 
@@ -97,7 +105,8 @@ class Experts(nn.Module):
 
     def __init__(self, selecting: bool) -> None:
         super().__init__()
-        self.gate, self.selecting = nn.Linear(8, 3), selecting
+        self.gate = nn.Linear(8, 3)
+        self.selecting = selecting
         self.experts = nn.ModuleList(nn.Sequential(nn.Linear(8, 16), nn.ReLU(), nn.Linear(16, 5)) for _ in range(3))
 
     def forward(self, x: Tensor) -> Tensor:
@@ -135,15 +144,14 @@ def diffusion() -> Example:
         def __init__(self) -> None:
             super().__init__()
             self.time = nn.Sequential(nn.Linear(8, 16), nn.SiLU(), nn.Linear(16, 16))
-            self.begin, self.norm, self.out = (
-                nn.Conv2d(1, 16, 3, padding=1),
-                nn.GroupNorm(4, 16),
-                nn.Conv2d(16, 1, 3, padding=1),
-            )
+            self.begin = nn.Conv2d(1, 16, 3, padding=1)
+            self.norm = nn.GroupNorm(4, 16)
+            self.out = nn.Conv2d(16, 1, 3, padding=1)
             self.register_buffer("kept", torch.cumprod(1 - torch.linspace(1e-4, 0.02, 50), 0))
 
         def forward(self, x: Tensor) -> Tensor:
-            when, noise = torch.randint(0, 50, (len(x),)), torch.randn_like(x)
+            when = torch.randint(0, 50, (len(x),))
+            noise = torch.randn_like(x)
             kept = self.kept[when].view(-1, 1, 1, 1)
             noisy = kept.sqrt() * x + (1 - kept).sqrt() * noise
             waves = when[:, None] * torch.exp(-math.log(1000) * torch.arange(4) / 4)

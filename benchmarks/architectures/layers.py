@@ -56,7 +56,8 @@ def variational_autoencoder() -> Example:
     class Coder(nn.Module):
         def __init__(self) -> None:
             super().__init__()
-            self.encode, self.decode = nn.Linear(20, 8), nn.Linear(4, 20)
+            self.encode = nn.Linear(20, 8)
+            self.decode = nn.Linear(4, 20)
 
         def forward(self, x: Tensor) -> tuple[Tensor, Tensor, Tensor]:
             mean, spread = self.encode(x).chunk(2, dim=-1)
@@ -73,7 +74,8 @@ def variational_autoencoder() -> Example:
 class Recurrent(nn.Module):
     def __init__(self, cell: type[nn.RNNBase], **options: object) -> None:
         super().__init__()
-        self.embed, self.cells = nn.Embedding(20, 8), cell(8, 12, batch_first=True, **options)
+        self.embed = nn.Embedding(20, 8)
+        self.cells = cell(8, 12, batch_first=True, **options)
         self.out = nn.LazyLinear(5)
 
     def forward(self, x: Tensor) -> Tensor:
@@ -83,7 +85,8 @@ class Recurrent(nn.Module):
 @architecture
 def lstm_classifier() -> Example:
     net = Recurrent(nn.LSTM, num_layers=2, bidirectional=True, dropout=0.2)
-    x, y = torch.randint(0, 20, (6, 9)), torch.randint(0, 5, (6,))
+    x = torch.randint(0, 20, (6, 9))
+    y = torch.randint(0, 5, (6,))
     net(x)
     return net, F.cross_entropy, (x, y)
 
@@ -93,15 +96,14 @@ def gru_seq2seq() -> Example:
     class Translator(nn.Module):
         def __init__(self) -> None:
             super().__init__()
-            self.embed, self.encoder, self.cell = (
-                nn.Embedding(15, 8),
-                nn.GRU(8, 10, batch_first=True),
-                nn.GRUCell(8, 10),
-            )
+            self.embed = nn.Embedding(15, 8)
+            self.encoder = nn.GRU(8, 10, batch_first=True)
+            self.cell = nn.GRUCell(8, 10)
             self.out = nn.Linear(10, 15)
 
         def forward(self, x: Tensor, y: Tensor) -> Tensor:
-            hidden, found = self.encoder(self.embed(x))[1][0], []
+            hidden = self.encoder(self.embed(x))[1][0]
+            found = []
             for place in range(y.shape[1]):
                 hidden = self.cell(self.embed(y[:, place]), hidden)
                 found.append(self.out(hidden))
@@ -116,7 +118,9 @@ class Packed(nn.Module):
 
     def __init__(self, padded: bool) -> None:
         super().__init__()
-        self.cells, self.out, self.padded = nn.LSTM(6, 8, batch_first=True), nn.Linear(8, 5), padded
+        self.cells = nn.LSTM(6, 8, batch_first=True)
+        self.out = nn.Linear(8, 5)
+        self.padded = padded
 
     def forward(self, x: Tensor, length: Tensor) -> Tensor:
         if self.padded:
@@ -151,9 +155,14 @@ def unet() -> Example:
     class UNet(nn.Module):
         def __init__(self) -> None:
             super().__init__()
-            self.first, self.second, self.deep = Block(1, 8), Block(8, 16), Block(16, 32)
-            self.up2, self.up1 = nn.ConvTranspose2d(32, 16, 2, 2), nn.ConvTranspose2d(16, 8, 2, 2)
-            self.join2, self.join1, self.out = Block(32, 16), Block(16, 8), nn.Conv2d(8, 3, 1)
+            self.first = Block(1, 8)
+            self.second = Block(8, 16)
+            self.deep = Block(16, 32)
+            self.up2 = nn.ConvTranspose2d(32, 16, 2, 2)
+            self.up1 = nn.ConvTranspose2d(16, 8, 2, 2)
+            self.join2 = Block(32, 16)
+            self.join1 = Block(16, 8)
+            self.out = nn.Conv2d(8, 3, 1)
 
         def forward(self, x: Tensor) -> Tensor:
             first = self.first(x)
@@ -173,7 +182,8 @@ def wavenet_weight_norm() -> Example:
             self.layers = nn.ModuleList(
                 parametrizations.weight_norm(nn.Conv1d(8, 16, 2, dilation=2**power)) for power in range(3)
             )
-            self.begin, self.out = nn.Conv1d(1, 8, 1), nn.Conv1d(8, 4, 1)
+            self.begin = nn.Conv1d(1, 8, 1)
+            self.out = nn.Conv1d(8, 4, 1)
 
         def forward(self, x: Tensor) -> Tensor:
             x = self.begin(x)
@@ -202,7 +212,8 @@ def spatial_transformer() -> Example:
     class Turned(nn.Module):
         def __init__(self) -> None:
             super().__init__()
-            self.where, self.net = nn.Linear(64, 6), nn.Linear(64, 5)
+            self.where = nn.Linear(64, 6)
+            self.net = nn.Linear(64, 5)
             nn.init.zeros_(self.where.weight)
             self.where.bias.data.copy_(torch.tensor([1.0, 0, 0, 0, 1, 0]))
 
@@ -220,7 +231,8 @@ class Spectral(nn.Module):
         super().__init__()
         weights = torch.randn(4, 4, 5, dtype=torch.cfloat) / 4
         self.weights = nn.Parameter(torch.view_as_real(weights).contiguous() if real else weights)
-        self.begin, self.out = nn.Conv1d(1, 4, 1), nn.Conv1d(4, 1, 1)
+        self.begin = nn.Conv1d(1, 4, 1)
+        self.out = nn.Conv1d(4, 1, 1)
 
     def forward(self, x: Tensor) -> Tensor:
         x = self.begin(x)
@@ -245,7 +257,8 @@ def point_net() -> Example:
     class Points(nn.Module):
         def __init__(self) -> None:
             super().__init__()
-            self.each, self.all = nn.Sequential(nn.Conv1d(3, 16, 1), nn.ReLU(), nn.Conv1d(16, 16, 1)), nn.Linear(16, 5)
+            self.each = nn.Sequential(nn.Conv1d(3, 16, 1), nn.ReLU(), nn.Conv1d(16, 16, 1))
+            self.all = nn.Linear(16, 5)
 
         def forward(self, x: Tensor) -> Tensor:
             return self.all(self.each(x.transpose(1, 2)).max(2)[0])

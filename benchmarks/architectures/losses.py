@@ -41,7 +41,8 @@ def gan_discriminator() -> Example:
     def loss(net: nn.Module, batch: Batch) -> Tensor:
         with torch.no_grad():
             fake = maker(torch.randn(len(batch["x"]), 8, 1, 1))
-        real, false = net(batch["x"]), net(fake)
+        real = net(batch["x"])
+        false = net(fake)
         return F.binary_cross_entropy_with_logits(real, torch.ones_like(real)) + F.softplus(false).mean()
 
     return judge, loss, {"x": torch.randn(4, 1, 8, 8)}
@@ -142,7 +143,8 @@ class Sounds(nn.Module):
 
     def __init__(self) -> None:
         super().__init__()
-        self.cells, self.out = nn.GRU(6, 12, batch_first=True, bidirectional=True), nn.Linear(24, 8)
+        self.cells = nn.GRU(6, 12, batch_first=True, bidirectional=True)
+        self.out = nn.Linear(24, 8)
 
     def forward(self, x: Tensor) -> Tensor:
         return self.out(self.cells(x)[0]).log_softmax(-1)

@@ -31,7 +31,8 @@ class Line(nn.Module):
 class DenseGraph(nn.Module):
     def __init__(self) -> None:
         super().__init__()
-        self.first, self.second = nn.Linear(6, 8), nn.Linear(8, 5)
+        self.first = nn.Linear(6, 8)
+        self.second = nn.Linear(8, 5)
 
     def forward(self, x: Tensor, near: Tensor) -> Tensor:
         near = (near + torch.eye(len(near))) / (near.sum(1, keepdim=True) + 1)
@@ -64,7 +65,9 @@ class Edges(nn.Module):
 
     def __init__(self, attends: bool) -> None:
         super().__init__()
-        self.own, self.other, self.attends = nn.Linear(6, 5), nn.Linear(6, 5), attends
+        self.own = nn.Linear(6, 5)
+        self.other = nn.Linear(6, 5)
+        self.attends = attends
         self.weigh = nn.Linear(10, 1)
 
     def forward(self, x: Tensor, edges: Tensor) -> Tensor:
@@ -100,11 +103,13 @@ def recommender() -> Example:
     class Taste(nn.Module):
         def __init__(self) -> None:
             super().__init__()
-            self.bag, self.numbers = nn.EmbeddingBag(30, 8, mode="mean"), nn.Linear(4, 8)
+            self.bag = nn.EmbeddingBag(30, 8, mode="mean")
+            self.numbers = nn.Linear(4, 8)
             self.out = nn.Linear(17, 1)
 
         def forward(self, things: Tensor, numbers: Tensor) -> Tensor:
-            one, other = self.bag(things), self.numbers(numbers)
+            one = self.bag(things)
+            other = self.numbers(numbers)
             return self.out(torch.cat([one, other, (one * other).sum(1, keepdim=True)], 1))[:, 0]
 
     batch = {"things": torch.randint(0, 30, (6, 5)), "numbers": torch.randn(6, 4), "y": torch.rand(6)}
@@ -138,7 +143,8 @@ class Dropping(Line):
 
     def __init__(self, own: bool) -> None:
         super().__init__()
-        self.layers, self.own = nn.ModuleList(nn.Linear(8, 8) for _ in range(3)), own
+        self.layers = nn.ModuleList(nn.Linear(8, 8) for _ in range(3))
+        self.own = own
 
     def forward(self, x: Tensor) -> Tensor:
         for layer in self.layers:
@@ -239,7 +245,8 @@ def vector_quantised() -> Example:
 
         def __init__(self) -> None:
             super().__init__()
-            self.encode, self.decode = nn.Linear(8, 4), nn.Linear(4, 8)
+            self.encode = nn.Linear(8, 4)
+            self.decode = nn.Linear(4, 8)
             self.register_buffer("book", torch.randn(10, 4))
             self.register_buffer("used", torch.ones(10))
 

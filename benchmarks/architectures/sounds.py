@@ -35,7 +35,8 @@ add("hubert_plain", "HubertForSequenceClassification", waves, **WAVES, **PLAIN)
 def padded(module: nn.Module, batch: Batch) -> Tensor:
     """The same loss for labels in rows, without selecting any."""
     found = module(batch["input_values"]).logits.log_softmax(-1).transpose(0, 1)
-    frames, labels = torch.full((2,), len(found)), torch.full((2,), batch["labels"].shape[1])
+    frames = torch.full((2,), len(found))
+    labels = torch.full((2,), batch["labels"].shape[1])
     return F.ctc_loss(found, batch["labels"], frames, labels)
 
 

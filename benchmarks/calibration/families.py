@@ -15,7 +15,11 @@ from torch import Tensor, nn
 from torch.nn import functional
 
 Batch = Mapping[str, Tensor]
-CLASSES, TOKENS, LENGTH, SIDE, EXAMPLES = 10, 64, 32, 12, 1_024
+CLASSES = 10
+TOKENS = 64
+LENGTH = 32
+SIDE = 12
+EXAMPLES = 1_024
 
 
 class Stack(nn.Module):
@@ -23,7 +27,9 @@ class Stack(nn.Module):
 
     def __init__(self, stem: nn.Module, blocks: list[nn.Module], head: nn.Module) -> None:
         super().__init__()
-        self.stem, self.blocks, self.head = stem, nn.ModuleList(blocks), head
+        self.stem = stem
+        self.blocks = nn.ModuleList(blocks)
+        self.head = head
         self.register_buffer("gate", torch.ones(()))
 
     def forward(self, x: Tensor) -> Tensor:
@@ -45,8 +51,11 @@ class Apply(nn.Module):
 class Attention(nn.Module):
     def __init__(self, width: int, *, causal: bool, dropout: float = 0.0) -> None:
         super().__init__()
-        self.norm, self.qkv, self.out = nn.LayerNorm(width), nn.Linear(width, 3 * width), nn.Linear(width, width)
-        self.causal, self.dropout = causal, dropout
+        self.norm = nn.LayerNorm(width)
+        self.qkv = nn.Linear(width, 3 * width)
+        self.out = nn.Linear(width, width)
+        self.causal = causal
+        self.dropout = dropout
 
     def forward(self, x: Tensor) -> Tensor:
         q, k, v = self.qkv(self.norm(x)).unflatten(-1, (3, 4, -1)).permute(2, 0, 3, 1, 4)
@@ -69,7 +78,8 @@ class Experts(nn.Module):
 
     def __init__(self, width: int) -> None:
         super().__init__()
-        self.router, self.experts = nn.Linear(width, 4), nn.ModuleList(_feed_forward(width, 1) for _ in range(4))
+        self.router = nn.Linear(width, 4)
+        self.experts = nn.ModuleList(_feed_forward(width, 1) for _ in range(4))
 
     def forward(self, x: Tensor) -> Tensor:
         scores = self.router(x).softmax(-1)
@@ -83,7 +93,8 @@ class Recurrent(nn.Module):
         self.cell = nn.LSTMCell(width, width)
 
     def forward(self, x: Tensor) -> Tensor:
-        state, outputs = None, []
+        state = None
+        outputs = []
         for one in x.unbind(1):
             state = self.cell(one, state)
             outputs.append(state[0])
@@ -132,7 +143,8 @@ def vit(width: int) -> nn.Module:
 
 
 def _decoder(width: int, blocks: list[nn.Module]) -> nn.Module:
-    embedding, head = nn.Embedding(TOKENS, width), nn.Linear(width, TOKENS, bias=False)
+    embedding = nn.Embedding(TOKENS, width)
+    head = nn.Linear(width, TOKENS, bias=False)
     nn.init.normal_(embedding.weight, std=0.05)
     head.weight = embedding.weight
     return Stack(nn.Sequential(embedding, Positions(LENGTH, width)), blocks, nn.Sequential(nn.LayerNorm(width), head))
@@ -210,7 +222,8 @@ def regions() -> dict[str, Tensor]:
 
 def sentences() -> dict[str, Tensor]:
     """The next token of a Markov chain."""
-    follows, tokens = (6 * _uniform(TOKENS, TOKENS) ** 5).softmax(-1), [torch.randint(TOKENS, (EXAMPLES,))]
+    follows = (6 * _uniform(TOKENS, TOKENS) ** 5).softmax(-1)
+    tokens = [torch.randint(TOKENS, (EXAMPLES,))]
     for _ in range(LENGTH):
         tokens.append(torch.multinomial(follows[tokens[-1]], 1)[:, 0])
     text = torch.stack(tokens, 1)

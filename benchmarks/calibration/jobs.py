@@ -43,13 +43,16 @@ class Job:
     """Captures the plan's model, and trains it."""
 
     def __init__(self, plan: Plan, precision: Precision = "bf16") -> None:
-        family, self.plan = FAMILIES[plan.family], plan
+        family = FAMILIES[plan.family]
+        self.plan = plan
         torch.manual_seed(plan.recipe.seed)
-        self._module, data = family.make(plan.width), family.data()
+        self._module = family.make(plan.width)
+        data = family.data()
         batch = {name: column[: family.batch_size] for name, column in data.items()}
         add_loss_weights(self._module, batch)
         self._captured = capture(self._module, weighted_loss, batch, precision=precision)
-        self._data, self._rows = Columns({name: one.numpy() for name, one in data.items()}), family.batch_size
+        self._data = Columns({name: one.numpy() for name, one in data.items()})
+        self._rows = family.batch_size
         self._recipe = replace(plan.recipe, epochs=1 + plan.steps[-1] * family.batch_size // EXAMPLES)
         self.order, self.blobs = order_of(self._captured, self._data, None, self._recipe)
         self.compute = Computation(check_order(self.order, self.blobs), CPU)
@@ -92,7 +95,8 @@ class Job:
 
     def step_judge(self, step: int) -> Callable[[State], StepFinding]:
         """Judges workers' gradients of one step, as one juror."""
-        before, juror = self.states[step], Remembering(self.compute, "gradient")
+        before = self.states[step]
+        juror = Remembering(self.compute, "gradient")
         own = self.compute.gradient(before, step)
 
         def judge(gradient: State) -> StepFinding:
@@ -126,7 +130,8 @@ def cheated_outputs(honest: BatchPredictor, skipping: BatchPredictor, batch: int
 
 def batch_judge(compute: BatchPredictor, batch: int) -> Callable[[Tensor], StepFinding]:
     """Judges workers' outputs of one batch, as one juror."""
-    juror, own = Remembering(compute, "outputs"), compute.outputs(batch)
+    juror = Remembering(compute, "outputs")
+    own = compute.outputs(batch)
     return lambda shown: result_of(judge_batch(juror.anew(), batch, shown, own, 1_000 * batch))
 
 
@@ -134,7 +139,9 @@ class Remembering:
     """Saves time: with one seed, the rule asks for the same results in the same order, whatever it judges."""
 
     def __init__(self, compute: Any, method: str) -> None:
-        self._compute, self._method, self._asked = compute, method, 0
+        self._compute = compute
+        self._method = method
+        self._asked = 0
         self._results: list[Any] = []
         self._variants: dict[str, Remembering] = {}
 

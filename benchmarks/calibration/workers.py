@@ -49,7 +49,8 @@ class Winograd(_Mode):
 
         scale = torch.tensor([4.0, -6, -6, 24, 24, 1])[:, None]  # makes the input's transform whole numbers
         self._input = (torch.linalg.inv(evaluation(6)).T * scale).round().float()
-        self._output, self._filter = evaluation(4).float(), (evaluation(3) / scale).float()
+        self._output = evaluation(4).float()
+        self._filter = (evaluation(3) / scale).float()
 
     def __torch_dispatch__(self, func: Any, types: Any, args: Sequence[Any] = (), kwargs: Any = None) -> Any:
         found = func(*args, **(kwargs or {}))

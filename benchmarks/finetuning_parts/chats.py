@@ -22,7 +22,8 @@ def long_tailed(count: int, median: int, longest: int) -> NDArray[np.int64]:
 def conversations(lengths: NDArray[np.int64], vocabulary: int) -> Columns:
     """Random tokens, padded on the right."""
     ids = np.random.default_rng(1).integers(1, vocabulary, (len(lengths), lengths.max()), np.int32)
-    places, ends = np.arange(lengths.max()), lengths[:, None]
+    places = np.arange(lengths.max())
+    ends = lengths[:, None]
     ids[places >= ends] = 0
     return Columns({"input_ids": ids, "labels": np.where((places >= PROMPT_SHARE * ends) & (ids > 0), ids, IGNORED)})
 

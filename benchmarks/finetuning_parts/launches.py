@@ -21,8 +21,11 @@ if TYPE_CHECKING:
 
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 MOCK = {"card": "4090", "numbers": False}
-ROWS, WORDS, DROPOUT = 4, 220, 0.05
-FEWER_STEPS, MORE_STEPS = 4, 8
+ROWS = 4
+WORDS = 220
+DROPOUT = 0.05
+FEWER_STEPS = 4
+MORE_STEPS = 8
 
 
 def launches_of_plain() -> dict[str, float]:
@@ -62,7 +65,8 @@ def trainer_step(checked: CheckedOrder) -> tuple[float, int]:
     torch.cuda.empty_cache()
     torch.cuda.reset_peak_memory_stats()
     available = int(VRAM_SHARE * torch.cuda.mem_get_info()[0])
-    compute, launches = Computation(checked, torch.device("cuda", 0), available), []
+    compute = Computation(checked, torch.device("cuda", 0), available)
+    launches = []
     for steps in (1, FEWER_STEPS, MORE_STEPS):  # the first warms up
         deque(Trainer(compute, bytes_max=0).train(steps), maxlen=0)
         launches.append(mock_cuda.take_counts().launches)
@@ -83,7 +87,8 @@ def plain_step(tokens: int) -> int:
         model = get_peft_model(base, LoraConfig(r=8, lora_dropout=DROPOUT, target_modules="all-linear"))
     model.to_empty(device="cuda").train().tie_weights()
     weights = [one for one in model.parameters() if one.requires_grad]
-    optimizer, host = torch.optim.AdamW(weights, fused=True), torch.ones(ROWS, tokens, dtype=torch.int64).pin_memory()
+    optimizer = torch.optim.AdamW(weights, fused=True)
+    host = torch.ones(ROWS, tokens, dtype=torch.int64).pin_memory()
     for _ in range(2):
         mock_cuda.take_counts()
         batch = host.to("cuda", non_blocking=True)

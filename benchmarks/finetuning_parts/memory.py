@@ -23,7 +23,8 @@ if TYPE_CHECKING:
 sys.path.append(str(Path(__file__).parents[2] / "tests"))  # last, or it would hide the compiled `mock_cuda`
 
 MOCK = {"card": "4090", "numbers": False, "vram_bytes": 100 * 10**9}
-BF16, NF4 = "Llama 3.1 8B, 2 x 2,048, bf16", "Llama 3.1 8B, 2 x 2,048, NF4"
+BF16 = "Llama 3.1 8B, 2 x 2,048, bf16"
+NF4 = "Llama 3.1 8B, 2 x 2,048, NF4"
 CARDS_GIB = 8, 12, 16, 24
 TOKENS = 2_048, 8_192, 32_768
 
@@ -84,7 +85,8 @@ def cards() -> dict[str, str]:
 
     from .shapes import MODELS, lora_order, unquantized
 
-    found, offered = {}, {f"{one} GiB": _rounded(int(JUDGING_VRAM_SHARE * (one << 30))) for one in CARDS_GIB}
+    found = {}
+    offered = {f"{one} GiB": _rounded(int(JUDGING_VRAM_SHARE * (one << 30))) for one in CARDS_GIB}
     for model in MODELS:
         for tokens in TOKENS:
             quantized = lora_order(MODELS[model], 1, tokens, "bf16", "nf4")

@@ -31,7 +31,8 @@ def by_data(batch_size: int | None = None) -> dict[str, float]:
 
     from cyxnode.frontend.finetuning.batches import batched
 
-    config, found = LlamaConfig(vocab_size=128_256, intermediate_size=14_336), {}
+    config = LlamaConfig(vocab_size=128_256, intermediate_size=14_336)
+    found = {}
     given: dict[str, Any] = {"model": None} | ({} if batch_size is None else {"batch_size": batch_size})
     for name, (median, longest) in DATA.items():
         lengths = long_tailed(CONVERSATIONS, median, longest)

@@ -32,8 +32,12 @@ from cyxnode.frontend.jobs.job import prepare
 
 from .chats import conversations, long_tailed
 
-CONVERSATIONS, MEDIAN, LONGEST = 48, 100, 512
-VOCABULARY, WIDTH, LAYERS = 8_192, 512, 4
+CONVERSATIONS = 48
+MEDIAN = 100
+LONGEST = 512
+VOCABULARY = 8_192
+WIDTH = 512
+LAYERS = 4
 ROUNDS = 2
 CHECKPOINT_BYTES = 1 << 28
 AVAILABLE_BYTES = 4 << 30  # as on a node that need not recompute
@@ -55,7 +59,8 @@ def ms_per_useful_token(rounds: int = ROUNDS) -> dict[str, float]:
     """Of "cyxnode", and of each of TRL_SETTINGS."""
     from cyxnode.frontend.finetuning.lora import lora_job
 
-    lengths, threads = long_tailed(CONVERSATIONS, MEDIAN, LONGEST), torch.get_num_threads()
+    lengths = long_tailed(CONVERSATIONS, MEDIAN, LONGEST)
+    threads = torch.get_num_threads()
     data = conversations(lengths, VOCABULARY)
     torch.set_num_threads(1)
     try:
@@ -94,7 +99,8 @@ def _saved_model(folder: Path) -> Path:
 
 def _worker_seconds(checked: CheckedOrder) -> float:
     trainer = Trainer(Computation(checked, torch.device("cpu"), AVAILABLE_BYTES), bytes_max=CHECKPOINT_BYTES)
-    began, training = time.process_time(), trainer.train()
+    began = time.process_time()
+    training = trainer.train()
     try:
         while True:
             next(training)

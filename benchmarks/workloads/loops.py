@@ -19,7 +19,8 @@ from cyxnode.protocol.units import Precision
 
 from .models import Workload
 
-RATE, DECAY = 0.001, 0.01
+RATE = 0.001
+DECAY = 0.01
 
 
 def loss_of(output: Tensor, target: Tensor) -> Tensor:

@@ -39,7 +39,8 @@ class Gpt(nn.Module):
 
     def __init__(self, width: int, blocks: int, context: int, vocabulary: int) -> None:
         super().__init__()
-        self.tokens, self.places = nn.Embedding(vocabulary, width), nn.Parameter(0.02 * torch.randn(context, width))
+        self.tokens = nn.Embedding(vocabulary, width)
+        self.places = nn.Parameter(0.02 * torch.randn(context, width))
         layer = nn.TransformerEncoderLayer(
             width, width // 64, 4 * width, 0.0, "gelu", batch_first=True, norm_first=True
         )

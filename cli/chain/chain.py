@@ -90,7 +90,8 @@ def run_chain(
                 on_first_program=lambda: addresses.insert(0, FIRST_LOCAL_PROGRAM_ID),
             )
             url = await nursery.start(serving)
-            program, mint = base58(addresses[0]), base58(LOCAL_MINT)
+            program = base58(addresses[0])
+            mint = base58(LOCAL_MINT)
             deployed = {"deployed_at": base58(LOCAL_PROGRAM_ID)} if addresses[1:] else {}
             say_ready(
                 as_json,
@@ -121,7 +122,9 @@ def chain_info(home: Path, rpc: str, program: str | None, as_json: bool) -> None
     async def read() -> dict[str, object]:
         async with open_http_rpc(rpc, send_policy()) as client:
             reader = LedgerClient(client, KeyPair.generate(), program_id(program))
-            config, slot, roll = await reader.config(), await reader.slot(), await reader.roll(pool_id("float32"))
+            config = await reader.config()
+            slot = await reader.slot()
+            roll = await reader.roll(pool_id("float32"))
             if not client.slot_ms_measured:
                 click.echo("the cluster reports no slot time yet, so slot_ms and waits are assumed", err=True)
             fields = {

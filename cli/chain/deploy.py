@@ -160,7 +160,9 @@ def _plan(options: DeployOptions) -> DeploymentPlan:
     from ...ledger.deployment.founding import program_elf
     from ...ledger.deployment.network import DeploymentPlan
 
-    payer, path, terms = load_key(options.payer), options.program_key or options.home / PROGRAM_KEY, _terms(options)
+    payer = load_key(options.payer)
+    path = options.program_key or options.home / PROGRAM_KEY
+    terms = _terms(options)
     if options.upgrade and not path.exists():
         fix = "give --program-key the file that the program was deployed with"
         raise LocalError(f"{path} does not exist", field="program-key", fix=fix)

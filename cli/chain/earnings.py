@@ -41,7 +41,8 @@ async def own_earnings(folder: Path, wallet: WalletSession, purse: Purse | None)
 
 
 def earnings_lines(earnings: Earnings) -> list[str]:
-    sums, today = earnings.lifetime, format_cyx(earnings.today.earned_micro_cyx)
+    sums = earnings.lifetime
+    today = format_cyx(earnings.today.earned_micro_cyx)
     parts = {
         "work": sums.work_micro_cyx + sums.undated_micro_cyx,
         "inference": sums.inference_micro_cyx,

@@ -16,7 +16,8 @@ class UploadProgress:
         self._step = -1
 
     def __call__(self, done: int, total: int) -> None:
-        text, step = f"uploading the program: {done} of {total} chunks", LOGGED_STEPS * done // total
+        text = f"uploading the program: {done} of {total} chunks"
+        step = LOGGED_STEPS * done // total
         if sys.stderr.isatty():
             click.echo(f"\r{text}", err=True, nl=done == total)
         elif step > self._step:

@@ -35,7 +35,8 @@ NO_SOL = Lamports(0)
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def deposit(amount: str, sol: str, profile: Profile, yes: bool, as_json: bool) -> None:
     """Move AMOUNT CYX from the wallet to the escrow balance, which pays for jobs and stake."""
-    more, lamports = parse_cyx(amount, field="amount"), parse_sol(sol, field="sol")
+    more = parse_cyx(amount, field="amount")
+    lamports = parse_sol(sol, field="sol")
     _send(profile, [Deposit(more, lamports)], f"deposit {format_cyx(more)} CYX into escrow", yes=yes, as_json=as_json)
 
 
@@ -47,7 +48,8 @@ def deposit(amount: str, sol: str, profile: Profile, yes: bool, as_json: bool) -
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def withdraw(amount: str, sol: str, profile: Profile, yes: bool, as_json: bool) -> None:
     """Move AMOUNT CYX from the escrow balance back to the wallet."""
-    less, lamports = parse_cyx(amount, field="amount"), parse_sol(sol, field="sol")
+    less = parse_cyx(amount, field="amount")
+    lamports = parse_sol(sol, field="sol")
     _send(profile, [Withdraw(less, lamports)], f"withdraw {format_cyx(less)} CYX from escrow", yes=yes, as_json=as_json)
 
 
@@ -87,7 +89,8 @@ def _send(profile: Profile, wished: list[Instruction], text: str, *, yes: bool, 
             ask(f"{text}?", yes=yes)
             filled = [Deposit(MicroCyx(missing), NO_SOL)] if missing else []
             signature = await wallet.ledger.submit(*filled, *wished)
-            facts, after = await wallet.facts(signature), None
+            facts = await wallet.facts(signature)
+            after = None
             with suppress(CyxError):  # the transaction has landed, whatever becomes of this read
                 after = await wallet.ledger.purse(pair.node_id)
         said = f"\nescrow     {format_cyx(after.balance)} CYX, stake {format_cyx(after.stake)} CYX" if after else ""

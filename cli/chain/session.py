@@ -118,7 +118,8 @@ def say_done(as_json: bool, text: str, facts: dict[str, Any]) -> None:
     click.echo(text)
     click.echo(f"signature  {facts['signature']}")
     click.echo(f"fee        {format_sol(fee) + ' SOL' if fee is not None else 'not known yet'}")
-    tokens, lamports = facts["balance_micro_cyx"], facts["balance_lamports"]
+    tokens = facts["balance_micro_cyx"]
+    lamports = facts["balance_lamports"]
     balance = "not known yet" if tokens is None else f"{format_cyx(tokens)} CYX, {format_sol(lamports)} SOL"
     click.echo(f"balance    {balance}")
 

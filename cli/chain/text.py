@@ -78,7 +78,8 @@ def balance_lines(
         ]
         if registered := purse.stake - purse.at_risk - purse.free_stake:
             rows.append(("registered", f"{format_cyx(registered)} CYX of the stake, for juror registrations"))
-        done, failed = format_cyx(purse.done), format_cyx(purse.failed)
+        done = format_cyx(purse.done)
+        failed = format_cyx(purse.failed)
         rows.append(
             ("record", f"claims for {done} CYX were paid (the worker gets 90 %), claims for {failed} CYX failed")
         )
@@ -121,7 +122,8 @@ def entry_lines(entry: HistoryEntry, jobs: Mapping[bytes, Money]) -> list[str]:
 
 
 def _amounts(entry: HistoryEntry) -> list[tuple[int, str, str]]:
-    purse, stake = _moved(entry, "purse") or 0, _moved(entry, "stake") or 0
+    purse = _moved(entry, "purse") or 0
+    stake = _moved(entry, "stake") or 0
     return [
         (entry.micro_cyx, format_cyx(entry.micro_cyx), "CYX"),
         (entry.lamports, format_sol(entry.lamports), "SOL"),

@@ -94,7 +94,8 @@ def send(address: str, amount: str, sol: bool, profile: Profile, yes: bool, as_j
         from ...ledger.wallet.wallet import pay, plan_lamports, plan_tokens
 
         async with open_wallet(profile.rpc, profile.program, pair) as opened:
-            client, me = opened.rpc, opened.address
+            client = opened.rpc
+            me = opened.address
             mint = (await opened.ledger.config()).mint
             plan = await (plan_lamports(client, me, to, units) if sol else plan_tokens(client, mint, me, to, units))
             rent = f"; creating its CYX account costs {format_sol(plan.rent)} SOL" if plan.rent else ""
@@ -135,7 +136,8 @@ def history(address: str | None, profile: Profile, limit: int, before: str | Non
 
         async with open_wallet(profile.rpc, profile.program, pair) as opened:
             accounts = await own_accounts(profile, opened.ledger) if given is None else None
-            past, config = ContractHistory(opened.rpc, opened.ledger.program), await opened.ledger.config()
+            past = ContractHistory(opened.rpc, opened.ledger.program)
+            config = await opened.ledger.config()
             found = await read_history(past, given or pair.node_id, config, limit=limit, before=before)
             return found, accounts.by_contract if accounts is not None else {}
 

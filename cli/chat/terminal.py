@@ -52,7 +52,8 @@ class InputLines:
             else:
                 # not through sys.stdin: who is left waiting there keeps the process from ending
                 more: bytes = await trio.to_thread.run_sync(self._read_some, abandon_on_cancel=True)  # type: ignore[call-arg]
-                self._read, self._ended = self._read + more, not more
+                self._read = self._read + more
+                self._ended = not more
 
     def _read_some(self) -> bytes:
         if sys.platform == "win32" and self.is_person:  # `os.read` would give the console's code page, and not UTF-8

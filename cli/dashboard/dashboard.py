@@ -161,7 +161,8 @@ async def _watch(home: Path, rpc: str | None, program: str | None, limit: int, a
 
     console = Console()
     async with trio.open_nursery() as nursery:
-        reader, redraws = HomeReader(home, nursery, rpc, program), console.is_terminal and not as_json
+        reader = HomeReader(home, nursery, rpc, program)
+        redraws = console.is_terminal and not as_json
         with console.screen() if redraws else nullcontext() as screen:
             while not stop.is_set():
                 found = await reader.status(limit)

@@ -12,7 +12,9 @@ from ...dashboard.status import Amounts, Earnings, IdentityStatus, JobRow, SlotR
 from ...protocol.units import format_cyx, format_sol
 
 BARS = "▁▂▃▄▅▆▇█"
-CURVE_WIDTH, NAME_WIDTH, ID_WIDTH = 10, 28, 10
+CURVE_WIDTH = 10
+NAME_WIDTH = 28
+ID_WIDTH = 10
 
 
 def status_lines(status: Status) -> list[str]:
@@ -29,7 +31,8 @@ def status_lines(status: Status) -> list[str]:
 
 
 def _node(one: IdentityStatus) -> Iterator[str]:
-    live, head = one.running, f"Node {one.name} ({one.address[:8]})"
+    live = one.running
+    head = f"Node {one.name} ({one.address[:8]})"
     if live is None:
         yield f"{head}: offline"
     else:
@@ -43,7 +46,8 @@ def _node(one: IdentityStatus) -> Iterator[str]:
 
 
 def _slot(slot: SlotRow) -> tuple[str, ...]:
-    used, whole = (slot.memory_used_bytes or 0) / 1e9, (slot.memory_total_bytes or 0) / 1e9
+    used = (slot.memory_used_bytes or 0) / 1e9
+    whole = (slot.memory_total_bytes or 0) / 1e9
     return (
         slot.id,
         slot.name,
@@ -71,9 +75,11 @@ def _earnings(earnings: Earnings) -> list[str]:
 def _jobs(status: Status) -> list[str]:
     if not status.jobs:
         return ["No jobs yet."]
-    head, spent = "Jobs", status.spending
+    head = "Jobs"
+    spent = status.spending
     if spent.jobs:
-        today, whole = format_cyx(spent.today_micro_cyx), format_cyx(spent.cost_micro_cyx)
+        today = format_cyx(spent.today_micro_cyx)
+        whole = format_cyx(spent.cost_micro_cyx)
         head += f": spent {today} CYX today, {whole} in total"
         head += f", without {spent.unknown_jobs} of unknown cost" if spent.unknown_jobs else ""
     rows = [("id", "by", "role", "job", "status", "loss", "started", "CYX"), *map(_job, status.jobs)]
@@ -90,7 +96,8 @@ def _contract(job: JobRow) -> str:
 
 
 def _job(job: JobRow) -> tuple[str, ...]:
-    name, validation = job.name or job.what, [point[2] for point in job.curve if point[2] is not None]
+    name = job.name or job.what
+    validation = [point[2] for point in job.curve if point[2] is not None]
     progress = f" {100 * job.progress:.0f} %" if job.status == "running" and job.progress else ""
     if job.role == "bought":
         amount = "unknown" if job.cost_micro_cyx is None else _signed(-job.cost_micro_cyx)
@@ -117,7 +124,8 @@ def _curve(losses: Sequence[int]) -> str:
         return ""
     width = min(CURVE_WIDTH, len(losses))
     shown = [losses[at * (len(losses) - 1) // max(1, width - 1)] for at in range(width)]
-    low, span = min(shown), max(shown) - min(shown) or 1
+    low = min(shown)
+    span = max(shown) - min(shown) or 1
     return "".join(BARS[(loss - low) * (len(BARS) - 1) // span] for loss in shown) + f" {losses[-1] / 1e6:.3g}"
 
 

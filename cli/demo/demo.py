@@ -101,8 +101,10 @@ async def _demo(home: Path, nodes: int, keep: bool, job: Path | InferTask, endpo
     from ..submit.placing import conclude
     from ..submit.render import JobView
 
-    console, say = Console(stderr=True), teller()
-    view, results = JobView(console), home / "results"
+    console = Console(stderr=True)
+    say = teller()
+    view = JobView(console)
+    results = home / "results"
     order = job if isinstance(job, Path) else example("tiny_lm.py")
     trainings: list[JobRequest] = []
 

@@ -38,7 +38,8 @@ def show_balances(
         what = "working" if now["earned_micro_cyx"] > was["earned_micro_cyx"] else "verifying"
         why = "the job" if change < 0 else "protocol fee" if change else ""
         if name.startswith("node") and change > 0:
-            paid_s, spent_s = change / rate_of(name), took_s.get(what, 0.0)
+            paid_s = change / rate_of(name)
+            spent_s = took_s.get(what, 0.0)
             gained.append(paid_s > spent_s)
             why = f"{what} {spent_s:.1f} s, paid {paid_s:.1f} s"
         table.add_row(

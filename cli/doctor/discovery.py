@@ -32,7 +32,8 @@ class DhtCheck:
         from ...p2p.discovery.dht import Dht
         from ...p2p.discovery.raw_streams import RawStreams
 
-        addresses, stranger = self.addresses(), KeyPair.generate()
+        addresses = self.addresses()
+        stranger = KeyPair.generate()
         if not addresses:
             return [
                 warning(

@@ -19,7 +19,8 @@ async def check_gpu() -> Sequence[CheckResult]:
         if not await trio.to_thread.run_sync(find_gpu):
             return [fine("no GPU was found: jobs run on the CPU")]
         async with open_runner(device="cuda", warm=0) as runner:
-            about, slot = runner.description, runner.slot
+            about = runner.description
+            slot = runner.slot
     except LocalError as error:
         return [warning(f"{error.message}; jobs would run on the CPU", error.fix)]
     name = f"{about.get('gpu', about['device'])}, driver {about.get('driver', 'unknown')}, PyTorch {about['torch']}"

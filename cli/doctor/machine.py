@@ -82,7 +82,8 @@ def check_disk(
     """Room for blobs and states, where --home lies or will lie."""
     there = next(path for path in (home.absolute(), *home.absolute().parents) if path.exists())
     free = free_bytes(there)
-    text, fix = f"{free / 1024**3:.1f} GiB are free at {there}", "free some space, or choose another --home"
+    text = f"{free / 1024**3:.1f} GiB are free at {there}"
+    fix = "free some space, or choose another --home"
     if free < DISK_FREE_MIN_BYTES:
         return [failure(text, fix)]
     return [warning(text, fix) if free < DISK_FREE_WANTED_BYTES else fine(text)]

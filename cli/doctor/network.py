@@ -81,8 +81,11 @@ class ChainChecks:
             return [warning("there is no node key yet, so no wallet", "`cyxnode up` creates one; a buyer needs none")]
         async with self.open_rpc() as rpc:
             ledger = LedgerClient(rpc, KeyPair.generate(), self.program)
-            config, held, purse = await ledger.config(), await ledger.wallet(self.node), await ledger.purse(self.node)
-        address, least = base58(self.node), config.place_stake
+            config = await ledger.config()
+            held = await ledger.wallet(self.node)
+            purse = await ledger.purse(self.node)
+        address = base58(self.node)
+        least = config.place_stake
         found = [_fees(held.lamports, address)]
         if purse is None or not purse.stake:
             owned = held.micro_cyx + (purse.balance if purse is not None else 0)
@@ -127,7 +130,8 @@ class PeerChecks:
     async def peers(self) -> Sequence[CheckResult]:
         """Each node: whether it answers, how quickly, with which version; our clock beside the nodes'; and whether
         all of it is one network."""
-        addresses, key = self.addresses(), KeyPair.generate()
+        addresses = self.addresses()
+        key = KeyPair.generate()
         if not addresses:
             return [
                 warning(
@@ -171,7 +175,8 @@ class PeerChecks:
         skews: list[float],
         records: list[Signed[msgspec.Struct]],
     ) -> CheckResult:
-        begun, node = trio.current_time(), None
+        begun = trio.current_time()
+        node = None
         try:
             with trio.fail_after(_DIAL_S):
                 node = await transport.connect(address)
@@ -186,7 +191,8 @@ class PeerChecks:
             return warning(shortened(f"{name} does not answer: {error or 'too slow'}", 300), fix)
         told = [open_any(raw, genesis) for raw in answer.message.records]
         records += told
-        own, known = _own_record(told, node), len({one.sender for one in told})
+        own = _own_record(told, node)
+        known = len({one.sender for one in told})
         text = f"{name} answered in {(trio.current_time() - begun) * 1000:.0f} ms and knows {known} nodes"
         if own is None:
             return fine(text)

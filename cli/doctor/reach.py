@@ -114,7 +114,8 @@ async def _looked_at(transport: DialledTransport, peers: int) -> ReachReport:
     """The report, once it says what it can."""
     with trio.move_on_after(_PATIENCE_S):
         while True:
-            report, changed = transport.reach_report, transport.reach_changed
+            report = transport.reach_report
+            changed = transport.reach_changed
             if report.verdict is not ReachVerdict.UNKNOWN or (
                 peers == 1 and report.leaning is not ReachVerdict.UNKNOWN
             ):

@@ -134,7 +134,9 @@ def _local_models(options: GatewayOptions) -> list[LocalModel]:
     from ...frontend.exporting.export import servable_gguf
     from .local import LocalModel
 
-    kept, say, models = options.profile.home / FILES, partial(click.echo, err=True), list[LocalModel]()
+    kept = options.profile.home / FILES
+    say = partial(click.echo, err=True)
+    models = list[LocalModel]()
     for place in options.places or [MODEL]:
         if is_server(place):
             from ...executor.backends.server import models_at

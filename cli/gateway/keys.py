@@ -47,7 +47,8 @@ def keys() -> None:
 )
 def add(key: str, home: Path, name: str, budget: str | None, daily_budget: str | None, per_minute: int | None) -> None:
     """Create an API key named KEY and print it. The secret is not stored and cannot be shown again."""
-    most, per_day = parse_budget(budget), parse_budget(daily_budget, field="daily_budget")
+    most = parse_budget(budget)
+    per_day = parse_budget(daily_budget, field="daily_budget")
     click.echo(keys_of(home, name).add(key, budget=most, per_day=per_day, per_minute=per_minute or 0))
 
 

@@ -31,7 +31,8 @@ class LocalModel:
 @asynccontextmanager
 async def open_local(models: Iterable[LocalModel]) -> AsyncIterator[tuple[Profile, SeedSources]]:
     """Who buys there, and where it finds the others. All of it is gone at the end, but for the model's file."""
-    home, say = Path(tempfile.mkdtemp(prefix="cyxnode-gateway-")), teller()
+    home = Path(tempfile.mkdtemp(prefix="cyxnode-gateway-"))
+    say = teller()
     try:
         for model in models:
             say(f"measuring the throughput of {model.name} on this machine")

@@ -49,7 +49,8 @@ def checkpoint(job_id: str, output: Path, profile: Profile, bootstrap: SeedSourc
     if told.placed is None or told.placed.kind not in UNITS:
         fix = f"only trainings and predictions have them; use cyxnode job result {told.name}"
         raise LocalError("has no checkpoints", field="job_id", fix=fix)
-    adapter, units = told.placed.adapter, UNITS[told.placed.kind]
+    adapter = told.placed.adapter
+    units = UNITS[told.placed.kind]
     if output.is_dir() and not adapter:
         raise LocalError(f"{output} is a folder", field="output", fix="name a file, such as weights.safetensors")
     writable(output if adapter else output.parent)

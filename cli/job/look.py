@@ -83,7 +83,8 @@ def status(job_id: str, home: Path, name: str, as_json: bool, rpc: str | None, p
     from .text import status_lines
 
     with updated_job_index(home, name, rpc, program, lambda book: [book.find(job_id)]) as (book, (told,)):
-        running, files = book.running(told), book.results(told)
+        running = book.running(told)
+        files = book.results(told)
     one = summarise(told, running=running)
     if as_json:
         paths = {what: files.get(what, "") for what in RESULT_FILES}
@@ -108,7 +109,8 @@ def explain(job_id: str, home: Path, name: str, as_json: bool, rpc: str, program
     ) as found:
         book, (told,) = found
         running = book.running(told)
-    chain, now_ms = _left_to_chain(told, running, rpc, program), now_unix_ms()
+    chain = _left_to_chain(told, running, rpc, program)
+    now_ms = now_unix_ms()
     if told.archived is not None:
         from ...compat import jobs
 
@@ -140,7 +142,8 @@ def trace(job_id: str, home: Path, name: str, as_json: bool) -> None:
     with open_job_index(home, name) as book:
         told = book.find(job_id)
         now_ms = now_unix_ms() if book.running(told) else told.last_ms
-    steps, way = phase_spans(told, now_ms), parts(told, now_ms)
+    steps = phase_spans(told, now_ms)
+    way = parts(told, now_ms)
     if told.archived is not None:
         from ...compat import jobs
 
@@ -181,7 +184,8 @@ def audit(job_id: str, home: Path, name: str, as_json: bool) -> None:
         if "award" not in told.evidence:
             text = f"the journal has no award of this job, which is {told.phase.value}"
             raise LocalError(text, field="job_id", fix=f"cyxnode job explain {told.name}")
-        award, named = told.evidence["award"], told.jobs[-1]
+        award = told.evidence["award"]
+        named = told.jobs[-1]
         one = NEWEST.rules_of(award).audit(award, named.genesis, named.program)
     if as_json:
         click.echo(json.dumps(audit_json(one)))

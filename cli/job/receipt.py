@@ -68,10 +68,12 @@ def verify(file: Path, rpc: str | None, on_chain: bool, home: Path, program: str
     if is_version_1(loaded):
         from ...compat.receipts import GUARANTEE
 
-        precision, guarantee = "float32", GUARANTEE
+        precision = "float32"
+        guarantee = GUARANTEE
     else:
         found = open_receipt(loaded)
-        precision, guarantee = found.precision, guarantee_of(found)
+        precision = found.precision
+        guarantee = guarantee_of(found)
     if as_json:
         click.echo(json.dumps({"valid": True, "checked": checked, "precision": precision, "guarantee": guarantee}))
     else:

@@ -41,24 +41,31 @@ def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool,
     from ...scheduler.buyer.log.phases import JobPhase
 
     check_pin(pin)
-    home, name, rpc = profile.home, profile.name, given_rpc(profile.rpc)
+    home = profile.home
+    name = profile.name
+    rpc = given_rpc(profile.rpc)
     with updated_job_index(
         home, name, rpc, profile.program, lambda book: [book.find(job_id)], asks_itself=True
     ) as found:
         book, (told,) = found
-        running, files = book.running(told), book.results(told)
-        folder, damage = book.results_folder(told), [] if running else set_aside_damaged(files)
+        running = book.running(told)
+        files = book.results(told)
+        folder = book.results_folder(told)
+        damage = [] if running else set_aside_damaged(files)
         files = book.results(told)
     for note in damage:
         click.echo(f"warning: {plain(note)}, and is fetched again", err=True)
-    reason, state, ended = told.cause, told.phase.value, None
+    reason = told.cause
+    state = told.phase.value
+    ended = None
     if told.archived is not None:
         from ...compat.jobs import old_job
         from ...compat.unfinished_jobs import recover_files
 
         if told.phase is JobPhase.SETTLED and len(files) < 2:
             reason = recover_files(told, profile.identity()[0], home, folder) or reason
-        state, files = old_job(told).state, book.results(told)
+        state = old_job(told).state
+        files = book.results(told)
     elif "receipt" in files and len(files) > 1 and (running or not read_index(folder, told.name).missing):
         state, reason = (state, told.shortcoming) if told.ended else (JobPhase.SETTLED.value, "")
     elif running:

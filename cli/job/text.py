@@ -213,7 +213,8 @@ def show_audit(console: Console, one: AuditedAward) -> None:
     for heading in ("", "bidder", "price (CYX)", "seconds", "earned", "failed", "effective cost (CYX)"):
         table.add_column(heading, justify="left" if heading == "bidder" else "right")
     for place, bid in enumerate(one.ranking):
-        said, chosen = bid.message, "→" if bid.sender == one.worker else ""
+        said = bid.message
+        chosen = "→" if bid.sender == one.worker else ""
         table.add_row(
             chosen or str(place + 1),
             base58(bid.sender)[:ID_SHOWN],

@@ -60,7 +60,8 @@ def watch(
     from ..submit.render import JobView
 
     job = JobId(parse_id(job_id, field="job_id"))
-    key, peers = KeyPair.generate(), seeds(home, current_sources(home, rpc, bootstrap))
+    key = KeyPair.generate()
+    peers = seeds(home, current_sources(home, rpc, bootstrap))
     if not peers:
         raise no_peers_error(home)
 
@@ -81,7 +82,8 @@ def watch(
 
     async def main() -> None:
         async with open_wallet(rpc, program, key) as reader:
-            genesis, transport = (await reader.ledger.config()).genesis, Libp2pTransport(key)
+            genesis = (await reader.ledger.config()).genesis
+            transport = Libp2pTransport(key)
             wire = Wire(transport, key, genesis, SystemClock())
             async with (
                 transport.run(),
@@ -135,7 +137,8 @@ def contract_text(contract: Contract | None) -> str:
     """How the contract stands."""
     if contract is None:
         return "ended: all payments are settled"
-    terms, claim = contract.terms, contract.claim
+    terms = contract.terms
+    claim = contract.claim
     paid = f"{contract.paid_units} of {terms.units} units paid"
     parts = [_state(contract), f"{paid}, {format_cyx(contract.spent)} of {format_cyx(terms.price)} CYX"]
     if claim is not None:

@@ -32,7 +32,8 @@ UNBONDING_MAX_S = 365 * 86_400
 
 
 def extend_chain(group: click.Command) -> None:
-    run, deploy = subcommand(group, "run"), subcommand(group, "deploy")
+    run = subcommand(group, "run")
+    deploy = subcommand(group, "deploy")
     add_option(run, "--unbonding", type=int, default=None)
     wrap(run, _run)
 

@@ -114,7 +114,8 @@ class _JsonLines:
     """Standard output, which adds keys to each JSON object. `click.echo` writes a line with one call."""
 
     def __init__(self, stream: TextIO, old_keys: Callable[[Json], Json]) -> None:
-        self._stream, self._old_keys = stream, old_keys
+        self._stream = stream
+        self._old_keys = old_keys
 
     def write(self, text: str) -> int:
         if not (isinstance(text, str) and text.startswith("{") and text.endswith("}\n")):

@@ -127,5 +127,6 @@ def _award(job_id: str, home: Path, name: str, **_: object) -> AuditedAward:
         return open_receipt(load_receipt(Path(job_id).read_bytes())).award
     with open_job_index(home, name) as book:
         told = book.find(job_id)
-    award, named = told.evidence["award"], told.jobs[-1]
+    award = told.evidence["award"]
+    named = told.jobs[-1]
     return NEWEST.rules_of(award).audit(award, named.genesis, named.program)

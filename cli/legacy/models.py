@@ -18,7 +18,8 @@ PROMPT_DIVISOR = 4  # a prompt token costs this fraction of a generated one
 
 
 def extend_models(group: click.Command) -> None:
-    add, price = subcommand(group, "add"), subcommand(group, "price")
+    add = subcommand(group, "add")
+    price = subcommand(group, "price")
     for command in (add, price):
         add_option(command, "--prompt-price", default=None)
         add_option(command, "--generated-price", default=None)

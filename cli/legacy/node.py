@@ -76,7 +76,8 @@ async def _former_defaults(profile: Profile, given: Json, open_names: set[str]) 
     with trio.move_on_after(LOOK_S), suppress(CyxError):
         async with open_wallet(profile.rpc, profile.program, profile.identity()[0]) as wallet:
             ledger = wallet.ledger
-            unit, (held, purse) = (await ledger.config()).place_stake, await wallet.balances(wallet.address)
+            unit = (await ledger.config()).place_stake
+            (held, purse) = await wallet.balances(wallet.address)
             if purse is not None:
                 node = await node_json(wallet.rpc, await ledger.config(), purse, profile.home)
             owned = held.micro_cyx + (purse.balance + purse.stake if purse else 0)

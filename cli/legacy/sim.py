@@ -92,7 +92,9 @@ def _plan(proceed: Callback, prompts: float, **parameters: Any) -> Any:
 def _report_keys(printed: Json) -> Json:
     if "phases" not in printed:  # the simulation crashed
         return {}
-    nodes, jobs, worked_s = printed["messages_per_node"]["count"], printed["jobs"], printed["worked_s"]
+    nodes = printed["messages_per_node"]["count"]
+    jobs = printed["jobs"]
+    worked_s = printed["worked_s"]
     offered_s = nodes * printed["virtual_seconds"]
     return UNCOUNTED | {
         "mode": "virtual",

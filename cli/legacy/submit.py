@@ -28,7 +28,8 @@ LOOK_S = 10.0  # for one look at the market
 
 
 def extend_submit(group: click.Command) -> None:
-    train, infer = subcommand(group, "train"), subcommand(group, "infer")
+    train = subcommand(group, "train")
+    infer = subcommand(group, "infer")
     for command in (train, infer):
         add_removed_option(command, "--allow-unsandboxed", "nodes without a sandbox may always bid", is_flag=True)
         add_keys(command, result_keys)
@@ -110,11 +111,13 @@ def result_keys(printed: Json) -> Json:
 
 def _inference_keys(printed: Json) -> Json:
     answers = printed["results"]
-    texts, generated = [one["text"] for one in answers], sum(one["tokens_generated"] for one in answers)
+    texts = [one["text"] for one in answers]
+    generated = sum(one["tokens_generated"] for one in answers)
     units = [
         PROMPT_TOKEN_UNITS * one["prompt_tokens"] + GENERATED_TOKEN_UNITS * one["tokens_generated"] for one in answers
     ]
-    cost, took_ms = printed["cost_micro_cyx"], printed.get("compute_time_ms")
+    cost = printed["cost_micro_cyx"]
+    took_ms = printed.get("compute_time_ms")
     return {
         "result": texts[0] if len(texts) == 1 else texts,
         "results": [{"cost_micro_cyx": None if cost is None else cost * one // max(1, sum(units))} for one in units],

@@ -30,7 +30,8 @@ LEAVING = ("unbonding", "withdrawable")
 def extend_wallet(group: click.Command) -> None:
     assert isinstance(group, click.Group)
     group.add_command(unstake)
-    stake, withdraw = subcommand(group, "stake"), subcommand(group, "withdraw")
+    stake = subcommand(group, "stake")
+    withdraw = subcommand(group, "withdraw")
     add_option(stake, "--payout", default=None)
     add_option(stake, "--reactivate", is_flag=True)
     wrap(stake, _stake)
@@ -137,7 +138,9 @@ async def _unstake(profile: Profile, yes: bool) -> Json:
 
     pair, folder = profile.identity()
     async with open_wallet(profile.rpc, profile.program, pair) as wallet:
-        node, ledger, process = await _require_node(wallet, profile), wallet.ledger, NodeProcess(folder)
+        node = await _require_node(wallet, profile)
+        ledger = wallet.ledger
+        process = NodeProcess(folder)
         if node["standing"] in LEAVING:
             fix = "run `cyxnode wallet withdraw`, or stay with `cyxnode wallet stake 0 --reactivate`"
             raise LocalError("this node is leaving already", field="stake", fix=fix)
@@ -187,11 +190,13 @@ async def _pay_out(profile: Profile) -> Json:
     pair = profile.identity()[0]
     async with open_wallet(profile.rpc, profile.program, pair) as wallet:
         node = await _require_node(wallet, profile, ", or give the AMOUNT to withdraw")
-        purse, payout = await wallet.ledger.purse(pair.node_id), parse_id(node["payout"], field="payout")
+        purse = await wallet.ledger.purse(pair.node_id)
+        payout = parse_id(node["payout"], field="payout")
         assert purse is not None
         check_wallet(payout, await wallet.rpc.get_account(payout), field="payout")
         due = {"earned": purse.balance, "stake": max(0, purse.free_stake) if node["standing"] in LEAVING else 0}
-        total, signature = MicroCyx(sum(due.values())), ""
+        total = MicroCyx(sum(due.values()))
+        signature = ""
         if due["stake"]:  # a migrated chain shows that the node has left only while it has stake
             change_choices(profile.home, pair.node_id, unbonding_at_s=node["unbonding_at_s"])
         if total:

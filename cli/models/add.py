@@ -133,7 +133,8 @@ def add(options: AddOptions) -> None:
     if options.torch is not None and options.context is not None:
         raise LocalError("is fixed by the model with --torch", field="context", fix="leave it out")
     price = parse_price(options.price)
-    folder, said = own_folder(options.home, options.name), list[str]()
+    folder = own_folder(options.home, options.name)
+    said = list[str]()
     _check_free(folder, options.model)
 
     async def work() -> ModelDraft:

@@ -171,7 +171,9 @@ def node_lines(found: list[tuple[NodeId, Capability]]) -> list[str]:
         return [NOBODY]
     table = [("node", "CYX/s", "GFLOP/s", "device", "memory", "region", "sandbox", "models", "free")]
     for node, said in found:
-        price, speed, memory = format_cyx(MicroCyx(said.rate_micro_per_s)), said.mflop_per_s / 1_000, said.memory_mb
+        price = format_cyx(MicroCyx(said.rate_micro_per_s))
+        speed = said.mflop_per_s / 1_000
+        memory = said.memory_mb
         about = said.device, f"{memory} MB", plain(said.region) or "-", plain(said.sandbox), str(len(said.models))
         minutes = (said.free_at_ms / 1_000 - time.time()) / 60
         free = f"in {minutes + 1:.0f} min" if minutes > 0 else "now"

@@ -47,7 +47,8 @@ def list_models(home: Path, name: str | None, as_json: bool) -> None:
 def _table(registered: tuple[RegisteredModel, ...]) -> list[str]:
     rows = [("name", "id", "kind", "quantised", "context", "price", "files", "speed")]
     for one in registered:
-        record, manifest = one.record, one.record.manifest
+        record = one.record
+        manifest = one.record.manifest
         state = missing(one) or speed_text(record.tokens_per_s_micro)
         price = format_cyx(record.price_at(record.tokens_per_s_micro))
         about = manifest.quantisation, str(manifest.context_length), price

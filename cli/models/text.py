@@ -54,7 +54,8 @@ def registry_facts(registry: ModelRegistry) -> list[dict[str, Any]]:
 def facts(registered: RegisteredModel) -> dict[str, Any]:
     """A model of the registry for a program."""
     record = registered.record
-    manifest, price = record.manifest, record.price_at(record.tokens_per_s_micro)
+    manifest = record.manifest
+    price = record.price_at(record.tokens_per_s_micro)
     fields = {
         "name": manifest.name,
         "model": registered.id.hex(),

@@ -103,7 +103,8 @@ def peer_address(host: str, port: int, node: NodeId) -> str:
 
 def reach_warnings(state: NetworkState, addresses: list[Address]) -> list[str]:
     """Why some invited people will not reach the network."""
-    kinds, fix = {address.kind for address in addresses}, "(fix: run again with --host ADDRESS)"
+    kinds = {address.kind for address in addresses}
+    fix = "(fix: run again with --host ADDRESS)"
     if not addresses:
         return ["this machine has no network address; it will be advertised as soon as there is one"]
     if kinds == {"this machine"}:

@@ -34,7 +34,8 @@ def deployment_plan(folder: NetworkFolder) -> DeploymentPlan:
 async def deploy_on_cluster(rpc: Rpc, folder: NetworkFolder, state: NetworkState, options: NetworkOptions) -> None:
     """Do the steps that are still missing. Nothing is spent, and `state` is not saved, before the user has agreed."""
     plan = deployment_plan(folder)
-    authority, cost = NodeId(bytes(plan.payer.pubkey())), await remaining_cost(rpc, plan)
+    authority = NodeId(bytes(plan.payer.pubkey()))
+    cost = await remaining_cost(rpc, plan)
     transfer = 0
     if cost.needed:
         click.echo(

@@ -92,8 +92,10 @@ async def open_network(
         key, node_folder = profile.identity()
         publisher = await _new_publisher(folder, state, key)
         async with _forward_ports(state, publisher) as forwarding:
-            last, invite = publisher.invite, publisher.publish()
-            changes, not_joined = _changes(last, publisher), _join_own_network(folder)
+            last = publisher.invite
+            invite = publisher.publish()
+            changes = _changes(last, publisher)
+            not_joined = _join_own_network(folder)
             async with open_bootstrap_node(node, key, node_folder, (), publisher.run) as (_, metrics_url):
                 warnings = changes + not_joined
                 yield StartReport(
@@ -128,7 +130,8 @@ async def _open_chain(folder: NetworkFolder, state: NetworkState) -> AsyncIterat
     if state.genesis and not (folder.path / CHAIN_FOLDER).is_dir():
         raise lost
     tls, certificate = load_certificate(folder.path) if state.tls else (None, "")
-    plan, listeners = deployment_plan(folder), await _open_rpc_listeners(state)
+    plan = deployment_plan(folder)
+    listeners = await _open_rpc_listeners(state)
     port, plain_http = listeners[0].socket.getsockname()[1], state.plain_http or bool(state.invite_rpc)  # for its proxy
     async with open_private_chain(
         folder.path, plan, state.limits, state.token, listeners, tls=tls, plain_http=plain_http
@@ -165,7 +168,8 @@ async def _new_publisher(folder: NetworkFolder, state: NetworkState, key: KeyPai
     """`key` is the bootstrap node's."""
     program = Pubkey.from_bytes(folder.key("program").node_id)
     async with open_http_rpc(state.own_rpc, send_policy()) as rpc:
-        installed, config = await program_data(rpc, program), await read_config(rpc, program)
+        installed = await program_data(rpc, program)
+        config = await read_config(rpc, program)
     if installed is None or config is None:
         raise LocalError(f"the program {program} is no longer on the chain", field="rpc", fix="create a new network")
     terms = Invite(
@@ -185,7 +189,8 @@ async def _new_publisher(folder: NetworkFolder, state: NetworkState, key: KeyPai
 
 def _changes(last: Invite | None, publisher: AddressPublisher) -> list[str]:
     """What the members of an earlier start have to do."""
-    invite, record = publisher.invite, publisher.exchange.record
+    invite = publisher.invite
+    record = publisher.exchange.record
     assert invite is not None and record is not None, "it has published"
     if invite.sequence < record.sequence:
         return ["the invite has former addresses, since the authority's key is offline (fix: start once with the key)"]

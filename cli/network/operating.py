@@ -123,8 +123,10 @@ def grant(
     from ...ledger.client.sender import send_and_confirm
     from ...ledger.deployment.grant import grant_instructions
 
-    receiver, folder = parse_id(address, field="address"), NetworkFolder.of(home)
-    state, key = folder.require(), folder.key("authority")
+    receiver = parse_id(address, field="address")
+    folder = NetworkFolder.of(home)
+    state = folder.require()
+    key = folder.key("authority")
     paying = key if payer is None else load_key(payer)
     lamports = (
         parse_sol(GRANT_SOL_CLUSTER if state.cluster_rpc else GRANT_SOL_PRIVATE, field="sol") if sol is None else sol
@@ -137,7 +139,8 @@ def grant(
     async def send() -> str:
         async with open_http_rpc(state.own_rpc, send_policy()) as rpc:
             ledger = LedgerClient(rpc, key, folder.key("program").node_id)
-            mint, held = Pubkey.from_bytes((await ledger.config()).mint), (await ledger.wallet(paying.node_id)).lamports
+            mint = Pubkey.from_bytes((await ledger.config()).mint)
+            held = (await ledger.wallet(paying.node_id)).lamports
             if lamports > held - GRANT_RESERVE_LAMPORTS:
                 fix = f"send SOL to {base58(paying.node_id)}, give --payer a funded key file, or grant less"
                 raise LocalError(f"{payer or 'the authority'} holds only {format_sol(held)} SOL", field="sol", fix=fix)

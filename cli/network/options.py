@@ -30,11 +30,13 @@ from ..options.settings import BOOTSTRAP_PORT, CHAIN_PORT, home_option
 from .addresses import AUTO, checked_host, checked_listen, default_listen
 from .state import FORMAT_VERSION, NetworkFolder, NetworkState
 
-GRANT_SOL_PRIVATE, GRANT_SOL_CLUSTER = "1", "0.05"
+GRANT_SOL_PRIVATE = "1"
+GRANT_SOL_CLUSTER = "0.05"
 GRANT_RESERVE_LAMPORTS = 3_100_000  # the fee, and rent for the authority and for a new token account
 _DEFAULTS = MemberLimits()
 _LIMIT_OPTIONS = ("faucet", "faucet_per_key", "faucet_per_address", "faucet_per_day", "jurors_per_address")
-_PORT, _FILE = click.IntRange(0, 65535), click.Path(path_type=Path, dir_okay=False)
+_PORT = click.IntRange(0, 65535)
+_FILE = click.Path(path_type=Path, dir_okay=False)
 
 
 def _remembered(text: str, default: object = None, **attrs: Any) -> Any:
@@ -178,7 +180,8 @@ def next_state(options: NetworkOptions, last: NetworkState | None) -> NetworkSta
 
 
 def _first_state(options: NetworkOptions) -> NetworkState:
-    name, host = options.name or socket.gethostname()[:NAME_MAX_CHARS] or "network", options.host or ""
+    name = options.name or socket.gethostname()[:NAME_MAX_CHARS] or "network"
+    host = options.host or ""
     return NetworkState(
         name=name,
         host=host,

@@ -47,7 +47,11 @@ class AddressPublisher:
         key: KeyPair,
         interfaces: Callable[[], list[Interface]] = read_interfaces,
     ) -> None:
-        self._folder, self._state, self._terms, self._signer, self._key = folder, state, terms, signer, key
+        self._folder = folder
+        self._state = state
+        self._terms = terms
+        self._signer = signer
+        self._key = key
         self._interfaces = interfaces
         self._router: Address | None = None
         self.addresses: list[Address] = []
@@ -67,7 +71,8 @@ class AddressPublisher:
 
     def publish(self) -> Invite:
         """Sign and store the record and the invite where they have changed. Returns the invite."""
-        state, folder = self._state, self._folder
+        state = self._state
+        folder = self._folder
         self.addresses = self._look()
         wanted = self._numbered(self.addresses or self._last_addresses())
         own = peer_address(local_host(state.listen), state.peer_port, self._key.node_id)
@@ -84,7 +89,8 @@ class AddressPublisher:
 
     async def run(self, presence: PresenceService, journal: Journal) -> None:
         """Answer members, and watch the addresses, until cancelled. `journal` keeps the members to dial."""
-        transport, members = presence.wire.transport, KnownPeers(journal, presence.wire.clock)
+        transport = presence.wire.transport
+        members = KnownPeers(journal, presence.wire.clock)
 
         async def answer(peer: NodeId, payload: bytes) -> bytes:
             if (offer := presence.alive().get(peer)) is not None:
@@ -111,7 +117,8 @@ class AddressPublisher:
 
     async def _watch(self) -> None:
         """A member may bring a newer record than ours, after a restore from a backup. That one is superseded too."""
-        published, failure = self.exchange.record, ""
+        published = self.exchange.record
+        failure = ""
         while True:
             await trio.sleep(CHECK_S)
             before = self.addresses
@@ -119,7 +126,8 @@ class AddressPublisher:
                 continue
             try:
                 self.publish()
-                published, failure = self.exchange.record, ""
+                published = self.exchange.record
+                failure = ""
             except LocalError as error:
                 if failure != (failure := str(error)):
                     warn(f"the new addresses were not stored: {failure}")
@@ -129,7 +137,8 @@ class AddressPublisher:
 
     def _last_addresses(self) -> list[Address]:
         """For a machine that is offline: members keep the addresses that they have, which may come back."""
-        record, state = self.exchange.record, self._state
+        record = self.exchange.record
+        state = self._state
         hosts = [parse_address(one).host for one in record.addresses.bootstrap] if record else [LOOPBACK]
         return [Address(host, "lost", state.rpc_port, state.peer_port) for host in dict.fromkeys(hosts)]
 
@@ -139,7 +148,9 @@ class AddressPublisher:
 
     def _numbered(self, addresses: list[Address]) -> NetworkAddresses:
         """With the last sequence number, or the next if they differ from what members were last told."""
-        state, record, invite = self._state, self.exchange.record, self.invite
+        state = self._state
+        record = self.exchange.record
+        invite = self.invite
         rpc = ""
         if not (state.cluster_rpc or state.invite_rpc):
             rpc = private_chain_url([(one.host, one.rpc_port) for one in addresses], "", state.certificate)
@@ -154,7 +165,9 @@ class AddressPublisher:
 
     def _write_invite(self, invite: Invite) -> Invite:
         """The authority's key is read only if the content has changed, and a change of address can do without it."""
-        folder, last, path = self._folder, self.invite, self._folder.path / CURRENT_INVITE
+        folder = self._folder
+        last = self.invite
+        path = self._folder.path / CURRENT_INVITE
         invite = replace(invite, issued_at_s=last.issued_at_s if last else 0)
         if last is not None and has_only_moved(last, invite) and not folder.has_key(self._signer):
             invite = last

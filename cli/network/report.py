@@ -39,7 +39,9 @@ class StartReport:
         say_ready(as_json, self._text(service), invite=path, ports=self.state.ports, metrics=self.metrics_url, **facts)
 
     def _rpc_warnings(self) -> list[str]:
-        state, url, found = self.state, self.invite.rpc, []
+        state = self.state
+        url = self.invite.rpc
+        found = []
         is_remote = any(not is_loopback(address.host) for address in self.addresses)
         fix = "(fix: give members another endpoint with --invite-rpc URL)"
         if state.cluster_rpc and secrets_in(url):
@@ -52,8 +54,11 @@ class StartReport:
         return found
 
     def _text(self, service: str) -> str:
-        state, invite, ports = self.state, self.invite, self.state.ports
-        path, limits = self.folder.invite_path(state), state.limits
+        state = self.state
+        invite = self.invite
+        ports = self.state.ports
+        path = self.folder.invite_path(state)
+        limits = state.limits
         file = shlex.quote(path.name)
         faucet = str(limits) if invite.faucet else "none; fund each member with `cyxnode network grant ADDRESS`"
         is_reachable = any(address.kind != "lost" for address in self.addresses)

@@ -90,7 +90,8 @@ async def open_bootstrap_node(
     from ...scheduler.wire.supervision import plain_nursery
     from ..chain.session import open_wallet
 
-    profile, (host, port) = options.profile, options.listen
+    profile = options.profile
+    (host, port) = options.listen
     with closing(open_node_journal(folder / "journal")) as journal:
         transport = Libp2pTransport(
             pair, host=host, port=port, deny_list=options.deny_list, bans=Bans(journal), relay=True

@@ -67,7 +67,8 @@ async def _leave(node: Node, process: NodeProcess, say: Callable[[str], None]) -
         say(f"waiting for {duties.claims} of this node's contracts, and {duties.juries} claims that it verifies")
 
     process.enter("stopping")
-    drain_s, what = process.drain_s(), "leaving the juror registries"
+    drain_s = process.drain_s()
+    what = "leaving the juror registries"
     if node.duties().claims:
         what = "claiming the work in hand" if drain_s else "open contracts continue when the node is started again"
     say(f"stopping within {LEAVING_S + drain_s:.0f} s: {what}; a second signal exits immediately")
@@ -95,12 +96,14 @@ def greet(options: NodeConfig, provider: Provider, cannot_sell: str = "") -> Non
     from ...node.qualification import slot_lines
     from ..models.text import registry_facts, registry_lines
 
-    ports, running, registry, url = provider.ports, provider.node, provider.models, provider.url
-    node, about = base58(ports.key.node_id), running.compute.description
-    addresses, reach = (
-        ports.transport.addresses(),
-        reachability_line(as_measured_transport(ports.transport).reach_report, options.listen[1]),
-    )
+    ports = provider.ports
+    running = provider.node
+    registry = provider.models
+    url = provider.url
+    node = base58(ports.key.node_id)
+    about = running.compute.description
+    addresses = ports.transport.addresses()
+    reach = reachability_line(as_measured_transport(ports.transport).reach_report, options.listen[1])
     rate = running.settings.rate_micro_per_s
     lines = [
         f"node {node} {'started' if cannot_sell or running.offers.paused else 'ready'}",

@@ -63,7 +63,8 @@ def select_settings(ctx: click.Context, parameter: click.Parameter, value: Any) 
     """
     selected = ctx.meta.setdefault(_SELECTED, {}).setdefault(ctx, {})
     selected[parameter.name] = value
-    home, path = selected.get("home"), command_path(ctx)
+    home = selected.get("home")
+    path = command_path(ctx)
     if home is None or not path or ctx.resilient_parsing:
         return value
     invites = [invite for key in ("invite", "invite_file") if (invite := selected.pop(key, None)) is not None]

@@ -12,7 +12,8 @@ from ...ledger.client.policy import SendPolicy, parse_priority_fee, parse_rate_l
 from ...ledger.limits import PRIORITY_FEE_MAX_LAMPORTS
 from ...protocol.units import format_sol
 
-_COMMITMENT, _PRIORITY_FEE = "cyxnode.commitment", "cyxnode.priority_fee_max_lamports"
+_COMMITMENT = "cyxnode.commitment"
+_PRIORITY_FEE = "cyxnode.priority_fee_max_lamports"
 _RATE_LIMIT = "cyxnode.rpc_rate_limit"
 
 

@@ -64,7 +64,8 @@ def down(profile: Profile, unstake: bool, timeout: int, as_json: bool) -> None:
         raise LocalError(f"another program is using the identity {folder}", field="name", fix=fix)
     say(("the node has stopped" if record else "no node is running") + ("; its service is removed" if removed else ""))
 
-    report, key_path = None, profile.key or folder / "key.json"
+    report = None
+    key_path = profile.key or folder / "key.json"
     is_local = bool(SavedChoices.load(folder).chosen.get("local")) and (profile.home / local.FOLDER).exists()
     if is_local := is_local and not local.is_running(profile.home):
         local.forget_local_settings(profile.home)  # left behind if the node was killed
@@ -123,9 +124,11 @@ async def _settle(
     profile: Profile, key: KeyPair, pools: set[bytes], unstake: bool, is_local: bool
 ) -> StakeReport | None:
     async with AsyncExitStack() as stack:
-        rpc, program = profile.rpc, profile.program
+        rpc = profile.rpc
+        program = profile.program
         if is_local:
-            rpc, program = (await stack.enter_async_context(local.open_local_chain(profile.home))).facts["url"], None
+            rpc = (await stack.enter_async_context(local.open_local_chain(profile.home))).facts["url"]
+            program = None
         ledger = (await stack.enter_async_context(open_wallet(rpc, program, key))).ledger
         await staking.leave_registries(ledger, pools)
         return await staking.report_stake(ledger, pools, await staking.withdraw_free(ledger) if unstake else 0)

@@ -90,6 +90,7 @@ def _last_ports(own: Path) -> tuple[int, int]:
     last = load_config(own).network
     if not last:
         return 0, 0
-    chain, bootstrap = urlsplit(last["rpc"]).port or 0, parse_address(last["bootstrap"][0]).port
+    chain = urlsplit(last["rpc"]).port or 0
+    bootstrap = parse_address(last["bootstrap"][0]).port
     chain_is_free = can_bind("127.0.0.1", chain) and can_bind("127.0.0.1", chain + 1)  # the second is for websockets
     return chain if chain_is_free else 0, bootstrap if can_bind("127.0.0.1", bootstrap) else 0

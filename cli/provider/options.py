@@ -10,7 +10,8 @@ from ..node.config import NodeConfig
 from ..options.configured import select_settings
 from ..options.settings import BOOTSTRAP_PORT
 
-FIRST_PORT, PORTS_TRIED = BOOTSTRAP_PORT + 1, 100
+FIRST_PORT = BOOTSTRAP_PORT + 1
+PORTS_TRIED = 100
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -36,7 +36,8 @@ def start_service(service: UserService, process: NodeProcess) -> ProcessRecord:
 
 def wait_until_ready(process: NodeProcess, options: UpConfig) -> ProcessRecord | None:
     """The running node; None if there is none. One that is starting or stopping is waited for."""
-    deadline, announced = time.monotonic() + READY_WAIT_S, False
+    deadline = time.monotonic() + READY_WAIT_S
+    announced = False
     while (record := process.find()) is not None and record.phase != "ready":
         if time.monotonic() > deadline:
             fix = "wait for it, or stop it with `cyxnode down`"

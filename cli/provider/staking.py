@@ -69,8 +69,11 @@ class StakePlan:
 
 async def plan_stake(wallet: WalletSession, wanted: int) -> StakePlan:
     """Read the chain; nothing is sent."""
-    ledger, me = wallet.ledger, wallet.key.node_id
-    terms, purse, held = await ledger.config(), await ledger.purse(me), await ledger.wallet(me)
+    ledger = wallet.ledger
+    me = wallet.key.node_id
+    terms = await ledger.config()
+    purse = await ledger.purse(me)
+    held = await ledger.wallet(me)
     staked, balance = (purse.stake, purse.balance) if purse else (0, 0)
     return StakePlan(
         base58(me), wanted, staked, balance + held.micro_cyx, held.lamports, terms, ledger.slot_ms, balance
@@ -79,7 +82,8 @@ async def plan_stake(wallet: WalletSession, wanted: int) -> StakePlan:
 
 def check_amount(plan: StakePlan, *, bids: bool) -> None:
     """Raises LocalError for a stake with which the node could not register as a juror, or never bid."""
-    each, total = plan.terms.place_stake, max(plan.wanted, plan.staked)
+    each = plan.terms.place_stake
+    total = max(plan.wanted, plan.staked)
     if total < each or (bids and total == each):
         text = f"{cyx(total)} is too little: a juror registration locks {cyx(each)}, and claims need a deposit besides"
         raise LocalError(text, field="stake", fix=f"give --stake {cyx(2 * each or 1).removesuffix(' CYX')} or more")
@@ -136,7 +140,8 @@ async def leave_registries(ledger: Ledger, pools: set[bytes]) -> None:
     from ...scheduler.juror.registration import is_dispensable
 
     for pool in sorted(pools | PROGRAM_POOLS.keys()):
-        slot, roll = await ledger.slot(), await ledger.roll(pool)
+        slot = await ledger.slot()
+        roll = await ledger.roll(pool)
         own = [one for one in roll.places if one.key == ledger.signer and one.memory_mb and one.until >= slot]
         if any(is_dispensable(one.key, roll, slot, one.memory_mb) for one in own):
             await ledger.submit(CheckIn(pool, 0))
@@ -159,7 +164,9 @@ async def report_stake(ledger: Ledger, pools: set[bytes], withdrawn: int) -> Sta
     purse = await ledger.purse(ledger.signer)
     if purse is None:
         return None
-    kept, slot, ends = (await ledger.config()).waits.place_kept, await ledger.slot(), list[int]()
+    kept = (await ledger.config()).waits.place_kept
+    slot = await ledger.slot()
+    ends = list[int]()
     for pool in pools | PROGRAM_POOLS.keys():
         ends += [one.until + kept for one in (await ledger.roll(pool)).places if one.key == ledger.signer]
     unlocks_in_s = (max(ends) + 1 - slot) * ledger.slot_ms / 1_000 if ends and max(ends) >= slot else None

@@ -48,7 +48,9 @@ class Startup:
     """The steps from options to a running node."""
 
     def __init__(self, ctx: click.Context, options: UpConfig, saved: SavedChoices) -> None:
-        self.options, self.saved, self._ctx = options, saved, ctx
+        self.options = options
+        self.saved = saved
+        self._ctx = ctx
         self.say: Callable[[str], None] = partial(click.echo, err=options.as_json)
         profile = options.profile
         self._folder = profile.home / profile.name
@@ -86,7 +88,8 @@ class Startup:
     def _check_local(self) -> None:
         local.check_no_other_network(self.options.profile.home)
         for name in ("rpc", "program", "bootstrap", "seeds"):
-            source, found = self._ctx.get_parameter_source(name), self._from_files.get(name)
+            source = self._ctx.get_parameter_source(name)
+            found = self._from_files.get(name)
             if source is ParameterSource.COMMANDLINE:
                 raise LocalError(f"--{name} names another network", field="local", fix=f"remove --{name} or --local")
             if source is ParameterSource.ENVIRONMENT or (found and found.layer.file.name == "config.toml"):
@@ -119,7 +122,8 @@ class Startup:
         """A port that stays the same across restarts, so that peers and the router's port forwarding find it."""
         if self._is_chosen("listen"):
             return
-        host, last = "127.0.0.1" if is_on_loopback(peers) else "0.0.0.0", self.options.listen[1]
+        host = "127.0.0.1" if is_on_loopback(peers) else "0.0.0.0"
+        last = self.options.listen[1]
         ports = (*([last] if last else []), *range(FIRST_PORT, FIRST_PORT + PORTS_TRIED))
         port = self._reservation.enter_context(reserved_port(host, ports))
         self.options = replace(self.options, listen=(host, port))
@@ -214,7 +218,8 @@ class Startup:
 
         if self._is_chosen("rate") or "rate" in self.saved.proposed or self.options.simulated is not None:
             return settings
-        slot, market = main_slot(compute.slots), list["Capability"]()
+        slot = main_slot(compute.slots)
+        market = list["Capability"]()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._observe_market, peers, market)
             try:
@@ -243,7 +248,8 @@ class Startup:
     def _start_service(self) -> None:
         """The stake is sent from here, where the user has agreed to it; the service never stakes."""
         options = self.options
-        service, process = UserService(options.profile.home, options.profile.name), NodeProcess(self._folder)
+        service = UserService(options.profile.home, options.profile.name)
+        process = NodeProcess(self._folder)
         if not options.local:
             trio.run(self._stake)
         self._reservation.close()  # the service makes its own

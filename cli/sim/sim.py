@@ -230,7 +230,9 @@ class ProgressLine:
     """One line on standard error: on a terminal rewritten each second, else a new one every ten."""
 
     def __init__(self, total_s: float) -> None:
-        self._total_s, self._last, self._open = total_s, time.monotonic(), False
+        self._total_s = total_s
+        self._last = time.monotonic()
+        self._open = False
         self._every_s = 1.0 if sys.stderr.isatty() else 10.0
 
     def tell(self, text: str) -> None:
@@ -335,7 +337,8 @@ def sweep_seeds(seeds: int, first: int, plan_of: Callable[..., Plan], trials: in
     from ...simulation.sweep.sweep import sweep, totals
 
     _interruptible()
-    progress, played = ProgressLine(0.0), 0
+    progress = ProgressLine(0.0)
+    played = 0
 
     def observe(plan: Plan, report: dict[str, Any]) -> None:
         nonlocal played

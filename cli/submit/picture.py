@@ -35,7 +35,8 @@ def _top(place: int) -> int:
 
 
 def _layer(layer: Layer, place: int, most: int) -> str:
-    top, right = _top(place), LEFT + BOX
+    top = _top(place)
+    right = LEFT + BOX
     said = svg_text(brief(layer.operations, 52))
     trained = f"{layer.trained:,} trainable" if layer.trained else ""
     line = f'<path d="M{LEFT + BOX // 2} {top}v-14"/>' if place - 1 in layer.sources else ""
@@ -53,7 +54,8 @@ def _layer(layer: Layer, place: int, most: int) -> str:
 
 def _curve(source: int, place: int) -> str:
     """Further to the left, the more layers it passes by."""
-    start, end = _top(source) + ROW // 2 - 7, _top(place) + ROW // 2 - 7
+    start = _top(source) + ROW // 2 - 7
+    end = _top(place) + ROW // 2 - 7
     out = LEFT - min(LEFT - 6, 14 * round(1 + 2 * math.log2(place - source)))
     return f'<path d="M{LEFT} {start}C{out} {start} {out} {end} {LEFT} {end}"/>'
 

@@ -123,14 +123,17 @@ def show_waterfall(console: Console, timeline_ms: Mapping[str, int]) -> None:
     total = max((start + length for _, start, length in rows), default=1) or 1
     table = Table(title="waterfall", title_justify="left", box=None, padding=(0, 1), show_header=False)
     for name, start, length in rows:
-        left, width = round(40 * start / total), max(1, round(40 * length / total))
+        left = round(40 * start / total)
+        width = max(1, round(40 * length / total))
         table.add_row(name, f"{elapsed_text(length / 1_000):>9}", " " * left + "█" * width)
     console.print(table)
 
 
 def last_lines(result: Result) -> list[str]:
     """What every job ends with: where its files are, what it has cost, and who verified it."""
-    receipt, files, held_out = result.receipt or {}, result.files, result.validation_metrics
+    receipt = result.receipt or {}
+    files = result.files
+    held_out = result.validation_metrics
     verified = receipt.get("verified_by", [])
     lines = [
         f"job id        {result.job}",
@@ -178,7 +181,8 @@ def _end_metrics(result: Result) -> list[str]:
     """The worker's own figures, which no juror checks."""
     names = ("final_loss", "final_accuracy", "best_epoch")
     ended = {name: result.training_metrics[name] for name in names if name in result.training_metrics}
-    figures, work = result.worker_figures, list[str]()
+    figures = result.worker_figures
+    work = list[str]()
     if "compute_time_ms" in figures:
         work.append(elapsed_text(figures["compute_time_ms"] / 1_000))
     if "tokens_generated" in figures:

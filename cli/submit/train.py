@@ -212,7 +212,8 @@ def submit_training(
     only_shown = options.show or options.picture is not None
     terms = replace(terms, replace_after_s=options.replace_after or 0)
     training = Training(prepared, replace(terms, nodes=None, rounds=None) if only_shown else terms, adapter)
-    request, team = training.request, training.team
+    request = training.request
+    team = training.team
     if only_shown:
         return show(prepared, title, options.picture, as_json=options.as_json)
     if team is not None:

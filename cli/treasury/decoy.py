@@ -66,7 +66,8 @@ def decoy(job: Path, worker: str, options: BuyerOptions) -> int:
 
 def report_lines(report: DecoyReport) -> list[str]:
     """The finding, then each juror's verdict."""
-    answered, approved = len(report.opinions), len(report.approved)
+    answered = len(report.opinions)
+    approved = len(report.approved)
     if not answered:
         return ["no juror answered, so the audit shows nothing: see your node's log"]
     verdicts = {"valid": "approved without verifying", "invalid": "found it invalid"}

@@ -26,7 +26,9 @@ class LocalNetwork:
     """See `local_network`. `start` and `stop` do the same as `with`, for notebooks."""
 
     def __init__(self, nodes: int, say: Callable[[str], None], endpoint: str | None = None) -> None:
-        self._count, self._say, self._endpoint = nodes, say, endpoint
+        self._count = nodes
+        self._say = say
+        self._endpoint = endpoint
         self._network: OpenContext[DemoNetwork] | None = None
 
     @property
@@ -86,7 +88,8 @@ class LocalNetwork:
         self._say(f"up; in a terminal: export CYXNODE_HOME={network.home} CYXNODE_RPC={network.rpc}")
 
     async def _stop(self) -> None:
-        network, self._network = self._network, None
+        network = self._network
+        self._network = None
         if network is None:
             return
         surrounding[:] = [account for account in surrounding if account.profile.home != network.value.home]

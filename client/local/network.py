@@ -108,7 +108,8 @@ async def balances(network: DemoNetwork, requester: bytes) -> dict[str, dict[str
         parties = {"requester": NodeId(requester), "treasury": (await ledger.config()).treasury}
         parties |= {name: NodeId(parse_id(node, field="node")) for name, node in network.nodes.items()}
         for name, key in parties.items():
-            wallet, purse = await ledger.wallet(key), await ledger.purse(key)
+            wallet = await ledger.wallet(key)
+            purse = await ledger.purse(key)
             result[name] = {
                 "micro_cyx": wallet.micro_cyx + (purse.balance if purse else 0),
                 "stake_micro_cyx": purse.stake if purse else 0,

@@ -59,7 +59,8 @@ def sign_record(addresses: NetworkAddresses, genesis: str, key: KeyPair) -> Addr
 
 def open_record(raw: bytes, genesis: str, signer: NodeId) -> AddressRecord:
     """Raises RemoteError unless `signer` has signed it for this chain. Nothing is parsed before that is known."""
-    signature, body = raw[:_SIGNATURE_BYTES], raw[_SIGNATURE_BYTES:]
+    signature = raw[:_SIGNATURE_BYTES]
+    body = raw[_SIGNATURE_BYTES:]
     if len(raw) > RECORD_MAX_BYTES or not body or not verify(signer, _signed_bytes(genesis, body), signature):
         raise RemoteError("the address record is not signed by this network's bootstrap node")
     addresses = codec.decode(body, NetworkAddresses, max_bytes=RECORD_MAX_BYTES)

@@ -28,7 +28,8 @@ if TYPE_CHECKING:
     from ...scheduler.peers.service import PresenceService
 
 ADDRESSES_PROTOCOL = "/cyx/1/addresses"
-ROUND_S, ROUND_MIN_S = 20.0, 1.0
+ROUND_S = 20.0
+ROUND_MIN_S = 1.0
 ASK_TIMEOUT_S = 10.0
 log = structlog.get_logger()
 
@@ -37,7 +38,9 @@ class RecordExchange:
     """Holds the newest address record of one network. `changed` is set, and replaced, when a newer one comes."""
 
     def __init__(self, genesis: str, signer: NodeId, record: AddressRecord | None = None) -> None:
-        self._genesis, self._signer, self.record = genesis, signer, record
+        self._genesis = genesis
+        self._signer = signer
+        self.record = record
         self.changed = trio.Event()
         self.told: set[NodeId] = set()
         """Connected peers that have been offered the present record."""
@@ -87,7 +90,9 @@ class AddressFollower:
     """Keeps one process, and its home, at the joined network's current addresses and newest invite."""
 
     def __init__(self, home: Path, invite: Invite, rpc: str) -> None:
-        self._home, self._invite, self._rpc = home, invite, rpc
+        self._home = home
+        self._invite = invite
+        self._rpc = rpc
         self._bootstrap = tuple(dict.fromkeys(invite.bootstrap + current_view(home, invite).bootstrap))
         self.view = invite
         """The invite at the addresses that are in use."""
@@ -126,7 +131,8 @@ class AddressFollower:
 
     async def recover(self, transport: Transport, peers: Iterable[NodeId]) -> bool:
         """For a start at which the chain does not answer: ask `peers`. Returns whether its URL has changed."""
-        before, signer = self.view.rpc, signer_of(self._invite)
+        before = self.view.rpc
+        signer = signer_of(self._invite)
         transport.learn(signer, self.view.bootstrap)
 
         async def ask(scope: trio.CancelScope) -> None:
@@ -147,7 +153,8 @@ class AddressFollower:
         transport = presence.wire.transport
         transport.serve(ADDRESSES_PROTOCOL, self.exchange.answer)
         while True:
-            changed, began_s = self.exchange.changed, trio.current_time()
+            changed = self.exchange.changed
+            began_s = trio.current_time()
             self.refresh()
             signer = signer_of(self._invite)
             transport.learn(signer, self.view.bootstrap)
@@ -162,7 +169,8 @@ class AddressFollower:
 
     def _move_bootstrap(self, presence: PresenceService) -> bool:
         """Replace the network's former bootstrap addresses; those that the user gave stay. Returns whether it did."""
-        former, self._bootstrap = self._bootstrap, self.view.bootstrap
+        former = self._bootstrap
+        self._bootstrap = self.view.bootstrap
         wanted = dict.fromkeys([*self._bootstrap, *(one for one in presence.bootstrap if one not in former)])
         if former == self._bootstrap or wanted.keys() == set(presence.bootstrap):
             return False

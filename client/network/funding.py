@@ -45,7 +45,8 @@ def faucet_of(rpc: FaucetRpc, ledger: LedgerClient) -> Faucet:
 
 async def refill(rpc: FaucetRpc, ledger: LedgerClient, address: NodeId, micro_cyx: int) -> str:
     """See `Faucet`."""
-    wallet, refusal = await ledger.wallet(address), ""
+    wallet = await ledger.wallet(address)
+    refusal = ""
     wanted: list[tuple[Callable[[FaucetRpc, bytes, int], Awaitable[str]], int]] = []
     if wallet.lamports < FAUCET_LAMPORTS // 2:
         wanted.append((request_airdrop, FAUCET_LAMPORTS))

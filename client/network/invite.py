@@ -29,12 +29,14 @@ from ...protocol.envelope.identity import KeyPair, verify
 from ...protocol.errors import LocalError
 from ...protocol.units import parse_id
 
-INVITE_KIND, INVITE_VERSION = "cyxnode invite", 2
+INVITE_KIND = "cyxnode invite"
+INVITE_VERSION = 2
 INVITE_MAX_BYTES = 64 * 1024
 NAME_MAX_CHARS = 64
 BOOTSTRAP_MAX = 16
 SEQUENCE_MAX = 2**53
-JURORS_MIN, JURORS_MAX = 3, 4096
+JURORS_MIN = 3
+JURORS_MAX = 4096
 _SIGNATURE_DOMAIN = b"cyx/invite/1"
 _FINGERPRINT_DOMAIN = b"cyx/network"
 _HEADER = """\

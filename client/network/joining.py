@@ -45,7 +45,8 @@ def join_network(home: Path, path: Path, *, switch: bool = False, verify: bool =
     to another network raises LocalError unless `switch` is set. Only the invite's own signer may leave out `verify`.
     """
     raw = read_invite_bytes(path)
-    invite, current = parse_invite(raw, str(path)), joined_invite(home)
+    invite = parse_invite(raw, str(path))
+    current = joined_invite(home)
     is_new = current is None or current.fingerprint != invite.fingerprint
     if current is not None and not is_new and (invite == current or invite.issued_at_s < current.issued_at_s):
         save_membership(home, current, read_invite_bytes(home / JOINED_INVITE_FILE))
@@ -102,7 +103,8 @@ async def check_against_chain(rpc: Rpc, invite: Invite) -> Config:
     if (genesis := base58(await rpc.genesis_hash())) != invite.genesis:
         raise mismatch(f"its RPC URL serves the chain {genesis}, not {invite.genesis}")
     program = Pubkey.from_string(invite.program)
-    installed, config = await program_data(rpc, program), await read_config(rpc, program)
+    installed = await program_data(rpc, program)
+    config = await read_config(rpc, program)
     if installed is None or config is None:
         raise mismatch(f"the chain has no initialised program {invite.program}")
     if (authority := base58(authority_of(installed, config))) != invite.authority:

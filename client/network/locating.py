@@ -32,7 +32,8 @@ class NetworkLocator:
     """Asks the bootstrap node, and the peers that any identity of the home has met, for the newest address record."""
 
     def __init__(self, home: Path, members: Peers) -> None:
-        self._home, self._members = home, members
+        self._home = home
+        self._members = members
         self._ended_s = -math.inf
 
     async def search(self, rpc: str) -> None:
@@ -46,7 +47,8 @@ class NetworkLocator:
         from .following import AddressFollower
         from .membership import OWN_ADDRESSES_FILE, joined_invite, stored_record
 
-        before, invite = current_url(rpc), joined_invite(self._home)
+        before = current_url(rpc)
+        invite = joined_invite(self._home)
         if invite is None or stored_record(self._home, invite, OWN_ADDRESSES_FILE) is not None:
             return  # the home has left the network, or runs it
         follower = AddressFollower.of(self._home, rpc, parse_id(invite.program, field="program"))

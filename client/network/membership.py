@@ -17,7 +17,8 @@ from ...protocol.units import base58
 from .address_record import AddressRecord, read_record, signer_of, with_addresses
 from .invite import Invite, read_invite, toml_lines
 
-JOINED_INVITE_FILE, SETTINGS_FILE = "network.invite", "network.toml"
+JOINED_INVITE_FILE = "network.invite"
+SETTINGS_FILE = "network.toml"
 ADDRESSES_FILE = "network.addresses"
 OWN_ADDRESSES_FILE = "network/own.addresses"  # written by a network that runs in this home; never passed on
 _HEADER = "# Written by `cyxnode network join`. To override a setting, put it into config.toml.\n"

@@ -51,7 +51,8 @@ async def update_accounts(folder: Path, ledger: Ledger) -> tuple[list[Contract],
     still open, and each job on this network: the ids of its contracts, and its money.
     LocalError while a node has the journal open as a LevelDB."""
     with closing(open_buyer_journal(folder / "journal")) as journal:
-        books, genesis = Bookkeeper(ledger, journal, SystemClock()), (await ledger.config()).genesis
+        books = Bookkeeper(ledger, journal, SystemClock())
+        genesis = (await ledger.config()).genesis
         still_open = await books.settle_abandoned()
         await books.update_pending()
         found = []

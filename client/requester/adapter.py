@@ -19,7 +19,8 @@ from ...protocol.errors import LocalError
 from .results import writable
 from .saved_checkpoints import checkpoint_files
 
-CONFIG, WEIGHTS = "adapter_config.json", "adapter_model.safetensors"
+CONFIG = "adapter_config.json"
+WEIGHTS = "adapter_model.safetensors"
 TEMPLATE = "chat_template.jinja"
 _ADAPTER_NAME = re.compile(r"(\.lora_\w+)\.default\b")  # which PEFT has in memory, and not in its files
 

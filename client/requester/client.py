@@ -82,7 +82,8 @@ class Joining:
         return self._session.value
 
     async def _leave(self) -> None:
-        session, self._session = self._session, None
+        session = self._session
+        self._session = None
         if session is not None:
             await session.close()
 

@@ -54,7 +54,8 @@ def no_fit(refusal: LocalError) -> Estimate:
 
 def estimate_of(service: BuyerService, quote: Quote) -> Estimate:
     """From the nodes that the buyer knows now."""
-    request, jury = quote.request, quote.jury
+    request = quote.request
+    jury = quote.jury
     if not (offers := service.offers(request).values()):
         if (shortfall := service.shortfall(request)) is not None:
             return no_fit(shortfall)
@@ -64,7 +65,8 @@ def estimate_of(service: BuyerService, quote: Quote) -> Estimate:
         return Estimate(reason=f"no known node meets the job's requirements (fix: {fix})")
     if jury is not None and (refusal := jury.refusal()) is not None:
         return Estimate(reason=str(refusal))
-    prices, costs = [request.price_at(one) for one in offers], [request.cost_at(one) for one in offers]
+    prices = [request.price_at(one) for one in offers]
+    costs = [request.cost_at(one) for one in offers]
     fees = max(cost - price for price, cost in zip(prices, costs, strict=True))
     budget = within_limits(service.quoted(request)).job_budget
     found = Estimate(min(prices), max(prices), fees, min(costs), max(costs), budget, service.starts_in_s(request))

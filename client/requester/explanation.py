@@ -63,7 +63,8 @@ class OnChain:
 
 def explain(told: JobLog, now_ms: int, *, running: bool, chain: OnChain | None = None) -> Explanation:
     """`running` says whether the `submit` of this job is up; `chain` is what the chain was asked when it is not."""
-    left, causes = not told.ended and not running, _causes(told)
+    left = not told.ended and not running
+    causes = _causes(told)
     if not told.ended and _talking(told):
         found = _conversation(told, left=left)
     elif told.ended:
@@ -73,7 +74,8 @@ def explain(told: JobLog, now_ms: int, *, running: bool, chain: OnChain | None =
     advice = found.advice
     if told.phase in UNDECIDED and not left:
         advice += tuple(one for one in dict.fromkeys(cause.advice for cause in causes) if one not in advice)
-    state, notes = told.phase.value, _notes(told, now_ms)
+    state = told.phase.value
+    notes = _notes(told, now_ms)
     found = replace(found, money=told.account.money)
     return replace(found, state=state, since_ms=told.since_ms, causes=causes, advice=advice, notes=notes)
 
@@ -229,11 +231,14 @@ def _left(told: JobLog, chain: OnChain | None) -> Explanation:
     paid = f"{contract.paid_units} of {contract.terms.units} units are paid"
     if contract.closed:
         return Explanation(f"{gone}; its contract is closed, and {paid}", advice=(fetch,))
-    what, waits_for = "the worker is computing", "the worker's next claim"
+    what = "the worker is computing"
+    waits_for = "the worker's next claim"
     if contract.claim is not None:
-        what, waits_for = "jurors are verifying an instalment", "a majority of jurors"
+        what = "jurors are verifying an instalment"
+        waits_for = "a majority of jurors"
     then = "the worker is paid for each approved instalment without you, and closes the contract after the last"
     if contract.notice_slot:
-        what, then = f"{what}, and you have given notice", "the contract can be closed, which refunds the rest"
+        what = f"{what}, and you have given notice"
+        then = "the contract can be closed, which refunds the rest"
     advice = (fetch, *(_checkpoint_advice(told) if contract.paid_units else ()))
     return Explanation(f"{gone}; {what}; {paid}", waits_for, then=then, advice=advice)

@@ -36,7 +36,9 @@ def finish(
 
     `measure` runs the user's model, so pass it only from the user's own thread. Only `encoded_answers`, and not their
     file, have the CID that the receipt names."""
-    files, errors, metrics = dict(result.files), list(result.errors), dict(result.validation_metrics)
+    files = dict(result.files)
+    errors = list(result.errors)
+    metrics = dict(result.validation_metrics)
     if adapter and result.weights is not None and "adapter" not in files:
         assert folder is not None
         try:
@@ -60,7 +62,8 @@ def finish(
 async def keep_checkpoint(record: JobRecorder, results: Path, step: int, program: Blob, checkpoint: Blob) -> None:
     """Write a checkpoint of a job that is still running, and of a fine-tuning its adapter. A failure is only noted,
     since all are written again when the job ends."""
-    job, plan = record.told.name, record.told.placed.adapter if record.told.placed is not None else ""
+    job = record.told.name
+    plan = record.told.placed.adapter if record.told.placed is not None else ""
 
     def write() -> None:
         weights = write_checkpoint(program, checkpoint, step, results, job)

@@ -39,7 +39,8 @@ class Followed:
 
     def end(self, failure: Exception | None) -> None:
         """There will be no more news."""
-        self.ended, self.failure = True, failure
+        self.ended = True
+        self.failure = failure
         self._wake()
 
     async def announced(self) -> str:

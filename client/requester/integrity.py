@@ -48,7 +48,8 @@ def _json_object(path: Path) -> dict[str, Any] | None:
 
 def _tensors_problem(path: Path, result: Mapping[str, Any]) -> str:
     """By the size and hash in the receipt; without one, by the size that the safetensors header gives."""
-    size, expected = path.stat().st_size, result.get("bytes")
+    size = path.stat().st_size
+    expected = result.get("bytes")
     if not isinstance(expected, int):
         return "is truncated" if size != _size_by_header(path) else ""
     if size != expected:

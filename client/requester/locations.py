@@ -11,7 +11,8 @@ RESULTS_FOLDER = "results"
 
 def stored_location(results: Path, identity: Path) -> str:
     """Relative to the identity's folder if `results` is inside its home. A folder elsewhere does not move with it."""
-    results, identity = Path(os.path.abspath(results)), Path(os.path.abspath(identity))
+    results = Path(os.path.abspath(results))
+    identity = Path(os.path.abspath(identity))
     return os.path.relpath(results, identity) if results.is_relative_to(identity.parent) else str(results)
 
 
@@ -21,7 +22,8 @@ def resolve_location(stored: str, identity: Path, has_files: Callable[[Path], bo
     Releases 0.1.0 and 0.2.0 stored absolute paths without saying where the home was. Each tail of such a path is tried
     in this home, before the path itself: a copy must not depend on the original.
     """
-    path, default = Path(stored or RESULTS_FOLDER), identity / RESULTS_FOLDER
+    path = Path(stored or RESULTS_FOLDER)
+    default = identity / RESULTS_FOLDER
     if not path.is_absolute():
         return Path(os.path.abspath(identity / path))
     tails = [identity.parent.joinpath(*path.parts[first:]).absolute() for first in range(1, len(path.parts))]

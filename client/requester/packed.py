@@ -108,7 +108,8 @@ def read_packed(path: Path) -> JobRequest:
 def _unpacked(data: memoryview) -> JobRequest:
     end = 4 + min(int.from_bytes(data[:4], "little"), PACKED_HEAD_MAX_BYTES + 1)
     head = codec.decode(bytes(data[4:end]), _PackedHeader, max_bytes=PACKED_HEAD_MAX_BYTES)
-    order, ends = decode_order(head.order), list(accumulate(head.sizes, initial=end))
+    order = decode_order(head.order)
+    ends = list(accumulate(head.sizes, initial=end))
     if not isinstance(order, TrainOrder) or len(order.blobs) != len(head.sizes):
         raise RemoteError("it holds another kind of job")
     blobs = {cid: data[ends[index] : ends[index + 1]] for index, cid in enumerate(order.blobs)}

@@ -64,7 +64,8 @@ def save_result(result: JobResult, folder: Path) -> dict[str, str]:
     with _told(folder, f"free some disk space, then download them with: cyxnode job result {result.name}"):
         folder.mkdir(parents=True, exist_ok=True)
         if result.result is not None:
-            held, what = _held(folder, result.result), BRINGS[result.kind]
+            held = _held(folder, result.result)
+            what = BRINGS[result.kind]
             path = folder / f"{result.name}.{RESULT_FILES[what]}"
             if what == "answers":
                 _write_json(path, {"answers": replies_of(result)})
@@ -140,7 +141,8 @@ def money_json(money: Money) -> dict[str, Any]:
 
 def summary(result: Result) -> dict[str, Any]:
     """A job's end as JSON."""
-    receipt, files = result.receipt or {}, result.files
+    receipt = result.receipt or {}
+    files = result.files
     fields = {
         "job_id": result.job,
         "status": result.status,

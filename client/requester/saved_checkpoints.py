@@ -73,7 +73,9 @@ def write_checkpoint(program: Blob, checkpoint: Blob, step: int, results: Path, 
 
 def write_checkpoints(saved: SavedStates, last: bytes | memoryview, results: Path, job: str) -> bytes | memoryview:
     """Returns the job's result: the best weights if they were ordered, else the `last`. Raises OSError."""
-    folder, result, best_step = checkpoints_folder(results, job), last, saved.best_step
+    folder = checkpoints_folder(results, job)
+    result = last
+    best_step = saved.best_step
     folder.mkdir(exist_ok=True)
     steps = sorted({*saved.checkpoints, saved.last_step}) if saved.order.save_steps else []
     for step in steps:

@@ -77,8 +77,10 @@ class JobSession:
 
     async def estimate(self, request: JobRequest) -> Estimate:
         """Waits until no new node has appeared for a moment. Nothing is ordered or paid."""
-        service, is_program = self.service, isinstance(request.order, ProgramOrder)
-        exchange, execution_class = service.presence.exchange, FLOAT32 if is_program else b""
+        service = self.service
+        is_program = isinstance(request.order, ProgramOrder)
+        exchange = service.presence.exchange
+        execution_class = FLOAT32 if is_program else b""
         with trio.move_on_after(ESTIMATE_WAIT_S):
             # after joining, a buyer hears of nodes only now and then
             if trio.current_time() > self.opened_s + ESTIMATE_WAIT_S and not exchange.is_fresh(execution_class):
@@ -149,7 +151,8 @@ class JobSession:
     def checkpoints(self, name: str) -> dict[int, Path]:
         """The weights files of the saved steps that are paid so far, under all ids that the job has had."""
         told = self.book.find(name)
-        results, ids = self.book.results_folder(told), (base58(named.job) for named in told.jobs)
+        results = self.book.results_folder(told)
+        ids = (base58(named.job) for named in told.jobs)
         return {step: path for job in ids for step, path in written_checkpoints(results, job).items()}
 
     async def cancel(self, name: str) -> None:
@@ -186,7 +189,8 @@ class JobSession:
             told.read_costs()
         answers = next((job.encoded_answers for job in self.jobs if job.name == told.name), None)
         adapter = adapter or (told.placed.adapter if told.placed is not None else "")
-        result, folder = read_result(told, self.book.results(told)), self.book.results_folder(told)
+        result = read_result(told, self.book.results(told))
+        folder = self.book.results_folder(told)
         if not adapter and not pin:
             return result
         return await trio.to_thread.run_sync(
@@ -196,7 +200,8 @@ class JobSession:
     async def balance(self) -> Balance:
         """As the chain has it."""
         ledger = self.service.party.ledger
-        wallet, purse = await ledger.wallet(ledger.signer), await ledger.purse(ledger.signer)
+        wallet = await ledger.wallet(ledger.signer)
+        purse = await ledger.purse(ledger.signer)
         locked = sum(told.account.money.locked_micro_cyx for told in self.service.funds.books.pending())
         return Balance(wallet.micro_cyx + (purse.balance if purse is not None else 0), wallet.lamports, locked)
 

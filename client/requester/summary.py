@@ -57,8 +57,11 @@ class JobSummary:
 
 def summarise(told: JobLog, *, running: bool) -> JobSummary:
     """`running` as for `explain`."""
-    placed, bound, money = told.placed, told.bound, told.account.money
-    left, damaged = not told.ended and not running, told.damaged + told.costs.damaged
+    placed = told.placed
+    bound = told.bound
+    money = told.account.money
+    left = not told.ended and not running
+    damaged = told.damaged + told.costs.damaged
     summary = JobSummary(
         job_id=told.name,
         earlier_ids=tuple(base58(named.job) for named in told.jobs[:-1]),

@@ -21,7 +21,9 @@ HELD_OUT = "validation_"  # begins the names of metrics on held-out data
 DERIVED = "batch_time_ms", "total_time_ms", *(f"{kind}_{name}" for kind in ("batch", "epoch") for name in STANDARD)
 """Times, and other views of metrics that a row has anyway."""
 NO_METRIC = ("step", "epoch", "learning_rate", *DERIVED)
-WIDTH, HEIGHT, MARGIN = 420, 260, 48
+WIDTH = 420
+HEIGHT = 260
+MARGIN = 48
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,14 +92,16 @@ def svg(found: Sequence[Panel]) -> str:
 def _panel(panel: Panel) -> str:
     points = [*panel.trained, *panel.held_out]
     (left, right), (low, high) = (_range([point[side] for point in points]) for side in (0, 1))
-    across, up = (WIDTH - 2 * MARGIN) / (right - left), (HEIGHT - 2 * MARGIN) / (high - low)
+    across = (WIDTH - 2 * MARGIN) / (right - left)
+    up = (HEIGHT - 2 * MARGIN) / (high - low)
 
     def place(point: tuple[float, float]) -> tuple[float, float]:
         return MARGIN + across * (point[0] - left), HEIGHT - MARGIN - up * (point[1] - low)
 
     line = " ".join(f"{x:.1f},{y:.1f}" for x, y in map(place, panel.trained))
     dots = "".join(f'<circle cx="{x:.1f}" cy="{y:.1f}" r="3" fill="#d9480f"/>' for x, y in map(place, panel.held_out))
-    end, floor = WIDTH - MARGIN, HEIGHT - MARGIN
+    end = WIDTH - MARGIN
+    floor = HEIGHT - MARGIN
     return (
         f'<path d="M{MARGIN} {MARGIN}V{floor}H{end}" fill="none" stroke="#888"/>'
         f'<text x="{MARGIN}" y="{MARGIN - 16}" font-weight="bold">{svg_text(panel.name)}</text>'
@@ -111,5 +115,6 @@ def _panel(panel: Panel) -> str:
 
 def _range(values: list[float]) -> tuple[float, float]:
     """Lowest and highest, never equal."""
-    low, high = min(values, default=0.0), max(values, default=1.0)
+    low = min(values, default=0.0)
+    high = max(values, default=1.0)
     return (low, high) if high > low else (low - 0.5, low + 0.5)

@@ -38,12 +38,14 @@ def measured_whole(prepared: PreparedJob, weights: bytes | memoryview) -> dict[s
 
 
 def _measured(prepared: PreparedJob, held_out: Columns, weights: bytes | memoryview) -> dict[str, float]:
-    found, module = dict[str, float](), prepared.model
+    found = dict[str, float]()
+    module = prepared.model
     with using_weights(module, read_tensors(weights)):
         if PERPLEXITY in prepared.whole_metrics:
             found[PERPLEXITY] = math.exp(mean_metrics(prepared.step, module, _validation_set(prepared))["loss"])
         if compared := {name: measure for name, measure in prepared.whole_metrics.items() if measure is not None}:
-            output, target = outputs(module, model_inputs(module, held_out)), tensors_of(held_out, slice(None))["y"]
+            output = outputs(module, model_inputs(module, held_out))
+            target = tensors_of(held_out, slice(None))["y"]
             found |= {name: float(measure(output, target)) for name, measure in compared.items()}
     return found
 
@@ -71,7 +73,9 @@ def _batches_of(data: Columns | TokenBatches) -> Iterator[dict[str, Tensor]]:
 
 def mean_metrics(step: Step, module: nn.Module, data: Columns | TokenBatches) -> dict[str, float]:
     """Over all examples, the loss first. A loss for classes and its metrics are means over the labelled targets."""
-    total, items, counted = dict[str, float](), 0.0, counting_items(step, lambda _: True)
+    total = dict[str, float]()
+    items = 0.0
+    counted = counting_items(step, lambda _: True)
     with untouched(module), mixing_types(module), torch.no_grad():
         module.eval()
         for batch in _batches_of(data):

@@ -14,7 +14,8 @@ import numpy as np
 
 from ...executor.data.tensors import Array
 
-LEARNING_RATE, MOMENTUM = 0.7, 0.9
+LEARNING_RATE = 0.7
+MOMENTUM = 0.9
 STEP_SCALES = (2.0, 1.0, 0.5, 0.25)  # of the distance from the mean to the Nesterov step, longest first
 
 Weights = dict[str, Array]
@@ -27,12 +28,14 @@ class OuterOptimizer:
 
     def __init__(self, first: Mapping[str, Array], try_weights: TryWeights | None = None) -> None:
         """`first` has the trained tensors only. Buffers are averaged."""
-        self._weights, self._try = dict(first), try_weights
+        self._weights = dict(first)
+        self._try = try_weights
         self._momentum = {name: np.zeros_like(value) for name, value in first.items()}
 
     def step(self, results: Sequence[Mapping[str, Array]], *, last: bool) -> Weights:
         """An unchecked last step returns the mean, since no round follows that could correct an overshoot."""
-        mean, beyond = mean_of(results), Weights()
+        mean = mean_of(results)
+        beyond = Weights()
         for name, before in self._weights.items():
             gradient = before - mean[name]
             self._momentum[name] = MOMENTUM * self._momentum[name] + gradient

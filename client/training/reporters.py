@@ -48,7 +48,8 @@ def open_reporters(
 ) -> Iterator[Record]:
     """Yields what writes to all of them. Raises LocalError for one that cannot start, so open it before paying.
     TensorBoard's default folder is inside `output`."""
-    wanted, reporters = _resolved(report_to), dict[str, Reporter]()
+    wanted = _resolved(report_to)
+    reporters = dict[str, Reporter]()
 
     def record(row: Mapping[str, float]) -> None:
         metrics = {key: value for key, value in row.items() if key != "step"}
@@ -156,7 +157,8 @@ def _open_wandb(stack: ExitStack, name: str) -> Reporter:
     with _starting_wandb():
         if (run := wandb.run) is None:
             settings = wandb.Settings(console="off", finish_timeout=UPLOAD_TIMEOUT_S)
-            project, name = os.environ.get("WANDB_PROJECT", "cyxnode"), os.environ.get("WANDB_NAME", name)
+            project = os.environ.get("WANDB_PROJECT", "cyxnode")
+            name = os.environ.get("WANDB_NAME", name)
             run = wandb.init(project=project, name=name or None, settings=settings)
 
             @stack.push

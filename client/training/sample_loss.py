@@ -23,7 +23,8 @@ from .measuring import mean_metrics
 from .outer_step import TryWeights, Weights
 
 SAMPLE_MFLOP = 10_000  # of one forward pass over the sample: about two seconds of a CPU core
-SAMPLE_ROWS_MIN, SAMPLE_ROWS_MAX = 64, 512
+SAMPLE_ROWS_MIN = 64
+SAMPLE_ROWS_MAX = 512
 
 
 def sample_loss(prepared: PreparedJob, training: CheckedGraph) -> TryWeights | None:

@@ -53,9 +53,12 @@ class Team:
     def __init__(self, prepared: PreparedJob, terms: JobTerms) -> None:
         """Raises LocalError when the work cannot be divided so."""
         for name in filter(partial(getattr, prepared.order), ("result", "save_steps", "eval_steps")):
-            message, fix = "does not work with nodes: no worker has the combined weights", "leave it out, or use gpus"
+            message = "does not work with nodes: no worker has the combined weights"
+            fix = "leave it out, or use gpus"
             raise LocalError(message, field="best" if name == "result" else name, fix=fix)
-        epochs, nodes, rounds = prepared.order.epochs, terms.nodes or 1, terms.rounds
+        epochs = prepared.order.epochs
+        nodes = terms.nodes or 1
+        rounds = terms.rounds
         self.rounds = epochs if rounds is None else rounds
         if epochs % self.rounds:
             fix = f"a whole number that divides {epochs} epochs"
@@ -63,7 +66,9 @@ class Team:
         if terms.patience is not None and stays_shapes_only(prepared.model):
             message = "needs the validation loss of the averaged weights, and the model cannot run on this machine"
             raise LocalError(message, field="patience", fix="leave it out, or train on one node")
-        self._prepared, self._terms, self._nodes = prepared, terms, nodes
+        self._prepared = prepared
+        self._terms = terms
+        self._nodes = nodes
         self.jobs = nodes * self.rounds
         budget, max_cost = (max(1, limit // self.jobs) if limit else 0 for limit in (terms.budget, terms.max_cost))
         self._terms_of_each = replace(terms, budget=MicroCyx(budget), max_cost=max_cost, patience=None)
@@ -88,7 +93,10 @@ class Team:
         """The whole training, and the jobs that it was made of. Ctrl-C cancels those of the present round, and what
         they bring counts. Raises ExecutionFailed when a round brings nothing."""
         patience = None if self._terms.patience is None else EarlyStopping(self._terms.patience)
-        jobs, reason, done, requests = list[Result](), "", 0, self.first_round
+        jobs = list[Result]()
+        reason = ""
+        done = 0
+        requests = self.first_round
         document = self._program.document
         first = first_weights(document, self._prepared.blobs[self._prepared.order.first_state])
         outer = OuterOptimizer(first, sample_loss(self._prepared, self._program.training))
@@ -119,14 +127,17 @@ class Team:
                 trained, written = ([weights[name] for name in document.names(kind)] for kind in ("trained", "written"))
                 requests = self._round(number + 1, [joined([*trained, *own, *written]) for own in moments])
         jobs = [client.result(one.job) if one.money.locked_micro_cyx else one for one in jobs]  # later refunds
-        money, last = sum((one.money for one in jobs), Money()), jobs[-1]
+        money = sum((one.money for one in jobs), Money())
+        last = jobs[-1]
         status = "cancelled" if reason else "settled"
         whole = Result(last.job, status, reason, money.cost_micro_cyx, write_tensors(weights), (), last.receipt)
         return replace(whole, money=money), jobs
 
     def _share(self, place: int, epochs: range) -> bytes | memoryview:
         """One node's data: every n-th example, or the batches of every n-th step of the batch plan."""
-        train, plan, nodes = self._prepared.train, self._prepared.plan, self._nodes
+        train = self._prepared.train
+        plan = self._prepared.plan
+        nodes = self._nodes
         per_step = self._prepared.order.accumulation
         steps = np.arange(self._batches // per_step * nodes * per_step).reshape(-1, per_step)
         batches = steps[place::nodes].reshape(-1)
@@ -138,7 +149,9 @@ class Team:
 
     def _round(self, number: int, states: Sequence[bytes | memoryview]) -> list[JobRequest]:
         """An order for each share. It goes through its part of the whole training's schedule, in fewer steps."""
-        whole, terms, prepared = self._prepared.order, self._terms_of_each, self._prepared
+        whole = self._prepared.order
+        terms = self._terms_of_each
+        prepared = self._prepared
         epochs = whole.epochs // self.rounds
         per_epoch = self._batches // whole.accumulation
         steps = _steps_of_round(whole, self._whole_per_epoch, per_epoch, number * epochs, epochs)
@@ -196,7 +209,10 @@ class _RoundEvents:
     """What the first node of a round tells, as news of the whole training."""
 
     def __init__(self, diary: ProgressTracker, number: int, rounds: int, steps_before: int, steps: int) -> None:
-        self._diary, self._before, self._rounds, self._steps_before = diary, number, rounds, steps_before
+        self._diary = diary
+        self._before = number
+        self._rounds = rounds
+        self._steps_before = steps_before
         self._ms_before = end_metrics(diary.rows).get("total_time_ms", 0)
         self._last = Measured((number + 1) / rounds, steps_before + steps, number, {}, {}, 0.0, 0.0)
 

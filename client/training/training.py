@@ -40,7 +40,8 @@ class Training:
         """Raises LocalError for whatever no node would take. `adapter`: see `JobRequest`."""
         if terms.rounds and not terms.nodes and not quiet:
             warn("rounds has no effect without nodes")
-        self.prepared, self.measure = prepared, partial(measured_whole, prepared)
+        self.prepared = prepared
+        self.measure = partial(measured_whole, prepared)
         self.request = replace(training_request(prepared, terms, quiet=quiet), adapter=adapter)
         self.team = Team(prepared, terms) if terms.nodes else None
 

@@ -27,11 +27,13 @@ class AnswerJudge:
     def __init__(
         self, open_session: Callable[[InferTask], AbstractAsyncContextManager[InferenceSession]], task: InferTask
     ) -> None:
-        self._open, self._task = open_session, task
+        self._open = open_session
+        self._task = task
 
     async def judge(self, task: JudgingTask, result: bytes) -> Finding:
         """What is to be said of the claim. Raises ExecutionFailed when this machine cannot judge it."""
-        claim, prompts = task.claim, len(self._task.prompts)
+        claim = task.claim
+        prompts = len(self._task.prompts)
         # whoever begins has read all prompts, and knows that they fit: the order's only fault is room that is left over
         may_end = claim.units == prompts or (claim.ended and claim.fault is UNSET)
         if not 1 <= claim.units <= prompts or not may_end:

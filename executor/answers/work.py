@@ -37,7 +37,8 @@ class AnswerWork:
     _own_words = False  # the prompt is ours: whoever ordered is not to blame when the model refuses it
 
     def __init__(self, open_session: Open, task: InferTask, written: list[Reply] | None = None) -> None:
-        self._open, self._task = open_session, task
+        self._open = open_session
+        self._task = task
         self._written = [] if written is None else written
         self._replies: tuple[Reply, ...] = ()
         self._stopped = False
@@ -45,7 +46,11 @@ class AnswerWork:
 
     async def attempt(self, perturbed_runs: int = PERTURBED_RUNS_MAX) -> TrialResult:
         """Begin the first answer, and estimate from that how long a whole one takes. All prompts are looked at."""
-        begun, opened, tokens, first_s, last_s = trio.current_time(), False, 0, 0.0, 0.0
+        begun = trio.current_time()
+        opened = False
+        tokens = 0
+        first_s = 0.0
+        last_s = 0.0
 
         async def hear(piece: TokensGenerated) -> None:
             nonlocal tokens, first_s, last_s
@@ -59,7 +64,8 @@ class AnswerWork:
         with trio.CancelScope() as scope:
             try:
                 async with self._open(self._task) as session:
-                    begun, opened = trio.current_time(), True
+                    begun = trio.current_time()
+                    opened = True
                     await session.generate(hear)
             except CyxError as error:
                 # an open model that fails is this machine's fault, or its model server's, and not the order's
@@ -70,7 +76,8 @@ class AnswerWork:
                 return TrialResult(0, 0, 0, str(error))
         each_s = (last_s - first_s) / max(1, tokens - 1)
         whole_s = first_s + each_s * (self._task.num_predict - 1)
-        size, tokens = 4 * self._task.num_predict, max_billable_tokens(self._task)
+        size = 4 * self._task.num_predict
+        tokens = max_billable_tokens(self._task)
         return TrialResult(max(1, round(1000 * whole_s)), size, 0, "", tokens=tokens)
 
     async def work(self, emit: Emit, units: int = 0) -> WorkDone:
@@ -118,7 +125,8 @@ class AnswerWork:
         return ShownState(parts, single(data), tree_of(self._replies).proof(leaf))
 
     async def _write(self, units: int, emit: Emit | None) -> WorkDone:
-        replies, grown = list[Reply](), list[TokensGenerated]()
+        replies = list[Reply]()
+        grown = list[TokensGenerated]()
 
         async def hear(piece: TokensGenerated) -> None:
             grown.append(piece)
@@ -161,7 +169,9 @@ class ConversationTry(AnswerWork):
         else:
             task = InferTask(prompts=("Hello",), num_predict=tokens)
         super().__init__(self._open_in_time, task)
-        self._open_session, self._is_warm, self._opening = open_session, is_warm, trio.CancelScope()
+        self._open_session = open_session
+        self._is_warm = is_warm
+        self._opening = trio.CancelScope()
         self._units = order.units_of(tokens, 0) if dimensions else order.units_of(0, tokens)
 
     async def attempt(self, perturbed_runs: int = PERTURBED_RUNS_MAX) -> TrialResult:

@@ -32,7 +32,10 @@ class ModelServerClient:
     """Sends requests to one server. A path that begins with / starts at the server's root, any other at `url`."""
 
     def __init__(self, client: httpx2.AsyncClient, url: str, silence_max_s: float, start_hint: str) -> None:
-        self._client, self.url, self._silence_max_s, self._start_hint = client, url, silence_max_s, start_hint
+        self._client = client
+        self.url = url
+        self._silence_max_s = silence_max_s
+        self._start_hint = start_hint
 
     async def get(self, path: str) -> httpx2.Response:
         """The response, whatever its status."""
@@ -47,7 +50,9 @@ class ModelServerClient:
     async def lines(self, path: str, body: dict[str, Any], index: int) -> AsyncGenerator[bytes, None]:
         """The lines of a streamed response. Closing the generator closes the connection, which stops the server."""
         async with self._posted(path, body, index) as response:
-            parts, size, rest = response.aiter_bytes(), 0, b""
+            parts = response.aiter_bytes()
+            size = 0
+            rest = b""
             try:
                 async for part in parts:
                     size += len(part)

@@ -25,8 +25,10 @@ def excess(likeliest: NDArray[np.float64], chosen: NDArray[np.float64], temperat
     """How surprising the worst stretch of an answer is, as a share of what could be the model's own: above 1 it is
     false. `likeliest` has the natural logarithms of the likeliest tokens' probabilities at each place, the largest
     first; `chosen` that of the token which came."""
-    likeliest, chosen = np.maximum(likeliest, _IMPOSSIBLE), np.maximum(chosen, _IMPOSSIBLE)
-    sharpness, told = 1 / max(temperature, _TEMPERATURE_LEAST), likeliest.shape[1]
+    likeliest = np.maximum(likeliest, _IMPOSSIBLE)
+    chosen = np.maximum(chosen, _IMPOSSIBLE)
+    sharpness = 1 / max(temperature, _TEMPERATURE_LEAST)
+    told = likeliest.shape[1]
     rest = np.maximum(1 - np.exp(likeliest).sum(1), 1e-9)
     if sharpness < 1:
         others = max(1, top_k - told) ** (1 - sharpness) * rest**sharpness

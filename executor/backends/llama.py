@@ -51,8 +51,11 @@ class LlamaModel:
 
     def __init__(self, start: Callable[[], Awaitable[WorkerPipe]], pipe: WorkerPipe, manifest: ModelManifest) -> None:
         """`start` makes another process like that of `pipe`."""
-        self._start, self._pipe, self._manifest = start, pipe, manifest
-        self._turn, self._freed = trio.Lock(), False
+        self._start = start
+        self._pipe = pipe
+        self._manifest = manifest
+        self._turn = trio.Lock()
+        self._freed = False
         self._left = True
         """Whether the process has let go of the last task."""
 
@@ -92,7 +95,8 @@ class LlamaModel:
         if not self._left or not self._pipe.alive:
             log.warning("model_process_replaced", model=self._manifest.name)
             await self._pipe.close()
-            self._pipe, self._left = await self._start(), True
+            self._pipe = await self._start()
+            self._left = True
         return self._pipe
 
     async def free(self) -> None:
@@ -156,7 +160,8 @@ class LlamaInference:
         return LlamaModel(start, await start(), model.manifest)
 
     async def _start(self, model: ModelFiles, size: int) -> WorkerPipe:
-        path, manifest = model.path, model.manifest
+        path = model.path
+        manifest = model.manifest
         await trio.to_thread.run_sync(digest_matches, Path(path), manifest.digest)
         # beside the file, llama.cpp may hold its weights in another order
         arguments = [path, str(manifest.context_length), str(2 * size + WORKER_MEMORY_MAX_BYTES)]

@@ -33,7 +33,9 @@ _PIECE_BYTES = TOKEN_MAX_BYTES
 _POOLED = ("1", "2", "3")
 """Ways in which llama.cpp makes one vector of those of all tokens: their mean, the first, the last."""
 _DECODE_ERRORS = {1: "its KV cache is full", 2: "it was aborted", -1: "the batch is invalid"}  # as in llama.h
-_Int, _Pointer, _Text = ctypes.c_int32, ctypes.c_void_p, ctypes.c_char_p
+_Int = ctypes.c_int32
+_Pointer = ctypes.c_void_p
+_Text = ctypes.c_char_p
 
 
 class _ModelFields(ctypes.Structure):
@@ -103,7 +105,8 @@ def open_library(path: str) -> Any:
         except AttributeError:
             fix = pinned_command("xllamacpp")
             raise LocalError(f"this version of llama.cpp has no {name}", field="backend", fix=fix) from None
-        function.restype, function.argtypes = result, arguments
+        function.restype = result
+        function.argtypes = arguments
     library.llama_backend_init()
     # it logs through this, and needs no answer: any function does that has no effect
     library.llama_log_set(ctypes.cast(library.llama_max_devices, _Pointer), None)
@@ -115,7 +118,9 @@ class LoadedFile:
 
     def __init__(self, library: Any, path: str, context: int, threads: int, pause: Callable[[], None]) -> None:
         """`pause` is called before each computation. Raises ExecutionFailed when it does not load."""
-        self._library, self._context, self._pause = library, None, pause
+        self._library = library
+        self._context = None
+        self._pause = pause
         self._text = list[int]()  # tokens that have been read
         self._model = library.llama_model_load_from_file(path.encode(), library.llama_model_default_params())
         if not self._model:
@@ -208,7 +213,8 @@ class LoadedFile:
     def begin(self, text: Sequence[int] = ()) -> int:
         """Forget the text, but for its beginning if `text` has the same: how many tokens of it need not be read again.
         One is always left to read."""
-        library, memory = self._library, self._library.llama_get_memory(self._context)
+        library = self._library
+        memory = self._library.llama_get_memory(self._context)
         other = (place for place, (old, new) in enumerate(zip(self._text, text, strict=False)) if old != new)
         same = next(other, min(len(self._text), len(text) - 1))
         # some kinds of model cannot go back, and some have forgotten the beginning
@@ -253,7 +259,8 @@ class LoadedFile:
         """Read tokens on; what follows the first `skipped` is not wanted."""
         self._pause()
         count = len(tokens)
-        numbers, text = _Int * count, _Int(0)
+        numbers = _Int * count
+        text = _Int(0)
         batch = _LlamaBatch(
             count,
             numbers(*tokens),

@@ -34,13 +34,20 @@ _SECONDS_MAX = 2.0**31  # of CPU time: it serves for months
 class LlamaEngine:
     """A loaded GGUF file, as those who write and judge see it."""
 
-    tolerance, repeats = QUANTISED, True
+    tolerance = QUANTISED
+    repeats = True
 
     def __init__(self, file: LoadedFile, context: int) -> None:
-        self._file, self.context, self.vocabulary = file, context, file.vocabulary
-        self.spell, self.ends = file.spell, file.ends
-        self.dimensions, self.tokens_of, self.vector = file.dimensions, file.tokenize, file.vector
-        self._salt, self._begins = "", False
+        self._file = file
+        self.context = context
+        self.vocabulary = file.vocabulary
+        self.spell = file.spell
+        self.ends = file.ends
+        self.dimensions = file.dimensions
+        self.tokens_of = file.tokenize
+        self.vector = file.vector
+        self._salt = ""
+        self._begins = False
 
     def encode(self, task: InferTask, index: int) -> tuple[int, ...]:
         """In the model's own chat template, unless the text is plain."""
@@ -62,7 +69,8 @@ class LlamaEngine:
     def advance(self, tokens: Sequence[int]) -> NDArray[np.float32]:
         """Read on; what follows the last token."""
         if self._begins:
-            tokens, self._begins = tokens[self._file.begin(tokens if self._salt else ()) :], False
+            tokens = tokens[self._file.begin(tokens if self._salt else ()) :]
+            self._begins = False
         (logits,) = self._file.read(tokens, size=PROMPT_BATCH, first=len(tokens) - 1)
         row: NDArray[np.float32] = logits[0]
         return row

@@ -41,14 +41,18 @@ class OllamaSession(RepeatingSession):
 
     def __init__(self, client: ModelServerClient, model: ModelFiles, task: InferTask) -> None:
         super().__init__(model, task)
-        self._client, self._num_ctx = client, num_ctx_of(model.manifest)
+        self._client = client
+        self._num_ctx = num_ctx_of(model.manifest)
 
     async def _answer(self, index: int, emit: Emit | None) -> Generated:
         return await (self._embed if self._task.dimensions else self._complete)(index, emit)
 
     async def _complete(self, index: int, emit: Emit | None) -> Generated:
-        started, pieces, thinks = trio.current_time(), list[str](), False
-        odds, has_odds = tuple[Odds, ...](), self._task.logprobs is None
+        started = trio.current_time()
+        pieces = list[str]()
+        thinks = False
+        odds = tuple[Odds, ...]()
+        has_odds = self._task.logprobs is None
         path, request = await self._request(index)
         last: api.Completion | None = None
         async with self._client.errors_named(), aclosing(self._client.lines(path, request, index)) as lines:
@@ -98,7 +102,8 @@ class OllamaSession(RepeatingSession):
             return await self._client.post("/api/chat", body, api.Completion, index)
 
         begun = self._task.begun
-        closed, continued = await render(request), await render(ending_with(begun))
+        closed = await render(request)
+        continued = await render(ending_with(begun))
         if closed.debug_info is not None and continued.debug_info is not None:
             if continued.debug_info.rendered_template.endswith(begun):
                 return "/api/chat", ending_with(begun)
@@ -121,7 +126,8 @@ class OllamaSession(RepeatingSession):
                 raise
             made = await self._client.post("/api/embed", request | {"truncate": True}, api.Embeddings, index)
             stop = "context"
-        vector, read = np.array(made.embeddings[0], "<f4").tobytes(), max(1, made.prompt_eval_count)
+        vector = np.array(made.embeddings[0], "<f4").tobytes()
+        read = max(1, made.prompt_eval_count)
         if len(vector) != 4 * self._task.dimensions:
             raise ExecutionFailed(f"the model server now returns embeddings of {len(vector) // 4} dimensions")
         if emit is not None:
@@ -133,7 +139,8 @@ class OllamaInference:
     """Makes sessions with one server. Get one from `open_ollama`."""
 
     def __init__(self, client: ModelServerClient, version: str) -> None:
-        self._client, self._described = client, {"ollama": version}
+        self._client = client
+        self._described = {"ollama": version}
 
     @property
     def execution_class(self) -> bytes:

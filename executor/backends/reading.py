@@ -19,7 +19,8 @@ from .openai_api import Readings, Text, Tokens, words_of
 
 T = TypeVar("T")
 _LIKELIEST = 20  # the most that vLLM tells, unless its operator wants otherwise
-_FRAME, _MARKS_MAX_CHARS = 32, 64
+_FRAME = 32
+_MARKS_MAX_CHARS = 64
 
 
 class Server(Protocol):

@@ -27,7 +27,8 @@ class RepeatingSession(ABC):
 
     def __init__(self, model: ModelFiles, task: InferTask) -> None:
         """Raises LocalError for a form that no engine of ours would take: some keep a server busy for ever."""
-        self._model, self._task = model.manifest, task
+        self._model = model.manifest
+        self._task = task
         if task.form:
             json_form(task.form)
 

@@ -57,7 +57,8 @@ class ServerSession(RepeatingSession):
         return await (self._embedded if self._task.dimensions else self._written)(index, emit)
 
     async def _embedded(self, index: int, emit: Emit | None) -> Generated:
-        started, text = trio.current_time(), self._task.prompts[index]
+        started = trio.current_time()
+        text = self._task.prompts[index]
         stop: StopReason = "end"
         while True:
             try:
@@ -67,7 +68,8 @@ class ServerSession(RepeatingSession):
                 if not self._task.cut or len(text) < 2:
                     raise
                 # each make has another word for it, or none, and tells no lengths
-                text, stop = text[: len(text) * 3 // 4], "context"
+                text = text[: len(text) * 3 // 4]
+                stop = "context"
         if len(vector) != 4 * self._task.dimensions:
             raise ExecutionFailed(f"the model server now returns embeddings of {len(vector) // 4} dimensions")
         if emit is not None:
@@ -76,9 +78,15 @@ class ServerSession(RepeatingSession):
         return Generated(index, "", (), read, 0, stop, elapsed_ms, b"", vector)
 
     async def _written(self, index: int, emit: Emit | None) -> Generated:
-        started, pieces, thinks = trio.current_time(), list[str](), False
-        usage, reason, odds, told = ServerUsage(), "", tuple[Odds, ...](), self._task.logprobs is None
-        tokens, sent = list[int](), 0
+        started = trio.current_time()
+        pieces = list[str]()
+        thinks = False
+        usage = ServerUsage()
+        reason = ""
+        odds = tuple[Odds, ...]()
+        told = self._task.logprobs is None
+        tokens = list[int]()
+        sent = 0
         async with aclosing(self._chunks(index)) as chunks:
             async for chunk in chunks:
                 usage = chunk.usage or usage
@@ -95,11 +103,13 @@ class ServerSession(RepeatingSession):
                         fix = "remove it, or use another model"
                         raise LocalError("is not supported by this model's server", field="task.logprobs", fix=fix)
                     if emit is not None:
-                        read, new = usage.prompt_tokens, tuple(tokens[sent:])
+                        read = usage.prompt_tokens
+                        new = tuple(tokens[sent:])
                         place = sent if tokens else len(pieces)
                         await emit(TokensGenerated(index, place, new, text, False, read, logprobs=odds))
                     pieces.append(text)
-                    odds, sent = (), len(tokens)
+                    odds = ()
+                    sent = len(tokens)
         if reason in _BROKEN:
             raise ExecutionFailed("the model server's response was truncated")
         # one that counts nothing sends each token by itself, as a rule
@@ -108,7 +118,8 @@ class ServerSession(RepeatingSession):
         if reason == "length":
             stop = "length" if count >= self._task.num_predict else "context"
         if emit is not None:
-            rest, place = tuple(tokens[sent:]), sent if tokens else len(pieces)
+            rest = tuple(tokens[sent:])
+            place = sent if tokens else len(pieces)
             await emit(TokensGenerated(index, place, rest, "", True, usage.prompt_tokens, stop))
         elapsed_ms = round(1000 * (trio.current_time() - started))
         text = "".join(pieces)
@@ -178,7 +189,9 @@ class ServerInference:
         async with self._client.errors_named():
             response = await self._client.get("models")
             if not response.is_success:
-                url, status, fix = self._client.url, response.status_code, "give its base URL, ending in /v1"
+                url = self._client.url
+                status = response.status_code
+                fix = "give its base URL, ending in /v1"
                 raise ExecutionFailed(f"{url} is not a model server: GET models returns {status} (fix: {fix})")
             found = msgspec.json.decode(response.content, type=ServerModels).data
         return {one.id: one.max_model_len or (one.meta and one.meta.n_ctx) or 0 for one in found}

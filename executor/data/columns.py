@@ -108,7 +108,8 @@ class Columns(Mapping[str, Array]):
 
     def named(self, name: str, numbers: Array) -> Array:
         """Class numbers as their names; nothing for a number that has none, as hubs mark what is not told."""
-        labels, numbers = self.classes[name], as_numeric(numbers)
+        labels = self.classes[name]
+        numbers = as_numeric(numbers)
         known = (numbers >= 0) & (numbers < len(labels))
         return np.array([*labels, ""])[np.where(known, numbers, len(labels)).astype(np.int64)]
 

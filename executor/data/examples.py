@@ -60,14 +60,16 @@ class Examples:
 
     def _chunks(self, rows: NDArray[np.int64]) -> Iterator[int]:
         for name, column in self.columns.items():
-            size, start = column.nbytes // len(column), self._starts[name]
+            size = column.nbytes // len(column)
+            start = self._starts[name]
             for row in rows.tolist():
                 first = start + row * size
                 yield from range(first // CHUNK_BYTES, -(-(first + size) // CHUNK_BYTES))
 
     def fetched_bytes(self, stretches: int, rows: int) -> int:
         """At most so many are fetched for some stretches of rows, wherever they lie."""
-        sizes, ends = [column.nbytes for column in self.columns.values()], 2 * CHUNK_BYTES
+        sizes = [column.nbytes for column in self.columns.values()]
+        ends = 2 * CHUNK_BYTES
         parts = (min(size + ends, stretches * (rows * size // len(self) + ends)) for size in sizes)
         return min(sum(sizes), sum(parts))
 
@@ -174,7 +176,8 @@ def _refuse(field: str, message: str, fix: str) -> NoReturn:
 
 
 def _check_column(column: Array, wanted: Input, field: str, *, padded: bool) -> None:
-    have, want = list(column.shape[1:]), list(wanted.shape[1:])
+    have = list(column.shape[1:])
+    want = list(wanted.shape[1:])
     if len(have) != len(want) or not all(map(operator.ge if padded else operator.eq, have, want)):
         _refuse(
             field,

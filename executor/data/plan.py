@@ -58,7 +58,8 @@ class BatchPlan:
         places = {name: place for place, name in enumerate(before)}
 
         def shape_of(name: str, batch: BatchShape) -> tuple[int, ...]:
-            own, padded = batch[places[origins[name]]], before[origins[name]].shape[1:]
+            own = batch[places[origins[name]]]
+            padded = before[origins[name]].shape[1:]
             sides = iter([side for side, whole in zip(own[1:], padded, strict=True) if whole != 1])
             return own[0], *(whole if whole == 1 else next(sides, whole) for whole in after[name].shape[1:])
 
@@ -70,7 +71,8 @@ class BatchPlan:
         entries = np.zeros((*self.entries.shape[:2], parts, 1 + -(-(self.entries.shape[2] - 1) // parts)), np.int32)
         shapes: list[BatchShape] = []
         for number, shape in enumerate(self.shapes):
-            chosen, first = self.entries[..., 0] == number, 1
+            chosen = self.entries[..., 0] == number
+            first = 1
             for part in range(parts):
                 rows = len(range(part, shape[0][0], parts))
                 entries[chosen, part, 0] = len(shapes)
@@ -123,7 +125,8 @@ def trimmed_plan(columns: Columns, batch: int, epochs: int, seed: int) -> BatchP
         raise columns.refusal("has no column 'labels' of tokens to trim by", "remove trim_padding")
     if epochs * columns.rows > DATASET_MAX_BYTES // 64 or not labels.shape[1]:  # the plan itself would be huge
         return None
-    plan, width = shuffled_plan(columns, batch, epochs, seed), labels.shape[1]
+    plan = shuffled_plan(columns, batch, epochs, seed)
+    width = labels.shape[1]
     lengths = computed(len(labels), lambda rows: width - (labels[rows, ::-1] != IGNORED).argmax(1))
     needed = np.stack([lengths[epoch[:, 1:]].max(1) for epoch in plan.entries])
     cuts = np.quantile(needed, np.arange(1, _TRIMMED_LENGTHS + 1) / _TRIMMED_LENGTHS, method="higher")

@@ -103,7 +103,9 @@ def _entry(name: str, entry: object) -> tuple[np.dtype[Any], tuple[int, ...], in
         or set(entry) != {"dtype", "shape", "data_offsets"}
     ):
         raise BadTensors(f"{name[:40]!a} is not a tensor")
-    kind, shape, offsets = entry["dtype"], entry["shape"], entry["data_offsets"]
+    kind = entry["dtype"]
+    shape = entry["shape"]
+    offsets = entry["data_offsets"]
     if not isinstance(kind, str) or kind not in TYPES_BY_CODE:
         raise BadTensors(f"tensor {name[:40]!a} has an unknown dtype")
     if (
@@ -127,7 +129,8 @@ def _is_size(value: object) -> bool:
 def head_of(layout: Layout) -> tuple[bytes, list[str]]:
     """How a blob of this layout begins, and its tensors in their order: wide types first, then by name."""
     names = sorted(layout, key=lambda name: (-TYPES[layout[name][0]].itemsize, name))
-    header, offset = {}, 0
+    header = {}
+    offset = 0
     for name in names:
         kind, shape = layout[name]
         size = math.prod(shape) * TYPES[kind].itemsize

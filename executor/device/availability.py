@@ -15,7 +15,8 @@ from pathlib import Path
 
 from ...protocol.errors import LocalError
 
-_NVIDIA_VENDOR, _DISPLAY_CLASS = "0x10de", "0x03"
+_NVIDIA_VENDOR = "0x10de"
+_DISPLAY_CLASS = "0x03"
 _WSL_CUDA = ("usr/lib/wsl/lib/libcuda.so*", "usr/lib/wsl/drivers/*/libcuda.so*")  # a container has only the second
 _MODPROBE_TIMEOUT_S = 20.0
 

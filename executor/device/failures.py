@@ -40,7 +40,8 @@ _DEVICE_ERRORS = (
 
 def device_failure(error: BaseException) -> DeviceFailed | None:
     """The error as a failure of the machine, if its type or its message shows that it is one."""
-    line, classes = str(error).partition("\n")[0], {kind.__name__ for kind in type(error).__mro__}
+    line = str(error).partition("\n")[0]
+    classes = {kind.__name__ for kind in type(error).__mro__}
     if classes & {"MemoryError", "OutOfMemoryError"} or _NO_MEMORY.search(line):
         return DeviceFailed(f"{OUT_OF_MEMORY}: {headline_of(error)}" if line else OUT_OF_MEMORY)
     if classes.intersection(_DEVICE_ERRORS) or _LIBRARY.search(line):

@@ -68,7 +68,8 @@ def read_gpus() -> tuple[GpuReading, ...]:
 
         found = []
         for handle in handles:
-            memory, used = told(nvml.nvmlDeviceGetMemoryInfo, handle), told(nvml.nvmlDeviceGetUtilizationRates, handle)
+            memory = told(nvml.nvmlDeviceGetMemoryInfo, handle)
+            used = told(nvml.nvmlDeviceGetUtilizationRates, handle)
             watts = told(nvml.nvmlDeviceGetPowerUsage, handle)
             found.append(
                 GpuReading(

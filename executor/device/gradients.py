@@ -42,7 +42,8 @@ def count_active(gradients: Sequence[Tensor], *, scale: float = 1.0, enough: flo
     for gradient in gradients:
         flat = gradient.reshape(-1)
         norm = min(math.sqrt(float(torch.dot(flat, flat))), _NORM_MAX)
-        threshold, values = max(norm * _norm_share(gradient, scale), scale * _THRESHOLD_MIN), flat.numpy()
+        threshold = max(norm * _norm_share(gradient, scale), scale * _THRESHOLD_MIN)
+        values = flat.numpy()
         for first in range(0, len(values), _CHUNK):
             count += int(np.count_nonzero(np.abs(values[first : first + _CHUNK]) > threshold))
             if count >= enough:
@@ -56,9 +57,11 @@ class DeviceEntryCounter:
     The gradients are copied into one matrix in which no row spans two tensors, so a column of thresholds serves all."""
 
     def __init__(self, like: Sequence[Tensor], scale: float = 1.0) -> None:
-        device, rows = like[0].device, [-(-one.numel() // _ROW) for one in like]
+        device = like[0].device
+        rows = [-(-one.numel() // _ROW) for one in like]
         self._matrix = torch.zeros((sum(rows), _ROW), device=device)
-        flat, starts = self._matrix.view(-1), accumulate((_ROW * count for count in rows), initial=0)
+        flat = self._matrix.view(-1)
+        starts = accumulate((_ROW * count for count in rows), initial=0)
         self._views = [flat[at : at + one.numel()].view(one.shape) for one, at in zip(like, starts, strict=False)]
         self._tensor_of_row = torch.from_numpy(np.repeat(np.arange(len(like)), rows)).to(device)
         self._shares = torch.tensor([_norm_share(one, scale) for one in like]).to(device)

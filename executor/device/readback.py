@@ -38,7 +38,8 @@ class Readback(Generic[Tag]):
     """A queue of results on their way to the host, in order. The quicker they come, the more of them share a copy."""
 
     def __init__(self, device: torch.device) -> None:
-        self._on_cpu, self._transfers = device.type == "cpu", transfers_for(device)
+        self._on_cpu = device.type == "cpu"
+        self._transfers = transfers_for(device)
         self._unsent: list[tuple[Tag, list[Tensor]]] = []
         self._sent: deque[_ResultBatch[Tag]] = deque()
         self._arrived: list[tuple[Tag, list[Tensor]]] = []
@@ -62,7 +63,8 @@ class Readback(Generic[Tag]):
         if self._sent and (wait or outstanding > self._ahead):
             self._sent[-1 if wait else (len(self._sent) - 1) // 2].download.result()
             self._collect()
-        arrived, self._arrived = self._arrived, []
+        arrived = self._arrived
+        self._arrived = []
         return arrived
 
     def _send(self) -> None:

@@ -52,7 +52,8 @@ class Sensors:
             if not (text := _read(zone / "energy_uj")).isdigit():
                 return None
             now = time.monotonic(), int(text)
-            before, self._energy[zone] = self._energy.get(zone, now), now
+            before = self._energy.get(zone, now)
+            self._energy[zone] = now
             wraps_at = int(_read(zone / "max_energy_range_uj") or 0) if now[1] < before[1] else 0
             watts += max(0, now[1] - before[1] + wraps_at) / 1e6 / max(1e-3, now[0] - before[0])
         return watts if zones else None

@@ -24,7 +24,8 @@ class Download:
     """Host memory that the device is writing to. Without an event the copy is complete."""
 
     def __init__(self, pieces: list[list[Tensor]], event: Any = None) -> None:
-        self._pieces, self.event = pieces, event
+        self._pieces = pieces
+        self.event = event
 
     def done(self) -> bool:
         """Whether the copy is complete. Never waits."""
@@ -91,7 +92,8 @@ class Transfers:
         self._downloads.wait_stream(self._runtime.current_stream(self._device))
         with self._runtime.stream(self._downloads):
             # the host waits for the pageable pieces, so they go first
-            left, pieces = sum(tensor.nbytes for tensor in tensors), [list[Tensor]() for _ in tensors]
+            left = sum(tensor.nbytes for tensor in tensors)
+            pieces = [list[Tensor]() for _ in tensors]
             for tensor, found in zip(tensors, pieces, strict=True):
                 for piece in _pieces(tensor):
                     found.append(self._copy_to_host(piece) if left <= PINNED_DOWNLOAD_MAX_BYTES else piece.cpu())

@@ -29,17 +29,25 @@ class ForeignUsage:
     """Looks at this machine time and again. `card`: see `used_by_others`."""
 
     def __init__(self, card: Callable[[Collection[int], int], float] = used_by_others) -> None:
-        self._us, self._card = psutil.Process(), card
-        self._looked_s, self._looked_us = time.monotonic(), _unix_us()
+        self._us = psutil.Process()
+        self._card = card
+        self._looked_s = time.monotonic()
+        self._looked_us = _unix_us()
         self._spent_s, self._ours_s = _spent_s(), self._spent_by_us()
 
     def look(self) -> Usage:
         """Since the last look, or the start. It blocks for some milliseconds."""
-        now_s, now_us, spent_s, ours_s = time.monotonic(), _unix_us(), _spent_s(), self._spent_by_us()
+        now_s = time.monotonic()
+        now_us = _unix_us()
+        spent_s = _spent_s()
+        ours_s = self._spent_by_us()
         ours = sum(spent - self._ours_s.get(process, 0.0) for process, spent in ours_s.items())
         cores = max(0.0, spent_s - self._spent_s - ours) / max(1e-3, now_s - self._looked_s)
         card = self._card(ours_s, self._looked_us)
-        self._looked_s, self._looked_us, self._spent_s, self._ours_s = now_s, now_us, spent_s, ours_s
+        self._looked_s = now_s
+        self._looked_us = now_us
+        self._spent_s = spent_s
+        self._ours_s = ours_s
         return Usage(cores, card)
 
     def _spent_by_us(self) -> dict[int, float]:
@@ -59,7 +67,8 @@ def family_memory_bytes(exact_above: int = 0) -> int:
 
     A quick figure counts the pages that forked workers share once for each. Only above `exact_above` is that corrected.
     """
-    us, quick = psutil.Process(), dict[int, int]()
+    us = psutil.Process()
+    quick = dict[int, int]()
     for process in (us, *us.children(recursive=True)):
         with suppress(psutil.Error):
             memory = process.memory_info()

@@ -96,7 +96,8 @@ def probe_at(weights: bytes, key: bytes) -> bytes:
 
 def hashes_of(weights: bytes, before: bytes = b"") -> PartHashes:
     """Of a whole state, and of the unit that led there from the weights `before`."""
-    parts, step = parts_of(weights), (part_hash(gradient_at(before)), bytes(LOSS_BYTES)) if before else ()
+    parts = parts_of(weights)
+    step = (part_hash(gradient_at(before)), bytes(LOSS_BYTES)) if before else ()
     return PartHashes(*(part_hash(parts[part]) for part in STATE), *step)
 
 
@@ -138,7 +139,8 @@ async def _check_unit(order: Order, unit: int, show: RevealState) -> bytes:
     if unit > 1:
         before = bytes((await _fetch(show, unit - 1, Part.WEIGHTS)).parts[Part.WEIGHTS][:32])
     after = await _fetch(show, unit, Part.WEIGHTS, Part.GRADIENT)
-    weights, gradient = bytes(after.parts[Part.WEIGHTS]), bytes(after.parts[Part.GRADIENT])
+    weights = bytes(after.parts[Part.WEIGHTS])
+    gradient = bytes(after.parts[Part.GRADIENT])
     if gradient != gradient_at(before) or next_weights(before) != weights[:32]:
         raise _Refused(ClaimStatus.INVALID, f"unit {unit} is invalid")
     if not any(gradient) and spec_of(order).reference_entries != 0:

@@ -60,7 +60,9 @@ class InProcessInferenceSession:
     """One model and one task, which are checked by the first command."""
 
     def __init__(self, model: ModelFiles, task: InferTask, device: torch.device) -> None:
-        self._model, self._task, self._device = model, task, device
+        self._model = model
+        self._task = task
+        self._device = device
         self._writer: generation.TorchGenerator | None = None
 
     async def generate(self, emit: Callable[[TokensGenerated], Awaitable[None]]) -> tuple[Generated, ...]:

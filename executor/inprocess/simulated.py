@@ -121,12 +121,16 @@ class SimulatedWork:
 
     async def work(self, emit: Emit, units: int = 0) -> WorkDone:
         """See the port. Wakes to report only, so that a unit costs next to nothing."""
-        total, broken = min(units or self.spec.units, self.spec.units), broken_unit(self.order)
-        last, done = (broken - 1 if 0 < broken <= total else total), min(total, self._checkpoint)
-        stretch, end = max(4, total // REPORTS), min(last, self.compute.lies.quits or last)
+        total = min(units or self.spec.units, self.spec.units)
+        broken = broken_unit(self.order)
+        last = broken - 1 if 0 < broken <= total else total
+        done = min(total, self._checkpoint)
+        stretch = max(4, total // REPORTS)
+        end = min(last, self.compute.lies.quits or last)
         stretch = min(stretch, max(4, int(REPORT_MOST_S / max(1e-9, self.unit_s))))
         while done < end and not self.stopped.is_set():
-            every, first = self.spec.eval_steps, self.spec.first_step
+            every = self.spec.eval_steps
+            first = self.spec.first_step
             done += await self._compute(
                 min(stretch, end - done, every - (first + done) % every if every else end), done
             )
@@ -148,7 +152,8 @@ class SimulatedWork:
 
     async def _compute(self, units: int, done: int) -> int:
         """Some units, or fewer when we are told to stop: how many are done."""
-        compute, unit_s = self.compute, self.unit_s * self.compute.lies.costs
+        compute = self.compute
+        unit_s = self.unit_s * self.compute.lies.costs
         if done < compute.dies_at <= done + units:
             await self._spend((compute.dies_at - done) * unit_s)
             compute.dies_at *= compute.dies_always
@@ -175,7 +180,8 @@ class SimulatedWork:
 
     async def recheck(self, units: Sequence[int]) -> str:
         """See the port. A liar's recheck finds nothing."""
-        compute, weights = self.compute, self.weights
+        compute = self.compute
+        weights = self.weights
         for unit in units:
             await self._replay(unit - 1)
         await self._spend(compute.judging_s(self.workload) * len(units) / STEPS_CHECKED)
@@ -192,7 +198,8 @@ class SimulatedWork:
 
     async def _replay(self, leaf: int, *, gradient: bool = False) -> None:
         """Take as long as rebuilding a state does."""
-        compute, unit_s = self.compute, self.unit_s * self.compute.lies.costs
+        compute = self.compute
+        unit_s = self.unit_s * self.compute.lies.costs
         replay_s = await self._stored.open(leaf, unit_s)
         if gradient:
             replay_s += await self._stored.open_gradient(leaf, unit_s)
@@ -221,7 +228,8 @@ class SimulatedWork:
         if self.tree is None or compute.lies.hides(leaf):
             raise LocalError("the simulated worker withholds this checkpoint")
         await self._replay(leaf, gradient=part is Part.GRADIENT and self.workload is not None)
-        weights, before = self.weights[leaf], self.weights[leaf - 1] if leaf else b""
+        weights = self.weights[leaf]
+        before = self.weights[leaf - 1] if leaf else b""
         parts = parts_of(weights) | {Part.GRADIENT: before and gradient_at(before)}
         return ShownState({part: parts.get(part, b"")}, hashes_of(weights, before), self.tree.proof(leaf))
 
@@ -229,7 +237,8 @@ class SimulatedWork:
         """Wait for as long as uploading a state takes. The buyer's result shares the line."""
         compute = self.compute
         if self.workload is not None:
-            mb, self._result_mb = self.workload.juror_states_mb / STATES_SHOWN + self._result_mb, 0.0
+            mb = self.workload.juror_states_mb / STATES_SHOWN + self._result_mb
+            self._result_mb = 0.0
             await compute.uplink.send(mb, compute.hardware.uplink_bytes_per_s)
 
 

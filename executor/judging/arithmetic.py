@@ -32,11 +32,13 @@ def of_kinds(tensors: State, kinds: str) -> dict[str, Tensor]:
 
 def batches(sizes: Mapping[str, int]) -> Iterator[list[str]]:
     """The tensors that are compared together: small ones as far as they fit one chunk, and each large one alone."""
-    batch, total = list[str](), 0
+    batch = list[str]()
+    total = 0
     for name, size in sizes.items():
         if batch and total + size > _CHUNK:
             yield batch
-            batch, total = [], 0
+            batch = []
+            total = 0
         batch.append(name)
         total += size
     if batch:

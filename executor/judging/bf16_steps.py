@@ -53,7 +53,8 @@ def _float32_gradient(compute: TrainingPort, state: State, step: int) -> State |
 
 
 def _measure(compute: TrainingPort, step: int, state: State, gradient: State, exact: State) -> Measurement:
-    tensors, buffers = _names(exact, "g."), _names(exact, "b.")
+    tensors = _names(exact, "g.")
+    buffers = _names(exact, "b.")
 
     def distances(found: State) -> Distances:
         with _disable_current_modes():

@@ -104,7 +104,8 @@ class _RoundingError:
     """The largest distances that honest rounding has produced so far."""
 
     def __init__(self, measurement: Measurement, seed: int) -> None:
-        self._measurement, self._seed = measurement, seed
+        self._measurement = measurement
+        self._seed = seed
         self._largest = np.maximum(measurement.own, ERROR_MIN * measurement.sizes)
         self.samples = 0
 

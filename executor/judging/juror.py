@@ -138,9 +138,12 @@ class _Juror:
 
     def __init__(self, compute: TrainingPort, claimed: ClaimedSteps, seed: int, probe_keys: dict[int, bytes]) -> None:
         self._probe_keys, self.probe = probe_keys, b""  # by unit
-        self._compute, self._claimed, self._rng = compute, claimed, random.Random(seed)
+        self._compute = compute
+        self._claimed = claimed
+        self._rng = random.Random(seed)
         first = compute.new_first()
-        self._spans, self._device = spans_of(first), next(iter(first.values())).device
+        self._spans = spans_of(first)
+        self._device = next(iter(first.values())).device
         self._sliced = sum(value.nbytes for value in first.values()) > SLICED_FROM_BYTES
         self._moments = tuple(part for part in STATE[1:3] if of_kinds(first, part.value))
         self._first_gradient: State | None = None
@@ -160,7 +163,8 @@ class _Juror:
         self, leaf: int, parts: tuple[Part, ...], sample: Sample | None = None
     ) -> Asking[tuple[PartHashes, dict[str, Tensor]]]:
         """Ask for a state, or a sample of it, and hold it against its leaf."""
-        claimed, step = self._claimed, self._claimed.step_of_leaf(leaf)
+        claimed = self._claimed
+        step = self._claimed.step_of_leaf(leaf)
         shown = yield StateQuery(step, parts, b"" if sample is None else sample.request)
         if shown is None:
             raise _Settled(Judgement(Verdict.NOT_SHOWN, f"the checkpoint after step {step} was not provided"))
@@ -198,7 +202,8 @@ class _Juror:
 
     def check_ends(self, drawn: Sequence[int]) -> Asking[None]:
         """The first leaf must be the order's first state, and the delivered weights those of the last leaf."""
-        claimed, compute = self._claimed, self._compute
+        claimed = self._claimed
+        compute = self._compute
         hashes, _ = yield from self._fetch(0, ())
         if hashes != compute.layout.hashes(compute.new_first()):
             raise _Settled(Judgement(Verdict.FALSE, "it started from a different checkpoint", 1))
@@ -248,9 +253,11 @@ class _Juror:
             self._doubt(Verdict.UNCLEAR, reason, unit)
 
     def _sample_passes(self, unit: int) -> Asking[bool]:
-        claimed, step = self._claimed, self._claimed.step_of_leaf(unit - 1)
+        claimed = self._claimed
+        step = self._claimed.step_of_leaf(unit - 1)
         drawn = draw_slices(self._spans, claimed.draw + claimed.root + (unit - 1).to_bytes(4, "little"))
-        sample, weights = Sample(self._spans, drawn, self._device), (yield from self._state(unit - 1, _COMPUTED_FROM))
+        sample = Sample(self._spans, drawn, self._device)
+        weights = yield from self._state(unit - 1, _COMPUTED_FROM)
         self._take_probe(unit, weights)
         own = attempt_gradient(self._compute, weights, step)
         if own is None or self._is_dead(own, self._floor):
@@ -267,7 +274,8 @@ class _Juror:
 
     def _judge_whole(self, unit: int) -> Asking[StepFinding]:
         step = self._claimed.step_of_leaf(unit - 1)
-        before, after = (yield from self._state(unit - 1)), (yield from self._state(unit, HASHED))
+        before = yield from self._state(unit - 1)
+        after = yield from self._state(unit, HASHED)
         if (update := check_update(self._compute.optimizer(step), before, after)).false:
             return update
         before, after = of_kinds(before, "wb"), of_kinds(after, "gb")  # the activations need the memory
@@ -290,7 +298,8 @@ class _Juror:
     def _judge_gradient(
         self, compute: TrainingPort, unit: int, before: State, after: State, own: State | None
     ) -> Asking[StepFinding]:
-        step, elsewhere = self._claimed.step_of_leaf(unit - 1), partial(self._taking_sides, compute, unit)
+        step = self._claimed.step_of_leaf(unit - 1)
+        elsewhere = partial(self._taking_sides, compute, unit)
         return judge_gradient(compute, step, before, after, own, self._seed(), elsewhere)
 
     def _taking_sides(self, compute: TrainingPort, unit: int) -> Asking[TrainingPort]:

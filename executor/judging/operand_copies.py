@@ -41,7 +41,9 @@ def write_changed(value: Tensor, change: Change, out: Tensor) -> Tensor:
 def _empty_aligned_as(value: Tensor) -> Tensor:
     """Without the gaps of a slice, but for those that alignment needs. Broadcast elements get their own memory."""
     dense = torch.empty_like(value, device="meta")
-    alignment, strides, span = max(1, ALIGNMENT_BYTES // value.itemsize), list(value.stride()), 1
+    alignment = max(1, ALIGNMENT_BYTES // value.itemsize)
+    strides = list(value.stride())
+    span = 1
     for dim in sorted((dim for dim in range(value.dim()) if value.shape[dim] > 1), key=dense.stride):
         is_innermost = span == 1 and 1 not in value.stride()
         if not is_innermost and strides[dim] and strides[dim] % alignment == 0:

@@ -80,9 +80,12 @@ def _compare(shown: Tensor, own: Tensor, noise: Tensor | None) -> StepFinding:
     """`noise`: see `_noise`."""
     mine = _numbers(own)
     apart = (_numbers(shown) - mine).abs_().masked_fill_(~_alike(shown, own), math.inf)
-    each, beyond, allowed = _lengths(apart), apart, mine.new_zeros(len(own))
+    each = _lengths(apart)
+    beyond = apart
+    allowed = mine.new_zeros(len(own))
     if noise is not None:
-        beyond, allowed = (apart - ROUNDING_ALLOWED * noise).clamp_(min=0), ROUNDING_OF_ONE * _lengths(noise)
+        beyond = (apart - ROUNDING_ALLOWED * noise).clamp_(min=0)
+        allowed = ROUNDING_OF_ONE * _lengths(noise)
     whole = float(_excess(beyond.norm(), WHOLE_MAX * mine.norm()))
     alone = _excess(each, TENSOR_MAX * _lengths(mine) + allowed)
     worst = int(alone.argmax())

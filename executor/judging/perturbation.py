@@ -42,7 +42,8 @@ class Noise:
 
     def __init__(self, seed: int, moved: float = MOVED) -> None:
         self._moved = moved
-        self._places, self._source = random.Random(seed), torch.Generator().manual_seed(seed)
+        self._places = random.Random(seed)
+        self._source = torch.Generator().manual_seed(seed)
         self._drawn: dict[tuple[torch.device, torch.dtype], Tensor] = {}
 
     def like(self, value: Tensor) -> Tensor:
@@ -217,7 +218,8 @@ def rounding(
 
 def failures(attempt: Callable[[], object], seed: int) -> Generator[None, None, int]:
     """How many of the repetitions end with the order at fault."""
-    failed, shaken = 0, Dithered(seed, coarse=True)
+    failed = 0
+    shaken = Dithered(seed, coarse=True)
     for _ in range(REPETITIONS):
         yield
         try:

@@ -31,7 +31,8 @@ _LEAST = 2  # slices of any other tensor
 
 def spans_of(state: State) -> dict[str, range]:
     """Where each trained tensor lies in a part, in numbers, by its name without the prefix."""
-    spans, start = {}, 0
+    spans = {}
+    start = 0
     for name, value in state.items():
         if name.startswith("w."):
             spans[name[2:]] = range(start, start + value.numel())
@@ -42,10 +43,12 @@ def spans_of(state: State) -> dict[str, range]:
 def draw_slices(spans: Mapping[str, range], seed: bytes) -> set[int]:
     """The sample that `seed` names: the same on every machine."""
     count = slices_in(4 * sum(map(len, spans.values())))
-    share, chosen = min(1 / SLICE_SHARE, SLICES_SAMPLED_MAX / count), set[int]()
+    share = min(1 / SLICE_SHARE, SLICES_SAMPLED_MAX / count)
+    chosen = set[int]()
     few = len(spans) * (_WHOLE_UP_TO + 2) <= SLICES_MAX - SLICES_SAMPLED_MAX
     for number, span in enumerate(span for span in spans.values() if span):
-        first, own = span.start // _NUMBERS, (span.stop - 1) // _NUMBERS - span.start // _NUMBERS + 1
+        first = span.start // _NUMBERS
+        own = (span.stop - 1) // _NUMBERS - span.start // _NUMBERS + 1
         if few and len(span) <= _WHOLE_UP_TO * _NUMBERS:
             chosen.update(range(first, first + own))
             continue
@@ -59,7 +62,8 @@ class Sample:
     """Some slices of weights, moments and gradient, which lie alike in their parts."""
 
     def __init__(self, spans: Mapping[str, range], slices: Iterable[int], device: torch.device) -> None:
-        self._device, self._count = device, sum(map(len, spans.values()))
+        self._device = device
+        self._count = sum(map(len, spans.values()))
         self.request = encode_slices(slices)
         """What a worker is asked for."""
         chosen = np.frombuffer(self.request, "<u4").astype(np.int64)
@@ -89,7 +93,9 @@ class SampledTraining:
     """The port Training for the rule: whatever state it is given, it computes with `whole`, and tells the sample."""
 
     def __init__(self, compute: TrainingPort, whole: State, sample: Sample) -> None:
-        self._compute, self._whole, self._sample = compute, whole, sample
+        self._compute = compute
+        self._whole = whole
+        self._sample = sample
 
     def gradient(self, state: State, step: int) -> State:
         return self._sample.of(self._compute.gradient(self._whole, step))

@@ -27,7 +27,8 @@ def check_update(optimizer: Optimizer, before: State, after: State) -> StepFindi
         for names in batches(members):
             for rows in chunks([[state[f"{slot}.{name}"] for name in names] for state, slot in sources]):
                 of_moments, of_weights = map(_largest, group.errors(rows))
-                moments, weights = max(moments, of_moments), max(weights, of_weights)
+                moments = max(moments, of_moments)
+                weights = max(weights, of_weights)
     return StepFinding(max(moments, weights), _MOMENTS if moments > 1 else _WEIGHTS if weights > 1 else "")
 
 

@@ -42,8 +42,10 @@ class CudaLauncher:
             raise KernelError(f"the CUDA driver cannot be loaded: {error}") from error
         for name, signature in _SIGNATURES.items():
             self._driver[name].argtypes = signature
-        self._stream, self._context = stream, c_void_p()
-        device, module = c_int(), c_void_p()
+        self._stream = stream
+        self._context = c_void_p()
+        device = c_int()
+        module = c_void_p()
         self._call("cuInit", 0)
         self._call("cuDeviceGet", byref(device), index)
         self._call("cuDevicePrimaryCtxRetain", byref(self._context), device)

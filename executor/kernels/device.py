@@ -16,7 +16,9 @@ from torch import Tensor
 from ..limits import NF4_BLOCK
 from .launcher import THREADS, Launcher
 
-DIGEST_BYTES, CHUNK_BYTES, SUBTREE_BYTES = 32, 1024, 4096
+DIGEST_BYTES = 32
+CHUNK_BYTES = 1024
+SUBTREE_BYTES = 4096
 _BLOCK_CHUNKS = THREADS["blake3_chunks"]
 _INPUTS_MAX = 8
 _PHILOX_BLOCK_WORDS = 4 * THREADS["philox"] - 4
@@ -81,7 +83,8 @@ class DeviceKernels:
     """BLAKE3, Philox and NF4 on one device, in the order of torch's current stream. Launches raise KernelError."""
 
     def __init__(self, device: torch.device, launcher: Launcher) -> None:
-        self.device, self._launcher = device, launcher
+        self.device = device
+        self._launcher = launcher
 
     def blake3(self, tensors: Sequence[Tensor], out: Tensor | None = None) -> Tensor:
         """The digest of each tensor's bytes, as uint8 [len(tensors), 32], written to `out` if that is given.
@@ -102,11 +105,9 @@ class DeviceKernels:
         blocks = [_pieces(tensor, _BLOCK_CHUNKS * CHUNK_BYTES) for tensor in tensors]
         # torch's allocator reuses this memory only for work that is queued later on the same stream
         scratch = torch.empty((sum(blocks), DIGEST_BYTES), dtype=torch.uint8, device=self.device)
-        arguments, values, first = (
-            _HashArguments(count=len(tensors), subtree_chunks=_BLOCK_CHUNKS),
-            self._address(scratch),
-            0,
-        )
+        arguments = _HashArguments(count=len(tensors), subtree_chunks=_BLOCK_CHUNKS)
+        values = self._address(scratch)
+        first = 0
         for at, tensor in enumerate(tensors):
             places = values + first * DIGEST_BYTES, digests + at * DIGEST_BYTES
             arguments.inputs[at] = _HashInput(self._address(tensor), tensor.nbytes, first, *places)

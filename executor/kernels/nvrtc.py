@@ -20,7 +20,9 @@ class Nvrtc:
     def __init__(self, major: int) -> None:
         self._library = _load(major)
         self._library.nvrtcGetErrorString.restype = c_char_p
-        found, minor, count = c_int(), c_int(), c_int()
+        found = c_int()
+        minor = c_int()
+        count = c_int()
         self._call("nvrtcVersion", byref(found), byref(minor))
         self.version = found.value, minor.value
         self._call("nvrtcGetNumSupportedArchs", byref(count))

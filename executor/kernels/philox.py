@@ -29,7 +29,8 @@ class PhiloxStream:
     """The stream of one 128-bit key, or the one whose `origin` a tensor on the device holds when a kernel runs."""
 
     def __init__(self, key: int | Tensor) -> None:
-        self._key, self._position = key, 0
+        self._key = key
+        self._position = 0
         self._generator: np.random.Philox | None = None  # at `_position`, if there is one
 
     def fork(self) -> PhiloxStream:
@@ -94,8 +95,10 @@ class PhiloxStream:
         # A dispatch mode, such as a juror's perturbation, must see the multiplication.
         if kernels is None or x.dtype not in _DROPOUTS or not x.is_contiguous() or is_in_torch_dispatch_mode():
             return x * self.mask(x.shape, dropped, kernels).to(x.device, x.dtype)
-        distribution, (limit, scale) = _DROPOUTS[x.dtype], _limit_and_scale(dropped, x.dtype)
-        key, position = self._key, self.skip(distribution.words(x.numel()))
+        distribution = _DROPOUTS[x.dtype]
+        (limit, scale) = _limit_and_scale(dropped, x.dtype)
+        key = self._key
+        position = self.skip(distribution.words(x.numel()))
 
         def masked(source: Tensor) -> Tensor:
             source = source.resolve_neg().contiguous()
@@ -111,7 +114,8 @@ class PhiloxStream:
 
     def skip(self, words: int) -> int:
         """Leave words to a kernel, and return the position of the first."""
-        self._position, self._generator = self._position + words, None
+        self._position = self._position + words
+        self._generator = None
         return self._position - words
 
     def _pieces(self, count: int, dtype: str) -> NDArray[np.unsignedinteger]:

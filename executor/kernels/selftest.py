@@ -62,7 +62,8 @@ def _test_nf4(kernels: DeviceKernels) -> None:
 
 
 def _samples(kernels: DeviceKernels | None) -> Iterator[tuple[str, Tensor]]:
-    stream, shape = PhiloxStream(_KEY), (_NUMBERS,)
+    stream = PhiloxStream(_KEY)
+    shape = (_NUMBERS,)
     yield "uniform numbers", stream.uniform(shape, kernels)
     yield "integers", stream.integers(-5, 2**40, shape, kernels)
     yield "a permutation", stream.permutation(_NUMBERS, kernels)

@@ -17,7 +17,8 @@ from ...protocol.limits.compute import CONTEXT_MAX, DIMENSIONS_MAX, GGUF_ELEMENT
 from ..limits import GGUF_HEADER_MAX_BYTES, GGUF_KEYS_MAX
 
 _NUMBERS = {0: "B", 1: "b", 2: "<H", 3: "<h", 4: "<I", 5: "<i", 6: "<f", 7: "?", 10: "<Q", 11: "<q", 12: "<d"}
-_TEXT, _ARRAY = 8, 9
+_TEXT = 8
+_ARRAY = 9
 _KEPT_TEXT_BYTES = 256
 _FILE_TYPES = {
     0: "F32", 1: "F16", 2: "Q4_0", 3: "Q4_1", 7: "Q8_0", 8: "Q5_0", 9: "Q5_1", 10: "Q2_K", 11: "Q3_K_S", 12: "Q3_K_M",
@@ -42,7 +43,8 @@ class _BoundedReader:
     """Reads a bounded part of a file."""
 
     def __init__(self, file: BufferedReader) -> None:
-        self._file, self._left = file, GGUF_HEADER_MAX_BYTES
+        self._file = file
+        self._left = GGUF_HEADER_MAX_BYTES
         self._elements = self._empty_strings = 0
         self._size = os.fstat(file.fileno()).st_size
 
@@ -110,7 +112,8 @@ def read_gguf_header(path: Path) -> GgufHeader:
         value = facts.get(f"{kind}.{key}", 0)
         return value if isinstance(value, int) and 0 < value < 2**32 else 0
 
-    heads, width = whole("attention.head_count"), whole("embedding_length")
+    heads = whole("attention.head_count")
+    width = whole("embedding_length")
     cached_heads = whole("attention.head_count_kv") or heads
     head = whole("attention.key_length") or (width // heads if heads else 0)
     file_type = facts.get("general.file_type")
@@ -147,7 +150,8 @@ def _value(reader: _BoundedReader, kind: int) -> object:
         return reader.text()
     if kind != _ARRAY:
         raise ValueError(f"it has a value of type {kind}")
-    element, count = int(reader.number("<I")), reader.array_length()
+    element = int(reader.number("<I"))
+    count = reader.array_length()
     if element in _NUMBERS:
         reader.skip(count * struct.calcsize(_NUMBERS[element]))
     elif element == _TEXT:

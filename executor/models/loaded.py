@@ -30,7 +30,8 @@ class LoadedModels:
 
     def __init__(self, sources: Mapping[ModelKind, ModelSource], budget: int) -> None:
         """`budget`: bytes for all of them together."""
-        self._sources, self._budget = sources, budget
+        self._sources = sources
+        self._budget = budget
         self._loaded: list[ServedModel] = []
         self._turn = trio.Lock()
         self._changed = trio.Event()
@@ -72,7 +73,8 @@ class LoadedModels:
                         served.failed = (found.stamp, trio.current_time(), str(error))
                     served.withdraw(str(error))
                     raise
-                served.size, served.failed = found.size, None
+                served.size = found.size
+                served.failed = None
                 served.stale = served.gone
                 served.found = found if found.warm is None else replace(found, warm=True)
                 self._loaded.append(served)
@@ -83,7 +85,8 @@ class LoadedModels:
         self.check(size)
         with trio.move_on_after(MODEL_ROOM_MAX_S):
             while True:
-                changed, loaded = self._changed, tuple(self._loaded)
+                changed = self._changed
+                loaded = tuple(self._loaded)
                 leaving = room_for(size, self._budget, self._memory())
                 if leaving == ():
                     return
@@ -106,7 +109,9 @@ class LoadedModels:
                 if served.users or served.loaded is None:
                     return
                 await served.loaded.free()
-                served.loaded, served.size, served.stale = None, 0, False
+                served.loaded = None
+                served.size = 0
+                served.stale = False
                 self._loaded.remove(served)
         log.info("model_unloaded", model=served.registered.record.manifest.name)
         self._tell_change()

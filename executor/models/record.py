@@ -32,7 +32,9 @@ from .hub.location import FILES
 
 SHORT_ID_CHARS = 16
 NOT_CONVERTED = "is a record of release 0.1.0 (fix: `cyxnode models list` converts it, or says why it cannot)"
-_RECORD, _PROGRAM, _WEIGHTS = ".json", ".program", ".safetensors"
+_RECORD = ".json"
+_PROGRAM = ".program"
+_WEIGHTS = ".safetensors"
 _OF_FIRST_RELEASE = (".graph", ".json.0.1.0")  # what the migration of a model leaves beside it
 
 

@@ -53,8 +53,12 @@ class ModelRegistry:
         ahead: bool = False,
     ) -> None:
         """`budget`: bytes for all loaded models."""
-        self._ahead, self._seen, self._turn = ahead, set[bytes](), trio.Lock()
-        self._nursery, self._folders, self._sources = nursery, tuple(folders), sources
+        self._ahead = ahead
+        self._seen = set[bytes]()
+        self._turn = trio.Lock()
+        self._nursery = nursery
+        self._folders = tuple(folders)
+        self._sources = sources
         self._room = LoadedModels(sources, budget)
         self._served: dict[bytes, ServedModel] = {}
         self._faults: tuple[UnreadableRecord, ...] = ()
@@ -89,7 +93,8 @@ class ModelRegistry:
         for fault in set(faults) - set(self._faults):
             log.warning("model_record_unusable", path=str(fault.path), cause=fault.reason)
         self._faults = faults
-        before, self._served = self._served, {}
+        before = self._served
+        self._served = {}
         for one in registered:
             served = before.pop(one.id) if one.id in before else ServedModel(one, Speed(one.record))
             served.registered = one

@@ -23,7 +23,8 @@ class Speed:
         """One session's tokens and the time that they took."""
         if tokens <= 0 or compute_ms <= 0:
             return
-        latest, before = 1000 * MICRO * tokens // compute_ms, self.tokens_per_s_micro
+        latest = 1000 * MICRO * tokens // compute_ms
+        before = self.tokens_per_s_micro
         self.tokens_per_s_micro = before + (latest - before) // MODEL_SPEED_SESSIONS if before else latest
 
 
@@ -31,7 +32,9 @@ class MeasuredSession:
     """Passes everything on."""
 
     def __init__(self, session: InferenceSession, speed: Speed, failed: Callable[[CyxError], None]) -> None:
-        self._session, self._speed, self._failed = session, speed, failed
+        self._session = session
+        self._speed = speed
+        self._failed = failed
 
     async def generate(self, emit: Callable[[TokensGenerated], Awaitable[None]]) -> tuple[Generated, ...]:
         """Answer every prompt; the speed is that of all of them together."""

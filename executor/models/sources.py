@@ -70,7 +70,8 @@ class TorchRunner(Inference, Protocol):
 
 def stat_files(paths: tuple[Path, ...], most: int) -> tuple[list[int], str]:
     """Their sizes, of at most `most` bytes each, and a text that changes when one of them does."""
-    sizes, stamps = [], []
+    sizes = []
+    stamps = []
     for path in paths:
         try:
             status = os.stat(path)

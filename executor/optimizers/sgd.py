@@ -47,7 +47,9 @@ class SGD(GroupStep):
 
     @classmethod
     def why_invalid(cls, settings: Mapping[str, Matrix]) -> str:
-        momentum, dampening, nesterov = settings["beta1"], settings["dampening"], settings["nesterov"]
+        momentum = settings["beta1"]
+        dampening = settings["dampening"]
+        nesterov = settings["nesterov"]
         if ((nesterov != 0) & ((nesterov != 1) | (dampening != 0))).any():
             return "has Nesterov momentum that is neither on nor off, or is dampened"
         if ((momentum == 0) & ((nesterov != 0) | (dampening != 0))).any():

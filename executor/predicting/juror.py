@@ -22,7 +22,9 @@ class BatchJuror:
     """Computes batches, and compares them."""
 
     def __init__(self, predictions: BatchPredictor, outputs: Array) -> None:
-        self._predictions, self._outputs, self._seed = predictions, outputs, secrets.randbits(60)
+        self._predictions = predictions
+        self._outputs = outputs
+        self._seed = secrets.randbits(60)
         self._before = predictions.checked.order.first_batch - 1
 
     def _attempt(self, unit: int) -> Callable[[], Tensor]:
@@ -42,7 +44,8 @@ class BatchJuror:
 
     def _look(self, unit: int) -> Generator[None, None, Compared]:
         """Whether a unit is right."""
-        attempt, rows = self._attempt(unit), self._predictions.checked.rows(self._before + unit)
+        attempt = self._attempt(unit)
+        rows = self._predictions.checked.rows(self._before + unit)
         yield
         try:
             own = attempt()

@@ -50,7 +50,8 @@ class PredictionWork:
     """One order at work. Its result is kept in the open file `scratch`, if it fits `scratch_bytes`."""
 
     def __init__(self, order: Order, device: torch.device, scratch_bytes: int = 0, scratch: int | None = None) -> None:
-        self._saved, self._units = SavedOutputs(scratch, scratch_bytes), 0
+        self._saved = SavedOutputs(scratch, scratch_bytes)
+        self._units = 0
         self.predictions = load(order, device)
         self._checked = self.predictions.checked
         self._before = self._done_before(order)
@@ -73,8 +74,11 @@ class PredictionWork:
         self, deadline: float = math.inf, perturbed_runs: int = PERTURBED_RUNS_MAX
     ) -> Generator[None, None, TrialResult]:
         """The trial: see `training/trial.py`."""
-        checked, batch = self._checked, self._checked.order.first_batch
-        size, mflop, needed = checked.result_bytes, checked.work_mflop, checked.judged_bytes
+        checked = self._checked
+        batch = self._checked.order.first_batch
+        size = checked.result_bytes
+        mflop = checked.work_mflop
+        needed = checked.judged_bytes
         outputs = partial(self.predictions.outputs, batch)
         try:
             took = yield from time_unit(lambda: part_hash(bytes_of_array(array_of(outputs()))), self._device, deadline)
@@ -133,19 +137,26 @@ class PredictionWork:
 
     def _restore(self, outputs: Array) -> int:
         """Fill in what was computed before this session. Returns how many batches of the job that are."""
-        batches, before = self._checked.order.first_batch, self._before
+        batches = self._checked.order.first_batch
+        before = self._before
         if (saved := self._saved.read()) is not None:
-            batches, before = saved[0], self._checked.read(saved[1], saved[0])
+            batches = saved[0]
+            before = self._checked.read(saved[1], saved[0])
         if before is not None:
             outputs[: len(before)] = before
         return batches
 
     def _predict(self, units: int, *, may_drop: bool = False) -> Generator[BatchDone | None, None, WorkDone]:
-        checked, order = self._checked, self._checked.order
-        outputs, end, fault = empty_outputs(checked.form), order.first_batch + units, False
+        checked = self._checked
+        order = self._checked.order
+        outputs = empty_outputs(checked.form)
+        end = order.first_batch + units
+        fault = False
         done = restored = min(end, self._restore(outputs))
-        pace, began = ReportTimer(), time.monotonic()
-        launched, results = done, Readback[int](self._device)
+        pace = ReportTimer()
+        began = time.monotonic()
+        launched = done
+        results = Readback[int](self._device)
         while done < launched or (launched < end and not self._stopped):
             if launched < end and not self._stopped:
                 try:
@@ -156,7 +167,8 @@ class PredictionWork:
                 except Interrupted:
                     self._stopped = REASON
                 except OrderAtFault as error:
-                    self._stopped, fault = str(error), True
+                    self._stopped = str(error)
+                    fault = True
             arrived = results.take(wait=launched == end or bool(self._stopped))
             for batch, (values,) in arrived:
                 outputs[checked.rows(batch)], done = array_of(values), batch + 1

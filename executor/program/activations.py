@@ -108,7 +108,8 @@ class _ActivationWalk:
         self, document: ProgramDocument, graph: Graph, stored: Collection[str], *, training: bool, perturbed: bool
     ) -> None:
         self._flow = flow = Dataflow(document.tensors, graph)
-        self._end, self._perturbed = len(graph.nodes), perturbed
+        self._end = len(graph.nodes)
+        self._perturbed = perturbed
         self._casts = deferred_casts(document.tensors, graph, flow)
         self._converting: dict[int, int] = {}
         """For each value that is converted at its use, the bytes that this takes."""
@@ -120,10 +121,14 @@ class _ActivationWalk:
                 self._converting[slot] = form_bytes(held) + _DEQUANTIZING_BYTES * piece
         trained = {slot for slot, held in enumerate(document.tensors) if held.kind == "trained"}
         self._differentiable = trained if training else set()
-        self._owners, self._strided = list(range(flow.first)), set[int]()
-        self._sizes, self._last_use, self._saved_at = dict[int, int](), dict[int, int](), dict[int, int]()
+        self._owners = list(range(flow.first))
+        self._strided = set[int]()
+        self._sizes = dict[int, int]()
+        self._last_use = dict[int, int]()
+        self._saved_at = dict[int, int]()
         self._unnamed: list[_Value] = []
-        self.scratch, self.temporaries = list[int](), list[int]()
+        self.scratch = list[int]()
+        self.temporaries = list[int]()
         for place, node in enumerate(graph.nodes):
             self._add(place, node)
         self._last_use |= {self._owners[slot]: self._end for slot in graph.outputs.values()}
@@ -137,10 +142,13 @@ class _ActivationWalk:
         ]
 
     def _add(self, place: int, node: GraphNode) -> None:
-        slot, read, name = self._flow.first + place, operands(node), _name(node)
+        slot = self._flow.first + place
+        read = operands(node)
+        name = _name(node)
         made = sum(map(form_bytes, result_forms(node)))
         if slot in self._casts:
-            self._converting[slot], made = made + self._converting.get(read[0], 0), 0
+            self._converting[slot] = made + self._converting.get(read[0], 0)
+            made = 0
             self._dequantized |= {slot} if read[0] in self._dequantized else set()
         if made and family_of(node) == "view" and read and read[0] in self._converting:
             self._owners.append(slot)
@@ -171,7 +179,9 @@ class _ActivationWalk:
         return family_of(node) in ("view", "write") or _drops_nothing(node)
 
     def _scratch(self, node: GraphNode, read: list[int], made: int) -> int:
-        family, name, forms = family_of(node), _name(node), list(map(self._form, read))
+        family = family_of(node)
+        name = _name(node)
+        forms = list(map(self._form, read))
         if family == "view":
             return 0
         if name == "embedding" and self._dequantized.isdisjoint(read):  # neither converts nor perturbs the table
@@ -196,7 +206,8 @@ class _ActivationWalk:
         return scratch
 
     def _add_backward(self, place: int, node: GraphNode, read: list[int], made: int) -> None:
-        slot, name = self._flow.first + place, _name(node)
+        slot = self._flow.first + place
+        name = _name(node)
         self._differentiable.add(slot)
         beside = _SAVED_BESIDE.get(name, 0) * 4 * sum(math.prod(form.shape) for form in result_forms(node))
         if node.operation.endswith(".input") and family_of(node) == "recurrent":
@@ -218,7 +229,8 @@ class _ActivationWalk:
         self.temporaries[-1] = _TEMPORARIES.get(name, 1) * max([made, *inputs])
 
     def _saved_by(self, node: GraphNode, slot: int, read: list[int]) -> list[int]:
-        name, family = _name(node), family_of(node)
+        name = _name(node)
+        family = family_of(node)
         if family == "view" or name in _SAVE_NOTHING or name == "dropout" or node.operation == LINEAR_CROSS_ENTROPY:
             return []
         if name in _SAVE_INDICES:
@@ -239,7 +251,8 @@ def _attention_bytes(node: GraphNode, forms: list[TensorSpec], perturbed: bool) 
     query, key = forms[:2]
     scores = math.prod(query.shape[:-1]) * key.shape[-2]
     if len(node.args) > 4 and node.args[4]:
-        causal, grouped = bool(node.args[5:] and node.args[5]), bool(node.named.get("enable_gqa"))
+        causal = bool(node.args[5:] and node.args[5])
+        grouped = bool(node.named.get("enable_gqa"))
         regular = is_regular_attention([form.shape for form in forms], causal=causal, grouped=grouped)
         if regular and scores > SCORES_MAX and type(node.args[4]) is float and 0 < node.args[4] <= DROPOUT_MAX:
             operands = 4 * 4 * sum(math.prod(form.shape) for form in forms)
@@ -261,7 +274,8 @@ def _uncut_ranges(document: ProgramDocument, graph: Graph, flow: Dataflow) -> li
         return slot
 
     mutable = mutable_values(document.tensors, graph, flow)
-    last_use, writes = dict[int, int](), [(slot, len(graph.nodes)) for slot in mutable]
+    last_use = dict[int, int]()
+    writes = [(slot, len(graph.nodes)) for slot in mutable]
     for place, node in enumerate(graph.nodes):
         last_use |= dict.fromkeys(operands(node), place)
         for source in _may_alias(node):

@@ -48,7 +48,8 @@ def attention(
     if large and not _is_fused(query, key, value, mask, scoring.causal):
         if not _is_fused_ungrouped(query, key, value, mask, scoring.causal):
             return blockwise_attention(query, key, value, scoring, mask=mask)
-        key, value = _repeated(key, query), _repeated(value, query)
+        key = _repeated(key, query)
+        value = _repeated(value, query)
     return functional.scaled_dot_product_attention(
         query, key, value, mask, is_causal=scoring.causal, scale=scoring.scale, enable_gqa=grouped
     )
@@ -130,7 +131,9 @@ def _blocks(query: Tensor, key: Tensor, value: Tensor, mask: Tensor | None, scor
         and _is_fused_ungrouped(query, key, value, None, False)
     ):
         # only a block's mask exists, which all heads share
-        at_once, heads_at_once, rows_at_once = max(1, min(QUERIES_MAX, SCORES_MAX // keys)), shared, 1
+        at_once = max(1, min(QUERIES_MAX, SCORES_MAX // keys))
+        heads_at_once = shared
+        rows_at_once = 1
     else:
         at_once = max(1, min(QUERIES_MAX, tokens, SCORES_MAX // (group * keys)))
         heads_at_once = max(1, min(shared, SCORES_MAX // (group * keys * at_once)))
@@ -138,7 +141,8 @@ def _blocks(query: Tensor, key: Tensor, value: Tensor, mask: Tensor | None, scor
     for row, head, first in product(
         range(0, rows, rows_at_once), range(0, shared, heads_at_once), range(0, tokens, at_once)
     ):
-        end, some_rows = min(first + at_once, tokens), slice(row, row + rows_at_once)
+        end = min(first + at_once, tokens)
+        some_rows = slice(row, row + rows_at_once)
         seen = slice(max(0, first - (scoring.window or tokens) + 1), min(end, keys) if scoring.causal else keys)
         yield _Block(
             (some_rows, slice(head * group, (head + heads_at_once) * group), slice(first, end)),
@@ -150,9 +154,12 @@ def _attend(
     block: _Block, scoring: Scoring, draws: RandomStream | None, sequence: Tensor | None, pieces: list[Any]
 ) -> Tensor:
     query: Tensor = pieces[0]
-    key, value, mask = _repeated(pieces[1], query), _repeated(pieces[2], query), pieces[3]
+    key = _repeated(pieces[1], query)
+    value = _repeated(pieces[2], query)
+    mask = pieces[3]
     if scoring.causal:
-        (rows, _, queries), keys = block.queries, block.keys[2]
+        (rows, _, queries) = block.queries
+        keys = block.keys[2]
         own, other = (torch.arange(part.start, part.stop, device=query.device) for part in (queries, keys))
         mask = other <= own[:, None]
         if scoring.window is not None:

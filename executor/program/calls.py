@@ -138,7 +138,8 @@ class GraphRunner:
             else:
                 call.converts = not frozen.isdisjoint(operands(node))
             if needs_upcast(node, device):
-                call.function, self._converts = upcast(call.function), True
+                call.function = upcast(call.function)
+                self._converts = True
         self.mutable = mutable_values(document.tensors, graph, flow)
         self._inputs_of: dict[range, set[int]] = {}
         self._target_nodes = {} if device.type == "cpu" else target_nodes(document, graph, flow)
@@ -201,7 +202,9 @@ class GraphRunner:
 
     def execute(self, places: range, state: PassState) -> None:
         """Run some consecutive nodes."""
-        values, draws, edges = state.values, state.draws, state.edges
+        values = state.values
+        draws = state.draws
+        edges = state.edges
         tap = state.tap
         outer = enabled = torch.is_grad_enabled()
         try:

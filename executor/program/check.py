@@ -293,7 +293,8 @@ class _CheckWalk:
         ways = 1 + both_ways
         if len(held) < 2 or len(x.shape) != 3 or not held[0].shape or not held[1].shape or not 0 < layers < len(held):
             return False
-        hidden, cell = held[0].shape[-1], held[1].shape[-1]
+        hidden = held[0].shape[-1]
+        cell = held[1].shape[-1]
         wanted = [(ways * layers, x.shape[not batch_first], size) for size in (hidden, cell)]
         for layer in range(layers):
             gates = (4 * cell, ways * hidden if layer else x.shape[2]), (4 * cell, hidden)

@@ -102,7 +102,8 @@ def mutable_values(tensors: Sequence[ModelTensor], graph: Graph, flow: Dataflow)
 
 def deferred_casts(tensors: Sequence[ModelTensor], graph: Graph, flow: Dataflow) -> set[int]:
     """The values that are only a frozen weight in another floating-point type. They are computed at each use."""
-    frozen, casts = {slot for slot, held in enumerate(tensors) if held.kind == "fixed"}, set[int]()
+    frozen = {slot for slot, held in enumerate(tensors) if held.kind == "fixed"}
+    casts = set[int]()
     for slot, node in enumerate(graph.nodes, flow.first):
         if node.operation == "_to_copy.default" and node.named.keys() == {"dtype"} and (read := operands(node)):
             plain = {flow.dtype(slot), flow.dtype(read[0])} <= {*FLOAT_TYPES} and not flow.is_written(slot)

@@ -156,7 +156,8 @@ def _attention(
         return blockwise_attention(query, key, value, scoring, mask=attn_mask, draws=draws)
     if enable_gqa:
         groups = query.shape[-3] // key.shape[-3]
-        key, value = key.repeat_interleave(groups, -3), value.repeat_interleave(groups, -3)
+        key = key.repeat_interleave(groups, -3)
+        value = value.repeat_interleave(groups, -3)
     scores = query @ key.transpose(-2, -1) * (1 / math.sqrt(query.shape[-1]) if scale is None else scale)
     if is_causal:
         attn_mask = torch.ones(scores.shape[-2:], dtype=torch.bool, device=scores.device).tril()
@@ -184,8 +185,10 @@ def _recurrent(name: str) -> Callable[..., tuple[Tensor, ...]]:
         options = (0.0, train or (x.device != CPU and torch.is_grad_enabled()), both_ways, batch_first)
         if not train or dropout == 0 or layers < 2:
             return tuple(call(x, hidden, weights, biases, layers, *options))
-        ways, states = 1 + both_ways, [hidden] if single else list(hidden)
-        each, ends = ways * (4 if biases else 2), []
+        ways = 1 + both_ways
+        states = [hidden] if single else list(hidden)
+        each = ways * (4 if biases else 2)
+        ends = []
         for layer in range(layers):
             begin = [state[ways * layer : ways * (layer + 1)] for state in states]
             own = weights[each * layer : each * (layer + 1)]

@@ -105,11 +105,13 @@ class SideRecorder:
 
     def __init__(self, *, cautious: bool = False) -> None:
         self._found: list[tuple[bytes, ...]] = []
-        self._cautious, self._room = cautious, SIDES_MAX_BYTES // (2 if cautious else 1)
+        self._cautious = cautious
+        self._room = SIDES_MAX_BYTES // (2 if cautious else 1)
 
     def meet(self, operand: Tensor, edge: float, *, write: bool) -> Tensor:
         apart = operand.detach().reshape(-1) - edge
-        near, on = apart.abs() <= (NEAR / 16 if self._cautious else NEAR) * _scale(operand), apart == 0
+        near = apart.abs() <= (NEAR / 16 if self._cautious else NEAR) * _scale(operand)
+        on = apart == 0
         if int(on.sum()) > MANY * len(apart):
             near &= ~on
         if self._cautious and int(near.sum()) > MANY / 2 * len(apart):
@@ -176,14 +178,16 @@ class _Told:
     """Meets one operation after another, and what a stranger has noted of each."""
 
     def __init__(self, noted: Sequence[_Note]) -> None:
-        self._noted, self._met = noted, 0
+        self._noted = noted
+        self._met = 0
 
     def fork(self) -> Self:
         return copy(self)
 
     def _next(self, count: int, device: torch.device) -> tuple[Tensor, Tensor]:
         """What was noted of the next operation, as far as it has such places."""
-        note, self._met = self._noted[self._met] if self._met < len(self._noted) else (b"", b""), self._met + 1
+        note = self._noted[self._met] if self._met < len(self._noted) else (b"", b"")
+        self._met = self._met + 1
         places, sides = (torch.from_numpy(np.frombuffer(one, "<u4").astype(np.int64)) for one in note)
         there = places < count
         return places[there].to(device), sides[there].to(device)
@@ -192,7 +196,8 @@ class _Told:
         """The same of a pooling, and how much smaller than the largest the number is that a window has chosen."""
         places, wanted = self._next(windows.largest.numel(), values.device)
         inside = windows.have(places, wanted)
-        places, wanted = places[inside], wanted[inside]
+        places = places[inside]
+        wanted = wanted[inside]
         return places, wanted, windows.largest.reshape(-1)[places] - values.reshape(-1)[wanted]
 
 
@@ -228,7 +233,9 @@ class ImposedSides(_Told):
         wrong = (_side(apart) != sides) & self._near(apart, operand)
         if not wrong.any():
             return operand
-        places, sides, apart = places[wrong], sides[wrong].clamp(max=2), apart[wrong]
+        places = places[wrong]
+        sides = sides[wrong].clamp(max=2)
+        apart = apart[wrong]
         beyond = apart.abs().clamp(min=LEAST * abs(edge) + 2 * torch.finfo(operand.dtype).tiny)
         moved = torch.zeros_like(operand, memory_format=torch.contiguous_format)
         moved.view(-1)[places] = (sides - 1) * beyond - apart

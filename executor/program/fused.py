@@ -29,7 +29,8 @@ _CHUNK_TOKENS_MAX = 512
 _SLICE_WEIGHTS_MAX = 1 << 23  # that are converted at once
 _TERMS_MAX = 4  # products that add up to the logits: the head, its bias, an adapter
 _CALL_FLOP = 4_000_000  # what one round of a loop in Python is charged, however small its tensors are
-_COMPUTED, _STORED = ("float32", "bfloat16"), ("float32", "bfloat16", "float16")
+_COMPUTED = ("float32", "bfloat16")
+_STORED = ("float32", "bfloat16", "float16")
 _SM_MAX = 192  # streaming multiprocessors of a GPU, by which FlashAttention's backward pass splits its work
 
 
@@ -77,14 +78,17 @@ class LinearCrossEntropy:
         target = _form(node.args[2], forms, 1)
         _require(0 < len(inputs) == len(weights) <= _TERMS_MAX, f"1 to {_TERMS_MAX} inputs, each with a weight")
         _require(target.dtype == "int64", "targets of int64")
-        (tokens,), classes, dtype = target.shape, weights[0].shape[0], inputs[0].dtype
+        (tokens,) = target.shape
+        classes = weights[0].shape[0]
+        dtype = inputs[0].dtype
         for x, weight in zip(inputs, weights, strict=True):
             _require(x.dtype == dtype in _COMPUTED and weight.dtype in _STORED, "inputs all in float32 or all in bf16")
             matches = x.shape[0] == tokens and weight.shape == (classes, x.shape[1])
             _require(matches, "inputs [tokens, width] and weights [classes, width]")
         _require_positive(node, "scale", "softcap")
         slots = [one["v"] for listed in node.args[:2] for one in listed]
-        width, capped = sum(x.shape[1] for x in inputs), node.named.get("softcap") is not None
+        width = sum(x.shape[1] for x in inputs)
+        capped = node.named.get("softcap") is not None
         late = tuple(slots[len(inputs) :]) if node.named.get("per_token") else ()
         return cls(dtype, tokens, classes, width, capped, {slot: forms[slot] for slot in slots}, late)
 
@@ -101,8 +105,10 @@ class LinearCrossEntropy:
 
     def scratch_bytes(self, *, perturbed: bool = False) -> int:
         tokens, rows = loss_chunks(self.classes, self.width)
-        tokens, rows = min(tokens, self.tokens), min(rows, self.classes)
-        logits, piece = 4 * tokens * self.classes, 4 * (rows * self.width + tokens * (rows + self.width))
+        tokens = min(tokens, self.tokens)
+        rows = min(rows, self.classes)
+        logits = 4 * tokens * self.classes
+        piece = 4 * (rows * self.width + tokens * (rows + self.width))
         # the matrices of a chunk and the pieces of a weight are not at their most together
         matrices, pieces = (3, 4) if perturbed else (2.25, 2)
         return math.ceil(self.capped * logits + max(matrices * logits + piece / 2, logits + pieces * piece))
@@ -132,14 +138,16 @@ class PackedAttention:
         _require(
             _form(node.args[3], forms, 2) == TensorSpec("int64", (rows, tokens)), "positions of int64 [rows, tokens]"
         )
-        sequences, window = node.named.get("sequences"), node.named.get("window")
+        sequences = node.named.get("sequences")
+        window = node.named.get("window")
         counted = is_integer(sequences, 1) and rows * node.named["sequences"] <= LIST_MAX
         _require(counted, f"from 1 to {LIST_MAX} sequences in all rows together")
         _require(window is None or is_integer(window, 1), "a window of at least 1")
         _require_positive(node, "scale", "softcap")
         dropout = node.named.get("dropout", 0)
         _require(type(dropout) in (int, float) and 0 <= dropout <= DROPOUT_MAX, "a dropout from 0 to below 1")
-        width, window = max(width, value.shape[3]), min(window or tokens, tokens)
+        width = max(width, value.shape[3])
+        window = min(window or tokens, tokens)
         return cls(query.dtype, rows, heads, tokens, width, node.named["sequences"], window, dropout > 0)
 
     @property
@@ -158,7 +166,8 @@ class PackedAttention:
 
     def scratch_bytes(self, *, perturbed: bool = False) -> int:
         sequences = self.rows * self.sequences
-        splits, padded = -(-_SM_MAX // (sequences * self.heads)), self.rows * self.tokens + 128 * sequences
+        splits = -(-_SM_MAX // (sequences * self.heads))
+        padded = self.rows * self.tokens + 128 * sequences
         flash = 4 * splits * padded * self.heads * self.width + 12 * self._elements
         scores = self.rows * self.heads * self.tokens**2
         blocks = 16 * self._elements + unfused_attention_bytes(scores, perturbed, drops=self.drops)
@@ -215,7 +224,8 @@ class ExpertLinear:
 
     def scratch_bytes(self, *, perturbed: bool = False) -> int:
         """Sorted rows and results, and the product of one expert, which may have all rows."""
-        rows, weight = 4 * self.rows * (self.inputs + self.outputs), 4 * self.inputs * self.outputs
+        rows = 4 * self.rows * (self.inputs + self.outputs)
+        weight = 4 * self.inputs * self.outputs
         return (4 if perturbed else 2) * (rows + weight) + 48 * self.rows
 
 
@@ -244,12 +254,14 @@ class GatedDeltaRule:
 
     @property
     def operations(self) -> int:
-        key, value = self.key_width, self.value_width
+        key = self.key_width
+        value = self.value_width
         per_token = DELTA_CHUNK * (6 * key + 4 * value + 26 * DELTA_CHUNK) + 6 * key * value
         return self.chunks * (self.heads * DELTA_CHUNK * per_token + _CALL_FLOP // 4)
 
     def saved_bytes(self, trained: Callable[[int], bool]) -> int:
-        key, value = self.key_width, self.value_width
+        key = self.key_width
+        value = self.value_width
         per_chunk = DELTA_CHUNK * (8 * key + 4 * value + 6 * DELTA_CHUNK) + key * value
         return 4 * self.heads * self.chunks * per_chunk
 

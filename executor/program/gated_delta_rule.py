@@ -25,17 +25,20 @@ def gated_delta_rule(
     rows, heads, tokens, width = key.shape
     query, key, value = map(_chunks, (query, key, value))
     decay, beta, starts = (_chunks(one[..., None]) for one in (decay, beta, (positions == 0).long()[:, None]))
-    causal, sequence = key.new_ones(DELTA_CHUNK, DELTA_CHUNK).tril(), starts.cumsum(3)
+    causal = key.new_ones(DELTA_CHUNK, DELTA_CHUNK).tril()
+    sequence = starts.cumsum(3)
     # a sum for each pair of tokens: differences of running sums would lose more digits than jurors allow
     between = _kept(causal @ (decay * causal.tril(-1)), causal.bool() & (sequence == sequence.mT))
     from_start = _kept(causal @ decay, sequence == 0)
     to_end = between[..., -1:, :].mT
 
     inverse = _UnitTriangularInverse.apply((beta * key) @ key.mT * between)  # type: ignore[no-untyped-call]
-    fresh, recalled = inverse @ (beta * value), inverse @ (beta * from_start * key)
+    fresh = inverse @ (beta * value)
+    recalled = inverse @ (beta * from_start * key)
     operands = fresh, recalled, query @ key.mT * between, query * from_start, key * to_end, from_start[..., -1:, :]
 
-    state, results = key.new_zeros(rows, heads, width, value.shape[-1]), []
+    state = key.new_zeros(rows, heads, width, value.shape[-1])
+    results = []
     for new, recall, within, read, write, carry in zip(*(one.unbind(2) for one in operands), strict=True):
         update = new - recall @ state
         results.append(read @ state + within @ update)

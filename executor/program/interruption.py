@@ -49,7 +49,8 @@ class Interruption:
     @contextmanager
     def allowed(self, allowed: bool = True) -> Iterator[None]:
         """Around one step, which may then raise Interrupted."""
-        began_s, self._allowed = time.monotonic(), allowed
+        began_s = time.monotonic()
+        self._allowed = allowed
         self.due = allowed and self.requested
         try:
             yield
@@ -64,7 +65,8 @@ class Interruption:
         caller's thread and not in the one that autograd keeps for a GPU."""
         import torch  # the node's own process needs this module and never imports torch
 
-        pending, seen = [root] if self._allowed and self._step_s >= LONG_STEP_S else [], dict[Any, None]()
+        pending = [root] if self._allowed and self._step_s >= LONG_STEP_S else []
+        seen = dict[Any, None]()
         while pending:
             if (node := pending.pop()) is not None and node not in seen:
                 seen[node] = None

@@ -133,13 +133,16 @@ class _PerToken(torch.autograd.Function):
         for tokens in _chunks(target, head.chunk_tokens):
             losses[tokens] = head.losses(tokens, target[tokens])
         ctx.save_for_backward(*gradients[:terms], *((target, *operands) if any(wanted[terms:]) else ()))
-        ctx.types, ctx.wanted, ctx.logits = [one.dtype for one in operands], wanted, (scale or 1.0, softcap)
+        ctx.types = [one.dtype for one in operands]
+        ctx.wanted = wanted
+        ctx.logits = (scale or 1.0, softcap)
         return losses
 
     @staticmethod
     @once_differentiable
     def backward(ctx: Any, outer: Tensor) -> tuple[Tensor | None, ...]:
-        terms, saved = len(ctx.types) // 2, ctx.saved_tensors
+        terms = len(ctx.types) // 2
+        saved = ctx.saved_tensors
         gradients: list[Tensor | None] = [None for _ in ctx.types]
         if saved[terms:]:
             target, *operands = saved[terms:]
@@ -174,11 +177,14 @@ class _Head:
         self, operands: Sequence[Tensor], gradients: Sequence[Tensor | None], scale: float, softcap: float | None
     ) -> None:
         terms = len(operands) // 2
-        self._inputs, self._weights = operands[:terms], operands[terms:]
+        self._inputs = operands[:terms]
+        self._weights = operands[terms:]
         self._gradients = list(zip(gradients[:terms], gradients[terms:], strict=True))
         self._differentiates = any(one is not None for one in gradients)
-        self._scale, self._softcap = scale, softcap
-        self._dtype, device = operands[0].dtype, operands[0].device
+        self._scale = scale
+        self._softcap = softcap
+        self._dtype = operands[0].dtype
+        device = operands[0].device
         self._widens = self._dtype == torch.bfloat16 and not has_fast_bf16(device)
         classes = len(self._weights[0])
         self._classes = torch.arange(classes, device=device)
@@ -188,7 +194,8 @@ class _Head:
     def losses(self, tokens: slice | Tensor, target: Tensor, outer: Tensor | None = None) -> Tensor:
         """Of each of these tokens. `outer` is their gradient, if that is not 1."""
         inputs = [one[tokens] for one in self._inputs]
-        logits, counted = self._logits(inputs), target != IGNORED
+        logits = self._logits(inputs)
+        counted = target != IGNORED
         if self._softcap is not None:
             logits.mul_(self._scale / self._softcap).tanh_().mul_(self._softcap)
         elif self._scale != 1:
@@ -226,5 +233,6 @@ class _Head:
                     of_weight[rows].add_(self._product(errors[:, rows].T, x))
 
     def _product(self, left: Tensor, right: Tensor) -> Tensor:
-        left, right = left.to(self._dtype), right.to(self._dtype)
+        left = left.to(self._dtype)
+        right = right.to(self._dtype)
         return (left.float() @ right.float()).bfloat16() if self._widens else left @ right

@@ -49,7 +49,8 @@ class Nf4Weight:
 
     def _dequantize_with_torch(self) -> Tensor:
         """Uses only operators that write to a given tensor, which a juror's perturbation leaves alone."""
-        device, blocks = self.codes.device, len(self.codes)
+        device = self.codes.device
+        blocks = len(self.codes)
         step = min(blocks, (_CPU_PIECE if device.type == "cpu" else NF4_PIECE) // NF4_BLOCK)
         whole = torch.empty(blocks, NF4_BLOCK, dtype=self.dtype, device=device)
         scratch = torch.empty(step * NF4_BLOCK // 2, dtype=torch.int64, device=device)
@@ -63,7 +64,8 @@ class Nf4Weight:
 
 def quantize(pieces: Iterable[Tensor], shape: torch.Size, dtype: torch.dtype, device: torch.device) -> Nf4Weight:
     """The tensor whose numbers come in flat `pieces`, each but the last a whole number of blocks."""
-    blocks, first = -(-math.prod(shape) // NF4_BLOCK), 0
+    blocks = -(-math.prod(shape) // NF4_BLOCK)
+    first = 0
     codes = torch.empty(blocks, NF4_BLOCK // 2, dtype=torch.uint8, device=device)
     scales = torch.empty(blocks, 1, device=device)
     levels = torch.tensor(LEVELS)

@@ -13,7 +13,8 @@ from .check import CheckedGraph
 from .document import GraphNode, ProgramDocument, TensorSpec
 from .operations import operations, references
 
-INPUT, LOSS = "(input)", "(loss)"
+INPUT = "(input)"
+LOSS = "(loss)"
 _UNSEEN = ("view", "write")
 
 
@@ -41,7 +42,8 @@ def outline(document: ProgramDocument, whole: CheckedGraph, most: int) -> list[L
 
 def _paths(document: ProgramDocument, whole: CheckedGraph) -> list[str]:
     """The module of each operation."""
-    found, path = [], INPUT
+    found = []
+    path = INPUT
     for node in whole.graph.nodes:
         read = [document.tensors[slot].name for slot in _read(node) if slot < len(document.tensors)]
         if read:
@@ -53,14 +55,16 @@ def _paths(document: ProgramDocument, whole: CheckedGraph) -> list[str]:
 
 
 def _layers(document: ProgramDocument, whole: CheckedGraph, paths: list[str]) -> list[Layer]:
-    layers, held = list[Layer](), len(document.tensors)
+    layers = list[Layer]()
+    held = len(document.tensors)
     made: dict[int, int] = {}
     counted = set[int]()
     first = 0
     for end in range(1, len(paths) + 1):
         if end < len(paths) and paths[end] == paths[first]:
             continue
-        nodes, slots = whole.graph.nodes[first:end], held + len(whole.graph.inputs) + first
+        nodes = whole.graph.nodes[first:end]
+        slots = held + len(whole.graph.inputs) + first
         read = {slot for node in nodes for slot in _read(node)}
         trained = {slot for slot in read if slot < held and document.tensors[slot].kind == "trained"} - counted
         counted |= trained

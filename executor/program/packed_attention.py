@@ -78,7 +78,8 @@ def _has_flash(query: Tensor, key: Tensor, value: Tensor) -> bool:
 
 def _boundaries(sequence: Tensor, sequences: int) -> Tensor:
     """Where each sequence begins among the tokens of all rows, and then their number. Unused sequences are empty."""
-    (rows, tokens), device = sequence.shape, sequence.device
+    (rows, tokens) = sequence.shape
+    device = sequence.device
     numbered = sequence + torch.arange(0, rows * sequences, sequences, device=device)[:, None]
     return torch.searchsorted(
         numbered.view(rows * tokens), torch.arange(rows * sequences + 1, device=device), out_int32=True

@@ -81,7 +81,8 @@ def _ungrouped(segments: list[range]) -> Groups:
 def _segments(memory: Activations, places: range, saved_bytes: float) -> list[range]:
     """Segments that each save a third of `saved_bytes` to all of it where they can, cut where least is alive."""
     cuts = places.start + 1 + np.flatnonzero(memory.can_cut[places.start + 1 : places.stop])
-    saved_before, starts = memory.saved[cuts - 1], [places.start]
+    saved_before = memory.saved[cuts - 1]
+    starts = [places.start]
     while memory.saved[places.stop - 1] - (begun := _saved_before(memory, starts[-1])) > saved_bytes:
         low, high = np.searchsorted(saved_before, [begun + saved_bytes / 3, begun + saved_bytes], "right")
         if low == len(cuts):
@@ -98,7 +99,8 @@ def _saved_before(memory: Activations, place: int) -> int:
 
 def _planned(memory: Activations, groups: Groups) -> RecomputePlan:
     every = *groups, (range(groups[-1][-1].stop if groups else 0, memory.length),)
-    starts, peak = [group[0].start for group in every], 0
+    starts = [group[0].start for group in every]
+    peak = 0
     kept = _kept_bytes(memory, starts)
     for at, group in enumerate(every):
         own = kept[at : at + 1]

@@ -18,13 +18,15 @@ _FLOATS = "float64", "float32", "bfloat16", "float16"
 def middle_trained_layer(tensors: Sequence[ModelTensor], graph: Graph) -> int | None:
     """The index of a node whose output has a gradient. Layers that read only data are the last resort: their weight
     gradient, which the worker shows, gives that of their output away."""
-    first, activations = len(tensors) + len(graph.inputs), _activations(tensors, graph)
+    first = len(tensors) + len(graph.inputs)
+    activations = _activations(tensors, graph)
     differentiable = {slot for slot, held in enumerate(tensors) if held.kind == "trained"}
     for slot, node in enumerate(graph.nodes, first):
         passes = node.grad is not False and not node.operation.startswith("detach")
         if passes and any(form.dtype in _FLOATS for form in result_forms(node)) and differentiable & {*operands(node)}:
             differentiable.add(slot)
-    needed, weights = _sources(graph, first, differentiable, "loss"), differentiable - activations
+    needed = _sources(graph, first, differentiable, "loss")
+    weights = differentiable - activations
     layers = [
         (slot, node)
         for slot, node in _candidates(graph, first)

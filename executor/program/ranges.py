@@ -79,7 +79,8 @@ def _shown(node: GraphNode, origin: _Origin, before: TensorSpec | None) -> _Orig
         return replace(origin, sides=None)
     if origin.sides is None or node.operation not in ("select.int", "slice.Tensor"):
         return None
-    single, chosen = node.operation == "select.int", node.args[1:]
+    single = node.operation == "select.int"
+    chosen = node.args[1:]
     dim = chosen[0] % len(before.shape) if chosen else 0
     side = origin.sides[dim]
     if side == 0 or origin.picked[side - 1] != slice(None):
@@ -99,7 +100,8 @@ def _limits(node: GraphNode, forms: list[TensorSpec | None]) -> list[tuple[int, 
     match node.operation:
         case "cross_entropy_loss.default" | "nll_loss_nd.default":
             logits, labels = operands
-            form, numbers = forms[logits], forms[labels]
+            form = forms[logits]
+            numbers = forms[labels]
             ignored = node.args[4] if len(node.args) > 4 else _IGNORED
             classes = form.shape[1 if len(form.shape) > 1 else 0] if form is not None and form.shape else 0
             numbered = numbers is not None and numbers.dtype.startswith("int")

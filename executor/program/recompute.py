@@ -68,7 +68,8 @@ class _Snapshot:
     """The state in which some nodes begin. It is used once."""
 
     def __init__(self, interpreter: Interpreter, places: range, state: PassState) -> None:
-        values, copies = {}, dict[int, Tensor]()
+        values = {}
+        copies = dict[int, Tensor]()
         for slot in interpreter.inputs_of(places):
             value = state.values[slot]
             if isinstance(value, Tensor):
@@ -94,13 +95,15 @@ class _Group:
     the last segment."""
 
     def __init__(self, interpreter: Interpreter, segments: Sequence[range], state: PassState) -> None:
-        self.interpreter, self.segments = interpreter, segments
+        self.interpreter = interpreter
+        self.segments = segments
         self._first: _Snapshot | None = _Snapshot(interpreter, range(segments[0].start, segments[-1].stop), state)
         self._snapshots: dict[int, _Snapshot] = {}
 
     def take(self, index: int) -> PassState:
         if self._first is not None:
-            state, self._first = self._first.restore(), None
+            state = self._first.restore()
+            self._first = None
             for at, places in enumerate(self.segments):
                 self._snapshots[at] = _Snapshot(self.interpreter, places, state)
                 if at < len(self.segments) - 1:
@@ -127,7 +130,8 @@ class _Segment:
     """The handles of one segment, in the order in which autograd saved their tensors."""
 
     def __init__(self, group: _Group, index: int) -> None:
-        self._group, self._index = group, index
+        self._group = group
+        self._index = index
         self._handles: list[weakref.ref[_Handle]] = []
 
     def new_handle(self, saved: Tensor) -> _Handle:

@@ -34,7 +34,8 @@ class _Rewrite:
     """A new list of nodes, and the number that each old value has in it."""
 
     def __init__(self, flow: Dataflow, graph: Graph) -> None:
-        self.flow, self.graph = flow, graph
+        self.flow = flow
+        self.graph = graph
         self.numbers = list(range(flow.first))
         self._nodes: list[GraphNode] = []
 
@@ -62,7 +63,8 @@ def _in_float32(new: _Rewrite) -> Graph:
         return copy
 
     for slot, node in enumerate(new.graph.nodes, flow.first):
-        result, results = _wide(node.result), node.results and tuple(map(_wide, node.results))
+        result = _wide(node.result)
+        results = node.results and tuple(map(_wide, node.results))
         source = next(iter(operands(node)), slot)
         types = {flow.dtype(source), flow.dtype(slot)}
         if node.operation in CASTS and len(types) == 2 and types <= {*HALF_TYPES, "float32"}:

@@ -20,8 +20,11 @@ class Windows:
     def __init__(
         self, values: Tensor, kernel: Any, stride: Any = (), padding: Any = 0, dilation: Any = 1, ceil: bool = False
     ) -> None:
-        self._values, self._size, self._stride = values, _pair(kernel), _pair(stride or kernel)
-        self._padding, self._dilation = _pair(padding), _pair(dilation)
+        self._values = values
+        self._size = _pair(kernel)
+        self._stride = _pair(stride or kernel)
+        self._padding = _pair(padding)
+        self._dilation = _pair(dilation)
         arguments = self._size, self._stride, self._padding, self._dilation, ceil
         self.largest, within = torch.ops.aten.max_pool2d_with_indices.default(values, *arguments)
         self._plane = values.shape[-2] * values.shape[-1]
@@ -45,7 +48,8 @@ class Windows:
 
     def have(self, windows: Tensor, places: Tensor) -> Tensor:
         """Whether each of the `places` is in the window beside it."""
-        (high, wide), across = self.largest.shape[-2:], self._values.shape[-1]
+        (high, wide) = self.largest.shape[-2:]
+        across = self._values.shape[-1]
         inside: Tensor = (windows // (high * wide) == places // self._plane) & (places < self._values.numel())
         found = (places % self._plane // across, places % across)
         asked = (windows % (high * wide) // wide, windows % wide)

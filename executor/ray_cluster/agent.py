@@ -49,7 +49,9 @@ class MachineAgent:
     """`scratch` is the folder in which `slots` keep their checkpoints."""
 
     def __init__(self, slots: SlotSet, scratch: Path, cache: BlobCache) -> None:
-        self._slots, self._scratch, self._cache = slots, scratch, cache
+        self._slots = slots
+        self._scratch = scratch
+        self._cache = cache
         self._sessions = dict[int, WorkSession]()
         self._open_jobs = Counter[bytes]()
         self._directives = NO_DIRECTIVES
@@ -140,7 +142,8 @@ class MachineAgent:
                 await self._changed.wait()
 
     def _apply(self, new: Directives) -> None:
-        old, self._directives = self._directives, new
+        old = self._directives
+        self._directives = new
         for slot in old.suspended ^ new.suspended:
             self._slots.suspend(slot, slot in new.suspended)
         for session in (new.stopped - old.stopped) & self._sessions.keys():

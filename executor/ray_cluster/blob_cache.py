@@ -20,7 +20,8 @@ class BlobCache:
 
     def __init__(self, folder: Path, bytes_max: int | None = None) -> None:
         folder.mkdir(parents=True, exist_ok=True)
-        self.folder, self._bytes_max = folder, bytes_max
+        self.folder = folder
+        self._bytes_max = bytes_max
         self._sizes = dict[str, int]()  # the least recently used first
         self._users = Counter[str]()
 

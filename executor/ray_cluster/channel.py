@@ -31,7 +31,8 @@ class SlotChannel:
 
     def __init__(self, sock: socket.socket, scratch: Path | None) -> None:
         """What is too large for memory is received into `scratch`."""
-        self._stream, self._scratch = trio.SocketStream(trio.socket.from_stdlib_socket(sock)), scratch
+        self._stream = trio.SocketStream(trio.socket.from_stdlib_socket(sock))
+        self._scratch = scratch
 
     def __enter__(self) -> Self:
         return self
@@ -162,6 +163,7 @@ def _write_at(file: int, data: bytearray, offset: int) -> None:
     try:
         while rest:
             written = os.pwrite(file, rest, offset)
-            rest, offset = rest[written:], offset + written
+            rest = rest[written:]
+            offset = offset + written
     except OSError as error:
         raise DeviceFailed(f"a transfer cannot be written to the disk: {error}") from None

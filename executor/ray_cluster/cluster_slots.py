@@ -20,7 +20,9 @@ class RemoteSlot:
     """See SlotRunner. `reported` is the slot as its agent has last reported it, under the name that it has there."""
 
     def __init__(self, link: MachineLink, reported: DeviceSlot, description: dict[str, str], outage: str) -> None:
-        self.link, self._name, self.description = link, reported.name, description
+        self.link = link
+        self._name = reported.name
+        self.description = description
         self.slot = _on_host(replace(reported, failure=reported.failure or outage), link.host)
 
     def prepare(self) -> None:
@@ -52,7 +54,8 @@ class ClusterSlots(SlotSet):
 
     def __init__(self, local: SlotRunner) -> None:
         super().__init__((), lambda: nullcontext(local))
-        self._local, self._outage = local, ""
+        self._local = local
+        self._outage = ""
         self._status = dict[MachineLink, MachineStatus]()
         self._left_out = dict[str, str]()
 
@@ -113,7 +116,8 @@ class ClusterSlots(SlotSet):
     @asynccontextmanager
     async def work(self, order: Order) -> AsyncIterator[WorkSession]:
         """Raises SlotLost when the slots of the placement are gone, unless the local runner can take over."""
-        names, fingerprint = order.placement.slots, order.placement.fingerprint
+        names = order.placement.slots
+        fingerprint = order.placement.fingerprint
         opening: AbstractAsyncContextManager[WorkSession]
         if self.runners and all(name in self.runners for name in names):
             opening = super().work(order)

@@ -21,7 +21,8 @@ _ENVIRONMENT = {"RAY_USAGE_STATS_ENABLED": "0"}
 
 class DriverProcess:
     def __init__(self, control: trio.socket.SocketType) -> None:
-        self._control, self._sending = control, trio.Lock()
+        self._control = control
+        self._sending = trio.Lock()
 
     async def connect(self, command: DriverCommand) -> socket.socket:
         """Our end of the stream that a command asks for. Raises SlotLost when the driver is gone."""

@@ -30,8 +30,11 @@ class MachineLink:
         scratch: Path,
         scratch_bytes: int | None = None,
     ) -> None:
-        self.host, self.scratch, self.scratch_bytes = host, scratch, scratch_bytes
-        self._connect, self._on_status = connect, on_status
+        self.host = host
+        self.scratch = scratch
+        self.scratch_bytes = scratch_bytes
+        self._connect = connect
+        self._on_status = on_status
         self._directives = NO_DIRECTIVES
         self._changed = trio.Event()
         self._channels = set[SlotChannel]()

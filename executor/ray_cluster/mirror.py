@@ -30,7 +30,10 @@ class CheckpointMirror:
     """Of one session. `bytes_max` bounds all files in the folder."""
 
     def __init__(self, kept: KeptCheckpoints, job: bytes, fetch: Fetch, bytes_max: int | None = None) -> None:
-        self._kept, self._job, self._fetch, self._bytes_max = kept, job, fetch, bytes_max
+        self._kept = kept
+        self._job = job
+        self._fetch = fetch
+        self._bytes_max = bytes_max
         self._latest: SavedCheckpoint | None = None
         self._news = trio.Event()
         self._steps: list[int] | None = None  # by position in the file
@@ -74,7 +77,8 @@ class CheckpointMirror:
         """Raises ExecutionFailed. The figures come from a worker that may be hostile, so all are held to the room."""
         stride = max(1, -(-checkpoint.size // mmap.ALLOCATIONGRANULARITY)) * mmap.ALLOCATIONGRANULARITY
         with self._kept.open(self._job) as opened:
-            file, start = opened.fileno(), checkpoint.states_offset
+            file = opened.fileno()
+            start = checkpoint.states_offset
             size = os.fstat(file).st_size
             if self._steps is None:  # an earlier session's states: their steps are not known, only that they are spread
                 count = min(MIRRORED_MAX, max(0, -(-(size - start) // stride)))
@@ -83,7 +87,8 @@ class CheckpointMirror:
             position = choose_position(self._steps, checkpoint.step, fitting)
             if position is None or position >= fitting:
                 raise ExecutionFailed(f"the node's disk has no room for {checkpoint.size // 10**6} MB")
-            done, journal_bytes = self._journal_bytes, min(checkpoint.journal_bytes, start)
+            done = self._journal_bytes
+            journal_bytes = min(checkpoint.journal_bytes, start)
             await self._fetch(done, max(0, journal_bytes - done), file, done)
             self._journal_bytes = max(done, journal_bytes)
             await self._fetch(checkpoint.offset, checkpoint.size, file, start + position * stride)

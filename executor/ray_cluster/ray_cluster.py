@@ -46,9 +46,12 @@ class RayCluster:
     """`say` tells the owner of each change."""
 
     def __init__(self, settings: ClusterSettings, slots: ClusterSlots, say: Callable[[str], None]) -> None:
-        self._settings, self._slots, self._say = settings, slots, say
+        self._settings = settings
+        self._slots = slots
+        self._say = say
         self._members = dict[str, _Member]()
-        self._outage, self._connected = "", trio.Event()
+        self._outage = ""
+        self._connected = trio.Event()
 
     async def run(self) -> None:
         """Until cancelled. Raises LocalError when the first connection fails; any later one is retried."""
@@ -136,7 +139,8 @@ class RayCluster:
 
     async def _run_agent(self, member: _Member, reservation: RayReservation, driver: DriverProcess) -> str:
         """Returns why it has ended, or did not start."""
-        settings, machine = self._settings, member.machine.id
+        settings = self._settings
+        machine = member.machine.id
 
         def on_status(link: MachineLink, status: MachineStatus | None) -> None:
             self._slots.update(link, status)
@@ -145,7 +149,8 @@ class RayCluster:
                 self._say(f"machine {member.host} adds {', '.join(slot.name for slot in status.slots)}")
             member.is_working = status is not None
 
-        connect, member.agent_failure = partial(driver.connect, OpenAgentStream(machine)), ""
+        connect = partial(driver.connect, OpenAgentStream(machine))
+        member.agent_failure = ""
         link = MachineLink(member.host, connect, on_status, settings.scratch, settings.scratch_bytes)
         start = StartAgent(machine, reservation.resources, settings.agent_arguments(reservation))
         try:

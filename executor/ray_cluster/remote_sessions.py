@@ -46,7 +46,10 @@ class RemoteWork:
     """See the port WorkSession. Its methods also raise SlotLost."""
 
     def __init__(self, link: MachineLink, session: int, job: bytes, mirror: CheckpointMirror) -> None:
-        self._link, self._session, self._job, self._mirror = link, session, job, mirror
+        self._link = link
+        self._session = session
+        self._job = job
+        self._mirror = mirror
 
     async def attempt(self, perturbed_runs: int = PERTURBED_RUNS_MAX) -> TrialResult:
         within_s = max(0.0, trio.current_effective_deadline() - trio.current_time())

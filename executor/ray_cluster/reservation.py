@@ -59,7 +59,9 @@ def reserve(machine: ClusterMachine, limits: MachineLimits) -> RayReservation | 
 
     By default the slots take the same share of the machine's memory as they take of its GPUs or CPUs.
     """
-    free, total, on_gpus = machine.free, machine.total, _uses_gpus(machine, limits)
+    free = machine.free
+    total = machine.total
+    on_gpus = _uses_gpus(machine, limits)
     count = int(free.gpus) if on_gpus else int(free.cpus) // limits.threads
     if not count and on_gpus:
         return "other users of the cluster have reserved its GPUs"
@@ -69,7 +71,8 @@ def reserve(machine: ClusterMachine, limits: MachineLimits) -> RayReservation | 
     slot_bytes = 2 * min(SLOT_RAM_MIN_BYTES, limits.memory_bytes or SLOT_RAM_MIN_BYTES)
     count = min(count, limits.slots or count, most_bytes // slot_bytes)
     if not count:
-        needed_mb, free_mb = slot_bytes // 10**6, free.memory_bytes // 10**6
+        needed_mb = slot_bytes // 10**6
+        free_mb = free.memory_bytes // 10**6
         return f"a slot needs {needed_mb} MB of RAM with judging, and Ray has {free_mb} MB free (fix: lower --memory)"
     cpus = min(count * limits.threads, int(free.cpus))
     if limits.memory_bytes is None:

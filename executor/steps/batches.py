@@ -31,7 +31,8 @@ def gather(
     """Some rows of every column, in host memory from which `upload` can copy them to `device`. With `shapes`, one for
     each column, examples are cut to them."""
     examples.need(rows)
-    transfers, batch = transfers_for(device), {}
+    transfers = transfers_for(device)
+    batch = {}
     for at, (name, column) in enumerate(examples.columns.items()):
         shape = (len(rows), *column.shape[1:]) if shapes is None else shapes[at]
         batch[name] = transfers.host_empty(shape, _DTYPES[column.dtype])
@@ -62,8 +63,11 @@ class TrainingBatches:
     """Batch number `step * accumulation + part` of an order, on one device."""
 
     def __init__(self, checked: CheckedOrder, device: torch.device) -> None:
-        self._examples, self._seed, self._device = checked.train, checked.order.seed, device
-        self._checked, self._rows = checked, checked.program.training.rows
+        self._examples = checked.train
+        self._seed = checked.order.seed
+        self._device = device
+        self._checked = checked
+        self._rows = checked.program.training.rows
         self.steps_per_epoch = checked.batches_per_epoch // checked.order.accumulation
         self._per_epoch = self.steps_per_epoch * checked.order.accumulation
         self._shuffled = -1, np.empty(0, np.int64)
@@ -82,7 +86,8 @@ class TrainingBatches:
 
     def get(self, number: int) -> Batch:
         """The batch, on the device."""
-        ahead, self._next = self._next, None
+        ahead = self._next
+        self._next = None
         batch = ahead[1].result() if ahead is not None and ahead[0] == number else self._gather(number)
         if self._thread is not None:
             following = number + self._checked.order.ranks  # other ranks take those in between

@@ -59,15 +59,19 @@ class Checkpoints:
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._file = scratch.descriptor if scratch.descriptor is not None else self._temporary()
-        self._first, self._units, self._state_bytes = first_step, units, state_bytes
+        self._first = first_step
+        self._units = units
+        self._state_bytes = state_bytes
         self._stride = max(1, -(-state_bytes // mmap.ALLOCATIONGRANULARITY)) * mmap.ALLOCATIONGRANULARITY
         self._start, fitting = scratch.start, (scratch.bytes_max - scratch.start) // self._stride
         spare = max(0, fitting - min(units + 1, CHECKPOINTS_MIN + 1 + REBUILT_KEPT))
         self._pinned = frozenset(pinned[:spare])
         self._slots = max(_SLOTS_MIN, min(fitting, CHECKPOINTS_MAX + 1 + REBUILT_KEPT + len(self._pinned)))
         self._interval_s = state_bytes / 1e9 * (CPU_INTERVAL_S_PER_GB if on_cpu else GPU_INTERVAL_S_PER_GB)
-        self._clock, self._began_s = clock, clock()
-        self._spacing, self._settled = 1, False
+        self._clock = clock
+        self._began_s = clock()
+        self._spacing = 1
+        self._settled = False
         self._kept: dict[int, int] = {}
         """Slots by step."""
         self._rebuilt: dict[int, int] = {}
@@ -206,7 +210,8 @@ class Checkpoints:
                 rest = memoryview(piece)
                 while rest:
                     written = write_at(self._file, rest, offset)
-                    rest, offset = rest[written:], offset + written
+                    rest = rest[written:]
+                    offset = offset + written
         except OSError as error:
             if error.errno not in _FULL:
                 raise ExecutionFailed(f"a checkpoint cannot be written: {error}") from None

@@ -75,7 +75,9 @@ class Computation:
     """
 
     def __init__(self, checked: CheckedOrder, device: torch.device, available_bytes: int = 0) -> None:
-        self.checked, self.order, self.device = checked, checked.order, device
+        self.checked = checked
+        self.order = checked.order
+        self.device = device
         program = checked.program
         self.metrics = program.training.metrics
         """Names of what each batch is measured by, the loss first."""
@@ -216,11 +218,9 @@ class Computation:
         metrics: list[Tensor] = []
         gradients: list[Tensor] = []
         items: list[Tensor] = []
-        by_items, rows, usual_rows = (
-            count > 1 and bool(self.item_outputs),
-            0,
-            count * self.checked.program.training.rows,
-        )
+        by_items = count > 1 and bool(self.item_outputs)
+        rows = 0
+        usual_rows = count * self.checked.program.training.rows
         for part, (batch, draws) in enumerate(self._batches_of(step, 0)):
             rows += (own_rows := len(next(iter(batch.values()))))
             share = None if by_items else own_rows / usual_rows if count > 1 else 1.0
@@ -240,7 +240,8 @@ class Computation:
         if by_items:  # the mean over all items, as if they had been one batch
             values, weights = torch.stack(metrics + items).view(2, count, -1).unbind()
             totals = weights.sum(0)
-            counted, inverse = totals[0], totals.clamp(min=_ITEMS_MIN).reciprocal()
+            counted = totals[0]
+            inverse = totals.clamp(min=_ITEMS_MIN).reciprocal()
             torch._foreach_mul_(gradients, inverse[0])
             metrics = list(((values * weights).sum(0) * inverse).unbind())
         elif count > 1:

@@ -77,7 +77,9 @@ class BatchGraphs:
     shape fails in that, or in capture, time or memory, all further batches run eagerly."""
 
     def __init__(self, model: Model, kernels: DeviceKernels, memory_bytes: int) -> None:
-        self._model, self._kernels, self._device = model, kernels, kernels.device
+        self._model = model
+        self._kernels = kernels
+        self._device = kernels.device
         self._memory_bytes = max(memory_bytes, torch.cuda.max_memory_reserved(self._device)) + SEGMENTS_BYTES
         self.fallback_reason = ""
         self.captures = self.replays = 0
@@ -91,7 +93,8 @@ class BatchGraphs:
         self._gradients: dict[str, Tensor] = {}
         self._origin = torch.empty(3, dtype=torch.int64, device=self._device)  # see `RandomStream.origin`
         self._failed_pool: Any = None
-        self._queued_ms, self._last_event = 0.0, None
+        self._queued_ms = 0.0
+        self._last_event = None
 
     def attempt(self, state: State, batch: Mapping[str, Tensor], draws: RandomStream, share: float | None) -> Result:
         """See `Model.attempt`. The next call may overwrite the gradients."""
@@ -100,7 +103,8 @@ class BatchGraphs:
             before = draws.position
             if (addresses := [state[name].data_ptr() for name in self._weights]) != self._addresses:
                 self.release()
-                self._addresses, self._state = addresses, state
+                self._addresses = addresses
+                self._state = state
             try:
                 if key not in self._shapes:
                     return self._first_attempt(key, state, batch, draws, share)
@@ -121,7 +125,8 @@ class BatchGraphs:
     def finish(self) -> None:
         """Close, and take the memory of eager steps back by running one: jurors may ask for replays much later, when
         another program could have taken it."""
-        shape, state = self._shapes[self._largest()] if self._shapes else None, self._state
+        shape = self._shapes[self._largest()] if self._shapes else None
+        state = self._state
         self.close()
         if shape is not None and not INTERRUPTION.requested:
             with suppress(torch.OutOfMemoryError):
@@ -134,10 +139,14 @@ class BatchGraphs:
         """Give all memory back."""
         had_graphs = bool(self._shapes)
         self.release()
-        self._shapes, self._buffers, self._gradients, self._state = {}, {}, {}, {}
+        self._shapes = {}
+        self._buffers = {}
+        self._gradients = {}
+        self._state = {}
         if had_graphs:
             _empty_cache()
-        pool, self._failed_pool = self._failed_pool, None
+        pool = self._failed_pool
+        self._failed_pool = None
         # PyTorch 2.13 keeps the pool of a failed capture
         if pool is not None and torch.cuda.memory_snapshot(pool):  # type: ignore[no-untyped-call]
             torch._C._cuda_releasePool(self._device.index, pool)
@@ -149,7 +158,9 @@ class BatchGraphs:
         """The eager run also makes all that a capture must not: library handles, plans and cached tensors."""
         self.release()
         _empty_cache()
-        again, allocated, began = draws.fork(), torch.cuda.memory_allocated(self._device), _recorded_event()
+        again = draws.fork()
+        allocated = torch.cuda.memory_allocated(self._device)
+        began = _recorded_event()
         result = self._model.attempt(state, batch, draws, share)
         (ended := _recorded_event()).synchronize()
         eager_ms = began.elapsed_time(ended)
@@ -181,7 +192,8 @@ class BatchGraphs:
             return f"a batch takes over {BATCH_MAX_MS / 1000:g} s"
         if len(self._shapes) == SHAPES_MAX:
             return f"the job has over {SHAPES_MAX} batch shapes"
-        reserved, free = torch.cuda.memory_reserved(self._device), torch.cuda.mem_get_info(self._device)[0]
+        reserved = torch.cuda.memory_reserved(self._device)
+        free = torch.cuda.mem_get_info(self._device)[0]
         self._memory_bytes = max(self._memory_bytes, reserved + SEGMENTS_BYTES)
         gradients = GRADIENT_COPIES * sum(state[name].nbytes for name in self._weights)
         # at worst, the eager run lay in gaps of segments that cannot be given back
@@ -201,7 +213,8 @@ class BatchGraphs:
             self._capture(self._largest(), state)
         if key not in self._graphs:
             self._capture(key, state)
-        shape, graph = self._shapes[key], self._graphs[key]
+        shape = self._shapes[key]
+        graph = self._graphs[key]
         self._limit_queue(shape.eager_ms)
         if INTERRUPTION.due:
             raise Interrupted
@@ -221,7 +234,9 @@ class BatchGraphs:
     def _limit_queue(self, next_ms: float) -> None:
         """A launch queue holds a thousand graphs, and a pause would have to wait for them all."""
         if self._queued_ms >= QUEUED_MS:
-            earlier, self._last_event, self._queued_ms = self._last_event, _recorded_event(), 0.0
+            earlier = self._last_event
+            self._last_event = _recorded_event()
+            self._queued_ms = 0.0
             if earlier is not None and not earlier.query():
                 earlier.synchronize()
         self._queued_ms += next_ms
@@ -230,7 +245,9 @@ class BatchGraphs:
         if self.captures >= CAPTURES_PER_SHAPE * len(self._shapes) + self.replays // REPLAYS_PER_CAPTURE:
             raise _NoGraph("evaluations come so often that capturing again after each costs more than it saves")
         self.captures += 1
-        shape, draws, graph = self._shapes[key], RandomStream.from_device(self._origin), torch.cuda.CUDAGraph()
+        shape = self._shapes[key]
+        draws = RandomStream.from_device(self._origin)
+        graph = torch.cuda.CUDAGraph()
         pool = next(iter(self._graphs.values())).graph.pool() if self._graphs else torch.cuda.graph_pool_handle()
         _empty_cache()
         stream = _capture_stream(self._device)

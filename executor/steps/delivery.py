@@ -35,7 +35,8 @@ def check_deliverable(order: TrainOrder, document: ProgramDocument) -> None:
     """Raises LocalError if the optimizer state makes a result that cannot be written or read, after all the work."""
     if order.also_deliver is UNSET:
         return
-    trained, longest = document.names("trained"), TENSOR_NAME_MAX_CHARS - max(map(len, _PREFIXES.values()))
+    trained = document.names("trained")
+    longest = TENSOR_NAME_MAX_CHARS - max(map(len, _PREFIXES.values()))
     count = (1 + len(_PREFIXES)) * len(trained) + len(document.names("written"))
     if count > TENSORS_MAX or any(len(name) > longest for name in trained):
         limits = f"{TENSORS_MAX} tensors, and parameter names of {longest} characters"
@@ -44,7 +45,8 @@ def check_deliverable(order: TrainOrder, document: ProgramDocument) -> None:
 
 def split_result(document: ProgramDocument, result: bytes | memoryview) -> tuple[dict[str, Array], list[Array]]:
     """Weights and buffers by name, and the optimizer state in the order in which a state holds it."""
-    tensors, trained = read_tensors(result), document.names("trained")
+    tensors = read_tensors(result)
+    trained = document.names("trained")
     moments = (prefix + name for prefix in _PREFIXES.values() for name in trained)
     weights = {name: tensors[name] for name in (*trained, *document.names("written"))}
     return weights, [tensors[name] for name in moments if name in tensors]
@@ -66,7 +68,8 @@ def saved_weights(document: ProgramDocument, blob: bytes | memoryview) -> bytes:
 
 def first_weights(document: ProgramDocument, state: bytes | memoryview) -> dict[str, Array]:
     """The trained tensors of a state, which stand at its start."""
-    weights, offset = dict[str, Array](), 0
+    weights = dict[str, Array]()
+    offset = 0
     for tensor in document.tensors:
         if tensor.kind == "trained":
             weights[tensor.name] = np.frombuffer(state, "<f4", math.prod(tensor.shape), offset).reshape(tensor.shape)

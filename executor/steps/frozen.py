@@ -56,7 +56,8 @@ class FrozenTensor:
 
     def on(self, device: torch.device) -> Weight:
         """On a CPU a hub's tensor stays in its memory-mapped file, unless it is quantized."""
-        array, dtype = self.array, getattr(torch, self.held.dtype)
+        array = self.array
+        dtype = getattr(torch, self.held.dtype)
         if self.parts:
             stacked = self._stacked(device)
             return StoredWeight(stacked, dtype) if self.is_converted else stacked.to(dtype)
@@ -111,7 +112,8 @@ def read_frozen(
 ) -> FrozenWeights:
     """Raises LocalError unless every frozen tensor of the graph has exactly one source."""
     left = {index: held for index, held in enumerate(document.tensors) if held.kind == "fixed"}
-    tensors, nf4 = list[FrozenTensor](), _quantized_names(document)
+    tensors = list[FrozenTensor]()
+    nf4 = _quantized_names(document)
     for index, parts in _hub_parts(order, blobs).items():
         held = left.pop(index, None)
         if held is None or held.dtype not in FLOAT_TYPES:
@@ -145,7 +147,9 @@ def _hub_parts(order: ProgramOrder, blobs: Mapping[str, bytes | memoryview]) -> 
 
 
 def _from_hub(held: ModelTensor, parts: _Parts, blobs: Mapping[str, bytes | memoryview], *, nf4: bool) -> FrozenTensor:
-    (count, rest), dtype, arrays = divmod(math.prod(held.shape), len(parts)), parts[0][1].dtype, []
+    (count, rest) = divmod(math.prod(held.shape), len(parts))
+    dtype = parts[0][1].dtype
+    arrays = []
     for number, (file, stored, part) in enumerate(parts):
         if part != number:
             _refuse(file, f"{held.name[:60]!a} is named twice, or lacks a part")

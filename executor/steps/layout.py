@@ -82,7 +82,8 @@ class Layout:
 
     def own(self, state: State, part: Part) -> dict[str, Tensor]:
         """The named tensors of a part as views of one flat tensor. What `split` has made is not copied."""
-        table, flat = {name: state[name] for name in self._examples[part]}, self.join(state, part)
+        table = {name: state[name] for name in self._examples[part]}
+        flat = self.join(state, part)
         return table if table and next(iter(table.values()))._base is flat else self.split(part, flat)
 
     def flat(self, state: State, part: Part) -> Tensor:
@@ -109,7 +110,8 @@ class Layout:
             raise RemoteError(f"{part.name.lower()} of this model have {self._sizes[part]} bytes, not {len(data)}")
         if part is not Part.BUFFERS:
             return self.split(part, aligned_copy(np.frombuffer(data, "<f4"), self._device))
-        found, first = {}, 0
+        found = {}
+        first = 0
         for name, example in self._examples[part].items():
             kind = TYPES[str(example.dtype).removeprefix("torch.")]
             numbers = np.frombuffer(data, kind, example.numel(), first).reshape(example.shape)
@@ -137,7 +139,8 @@ class Layout:
         if len(data) != wanted:
             raise RemoteError(f"a checkpoint of this model has {wanted} bytes, not {len(data)}")
         state: dict[str, Tensor] = {}
-        first, data = 0, memoryview(data)
+        first = 0
+        data = memoryview(data)
         for part in STATE:
             if fresh and part in MOMENTS:
                 state |= self.split(part, torch.zeros(self._sizes[part] // 4, device=self._device))
@@ -168,7 +171,8 @@ def _same(tensors: list[Tensor], known: list[weakref.ref[Tensor]]) -> bool:
 
 def _whole(pieces: list[Tensor]) -> Tensor | None:
     """The flat tensor that these are, one after another, and nothing else."""
-    whole, first = pieces[0]._base, 0
+    whole = pieces[0]._base
+    first = 0
     for piece in pieces:
         if whole is None or piece._base is not whole or piece.storage_offset() != first or not piece.is_contiguous():
             return None

@@ -48,13 +48,15 @@ class Model:
         document = program.document
         self._held = document.tensors
         self._graphs = {one.shapes: one.graph for one in program.passes}
-        self._budget, self._recomputed = budget, dict[Shapes, Groups]()
+        self._budget = budget
+        self._recomputed = dict[Shapes, Groups]()
         self._training = {one.shapes: GraphRunner(document, one.graph, device) for one in program.passes}
         self._inputs = [one.name for one in program.training.graph.inputs]
         self._evaluation = GraphRunner(document, program.evaluation.graph, device)
         self._fixed = dict(fixed)
         self._aligned = alignment_sensitive(document, [one.graph for one in (*program.passes, program.evaluation)])
-        self.names, self.buffers = document.names("trained"), document.names("written")
+        self.names = document.names("trained")
+        self.buffers = document.names("written")
         self.edged = any(calls.edged for calls in self._training.values())
         shapes = {held.name: held.shape for held in document.tensors}
         whole = {still.name for still in document.still if still.end - still.first == math.prod(shapes[still.name])}
@@ -68,7 +70,8 @@ class Model:
         if budget == self._budget:
             return self
         other = copy(self)
-        other._budget, other._recomputed = budget, {}
+        other._budget = budget
+        other._recomputed = {}
         return other
 
     def attempt(
@@ -105,7 +108,8 @@ class Model:
 
     def activation_gradient(self, state: State, batch: Mapping[str, Tensor], draws: RandomStream) -> Tensor | None:
         """The gradient of a batch's loss by the output of the middle trained layer; None if there is no such layer."""
-        place, seen = middle_trained_layer(self._held, self._graphs[self._shapes(batch)]), list[GradientEdge]()
+        place = middle_trained_layer(self._held, self._graphs[self._shapes(batch)])
+        seen = list[GradientEdge]()
         if place is None:
             return None
 

@@ -62,7 +62,8 @@ class OptimizerSchedule:
     """The optimizer of an order at each of its steps. `names` are the trained tensors, in the program's order."""
 
     def __init__(self, order: TrainOrder, names: Sequence[str], table: OptimizerTable | None = None) -> None:
-        self._order, self._table = order, table
+        self._order = order
+        self._table = table
         self.group_of: Mapping[str, int] = dict(
             zip(names, [0] * len(names) if table is None else table.group.tolist(), strict=True)
         )

@@ -77,7 +77,8 @@ def read_table(blob: bytes | memoryview, optimizer: OptimizerName, *, tensors: i
     if used[0] != 0 or used[-1] != count - 1:
         _refuse("has a group without tensors")
     for name in names:
-        matrix, (low, high) = arrays[name], kind.ranges[name]
+        matrix = arrays[name]
+        (low, high) = kind.ranges[name]
         if matrix.dtype != np.float64 or matrix.shape not in ((1, count), (steps, count)):
             _refuse(f"does not have {name} for {count} groups and {steps} steps")
         if not low <= matrix.min() <= matrix.max() <= high:

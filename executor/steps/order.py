@@ -98,7 +98,8 @@ def checkpoint_bytes(program: Program) -> int:
 def memory_bytes(checked: CheckedOrder, at_least: int = 0) -> int:
     """The least device memory with which a worker, its trial and a juror can do it, recomputing all that helps. Data
     stays on the disk, and is not counted."""
-    program, budget = checked.program, activation_budget(checked, at_least)
+    program = checked.program
+    budget = activation_budget(checked, at_least)
     graphs = [(one.graph, True) for one in sorted(program.passes, key=lambda one: -one.activation_bytes)]
     if checked.order.precision == "bf16":  # jurors compute each step in float32 too
         graphs[:0] = [(variant_graph(program.document.tensors, graph, "float32"), False) for graph, _ in graphs]
@@ -162,7 +163,8 @@ def work_mflop(checked: CheckedOrder) -> int:
 
     However small a tensor is, an operation takes some time to begin.
     """
-    order, program = checked.order, checked.program
+    order = checked.order
+    program = checked.program
     steps = order.steps - order.first_step
     batches = steps * priced_step_mflop(checked)
     further_groups = 0 if checked.optimizer_table is None else checked.optimizer_table.groups - 1
@@ -255,7 +257,8 @@ def _read_data(
 
 def _check_spread(checked: CheckedOrder) -> None:
     assert checked.shape_numbers is not None, "read_examples demands a plan of several shapes"
-    shapes, passes = checked.shape_numbers.reshape(-1), checked.program.passes
+    shapes = checked.shape_numbers.reshape(-1)
+    passes = checked.program.passes
     costs = np.array([pass_mflop(one) for one in passes])
     counts = np.sum([np.bincount(shapes[piece], minlength=len(passes)) for piece in in_pieces(shapes)], axis=0)
     if (spread := costs[counts > 0].max() * len(shapes) / (costs * counts).sum()) > BATCH_COST_SPREAD_MAX:

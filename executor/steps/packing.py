@@ -50,7 +50,8 @@ def _concatenated(tensors: Sequence[Tensor]) -> Tensor:
 
 
 def _adjacent(tensors: Sequence[Tensor]) -> Tensor | None:
-    storage, end = tensors[0].untyped_storage(), 0
+    storage = tensors[0].untyped_storage()
+    end = 0
     for tensor in tensors:
         start = tensor.storage_offset() * tensor.itemsize
         if start != end or tensor.untyped_storage() is not storage or not tensor.is_contiguous():

@@ -86,7 +86,8 @@ class CheckedPredictions:
 
     def tree(self, outputs: Array) -> Tree:
         """What the claim's root stands over: leaf 0 covers what was there before, each other one a batch."""
-        first, end = self.order.first_batch, -(-len(outputs) // self.used.rows)
+        first = self.order.first_batch
+        end = -(-len(outputs) // self.used.rows)
         parts = [slice(0, first * self.used.rows), *map(self.rows, range(first, end))]
         return Tree([leaf_hash(single(bytes_of_array(outputs[part]))) for part in parts])
 
@@ -160,7 +161,8 @@ class BatchPredictor:
     """Every batch of an order, on one device."""
 
     def __init__(self, checked: CheckedPredictions, device: torch.device) -> None:
-        self.checked, self._device = checked, device
+        self.checked = checked
+        self._device = device
         self._fixed = checked.frozen.on(device)
         self._calls = GraphRunner(checked.document, checked.used.graph, device)
 
@@ -171,7 +173,8 @@ class BatchPredictor:
 
     def variant(self, name: Variant) -> BatchPredictor:
         """The same batches, computed in another way; weights and data are shared."""
-        document, other = self.checked.document, copy(self)
+        document = self.checked.document
+        other = copy(self)
         other._calls = GraphRunner(
             document, variant_graph(document.tensors, self.checked.used.graph, name), self._device
         )
@@ -194,7 +197,8 @@ class BatchPredictor:
     def outputs(self, batch: int, tap: Tap | None = None) -> Tensor:
         """What the model gives for the examples of `checked.rows(batch)`. Raises OrderAtFault."""
         checked = self.checked
-        wanted, whole = checked.rows(batch), checked.used.rows
+        wanted = checked.rows(batch)
+        whole = checked.used.rows
         first = min(wanted.start, len(checked.data) - whole)
         chosen = np.arange(first, first + whole)
         examples = upload(gather(checked.data, chosen, self._device), self._device)

@@ -18,7 +18,8 @@ def project(values: Tensor | None, keys: Sequence[bytes]) -> tuple[bytes, ...]:
     """A probe for each key. It is empty where the values could not tell a juror who computed from one who did not."""
     if values is None:
         return (b"",) * len(keys)
-    flat, bins = values.detach().reshape(-1), np.zeros((len(keys), PROBE_BINS))
+    flat = values.detach().reshape(-1)
+    bins = np.zeros((len(keys), PROBE_BINS))
     with np.errstate(all="ignore"):
         for start in range(0, len(flat), _CHUNK):
             numbers = flat[start : start + _CHUNK].cpu().float().numpy()

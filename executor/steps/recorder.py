@@ -60,7 +60,9 @@ class StepRecorder(ABC):
         self, computation: Computation, checkpoints: Checkpoints, thread: Executor, reference: int | None
     ) -> None:
         self._reference = reference
-        self._computation, self._checkpoints, self._thread = computation, checkpoints, thread
+        self._computation = computation
+        self._checkpoints = checkpoints
+        self._thread = thread
         self._transfers = transfers_for(computation.device)
         self._faultless = True  # so far
 
@@ -93,7 +95,8 @@ class StepRecorder(ABC):
     ) -> StepRecord:
         """`scalars` are those of `_scalars`."""
         count = len(self._computation.metrics)
-        values, has_no_items = tuple(map(float, scalars[:count])), list(map(float, scalars[count:])) == [0]
+        values = tuple(map(float, scalars[:count]))
+        has_no_items = list(map(float, scalars[count:])) == [0]
         reference = self._reference = active if self._reference is None else self._reference
         fault = None if has_no_items else dead_step(step - 1, active, reference)
         if not math.isfinite(values[0]):
@@ -122,7 +125,8 @@ class DeviceRecorder(StepRecorder):
         super().__init__(computation, checkpoints, thread, reference)
         self._counter: DeviceEntryCounter | None = None
         self._scalar_count = 0
-        self._kernels, self._readback = kernels, Readback[int](computation.device)
+        self._kernels = kernels
+        self._readback = Readback[int](computation.device)
         self._records: list[StepRecord] = []
         self._confirmed = -1  # the last step known to count
         self._reading: Download | None = None
@@ -131,7 +135,8 @@ class DeviceRecorder(StepRecorder):
         self._staged_max = max(1, STAGED_MAX_BYTES // computation.layout.state_bytes)
 
     def record(self, step: int, state: State, attempt: StepGradient) -> None:
-        parts, gradients = self._parts(state), gradients_of(attempt.tensors)
+        parts = self._parts(state)
+        gradients = gradients_of(attempt.tensors)
         if self._checkpoints.due(step):
             self._make_room()
             self._reading = self._transfers.download_beside(parts)
@@ -149,7 +154,8 @@ class DeviceRecorder(StepRecorder):
     def take(self, *, wait: bool) -> list[StepRecord]:
         self._collect(wait=wait)
         self._start_writes(wait=False)
-        records, self._records = self._records, []
+        records = self._records
+        self._records = []
         return records
 
     def finish(self) -> None:
@@ -191,7 +197,8 @@ class HostRecorder(StepRecorder):
         self, computation: Computation, checkpoints: Checkpoints, thread: Executor, reference: int | None
     ) -> None:
         super().__init__(computation, checkpoints, thread, reference)
-        self._on_cpu, cores = computation.device.type == "cpu", _cores()
+        self._on_cpu = computation.device.type == "cpu"
+        cores = _cores()
         self._overlap = not self._on_cpu or (cores > 1 and computation.layout.state_bytes >= OVERLAP_FROM_BYTES)
         # Ranks wait for the slowest one, so the hash takes equally from the cores of several.
         ranks = 1 if computation.other_ranks is None else min(computation.order.ranks, HASHING_RANKS_MAX)
@@ -211,7 +218,8 @@ class HostRecorder(StepRecorder):
         )
         # the thread empties this list, so that the next step finds the gradients' memory free
         pending = [self._transfers.download_beside(gradients if self._on_cpu else [flatten(gradients)])]
-        sizes, is_due = [one.numel() for one in gradients], self._checkpoints.due(step)
+        sizes = [one.numel() for one in gradients]
+        is_due = self._checkpoints.due(step)
         if self._overlap:
             self._hashing = self._thread.submit(self._hash, step, self._reading, len(scalars), pending, sizes)
             self._storing = self._thread.submit(self._store_if_faultless, step, self._reading) if is_due else None
@@ -230,17 +238,20 @@ class HostRecorder(StepRecorder):
     def take(self, *, wait: bool) -> list[StepRecord]:
         if self._hashing is not None and (wait or self._hashing.done()):
             self._collect()
-        records, self._records = self._records, []
+        records = self._records
+        self._records = []
         return records
 
     def finish(self) -> None:
         self._collect()
-        storing, self._storing = self._storing, None
+        storing = self._storing
+        self._storing = None
         if storing is not None:
             storing.result()
 
     def _collect(self) -> None:
-        hashing, self._hashing = self._hashing, None
+        hashing = self._hashing
+        self._hashing = None
         if hashing is not None:
             self._records.append(hashing.result())
 
@@ -249,7 +260,8 @@ class HostRecorder(StepRecorder):
     ) -> StepRecord:
         gradient, active = self._measure_gradient(pending.pop(), sizes)
         found = download.result()
-        parts, rest = found[: len(STATE)], [piece for pieces in found[len(STATE) :] for piece in pieces]
+        parts = found[: len(STATE)]
+        rest = [piece for pieces in found[len(STATE) :] for piece in pieces]
         hashes = PartHashes(*(hash_pieces(map(bytes_of, pieces), self._threads) for pieces in parts))
         finite = all(map(is_finite, rest[metrics:]))
         return self._conclude(step, hashes._replace(gradient=gradient), rest[:metrics], finite, active)

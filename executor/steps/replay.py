@@ -55,12 +55,15 @@ def pieces_of(layout: Layout, state: State) -> Iterator[memoryview]:
 
 def rebuild(computation: Computation, checkpoints: Checkpoints, step: int) -> Generator[None, None, State]:
     """The state after `step` steps, on the device, from the nearest stored one. Yields between steps."""
-    layout, start = computation.layout, checkpoints.nearest(step)
+    layout = computation.layout
+    start = checkpoints.nearest(step)
     if start is None:
-        at, state = computation.order.first_step, computation.new_first()
+        at = computation.order.first_step
+        state = computation.new_first()
     else:
         stored = _split(computation, checkpoints.read(start))
-        at, state = start, {name: one for part in STATE for name, one in layout.read(part, stored.pop(part)).items()}
+        at = start
+        state = {name: one for part in STATE for name, one in layout.read(part, stored.pop(part)).items()}
     with computation.graphed(step - at):
         while at < step:
             state = computation.update(state, computation.attempt(state, at).tensors, at, inplace=True)
@@ -90,8 +93,11 @@ class Replay:
     ) -> None:
         self._kept_gradients = kept_gradients
         self._digests = digests
-        self._computation, self._checkpoints, self._leaves = computation, checkpoints, leaves
-        self._first, self._tree = computation.order.first_step, Tree(leaves)
+        self._computation = computation
+        self._checkpoints = checkpoints
+        self._leaves = leaves
+        self._first = computation.order.first_step
+        self._tree = Tree(leaves)
         self._hashes: BoundedDict[int, PartHashes] = BoundedDict(4 * REBUILT_KEPT)
         self._openings: BoundedDict[tuple[int, Part, bytes], Buffer] = BoundedDict(_OPENINGS_KEPT)
         self.replayed = 0

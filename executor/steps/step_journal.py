@@ -17,7 +17,8 @@ from zlib import crc32
 
 from ...protocol.tree import step_leaf
 
-_FIELDS, _CHECKSUM = struct.Struct("<32s32s4sQ"), struct.Struct("<I")
+_FIELDS = struct.Struct("<32s32s4sQ")
+_CHECKSUM = struct.Struct("<I")
 _RECORD_BYTES = _FIELDS.size + _CHECKSUM.size
 
 
@@ -38,7 +39,8 @@ class StepJournal:
     """For an order of `units` steps. `size` is the room that it takes, in whole pages."""
 
     def __init__(self, descriptor: int, units: int) -> None:
-        self._file, self._units = descriptor, units
+        self._file = descriptor
+        self._units = units
         self.size = -(-journal_bytes(units) // mmap.ALLOCATIONGRANULARITY) * mmap.ALLOCATIONGRANULARITY
 
     def write(self, unit: int, steps: Sequence[StepDigest]) -> None:

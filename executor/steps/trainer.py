@@ -46,7 +46,8 @@ class Trainer:
     """
 
     def __init__(self, computation: Computation, *, bytes_max: int, file: int | None = None) -> None:
-        self._computation, self._order = computation, computation.order
+        self._computation = computation
+        self._order = computation.order
         self._journal = StepJournal(file, self._order.units) if file is not None and os.fstat(file).st_nlink else None
         self._scratch = Scratch(bytes_max, file, 0 if self._journal is None else self._journal.size)
         self.replay: Replay | None = None
@@ -64,7 +65,8 @@ class Trainer:
         """The latest one whose leaves are in the file too."""
         if self._journal is None or self._progress is None:
             return None
-        (checkpoints, log), size = self._progress, self._computation.layout.state_bytes
+        (checkpoints, log) = self._progress
+        size = self._computation.layout.state_bytes
         if (found := checkpoints.locate(log.journaled_step)) is None:
             return None
         step, offset = found
@@ -75,9 +77,12 @@ class Trainer:
     ) -> Generator[Event | None, None, TrainingOutcome]:
         """From the first state to the end, or as far as it goes; only so many `units` if they are given.
         `repeating`: they were claimed before, so no interruption drops a step, and no validation runs."""
-        order, compute = self._order, self._computation
+        order = self._order
+        compute = self._computation
         end = order.steps if units is None else min(order.steps, order.first_step + units)
-        step, layout, pace = order.first_step, compute.layout, ReportTimer()
+        step = order.first_step
+        layout = compute.layout
+        pace = ReportTimer()
         on_cpu = compute.device.type == "cpu"
         checkpoints = Checkpoints(
             self._scratch, first_step=step, units=end - step, state_bytes=layout.state_bytes, on_cpu=on_cpu,
@@ -125,7 +130,8 @@ class Trainer:
             log.extend(recorder.take(wait=True))
         fault = log.fault or refusal  # a step that was found late came before the one that torch refused
         if fault is not None:
-            self._stopped, step = str(fault), log.step
+            self._stopped = str(fault)
+            step = log.step
             del state
             state = yield from self._state_before_fault(checkpoints, log)
         checkpoints.end(step, lambda: pieces_of(layout, state))
@@ -134,7 +140,8 @@ class Trainer:
         figures = (yield from self._evaluate(step, state)) if due and not repeating else None
         self.replay = Replay(compute, checkpoints, log.leaves, log.digests, kept_gradients)
         weights = compute.deliver(state)
-        units, reference = len(log.digests), self._reference(log) or 0
+        units = len(log.digests)
+        reference = self._reference(log) or 0
         ended = self._stopped if step < end else ""
         return TrainingOutcome(units, step, self.replay.root, weights, figures, ended, fault is not None, reference)
 
@@ -146,7 +153,8 @@ class Trainer:
 
     def _recover(self, checkpoints: Checkpoints, log: _StepLog, end: int) -> Generator[Event | None, None, int]:
         """Fill `log` up to the latest checkpoint of an earlier process, but not beyond `end`; returns its step."""
-        first, layout = self._order.first_step, self._computation.layout
+        first = self._order.first_step
+        layout = self._computation.layout
         digests = self._journal.read() if self._journal is not None else []
         steps = dict(zip((one.state for one in digests), range(first + 1, end + 1), strict=False))
 
@@ -212,13 +220,17 @@ class _StepLog:
     """The steps that are known to have succeeded, up to the first one that has not."""
 
     def __init__(self, step: int, leaf: bytes, journal: StepJournal | None) -> None:
-        self.step, self.leaves, self._journal = step, [leaf], journal
+        self.step = step
+        self.leaves = [leaf]
+        self._journal = journal
         self.digests: list[StepDigest] = []  # of each leaf after the first
         self.fault: OrderAtFault | None = None
         self.journaled_step = step
         self._reported = 0  # leaves
         self._unreported: list[StepRecord] = []
-        self._epoch, self._epoch_steps, self._epoch_sums = -1, 0, list[float]()
+        self._epoch = -1
+        self._epoch_steps = 0
+        self._epoch_sums = list[float]()
 
     def resume(self, digests: list[StepDigest]) -> Leaves:
         """Take over the first steps from an earlier process."""
@@ -239,8 +251,10 @@ class _StepLog:
 
     def news(self, compute: Computation) -> Generator[Event | None, None, None]:
         """The latest progress and the leaves since the last call; None if there are none."""
-        records, self._unreported = self._unreported, []
-        first, self._reported = self._reported, len(self.leaves)
+        records = self._unreported
+        self._unreported = []
+        first = self._reported
+        self._reported = len(self.leaves)
         for record in records:
             if (epoch := compute.epoch_of(record.step - 1)) != self._epoch:
                 self._epoch, self._epoch_steps, self._epoch_sums = epoch, 0, [0.0] * len(record.metrics)

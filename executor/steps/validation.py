@@ -30,14 +30,17 @@ def evaluate(compute: Computation, state: State) -> Generator[None, None, tuple[
         sums = yield from compute.other_ranks.validation_sums(state)
     else:
         sums = yield from validation_sums(compute, state, range(batches))
-    totals, items = sums[: len(compute.metrics)], sums[len(compute.metrics) :]
+    totals = sums[: len(compute.metrics)]
+    items = sums[len(compute.metrics) :]
     return tuple(map(to_micro, map(operator.truediv, totals, items))) if all(items) else ()
 
 
 def validation_sums(compute: Computation, state: State, numbers: range) -> Generator[None, None, list[float]]:
     """Over some validation batches: the weighted sum of each metric, then the sums of the weights."""
-    count, results = len(compute.metrics), Readback[int](compute.device)
-    totals, items = [0.0] * count, [0.0] * count
+    count = len(compute.metrics)
+    results = Readback[int](compute.device)
+    totals = [0.0] * count
+    items = [0.0] * count
     for number in numbers:
         results.put(number, _launch_batch(compute, state, number))
         for _, metrics in results.take(wait=number == numbers[-1]):
@@ -56,7 +59,9 @@ def batch_metrics(compute: Computation, state: State, number: int) -> list[float
 
 def _launch_batch(compute: Computation, state: State, number: int) -> list[Tensor]:
     """The metrics, and their numbers of items if the program counts them."""
-    examples, size, device = compute.checked.validation, compute.checked.program.evaluation.rows, compute.device
+    examples = compute.checked.validation
+    size = compute.checked.program.evaluation.rows
+    device = compute.device
     assert examples is not None, "the order has no validation set"
     if isinstance(examples, TokenBlob):
         batch = gather_tokens(examples, number, device)

@@ -40,7 +40,8 @@ class ChatFormat(msgspec.Struct, frozen=True, kw_only=True):
         said = ["\n\n".join(one) for one in turns] + [""] * (1 - len(turns) % 2)
         start = self.start
         if system:
-            start, place = self.before_system, -1 if self.system_is_last else 0
+            start = self.before_system
+            place = -1 if self.system_is_last else 0
             said[place] = "\n\n".join(system) + self.after_system + said[place]
         between = (self.before_answer, self.after_answer)
         earlier = "".join(text + between[index % 2] for index, text in enumerate(said[:-1]))

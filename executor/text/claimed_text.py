@@ -21,7 +21,8 @@ def malformed(claim: Generated, engine: Engine, prompts: Sequence[Sequence[int]]
     """Why no honest worker could have sent this, or ''."""
     if not 0 <= claim.prompt_index < len(prompts):
         return f"prompt_index: there is no prompt {claim.prompt_index}"
-    prompt, tokens = prompts[claim.prompt_index], claim.tokens
+    prompt = prompts[claim.prompt_index]
+    tokens = claim.tokens
     room = min(task.num_predict, engine.context - len(prompt))
     if claim.prompt_tokens != len(prompt):
         return f"prompt_tokens: claims {claim.prompt_tokens}, but the prompt has {len(prompt)}"
@@ -60,7 +61,8 @@ def judge(claim: Generated, gaps: Sequence[float], trace: bytes, tolerance: Tole
     exact_ppm = MICRO * int((values <= 0).sum()) // len(values)
     apart = np.abs(np.frombuffer(claim.trace or trace, "<f4").astype(np.float64) - np.frombuffer(trace, "<f4"))
     # bounds, not equality: machines add in different orders, so an honest token may be second best now and then
-    worst, total = int(values.argmax()), float(values.sum())
+    worst = int(values.argmax())
+    total = float(values.sum())
     measures = (
         (values[worst] / tolerance.token, f"tokens[{worst}]: {claim.tokens[worst]} lies {values[worst]:.3g} logits "
          "below the best token"),

@@ -32,7 +32,8 @@ _PADDINGS = 0, END
 def check_text_program(blob: bytes) -> tuple[ProgramDocument, int]:
     """The document of a model of text, and its context in tokens. Raises LocalError."""
     document, used = read_model(blob)
-    inputs, outputs = used.graph.inputs, used.graph.outputs
+    inputs = used.graph.inputs
+    outputs = used.graph.outputs
     if len(inputs) != 1 or inputs[0].dtype != "int64" or len(inputs[0].shape) != 2 or inputs[0].shape[0] != 1:
         raise LocalError("does not take one row of tokens", field="model.program", fix="capture it with one text")
     if LOGITS not in outputs:
@@ -59,11 +60,15 @@ def check_model(model: ModelFiles) -> tuple[ProgramDocument, int]:
 class Decoder:
     """One loaded model, an `Engine`."""
 
-    vocabulary, tolerance, repeats = VOCABULARY, FLOAT32, True
-    encode, spell = staticmethod(encode_prompt), staticmethod(spell)
+    vocabulary = VOCABULARY
+    tolerance = FLOAT32
+    repeats = True
+    encode = staticmethod(encode_prompt)
+    spell = staticmethod(spell)
 
     def __init__(self, document: ProgramDocument, context: int, weights: bytes, device: torch.device) -> None:
-        self._device, self._context = device, context
+        self._device = device
+        self._context = context
         self._calls = GraphRunner(document, document.evaluation, device)
         self._input = document.evaluation.inputs[0].name
         self._tensors = {name: aligned_copy(array, device) for name, array in _read_weights(document, weights).items()}

@@ -103,7 +103,8 @@ class OutputGrammar:
 
     def begun(self, text: bytes) -> State:
         """The state after the beginning of a text. Raises LocalError when that takes too long to tell."""
-        state, most = self.start, self._steps + FORM_BEGUN_STEPS_MAX
+        state = self.start
+        most = self._steps + FORM_BEGUN_STEPS_MAX
         for place in range(len(text)):
             state = self.after(state, text[place : place + 1])
             if self._steps > most:
@@ -140,7 +141,9 @@ class OutputGrammar:
 
     def _read_tops(self, stack: Stack | None) -> State:
         """The same stack in all ways in which it begins with a byte, or is empty."""
-        todo, seen, found = [stack], set[Stack | None](), list[Stack | None]()
+        todo = [stack]
+        seen = set[Stack | None]()
+        found = list[Stack | None]()
         while todo and len(found) < FORM_WAYS_MAX:
             self._steps += 1
             stack = todo.pop()

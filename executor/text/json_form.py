@@ -42,7 +42,8 @@ _INTEGER = InOrder(
 _FRACTION = InOrder((literal(b"."), _DIGIT, up_to(FORM_DIGITS_MAX, _DIGIT)))
 _POWER = InOrder((OneOf(frozenset(b"eE")), Either((NOTHING, OneOf(frozenset(b"+-")))), _DIGIT, up_to(2, _DIGIT)))
 _NUMBER = InOrder((_INTEGER, Either((NOTHING, _FRACTION)), Either((NOTHING, _POWER))))
-_VALUE, _OBJECT = GrammarReference("any value"), GrammarReference("any object")
+_VALUE = GrammarReference("any value")
+_OBJECT = GrammarReference("any object")
 _SIMPLE: dict[str, Part] = {
     "string": _STRING,
     "integer": _INTEGER,
@@ -66,7 +67,8 @@ class _SchemaReader:
     """One schema. `named` grows with what it refers to."""
 
     def __init__(self, document: Any) -> None:
-        self._document, self._parts = document, 0
+        self._document = document
+        self._parts = 0
         any_array = _list(_VALUE, 0, None)
         self.named: dict[str, Part] = {
             "any value": Either((*_SIMPLE.values(), _OBJECT, any_array)),
@@ -119,7 +121,8 @@ class _SchemaReader:
             return self._object(told, where, depth)
         if kind == "array":
             item = self.read(told.get("items", True), f"{where}.items", depth + 1)
-            least, most = told.get("minItems", 0), told.get("maxItems")
+            least = told.get("minItems", 0)
+            most = told.get("maxItems")
             counts = least, FORM_ITEMS_MAX if most is None else most
             if not all(type(count) is int for count in counts) or not 0 <= counts[0] <= counts[1] <= FORM_ITEMS_MAX:
                 raise _refused(f"{where}.minItems", "is out of range", f"from 0 to {FORM_ITEMS_MAX}")
@@ -132,7 +135,8 @@ class _SchemaReader:
         return _SIMPLE[kind]
 
     def _object(self, told: dict[str, Any], where: str, depth: int) -> Part:
-        properties, others = told.get("properties") or {}, told.get("additionalProperties", True)
+        properties = told.get("properties") or {}
+        others = told.get("additionalProperties", True)
         required = told.get("required") or []
         named = isinstance(required, list) and all(isinstance(name, str) for name in required)
         if not isinstance(properties, dict) or not named:
@@ -158,7 +162,8 @@ class _SchemaReader:
         follows: Part = NOTHING
         may_end = True
         for pair, name in reversed(pairs):
-            taken, may_end = InOrder((pair, follows)), may_end and name not in required
+            taken = InOrder((pair, follows))
+            may_end = may_end and name not in required
             some = taken if some is NOTHING or name in required else Either((taken, some))
             more = InOrder((literal(b","), _BLANKS, some))
             follows = Either((NOTHING, more)) if may_end else more

@@ -20,7 +20,8 @@ from .form import OutputGrammar, State
 from .json_form import json_form
 from .sampling import SamplingParameters, choose
 
-_END, _SILENT = 256, 257
+_END = 256
+_SILENT = 257
 _LOOKED_AT = 64
 _FORBIDDEN = np.float32(-1e6)  # below every token that an honest worker could take
 _first_bytes: WeakKeyDictionary[Engine, NDArray[np.int16]] = WeakKeyDictionary()
@@ -30,7 +31,10 @@ class GrammarCursor:
     """One answer as it grows. `state` is where it begins."""
 
     def __init__(self, engine: Engine, form: OutputGrammar, state: State, sampling: SamplingParameters) -> None:
-        self._engine, self._form, self._state, self._sampling = engine, form, state, sampling
+        self._engine = engine
+        self._form = form
+        self._state = state
+        self._sampling = sampling
         self._firsts = _firsts_of(engine)
         self._position = 0
         self._stuck = False

@@ -159,7 +159,8 @@ def _gap(logits: NDArray[np.float32], sampling: SamplingParameters, position: in
     ordered = np.sort(logits)[::-1].astype(np.float64)
     doubt = math.exp(min(700.0, 2.0 * border / sampling.temperature))
     surely, perhaps = (_nucleus(ordered[:k], sampling, factor) for factor in (1.0 / doubt, doubt))
-    last_in, first_out = ordered[perhaps - 1], ordered[surely] if surely < len(logits) else -np.inf
+    last_in = ordered[perhaps - 1]
+    first_out = ordered[surely] if surely < len(logits) else -np.inf
     sure = np.flatnonzero(logits.astype(np.float64) > first_out + border)
     asked = np.append(sure, token)
     scores = logits[asked].astype(np.float64) + sampling.temperature * noise(sampling, position, asked, len(logits))

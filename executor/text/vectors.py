@@ -52,7 +52,8 @@ class TextEmbedder:
         self.texts = [self._fitting(text, index, task.cut) for index, text in enumerate(task.prompts)]
 
     def _fitting(self, text: str, index: int, cut: bool) -> tuple[tuple[int, ...], StopReason]:
-        tokens, most = self.engine.tokens_of(text), self.engine.context
+        tokens = self.engine.tokens_of(text)
+        most = self.engine.context
         if len(tokens) <= most:
             return tokens, "end"
         if not cut:
@@ -83,7 +84,8 @@ def check_vector(reader: TextEmbedder, claimed: Generated) -> Generator[None, No
         return _false(f"prompt_tokens: claims {claimed.prompt_tokens}, but the text has {len(tokens)}")
     if len(claimed.vector) != 4 * reader.engine.dimensions:
         return _false(f"vector: has {len(claimed.vector)} bytes, expected {4 * reader.engine.dimensions}")
-    own, theirs = reader.engine.vector(tokens).astype(np.float64), np.frombuffer(claimed.vector, "<f4")
+    own = reader.engine.vector(tokens).astype(np.float64)
+    theirs = np.frombuffer(claimed.vector, "<f4")
     with np.errstate(all="ignore"):
         apart = float(np.linalg.norm(own - theirs) / np.linalg.norm(own)) ** 2 / 2  # 1 - cosine, where both are as long
     if not apart <= APART_MAX:

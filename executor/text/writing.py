@@ -51,7 +51,8 @@ class TextGenerator:
 
     def __init__(self, engine: Engine, task: InferTask) -> None:
         """Raises LocalError when they do not fit."""
-        self.engine, self.task = engine, task
+        self.engine = engine
+        self.task = task
         self.prompts = encode_prompts(task, engine.encode, engine.context)
         self._begun = begun(task)
 
@@ -70,10 +71,14 @@ def generate(author: TextGenerator) -> Generator[TokensGenerated | None, None, t
 
 
 def _answer(author: TextGenerator, index: int) -> Generator[TokensGenerated | None, None, Generated]:
-    engine, prompt = author.engine, author.prompts[index]
-    sampling, started = SamplingParameters.of(author.task, index), time.monotonic()
-    tokens, chosen = list[int](), list[float]()
-    outbox, form = TokenBuffer(index, len(prompt), engine.spell), author.kept(sampling)
+    engine = author.engine
+    prompt = author.prompts[index]
+    sampling = SamplingParameters.of(author.task, index)
+    started = time.monotonic()
+    tokens = list[int]()
+    chosen = list[float]()
+    outbox = TokenBuffer(index, len(prompt), engine.spell)
+    form = author.kept(sampling)
     engine.begin()
     fed: tuple[int, ...] = prompt
     while True:
@@ -102,7 +107,8 @@ def _answer(author: TextGenerator, index: int) -> Generator[TokensGenerated | No
 def _claim(
     author: TextGenerator, index: int, tokens: Sequence[int], stop: StopReason, elapsed_ms: int, trace: bytes
 ) -> Generated:
-    text, size = text_of(author.engine, tokens), len(author.prompts[index])
+    text = text_of(author.engine, tokens)
+    size = len(author.prompts[index])
     return Generated(index, text, tuple(tokens), size, len(tokens), stop, elapsed_ms, trace)
 
 
@@ -142,8 +148,11 @@ class TokenBuffer:
         spell: Callable[[int], bytes],
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        self._index, self._prompt_tokens = prompt_index, prompt_tokens
-        self._position, self._spell, self._clock = 0, spell, clock
+        self._index = prompt_index
+        self._prompt_tokens = prompt_tokens
+        self._position = 0
+        self._spell = spell
+        self._clock = clock
         self._stream = TextStream()
         self._waiting: list[int] = []
         self._odds: list[Odds] = []
@@ -151,12 +160,15 @@ class TokenBuffer:
 
     def push(self, token: int, stop: StopReason | None, odds: Odds | None = None) -> TokensGenerated | None:
         """The event that is due now, if any."""
-        now, last = self._clock(), stop is not None
+        now = self._clock()
+        last = stop is not None
         self._waiting.append(token)
         self._odds += [] if odds is None else [odds]
         if not last and 1000 * (now - self._sent_at) < TOKENS_DELAY_MAX_MS:
             return None
-        tokens, self._waiting, self._sent_at = tuple(self._waiting), [], now
+        tokens = tuple(self._waiting)
+        self._waiting = []
+        self._sent_at = now
         text = self._stream.push(b"".join(map(self._spell, tokens)), last=last)
         event = TokensGenerated(
             self._index, self._position, tokens, text, last, self._prompt_tokens, stop, logprobs=tuple(self._odds)
@@ -171,8 +183,11 @@ def check(author: TextGenerator, claimed: Generated) -> Generator[None, None, In
     reason = malformed(claimed, author.engine, author.prompts, author.task)
     if reason:
         return InferenceCheck(False, 0, reason, b"", EXCESS_MAX_PPM)
-    prompt, sampling = author.prompts[claimed.prompt_index], SamplingParameters.of(author.task, claimed.prompt_index)
-    border, below, trace = author.engine.tolerance.token, list[float](), b""
+    prompt = author.prompts[claimed.prompt_index]
+    sampling = SamplingParameters.of(author.task, claimed.prompt_index)
+    border = author.engine.tolerance.token
+    below = list[float]()
+    trace = b""
     form = author.kept(sampling)
     yield
     with failures_named():

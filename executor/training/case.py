@@ -29,7 +29,8 @@ class ClaimUnderReview:
 def case_of(task: JudgingTask, delivered: Buffer = b"") -> ClaimUnderReview:
     """The part of a task that the process needs."""
     claim = task.claim
-    fault, reference = claim.fault is not UNSET, claim.reference_entries or 0
+    fault = claim.fault is not UNSET
+    reference = claim.reference_entries or 0
     return ClaimUnderReview(
         claim.root, claim.units, claim.result, fault, task.drawn, delivered, task.seed, reference, task.probe_key
     )

@@ -80,14 +80,18 @@ class UnitTime:
 def time_unit(unit: Callable[[], object], device: torch.device, deadline: float) -> Generator[None, None, UnitTime]:
     """Run `unit` once to warm up, then time it. It returns a digest of what it computed, which also waits for the
     device. Raises DeviceFailed when two digests differ."""
-    clock, device_s, wall_s = clock_of(device), math.inf, math.inf
+    clock = clock_of(device)
+    device_s = math.inf
+    wall_s = math.inf
     expected = unit()
     for _ in range(TIMED_RUNS):
         yield
-        began, began_wall = clock(), time.monotonic()
+        began = clock()
+        began_wall = time.monotonic()
         if unit() != expected:
             raise DeviceFailed("this machine is not bitwise deterministic, so its work could not be verified")
-        device_s, wall_s = min(device_s, clock() - began), min(wall_s, time.monotonic() - began_wall)
+        device_s = min(device_s, clock() - began)
+        wall_s = min(wall_s, time.monotonic() - began_wall)
         if device_s > LONG_UNIT_S or wall_s > TIMING_SHARE * (deadline - time.monotonic()):
             break
     return UnitTime(device_s, max(wall_s, 1e-6))
@@ -124,7 +128,8 @@ def try_training(
 
     With 0 `perturbed_runs`, as for a job without a jury, it does not check whether jurors could verify the order.
     """
-    checked, order = compute.checked, compute.order
+    checked = compute.checked
+    order = compute.order
     devices = 1 if compute.other_ranks is None else order.ranks
     sizes = TrialResult(0, compute.layout.state_bytes, work_mflop(checked), "", judged_bytes(checked))
     sizes = replace(sizes, saved_bytes=len(order.saved_steps()) * checkpoint_bytes(checked.program))
@@ -196,7 +201,9 @@ def why_front_loaded(costs: NDArray[np.float64], priced: float = 0, long_step: f
 def _time_later_steps(compute: Computation, unit_s: float, deadline: float) -> Generator[None, None, float]:
     """The time of a step soon after the first, if that is much longer than `unit_s`. A CPU computes subnormal numbers
     many times more slowly. What a later step fails at is no objection: the work is paid up to there."""
-    order, clock, state = compute.order, clock_of(CPU), compute.first
+    order = compute.order
+    clock = clock_of(CPU)
+    state = compute.first
 
     def advance(before: State, step: int) -> State:
         return compute.update(before, compute.gradient(before, step), step)
@@ -229,10 +236,8 @@ def _leaf_after(compute: Computation, step: int, reference: int = 0) -> bytes:
 
 
 def _leaf_of(compute: Computation, found: State, step: int, reference: int) -> bytes:
-    state, gradients = (
-        state_hash(compute.layout.hashes(compute.update(compute.first, found, step))),
-        gradients_of(found),
-    )
+    state = state_hash(compute.layout.hashes(compute.update(compute.first, found, step)))
+    gradients = gradients_of(found)
     dead = dead_step(step, count_active(gradients), reference) if reference else None
     if dead and not compute.has_no_items(compute.first, step):
         raise dead

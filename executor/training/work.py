@@ -70,7 +70,8 @@ class TrainingWork:
     def __init__(
         self, order: Order, device: torch.device, scratch_bytes: int = 0, scratch: int | None = None, ram_bytes: int = 0
     ) -> None:
-        self._scratch_bytes, self._scratch = scratch_bytes, scratch
+        self._scratch_bytes = scratch_bytes
+        self._scratch = scratch
         available = VRAM_SHARE * gpu_memory(device).free_bytes if device.type == "cuda" else RAM_SHARE * ram_bytes
         self._computation = load(order, device, available_bytes=int(available))
         self._device = device
@@ -107,9 +108,11 @@ class TrainingWork:
 
     def recheck(self, units: Sequence[int]) -> Generator[None, None, str]:
         """Why a juror with other kernels would refuse these units, or nothing. Replays use the usual ones."""
-        replay, claimed = self._replay, self._claim_with(units)
+        replay = self._replay
+        claimed = self._claim_with(units)
         judging = judge_units(self._computation.on_one_device(), claimed, units, seed=secrets.randbits(60))
-        looking, shown = on_other_kernels(judging, self._device), None
+        looking = on_other_kernels(judging, self._device)
+        shown = None
         while True:
             try:
                 ask = looking.send(shown)
@@ -137,7 +140,9 @@ class TrainingWork:
     def _train(self, units: int, *, repeating: bool) -> Generator[BatchDone | None, None, WorkDone]:
         order = self._computation.order
         trainer = self._trainer = Trainer(self._computation, bytes_max=self._scratch_bytes, file=self._scratch)
-        losses, training, began = bytearray(), trainer.train(units or None, repeating=repeating), time.monotonic()
+        losses = bytearray()
+        training = trainer.train(units or None, repeating=repeating)
+        began = time.monotonic()
         last = BatchDone(order.first_step, self._computation.epoch_of(order.first_step), (), 0, 0)
         means: tuple[int, ...] = ()
         names = self._computation.metrics

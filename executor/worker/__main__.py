@@ -143,7 +143,9 @@ class WorkerService(Service):
     def __init__(self, arithmetic: CpuSettings, memory_bytes: int, *, gpu: bool, ranks: int = 1) -> None:
         super().__init__()
         self._ranks = ranks
-        self._arithmetic, self._memory_bytes, self._gpu = arithmetic, memory_bytes, gpu
+        self._arithmetic = arithmetic
+        self._memory_bytes = memory_bytes
+        self._gpu = gpu
         self._work: ProgramWork | None = None
         self._lease: MemoryLease | None = None
 

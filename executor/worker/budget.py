@@ -80,7 +80,8 @@ class HostBudget:
         if self.scratch_bytes is not None:
             used = sum(map(_size, self.scratch.glob("*"))) if self.scratch is not None else 0
             room = min(room, self.scratch_bytes // self.slot_count - _size(file), self.scratch_bytes - used - promised)
-        quota, key = _size(file) + max(0, room), object()
+        quota = _size(file) + max(0, room)
+        key = object()
         self._growth[key] = slot, lambda: max(0, quota - _size(file))
         try:
             yield quota

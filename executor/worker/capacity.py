@@ -60,8 +60,13 @@ class SlotCapacity:
     ) -> None:
         self._read_utilization = read_utilization
         self._utilization: float | None = None
-        self._ready, self._budget, self._read_vram, self._name, self._cores = ready, budget, read_vram, name, cores
-        self._fingerprint, self._threads = class_digest(ready.description), int(ready.description.get("threads", 1))
+        self._ready = ready
+        self._budget = budget
+        self._read_vram = read_vram
+        self._name = name
+        self._cores = cores
+        self._fingerprint = class_digest(ready.description)
+        self._threads = int(ready.description.get("threads", 1))
         counts = range(1, SLOT_THREADS_MAX + 1)
         self.threads_of = {class_digest(ready.description | {"threads": str(count)}): count for count in counts}
         """The fingerprints of this hardware with any number of threads."""
@@ -76,7 +81,8 @@ class SlotCapacity:
 
     def slot(self) -> DeviceSlot:
         """As it is right now."""
-        gpu, memory_bytes = self._ready.gpu, self._budget.memory_bytes
+        gpu = self._ready.gpu
+        memory_bytes = self._budget.memory_bytes
         judging_bytes = memory_bytes if gpu is None else _rounded(int(JUDGING_VRAM_SHARE * gpu.total_bytes))
         leased = self._leased()
         return DeviceSlot(
@@ -148,7 +154,8 @@ class SlotCapacity:
     def _vram_bytes(self) -> int:
         if (gpu := self._ready.gpu) is None:
             return 0
-        leased, free = self._leased().vram_bytes, self._free()[1]
+        leased = self._leased().vram_bytes
+        free = self._free()[1]
         # NVML does not know every GPU's memory; then what CUDA saw at the start counts
         return max(0, gpu.free_bytes - leased if free is None else min(free, gpu.total_bytes - leased))
 

@@ -19,8 +19,10 @@ class WorkerExchange:
     """One session with one worker. `load` is sent before the first command; the first failure ends the session."""
 
     def __init__(self, pipe: WorkerPipe, load: object, *, silence_max_s: float, time_max_s: float) -> None:
-        self._pipe, self._load = pipe, load
-        self._silence_max_s, self._time_max_s = silence_max_s, time_max_s
+        self._pipe = pipe
+        self._load = load
+        self._silence_max_s = silence_max_s
+        self._time_max_s = time_max_s
         self._loaded = False
         self._turn = trio.Lock()
         self._owed: type | None = None

@@ -54,7 +54,8 @@ class ProcessFamily:
 
     def busy_cores(self) -> float:
         """CPU seconds per second since the last call."""
-        since_s, spent_s = self._read_s, self._spent_s
+        since_s = self._read_s
+        spent_s = self._spent_s
         self._read_s, self._spent_s = time.monotonic(), self._cpu_seconds()
         return max(0.0, self._spent_s - spent_s) / max(1e-3, self._read_s - since_s)
 

@@ -19,7 +19,8 @@ class ProcessInferenceSession:
     """One model and one task in one process."""
 
     def __init__(self, talk: WorkerExchange, task: InferTask) -> None:
-        self._talk, self._task = talk, task
+        self._talk = talk
+        self._task = task
 
     async def generate(self, emit: Callable[[TokensGenerated], Awaitable[None]]) -> tuple[Generated, ...]:
         """Answer every prompt; while `emit` waits, the worker soon waits too."""

@@ -18,7 +18,8 @@ from ..limits import WORKER_PACKAGE_PARTS
 from .seccomp import gain_no_privileges
 
 _CREATE, _ADD_RULE, _RESTRICT = 444, 445, 446  # the same on every machine
-_ASK_VERSION, _BENEATH = 1, 1
+_ASK_VERSION = 1
+_BENEATH = 1
 _WRITE_FILE, _READ_FILE, _READ_FOLDER, _REMOVE_FILE, _MAKE_FILE, _TRUNCATE, _IOCTL = (
     1 << bit for bit in (1, 2, 3, 5, 8, 14, 15)
 )
@@ -32,8 +33,11 @@ _DRIVER_READS = (
 _NCCL_READS = ("/proc/sys/kernel/random/boot_id", "/proc/sys/kernel/numa_balancing", "/proc/version", "/proc/cmdline")
 _DRIVER_WRITES = ("/dev/null", "/dev/zero", "/proc/self/task")  # cuInit fails unless it can name its threads
 _FILE_RIGHTS = (0, 13, 14, 15, 15, 16)  # how many there are, by version
-_TCP_SINCE, _TCP = 4, 0b11
-_SCOPES_SINCE, _SCOPES, _SIGNALS = 6, 0b11, 0b10
+_TCP_SINCE = 4
+_TCP = 0b11
+_SCOPES_SINCE = 6
+_SCOPES = 0b11
+_SIGNALS = 0b10
 _9P = 0x01021997  # the file system of Windows' drives under WSL2
 _PACKAGE = Path(__file__).resolve().parents[2]
 _libc = ctypes.CDLL(None, use_errno=True)

@@ -39,7 +39,8 @@ class Collector:
     """The pieces of one answer of a worker, which may be hostile: `bytes_max` bounds them."""
 
     def __init__(self, folder: Path | None, bytes_max: int) -> None:
-        self._folder, self._left = folder, bytes_max
+        self._folder = folder
+        self._left = bytes_max
         self._file: IO[bytes] | None = None
 
     def __enter__(self) -> Collector:

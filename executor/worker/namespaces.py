@@ -16,7 +16,8 @@ libc = ctypes.CDLL(None, use_errno=True)
 
 def unshare(namespaces: int) -> None:
     """Enter new namespaces, NEW_USER among them, as the same user. The process must have one thread."""
-    user, group = os.getuid(), os.getgid()
+    user = os.getuid()
+    group = os.getgid()
     checked(libc.unshare(namespaces), "unshare")
     for name, text in (("setgroups", "deny"), ("uid_map", f"{user} {user} 1"), ("gid_map", f"{group} {group} 1")):
         Path("/proc/self", name).write_text(text)

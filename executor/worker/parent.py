@@ -29,7 +29,10 @@ _HANDED_OVER = 4  # descriptors that come with a request: commands, reports, err
 _NAMESPACES = NEW_MOUNTS | NEW_UTS | NEW_IPC | NEW_USER | NEW_PIDS | NEW_NETWORK
 _COVERED = ("/proc", "/dev/pts")
 """What shows other processes; nothing else that siblings share can be written to behind bubblewrap."""
-_READ_ONLY, _NO_SETUID, _NO_DEVICES, _NO_PROGRAMS = 1, 2, 4, 8
+_READ_ONLY = 1
+_NO_SETUID = 2
+_NO_DEVICES = 4
+_NO_PROGRAMS = 8
 _WALLED, _WALLED_AND_FILTERED = 64, 65  # exit codes that no failure has
 
 

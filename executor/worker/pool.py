@@ -36,13 +36,16 @@ class Pool:
         holders: int,
     ) -> None:
         """`first` is warm already, and every later one must be of its class."""
-        self._nursery, self._start, self._holders = nursery, start, holders
+        self._nursery = nursery
+        self._start = start
+        self._holders = holders
         self._class = class_digest(ready.description)
         self._warm: WorkerPipe | None = None
         self._next: WorkerPipe | None = None
         """Forked already."""
         self._forks = False
-        self._starting, self._preparing = trio.Lock(), trio.Lock()
+        self._starting = trio.Lock()
+        self._preparing = trio.Lock()
         self._retired: list[WorkerPipe] = []
         self._sessions = 0
         self.failure = ""
@@ -91,7 +94,8 @@ class Pool:
                 await pipe.close()
 
     async def _take(self) -> WorkerPipe:
-        worker, self._next = self._next, None
+        worker = self._next
+        self._next = None
         if worker is not None and worker.alive:
             return worker
         if worker is not None:

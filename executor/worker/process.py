@@ -93,7 +93,8 @@ class ForkedProcess:
 
     def __init__(self, line: socket.socket) -> None:
         """`line` has SO_PASSCRED set."""
-        self._socket, self._line = line, trio.socket.from_stdlib_socket(line)
+        self._socket = line
+        self._line = trio.socket.from_stdlib_socket(line)
         self._code: int | None = None
         self._pid: int | None = None
 

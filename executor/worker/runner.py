@@ -50,9 +50,13 @@ class ProcessRunner:
     """Makes the sessions of one slot. Get one from `open_runner`, or all of a machine from `open_local_slots`."""
 
     def __init__(self, pool: Pool, first: FirstWorker, budget: HostBudget, name: str) -> None:
-        self._first, self._budget, self._name = first, budget, name
-        settings, ready = first.settings, first.ready
-        self._pool, self._settings = pool, settings
+        self._first = first
+        self._budget = budget
+        self._name = name
+        settings = first.settings
+        ready = first.ready
+        self._pool = pool
+        self._settings = settings
         self._class = class_digest(ready.description)
         self._description = {
             **ready.description,
@@ -68,7 +72,8 @@ class ProcessRunner:
             self._description["sandbox_disabled"] = ", ".join(settings.disabled_layers)
         if ready.kernel_fallback:
             self._description["kernel_fallback"] = ready.kernel_fallback
-        self._places, self._judging_places = ProcessLimiter(WORKERS_MAX), ProcessLimiter(WORKERS_MAX)
+        self._places = ProcessLimiter(WORKERS_MAX)
+        self._judging_places = ProcessLimiter(WORKERS_MAX)
         self.capacity = SlotCapacity(ready, budget, name, settings.cores)
         self.capacity.gpu_id = settings.gpu
         self.disqualified = ""
@@ -146,7 +151,8 @@ class ProcessRunner:
                 return await juror.judge(task, result, show)
 
         needed_mb = task.memory_mb
-        fits_gpu, fits_cpu = needed_mb <= self.slot.vram_mb, needed_mb * MICRO <= self.capacity.judging_ram_bytes()
+        fits_gpu = needed_mb <= self.slot.vram_mb
+        fits_cpu = needed_mb * MICRO <= self.capacity.judging_ram_bytes()
         paths = code_paths(self._settings, fits_gpu=fits_gpu, fits_cpu=fits_cpu, large=is_large(task.pool))
         with self._budget.judging():
             return await confirmed_finding(paths, look)
@@ -159,7 +165,8 @@ class ProcessRunner:
 
     @asynccontextmanager
     async def _work(self, order: Order, group: Sequence[ProcessRunner]) -> AsyncIterator[ProcessWork]:
-        folder, wanted = self._settings.scratch, order.placement.fingerprint
+        folder = self._settings.scratch
+        wanted = order.placement.fingerprint
         fingerprint = wanted if wanted in self.capacity.threads_of else self._class
         kept = KeptCheckpoints(folder, fingerprint) if folder is not None and order.job else None
         async with AsyncExitStack() as stack:

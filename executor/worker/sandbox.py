@@ -169,10 +169,12 @@ def _prefixes() -> list[str]:
 
 def _interpreter_link() -> list[str]:
     """A virtual environment may reach Python through a link that the sandbox hides, such as ~/.local/bin/python3."""
-    path, visible = Path(_python()), ("/usr", "/bin", *_prefixes())
+    path = Path(_python())
+    visible = ("/usr", "/bin", *_prefixes())
     while path.is_symlink():
         if not any(map(path.is_relative_to, visible)):
-            real, base = path.resolve(), Path(sys.base_prefix).resolve()
+            real = path.resolve()
+            base = Path(sys.base_prefix).resolve()
             target = _prefixes()[0] / real.relative_to(base) if real.is_relative_to(base) else real
             return ["--symlink", str(target), str(path)]
         path = Path(os.path.normpath(path.parent / path.readlink()))

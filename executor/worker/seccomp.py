@@ -21,7 +21,8 @@ import struct
 _ARCH_X86_64 = 0xC000003E
 _X32_BIT = 0x40000000
 _CLONE_THREAD = 0x00010000
-_CLONE, _CLONE3 = 56, 435
+_CLONE = 56
+_CLONE3 = 435
 _MEMFD_CREATE = 319  # memory that counts for no process, but the CUDA driver needs it
 _DENIED = {
     "shmget": 29,
@@ -85,12 +86,23 @@ _DENIED = {
     "setxattrat": 463,
 }
 _SOCKETS = ("socket", "socketpair", "connect", "bind", "listen", "accept", "accept4")
-_PRCTL, _PR_SET_PDEATHSIG = 157, 1
-_LOAD, _JUMP_EQUAL, _JUMP_AT_LEAST, _JUMP_ANY_BIT, _RETURN = 0x20, 0x15, 0x35, 0x45, 0x06
-_ALLOW, _KILL, _ERROR = 0x7FFF0000, 0x80000000, 0x00050000
-_NUMBER_OFFSET, _ARCH_OFFSET, _FIRST_ARGUMENT_OFFSET = 0, 4, 16
+_PRCTL = 157
+_PR_SET_PDEATHSIG = 1
+_LOAD = 0x20
+_JUMP_EQUAL = 0x15
+_JUMP_AT_LEAST = 0x35
+_JUMP_ANY_BIT = 0x45
+_RETURN = 0x06
+_ALLOW = 0x7FFF0000
+_KILL = 0x80000000
+_ERROR = 0x00050000
+_NUMBER_OFFSET = 0
+_ARCH_OFFSET = 4
+_FIRST_ARGUMENT_OFFSET = 16
 _PR_SET_NO_NEW_PRIVS = 38
-_SECCOMP_CALL, _SET_MODE_FILTER, _ALL_THREADS = 317, 1, 1
+_SECCOMP_CALL = 317
+_SET_MODE_FILTER = 1
+_ALL_THREADS = 1
 
 
 def _instruction(code: int, value: int, if_true: int = 0, if_false: int = 0) -> bytes:

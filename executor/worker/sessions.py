@@ -50,7 +50,10 @@ class ProcessWork:
         worked: Callable[[], None] = lambda: None,
     ) -> None:
         """`worked` is called when all that is left to do serves a claim."""
-        self._talk, self._collector, self._stopped, self._worked = talk, collector, False, worked
+        self._talk = talk
+        self._collector = collector
+        self._stopped = False
+        self._worked = worked
 
     async def attempt(self, perturbed_runs: int = PERTURBED_RUNS_MAX) -> TrialResult:
         """Compute the first unit, and forget it. The worker plans by the deadline of the caller's cancel scope."""
@@ -122,7 +125,8 @@ class ProcessJudge:
     """A juror at one claim, in a process of its own."""
 
     def __init__(self, talk: WorkerExchange, bring: Bring | None) -> None:
-        self._talk, self._bring = talk, bring
+        self._talk = talk
+        self._bring = bring
 
     async def judge(self, task: JudgingTask, result: Buffer, show: RevealState) -> Finding:
         """See the port."""

@@ -171,7 +171,8 @@ def _assemble(
     decomposed: bool = False,
 ) -> tuple[ProgramDocument, dict[str, Tensor], list[FlatGraph]]:
     """All graphs over one set of tensors: training, evaluation, and training for other shapes."""
-    flat, names = list[FlatGraph](), list[dict[str, str]]()
+    flat = list[FlatGraph]()
+    names = list[dict[str, str]]()
     for (graph, batch), wanted in zip(traced, outputs, strict=True):
         one, made = fold(flatten(graph, batch, wanted))
         held = {**graph.held, **made}

@@ -44,7 +44,8 @@ class StateWatch:
     """Notices whether steps change Python state."""
 
     def __init__(self, step: TrainingStep) -> None:
-        self._step, self._state = step, PythonState(step)
+        self._step = step
+        self._state = PythonState(step)
         self._marks = _marks(self._state)
 
     def check(self, batch: Mapping[str, Tensor], begin: Callable[[], None]) -> None:
@@ -76,7 +77,8 @@ def _marks(state: PythonState) -> dict[int, object]:
 
 def _compare_steps(step: TrainingStep, batch: Mapping[str, Tensor], changed: Sequence[str]) -> None:
     flow = _Dataflow(step, batch)
-    first, after_first = flow.next_step(), _numbers(PythonState(step))
+    first = flow.next_step()
+    after_first = _numbers(PythonState(step))
     if flow.next_step() != first:
         raise _refusal(changed)
     counters = [
@@ -85,7 +87,8 @@ def _compare_steps(step: TrainingStep, batch: Mapping[str, Tensor], changed: Seq
         if name in after_first and np.shape(value) == np.shape(after_first[name][2])
         if np.any(value != after_first[name][2])
     ]
-    ahead, tried = [0, 100, STEPS_MAX] if counters else [], set[int]()
+    ahead = [0, 100, STEPS_MAX] if counters else []
+    tried = set[int]()
     while ahead and len(tried) < _PROBES_MAX:
         tried.add(steps := ahead.pop(0))
         places = _numbers(PythonState(step))  # a step may have replaced what holds a counter
@@ -178,7 +181,8 @@ class _Dataflow(TorchFunctionMode):
 
     def __init__(self, step: TrainingStep, batch: Mapping[str, Tensor]) -> None:
         super().__init__()
-        self._step, self._batch = step, batch
+        self._step = step
+        self._batch = batch
         self._digests: Any = WeakIdKeyDictionary()
         """Each with whether the tensor would be another one in another step."""
         self._read: set[str] = set()
@@ -225,7 +229,8 @@ class _Dataflow(TorchFunctionMode):
         name = f"{getattr(getattr(func, '__self__', None), '__name__', '')}.{getattr(func, '__name__', '')}"
         if not (is_random(name) or any(map(self._known, given))):
             return func(*args, **(kwargs or {}))
-        sources, versions = [self._of(one) for one in given], [_version(one) for one in given]
+        sources = [self._of(one) for one in given]
+        versions = [_version(one) for one in given]
         result = func(*args, **(kwargs or {}))
         written = [one for one, version in zip(given, versions, strict=True) if _version(one) != version]
         written += [one._base for one in written if one._base is not None]

@@ -70,7 +70,8 @@ class _Caster:
     """Copies nodes one by one, with casts before them. A `slot` numbers a traced value, a `number` a new one."""
 
     def __init__(self, flow: Dataflow) -> None:
-        self.flow, self.nodes = flow, list[GraphNode]()
+        self.flow = flow
+        self.nodes = list[GraphNode]()
         self._numbers = list(range(flow.first))
         self._results: list[TensorSpec | tuple[TensorSpec | None, ...] | None] = [*flow.forms[: flow.first]]
         self._casts: dict[tuple[int, Type, bool | None], int] = {}
@@ -88,7 +89,8 @@ class _Caster:
 
     def as_type(self, slot: int, dtype: str | None, grad: bool | None) -> int:
         """The number of a traced value in `dtype`."""
-        form, number = self._form(slot), self._numbers[slot]
+        form = self._form(slot)
+        number = self._numbers[slot]
         if form is None or dtype == form.dtype or dtype not in _CAST_TYPES:
             return number
         wanted = TensorSpec(dtype, form.shape)
@@ -100,7 +102,8 @@ class _Caster:
 
     def add(self, node: GraphNode, autocast: bool) -> None:
         """Copy the next node."""
-        name, read = node.operation.partition(".")[0], operands(node)
+        name = node.operation.partition(".")[0]
+        read = operands(node)
         forms = [form for form in map(self._form, read) if form is not None]
         own = self._form(read[0]) if read else None
         own_type = own.dtype if own else None
@@ -135,7 +138,8 @@ class _Caster:
 
     def _add_cast(self, node: GraphNode, source: int, form: TensorSpec) -> None:
         """A cast in the user's code. It may have done nothing in the trace and do something now, or the reverse."""
-        slot, flow = len(self._numbers), self.flow
+        slot = len(self._numbers)
+        flow = self.flow
         dtype = flow.dtype(slot)
         if node.operation == "type_as.default":
             dtype = (self._form(operands(node)[-1]) or node.result or form).dtype

@@ -30,7 +30,8 @@ def compare_training(
     document: ProgramDocument, tensors: Mapping[str, Tensor], batch: Mapping[str, Tensor], rehearsal: ReferenceRun
 ) -> None:
     """Raises LocalError, with the reason as far as it can be known."""
-    trained, written = document.names("trained"), document.names("written")
+    trained = document.names("trained")
+    written = document.names("written")
     own = {**tensors} | {name: tensors[name].clone() for name in written}
     own |= {name: tensors[name].clone().requires_grad_() for name in trained}
     assert document.training is not None
@@ -67,7 +68,8 @@ def _apart(document: ProgramDocument, found: Mapping[str, Tensor], wanted: Mappi
     """How far what was found is from what was wanted, relative, where rounding does not explain it."""
     sizes = {name: _norm(value) for name, value in wanted.items()}
     largest = max(sizes.values(), default=0.0)
-    apart, coarser = {}, _BF16_COARSER if "bfloat16" in product_types(document) else 1
+    apart = {}
+    coarser = _BF16_COARSER if "bfloat16" in product_types(document) else 1
     for name, size in sizes.items():
         if name not in found:
             apart[name] = 1.0

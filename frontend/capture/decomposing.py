@@ -129,7 +129,8 @@ def _read(
             values[node] = GraphInput(f"decomposed.{len(held)}", False)
             held[values[node].name] = getattr(module, node.target)
         elif node.op == "call_function":
-            name, schema = name_of(node.target), getattr(node.target, "_schema", None)
+            name = name_of(node.target)
+            schema = getattr(node.target, "_schema", None)
             # autocast would round the weights of an interpolation to bf16, which it does not do to torch's kernel
             autocast = original.autocast and name == original.name
             values[node] = OperatorCall(

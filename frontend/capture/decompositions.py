@@ -87,8 +87,10 @@ def _pad(x: Tensor, padding: Sequence[int], mode: str = "replicate", value: floa
     if mode not in ("reflect", "replicate"):
         return NotImplemented
     for axis in range(len(padding) // 2):
-        dim, (before, after) = -1 - axis, padding[2 * axis : 2 * axis + 2]
-        length, pieces = x.shape[dim], [x]
+        dim = -1 - axis
+        (before, after) = padding[2 * axis : 2 * axis + 2]
+        length = x.shape[dim]
+        pieces = [x]
         if before > 0:
             pieces.insert(0, x.narrow(dim, 1, before).flip(dim) if mode == "reflect" else _repeated(x, dim, 0, before))
         if after > 0:

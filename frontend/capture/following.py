@@ -46,7 +46,8 @@ class FollowedStep(TrainingStep):
 class _Following(TorchFunctionMode):
     def __init__(self, answers: Answers, above: bool, module: nn.Module) -> None:
         super().__init__()
-        self._steady, self._above = Steady(answers), above
+        self._steady = Steady(answers)
+        self._above = above
         self._parts = parts_of(module)
 
     def __torch_function__(
@@ -58,7 +59,8 @@ class _Following(TorchFunctionMode):
         if func in REPLACED:
             with self:
                 return REPLACED[func](*args, **(kwargs or {}))
-        line, name = place_here(self._parts), getattr(func, "__name__", "")
+        line = place_here(self._parts)
+        name = getattr(func, "__name__", "")
         # above autograd the graph itself says where it is off, but for inference mode
         grad = not torch.is_inference_mode_enabled() if self._above else torch.is_grad_enabled()
         if name in UNTRACEABLE:

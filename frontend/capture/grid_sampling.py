@@ -41,9 +41,11 @@ def _taps(coordinate: Tensor, size: int, mode: int, padding: int, corners: bool)
     nearest = (bounded.round() if mode == _NEAREST else bounded.floor()).long()
     t = at - nearest
     if mode == _NEAREST:
-        indices, weights = nearest, torch.ones_like(t)
+        indices = nearest
+        weights = torch.ones_like(t)
     elif mode == _LINEAR:
-        indices, weights = nearest + torch.arange(2), torch.cat([1 - t, t], -1)
+        indices = nearest + torch.arange(2)
+        weights = torch.cat([1 - t, t], -1)
     else:
         indices = nearest + torch.arange(-1, 3)
         weights = torch.cat([_outer(1 + t), _inner(t), _inner(1 - t), _outer(2 - t)], -1)

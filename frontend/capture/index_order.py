@@ -23,13 +23,15 @@ _ELEMENTWISE = frozenset(
 
 def call_in_index_order(func: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
     """`func(*args, **kwargs)`, whose result keeps its layout."""
-    name, x = str(getattr(func, "__name__", "")).partition(".")[0], args[0] if args else None
+    name = str(getattr(func, "__name__", "")).partition(".")[0]
+    x = args[0] if args else None
     if name not in _ELEMENTWISE or not isinstance(x, Tensor) or not has_numbers(x):
         return func(*args, **kwargs)
     if x.layout != torch.strided or x.is_contiguous():
         return func(*args, **kwargs)
     copy = x.contiguous()
-    version, result = copy._version, func(copy, *args[1:], **kwargs)
+    version = copy._version
+    result = func(copy, *args[1:], **kwargs)
     if result is copy:
         return x if copy._version == version else x.copy_(copy)
     keeps_layout = result.shape == x.shape and kwargs.get("memory_format") in (None, torch.preserve_format)

@@ -38,7 +38,8 @@ class Placeholder(Tensor):
     @staticmethod
     def __new__(cls: Any, shape: Sequence[int], dtype: torch.dtype, source: object, stored: torch.dtype) -> Any:
         tensor: Any = Tensor._make_wrapper_subclass(cls, tuple(shape), dtype=dtype, device=torch.device("cpu"))
-        tensor.source, tensor.stored = source, stored
+        tensor.source = source
+        tensor.stored = stored
         return tensor
 
     def __repr__(self, *, tensor_contents: object = None) -> str:  # type: ignore[override]
@@ -58,7 +59,8 @@ class Placeholder(Tensor):
     @classmethod
     def __torch_dispatch__(cls, func: Any, types: Any, args: Sequence[Any] = (), kwargs: Any = None) -> Any:  # type: ignore[override]
         first = next(one for one in torch.utils._pytree.tree_leaves((args, kwargs)) if isinstance(one, Placeholder))
-        dtype, device = (kwargs or {}).get("dtype") or first.dtype, (kwargs or {}).get("device") or first.device
+        dtype = (kwargs or {}).get("dtype") or first.dtype
+        device = (kwargs or {}).get("device") or first.device
         # nodes cast once, from the stored dtype: a cast after one that has rounded would give other numbers
         exact = dtype == first.dtype or (dtype in _FLOATS and first.dtype in (first.stored, torch.float32))
         if func in _COPIES or (func is _aten._to_copy.default and exact and device.type == "cpu"):

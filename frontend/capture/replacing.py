@@ -27,7 +27,8 @@ def ctc_loss(
     zero_infinity: bool = False,
 ) -> Tensor:
     """As `torch.nn.functional.ctc_loss`, for frames × rows × classes, and targets that are padded: rows × labels."""
-    frames, labels = torch.as_tensor(input_lengths), torch.as_tensor(target_lengths)
+    frames = torch.as_tensor(input_lengths)
+    labels = torch.as_tensor(target_lengths)
     # a blank around each label, and a way past it where two labels differ
     path = torch.stack([torch.full_like(targets, blank), targets], -1).flatten(1)
     path = functional.pad(path, (0, 1), value=blank)

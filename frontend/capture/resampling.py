@@ -30,7 +30,8 @@ def interpolate(operation: Callable[..., Tensor], *, antialias: bool = False) ->
         axes = x.dim() - 2
 
         def taps(axis: int) -> Taps:
-            length, other = x.shape[2 + axis], [2] * (axes - 1)
+            length = x.shape[2 + axis]
+            other = [2] * (axes - 1)
             scale = scales[axis] if scales else 1.0
             outputs = size[axis] if size else math.floor(length * scale)
             factors = None if size else [*[1.0] * len(other), scale]
@@ -60,8 +61,10 @@ def adaptive_avg_pool(x: Tensor, size: Sequence[int]) -> Any:
         return (functional.avg_pool1d if len(size) == 1 else functional.avg_pool2d)(x, kernel, stride)
 
     def taps(axis: int) -> Taps:
-        length, at = lengths[axis], torch.arange(size[axis]).unsqueeze(1)
-        first, end = at * length // size[axis], -(-(at + 1) * length // size[axis])
+        length = lengths[axis]
+        at = torch.arange(size[axis]).unsqueeze(1)
+        first = at * length // size[axis]
+        end = -(-(at + 1) * length // size[axis])
         indices = first + torch.arange(int((end - first).max()))
         return indices.clamp(max=length - 1), (indices < end).double() / (end - first)
 
@@ -70,7 +73,8 @@ def adaptive_avg_pool(x: Tensor, size: Sequence[int]) -> Any:
 
 def _uniform_window(length: int, outputs: int) -> tuple[int, int] | None:
     """Kernel size and stride, if the adaptive windows along an axis are those of an ordinary pooling."""
-    kernel, stride = -(-length // outputs), length // outputs
+    kernel = -(-length // outputs)
+    stride = length // outputs
     windows = ((at * length // outputs, -(-(at + 1) * length // outputs)) for at in range(outputs))
     uniform = all(window == (at * stride, at * stride + kernel) for at, window in enumerate(windows))
     return (kernel, stride) if uniform and stride else None
@@ -81,7 +85,8 @@ def _measure(resize: Callable[[Tensor], Tensor], length: int, period: int, dtype
 
     No output reads inputs that lie `period` apart. So its response to a comb of ones is the weight of a single tooth,
     and its response to a comb of 1, 2, 3, ... tells which."""
-    at, phases = torch.arange(length), torch.arange(period).unsqueeze(1)
+    at = torch.arange(length)
+    phases = torch.arange(period).unsqueeze(1)
     combs = (at % period == phases).to(dtype)
     weights = resize(combs)
     tooth = (resize(combs * (at // period + 1)) / weights).nan_to_num(0, 0, 0).round().long() - 1
@@ -95,7 +100,8 @@ def _resample(x: Tensor, axes: int, taps: Callable[[int], Taps]) -> Tensor:
     result = x if x.dtype == _wide(x) else x.float()
     for axis in reversed(range(axes)):
         dim = x.dim() - axes + axis
-        length, trailing = x.shape[dim], result.shape[dim + 1 :]
+        length = x.shape[dim]
+        trailing = result.shape[dim + 1 :]
         with _constants():
             indices, weights = taps(axis)
             outputs = len(indices)
@@ -105,8 +111,10 @@ def _resample(x: Tensor, axes: int, taps: Callable[[int], Taps]) -> Tensor:
             if dense:
                 weights = weights.new_zeros(outputs, length).scatter_add_(1, indices, weights)
             else:
-                indices, weights = indices.T.flatten(), weights.T.reshape(-1, outputs, *[1] * len(trailing))
-            indices, weights = indices.contiguous(), weights.to(_wide(x)).contiguous()
+                indices = indices.T.flatten()
+                weights = weights.T.reshape(-1, outputs, *[1] * len(trailing))
+            indices = indices.contiguous()
+            weights = weights.to(_wide(x)).contiguous()
         if not dense:
             result = (torch.unflatten(result.index_select(dim, indices), dim, (-1, outputs)) * weights).sum(dim)
         elif trailing:

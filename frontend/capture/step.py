@@ -24,7 +24,10 @@ class TrainingStep(nn.Module):
 
     def __init__(self, module: nn.Module, loss: Loss, paired: bool, train_loss: bool = False) -> None:
         super().__init__()
-        self.module, self.loss, self.paired, self.train_loss = module, loss, paired, train_loss
+        self.module = module
+        self.loss = loss
+        self.paired = paired
+        self.train_loss = train_loss
         self.others = nn.ModuleList(_modules_in(loss, set(module.modules())))
         """Modules that the loss uses beside the trained one: a teacher, the other player of a game."""
 

@@ -100,7 +100,8 @@ class _Hushed:
     """Standard error without what one thread writes: others may have something to say meanwhile."""
 
     def __init__(self, stream: TextIO) -> None:
-        self._stream, self._thread = stream, threading.get_ident()
+        self._stream = stream
+        self._thread = threading.get_ident()
 
     def write(self, text: str) -> int:
         return len(text) if threading.get_ident() == self._thread else self._stream.write(text)
@@ -116,7 +117,8 @@ def quietly_exporting() -> Iterator[None]:
     logging.disable(logging.CRITICAL)
     checked = Distribution._validate_args
     Distribution.set_default_validate_args(False)
-    collecting, stacks = gc.isenabled(), fx.config.do_not_emit_stack_traces
+    collecting = gc.isenabled()
+    stacks = fx.config.do_not_emit_stack_traces
     flags = torch.compiler._is_compiling_flag, torch.compiler._is_exporting_flag
     gc.disable()  # a quarter of the time would go into looking for garbage where there is none
     fx.config.do_not_emit_stack_traces = True  # a third of the time, and our own notes say more

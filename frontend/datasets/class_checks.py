@@ -15,9 +15,12 @@ _PERHAPS_MISSING = frozenset(
 )
 HEADER_FIX = "remove it: the header belongs only at the top of joined files"
 
-_DAY, _MONTH, _YEAR = r"(0?[1-9]|[12]\d|3[01])", r"(0?[1-9]|1[0-2])", r"(1[89]|2[01])\d\d"
+_DAY = r"(0?[1-9]|[12]\d|3[01])"
+_MONTH = r"(0?[1-9]|1[0-2])"
+_YEAR = r"(1[89]|2[01])\d\d"
 _NAMED = r"(jan|f[eé][bv]|m[aä]r|a[pbv]r|ma[yi]|jun|jui|jul|aug|ago|aoû|sep|o[ck]t|nov|d[eéi][cz]|ene)[^\W\d]{0,7}\.?"
-_NTH, _ANY_YEAR = rf"{_DAY}(st|nd|rd|th|\.)?", rf"({_YEAR}|'?\d\d)"
+_NTH = rf"{_DAY}(st|nd|rd|th|\.)?"
+_ANY_YEAR = rf"({_YEAR}|'?\d\d)"
 _DATES = (
     rf"{_YEAR}[-/.] ?{_MONTH}([-/.] ?{_DAY}\.?)?",
     rf"({_DAY}[-/.] ?{_MONTH}|{_MONTH}[-/.]{_DAY})[-/.] ?{_ANY_YEAR}",

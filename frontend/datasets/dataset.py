@@ -45,7 +45,10 @@ def write_dataset(folder: Path, pieces: Iterable[Columns]) -> Manifest:
 
 def _write(folder: Path, pieces: Iterable[Columns]) -> Manifest:
     first: Columns | None = None
-    tallies, rows, size, held_out = dict[str, RunningMoments](), 0, 0, 0
+    tallies = dict[str, RunningMoments]()
+    rows = 0
+    size = 0
+    held_out = 0
     notes = dict[str, None]()
     for piece in pieces:
         first = first or piece
@@ -57,7 +60,8 @@ def _write(folder: Path, pieces: Iterable[Columns]) -> Manifest:
             raise piece.refusal(
                 "has text labels that first appear late in the data", "convert them to class indices first"
             )
-        rows, size = rows + piece.rows, size + sum(array.nbytes for array in piece.values())
+        rows = rows + piece.rows
+        size = size + sum(array.nbytes for array in piece.values())
         if rows > EXAMPLES_MAX or size > DATASET_MAX_BYTES:
             raise piece.refusal("is too large", f"at most {EXAMPLES_MAX} examples, and {DATASET_MAX_BYTES >> 30} GiB")
         held_out += piece.held_out
@@ -114,7 +118,8 @@ class Dataset:
         return replace(columns, notes=manifest.notes, size=manifest.picture_size)
 
     def _array(self, number: int, column: Column) -> Array:
-        path, size = self._folder / _file(number), column.row_bytes * self.manifest.rows
+        path = self._folder / _file(number)
+        size = column.row_bytes * self.manifest.rows
         try:
             if (found := path.stat().st_size) != size:
                 raise self._damaged(number, f"has {found} bytes and not {size}")

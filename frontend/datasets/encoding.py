@@ -17,7 +17,8 @@ from .targets import side_by_side
 
 _LUMA = np.array([19595, 38470, 7471], np.uint32).reshape(1, 3, 1, 1)  # as Pillow's convert("L") has it, scale 2^16
 _CHANNELS = (1, 3, 4)
-_GREY_SIDE_MIN, _GREY_LEVEL_MIN = 8, 32
+_GREY_SIDE_MIN = 8
+_GREY_LEVEL_MIN = 32
 
 
 def are_pixels(column: Array) -> bool:
@@ -71,7 +72,8 @@ def inputs_like(other: Columns, train: Columns) -> Array:
 
 def column_like(other: Columns, name: str, labels: tuple[str, ...], trained: Array) -> Array:
     """One column, with the class numbers of `labels`, or the colours of the pictures `trained`."""
-    column, own = other[name], other.classes.get(name, ())
+    column = other[name]
+    own = other.classes.get(name, ())
     if own and not labels:
         raise other.refusal(
             f"column {name!r} holds text, but in the training data it holds numbers", "give it the same dtype"

@@ -80,7 +80,8 @@ def _write_npz(dataset: Dataset, path: Path) -> None:
 
 def _write_npy(file: IO[bytes], dataset: Dataset, column: Column, first: int, end: int) -> None:
     """Rows of one column from `first` up to `end`."""
-    begun, at = False, 0
+    begun = False
+    at = 0
     for piece in dataset.pieces():
         rows = _spoken(piece)[column.name][max(0, first - at) : max(0, end - at)]
         at += piece.rows

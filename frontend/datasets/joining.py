@@ -49,9 +49,11 @@ class _ClassNumbers:
     """
 
     def __init__(self, labels: tuple[str, ...]) -> None:
-        self._first, self._labels = labels, list(labels)
+        self._first = labels
+        self._labels = list(labels)
         self._numbers = {label: number for number, label in enumerate(labels)}
-        self._trained, self._agreed = len(labels), True
+        self._trained = len(labels)
+        self._agreed = True
 
     def add(self, piece: Columns, name: str) -> Array:
         """The piece's column in provisional numbers."""
@@ -62,7 +64,8 @@ class _ClassNumbers:
             if self._numbers.setdefault(label, len(self._labels)) == len(self._labels):
                 self._labels.append(label)
         if piece.held_out < piece.rows:
-            self._trained, self._agreed = len(self._labels), False
+            self._trained = len(self._labels)
+            self._agreed = False
         return renumbered(piece[name], np.array([self._numbers[label] for label in labels]))
 
     @property
@@ -86,7 +89,9 @@ class Spool:
     """Collects pieces in a temporary file."""
 
     def __init__(self, file: IO[bytes], source: str, *, ragged: bool) -> None:
-        self._file, self._source, self._may_be_ragged = file, source, ragged
+        self._file = file
+        self._source = source
+        self._may_be_ragged = ragged
         self._first: Columns | None = None
         self._pieces: list[tuple[int, _Layout]] = []
         self._layouts: dict[_Layout, _Layout] = {}

@@ -16,8 +16,12 @@ class RunningMoments:
     """Counts the numbers of one column; the pieces are put together as Chan, Golub and LeVeque do it."""
 
     def __init__(self) -> None:
-        self._count, self._mean, self._squares = 0, 0.0, 0.0
-        self._least, self._most, self._missing = math.inf, -math.inf, 0
+        self._count = 0
+        self._mean = 0.0
+        self._squares = 0.0
+        self._least = math.inf
+        self._most = -math.inf
+        self._missing = 0
 
     def add(self, array: Array) -> None:
         """More of the column."""
@@ -32,8 +36,10 @@ class RunningMoments:
                 self._join(there)
 
     def _join(self, numbers: Array) -> None:
-        count, mean = len(numbers), float(numbers.mean())
-        apart, total = mean - self._mean, self._count + count
+        count = len(numbers)
+        mean = float(numbers.mean())
+        apart = mean - self._mean
+        total = self._count + count
         self._squares += float(((numbers - mean) ** 2).sum()) + apart**2 * self._count * count / total
         self._mean += apart * count / total
         self._count = total

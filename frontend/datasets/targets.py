@@ -70,7 +70,8 @@ def _check_target(columns: Columns, target: str, declared: bool) -> None:
     for label in suspects:
         if not len(rows := np.flatnonzero(columns[target] == labels.index(label))):
             continue
-        place, fix = columns.place(int(rows[0])), "fill it in, or remove the line"
+        place = columns.place(int(rows[0]))
+        fix = "fill it in, or remove the line"
         if not label.strip():
             raise columns.refusal(f"column {target!r} is empty in {place}", fix)
         found = f"column {target!r} has {label!r} in {place}"
@@ -133,12 +134,14 @@ def _labels(columns: Columns, y: Array, output: tuple[int, ...], ignored: int) -
     if len(odd):
         message = f"has {y[odd[0]]} in {columns.place(int(odd[0]))}, but this loss expects class indices"
         raise columns.refusal(message, "use a regression loss, such as mse_loss")
-    y, classes = converted(y, np.int64), output[0] if output else 0
+    y = converted(y, np.int64)
+    classes = output[0] if output else 0
     bad = rows_where(y, lambda some: ((some < 0) | (some >= classes)) & (some != ignored))
     if not len(bad):
         return y
     seen = y[y != ignored]
-    low, high = int(seen.min()), int(seen.max())
+    low = int(seen.min())
+    high = int(seen.max())
     where = f"{columns.place(int(bad[0]))} is out of range for the model's {classes} outputs"
     if low == 1 and high == classes:
         message = f"has classes from 1 to {high}, but outputs count from 0: {where}"
@@ -163,5 +166,6 @@ def _numbers(columns: Columns, y: Array, output: tuple[int, ...]) -> Array:
         return y
     if [side for side in y.shape[1:] if side != 1] == [side for side in output if side != 1]:
         return y.reshape(len(y), *output)
-    have, want = list(y.shape[1:]), list(output)
+    have = list(y.shape[1:])
+    want = list(output)
     raise columns.refusal(f"has targets of shape {have}, but the model outputs {want}", "change the model's last layer")

@@ -129,11 +129,15 @@ def _write_gguf(
         raise LocalError(f"gguf needs {error.name}", field="format", fix=extra_command("llama")) from None
     from .templates import NoChatFormat, Template, end_tokens
 
-    folder, tokenizer, config = path.with_name("merged"), adapter.tokenizer(), adapter.base.config
+    folder = path.with_name("merged")
+    tokenizer = adapter.tokenizer()
+    config = adapter.base.config
     config.get_text_config().vocab_size = adapter.vocabulary_size or config.get_text_config().vocab_size
     config.save_pretrained(folder)
     tokenizer.save_pretrained(folder)
-    template, notes, chat = Template(tokenizer), list(_notes(adapter)), None
+    template = Template(tokenizer)
+    notes = list(_notes(adapter))
+    chat = None
     built_in = "nodes will apply llama.cpp's nearest built-in chat template, which may differ from the model's"
     try:
         chat = template.chat_format()

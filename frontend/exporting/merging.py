@@ -48,7 +48,10 @@ class _Scratch:
     """Keeps finished weights in files."""
 
     def __init__(self, folder: Path, stored: torch.dtype, target: torch.dtype) -> None:
-        self._folder, self._stored, self._target, self._count = folder, stored, target, 0
+        self._folder = folder
+        self._stored = stored
+        self._target = target
+        self._count = 0
 
     def dtype_for(self, weight: Tensor) -> torch.dtype:
         """A weight that transformers keeps in float32 within a smaller model stays so."""
@@ -123,7 +126,8 @@ def _with_adapter(model: Any, adapter: Adapter) -> Any:
 
 def _untie_if_different(model: Any) -> None:
     """An adapter may change only one of two tied matrices, and loading would then replace one with the other."""
-    embedding, head = model.get_input_embeddings(), model.get_output_embeddings()
+    embedding = model.get_input_embeddings()
+    head = model.get_output_embeddings()
     if not getattr(model.config, "tie_word_embeddings", False):
         return
     if torch.equal(embedding.weight, head.weight):

@@ -70,7 +70,8 @@ class Template:
 
     def chat_tokens(self, chat_format: ChatFormat | None) -> ChatTokens:
         """What a GGUF file needs to tokenize a chat as training did."""
-        ends, whole = end_tokens(self.tokenizer), self._sample or "a"
+        ends = end_tokens(self.tokenizer)
+        whole = self._sample or "a"
         pieces = self.tokenizer.tokenize(whole)
         return ChatTokens(
             adds_bos=bool(self._bos),

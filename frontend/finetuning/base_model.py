@@ -55,7 +55,8 @@ class BaseModel:
             raise LocalError("is only for a model on the hub", field="revision", fix="leave it out")
         if self.is_local and (path / "adapter_config.json").is_file():
             raise LocalError(f"{model} is an adapter", field="model", fix="give its base model, or a merged one")
-        self.name, self.revision = str(path.absolute()) if self.is_local else model, revision
+        self.name = str(path.absolute()) if self.is_local else model
+        self.revision = revision
         self._source: dict[str, Any] = {"pretrained_model_name_or_path": self.name, "revision": revision or "main"}
         if path.suffix == ".gguf":
             read_gguf_header(path)  # bounded, unlike the reader of `transformers`

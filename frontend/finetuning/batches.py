@@ -48,7 +48,8 @@ def batched(
 
     `config` is that of the model, which need not be loaded yet. `device` is the one that the user requires, if any.
     """
-    gpus, size = job.recipe.gpus, job.batch_size if job.gives_batch_size else None
+    gpus = job.recipe.gpus
+    size = job.batch_size if job.gives_batch_size else None
     loss: ModelLoss = objective.loss(settings or FinetuneSettings())
     if objective is SFT and (job.loss is not None or not _is_plain(job.data, job.validation)):
         if job.loss is None:
@@ -167,7 +168,8 @@ def _is_plain(*parts: Any) -> bool:
         if any(columns[name].dtype.kind not in "iu" for name in ("input_ids", "labels")):
             return False
         if (mask := columns.get("attention_mask")) is not None:
-            lengths, places = labelled_lengths(columns["labels"]), np.arange(mask.shape[1])
+            lengths = labelled_lengths(columns["labels"])
+            places = np.arange(mask.shape[1])
             if any(((mask[rows] == 0) & (places < lengths[rows, None])).any() for rows in in_pieces(mask)):
                 return False
     return True
@@ -185,7 +187,8 @@ def _is_large(job: Job, config: Any, device: str, tokens: float, keys: float) ->
     """
     if device == "cpu":
         return False
-    text, hidden = config.get_text_config(), _hidden_size(config)
+    text = config.get_text_config()
+    hidden = _hidden_size(config)
     inner = getattr(text, "intermediate_size", None)
     layer = hidden * (4 * hidden + 3 * inner if isinstance(inner, int) else 12 * hidden)
     layers = getattr(text, "num_hidden_layers", None) or 1

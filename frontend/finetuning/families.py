@@ -30,11 +30,15 @@ class Family:
 
 def family_of(config: Any, longest: int) -> Family:
     """By the configuration of a model of transformers, for conversations of up to `longest` tokens."""
-    text, not_packed, fused = config.get_text_config(), "", True
+    text = config.get_text_config()
+    not_packed = ""
+    fused = True
     if unknown := [one for one in (config.model_type, text.model_type) if one not in PACKED]:
-        not_packed, fused = f"packing has not been verified for {unknown[0]} models", False
+        not_packed = f"packing has not been verified for {unknown[0]} models"
+        fused = False
     elif getattr(text, "use_bidirectional_attention", None) in (True, "all") or not getattr(text, "is_causal", True):
-        not_packed, fused = "the model's attention is not causal", False
+        not_packed = "the model's attention is not causal"
+        fused = False
     elif longest > _fixed_rotation_tokens(text):
         not_packed = "the model's rotary embedding depends on the longest conversation of a batch"
     return Family(

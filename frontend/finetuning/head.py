@@ -43,7 +43,8 @@ def probed_head(model: Any, forward: Callable[[Tensor], Any]) -> Head | None:
     base = layer.get_base_layer() if isinstance(layer, LoraLayer) else layer
     if not isinstance(base, nn.Linear) or type(base).forward is not nn.Linear.forward:
         return None
-    generator, classes = torch.Generator().manual_seed(0), base.out_features
+    generator = torch.Generator().manual_seed(0)
+    classes = base.out_features
     tokens = torch.arange(_TOKENS)[None] % classes
     given = torch.randn(1, _TOKENS, classes, generator=generator) * torch.logspace(-1, 2, _TOKENS)[:, None]
     given[0, -1, 0], given[0, -1, 1 % classes] = _TINY, -_HUGE  # the second is negative, so that it adds no loss
@@ -55,7 +56,9 @@ def probed_head(model: Any, forward: Callable[[Tensor], Any]) -> Head | None:
 
 
 def _probed(model: Any, forward: Callable[[], Any], given: Tensor, tokens: Tensor) -> Head | None:
-    shapes, losses, own_function = list[torch.Size](), list[Tensor](), model.loss_function
+    shapes = list[torch.Size]()
+    losses = list[Tensor]()
+    own_function = model.loss_function
     marker = torch.zeros((), requires_grad=True)
 
     def output_layer(hidden: Tensor) -> Tensor:
@@ -75,7 +78,8 @@ def _probed(model: Any, forward: Callable[[], Any], given: Tensor, tokens: Tenso
         return None
     if losses and torch.autograd.grad(outputs.loss, given, allow_unused=True)[0] is not None:
         return None  # another term reads the logits, as a z-loss does
-    logits, loss = outputs.logits[0].detach().float(), (losses[0] if losses else outputs.loss).detach()
+    logits = outputs.logits[0].detach().float()
+    loss = (losses[0] if losses else outputs.loss).detach()
     slope, most = (float(f"{one:.7g}") for one in (logits[-1, 0].item() / _TINY, -logits[-1, 1].item()))
     softcap = most if most < math.sqrt(_HUGE) else None
     wanted = given[0, :, : logits.shape[1]].detach() * slope
@@ -96,7 +100,8 @@ def _close(found: Tensor, wanted: Tensor) -> bool:
 def replaced(module: nn.Module, name: str, function: Callable[..., Tensor]) -> Iterator[None]:
     """Only for a moment, so that the model stays an ordinary one for its owner."""
     attributes = vars(module)
-    usual, attributes[name] = attributes.get(name), function
+    usual = attributes.get(name)
+    attributes[name] = function
     try:
         yield
     finally:

@@ -87,7 +87,8 @@ def lora_job(
     terms = {**terms, "run_name": terms.get("run_name") or Path(base.name).name}
     if start is not None:
         start.check_revision(base)
-    tokenizer, length = base.tokenizer(), _max_length(settings.max_length, base.context)
+    tokenizer = base.tokenizer()
+    length = _max_length(settings.max_length, base.context)
     if settings.chat_template is not None:
         tokenizer.chat_template = settings.chat_template
     begin_phase("reading and tokenising the data")

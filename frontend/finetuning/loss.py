@@ -54,7 +54,9 @@ class ModelLoss(ABC):
     ) -> Tensor:
         """`loss_of` the summed cross entropy, or that of each token, plus the model's other terms, such as its routers'
         loss. It needs `head`."""
-        head, layer, losses = self.head, model.get_output_embeddings(), list[Tensor]()
+        head = self.head
+        layer = model.get_output_embeddings()
+        losses = list[Tensor]()
         assert head is not None
         target = targets_of(batch)
 
@@ -128,7 +130,8 @@ def with_chunked_loss(job: Job) -> Job:
 def _terms(head: Any, hidden: Tensor) -> tuple[list[Tensor], list[Tensor]]:
     """Inputs and weights whose products add up to the head's output."""
     base = head.get_base_layer() if isinstance(head, LoraLayer) else head
-    inputs, weights = [hidden], [base.weight]
+    inputs = [hidden]
+    weights = [base.weight]
     if base.bias is not None:
         inputs.append(torch.ones_like(hidden[:, :1]))
         weights.append(base.bias[:, None])

@@ -8,11 +8,15 @@ from typing import Any, Literal
 from ...protocol.errors import LocalError
 from ...protocol.limits.compute import CONTEXT_MAX
 
-EPOCHS, LEARNING_RATE, CLIP = 3, 2e-4, 1.0
+EPOCHS = 3
+LEARNING_RATE = 2e-4
+CLIP = 1.0
 BATCH_SIZE = 4  # conversations of mean length, whose tokens a step has at least if no batch size is given
 RANK = 8
 BETA, DPO_LEARNING_RATE = 0.1, 1e-5  # TRL's beta, and ten times its rate, which is meant for all weights
-CONFIG, WEIGHTS, TEMPLATE = "adapter_config.json", "adapter_model.safetensors", "chat_template.jinja"
+CONFIG = "adapter_config.json"
+WEIGHTS = "adapter_model.safetensors"
+TEMPLATE = "chat_template.jinja"
 ALL_LINEAR = "all-linear"
 QUANTIZATIONS = ("nf4",)
 _RANK_MAX = 4_096

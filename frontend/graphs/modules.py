@@ -41,7 +41,8 @@ class Transpose(nn.Module):
 
     def __init__(self, first: int, second: int) -> None:
         super().__init__()
-        self.first, self.second = first, second
+        self.first = first
+        self.second = second
 
     def forward(self, x: Tensor) -> Tensor:
         return x.transpose(self.first, self.second).contiguous()
@@ -87,7 +88,8 @@ class SelfAttention(nn.Module):
 
     def __init__(self, width: int, heads: int, causal: bool) -> None:
         super().__init__()
-        self.heads, self.causal = heads, causal
+        self.heads = heads
+        self.causal = causal
         self.qkv = nn.Linear(width, 3 * width)
         self.out = nn.Linear(width, width)
 
@@ -108,9 +110,11 @@ class TransformerBlock(nn.Module):
 
     def __init__(self, width: int, heads: int, causal: bool, inner: int, dropout: float) -> None:
         super().__init__()
-        self.norm1, self.norm2 = nn.LayerNorm(width), nn.LayerNorm(width)
+        self.norm1 = nn.LayerNorm(width)
+        self.norm2 = nn.LayerNorm(width)
         self.attention = SelfAttention(width, heads, causal)
-        self.feed1, self.feed2 = nn.Linear(width, inner), nn.Linear(inner, width)
+        self.feed1 = nn.Linear(width, inner)
+        self.feed2 = nn.Linear(inner, width)
         self.dropout = nn.Dropout(dropout)
 
     def forward(self, x: Tensor) -> Tensor:
@@ -126,7 +130,8 @@ class ResidualBlock(nn.Module):
         super().__init__()
         self.conv1 = nn.Conv2d(before, after, 3, stride, 1, bias=False)
         self.conv2 = nn.Conv2d(after, after, 3, 1, 1, bias=False)
-        self.norm1, self.norm2 = nn.BatchNorm2d(after), nn.BatchNorm2d(after)
+        self.norm1 = nn.BatchNorm2d(after)
+        self.norm2 = nn.BatchNorm2d(after)
         self.shortcut: nn.Module | None = None
         if shortcut:
             self.shortcut = nn.Sequential(nn.Conv2d(before, after, 1, stride, bias=False), nn.BatchNorm2d(after))

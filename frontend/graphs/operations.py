@@ -150,7 +150,8 @@ def _conv(rank: int) -> Callable[[Args, tuple[Shape, ...]], Shape]:
 
 def _pool(args: Args, shapes: tuple[Shape, ...]) -> Shape:
     _expect(shapes[0], 3, "channels, height and width")
-    kernel, padding = number(args, "kernel_size"), number(args, "padding")
+    kernel = number(args, "kernel_size")
+    padding = number(args, "padding")
     if padding > kernel // 2:
         raise OperationError(f"{padding} is more than half the kernel", arg="padding")
     stride = number(args, "stride") or kernel
@@ -189,7 +190,8 @@ def _softmax(args: Args, shapes: tuple[Shape, ...]) -> Shape:
 
 
 def _flatten(args: Args, shapes: tuple[Shape, ...]) -> Shape:
-    shape, start = shapes[0], number(args, "start_dim") - 1
+    shape = shapes[0]
+    start = number(args, "start_dim") - 1
     if start >= len(shape):
         raise OperationError(f"{start + 1} is not a dimension of {list(shape)} (1 is the first)", arg="start_dim")
     return (*shape[:start], math.prod(shape[start:]))
@@ -204,7 +206,8 @@ def _reshape(args: Args, shapes: tuple[Shape, ...]) -> Shape:
 
 def _transpose(args: Args, shapes: tuple[Shape, ...]) -> Shape:
     shape = list(shapes[0])
-    first, second = number(args, "dim0"), number(args, "dim1")
+    first = number(args, "dim0")
+    second = number(args, "dim1")
     for name in ("dim0", "dim1"):
         if number(args, name) > len(shape):
             raise OperationError(f"{args[name]} is not a dimension of {shape} (1 is the first)", arg=name)
@@ -213,7 +216,8 @@ def _transpose(args: Args, shapes: tuple[Shape, ...]) -> Shape:
 
 
 def _concat(args: Args, shapes: tuple[Shape, ...]) -> Shape:
-    dim, first = number(args, "dim") - 1, shapes[0]
+    dim = number(args, "dim") - 1
+    first = shapes[0]
     if dim >= len(first):
         raise OperationError(f"{dim + 1} is not a dimension of {list(first)} (1 is the first)", arg="dim")
     for other in shapes[1:]:
@@ -266,7 +270,8 @@ def _attention_scratch(args: Args, shape: Shape) -> int:
 
 
 def _transformer_parameters(args: Args) -> int:
-    width, inner = number(args, "embed_dim"), number(args, "feedforward")
+    width = number(args, "embed_dim")
+    inner = number(args, "feedforward")
     return _attention_parameters(args) + 4 * width + inner * (width + 1) + width * (inner + 1)
 
 
@@ -281,7 +286,8 @@ def has_shortcut(args: Args) -> bool:
 
 
 def _residual_parameters(args: Args) -> int:
-    before, after = number(args, "in_channels"), number(args, "out_channels")
+    before = number(args, "in_channels")
+    after = number(args, "out_channels")
     return after * 9 * (before + after) + 4 * after + int(has_shortcut(args)) * after * (before + 2)
 
 

@@ -100,7 +100,8 @@ def _printable(key: str) -> str:
 def _check_input(value: object) -> tuple[Shape, Literal["float32", "int64"]]:
     _check_keys("input", value, {"shape", "dtype"})
     assert isinstance(value, dict)
-    shape, dtype = value["shape"], value["dtype"]
+    shape = value["shape"]
+    dtype = value["dtype"]
     if not isinstance(shape, list) or not 1 <= len(shape) <= GRAPH_RANK_MAX:
         _refuse("input.shape", "is not a list of 1 to 5 sizes", "write the shape of one example")
     if not all(type(side) is int and 1 <= side <= _SIDE_MAX for side in shape):
@@ -139,7 +140,9 @@ def _check_node(position: int, value: object) -> JsonGraphNode:
     value = {"args": {}} | value if isinstance(value, dict) else value
     _check_keys(path, value, {"id", "op", "in", "args"})
     assert isinstance(value, dict)
-    name, kind, sources = value["id"], value["op"], value["in"]
+    name = value["id"]
+    kind = value["op"]
+    sources = value["in"]
     if not isinstance(name, str) or not _ID.fullmatch(name) or name == INPUT:
         _refuse(f"{path}.id", "is not an id", "a lowercase letter, then lowercase letters, digits or _, 48 at most")
     if not isinstance(kind, str) or kind not in OPS:
@@ -197,7 +200,8 @@ def _sort(nodes: dict[str, JsonGraphNode], output: str) -> list[JsonGraphNode]:
 
 
 def _ancestors(nodes: dict[str, JsonGraphNode], output: str) -> Iterator[str]:
-    seen, stack = {output, INPUT}, [output]
+    seen = {output, INPUT}
+    stack = [output]
     while stack:
         name = stack.pop()
         yield name
@@ -211,7 +215,8 @@ def _measure(shape: Shape, dtype: Literal["float32", "int64"], ordered: list[Jso
     parameters = 0
     activations = math.prod(shape)
     for node in ordered:
-        op, path = OPS[node.op], f"nodes[{node.position}]"
+        op = OPS[node.op]
+        path = f"nodes[{node.position}]"
         sources = tuple(shapes[source] for source in node.inputs)
         indices = dtype == "int64" and INPUT in node.inputs
         if indices != op.takes_indices:

@@ -57,7 +57,8 @@ def read_request(path: Path) -> GraphJobRequest:
         fix = 'write {"model_definition": GRAPH, "dataset_uri": DATA}; see docs/graph.md'
         raise LocalError("is not a job", field="job", fix=fix)
     request = _converted(_from_tables(fields) if is_toml and FIELD not in fields else fields)
-    graph, data = request.model_definition, request.dataset_uri
+    graph = request.model_definition
+    data = request.dataset_uri
     if isinstance(graph, str) and not graph.lstrip().startswith("{"):
         graph = read_text(path.parent / graph, FIELD, GRAPH_MAX_BYTES)
     if not is_ipfs(data) and re.match(r"\w+://", data):

@@ -13,8 +13,10 @@ from enum import IntEnum
 
 from blake3 import blake3
 
-RAW, DAG_PB = 0x55, 0x70
-IDENTITY, SHA2_256 = 0x00, 0x12
+RAW = 0x55
+DAG_PB = 0x70
+IDENTITY = 0x00
+SHA2_256 = 0x12
 CID_MAX_CHARS = 400  # an inline CID holds up to 128 bytes
 DIGEST_MIN_BYTES = 20  # a shorter hash would prove nothing
 _HASHES: dict[int, Callable[[bytes], bytes]] = {
@@ -117,7 +119,8 @@ def parse_block(cid: Cid, block: bytes) -> UnixFsNode:
     """The node in a block that matches `cid`."""
     if cid.codec == RAW:
         return UnixFsNode(NodeType.RAW, block)
-    links, unixfs = list[tuple[bytes, Cid]](), b""
+    links = list[tuple[bytes, Cid]]()
+    unixfs = b""
     for number, value in _fields(block):
         if number == 1:
             unixfs = _bytes(value)
@@ -129,7 +132,8 @@ def parse_block(cid: Cid, block: bytes) -> UnixFsNode:
     if last.get(1) not in list(NodeType):
         raise ValueError("a block is not UnixFS")
     sizes = tuple(size for number, value in fields if number == 4 for size in _numbers(value))
-    kind, fanout = NodeType(_number(last[1])), _number(last.get(6, 0))
+    kind = NodeType(_number(last[1]))
+    fanout = _number(last.get(6, 0))
     node = UnixFsNode(kind, _bytes(last.get(2, b"")), tuple(links), sizes, fanout)
     if node.is_file and (len(sizes) != len(links) or last.get(3, node.size) != node.size):
         raise ValueError("the sizes in a block do not add up")

@@ -22,7 +22,8 @@ from ...protocol.errors import LocalError, TransientError
 from ...protocol.retry import CLIENT_DELAYS_S, retry_blocking
 from .blocks import Cid
 
-API, GATEWAY = "CYXNODE_IPFS_API", "CYXNODE_IPFS_GATEWAY"
+API = "CYXNODE_IPFS_API"
+GATEWAY = "CYXNODE_IPFS_GATEWAY"
 START_KUBO = f"start Kubo with `ipfs daemon`, or set {API} to its RPC address"
 _MULTIADDR = re.compile(r"/(?:ip4|ip6|dns[46]?)/([^/]+)/tcp/([0-9]+)(?:/(http|https|tls/http))?/?")
 _ADD_OPTIONS = {
@@ -75,7 +76,8 @@ class IpfsServer:
 
     def pin(self, data: bytes | memoryview) -> str:
         """Add and pin a result; returns its URI, which is the one in its receipt."""
-        cid, view = cid_of(data), memoryview(data)
+        cid = cid_of(data)
+        view = memoryview(data)
         boundary = cid  # data cannot contain its own hash
 
         def body() -> Iterator[bytes]:
@@ -84,7 +86,8 @@ class IpfsServer:
             yield f"\r\n--{boundary}--\r\n".encode()
 
         def add() -> bytes:
-            url, headers = f"{self.url}/api/v0/add", {"content-type": f"multipart/form-data; boundary={boundary}"}
+            url = f"{self.url}/api/v0/add"
+            headers = {"content-type": f"multipart/form-data; boundary={boundary}"}
             return self._ask(http, "POST", url, params=_ADD_OPTIONS, headers=headers, content=body())
 
         with self.connect() as http:

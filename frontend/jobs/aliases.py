@@ -154,13 +154,15 @@ _TRANSLATED: Mapping[str, Callable[[Any], Settings]] = {
 def resolve_aliases(given: Mapping[str, Any]) -> Settings:
     """The same settings under our names. Capitals count as small letters. Raises LocalError where two names say
     different things, and for what is in UNSUPPORTED."""
-    found, said_by = Settings(), dict[str, str]()
+    found = Settings()
+    said_by = dict[str, str]()
 
     def put(name: str, settings: Settings) -> None:
         for setting, value in settings.items():
             if setting in found and not _same(found[setting], value):
                 raise LocalError(f"conflicts with {said_by[setting]}", field=name, fix="give only one of the two")
-            found[setting], said_by[setting] = value, name
+            found[setting] = value
+            said_by[setting] = name
 
     gpus = next((value for name, value in given.items() if SYNONYMS.get(name.lower(), name.lower()) == "gpus"), None)
     gpus = getattr(given.get("recipe"), "gpus", 1) if gpus is None else gpus
@@ -196,7 +198,8 @@ def _same(one: Any, other: Any) -> bool:
 
 def _trainers_interval(found: Settings, strategy: str) -> Settings:
     """What `eval_strategy` or `save_strategy` stands for. It takes that out of `found`."""
-    kind, name = found.pop(strategy), strategy.replace("strategy", "steps")
+    kind = found.pop(strategy)
+    name = strategy.replace("strategy", "steps")
     if found.get(name) is None:
         found.pop(name, None)
     if kind == "epoch":
@@ -212,7 +215,8 @@ def _trainers_interval(found: Settings, strategy: str) -> Settings:
 
 def _trainers_schedule(found: Settings) -> Settings:
     """What `lr_scheduler_type` stands for. It takes the settings that belong to it out of `found`."""
-    kind, more = found.pop("lr_scheduler_type"), found.pop("lr_scheduler_kwargs", None)
+    kind = found.pop("lr_scheduler_type")
+    more = found.pop("lr_scheduler_kwargs", None)
     if kind == "constant" and found.get("warmup"):
         fix = 'give "constant_with_warmup"'
         raise LocalError('"constant" would ignore the warm-up', field="lr_scheduler_type", fix=fix)

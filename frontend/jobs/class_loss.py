@@ -113,7 +113,8 @@ def counting_items(step: Step, needed: Callable[[ClassLossCall], bool]) -> Step:
         if len({(id(call.target), id(call.weight), call.ignore_index) for call in means}) != 1 or not needed(means[0]):
             return found
         count, denominator = means[0].counts()
-        some, counts = count != 0, {LOSS_ITEMS: denominator, METRIC_ITEMS: count.float()}
+        some = count != 0
+        counts = {LOSS_ITEMS: denominator, METRIC_ITEMS: count.float()}
         return {**{name: _or_zero(some, value) for name, value in results.items()}, **counts}
 
     return counted

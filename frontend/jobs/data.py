@@ -167,7 +167,9 @@ def with_pixels(train: Columns) -> Columns:
 
 
 def _of_loader(job: Job, share: float | None) -> tuple[Recorded, Columns | None]:
-    loader, held_out, notes = job.data, None, []
+    loader = job.data
+    held_out = None
+    notes = []
     if job.size is not None or job.categorical:
         fix = "leave it out, and change the examples in your Dataset"
         raise LocalError("does not apply to a DataLoader", field="size" if job.size else "categorical", fix=fix)
@@ -195,7 +197,8 @@ def _of_loader(job: Job, share: float | None) -> tuple[Recorded, Columns | None]
 
 def _of_examples(job: Job, share: float | None) -> tuple[Recorded, Columns | None]:
     """A source that is read once and split. A Dataset that draws anew is then read again for each further epoch."""
-    length, notes = training_length(job), list[str]()
+    length = training_length(job)
+    notes = list[str]()
     if isinstance(job.data, DataLoader):
         if length.max_steps is not None:
             message = "cannot be a fraction of a stream that may never end"
@@ -211,7 +214,8 @@ def _of_examples(job: Job, share: float | None) -> tuple[Recorded, Columns | Non
     held_out: Columns | None
     if share and origins is not None:
         trained, held = split_rows(columns.rows, share, groups=origins)
-        train, held_out = columns.take(trained), columns.take(held)
+        train = columns.take(trained)
+        held_out = columns.take(held)
     else:
         train, held_out = split(columns, share or 0)
     if columns.held_out and not share:

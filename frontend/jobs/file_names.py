@@ -80,7 +80,8 @@ def settings_in(found: Mapping[str, Any], path: Path, terms: Collection[str]) ->
 
 def _is_also_setting(name: str, key: str, found: Mapping[str, Any]) -> bool:
     """Whether a name that the file reads itself is meant for us too."""
-    value, setting = found[name], SYNONYMS.get(key, key)
+    value = found[name]
+    setting = SYNONYMS.get(key, key)
     if key in UNSUPPORTED or (name != setting and setting in found):
         return False  # the file has passed it on
     if isinstance(value, Optimizer | LRScheduler):

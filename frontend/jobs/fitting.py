@@ -52,7 +52,8 @@ def fitted(
     model: nn.Module, loss: Any, metrics: Sequence[str | Measure] | str | None, train: Columns, held_out: Columns | None
 ) -> Fitted:
     """What is to be captured. Raises LocalError where model, loss and data do not belong together."""
-    loss, wanted = named_loss(loss), [metrics] if isinstance(metrics, str) else metrics
+    loss = named_loss(loss)
+    wanted = [metrics] if isinstance(metrics, str) else metrics
     loss = as_compared(loss, model, tensors_of(train, slice(2)))
     pairs = set(train) == {"x", "y"} and (train.as_tuple or (train["x"].ndim > 1 and not takes(model, train)))
     if not pairs and (is_torchs(loss) or (loss is None and not takes(model, train))):
@@ -124,7 +125,8 @@ def _compared(
             measures = {name: ignoring(one, ignored) for name, one in measures.items()}
 
     def step(module: nn.Module, batch: Mapping[str, Tensor]) -> Mapping[str, Tensor]:
-        found, target = main_output(module(seen(batch["x"]))), batch["y"]
+        found = main_output(module(seen(batch["x"])))
+        target = batch["y"]
         return {"loss": chosen(found, target)} | {name: one(found, target) for name, one in measures.items()}
 
     return Fitted(step, train, held_out, whole_metrics, seen.notes)

@@ -43,7 +43,8 @@ def _long_rope(self: Any, *args: Any, **named: Any) -> Any:
 
 
 def _experts(self: Any, hidden_states: Tensor, top_k_index: Tensor, top_k_weights: Tensor) -> Tensor:
-    (tokens, chosen), experts = top_k_index.shape, top_k_index.reshape(-1)
+    (tokens, chosen) = top_k_index.shape
+    experts = top_k_index.reshape(-1)
 
     def project(rows: Tensor, name: str) -> Tensor:
         weight = getattr(self, name)
@@ -67,7 +68,8 @@ def _delta_net(self: Any, hidden_states: Tensor, attention_mask: Tensor | None =
     if attention_mask is not None:
         hidden_states = (hidden_states * attention_mask[:, :, None]).to(hidden_states.dtype)
 
-    projected, taps = self.in_proj_qkv(hidden_states), self.conv1d.weight[:, 0].float().unbind(1)
+    projected = self.in_proj_qkv(hidden_states)
+    taps = self.conv1d.weight[:, 0].float().unbind(1)
     mixed = projected * taps[-1]
     for back in range(1, min(len(taps), tokens)):
         earlier = functional.pad(projected[:, :-back], (0, 0, back, 0)).masked_fill(positions[..., None] < back, 0)

@@ -65,7 +65,8 @@ def _with_classes_last(job: Job, graph: JsonGraph) -> Job:
 
 
 def _sequence_loss(module: nn.Module, batch: Mapping[str, Tensor]) -> dict[str, Tensor]:
-    logits, targets = module(batch["x"]).flatten(0, -2), batch["y"].flatten().long()
+    logits = module(batch["x"]).flatten(0, -2)
+    targets = batch["y"].flatten().long()
     accuracy = (logits.argmax(-1) == targets).sum() / (targets >= 0).sum().clamp(min=1)
     return {"loss": functional.cross_entropy(logits, targets), "accuracy": accuracy}
 

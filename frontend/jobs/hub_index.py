@@ -171,7 +171,9 @@ def _read_file(repository: str, revision: str, path: str, gated: bool) -> Remote
     facts = hf.get_hf_file_metadata(
         hf.hf_hub_url(repository, path, revision=revision), token=gated, timeout=HUB_TIMEOUT_S, retry_on_errors=True
     )
-    commit, digest, size = facts.commit_hash or "", facts.etag or "", facts.size or 0
+    commit = facts.commit_hash or ""
+    digest = facts.etag or ""
+    size = facts.size or 0
     if not re.fullmatch(r"[0-9a-f]{64}", digest) or not re.fullmatch(r"[0-9a-f]{40}", commit):
         raise LocalError(
             f"the hub names no SHA-256 and commit for {name}", field="hub", fix="store it with Git LFS or Xet"
@@ -193,7 +195,8 @@ def _read_part(file: RemoteFile | HubFile, start: int, count: int) -> bytes:
 
 def _read_range(url: str, start: int, count: int, gated: bool) -> bytes:
     """`huggingface_hub` retries until a response begins; one that breaks off is resumed here."""
-    data, pauses = bytearray(), iter(HUB_PAUSES_S)
+    data = bytearray()
+    pauses = iter(HUB_PAUSES_S)
     while (had := len(data)) < count:
         headers = {"Range": f"bytes={start + had}-{start + count - 1}", "Accept-Encoding": "identity"}
         headers |= hf.utils.build_hf_headers(token=gated)  # httpx drops the token at a redirect to another host

@@ -79,7 +79,8 @@ def _index(repository: str, revision: str, weights: str) -> dict[str, RemoteTens
 
 def shapes_only(build: Callable[[], object]) -> nn.Module:
     """What `build` returns, with placeholders that name no real file: to check a job, never to order it."""
-    model, file = _without_weights(build), RemoteFile("none/none", "0" * 40, WEIGHTS, bytes(32), STORED_MAX_BYTES, b"")
+    model = _without_weights(build)
+    file = RemoteFile("none/none", "0" * 40, WEIGHTS, bytes(32), STORED_MAX_BYTES, b"")
     for tensor, names in _with_names(model.named_parameters(remove_duplicate=False)):
         remote = RemoteTensor(file, names[0], _name(tensor.dtype), tuple(tensor.shape), 0)
         _assign(model, names, nn.Parameter(Placeholder(tensor.shape, tensor.dtype, remote, tensor.dtype), False))
@@ -104,7 +105,8 @@ def link_to_hub(model: Module, repository: str, *, revision: str = "main", weigh
     A job then uploads only the weights that are trainable or differ from the repository's at submission. Raises
     LocalError, or TransientError if the hub does not respond.
     """
-    checkpoint, linked = StoredWeights(model, read_index(repository, revision, weights)), 0
+    checkpoint = StoredWeights(model, read_index(repository, revision, weights))
+    linked = 0
     for tensor, names in _with_names(model.named_parameters(remove_duplicate=False)):
         remote = checkpoint.find(names)
         if isinstance(remote, RemoteTensor) and remote.shape == tensor.shape and remote.dtype in FLOAT_TYPES:
@@ -121,7 +123,8 @@ def _configuration(architecture: Any, file: RemoteFile, config: dict[str, Any]) 
     from transformers import AutoConfig
     from transformers.utils import find_adapter_config_file
 
-    repository, source = file.repository, {"revision": file.revision, "token": file.gated}
+    repository = file.repository
+    source = {"revision": file.revision, "token": file.gated}
     reader = getattr(architecture, "config_class", None) or AutoConfig
     safely = {"trust_remote_code": False} if reader is AutoConfig else {}
     settings, unknown = reader.from_pretrained(repository, return_unused_kwargs=True, **source, **safely, **config)
@@ -164,7 +167,8 @@ def _fill(model: nn.Module, index: Mapping[str, RemoteTensor], dtype: torch.dtyp
     for pattern in load:
         if not any(fnmatchcase(name, pattern) for _, names in parameters for name in names):
             raise LocalError(f"{pattern!r} matches no weight", field="load", fix="see model.named_parameters()")
-    checkpoint, new = StoredWeights(model, index), []
+    checkpoint = StoredWeights(model, index)
+    new = []
     _check_fit(model, checkpoint, next(iter(index.values())).file.repository)
     if checkpoint.rearranged:
         message = "is stored in a layout that only from_pretrained can convert"
@@ -237,7 +241,8 @@ def _check_fit(model: nn.Module, checkpoint: StoredWeights, repository: str) -> 
     """By the headers, before any download. Only a head may be missing: no other weight becomes random numbers."""
     parameters = _with_names(model.named_parameters(remove_duplicate=False))
     missing = {id(one): names for one, names in parameters if _checked(checkpoint.find(names), one, names[0]) is None}
-    persistent, base = model.state_dict(keep_vars=True), getattr(model, "base_model_prefix", "")
+    persistent = model.state_dict(keep_vars=True)
+    base = getattr(model, "base_model_prefix", "")
     for buffer, names in _with_names(model.named_buffers(remove_duplicate=False)):
         if names[0] in persistent:
             _checked(checkpoint.find(names), buffer, names[0])
@@ -282,7 +287,8 @@ def _assign(model: nn.Module, names: list[str], parameter: nn.Parameter) -> None
 
 
 def _downloaded(remote: StoredWeight) -> Tensor:
-    dtype, data = getattr(torch, remote.dtype), bytearray().join(part.download() for part in remote.parts)
+    dtype = getattr(torch, remote.dtype)
+    data = bytearray().join(part.download() for part in remote.parts)
     if not data:
         return torch.empty(remote.shape, dtype=dtype)
     return torch.frombuffer(data, dtype=dtype).reshape(remote.shape)

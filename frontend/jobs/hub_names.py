@@ -66,7 +66,8 @@ class StoredWeights:
         from transformers import core_model_loading as loading
         from transformers.conversion_mapping import get_model_conversion_mapping
 
-        mapping, own = get_model_conversion_mapping(model), model.state_dict(keep_vars=True)
+        mapping = get_model_conversion_mapping(model)
+        own = model.state_dict(keep_vars=True)
         renamings = [one for one in mapping if isinstance(one, loading.WeightRenaming)]
         converters = [one for one in mapping if isinstance(one, loading.WeightConverter)]
         by_pattern = {pattern: one for one in converters for pattern in one.source_patterns}

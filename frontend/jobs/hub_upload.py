@@ -45,7 +45,8 @@ def with_weights_uploaded(request: JobRequest) -> JobRequest:
     check_upload_size(
         sum(math.prod(one.held.shape) * min(SIZES[one.stored_dtype], SIZES[one.held.dtype]) for one in absent)
     )
-    size, repository = size_text(order.hub_bytes), order.gated_files[0].repository
+    size = size_text(order.hub_bytes)
+    repository = order.gated_files[0].repository
     tell([f"no node with access to {repository} took the job: downloading its {size} of weights, to upload them"])
     files = {file.cid: verified_file(file).data for file in order.hub_files}
     tensors = check_order(order, {**request.blobs, **files}).frozen.tensors
@@ -58,7 +59,8 @@ def with_weights_uploaded(request: JobRequest) -> JobRequest:
 
 def _as_uploaded(tensor: FrozenTensor) -> Array:
     """Nodes widen an upload to float32, and convert it to no other type."""
-    array, held = tensor.array, tensor.held
+    array = tensor.array
+    held = tensor.held
     if array is None:
         array = np.frombuffer(joined(tensor.parts), tensor.parts[0].dtype).reshape(held.shape)
     if held.dtype in ("float32", tensor.stored_dtype):

@@ -170,7 +170,8 @@ def verified_file(file: RemoteFile | HubFile) -> np.memmap:
 
 def _compared(file: RemoteFile, tensors: Mapping[str, Tensor]) -> set[str]:
     """Names of those that equal the file's."""
-    data, equal = verified_file(file), set()
+    data = verified_file(file)
+    equal = set()
     for name, tensor in tensors.items():
         remote: RemoteTensor = getattr(tensor, LINK)
         stored = np.asarray(data[remote.offset : remote.offset + remote.nbytes]).view(TYPES[remote.dtype])

@@ -75,7 +75,8 @@ def prepare(job: Job, attach: Attach | None = None) -> PreparedJob:
     layers = few_layers(job.model) if is_objective(job.loss) else nullcontext()
     with layers, traceable(step), following_autocast(job.recipe.precision), untouched(step):
         fit = fitted(job.model, job.loss, job.metrics, data.train, data.held_out)
-    train, held_out = fit.train, fit.held_out
+    train = fit.train
+    held_out = fit.held_out
     if fit.whole_metrics and held_out is not None and stays_shapes_only(job.model):
         message = f"{next(iter(fit.whole_metrics))} is computed on this machine, where the model cannot run"
         raise LocalError(message, field="metrics", fix="leave it out, or return it from your loss for each batch")

@@ -119,7 +119,8 @@ def _calls(loss: Any, module: nn.Module, batch: Parts) -> bool:
     """Whether it is a step: by its names, or since it calls the module or a part of it."""
     if _has_names_of_a_step(loss):
         return True
-    called, parts = list[bool](), set(module.modules())
+    called = list[bool]()
+    parts = set(module.modules())
     with register_module_forward_pre_hook(lambda part, _: called.append(True) if part in parts else None):
         try:
             loss(module, batch)

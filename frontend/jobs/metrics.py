@@ -29,10 +29,12 @@ def mae(output: Tensor, target: Tensor) -> Tensor:
 def f1(output: Tensor, target: Tensor) -> Tensor:
     """Harmonic mean of precision and recall: of class 1 when there are two, else the mean over the classes that there
     are among outputs or targets."""
-    found, classes = output.argmax(1), output.shape[1]
+    found = output.argmax(1)
+    classes = output.shape[1]
     scores = []
     for label in range(classes) if classes > 2 else (1,):
-        said, true = found == label, target == label
+        said = found == label
+        true = target == label
         if bool(said.any() | true.any()):
             scores.append(2 * (said & true).sum() / (said.sum() + true.sum()))
     return torch.stack(scores).mean() if scores else torch.tensor(0.0)
@@ -51,14 +53,16 @@ def _area(score: Tensor, positive: Tensor) -> Tensor:
     score = score.contiguous()
     ordered = score.sort().values
     ranks = (torch.searchsorted(ordered, score) + torch.searchsorted(ordered, score, right=True) + 1) / 2
-    yes, no = positive.sum(), (~positive).sum()
+    yes = positive.sum()
+    no = (~positive).sum()
     area: Tensor = (ranks[positive].sum() - yes * (yes + 1) / 2) / (yes * no)
     return area
 
 
 def r2(output: Tensor, target: Tensor) -> Tensor:
     """Share of the targets' variance that the outputs explain; the mean over several targets."""
-    output, target = output.double().flatten(1), target.double().flatten(1)
+    output = output.double().flatten(1)
+    target = target.double().flatten(1)
     return (1 - (output - target).square().sum(0) / (target - target.mean(0)).square().sum(0)).mean()
 
 
@@ -98,7 +102,8 @@ def measures_of(
     """Those of each batch, and those of all held-out examples. `classed`: targets are classes."""
     if wanted is None:
         return ({"accuracy": accuracy} if classed else {}), {}
-    found, whole = dict[str, Measure](), dict[str, Measure | None]()
+    found = dict[str, Measure]()
+    whole = dict[str, Measure | None]()
     for one in wanted:
         if not isinstance(one, str):
             found[getattr(one, "__name__", f"metric{len(found)}")] = one

@@ -79,7 +79,8 @@ def warn_of_incomplete_adapter(model: nn.Module, captured: CapturedTraining) -> 
     peft = sys.modules.get("peft")
     if peft is None or not isinstance(model, peft.PeftModel):
         return
-    document, tensors = decode_document(captured.document), model.state_dict(keep_vars=True)
+    document = decode_document(captured.document)
+    tensors = model.state_dict(keep_vars=True)
     saved = set(map(id, _saved_by_peft(peft, model, tensors)))
     left_out = {name: one for name, one in tensors.items() if id(one) not in saved}
     fix = "name the module in modules_to_save, or keep run.state_dict() too"

@@ -44,7 +44,8 @@ def set_unsaved(model: nn.Module, tensors: Mapping[str, Tensor]) -> None:
 @contextmanager
 def using_weights(model: nn.Module, weights: Mapping[str, Array]) -> Iterator[None]:
     """While the context is open the model has these weights, by their names in a result."""
-    own, unsaved = model.state_dict(), unsaved_tensors(model)
+    own = model.state_dict()
+    unsaved = unsaved_tensors(model)
     kept = {name: own[name].clone() for name in weights if name in own}
     model.load_state_dict({name: shared_tensor(weights[name]) for name in kept}, strict=False)
     set_unsaved(model, {name: shared_tensor(weights[name]) for name in weights.keys() & unsaved.keys()})
@@ -177,7 +178,9 @@ def output_of(model: nn.Module, x: Tensor) -> Any:
 
 def _misfit(model: nn.Module, x: Tensor) -> str:
     """The layer with weights at which examples get stuck; empty where it is the first one, or none."""
-    inside, passed, hooks = list[str](), list[str](), []
+    inside = list[str]()
+    passed = list[str]()
+    hooks = []
     for name, layer in model.named_modules():
         if name and next(layer.parameters(recurse=False), None) is not None:
             hooks.append(layer.register_forward_pre_hook(lambda layer, _, name=name: inside.append(f"{name}, {layer}")))

@@ -115,7 +115,8 @@ def _check_group(kind: type[GroupStep], settings: Mapping[str, Matrix], column: 
     for name, values in settings.items():
         low, high = kind.ranges[name]
         if len(outside := np.flatnonzero(~((values >= low) & (values <= high)))):
-            said, step = kind.torch_names.get(name, name), int(outside[0])
+            said = kind.torch_names.get(name, name)
+            step = int(outside[0])
             message = f"{said} of group {column} is {values[step]:g}" + f" at step {step}" * (len(values) > 1)
             raise LocalError(message, field=field, fix=f"keep it between {low:g} and {high:g}")
     if said := kind.unsteady_setting(settings):

@@ -140,7 +140,8 @@ def named_blobs(parts: Sequence[bytes | memoryview | None]) -> tuple[list[str | 
 def memory_of(needed_bytes: int, terms: JobTerms) -> dict[str, int]:
     """Two fields of `OrderSize`. A user may ask workers for more than the order needs; jurors need only that."""
     needed_mb = -(-needed_bytes // MICRO)
-    juror_mb, asked_mb = max(MEMORY_LEAST_MB, needed_mb), terms.min_memory_mb
+    juror_mb = max(MEMORY_LEAST_MB, needed_mb)
+    asked_mb = terms.min_memory_mb
     return {
         "memory_mb": max(asked_mb or MEMORY_LEAST_MB, needed_mb),
         "juror_memory_mb": juror_mb if asked_mb > juror_mb else 0,

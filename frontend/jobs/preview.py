@@ -39,7 +39,8 @@ def preview_of(train: Columns, tokenizer: Any, objective: str = "", names: Seque
 
 def _runs(row: dict[str, Array], tokenizer: Any) -> Runs:
     """The first conversation of a row, up to its last label."""
-    tokens, trained = row["input_ids"], row["labels"] != IGNORED
+    tokens = row["input_ids"]
+    trained = row["labels"] != IGNORED
     trained[0] = False  # nothing predicts the first token
     if not trained.any():
         return ()
@@ -47,7 +48,9 @@ def _runs(row: dict[str, Array], tokenizer: Any) -> Runs:
     start = max((at for at in starts if at <= trained.argmax()), default=0)
     end = min((at for at in starts if at > start), default=len(tokens))
     end = int(np.flatnonzero(trained[:end])[-1]) + 1
-    runs, at, shown = list[tuple[str, bool]](), start, 0
+    runs = list[tuple[str, bool]]()
+    at = start
+    shown = 0
     for is_trained, run in groupby(trained[start:end].tolist()):
         if len(runs) == _RUNS_MAX:
             return (*runs, ("…", False))

@@ -37,7 +37,8 @@ def check_outputs(checked: CheckedPredictions) -> None:
     """The same for the first batch of predictions."""
     if _RUNS * checked.used.operations > LOCAL_STEP_MAX_FLOP:
         return
-    compute, batch = BatchPredictor(checked, _CPU), checked.order.first_batch
+    compute = BatchPredictor(checked, _CPU)
+    batch = checked.order.first_batch
     try:
         own = compute.outputs(batch)
     except OrderAtFault as fault:

@@ -67,7 +67,8 @@ class ArrowSource:
         names = chosen_columns(self.schema, reading.keep, self.source)
         kinds = {name: self.schema.field(name).type for name in names}
         classes = {name: self.labels[name] for name in names if name in self.labels}
-        values, notes = dict[str, dict[str, float]](), list[str]()
+        values = dict[str, dict[str, float]]()
+        notes = list[str]()
         asked = {name for name in reading.categorical if name in kinds and not kinds[name].num_fields} - {*classes}
         texts = [name for name in names if is_text(kinds[name]) or name in asked]
         all_found = self._texts(texts)
@@ -146,7 +147,8 @@ class ArrowSource:
         """What `is_image` describes, one at a time."""
         for scalar in column:
             picture = scalar.as_py() or {}
-            data, path = picture.get("bytes"), picture.get("path")
+            data = picture.get("bytes")
+            path = picture.get("path")
             if not isinstance(data, bytes) and not (self.paths and isinstance(path, str)):
                 fix = "store the bytes of each image, as push_to_hub of Hugging Face does"
                 raise LocalError("has a row without the bytes of its image", field=self.source, fix=fix)
@@ -155,7 +157,8 @@ class ArrowSource:
     def _numbers(self, column: Any, name: str, row: int) -> Array:
         from pyarrow import compute, types
 
-        rows, sides = len(column), list[int]()
+        rows = len(column)
+        sides = list[int]()
         if hasattr(column.type, "storage_type"):
             column = column.cast(column.type.storage_type)
         while _is_list(column.type):

@@ -47,7 +47,8 @@ def _text_windows(record: ChatRecord, encoder: ChatEncoder, changes: Changes) ->
 def encoded(conversation: ChatTranscript, record: ChatRecord, encoder: ChatEncoder, changes: Changes) -> list[Example]:
     """By the chat template. Raises ConversationError."""
     given, converted = encoder.adapt_calls(conversation)
-    conversation, formatted = encoder.without_repeats(given), encoder.special.is_formatted(given)
+    conversation = encoder.without_repeats(given)
+    formatted = encoder.special.is_formatted(given)
     examples = encoder.encode(conversation)
     answers = [conversation.messages[index] for index in conversation.answers]
     changes.add(_REPEATED, record, conversation.messages != given.messages)
@@ -67,7 +68,8 @@ def encoded(conversation: ChatTranscript, record: ChatRecord, encoder: ChatEncod
 
 def truncated(examples: list[Example], record: ChatRecord, changes: Changes) -> list[Example]:
     """Those that have something to learn within the maximum length, cut there. Raises ConversationError."""
-    length, longest = changes.length, max(len(one.tokens) for one in examples)
+    length = changes.length
+    longest = max(len(one.tokens) for one in examples)
     if length is None and longest > CONTEXT_MAX:
         raise ConversationError(f" has {longest} tokens", f"give a maximum length of up to {CONTEXT_MAX}")
     if not all(_is_trainable(one.labels) for one in examples):

@@ -85,7 +85,8 @@ def parse_text(record: Any) -> tuple[str, list[str]]:
     """The text, and the columns that are not used. Raises ConversationError."""
     columns = columns_of(record)
     _refuse_other_tasks(columns)
-    text, unused = _cell(columns.pop("text"), "text"), _unused(columns)
+    text = _cell(columns.pop("text"), "text")
+    unused = _unused(columns)
     if others := [name for name in unused if name in _NOT_BESIDE_TEXT]:
         fix = "remove that column to learn the whole text, or name the two columns prompt and completion"
         raise ConversationError(f" is ambiguous: it has the columns text and {others[0]}", fix)
@@ -142,7 +143,8 @@ def _take_messages(columns: dict[str, Any]) -> tuple[list[Any], bool]:
         found = f", only {shortened(', '.join(columns), 120)}" if columns else ""
         raise ConversationError(f" has no messages{found}", _FORMS)
     prompt, completion = (columns.pop(name) for name in names)
-    asked, answered = as_messages(prompt), as_messages(completion)
+    asked = as_messages(prompt)
+    answered = as_messages(completion)
     is_completion = names == _PAIR_COLUMNS[0] and asked is None and answered is None
     if asked is None:
         context = [columns.pop(name) for name in _CONTEXT_COLUMNS if name in columns]
@@ -196,7 +198,8 @@ def _message(raw: Any, where: str) -> tuple[Message, bool]:
     if "function_call" in message:
         calls.append(message.pop("function_call"))
     if spelled == "function_call":
-        called, content = decoded(content), None
+        called = decoded(content)
+        content = None
         calls += called if isinstance(called, list) else [called]
     if calls and role != "assistant":
         raise ConversationError(f"{where} calls a tool, and is not the assistant's", "correct its role")

@@ -22,7 +22,8 @@ class ConversationError(Exception):
 
     def __init__(self, problem: str, fix: str) -> None:
         super().__init__(problem)
-        self.problem, self.fix = problem, fix
+        self.problem = problem
+        self.fix = fix
 
 
 def flag_of(value: Any) -> bool | None:
@@ -93,9 +94,11 @@ def _span_flags(spans: Any, length: int) -> set[bool]:
     """Of Axolotl's character spans, which include their last offset. Text outside them is not trained."""
     if not isinstance(spans, list) or not all(isinstance(span, Mapping) for span in spans):
         return {True, False}
-    flags, covered = {flag_of(span.get("train")) is not False for span in spans}, 0
+    flags = {flag_of(span.get("train")) is not False for span in spans}
+    covered = 0
     for span in spans:
-        begin, end = span.get("begin_offset"), span.get("end_offset")
+        begin = span.get("begin_offset")
+        end = span.get("end_offset")
         if isinstance(begin, int) and isinstance(end, int) and begin <= covered:
             covered = max(covered, end + 1)
     return flags if covered >= length else flags | {False}
@@ -107,7 +110,10 @@ class LabelColumn:
     It is one if there are further classes, or if each of the two stands for one answer, to different prompts."""
 
     def __init__(self) -> None:
-        self._first_bad, self._count, self._other_classes, self._contradicts = "", 0, False, False
+        self._first_bad = ""
+        self._count = 0
+        self._other_classes = False
+        self._contradicts = False
         self._answers = dict[bool, int]()
         self._prompts = dict[int, bool]()
 
@@ -119,7 +125,8 @@ class LabelColumn:
             self._other_classes = True
             return
         self._first_bad, self._count = self._first_bad or ("" if good else place), self._count + 1
-        prompt, answer = hash(tuple(texts[:-1])), hash(texts[-1])
+        prompt = hash(tuple(texts[:-1]))
+        answer = hash(texts[-1])
         self._contradicts |= self._answers.setdefault(good, answer) != answer
         if len(self._prompts) < _PROMPTS_KEPT:
             self._contradicts |= self._prompts.setdefault(prompt, good) != good

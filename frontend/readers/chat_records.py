@@ -113,14 +113,19 @@ def _json_records(path: Path) -> Iterator[ChatRecord]:
 
 def _document_records(text: str, path: Path) -> Iterator[ChatRecord]:
     """Values are decoded one at a time, so that each knows its line and a bad one stops the reading early."""
-    decoder, at, line, counted = json.JSONDecoder(), _skip(text, 0), 1, 0
+    decoder = json.JSONDecoder()
+    at = _skip(text, 0)
+    line = 1
+    counted = 0
     # A file of bare message lists, one a line, begins like an array of records.
     in_array = text.startswith("[", at) and not re.match(r'\[\s*\{\s*"(role|from|content|value)"', text[at : at + 999])
     at = _skip(text, at + in_array)
     one_line = "\n" not in text.strip()
     count = 0
     while at < len(text) and not (in_array and text[at] == "]"):
-        line, counted, count = line + text.count("\n", counted, at), at, count + 1
+        line = line + text.count("\n", counted, at)
+        counted = at
+        count = count + 1
         try:
             value, at = decoder.raw_decode(text, at)
         except (ValueError, RecursionError) as error:
@@ -154,7 +159,8 @@ def _csv_records(path: Path) -> Iterator[ChatRecord]:
                 if not (header := file.readline(CHAT_RECORD_MAX_CHARS)):
                     return
                 line += 1
-            delimiter, first_line = max(_DELIMITERS, key=header.count), line
+            delimiter = max(_DELIMITERS, key=header.count)
+            first_line = line
             names = [name.strip() for name in next(csv.reader([header], delimiter=delimiter, skipinitialspace=True))]
             if len(set(filter(None, names))) != len(list(filter(None, names))):
                 raise LocalError("has two columns of the same name", field=str(path), fix="rename one of them")

@@ -87,12 +87,14 @@ class ChatEncoder:
         if self._prefixes is not None:
             self._prefixes.set_conversation(self._render(conversation, conversation.messages))
         answers = {index: self._answer(conversation, index) for index in conversation.answers}
-        examples, count = [], len(conversation.messages)
+        examples = []
+        count = len(conversation.messages)
         while answers:
             last = answers.get(count - 1)
             tokens = last.tokens if last else self._tokens(conversation, conversation.messages[:count])
             spans = {index: self._span(conversation, answer, tokens) for index, answer in answers.items()}
-            labels, trained = [IGNORED] * len(tokens), [index for index, span in spans.items() if span is not None]
+            labels = [IGNORED] * len(tokens)
+            trained = [index for index, span in spans.items() if span is not None]
             for span in filter(None, spans.values()):
                 labels[span] = tokens[span]
             if trained:
@@ -113,7 +115,8 @@ class ChatEncoder:
 
         OpenAI's format has arguments as JSON text, that of transformers as objects. A template that gets the kind it
         does not expect fails, or quotes them twice. Some also need an empty text beside a call, and some refuse it."""
-        converted, messages = False, list(conversation.messages)
+        converted = False
+        messages = list(conversation.messages)
         for index, message in enumerate(messages):
             if "tool_calls" not in message:
                 continue
@@ -150,7 +153,8 @@ class ChatEncoder:
         """The kinds of arguments that the template writes properly, in a message with this content."""
         if content not in self._kinds:
             kinds = self._kinds[content] = set()
-            key, value = _MARK.format(0), _MARK.format(1)
+            key = _MARK.format(0)
+            value = _MARK.format(1)
             for arguments in ({key: value}, json.dumps({key: value})):
                 call = {"id": "call00001", "type": "function", "function": {"name": "f", "arguments": arguments}}
                 try:
@@ -179,7 +183,8 @@ class ChatEncoder:
         those of the tokenizer, unless it has them."""
         if not callable(self._tokenizer):
             raise ConversationError(" is plain text, which this tokenizer cannot encode", "give one of transformers")
-        eos, formatted = self._tokenizer.eos_token, self.special.has_header(prompt)
+        eos = self._tokenizer.eos_token
+        formatted = self.special.has_header(prompt)
         ends = tuple(filter(None, (*self.special.closing, eos) if formatted else (eos, *self.special.closing)))
         completion = completion.rstrip() if completion.rstrip().endswith(ends) else completion + "".join(ends[:1])
         leading = self._bare_tokens(self.special.begin) if formatted else self._leading
@@ -197,7 +202,8 @@ class ChatEncoder:
 
     @cached_property
     def _leading(self) -> Tokens:
-        framed, bare = list(self._tokenizer("a")["input_ids"]), self._bare_tokens("a")
+        framed = list(self._tokenizer("a")["input_ids"])
+        bare = self._bare_tokens("a")
         return framed[: next((at for at in range(len(framed)) if framed[at : at + len(bare)] == bare), 0)]
 
     def _answer(self, conversation: ChatTranscript, index: int) -> _Answer:
@@ -237,8 +243,11 @@ class ChatEncoder:
         """Where an answer stands in a conversation that may go on after it; None if it is not all there."""
         if tokens is answer.tokens:
             return answer.span
-        framing, turn = self._framing(conversation), answer.tokens[answer.span]
-        start, end, closing = answer.span.start, answer.span.stop, Tokens()
+        framing = self._framing(conversation)
+        turn = answer.tokens[answer.span]
+        start = answer.span.start
+        end = answer.span.stop
+        closing = Tokens()
         if tokens[:end] != answer.tokens[:end]:
             if (start := self._start(conversation, answer.prompt, tokens)) is None:
                 return None
@@ -319,7 +328,8 @@ class _Marker:
 
     def message(self, message: Message, index: int, trained: bool) -> Message:
         """Templates may remove the reasoning of answers that are only history, and what they say before a call."""
-        marked, content = dict(message), message["content"] or ""
+        marked = dict(message)
+        content = message["content"] or ""
         name = f"message {index + 1} ({message['role']})"
         if trained:
             thought, closed, rest = content.partition("</think>")

@@ -170,7 +170,8 @@ class _Column:
         suspected = {",": True, ".": decimal_commas or (delimiter == ";" and self.some_whole)}
         for mark, found in self.marks.items():
             if found.doubtful and not found.is_decimal and suspected[mark]:
-                (line, cell), called = found.doubtful, "comma" if mark == "," else "point"
+                (line, cell) = found.doubtful
+                called = "comma" if mark == "," else "point"
                 message = f"column {self.name!r} has {cell!r} in line {line}: is its {called} the decimal point?"
                 fix = f"write {cell}0 if it is, and {cell.replace(mark, '')} in all such cells if it is not"
                 raise LocalError(message, field=self.source, fix=fix)

@@ -38,7 +38,9 @@ class CsvFile:
 
     def pieces(self, places: Sequence[int]) -> Iterator[Piece]:
         """Some columns of all records below the header, a few records at a time."""
-        lines, flat, width = list[int](), list[str](), len(self.names)
+        lines = list[int]()
+        flat = list[str]()
+        width = len(self.names)
         below = (record for record in _records(self.path, self.delimiter) if record[0] > self.header_line)
         has_words = self.header_line and not all(map(_is_number, filter(None, self.names)))
         keys = set(map(header_key, self.names)) if has_words else set()
@@ -51,7 +53,8 @@ class CsvFile:
             flat += cells if len(cells) == width else self._fitted(line, cells)
             if len(flat) + width > _CELLS_MAX:
                 yield lines, [_clean(flat[place::width]) for place in places]
-                lines, flat = [], []
+                lines = []
+                flat = []
         if lines:
             yield lines, [_clean(flat[place::width]) for place in places]
 
@@ -83,7 +86,8 @@ def open_csv(path: Path, wanted: Collection[str] = ()) -> CsvFile:
     named = max(place for place, cell in enumerate(cells) if cell) + 1
     if named > COLUMNS_MAX:
         raise LocalError(f"has {named} columns", field=str(path), fix=f"at most {COLUMNS_MAX}; store arrays as .npz")
-    names, notes = list(_clean(cells[:named])), list[str]()
+    names = list(_clean(cells[:named]))
+    notes = list[str]()
     if any(map(_is_number, names)) and not set(wanted) & set(names):
         sample = [_clean(cells[: min(width, COLUMNS_MAX)]) for _, cells in islice(records, _SAMPLED_CELLS // named)]
         is_header, certain = _is_header(names, sample)
@@ -93,7 +97,8 @@ def open_csv(path: Path, wanted: Collection[str] = ()) -> CsvFile:
             notes.append(f"line {line} is read as an example, since it has numbers; if it is the header, use words")
         if not is_header:
             named = max([named, *(place + 1 for cells in sample for place, cell in enumerate(cells) if cell)])
-            line, names = 0, [f"column_{place + 1}" for place in range(named)]
+            line = 0
+            names = [f"column_{place + 1}" for place in range(named)]
     double = next((name for name, count in Counter(filter(None, names)).items() if count > 1), None)
     if double is not None:
         raise LocalError(f"has two columns named {double!r}", field=str(path), fix="rename one of them")
@@ -130,7 +135,8 @@ class _BoundedLines:
     """The lines of a file for `csv.reader`, which would read a record of any length."""
 
     def __init__(self, file: TextIO) -> None:
-        self._file, self.left = file, CSV_RECORD_MAX_CHARS
+        self._file = file
+        self.left = CSV_RECORD_MAX_CHARS
 
     def __iter__(self) -> Iterator[str]:
         while line := self._file.readline(self.left + 1):
@@ -144,12 +150,14 @@ def _records(path: Path, delimiter: str) -> Iterator[tuple[int, list[str]]]:
     """The cells of each line that is not empty, and its number."""
     with opened(path) as file:
         lines = _BoundedLines(file)
-        reader, line = csv.reader(lines, delimiter=delimiter, skipinitialspace=True), 1
+        reader = csv.reader(lines, delimiter=delimiter, skipinitialspace=True)
+        line = 1
         try:
             for cells in reader:
                 if any(cells) and not (line == 1 and cells[0].startswith("sep=")):
                     yield line, cells
-                line, lines.left = reader.line_num + 1, CSV_RECORD_MAX_CHARS
+                line = reader.line_num + 1
+                lines.left = CSV_RECORD_MAX_CHARS
         except csv.Error as error:
             raise LocalError(f"line {line} cannot be read: {error}", field=str(path), fix="save it as CSV") from None
 

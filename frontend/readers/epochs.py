@@ -76,13 +76,19 @@ def record_loader(loader: Any, length: TrainingLength, set_epoch: Iterable[Any] 
     with fewer than `rows_min` examples is left out."""
     listeners = [one.set_epoch for one in set_epoch if callable(getattr(one, "set_epoch", None))]
     first_limit = None if length.max_steps is None else length.max_steps * length.accumulation
-    shapes, rows, counts, notes = list[BatchShape](), array("i"), list[int](), dict[str, None]()
+    shapes = list[BatchShape]()
+    rows = array("i")
+    counts = list[int]()
+    notes = dict[str, None]()
     with open_spool(ragged=True) as spool:
-        store, epochs, growth = _ExampleStore(loader, spool), 1, 0
+        store = _ExampleStore(loader, spool)
+        epochs = 1
+        growth = 0
         while len(counts) < min(epochs, length.drawn_epochs or epochs) and has_room(spool, growth):
             for listener in listeners:
                 listener(len(counts))
-            before, known = len(shapes), spool.rows
+            before = len(shapes)
+            known = spool.rows
             for shape, stored in islice(store.epoch(), None if counts else first_limit):
                 shapes.append(shape)
                 rows.frombytes(stored.astype(np.int32).tobytes())
@@ -93,7 +99,8 @@ def record_loader(loader: Any, length: TrainingLength, set_epoch: Iterable[Any] 
             if len(shapes) == before:
                 break
             counts.append(len(shapes) - before)
-            epochs, growth = length.epochs_for(counts[0]), spool.rows - known if store.varies else 0
+            epochs = length.epochs_for(counts[0])
+            growth = spool.rows - known if store.varies else 0
             _check_size(store.shapes, epochs * (counts[0] // length.accumulation), length)
         columns = spool.columns()
     if not counts:
@@ -137,7 +144,9 @@ class _ExampleStore:
     def __init__(self, loader: Any, spool: Spool) -> None:
         from torch.utils.data import DataLoader, default_collate
 
-        self._loader, self._watched, self._spool = loader, WatchedLoader(loader), spool
+        self._loader = loader
+        self._watched = WatchedLoader(loader)
+        self._spool = spool
         self._length = len(loader.dataset) if has_indices(loader) else 0
         self._rows = np.full(self._length, -1, np.int32)  # where each example of the dataset was last stored
         self._digests = np.zeros(self._length, np.int64)
@@ -158,7 +167,8 @@ class _ExampleStore:
 
     def _epoch_of_indices(self) -> Iterator[tuple[BatchShape, Array]]:
         """Only the sampler runs. It gets the same random numbers as in a loader, which draws a seed for its workers."""
-        loader, example = self._loader, next(iter(self.shapes))
+        loader = self._loader
+        example = next(iter(self.shapes))
         sampling = with_batches(loader, loader.batch_sampler)
         vars(sampling).update(dataset=_Indices(), collate_fn=list, num_workers=0, pin_memory=False, timeout=0)
         for indices in loader.batch_sampler if loader.persistent_workers else sampling:
@@ -178,7 +188,8 @@ class _ExampleStore:
             self.varies = self.varies or self._epochs > 1
             self._spool.add(batch)
             return shape, np.arange(self._spool.rows - batch.rows, self._spool.rows)
-        digests, rows = _digests(batch), self._rows[numbers]
+        digests = _digests(batch)
+        rows = self._rows[numbers]
         same = (rows >= 0) & (self._digests[numbers] == digests)
         self._repeats += int(same.sum())
         self.varies = self.varies or bool((rows[~same] >= 0).any())
@@ -204,7 +215,8 @@ def _digests(batch: Columns) -> Array:
         if name in batch.classes:
             parts.append(batch.named(name, column).tolist())
         else:
-            data, size = bytes(bytes_of_array(column)), column.itemsize * math.prod(column.shape[1:])
+            data = bytes(bytes_of_array(column))
+            size = column.itemsize * math.prod(column.shape[1:])
             parts.append([data[row * size : (row + 1) * size] for row in range(batch.rows)])
     layout = str([(column.dtype, column.shape[1:]) for column in batch.values()])
     return np.array([hash((layout, *row)) for row in zip(*parts, strict=True)], np.int64)

@@ -30,7 +30,8 @@ class _Listing:
 
     def entries(self, folder: Path) -> tuple[list[Path], list[Path]]:
         """The pictures and the folders directly in `folder`, sorted."""
-        pictures, folders = [], []
+        pictures = []
+        folders = []
         try:
             with os.scandir(folder) as found:
                 entries = sorted((entry.name, entry.is_dir()) for entry in found)
@@ -50,7 +51,9 @@ class _Listing:
 
     def images_below(self, top: Path) -> list[Path]:
         """All pictures at any depth. A folder that links lead to twice is read once, which also ends loops."""
-        found, waiting, seen = dict[str, list[Path]](), [top], {self.root.resolve(), top.parent.resolve()}
+        found = dict[str, list[Path]]()
+        waiting = [top]
+        seen = {self.root.resolve(), top.parent.resolve()}
         while waiting:
             folder = waiting.pop()
             if (real := folder.resolve()) in seen:
@@ -75,7 +78,8 @@ class _Listing:
 
 def folder_pieces(folder: Path, size: Size | None = None) -> Iterator[Columns]:
     """x: pictures as bytes; y: their classes, if there are sub-folders."""
-    listing, source = _Listing(folder), str(folder)
+    listing = _Listing(folder)
+    source = str(folder)
     train_folder, held_folder, notes = _parts(folder)
     train = listing.classes(train_folder)
     held = listing.classes(held_folder) if held_folder is not None else {}
@@ -99,7 +103,8 @@ def folder_pieces(folder: Path, size: Size | None = None) -> Iterator[Columns]:
         end = min(len(paths), first + reader.rows_per_piece)
         x = reader.read(paths[first:end])
         arrays, classes = ({"x": x, "y": y[first:end]}, {"y": labels}) if labels != ("",) else ({"x": x}, {})
-        held_out, told = max(0, end - max(first, first_held)), (*notes, *reader.notes)
+        held_out = max(0, end - max(first, first_held))
+        told = (*notes, *reader.notes)
         yield Columns(arrays, source, classes, held_out=held_out, as_tuple=True, notes=told, size=reader.resized)
 
 
@@ -111,6 +116,7 @@ def _parts(folder: Path) -> tuple[Path, Path | None, list[str]]:
     # beside bus/ and car/, a folder train/ with pictures of its own is a class
     if "train" not in parts or (len(parts) < len(folders) and listing.entries(parts["train"])[0]):
         return folder, None, []
-    train, held = parts["train"], parts.get("validation", parts.get("test"))
+    train = parts["train"]
+    held = parts.get("validation", parts.get("test"))
     others = [f"{one.name}/" for one in folders if one not in (train, held)] + [one.name for one in loose]
     return train, held, [f"{train.name}/ is the training set; left out: {some_of(others)}"] if others else []

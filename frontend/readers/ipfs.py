@@ -76,7 +76,8 @@ def _remove(folder: Path, owner: int) -> None:
 def _fetch(uri: IpfsUri, folder: Path, max_bytes: int) -> Path:
     from ..ipfs.servers import block_source
 
-    server, target = block_source(), folder / checked_name(os.fsencode(uri.name or "data"))
+    server = block_source()
+    target = folder / checked_name(os.fsencode(uri.name or "data"))
     with server.connect() as http, ThreadPoolExecutor(IPFS_PARALLEL_REQUESTS) as pool:
         reader = DagReader(partial(server.block, http), pool, max_bytes)
         reader.write(reader.resolve(uri.cid, uri.path), target)

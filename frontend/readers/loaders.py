@@ -53,7 +53,8 @@ class _WatchedSampler:
     """A batch sampler that remembers what it has handed out. Workers ask for batches ahead of the loop."""
 
     def __init__(self, batches: Iterable[Sequence[Any]]) -> None:
-        self._batches, self.pending = batches, deque[list[Any]]()
+        self._batches = batches
+        self.pending = deque[list[Any]]()
 
     def __iter__(self) -> Iterator[list[Any]]:
         self.pending.clear()

@@ -31,7 +31,8 @@ def parquet_pieces(path: Path, reading: Reading) -> Iterator[Columns]:
 
     try:
         with parquet.ParquetFile(path) as file:
-            schema, metadata = file.schema_arrow, file.metadata
+            schema = file.schema_arrow
+            metadata = file.metadata
         footer = _Footer.of(metadata, schema, chosen_columns(schema, reading.keep, str(path)), str(path))
         options = {"read_dictionary": footer.dictionaries, "buffer_size": _BUFFER_BYTES, "pre_buffer": False}
         with parquet.ParquetFile(path, metadata=metadata, **options) as file:
@@ -62,7 +63,11 @@ class _Footer:
         groups = [metadata.row_group(number) for number in range(metadata.num_row_groups)]
         if (count := max(metadata.num_rows, sum(group.num_rows for group in groups))) > EXAMPLES_MAX:
             raise LocalError(f"has {count} rows", field=source, fix=too_large)
-        rows, values, encoded, delta, chosen = _ROWS_MAX, 0, set[str](), set[str](), set(names)
+        rows = _ROWS_MAX
+        values = 0
+        encoded = set[str]()
+        delta = set[str]()
+        chosen = set(names)
         for group in filter(lambda group: group.num_rows > 0, groups):
             size = inflated = 0
             for chunk in map(group.column, range(group.num_columns)):

@@ -42,9 +42,11 @@ class ImageReader:
 
     def __init__(self, pictures: Iterable[Path | bytes], source: str, size: Size | None) -> None:
         """Raises LocalError for the first picture that differs from the others."""
-        self._source, self._changes = source, dict[str, str]()
+        self._source = source
+        self._changes = dict[str, str]()
         self.resized = None if size is None else height_and_width(size)
-        self._colours, first = 1, None
+        self._colours = 1
+        first = None
         for picture in pictures:
             with opened(picture, source) as image:
                 if image.mode in _DEEP:

@@ -41,7 +41,8 @@ def record_dataset(
     dataset: Any, first: Columns, rows: Array, length: TrainingLength, batch: int, seed: int
 ) -> Recorded:
     """The examples `rows` for each epoch, in the order in which nodes would shuffle them. `first` is epoch 0."""
-    epochs, drawn = length.epochs_for(len(rows) // batch), 1
+    epochs = length.epochs_for(len(rows) // batch)
+    drawn = 1
     with open_spool(first.source) as spool:
         for piece in in_pieces(max(first.values(), key=lambda column: column.nbytes)):
             spool.add(first.take(piece))

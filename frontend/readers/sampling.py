@@ -73,8 +73,10 @@ def split_loader(loader: Any, share: float) -> tuple[Any, Any]:
     """A loader to train with, and one for a share of the examples that `loader` can draw."""
     from torch.utils.data import BatchSampler
 
-    own, length = loader.batch_sampler, len(loader.dataset)
-    drawable, origins = _drawable(own, length), origins_of(loader.dataset)
+    own = loader.batch_sampler
+    length = len(loader.dataset)
+    drawable = _drawable(own, length)
+    origins = origins_of(loader.dataset)
     held_rows = drawable[split_rows(len(drawable), share, groups=None if origins is None else origins[drawable])[1]]
     held = np.zeros(length, bool)
     held[held_rows] = True

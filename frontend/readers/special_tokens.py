@@ -7,7 +7,8 @@ from typing import Any
 
 from .chat_forms import ChatTranscript
 
-_QUESTION, _ANSWER = "zqxj0jxqz", "zqxj1jxqz"
+_QUESTION = "zqxj0jxqz"
+_ANSWER = "zqxj1jxqz"
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,7 +25,8 @@ class SpecialTokens:
         """Nothing is known of a tokenizer that is not one of `transformers`."""
         if not hasattr(tokenizer, "added_tokens_decoder"):
             return cls()
-        bos, eos = tokenizer.bos_token or "", tokenizer.eos_token or ""
+        bos = tokenizer.bos_token or ""
+        eos = tokenizer.eos_token or ""
         if not tokenizer.chat_template:
             return cls(closing=(eos,) if eos else ())
         messages = [{"role": "user", "content": _QUESTION}, {"role": "assistant", "content": _ANSWER}]
@@ -51,7 +53,8 @@ class SpecialTokens:
 
     def without_repeats(self, conversation: ChatTranscript, eos: str) -> ChatTranscript:
         """Without a BOS token at its start and end tokens after its answers, where the template writes its own."""
-        messages, ends = list(conversation.messages), (*self.closing, eos) if self.closing and eos else self.closing
+        messages = list(conversation.messages)
+        ends = (*self.closing, eos) if self.closing and eos else self.closing
         if self.begin and messages[0]["content"]:
             messages[0] = {**messages[0], "content": messages[0]["content"].removeprefix(self.begin)}
         for index, message in enumerate(messages):

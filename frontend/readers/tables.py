@@ -90,7 +90,8 @@ def splits_of(splits: Mapping[str, Any]) -> tuple[Any, Any, tuple[str, ...]]:
     if "train" not in names:
         fix = f"give one of them, as data[{next(iter(splits), 'train')!r}]"
         raise LocalError(f"has the splits {', '.join(map(str, splits))}", field="data", fix=fix)
-    train, held = names["train"], names.get("validation", names.get("test"))
+    train = names["train"]
+    held = names.get("validation", names.get("test"))
     others = [repr(str(name)) for name in splits if name not in (train, held)]
     notes = (f"the split {str(train)!r} is the training set; left out: {some_of(others)}",) if others else ()
     return splits[train], None if held is None else splits[held], notes

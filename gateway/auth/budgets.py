@@ -87,15 +87,18 @@ class Budgets:
             self._waiting.unpark_all()
 
     def _covers(self, one: Key, most: int) -> bool:
-        held, left = self._held[one.digest], self._left(one)
+        held = self._held[one.digest]
+        left = self._left(one)
         return left >= held + most or (left > 0 and not held)
 
     def _refused(self, one: Key) -> Refused:
         owed = sum(self.owed(one).values())
         if one.budget_micro_cyx and one.budget_micro_cyx <= self.spent(one).in_all + owed:
-            budget, fix = f"{format_cyx(MicroCyx(one.budget_micro_cyx))} CYX", "use another key"
+            budget = f"{format_cyx(MicroCyx(one.budget_micro_cyx))} CYX"
+            fix = "use another key"
         else:
-            budget, fix = f"{format_cyx(MicroCyx(one.per_day_micro_cyx))} CYX a day", "try again after midnight UTC"
+            budget = f"{format_cyx(MicroCyx(one.per_day_micro_cyx))} CYX a day"
+            fix = "try again after midnight UTC"
             fix += ", or start it with a higher --daily-budget" if one == self.whole else ""
         fix = f"wait for its jobs, or {fix}" if owed else fix
         return Refused(402, f"{one.name} has nothing left of its {budget}", field="api_key", fix=fix)

@@ -32,14 +32,16 @@ class Orders:
         """Order a job; returns its id once it is about to be announced. Raises Refused when it may cost too much."""
         quote = await self.session.service.priced(request)
         max_cost = request.terms.max_cost
-        most, left = quote.cost_limit, self.budgets.left(key)
+        most = quote.cost_limit
+        left = self.budgets.left(key)
         if left < math.inf:  # the key's budget becomes the job's max_cost, so that no later contract exceeds it
             roomy = max_cost or max(most, min(DEFAULT_BUDGET_PRICES * most, int(left) // FAILOVER_SHARE))
             max_cost = max(most, min(roomy, int(left)))
         most = max_cost or most
         async with self.budgets.buying(key, most):
             if most > (left := self.budgets.left(key)):
-                costs, has = format_cyx(MicroCyx(most)), format_cyx(MicroCyx(int(left)))
+                costs = format_cyx(MicroCyx(most))
+                has = format_cyx(MicroCyx(int(left)))
                 text = f"may cost {costs} CYX with fees, and {key.name} has {has} left"
                 raise Refused(402, text, field="budget", fix="give it a lower budget or max_cost, or use another key")
             name = await self.session.submit(quote.with_terms(max_cost=max_cost))

@@ -128,8 +128,10 @@ class _Work:
 
     def finish(self) -> None:
         """Make files of what came."""
-        counts, now = self.batch.request_counts, int(time.time())
-        answers, errors = self._filed("answers", "batch_output"), self._filed("errors", "batch_output")
+        counts = self.batch.request_counts
+        now = int(time.time())
+        answers = self._filed("answers", "batch_output")
+        errors = self._filed("errors", "batch_output")
         batch = replace(self.batch, output_file_id=answers, error_file_id=errors)
         if counts.completed + counts.failed == counts.total:
             batch = replace(batch, status="completed", completed_at=now)

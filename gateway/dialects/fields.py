@@ -114,7 +114,9 @@ _JSON = msgspec.json.Decoder(float_hook=_number)
 
 async def read_object(request: Request) -> dict[str, Any]:
     """A JSON object of at most GATEWAY_BODY_MAX_BYTES."""
-    parts, size, most = list[bytes](), 0, GATEWAY_BODY_MAX_BYTES
+    parts = list[bytes]()
+    size = 0
+    most = GATEWAY_BODY_MAX_BYTES
     try:
         with trio.fail_after(GATEWAY_BODY_WITHIN_S):
             async with aclosing(request.stream()) as stream:

@@ -26,7 +26,9 @@ class Margin:
 
     def __init__(self, logprobs: Sequence[Odds]) -> None:
         """`logprobs` may grow, as long as it is ahead of the text."""
-        self._logprobs, self._next, self._ahead = logprobs, 0, 0
+        self._logprobs = logprobs
+        self._next = 0
+        self._ahead = 0
 
     def beside(self, text: str) -> list[Odds]:
         """Of the tokens that end in this text, which goes on from the last one."""

@@ -102,7 +102,8 @@ class _Page:
             await self._changed.wait()
         if self.error is not None and not self._text:
             raise self.error
-        text, self._text = self._text, ""
+        text = self._text
+        self._text = ""
         return text
 
 
@@ -150,7 +151,8 @@ class ReplyApp:
             page.fail(error)
 
     async def _whole(self, pages: Sequence[_Page]) -> Response:
-        written_down, all_said = list[Any](), list[CompletedResponse]()
+        written_down = list[Any]()
+        all_said = list[CompletedResponse]()
         for voice, page in zip(self.voices, pages, strict=True):
             await page.read()
             assert page.said is not None
@@ -172,7 +174,8 @@ class ReplyApp:
 
 async def _speak(script: Script, page: _Page, text: str | None, send: Send) -> None:
     """One answer from its first word, which may be here already, to its end."""
-    data, margin = script.begin(), Margin(page.logprobs)
+    data = script.begin()
+    margin = Margin(page.logprobs)
     try:
         text = await page.read() if text is None else text
         while text:

@@ -55,7 +55,8 @@ class SamplingFields(msgspec.Struct, kw_only=True):
     def sampling(self) -> SamplingOptions:
         """Without a seed, or with -1 as Ollama and llama.cpp write that, every answer differs. Raises LocalError."""
         temperature = TEMPERATURE if self.temperature is None else self.temperature
-        seed, top_k = self.seed, TOP_K if self.top_k is None else self.top_k
+        seed = self.seed
+        top_k = TOP_K if self.top_k is None else self.top_k
         if top_k > TOP_K_MAX and temperature:
             raise LocalError(f"is {top_k}", field="top_k", fix=f"at most {TOP_K_MAX}")
         if seed is None or seed == -1:

@@ -19,7 +19,8 @@ from ...protocol.inference import Turn
 from ..limits import TOOLS_MAX
 from ..routing.response_stream import CompletedResponse, ResponseToolCall
 
-_OPEN, _CLOSE = "<tool_call>", "</tool_call>"
+_OPEN = "<tool_call>"
+_CLOSE = "</tool_call>"
 _TOLD = """\
 You may call one or more functions to assist with the user query.
 

@@ -69,7 +69,8 @@ class EmbeddingsApp:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Raises CyxError while nothing is sent."""
-        parts, enough = list(_shared(self.wanted.texts)), trio.Event()
+        parts = list(_shared(self.wanted.texts))
+        enough = trio.Event()
         answers = dict[int, CompletedResponse]()
         async with plain_nursery() as nursery:
             nursery.start_soon(notice_leaving, receive, [enough])
@@ -117,6 +118,7 @@ def _shared(texts: tuple[str, ...]) -> Iterator[tuple[int, tuple[str, ...]]]:
         more = len(text.encode(errors="replace"))
         if place - first == PROMPTS_MAX or (place > first and size + more > TEXTS_AT_ONCE_BYTES):
             yield first, texts[first:place]
-            first, size = place, 0
+            first = place
+            size = 0
         size += more
     yield first, texts[first:]

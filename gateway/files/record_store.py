@@ -82,7 +82,8 @@ class RecordStore(Generic[T]):
 
 def paged(records: Sequence[StoredRecord], request: Request, *, shown: int = 20) -> Response:
     """Up to `limit` records after `after`, in the order of `RecordStore.all` unless `order` reverses it."""
-    after, limit = request.query_params.get("after", ""), request.query_params.get("limit", str(shown))
+    after = request.query_params.get("after", "")
+    limit = request.query_params.get("limit", str(shown))
     if not limit.isdecimal() or not 1 <= int(limit[:9]) <= PAGE_MAX:
         raise LocalError(f"is {limit[:32]!r}", field="limit", fix=f"from 1 to {PAGE_MAX}")
     if (order := request.query_params.get("order", "desc")) not in ("asc", "desc"):

@@ -72,7 +72,8 @@ async def show_job(counter: Counter, request: Request) -> Response:
 
 async def fetch_result(counter: Counter, request: Request) -> Response:
     """Wait for a job to end and download its result: weights or predictions as safetensors, responses as JSON."""
-    name, book = (await counter.find(request)).job_id, counter.session.book
+    name = (await counter.find(request)).job_id
+    book = counter.session.book
     told = await counter.session.ended(name)
     path = next((path for what, path in book.results(told).items() if what in RESULTS), None)
     if path is None:
@@ -131,7 +132,8 @@ class _Watched:
         await send({"type": "http.response.start", "status": 200, "headers": headers})
         async with plain_nursery() as nursery:
             nursery.start_soon(_until_left, receive, nursery.cancel_scope)
-            heard, news = self.heard, self.news
+            heard = self.heard
+            news = self.news
             while news:
                 data = b"".join(event(*_told(one)) for one in news)
                 await send({"type": "http.response.body", "body": data, "more_body": True})

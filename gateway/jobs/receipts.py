@@ -23,7 +23,9 @@ from ..refusals import Refused
 from ..routing.response_stream import CompletedResponse
 from .looking import Counter
 
-BY_ID, BY_PLACE, NEXT = b"gateway/answer/", b"gateway/answer-place/", b"gateway/answers"
+BY_ID = b"gateway/answer/"
+BY_PLACE = b"gateway/answer-place/"
+NEXT = b"gateway/answers"
 log = structlog.get_logger()
 
 
@@ -38,7 +40,8 @@ class _Stub(msgspec.Struct, frozen=True, array_like=True):
 
 def keep_receipt(party: Party, key: Key, said: CompletedResponse) -> None:
     """In the place of the one that is RECEIPTS_MAX older. A full disk withholds no answer that is paid for."""
-    journal, name = party.journal, BY_ID + said.receipt.encode()
+    journal = party.journal
+    name = BY_ID + said.receipt.encode()
     place = journal.get(NEXT) or b"0"
     try:
         if old := journal.get(BY_PLACE + place):
@@ -52,7 +55,9 @@ def keep_receipt(party: Party, key: Key, said: CompletedResponse) -> None:
 
 async def show_answer_receipt(counter: Counter, request: Request) -> Response:
     """Get the receipt of a response, which anyone can check with `cyxnode receipt verify`."""
-    name, key, service = request.path_params["name"], counter.key, counter.session.service
+    name = request.path_params["name"]
+    key = counter.key
+    service = counter.session.service
     kept = service.party.journal.get(BY_ID + name.encode(errors="replace"))
     stub = stored.decode(kept, _Stub, "the journal's record of this answer") if kept else None
     if stub is None or not (key.sees_all or key.digest == stub.key):

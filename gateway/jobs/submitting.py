@@ -61,8 +61,10 @@ GRAPH = Body(with_terms(GraphJobRequest, (*_OF_THE_CAPTURE, "max_cost")), harmle
 
 async def submit(market: Market, orders: Orders, packer: GraphPacker, request: Request) -> Response:
     """Submit an inference or training job. Returns just before the job is announced."""
-    key, fields = request.scope["key"], await read_object(request)
-    files, more = Files(orders.budgets.keys.folder_of(key)), dict[str, list[str]]()
+    key = request.scope["key"]
+    fields = await read_object(request)
+    files = Files(orders.budgets.keys.folder_of(key))
+    more = dict[str, list[str]]()
     if fields.keys() & {"model_definition", "dataset_uri"}:
         if "type" in fields and "job_type" not in fields:
             fields["job_type"] = fields.pop("type")
@@ -71,7 +73,8 @@ async def submit(market: Market, orders: Orders, packer: GraphPacker, request: R
         job = await _training(market, files, TRAINING.of(fields))
     else:
         job = await _answers(market, JOB.of(fields))
-    name, now = await orders.place(key, job), datetime.now(UTC)
+    name = await orders.place(key, job)
+    now = datetime.now(UTC)
     starts = now + timedelta(seconds=market.service.starts_in_s(job) or 0)
     told = {"submitted_at": now.isoformat(), "estimated_start": starts.isoformat()}
     return written({"job_id": name, "status": "pending", **told, **more}, status=202)

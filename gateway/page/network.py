@@ -24,7 +24,8 @@ async def network(market: Market, own: OwnNodes, budgets: Budgets, request: Requ
     """As this buyer sees it now. Only who sees all hears of the owner's nodes, and what the gateway has spent."""
     key: Key = request.scope["key"]
     session = own.session
-    models, nodes = await market.models(), session.service.presence.alive()
+    models = await market.models()
+    nodes = session.service.presence.alive()
     balance = await session.balance()
     return written(
         {

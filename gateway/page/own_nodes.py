@@ -32,7 +32,8 @@ class OwnNodes:
         return found
 
     async def _read(self) -> list[dict[str, object]]:
-        found, ledger = [], self.session.service.party.ledger
+        found = []
+        ledger = self.session.service.party.ledger
         for path in sorted(self.session.folder.parent.glob("*/key.json"))[:OWN_NODES_MAX]:
             try:
                 node = NodeId(load_key(path).node_id)

@@ -22,7 +22,8 @@ async def greet(request: Request) -> Response:
 
 
 async def status(reader: HomeReader, counter: Counter, request: Request) -> Response:
-    name, limit = counter.session.folder.name, jobs_limit(request)
+    name = counter.session.folder.name
+    limit = jobs_limit(request)
     if counter.key.sees_all:
         return json_response(replace(await reader.status(limit), gateway=name))
     own = await counter.summaries()

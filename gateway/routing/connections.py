@@ -45,11 +45,13 @@ class WorkerConnection:
         """A prompt has it now."""
         self.read = dialogue
         self.held = self.scope.deadline - trio.current_time() > CONNECTION_IDLE_S - PLACE_HELD_S
-        self.free, self.scope.deadline = False, math.inf
+        self.free = False
+        self.scope.deadline = math.inf
 
     def bill(self) -> None:
         """Charge whoever had it last. An answer that was broken off is signed for when the connection is closed."""
-        cost, self._charged = self.price(self.talk.usage.units) - self.price(self._charged), self.talk.usage.units
+        cost = self.price(self.talk.usage.units) - self.price(self._charged)
+        self._charged = self.talk.usage.units
         self.charge(MicroCyx(cost))
 
     def price(self, units: int) -> int:
@@ -101,7 +103,8 @@ class ConnectionPool:
         """A free connection whose contract covers the longest answer: best to a worker that has read the start of the
         dialogue just now, and need not do so again; else to whose turn it is, or the cheapest. Those that do not
         cover it are closed."""
-        dialogue, known = task.dialogue(0), dict[NodeId, int]()
+        dialogue = task.dialogue(0)
+        known = dict[NodeId, int]()
         for connection in self._open:
             worker = connection.worker
             known[worker] = max(known.get(worker, 0), _common(connection.read, dialogue))
@@ -121,7 +124,8 @@ class ConnectionPool:
         connection = WorkerConnection(talk, self)
         self._open.append(connection)
         connection.put_back()
-        self.buying, self.failure = self.buying - 1, None
+        self.buying = self.buying - 1
+        self.failure = None
         self.tell()
         try:
             yield connection

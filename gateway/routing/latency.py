@@ -32,7 +32,8 @@ class LatencyHistory:
 
     def learn(self, served: ModelProviders, node: NodeId, pace: Latency) -> bool:
         """One more answer. Whether the node turns out to be less than half as fast as it was thought to be."""
-        before, key = self._believed(served, node), (served.model, node)
+        before = self._believed(served, node)
+        key = (served.model, node)
         kept = self._heard.get(key) or deque(maxlen=PACE_ANSWERS)
         kept.append((trio.current_time(), pace))
         self._heard[key] = kept  # the last one to be forgotten

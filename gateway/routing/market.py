@@ -97,8 +97,10 @@ class Market:
     def _named(self, name: str, offers: Offers) -> ModelProviders | None:
         """As at the first time, also after a restart: who serves something else by the same name takes nobody in, and
         keeps nobody from the model."""
-        journal, key = self.service.party.journal, MEANT + name.encode(errors="replace")
-        meant, alias = journal.get(key), latest_alias(name)
+        journal = self.service.party.journal
+        key = MEANT + name.encode(errors="replace")
+        meant = journal.get(key)
+        alias = latest_alias(name)
         exact = any(one.name == name for offer in offers.values() for one in offer.models)
         inherited = None if exact else journal.get(MEANT + alias.encode(errors="replace"))
         found = model_named(name, offers, meant or inherited or b"")

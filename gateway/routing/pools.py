@@ -24,7 +24,8 @@ class ModelConnections:
     def take(self, task: InferTask, served: ModelProviders) -> WorkerConnection | None:
         """A free connection to the chosen worker. One of another choice will do if it leads to the same worker,
         or if every node that serves the model has a connection: who keeps a place for us may have no other to sell."""
-        pool, sellers = self.of(served.sellers), served.sellers
+        pool = self.of(served.sellers)
+        sellers = served.sellers
         if (connection := pool.take(task, sellers)) is not None:
             return connection
         others = [one for one in self._by_choice.values() if one is not pool]

@@ -100,7 +100,8 @@ class ResponseStream:
         self._tell(len(self._held))
 
     def _tell(self, count: int) -> None:
-        told, self._held = self._held[:count], self._held[count:]
+        told = self._held[:count]
+        self._held = self._held[count:]
         if told:
             self.told += told
             self.hear(told)

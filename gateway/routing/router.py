@@ -71,18 +71,17 @@ class Router:
 
     async def _answer(self, served: ModelProviders, whole: InferTask, spoken: ResponseStream) -> CompletedResponse:
         """By one worker after the other, until there is nothing left to say."""
-        tried, cause = 0, CyxError()
+        tried = 0
+        cause = CyxError()
         while tried < WORKERS_TRIED_MAX:
             task = _rest(whole, spoken)
             connection = await self._free_connection(served, task)
             if spoken.enough.is_set():
                 self._put_back(served, connection)
                 raise TransientError("the client cancelled the request")
-            fresh, before, connection.charge = (
-                connection.held and not connection.talk.usage.number,
-                spoken.tokens,
-                spoken.charge,
-            )
+            fresh = connection.held and not connection.talk.usage.number
+            before = spoken.tokens
+            connection.charge = spoken.charge
             try:
                 answer, pace = await _ask(connection, task, spoken)
                 connection.bill()
@@ -125,7 +124,8 @@ class Router:
             reply = answer.reply()
         except LocalError:  # it was stopped, or came in text alone
             return
-        pool, said = self._pool_of(served), dict[NodeId, str]()
+        pool = self._pool_of(served)
+        said = dict[NodeId, str]()
         with trio.move_on_after(CONNECTION_WAIT_S):
             while len(said) < 2:
                 connection = pool.take(task, replace(served.sellers, but=frozenset({worker, *said})))
@@ -165,7 +165,8 @@ class Router:
     async def _free_connection(self, served: ModelProviders, task: InferTask) -> WorkerConnection:
         """Take a connection. A spare one is kept ready while there is a node for it, the first to another node:
         whoever has to replace a worker finds one that has loaded the model."""
-        pool, request = self._pool_of(served), conversation_with(served, self.budget, task)
+        pool = self._pool_of(served)
+        request = conversation_with(served, self.budget, task)
         if request.size.weighed_tokens < max_billable_tokens(task):
             fix = "request fewer tokens, or start the gateway with a higher --budget"
             raise LocalError("could cost more than the budget of one contract", field="max_tokens", fix=fix)
@@ -201,13 +202,15 @@ class Router:
         """One more connection, in the background, unless there are enough, or one under way for each waiting prompt."""
         if pool.buying >= max(1, min(pool.waiting, CONNECTIONS_BOUGHT_AT_ONCE)) or len(pool) + pool.buying >= pool.most:
             return
-        pool.buying, pool.failure = pool.buying + 1, None
+        pool.buying = pool.buying + 1
+        pool.failure = None
         request = request.with_terms(sellers=replace(request.terms.sellers, but=but))
         self.nursery.start_soon(supervised, JobId(b""), self._hold, pool, request)
 
     async def _hold(self, pool: ConnectionPool, request: JobRequest) -> None:
         """Buy a contract, and keep it while it is used."""
-        connection, failure = None, CyxError("no contract could be opened")
+        connection = None
+        failure = CyxError("no contract could be opened")
         try:
             async with self.service.converse(request) as talk:
                 with pool.joined(talk) as connection, connection.scope:
@@ -233,7 +236,9 @@ async def _ask(
     connection: WorkerConnection, task: InferTask, spoken: ResponseStream
 ) -> tuple[MeteredResponse, Latency]:
     """The answer of one worker, and how quickly it came. Raises RemoteError when it stands still."""
-    before, begun, first = spoken.tokens, trio.current_time(), list[float]()
+    before = spoken.tokens
+    begun = trio.current_time()
+    first = list[float]()
     with trio.CancelScope(deadline=trio.current_time() + FIRST_WORD_S) as patience:
 
         def hear(text: str) -> None:
@@ -272,7 +277,8 @@ def _rest(task: InferTask, spoken: ResponseStream) -> InferTask:
 def _said(
     connection: WorkerConnection, answer: MeteredResponse, spoken: ResponseStream, usd_per_cyx: float
 ) -> CompletedResponse:
-    contract, units = connection.talk.contract, connection.talk.usage.units
+    contract = connection.talk.contract
+    units = connection.talk.usage.units
     return CompletedResponse(
         text=spoken.told,
         prompt_tokens=answer.prompt_tokens,

@@ -68,7 +68,8 @@ def final_checkpoints(
     job: Tuning, result: Result, known: Iterable[TuningCheckpoint], files: Files
 ) -> list[TuningCheckpoint]:
     """Those that are `known`, and the other saved steps. A job that saves none has its result as its only one."""
-    found, folder = list(known), Path(result.files["adapter"])
+    found = list(known)
+    folder = Path(result.files["adapter"])
     new = result.checkpoints.keys() - {one.step_number for one in found}
     found += [store_checkpoint(job, step, folder, files) for step in sorted(new)]
     if not found and result.receipt is not None:

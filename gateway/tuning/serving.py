@@ -59,7 +59,8 @@ async def create_tuning(tuner: Tuner, request: Request) -> Response:
     is_path = asked.model.startswith((".", "/", "~")) or asked.model.endswith(".gguf") or _is_here(asked.model)
     if is_path and not key.sees_all:
         raise LocalError("is a local path", field="model", fix="give a Hugging Face model, as owner/name")
-    (method, chosen), terms = _method(asked), terms_given(asked)
+    (method, chosen) = _method(asked)
+    terms = terms_given(asked)
     for field, value in (("eval_steps", asked.eval_steps), ("best", asked.best), ("patience", terms.get("patience"))):
         if value and asked.validation_file is None:
             raise LocalError("needs a validation set", field=field, fix="give validation_file")

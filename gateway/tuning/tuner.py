@@ -203,7 +203,8 @@ class Tuner:
 
     def _list(self, key: Key, job: Tuning, folder: Path, paid: Mapping[int, Path]) -> None:
         """Add the new checkpoints of a running job to the key's files. What fails is tried again with the next."""
-        known, files = self.checkpoints(key, job), Files(self.keys.folder_of(key))
+        known = self.checkpoints(key, job)
+        files = Files(self.keys.folder_of(key))
         for step in sorted(paid.keys() - {one.step_number for one in known}):
             try:
                 export_checkpoint(_plan(folder), job.id, folder, step, read_or_map(paid[step]))
@@ -263,7 +264,8 @@ def _plan(folder: Path) -> str:
 
 def _event(news: News) -> Event:
     if not isinstance(news, Measured):
-        label, detail = stage_label(news.name, news.detail), news.detail.replace(" units", " steps")
+        label = stage_label(news.name, news.detail)
+        detail = news.detail.replace(" units", " steps")
         return Event(created_at=news.at_ms // 1_000, message=f"{label}: {detail}" if detail else label)
     data = {f"train_{name}": value for name, value in news.batch.items()}
     data |= {f"valid_{name}": value for name, value in news.validation.items()}
@@ -281,7 +283,8 @@ def _wanted(job: Tuning, files: Files, folder: Path) -> TuningRequest:
     if job.starting_file is not None:
         unpack_adapter(job.starting_file, files, folder / "start")
         model = str(folder.absolute() / "start")
-    chosen, is_dpo = job.hyperparameters, job.method.type == "dpo"
+    chosen = job.hyperparameters
+    is_dpo = job.method.type == "dpo"
     factor = 1.0 if chosen.learning_rate_multiplier == "auto" else chosen.learning_rate_multiplier
     return TuningRequest(
         model=model,

@@ -29,7 +29,8 @@ class Batcher(Generic[K, V]):
     """
 
     def __init__(self, fetch: Callable[[Callable[[], list[K]]], Awaitable[Sequence[V]]], keys_max: int) -> None:
-        self._fetch, self._keys_max = fetch, keys_max
+        self._fetch = fetch
+        self._keys_max = keys_max
         self._open: _Batch[K, V] | None = None
 
     async def get(self, keys: Sequence[K]) -> list[V]:

@@ -29,7 +29,8 @@ from .rpc import RpcBehind, TransactionFault
 from .transport import HttpResponse, RpcTransport
 
 T = TypeVar("T")
-_METHOD_NOT_FOUND, _PREFLIGHT_FAILURE = -32601, -32002
+_METHOD_NOT_FOUND = -32601
+_PREFLIGHT_FAILURE = -32002
 _BEHIND = (-32004, -32014, -32016)
 _UNHEALTHY = (-32603, -32005, -32019)
 _RATE_LIMITED = (429, -32429)  # some providers say it inside an HTTP 200
@@ -51,7 +52,10 @@ class RpcCaller:
     """`name` stands for the endpoint in messages, and `secrets` are removed from them."""
 
     def __init__(self, transport: RpcTransport, name: str, limiter: RateLimiter, secrets: tuple[str, ...] = ()) -> None:
-        self._transport, self._name, self._limiter, self._secrets = transport, name, limiter, secrets
+        self._transport = transport
+        self._name = name
+        self._limiter = limiter
+        self._secrets = secrets
         self._is_there = False  # until then the URL may be wrong, and a failure is reported at once
 
     async def call(self, build: Callable[[], RpcCall], kind: type[T], *, urgent: bool = False) -> T:
@@ -59,7 +63,9 @@ class RpcCaller:
 
         Raises ChainUnreachable or one of its kinds; ChainRejected only for a transaction or the faucet.
         """
-        tries, pause_s, patient_until = 0, 0.0, math.inf
+        tries = 0
+        pause_s = 0.0
+        patient_until = math.inf
         while True:
             await self._limiter.wait_turn(urgent=urgent)
             question = build()
@@ -76,7 +82,8 @@ class RpcCaller:
                 await trio.sleep(pause_s)
                 pause_s = min(CHAIN_RETRY_MAX_S, max(CONFIRM_POLL_S, 2 * pause_s))
             except _RateLimited:
-                wait_s, tries = _retry_after_s(reply.headers, RETRY_AFTER_DEFAULT_S * 2**tries), tries + 1
+                wait_s = _retry_after_s(reply.headers, RETRY_AFTER_DEFAULT_S * 2**tries)
+                tries = tries + 1
                 await self._limiter.back_off(min(wait_s, RETRY_AFTER_MAX_S))
                 if tries == RATE_LIMITED_TRIES or wait_s > RETRY_AFTER_MAX_S:
                     raise ChainUnreachable(self._http_text(429)) from None

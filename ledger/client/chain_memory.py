@@ -24,7 +24,9 @@ class ChainMemory:
 
     def __init__(self, journal: Journal | None = None, network: bytes = b"") -> None:
         prefix = network_prefix(network)
-        self._journal, self._slot_key, self._jobs_prefix = journal, prefix + b"/slot", prefix + b"/open/"
+        self._journal = journal
+        self._slot_key = prefix + b"/slot"
+        self._jobs_prefix = prefix + b"/open/"
         self.slot = 0
         self.jobs: dict[JobId, int] = {}
         """Contracts that may be open, each with the slot from which its absence means that it is gone for good."""

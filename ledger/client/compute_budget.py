@@ -28,7 +28,8 @@ from .rpc import Rpc
 COMPUTE_BUDGET_PROGRAM = Pubkey.from_string("ComputeBudget111111111111111111111111111111")
 LAMPORTS_PER_SIGNATURE = 5_000  # the base fee of Solana
 BUDGET_UNITS = 300  # what two instructions of the compute-budget program cost themselves
-_SET_UNIT_LIMIT, _SET_UNIT_PRICE = 2, 3
+_SET_UNIT_LIMIT = 2
+_SET_UNIT_PRICE = 3
 _MICRO = 1_000_000
 
 

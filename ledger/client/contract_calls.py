@@ -29,7 +29,8 @@ class ProgramCall:
 
 def calls_in(past: PastTransaction, program: bytes) -> list[ProgramCall]:
     """None if the transaction failed."""
-    calls, signers = [], tuple[NodeId, ...]()
+    calls = []
+    signers = tuple[NodeId, ...]()
     for index, one in enumerate(past.instructions if past.error is None else ()):
         if one.program == program and one.data:
             calls.append(ProgramCall(past.signature, index, past.slot, one, signers))
@@ -79,7 +80,8 @@ class ContractCalls:
 
     async def _unread(self) -> list[str]:
         """Oldest first, without those that failed. Empty if there are too many to find the oldest."""
-        found, before = list[str](), None
+        found = list[str]()
+        before = None
         for _ in range(CONTRACT_PAGES_MAX):
             page = await self.rpc.signatures(self.account, limit=SIGNATURES_PAGE_MAX, before=before)
             for (before, _), answer in zip(signatures_and_slots(page), page, strict=True):

@@ -32,7 +32,8 @@ def check_url(url: str) -> None:
 def redact_url(url: str) -> str:
     """`url` without anything that may be a key. It need not be a valid URL."""
     scheme, user, host, rest = _split(url)
-    hidden_user, hidden_rest = f"{REDACTED}@" if user else "", rest if rest in ("", "/") else f"/{REDACTED}"
+    hidden_user = f"{REDACTED}@" if user else ""
+    hidden_rest = rest if rest in ("", "/") else f"/{REDACTED}"
     return f"{scheme}{hidden_user}{host}{hidden_rest}"
 
 

@@ -17,7 +17,8 @@ from .locators import locator_of
 from .routes import current_url, pinned_context, routes_of
 from .transport import HttpResponse, RpcTransport
 
-PROBE_STAGGER_S, PROBE_TIMEOUT_S = 0.25, 10.0
+PROBE_STAGGER_S = 0.25
+PROBE_TIMEOUT_S = 10.0
 LOCATE_AFTER_S = 2.0  # of silence at a chain's known addresses
 _CHAINS_STATUSES = (200, 401, 429)  # any other is a proxy's, or that of a stranger who has the address now
 _PROBE = b'{"jsonrpc":"2.0","id":0,"method":"getGenesisHash"}'
@@ -35,7 +36,8 @@ class FailoverTransport:
 
     def __init__(self, url: str, connect: Connect) -> None:
         """Raises LocalError for a URL or a proxy that cannot be used."""
-        self._given, self._connect = url, connect
+        self._given = url
+        self._connect = connect
         self._pools: list[httpx2.AsyncBaseTransport] = []
         self._chosen: tuple[str, RpcTransport] | None = None
         self._choosing = trio.Lock()

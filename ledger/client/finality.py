@@ -19,7 +19,8 @@ async def wait_until_final(rpc: Rpc, signature: str = "", *, waiting: Callable[[
     """
     if rpc.policy.commitment != "finalized":
         return
-    slot, told = rpc.seen_slot, False
+    slot = rpc.seen_slot
+    told = False
     with trio.move_on_after(FINALIZE_TIMEOUT_S):
         while True:
             with suppress(ChainUnreachable):

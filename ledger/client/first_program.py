@@ -19,7 +19,9 @@ from .past_transaction import PastInstruction, read_transaction, signatures_and_
 from .rpc import HistoryRpc
 
 LOCAL_PROGRAM: Final = FIRST_LOCAL_PROGRAM_ID
-OPEN_JOB, SEAT, SETTLE = 2, 3, 4
+OPEN_JOB = 2
+SEAT = 3
+SETTLE = 4
 _INSTRUCTIONS = (
     "initialised the program", "registered a node or added stake", "funded the escrow of a job",
     "seated the committee of a job", "settled a job", "closed the escrow of a job", "refunded an expired job",
@@ -70,7 +72,8 @@ class EscrowHistory:
 
 async def read_history(rpc: HistoryRpc, program: bytes, job: bytes) -> EscrowHistory:
     """Raises RemoteError when the server's answer is malformed."""
-    account, history = bytes(address(program, b"job", job)), EscrowHistory()
+    account = bytes(address(program, b"job", job))
+    history = EscrowHistory()
     for signature, _ in reversed(signatures_and_slots(await rpc.signatures(account, limit=JOB_TRANSACTIONS_MAX))):
         past = await read_transaction(rpc, signature)
         if past is None or past.error is not None:

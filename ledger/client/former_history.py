@@ -25,8 +25,12 @@ from .contract_calls import ProgramCall
 from .past_transaction import PastInstruction
 
 FINE_FEES = 200  # the most that a juror was fined
-_RIGHT, _FALSE, _OVERLOOKED = 2, 3, 4
-_TERMS_AT, _CLAIM, _UNITS = 4, struct.Struct("<4xI32s"), struct.Struct("<4xI")
+_RIGHT = 2
+_FALSE = 3
+_OVERLOOKED = 4
+_TERMS_AT = 4
+_CLAIM = struct.Struct("<4xI32s")
+_UNITS = struct.Struct("<4xI")
 _VERDICTS = {_RIGHT: "RIGHT", _FALSE: "FALSE", _OVERLOOKED: "OVERLOOKED"}
 _VOTES = dict(enumerate(("NONE", "PRESENT", "INCONCLUSIVE", "JUDGING", "WAITING", "WITHHELD", "INVALID")))
 
@@ -83,7 +87,8 @@ class FormerHistory:
     def payments(self, treasury: NodeId) -> Counter[NodeId]:
         """What each key gains when the contract is finished; negative for a worker that is slashed. The fines of jurors
         depend on their stakes, and are left out."""
-        worker, terms = self.started.worker, self.started.terms
+        worker = self.started.worker
+        terms = self.started.terms
         paid = Counter(dict.fromkeys(self.deciders, terms.fee))
         if self.outcome in (FormerOutcome.SLASH, FormerOutcome.FINE):
             paid[worker] -= terms.price
@@ -94,7 +99,8 @@ class FormerHistory:
             forfeit = self.bond if self.outcome is FormerOutcome.UPHOLD else self.penalty or terms.price
             paid[treasury] += forfeit - len(self.deciders) * terms.fee
         if self.is_paid:
-            price, jurors = self.paid_price, self.approvers or (treasury,) * (FORMER_QUORUM * self.seated)
+            price = self.paid_price
+            jurors = self.approvers or (treasury,) * (FORMER_QUORUM * self.seated)
             paid[worker] += price - price // 10
             paid[treasury] += price // 10 - min(price // 10 - price // 100, len(jurors) * terms.fee)
             for juror in jurors:
@@ -117,7 +123,8 @@ def started_by(call: ProgramCall) -> Contract | None:
     if call.tag != Former.START or len(data) != _TERMS_AT + FORMER_TERMS.size or not call.signers:
         return None
     terms = decode_former_terms(data[_TERMS_AT:])
-    buyer, worker = call.signers[0], NodeId(call.instruction.account(0))
+    buyer = call.signers[0]
+    worker = NodeId(call.instruction.account(0))
     return Contract(
         job=job_id(buyer, terms.number), requester=buyer, worker=worker, terms=terms, started_slot=call.slot
     )
@@ -139,13 +146,15 @@ def replay(calls: Sequence[ProgramCall]) -> FormerHistory | None:
 
 
 def _apply(former: FormerHistory, call: ProgramCall) -> None:
-    tag, data = call.tag, call.instruction.data
+    tag = call.tag
+    data = call.instruction.data
     if tag == Former.CLAIM:
         former.units, former.digest = _CLAIM.unpack(data)
     elif tag == SEAT:
         former.seated = True
     elif tag == Former.JUDGE and data[1] == _RIGHT and not former.objected:
-        former.outcome, former.approvers = FormerOutcome.PAY, call.signers
+        former.outcome = FormerOutcome.PAY
+        former.approvers = call.signers
     elif tag == Former.JUDGE:
         former.outcome = {_RIGHT: FormerOutcome.UPHOLD, _FALSE: FormerOutcome.SLASH}.get(data[1], FormerOutcome.FINE)
         former.deciders = call.signers
@@ -156,7 +165,8 @@ def _apply(former: FormerHistory, call: ProgramCall) -> None:
     elif tag == Former.OBJECT:
         former.outcome, former.objected, former.approvers = FormerOutcome.PAY, True, former.approvers or call.signers
     elif tag == Former.WITHDRAW_CLAIM:
-        former.outcome, former.withdrawn = FormerOutcome.WITHDRAWN, True
+        former.outcome = FormerOutcome.WITHDRAWN
+        former.withdrawn = True
     elif tag == Former.VOTE:
         former.voters.append(NodeId(call.instruction.account(0)))
     elif tag == Former.FINISH:
@@ -164,8 +174,10 @@ def _apply(former: FormerHistory, call: ProgramCall) -> None:
         _count_votes(former, call.instruction)
     elif tag == CONVERT:  # pays approved work, and nothing else
         approved = former.is_paid and (not former.objected or former.deciders or len(former.approvers) >= FORMER_QUORUM)
-        former.outcome, former.deciders = FormerOutcome.PAY if approved else FormerOutcome.REFUND, ()
-        former.finished_slot, former.converted = call.slot, True
+        former.outcome = FormerOutcome.PAY if approved else FormerOutcome.REFUND
+        former.deciders = ()
+        former.finished_slot = call.slot
+        former.converted = True
 
 
 def _count_votes(former: FormerHistory, finish: PastInstruction) -> None:

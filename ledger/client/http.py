@@ -52,7 +52,9 @@ class HttpTransport(AsyncHTTPProvider):
     def __init__(self, pool: httpx2.AsyncBaseTransport, url: str, pinned: bool = False) -> None:
         self._pinned = pinned
         # The provider's own constructor would fail on a proxy variable that does not apply to this URL.
-        self.endpoint_uri, self._max_transport_retries, self._limiter = URI(origin(url)), 0, None
+        self.endpoint_uri = URI(origin(url))
+        self._max_transport_retries = 0
+        self._limiter = None
         self.session = httpx2.AsyncClient(transport=_Endpoint(pool, url), timeout=None, trust_env=False)
 
     async def post(self, body: bytes) -> HttpResponse:
@@ -84,13 +86,15 @@ class _Endpoint(httpx2.AsyncBaseTransport):
     """Sends each request to the whole URL, and bounds the answer's size."""
 
     def __init__(self, pool: httpx2.AsyncBaseTransport, url: str) -> None:
-        self._pool, self._url = pool, url
+        self._pool = pool
+        self._url = url
 
     async def handle_async_request(self, request: httpx2.Request) -> httpx2.Response:
         sent = httpx2.Request("POST", self._url, content=request.content, headers=_HEADERS)
         if sent.url.userinfo:
             sent = next(httpx2.BasicAuth(sent.url.username, sent.url.password).auth_flow(sent))
-        response, received = await self._pool.handle_async_request(sent), bytearray()
+        response = await self._pool.handle_async_request(sent)
+        received = bytearray()
         try:
             async for piece in response.aiter_bytes():
                 received += piece

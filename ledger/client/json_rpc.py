@@ -97,7 +97,8 @@ class JsonRpc:
     def require_slot(self, slot: int) -> None:
         """See Rpc."""
         if slot > self.seen_slot:
-            self._seen_slots[self._genesis], self._seen_at = slot, -math.inf
+            self._seen_slots[self._genesis] = slot
+            self._seen_at = -math.inf
 
     # reads ----------------------------------------------------------------------------------------------------------
 
@@ -253,14 +254,16 @@ class JsonRpc:
 
     async def _read(self, build: Callable[[Options], RpcCall], kind: type[T], *, urgent: bool = False) -> T:
         """As `_read_once`, but a server that is behind is asked again for REPLAY_PATIENCE_S."""
-        patient_until, tries = trio.current_time() + limits.REPLAY_PATIENCE_S, 0
+        patient_until = trio.current_time() + limits.REPLAY_PATIENCE_S
+        tries = 0
         while True:
             try:
                 return await self._read_once(build, kind, urgent=urgent)
             except RpcBehind:
                 if trio.current_time() >= patient_until:
                     raise
-            pause_s, tries = limits.BEHIND_PAUSES_S[min(tries, len(limits.BEHIND_PAUSES_S) - 1)], tries + 1
+            pause_s = limits.BEHIND_PAUSES_S[min(tries, len(limits.BEHIND_PAUSES_S) - 1)]
+            tries = tries + 1
             if tries % 5 != 2 or self._genesis == await self.genesis_hash():  # behind again: is it another chain?
                 await trio.sleep(pause_s)
 
@@ -270,11 +273,13 @@ class JsonRpc:
         """A read at `confirmed`, from no slot older than any that was seen before it was sent."""
         if not self._genesis:
             await self.genesis_hash()
-        least, genesis = since_slot, self._genesis
+        least = since_slot
+        genesis = self._genesis
 
         def question() -> RpcCall:
             nonlocal least, genesis
-            least, genesis = max(since_slot, self.seen_slot), self._genesis
+            least = max(since_slot, self.seen_slot)
+            genesis = self._genesis
             return build({"commitment": "confirmed", "minContextSlot": least})
 
         try:

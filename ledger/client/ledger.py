@@ -156,11 +156,13 @@ class LedgerClient:
 
     async def purse(self, owner: NodeId, *, finalized: bool = False) -> Purse | None:
         """See the port."""
-        config, address = await self.config(), bytes(purse_address(self._program, owner))
+        config = await self.config()
+        address = bytes(purse_address(self._program, owner))
         [account] = await self._read([address], finalized)
         if account is None or account.owner != self.program:  # strangers may have sent lamports to its address
             return None
-        slot, rent = self._rpc.seen_slot, await self._rpc.rent(PURSE_BYTES)
+        slot = self._rpc.seen_slot
+        rent = await self._rpc.rent(PURSE_BYTES)
         return decode_purse(account.data, config, slot=slot, lamports=max(0, account.lamports - rent))
 
     async def roll(self, pool: bytes) -> JurorRegistry:
@@ -318,7 +320,8 @@ class LedgerClient:
 
     async def _contracts(self, jobs: Sequence[JobId]) -> dict[JobId, Contract]:
         """Those that are on the chain; each RPC_ACCOUNTS_MAX of them are read in one slot."""
-        contracts, since_slot = {}, self._rpc.seen_slot
+        contracts = {}
+        since_slot = self._rpc.seen_slot
         for first in range(0, len(jobs), RPC_ACCOUNTS_MAX):
             some = jobs[first : first + RPC_ACCOUNTS_MAX]
             found = await self._rpc.get_accounts([bytes(contract_address(self._program, job)) for job in some])

@@ -103,7 +103,8 @@ def signatures_and_slots(answers: list[dict[str, object]]) -> list[tuple[str, in
     """Signatures and slots of what `HistoryRpc.signatures` answers."""
     found = []
     for answer in answers:
-        signature, slot = answer.get("signature"), answer.get("slot")
+        signature = answer.get("signature")
+        slot = answer.get("slot")
         if not isinstance(signature, str) or not isinstance(slot, int):
             raise RemoteError("the RPC server lists a transaction without signature or slot")
         found.append((signature, slot))
@@ -122,7 +123,8 @@ def _decode(signature: str, answer: _TransactionResponse) -> PastTransaction:
     written, encoding = answer.transaction
     if encoding != "base64":
         raise RemoteError(f"encoded as {encoding}")
-    transaction, meta = parse_transaction(b64decode(written, validate=True)), answer.meta
+    transaction = parse_transaction(b64decode(written, validate=True))
+    meta = answer.meta
     if str(transaction.signatures[0]) != signature:
         raise RemoteError("its signature does not match")
     keys = [bytes(key) for key in transaction.message.account_keys]

@@ -29,7 +29,8 @@ from .policy import PUBLIC_RATE_LIMIT, RateLimit, RateSetting
 
 T = TypeVar("T")
 ALL = ""  # in place of a method
-CALLS_HEADER, METHOD_CALLS_HEADER = "x-ratelimit-rps-limit", "x-ratelimit-method-limit"
+CALLS_HEADER = "x-ratelimit-rps-limit"
+METHOD_CALLS_HEADER = "x-ratelimit-method-limit"
 
 
 class RateLimiter:
@@ -89,7 +90,8 @@ class RateLimiter:
         limits = {key: int(text) for key, text in named.items() if text.isdecimal() and len(text) < 9 and int(text)}
         if not limits or self._setting != "auto":
             return
-        uncounted, known = not self.limited, self._store.budget
+        uncounted = not self.limited
+        known = self._store.budget
         if limits.items() <= known.limits.items() and known.limits_until > self._store.now() + RATE_WINDOW_S:
             return
 

@@ -19,7 +19,8 @@ from . import former_history
 from .contract_calls import ProgramCall
 
 TERMS_AT = 4  # in the data of `start`
-CLAIM_DATA, ACCEPT_DATA = struct.Struct("<8xII32s"), struct.Struct("<4xI")
+CLAIM_DATA = struct.Struct("<8xII32s")
+ACCEPT_DATA = struct.Struct("<4xI")
 _SEATED = b"?"  # in place of the seed: no transaction tells it, nor the jury
 
 
@@ -40,7 +41,9 @@ def started_by(call: ProgramCall) -> Contract | None:
     data = call.instruction.data
     if call.tag != ours.START or len(data) != TERMS_AT + TERMS.size or not call.signers:
         return former_history.started_by(call)
-    terms, buyer, worker = decode_terms(data[TERMS_AT:]), call.signers[0], NodeId(call.instruction.account(0))
+    terms = decode_terms(data[TERMS_AT:])
+    buyer = call.signers[0]
+    worker = NodeId(call.instruction.account(0))
     return Contract(
         job=job_id(buyer, terms.number), requester=buyer, worker=worker, terms=terms, started_slot=call.slot
     )
@@ -90,7 +93,8 @@ def _claim(contract: Contract, call: ProgramCall, config: Config) -> ReplayedIns
 
 def _accept(contract: Contract, call: ProgramCall, config: Config) -> ReplayedInstruction:
     """The treasury gets the fees of an open claim in place of its jurors."""
-    claim, terms = contract.claim, contract.terms
+    claim = contract.claim
+    terms = contract.terms
     units = ACCEPT_DATA.unpack(call.instruction.data)[0] - contract.paid_units
     if claim is None:
         return _pay(contract, units, (), config)

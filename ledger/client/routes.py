@@ -79,7 +79,8 @@ def with_token(url: str, token: str) -> str:
 def pinned_context(certificate: str) -> ssl.SSLContext:
     """A TLS client that trusts one certificate. It checks no host name, because the server's addresses change."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.minimum_version, context.check_hostname = ssl.TLSVersion.TLSv1_3, False
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.check_hostname = False
     context.load_verify_locations(cadata=base64.urlsafe_b64decode(certificate + "=="))
     return context
 

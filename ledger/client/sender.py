@@ -77,7 +77,9 @@ async def send_and_confirm(
     Raises TransactionFault when it was executed, or simulated, and failed; TransactionUnknown when it may have landed
     or may still land; any other ChainUnreachable only when it is certain that nothing lands.
     """
-    deadline, misses, headroom = trio.current_time() + SEND_TIMEOUT_S, 0, 1
+    deadline = trio.current_time() + SEND_TIMEOUT_S
+    misses = 0
+    headroom = 1
     while misses < SUBMIT_ATTEMPTS_MAX and trio.current_time() < deadline:
         signed = await _prepare(rpc, instructions, signers, misses, headroom)
         if before is not None:
@@ -133,7 +135,9 @@ class _Landing:
     """Sends the same bytes until they are confirmed or can never be. Lost answers are asked for again."""
 
     def __init__(self, rpc: Rpc, signed: _Signed, deadline: float) -> None:
-        self._rpc, self._signed, self._deadline = rpc, signed, deadline
+        self._rpc = rpc
+        self._signed = signed
+        self._deadline = deadline
         self._patience = trio.CancelScope()
         self._may_land = False  # whether a copy may have been forwarded
         self._refusal: ChainRejected | None = None  # counts only once no earlier copy can land
@@ -167,7 +171,8 @@ class _Landing:
 
     async def _round(self) -> bool | None:
         """Offer it and watch for a while. None while it may still land."""
-        rpc, signed = self._rpc, self._signed
+        rpc = self._rpc
+        signed = self._signed
         status = await self._watch(self._polls if self._processed else await self._offer())
         self._processed = status is not None
         if status is None:
@@ -190,7 +195,8 @@ class _Landing:
 
     async def _offer(self) -> int:
         """Hand it to the endpoint; returns how often to look for its status then."""
-        earlier, self._may_land = self._may_land, True
+        earlier = self._may_land
+        self._may_land = True
         try:
             await self._rpc.send(self._signed.raw, since_slot=self._signed.blockhash.slot)
         except ChainUnreachable as error:
@@ -212,7 +218,8 @@ class _Landing:
 
     async def _watch(self, polls: int) -> TransactionStatus | None:
         """The status after `polls` looks, or as soon as it is confirmed."""
-        pause_s, status = CONFIRM_POLL_S, None
+        pause_s = CONFIRM_POLL_S
+        status = None
         if self._rpc.poll_s:
             await trio.sleep(LIMITED_POLL_S)  # nothing is confirmed sooner, and the rpc paces the other looks
         for _ in range(polls):

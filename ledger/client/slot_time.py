@@ -41,7 +41,8 @@ class SlotTimer:
     def see(self, now_s: float, slot: int) -> None:
         """An answer came from this slot."""
         if self._since is not None:
-            seconds, slots = now_s - self._since[0], slot - self._since[1]
+            seconds = now_s - self._since[0]
+            slots = slot - self._since[1]
             if seconds < SLOT_TIMING_S:
                 return
             if slots > 0:

@@ -31,7 +31,9 @@ class TransactionRefused(CyxError):
     exit_code = 5
 
     def __init__(self, message: str, error: Any, logs: tuple[str, ...] = (), units: int = 0) -> None:
-        self.error, self.logs, self.units = error, logs, units
+        self.error = error
+        self.logs = logs
+        self.units = units
         super().__init__(message or error_text(error))
 
 
@@ -52,7 +54,8 @@ def transaction_addresses(
 ) -> tuple[list[Pubkey], list[Pubkey]]:
     """(all addresses in the order of the message's indexes, those that it may write), lookup tables resolved."""
     message = transaction.message
-    header, static = message.header, list(message.account_keys)
+    header = message.header
+    static = list(message.account_keys)
     signers = header.num_required_signatures
     read_only_from = len(static) - header.num_readonly_unsigned_accounts
     writable = static[: signers - header.num_readonly_signed_accounts] + static[signers:read_only_from]

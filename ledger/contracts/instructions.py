@@ -77,7 +77,8 @@ class InstructionEncoder:
             case ix.Accept():
                 return self._accept(action)
             case ix.Seat():
-                job, roll = self._contract(action.job), self._roll(action.job)
+                job = self._contract(action.job)
+                roll = self._roll(action.job)
                 return [self._make(bytes([SEAT]), job, roll, meta(SLOT_HASHES_SYSVAR))]
             case ix.Notice():
                 return [self._make(bytes([NOTICE]), self._signs(), self._contract(action.job))]
@@ -120,7 +121,8 @@ class InstructionEncoder:
     # instructions
 
     def _withdraw(self, action: ix.Withdraw) -> list[Instruction]:
-        owner, mint = Pubkey(self.signer), Pubkey(self.config.mint)
+        owner = Pubkey(self.signer)
+        mint = Pubkey(self.config.mint)
         accounts = (
             self._signs(), self._purse(self.signer), self._config(),
             meta(associated_token_address(owner, mint), writable=True),
@@ -157,7 +159,8 @@ class InstructionEncoder:
         return self._make(data, *self._deal(action.job), self._roll(action.job))
 
     def _judge(self, action: ix.Judge) -> list[Instruction]:
-        contract, network = self.contracts[action.job], (self.config.genesis, bytes(self.program))
+        contract = self.contracts[action.job]
+        network = (self.config.genesis, bytes(self.program))
         purses = [self._purse(key_bytes(juror, "signatures")) for juror, _ in action.signatures]
         judge = self._make(bytes([JUDGE]), *self._deal(action.job), meta(INSTRUCTIONS_SYSVAR), *purses)
         if (claim := contract.claim) is None or not action.signatures:
@@ -166,7 +169,8 @@ class InstructionEncoder:
         return [ed25519([SignedMessage(juror, signature, message) for juror, signature in action.signatures]), judge]
 
     def _accept(self, action: ix.Accept) -> list[Instruction]:
-        contract, data = self.contracts[action.job], pack("<B3xI", ACCEPT, action.units)
+        contract = self.contracts[action.job]
+        data = pack("<B3xI", ACCEPT, action.units)
         message = acceptance_message(self.config.genesis, bytes(self.program), contract, action.units)
         signed = ed25519([SignedMessage(contract.requester, action.signature, message)])
         return [signed, self._make(data, *self._deal(action.job), meta(INSTRUCTIONS_SYSVAR))]

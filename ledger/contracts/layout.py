@@ -46,8 +46,11 @@ _PURSE = struct.Struct("<8x32s5QQQ8Q")
 _ROLL = struct.Struct("<4xI32s")
 _PLACE = struct.Struct("<32sQQI4x")
 _CONTRACT = struct.Struct("<2x4BH32s32s32s140sI4QIIQ32s16s224s128s")
-CONFIG_BYTES, PURSE_BYTES, CONTRACT_BYTES = _CONFIG.size, _PURSE.size, _CONTRACT.size
-ROLL_HEAD_BYTES, PLACE_BYTES = _ROLL.size, _PLACE.size
+CONFIG_BYTES = _CONFIG.size
+PURSE_BYTES = _PURSE.size
+CONTRACT_BYTES = _CONTRACT.size
+ROLL_HEAD_BYTES = _ROLL.size
+PLACE_BYTES = _PLACE.size
 REQUESTER_AT, WORKER_AT, POOL_AT = 40, 72, 112  # of a contract, for memcmp filters
 
 
@@ -103,7 +106,8 @@ def decode_config(data: bytes) -> Config:
     divisor, genesis, mint, _, treasury, place_stake, notice, verdict, *slots = _CONFIG.unpack(data)
     waits = Waits(notice, *slots)
     if not divisor:
-        divisor, waits = FORMER_DIVISOR, replace(waits, check_in=waits.check_in // FORMER_CHECK_INS)
+        divisor = FORMER_DIVISOR
+        waits = replace(waits, check_in=waits.check_in // FORMER_CHECK_INS)
     return Config(mint, NodeId(treasury), genesis, MicroCyx(place_stake), waits, divisor, verdict)
 
 

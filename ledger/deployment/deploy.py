@@ -166,7 +166,8 @@ async def upload(
 ) -> int:
     """Bring `elf` into the buffer, at most `parallel` chunks at a time; returns the number of transactions."""
     account = await rpc.get_account(bytes(buffer.pubkey()))
-    written, sent = b"", 0
+    written = b""
+    sent = 0
     if account is None:
         rent = await rpc.rent(BUFFER_HEADER_BYTES + len(elf))
         creating = loader.create_buffer(payer.pubkey(), buffer.pubkey(), len(elf), rent)
@@ -214,7 +215,8 @@ async def close_program(rpc: Rpc, authority: Keypair, program: Pubkey, elf: byte
 
     The address can never be deployed to again, and what the program's accounts hold is locked for ever.
     """
-    owner, buffer = authority.pubkey(), buffer_key(authority, program, elf).pubkey()
+    owner = authority.pubkey()
+    buffer = buffer_key(authority, program, elf).pubkey()
     if await rpc.get_account(bytes(buffer)) is not None:
         try:
             await send_and_confirm(rpc, [loader.close(buffer, owner)], [authority])

@@ -25,7 +25,8 @@ from ..local.chain import LocalChain
 from ..local.store import ChainStore
 from ..runtime.addresses import LOCAL_MINT, TOKEN_PROGRAM, associated_token_address
 
-_TOKEN_AMOUNT_AT, _TOKEN_STATE_AT = 64, 108
+_TOKEN_AMOUNT_AT = 64
+_TOKEN_STATE_AT = 108
 _BALANCE_AT, _STAKE_AT, _DONE_AT, _FAILED_AT = 40, 48, 64, 72  # of a purse
 _PROGRAM = Pubkey.from_bytes(layout.LOCAL_PROGRAM_ID)
 _STAKE_VAULT = first_program.address(LOCAL_PROGRAM, b"stake_vault")
@@ -34,7 +35,8 @@ _log = structlog.get_logger()
 
 def migrate_chain(cluster: LocalChain, store: ChainStore) -> None:
     """For a chain that has the Config of both programs. Only its store is changed, so load the chain again."""
-    accounts, config_address = _PendingAccounts(cluster), first_program.address(LOCAL_PROGRAM, b"config")
+    accounts = _PendingAccounts(cluster)
+    config_address = first_program.address(LOCAL_PROGRAM, b"config")
     config = first_program.decode_config(accounts.data(config_address))
     owned = cluster.program_accounts(LOCAL_PROGRAM)
     jobs = {
@@ -54,7 +56,8 @@ def migrate_chain(cluster: LocalChain, store: ChainStore) -> None:
 
 
 def _close_escrow(accounts: _PendingAccounts, config: ConfigAccount, address: Pubkey, job: JobAccount) -> None:
-    vault, requester = first_program.address(LOCAL_PROGRAM, b"vault", job.job), Pubkey.from_bytes(job.requester)
+    vault = first_program.address(LOCAL_PROGRAM, b"vault", job.job)
+    requester = Pubkey.from_bytes(job.requester)
     for member, share in zip(job.seats, job.shares, strict=True):
         if share:
             accounts.pay_purse(vault, member, _BALANCE_AT, share)

@@ -84,7 +84,8 @@ async def founding_cost(rpc: Rpc) -> int:
 async def found_local(cluster: LocalChain, waits: Waits | None) -> None:
     """Bring the program and its Config onto a local chain, as far as they are not there, and replace the program of
     an earlier release. LocalError when the chain has other `waits` than those asked for."""
-    rpc, faucet = DirectRpc(cluster), cluster.faucet
+    rpc = DirectRpc(cluster)
+    faucet = cluster.faucet
     if await rpc.get_account(LOCAL_PROGRAM_ID) is None:
         buffer = local_keypair("contracts buffer")
         await deploy_program(rpc, faucet, local_keypair("contracts"), buffer, program_elf())
@@ -107,7 +108,10 @@ async def found_local(cluster: LocalChain, waits: Waits | None) -> None:
 async def _upgrade_local(cluster: LocalChain) -> None:
     """Install today's program through the loader, and convert the old one's contracts. The old code stays in place
     until the upload is complete, and an interrupted upgrade resumes at the next start."""
-    rpc, faucet, program, elf = DirectRpc(cluster), cluster.faucet, Pubkey.from_bytes(LOCAL_PROGRAM_ID), program_elf()
+    rpc = DirectRpc(cluster)
+    faucet = cluster.faucet
+    program = Pubkey.from_bytes(LOCAL_PROGRAM_ID)
+    elf = program_elf()
     installed = await program_data(rpc, program)
 
     async def next_slot(rpc: Rpc, slot: int) -> None:

@@ -21,7 +21,9 @@ async def ensure_genesis(cluster: LocalChain, *, bare: bool = False, waits: Wait
     A `bare` chain gets the mint alone, for who wants to deploy the program as on any other cluster. `waits` are those
     of a new chain's contracts, the usual ones unless given.
     """
-    rpc, faucet, mint = DirectRpc(cluster), cluster.faucet, local_keypair("mint")
+    rpc = DirectRpc(cluster)
+    faucet = cluster.faucet
+    mint = local_keypair("mint")
     if await rpc.get_account(LOCAL_MINT) is None:
         instructions = create_mint(faucet.pubkey(), mint.pubkey(), faucet.pubkey(), await rpc.rent(MINT_BYTES))
         await send_and_confirm(rpc, instructions, [faucet, mint])

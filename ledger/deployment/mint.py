@@ -32,7 +32,8 @@ async def ensure_mint(rpc: Rpc, payer: Keypair, mint: Keypair, supply: int) -> N
 
     It has no freeze authority. One transaction does all of this, so the supply is never minted twice.
     """
-    owner, address = payer.pubkey(), mint.pubkey()
+    owner = payer.pubkey()
+    address = mint.pubkey()
     if await rpc.get_account(bytes(address)) is None:
         instructions = [
             *create_mint(owner, address, owner, await rpc.rent(MINT_BYTES)),

@@ -116,7 +116,8 @@ async def deploy_network(
 
 async def remaining_cost(rpc: Rpc, plan: DeploymentPlan) -> Cost:
     """The most that the steps not yet done can take from the payer, and what the payer holds."""
-    payer, program = plan.payer.pubkey(), plan.program.pubkey()
+    payer = plan.payer.pubkey()
+    program = plan.program.pubkey()
     installed = await program_data(rpc, program)
     buffer = buffer_key(plan.payer, program, plan.elf).pubkey()
     upload = await deployment_cost(rpc, payer, buffer, plan.elf, installed)
@@ -136,7 +137,9 @@ async def _check(
     rpc: Rpc, plan: DeploymentPlan, existing: Config | None, warn: Callable[[str], None]
 ) -> tuple[Config | None, bytes | None]:
     """The Config that the program will have, and its mint's freeze authority."""
-    terms, program, config = plan.terms, plan.program.pubkey(), existing
+    terms = plan.terms
+    program = plan.program.pubkey()
+    config = existing
     if terms is not None:
         if terms.mint is not None:
             await require_mint(rpc, terms.mint)
@@ -160,7 +163,9 @@ async def _apply(
     rpc: Rpc, plan: DeploymentPlan, config: Config | None, progress: Told, warn: Callable[[str], None]
 ) -> tuple[int, bytes | None]:
     """One attempt at all steps; returns the number of the program's transactions, and the upgrade authority."""
-    payer, address, terms = plan.payer, plan.program.pubkey(), plan.terms
+    payer = plan.payer
+    address = plan.program.pubkey()
+    terms = plan.terms
     reserve = await _cost_after_upload(rpc, plan)
     sent = await install_or_upgrade(
         rpc, payer, plan.program, plan.elf, upgrade=plan.upgrade, reserve=reserve, told=progress

@@ -15,7 +15,8 @@ from ..client.rpc import Rpc
 from ..limits import SLOT_TIMING_S
 
 DEFAULT_WAITS_S: Mapping[str, int] = {name: slots * SLOT_MS // 1_000 for name, slots in asdict(Waits()).items()}
-WAIT_MIN_S, WAIT_MAX_S = 10, 365 * 86_400
+WAIT_MIN_S = 10
+WAIT_MAX_S = 365 * 86_400
 SAME_WITHIN = 0.2  # two measurements of the slot time differ
 _UNITS_S = {"d": 86_400, "h": 3_600, "m": 60, "s": 1}
 _RENAMED = {"work_grace": "notice", "redraw": "judging"}
@@ -28,7 +29,8 @@ def parse_waits(entries: Iterable[str], warn: Callable[[str], None] = lambda tex
     chosen: dict[str, int] = {}
     for entry in entries:
         written, _, duration = (part.strip() for part in entry.partition("="))
-        name, found = written.replace("-", "_"), re.fullmatch(r"([0-9]{1,9}(?:\.[0-9]{1,3})?) ?([dhms])", duration)
+        name = written.replace("-", "_")
+        found = re.fullmatch(r"([0-9]{1,9}(?:\.[0-9]{1,3})?) ?([dhms])", duration)
         name = _RENAMED.get(name, name)
         if name not in (*DEFAULT_WAITS_S, *_REMOVED) or name in chosen:
             fix = f"give each of these at most once: {', '.join(DEFAULT_WAITS_S).replace('_', '-')}"

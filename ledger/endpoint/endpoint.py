@@ -46,7 +46,8 @@ RESTART_DOWN_S = 3.0
 RESTART_REPLAYED_SLOTS = 47  # as observed on Agave 4.2.2
 STATUS_CACHE_SLOTS = 300
 IN_FLIGHT_MAX = 4_096
-AIRDROP_SMALL_LAMPORTS, AIRDROPS_PER_WINDOW = 10**9, 2
+AIRDROP_SMALL_LAMPORTS = 10**9
+AIRDROPS_PER_WINDOW = 2
 _HISTORY_METHODS = ("getTransaction", "getSignaturesForAddress", "getBlock")
 _UNLEVELED_METHODS = ("getSignatureStatuses", "getRecentPrioritizationFees", "cyx_info")
 _CONTROL_METHODS = ("cyx_endpointStats", "cyx_restartEndpoint")
@@ -74,7 +75,9 @@ class PublicEndpoint:
     """Serves `cluster` with `behavior`. What the cluster holds now counts as finalized, and a new slot begins."""
 
     def __init__(self, cluster: LocalChain, behavior: EndpointBehavior, seed: int | str = 0) -> None:
-        self.cluster, self.behavior, self.stats = cluster, behavior, EndpointStats()
+        self.cluster = cluster
+        self.behavior = behavior
+        self.stats = EndpointStats()
         cluster.slot_ms = behavior.slot_ms or cluster.slot_ms
         self.archive = SlotArchive(cluster)
         self._restarted = trio.Event()
@@ -104,7 +107,8 @@ class PublicEndpoint:
         self._replay_behind = replayed_slots
         self.stats.dropped_transactions += len(self._in_flight)
         self._in_flight.clear()
-        restarted, self._restarted = self._restarted, trio.Event()
+        restarted = self._restarted
+        self._restarted = trio.Event()
         restarted.set()
 
     @property
@@ -155,7 +159,8 @@ class PublicEndpoint:
 
     def after_transaction(self, record: TransactionRecord) -> None:
         """See ClusterObserver."""
-        share, from_faucet = self.behavior.version_1, record.addresses[0] == bytes(self.cluster.faucet.pubkey())
+        share = self.behavior.version_1
+        from_faucet = record.addresses[0] == bytes(self.cluster.faucet.pubkey())
         if share and not from_faucet and self._random.random() < share:
             self._to_mention.append(record)
 
@@ -172,7 +177,8 @@ class PublicEndpoint:
         if slot >= self._restart_slot:
             self.restart()
             self._restart_slot = self._draw_restart_slot()
-        mentioned, self._to_mention = self._to_mention, []
+        mentioned = self._to_mention
+        self._to_mention = []
         for record in mentioned:
             with suppress(TransactionRefused):
                 send_version_1(self.cluster, record.addresses)
@@ -202,12 +208,16 @@ class PublicEndpoint:
 
     def _admit(self, address: str, methods: list[str]) -> tuple[str | None, dict[str, str]]:
         """Why the request is over a rate limit, if it is, and the headers that state the limits."""
-        refusal, headers, limit, now_s = None, {}, self.behavior.rate_limit, trio.current_time()
+        refusal = None
+        headers = {}
+        limit = self.behavior.rate_limit
+        now_s = trio.current_time()
         if limit:
             if address not in self._windows:
                 self._windows[address] = CallWindow(limit, math.ceil(limit * METHOD_SHARE_PERCENT / 100))
             window = self._windows[address]
-            refusal, headers = window.admit(methods, now_s), window.headers(methods[0])
+            refusal = window.admit(methods, now_s)
+            headers = window.headers(methods[0])
             self.stats.peak_calls_in_window = max(self.stats.peak_calls_in_window, len(window))
         airdrops = [method for method in methods if method == "requestAirdrop"]
         if refusal is None and airdrops and self.behavior.small_airdrops:

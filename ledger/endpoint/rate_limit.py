@@ -13,7 +13,8 @@ class CallWindow:
     """The calls of one address in the last WINDOW_S seconds. Calls that were refused do not count."""
 
     def __init__(self, limit: int, method_limit: int) -> None:
-        self._limit, self._method_limit = limit, method_limit
+        self._limit = limit
+        self._method_limit = method_limit
         self._calls: deque[tuple[float, str]] = deque()
         self._by_method: Counter[str] = Counter()
 

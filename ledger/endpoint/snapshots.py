@@ -23,7 +23,8 @@ from ..runtime.addresses import CLOCK_SYSVAR, SLOT_HASHES_SYSVAR
 
 FINALIZED_AFTER_SLOTS = 32
 ARCHIVED_SLOTS_MAX = 256
-_CLOCK, _SLOT_HASHES = bytes(CLOCK_SYSVAR), bytes(SLOT_HASHES_SYSVAR)
+_CLOCK = bytes(CLOCK_SYSVAR)
+_SLOT_HASHES = bytes(SLOT_HASHES_SYSVAR)
 _SLOT_HASH_BYTES = 40
 
 
@@ -53,7 +54,8 @@ class SlotArchive:
 
     def add_slot(self, confirmed: int, finalized: int) -> None:
         """Record the slot that has just begun, and forget the oldest."""
-        slot, blockhash = self.cluster.slot, self.cluster.latest_blockhash()[0]
+        slot = self.cluster.slot
+        blockhash = self.cluster.latest_blockhash()[0]
         self.slots[slot] = ArchivedSlot(blockhash, self.cluster.account(_CLOCK), confirmed, finalized)
         self.blockhash_slots[blockhash] = slot
         if len(self.blockhash_slots) > ARCHIVED_SLOTS_MAX + BLOCKHASHES_MAX:
@@ -108,7 +110,8 @@ class SlotSnapshot:
     """A `ClusterState` at `slot`, as seen by an RPC node that has processed the slots up to `node_slot`."""
 
     def __init__(self, archive: SlotArchive) -> None:
-        self._archive, self._cluster = archive, archive.cluster
+        self._archive = archive
+        self._cluster = archive.cluster
         self.slot = self.node_slot = self._cluster.slot
         self.after_transaction: Callable[[TransactionRecord], None] = lambda record: None
         self.after_slot: Callable[[], None] = lambda: None

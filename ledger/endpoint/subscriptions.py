@@ -21,7 +21,8 @@ class _LevelFeed:
     """Replays the cluster's transactions and slots to the subscriptions of one level, as that level advances."""
 
     def __init__(self, endpoint: PublicEndpoint, level: Level, numbers: count[int]) -> None:
-        self._cluster, self._level = endpoint.cluster, level
+        self._cluster = endpoint.cluster
+        self._level = level
         self.snapshot = SlotSnapshot(endpoint.archive)
         self.snapshot.move_to(self._cluster.slot, level)
         self.subscriptions = Subscriptions(self.snapshot, numbers)

@@ -26,6 +26,7 @@ def send_version_1(cluster: LocalChain, addresses: Sequence[bytes], lamports: in
     # The transaction count keeps two such transactions of one slot apart.
     units = 10_000 + cluster.transaction_count % 100_000
     config = TransactionConfig(compute_unit_limit=units, loaded_accounts_data_size_limit=_LOADED_BYTES_MAX)
-    instruction, blockhash = Instruction(plain.program_id, plain.data, named), Hash(cluster.latest_blockhash()[0])
+    instruction = Instruction(plain.program_id, plain.data, named)
+    blockhash = Hash(cluster.latest_blockhash()[0])
     message = MessageV1.try_compile(payer, [instruction], blockhash, config)
     return cluster.send(bytes(VersionedTransaction(message, [cluster.faucet])), preflight=False)

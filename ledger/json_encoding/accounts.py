@@ -108,7 +108,8 @@ def _data_slice(options: dict[str, Any]) -> tuple[int, int] | None:
 
 
 def _memcmp(option: dict[str, Any]) -> tuple[int, bytes]:
-    offset, text = option.get("offset"), option.get("bytes")
+    offset = option.get("offset")
+    text = option.get("bytes")
     if not isinstance(offset, int) or not 0 <= offset < 2**32:
         raise RpcFault(INVALID_PARAMS, "Invalid params: memcmp needs an offset")
     if isinstance(text, list) and len(text) <= 128 and all(isinstance(b, int) and 0 <= b < 256 for b in text):

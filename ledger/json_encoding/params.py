@@ -14,10 +14,18 @@ from ...protocol.units import parse_id
 from ..client.policy import LEVELS, Level
 from ..limits import RPC_ACCOUNTS_MAX, TRANSACTION_MAX_BYTES
 
-PARSE_ERROR, INVALID_REQUEST, METHOD_NOT_FOUND, INVALID_PARAMS = -32700, -32600, -32601, -32602
-INTERNAL_ERROR, PREFLIGHT_FAILURE, MIN_CONTEXT_SLOT = -32603, -32002, -32016
-BLOCK_CLEANED_UP, BLOCK_NOT_AVAILABLE, VERSION_UNSUPPORTED = -32001, -32004, -32015
-KEY_EXCLUDED, HISTORY_UNAVAILABLE = -32010, -32011
+PARSE_ERROR = -32700
+INVALID_REQUEST = -32600
+METHOD_NOT_FOUND = -32601
+INVALID_PARAMS = -32602
+INTERNAL_ERROR = -32603
+PREFLIGHT_FAILURE = -32002
+MIN_CONTEXT_SLOT = -32016
+BLOCK_CLEANED_UP = -32001
+BLOCK_NOT_AVAILABLE = -32004
+VERSION_UNSUPPORTED = -32015
+KEY_EXCLUDED = -32010
+HISTORY_UNAVAILABLE = -32011
 COMMITMENTS = ("processed", "confirmed", "finalized")
 _BASE58_TEXT_MAX_CHARS = 2 * TRANSACTION_MAX_BYTES
 _BASE64_TEXT_MAX_CHARS = 5464  # a version 1 transaction of 4096 bytes
@@ -27,7 +35,8 @@ class RpcFault(CyxError):
     """A JSON-RPC error: what the client gets instead of a result."""
 
     def __init__(self, code: int, message: str, data: Any = None) -> None:
-        self.code, self.data = code, data
+        self.code = code
+        self.data = data
         super().__init__(message)
 
 

@@ -63,7 +63,8 @@ def landed_json(record: TransactionRecord, encoding: str, decimals: Decimals, *,
 
 def _meta(record: TransactionRecord, message: Message | MessageV0 | MessageV1, decimals: Decimals) -> Json:
     error = json.loads(record.error) if record.error else None
-    static, writable = len(message.account_keys), _loaded_writable(message)
+    static = len(message.account_keys)
+    writable = _loaded_writable(message)
     loaded = [base58(address) for address in record.addresses[static:]]
     return {
         "err": error,
@@ -126,8 +127,10 @@ def _instruction(instruction: CompiledInstruction) -> Json:
 
 
 def _parsed(record: TransactionRecord, message: Message | MessageV0 | MessageV1) -> Json:
-    header, static = message.header, len(message.account_keys)
-    signers, loaded_writable = header.num_required_signatures, _loaded_writable(message)
+    header = message.header
+    static = len(message.account_keys)
+    signers = header.num_required_signatures
+    loaded_writable = _loaded_writable(message)
     names = [base58(address) for address in record.addresses]
 
     def writable(index: int) -> bool:

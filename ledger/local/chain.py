@@ -296,7 +296,9 @@ class LocalChain:
         for slot, digest, unix_s in store.slots():
             self._slot_hashes.appendleft((slot, Hash(digest)))
             self._slot_times.append((slot, unix_s))
-            self._last_digest, self.slot, self.unix_s = digest, slot + 1, unix_s
+            self._last_digest = digest
+            self.slot = slot + 1
+            self.unix_s = unix_s
         self._svm.set_clock(Clock(self.slot, 0, self.epoch, self.epoch, self.unix_s))
         # A program needs its program data first.
         for address, account in sorted(store.accounts(), key=lambda item: item[1].executable):
@@ -327,7 +329,8 @@ class LocalChain:
         return balances
 
     def _keep(self, record: TransactionRecord, writable: list[Pubkey]) -> None:
-        sequence, self._sequence = self._sequence, self._sequence + 1
+        sequence = self._sequence
+        self._sequence = self._sequence + 1
         forgotten = self._history.add(sequence, record)
         if self.store is None:
             return

@@ -36,7 +36,9 @@ def give_tokens(cluster: LocalChain, address: bytes, micro_cyx: int) -> str:
     """Mint CYX into an address's associated account, creating it. LocalError beyond FAUCET_MAX_MICRO_CYX."""
     if not 0 < micro_cyx <= FAUCET_MAX_MICRO_CYX:
         raise LocalError(f"{micro_cyx} micro-CYX", field="amount", fix=f"between 1 and {FAUCET_MAX_MICRO_CYX}")
-    faucet, owner, mint = cluster.faucet.pubkey(), Pubkey.from_bytes(address), Pubkey.from_bytes(LOCAL_MINT)
+    faucet = cluster.faucet.pubkey()
+    owner = Pubkey.from_bytes(address)
+    mint = Pubkey.from_bytes(LOCAL_MINT)
     destination = associated_token_address(owner, mint)
     return _send(cluster, [create_associated(faucet, owner, mint), mint_to(mint, destination, faucet, micro_cyx)])
 
@@ -47,7 +49,9 @@ def fund_purse(cluster: LocalChain, owner: bytes, micro_cyx: int, lamports: int)
         raise LocalError(f"{micro_cyx} micro-CYX", field="amount", fix=f"at most {FAUCET_MAX_MICRO_CYX}")
     if not 0 <= lamports <= AIRDROP_MAX_LAMPORTS:
         raise LocalError(f"{lamports} lamports", field="lamports", fix=f"at most {AIRDROP_MAX_LAMPORTS}")
-    faucet, program, mint = cluster.faucet.pubkey(), Pubkey.from_bytes(LOCAL_PROGRAM_ID), Pubkey.from_bytes(LOCAL_MINT)
+    faucet = cluster.faucet.pubkey()
+    program = Pubkey.from_bytes(LOCAL_PROGRAM_ID)
+    mint = Pubkey.from_bytes(LOCAL_MINT)
     gift = Deposit(MicroCyx(micro_cyx), Lamports(lamports))
     instructions = [
         create_associated(faucet, faucet, mint),

@@ -19,7 +19,8 @@ class GroupCommit:
     def __init__(self, store: ChainStore | None) -> None:
         self._store = store
         self._written = store.accepted if store is not None else 0
-        self._wanted, self._round = trio.Event(), trio.Event()
+        self._wanted = trio.Event()
+        self._round = trio.Event()
         if store is not None:
             store.deferring = True
 
@@ -38,12 +39,14 @@ class GroupCommit:
         while self._store is not None:
             await self._wanted.wait()
             self._wanted = trio.Event()
-            accepted, batch = self._store.accepted, self._store.take_pending()
+            accepted = self._store.accepted
+            batch = self._store.take_pending()
             try:
                 await trio.to_thread.run_sync(self._store.write, batch)
             except LocalError:
                 self._store.deferring = False  # what is in the batch is lost, and nobody was told of it
                 raise
             self._written = accepted
-            finished, self._round = self._round, trio.Event()
+            finished = self._round
+            self._round = trio.Event()
             finished.set()

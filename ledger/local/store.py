@@ -28,7 +28,10 @@ from ..sqlite_journal import SqliteJournal, has_sqlite
 from ..store_format import StoreFormat, records_unchanged
 from .history import TransactionRecord
 
-_ACCOUNT, _SLOT, _TRANSACTION, _GENESIS = b"a", b"s", b"t", b"genesis"
+_ACCOUNT = b"a"
+_SLOT = b"s"
+_TRANSACTION = b"t"
+_GENESIS = b"genesis"
 T = TypeVar("T")
 Batch = dict[bytes, bytes | None]  # keys and their new values; None deletes
 
@@ -94,7 +97,8 @@ class ChainStore:
 
     def take_pending(self) -> Batch:
         """What waits to be written, for `write`; the caller answers for it from now on."""
-        pending, self._pending = self._pending, {}
+        pending = self._pending
+        self._pending = {}
         return pending
 
     def write(self, batch: Batch) -> None:

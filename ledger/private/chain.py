@@ -26,7 +26,8 @@ from .endpoint import HTTP_LIMITS, PrivateEndpoint
 from .methods import PrivateMethods
 from .quotas import FaucetQuota, JurorQuota, MemberLimits
 
-CHAIN_FOLDER, QUOTAS_FOLDER = "chain", "quotas"
+CHAIN_FOLDER = "chain"
+QUOTAS_FOLDER = "quotas"
 REGISTRATION_S = 1_200
 """On a new chain. An absent juror is drawn until then, and this ends before a usual instalment is claimed."""
 _log = structlog.get_logger()

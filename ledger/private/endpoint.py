@@ -64,8 +64,11 @@ class PrivateEndpoint:
     def __init__(
         self, call: Call, token: str, durable: Callable[[], Awaitable[None]], *, plain_http: bool = True
     ) -> None:
-        self._call, self._path, self._durable = call, (PRIVATE_CHAIN_PATH + token).encode(), durable
-        self._budget, self._plain_http = TimeBudget(), plain_http
+        self._call = call
+        self._path = (PRIVATE_CHAIN_PATH + token).encode()
+        self._durable = durable
+        self._budget = TimeBudget()
+        self._plain_http = plain_http
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http":
@@ -76,12 +79,14 @@ class PrivateEndpoint:
             return await _refuse(send, 403, "this chain requires TLS: use the whole URL of its invite")
         if scope["method"] != "POST":
             return await _refuse(send, 405, "use POST")
-        body, more = b"", True
+        body = b""
+        more = True
         while more:
             message = await receive()
             if message["type"] != "http.request":
                 return None
-            body, more = body + message.get("body", b""), message.get("more_body", False)
+            body = body + message.get("body", b"")
+            more = message.get("more_body", False)
             if len(body) > BODY_MAX_BYTES:
                 return await _refuse(send, 413, f"a request has at most {BODY_MAX_BYTES} bytes")
         address = _client_address(scope)
@@ -100,7 +105,8 @@ class PrivateEndpoint:
 
         def charge(least_s: float) -> None:
             nonlocal charged_until
-            began, charged_until = charged_until, time.thread_time()
+            began = charged_until
+            charged_until = time.thread_time()
             self._budget.charge(address, max(least_s, charged_until - began), trio.current_time())
 
         def call(method: str, params: Any) -> Any:
@@ -121,7 +127,8 @@ class PrivateEndpoint:
 
 def _client_address(scope: Scope) -> str:
     """The address group, or empty for the chain's own machine. All clients of a reverse proxy there are one group."""
-    client, proxied = scope["client"][0], any(name in _PROXY_HEADERS for name, _ in scope["headers"])
+    client = scope["client"][0]
+    proxied = any(name in _PROXY_HEADERS for name, _ in scope["headers"])
     return "" if client == scope["server"][0] and not proxied else address_group(client)
 
 

@@ -37,7 +37,11 @@ class PrivateMethods:
     def __init__(
         self, cluster: LocalChain, program: Pubkey, mint: Pubkey, faucet: FaucetQuota, jurors: JurorQuota
     ) -> None:
-        self._cluster, self._program, self._mint, self._faucet, self._jurors = cluster, program, mint, faucet, jurors
+        self._cluster = cluster
+        self._program = program
+        self._mint = mint
+        self._faucet = faucet
+        self._jurors = jurors
         self._plain = RpcMethods(cluster)
 
     def call(self, address: str, method: str, params: Any) -> Any:
@@ -66,7 +70,9 @@ class PrivateMethods:
                     raise RpcFault(INVALID_PARAMS, f"the accounts hold more than {ACCOUNT_DATA_MAX_BYTES} bytes")
 
     def _grant(self, address: str, currency: Currency, params: Params) -> str:
-        cluster, receiver, amount = self._cluster, params.address(0), params.natural(1)
+        cluster = self._cluster
+        receiver = params.address(0)
+        amount = params.natural(1)
         if not amount:
             raise Refusal("the amount is zero")
         lamports, micro_cyx = (amount, 0) if currency == "SOL" else (0, amount)

@@ -27,7 +27,8 @@ ADDRESS_DAY_LEAST, ADDRESS_DAY_GRANTS_MAX = 1_000 * MICRO, 200  # at least enoug
 DAY_LAMPORTS_MAX = 200 * 10**9  # in that case, since SOL rents space on the operator's disk
 _FORMER_DEFAULTS = {"faucet_per_key": 500 * MICRO, "faucet_per_address": 1_000 * MICRO, "faucet_per_day": 5_000 * MICRO}
 _DAY_S = 86_400
-_GRANTS, _JURORS = b"grant/", b"juror/"
+_GRANTS = b"grant/"
+_JURORS = b"juror/"
 
 
 class MemberLimits(msgspec.Struct, frozen=True, kw_only=True):
@@ -81,7 +82,8 @@ class FaucetQuota:
     its own."""
 
     def __init__(self, journal: Journal, limits: MemberLimits) -> None:
-        self._journal, self._limits = journal, limits
+        self._journal = journal
+        self._limits = limits
         self._used = Counter[tuple[Currency, object]]()
         for _, record in journal.items(_GRANTS):
             self._count(stored.decode(record, _Grant, "a faucet grant"))
@@ -106,7 +108,8 @@ class FaucetQuota:
 
     def _charges(self, grant: _Grant) -> Iterator[tuple[object, int, int, str]]:
         """For each limit that applies: its counter, what the grant adds to it, the limit, and its name."""
-        limits, scale = self._limits, _scale(grant.currency)
+        limits = self._limits
+        scale = _scale(grant.currency)
         daily = limits.address_per_day(grant.currency)
         charge = max(grant.amount, GRANT_COUNTED_MIN * scale, (daily or 0) // ADDRESS_DAY_GRANTS_MAX)
         if limits.faucet_per_key is not None:
@@ -127,7 +130,8 @@ class JurorQuota:
     five registrations if it were spread over five keys."""
 
     def __init__(self, journal: Journal, per_address: int) -> None:
-        self._journal, self._per_address = journal, per_address
+        self._journal = journal
+        self._per_address = per_address
         self._addresses_of: dict[bytes, set[str]] = {}
         for name, _ in journal.items(_JURORS):
             entry = name.removeprefix(_JURORS)

@@ -20,8 +20,10 @@ TLS_FILE = "tls.pem"
 
 def load_certificate(folder: Path) -> tuple[ssl.SSLContext, str]:
     """The server's TLS context, and its certificate as URLs carry it. A missing key and certificate are created."""
-    path, context = folder / TLS_FILE, ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.minimum_version, context.num_tickets = ssl.TLSVersion.TLSv1_3, 0
+    path = folder / TLS_FILE
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.num_tickets = 0
     try:
         if not path.exists():
             write_atomically(path, _new_pem(), mode=0o600)
@@ -34,7 +36,8 @@ def load_certificate(folder: Path) -> tuple[ssl.SSLContext, str]:
 
 
 def _new_pem() -> bytes:
-    key, name = Ed25519PrivateKey.generate(), x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "cyxnode")])
+    key = Ed25519PrivateKey.generate()
+    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "cyxnode")])
     certificate = x509.CertificateBuilder(
         issuer_name=name,
         subject_name=name,

@@ -26,7 +26,8 @@ from elftools.elf.elffile import ELFFile
 from ...common.hints import pip_command
 
 FOLDER = Path(__file__).parent
-PROGRAM, CHECKSUM = FOLDER / "contracts.so", FOLDER / "contracts.so.sha256"
+PROGRAM = FOLDER / "contracts.so"
+CHECKSUM = FOLDER / "contracts.so.sha256"
 COMPILER = "0.17.1"
 COMPILE_TIMEOUT_S = 300
 FLAGS = [
@@ -45,7 +46,8 @@ SYSCALLS = {
 }
 """What our programs call (`sol.h`), and the MurmurHash3 (x86, 32 bit, seed 0) of the name, by which Solana knows it."""
 CODE_ADDRESS = 1 << 32
-HEADER_BYTES, SEGMENT_BYTES = 64, 56
+HEADER_BYTES = 64
+SEGMENT_BYTES = 56
 
 
 def compile_object(source: Path) -> bytes:
@@ -73,7 +75,9 @@ def link(relocatable: bytes) -> bytes:
     """The program's ELF, from one object. SystemExit for what no program on Solana can have: variables, and calls of
     what is neither defined nor a system call."""
     elf = ELFFile(io.BytesIO(relocatable))
-    code, data, addresses = bytearray(), bytearray(), dict[int, int]()
+    code = bytearray()
+    data = bytearray()
+    addresses = dict[int, int]()
     for index, section in enumerate(elf.iter_sections()):
         if section.name == ".text":
             code += section.data()
@@ -87,7 +91,8 @@ def link(relocatable: bytes) -> bytes:
     symbols: Any = elf.get_section_by_name(".symtab")
     relocations: Any = elf.get_section_by_name(".rel.text")
     for entry in relocations.iter_relocations() if relocations else ():
-        symbol, at = symbols.get_symbol(entry["r_info_sym"]), entry["r_offset"]
+        symbol = symbols.get_symbol(entry["r_info_sym"])
+        at = entry["r_offset"]
         if symbol["st_shndx"] in addresses:  # a wide load: the address is in the low halves of two instructions
             (offset,) = struct.unpack_from("<I", code, at + 4)
             struct.pack_into("<I", code, at + 4, addresses[symbol["st_shndx"]] + symbol["st_value"] + offset)

@@ -28,7 +28,8 @@ class SignedMessage:
 def ed25519(statements: Sequence[SignedMessage]) -> Instruction:
     """The precompile instruction that checks all statements, within its own data; a message stands in it once."""
     start = 2 + _ENTRY.size * len(statements)
-    body, messages = b"", b""
+    body = b""
+    messages = b""
     messages_at = start + (ID_BYTES + SIGNATURE_BYTES) * len(statements)
     places: dict[bytes, int] = {}
     head = bytes([len(statements), 0])

@@ -23,7 +23,8 @@ class ChainMethods:
     """Handlers for `RpcMethods`, in `table`."""
 
     def __init__(self, cluster: LocalChain, state: ChainState) -> None:
-        self._cluster, self._state = cluster, state
+        self._cluster = cluster
+        self._state = state
         self._node = str(local_keypair("node").pubkey())
         self.table: dict[str, Callable[[Params], Any]] = {
             "getHealth": lambda _: "ok",
@@ -93,9 +94,11 @@ class ChainMethods:
         return {"context": {"slot": self._state.slot, "apiVersion": CORE_VERSION}, "value": value}
 
     def _block(self, params: Params) -> Json:
-        slot, option = params.natural(0), params.at(1, object, {})
+        slot = params.natural(0)
+        option = params.at(1, object, {})
         options: dict[str, Any] = option if isinstance(option, dict) else {"encoding": option}
-        encoding, details = transaction_encoding(options.get("encoding")), options.get("transactionDetails") or "full"
+        encoding = transaction_encoding(options.get("encoding"))
+        details = options.get("transactionDetails") or "full"
         if details not in _DETAILS:
             raise RpcFault(INVALID_PARAMS, f"Invalid params: transactionDetails is not one of {', '.join(_DETAILS)}")
         if slot >= self._state.slot:
@@ -117,7 +120,8 @@ class ChainMethods:
         if details == "signatures":
             block["signatures"] = [record.signature for record in records]
         elif details == "full":
-            decimals, newest = decimals_of(self._cluster), options.get("maxSupportedTransactionVersion")
+            decimals = decimals_of(self._cluster)
+            newest = options.get("maxSupportedTransactionVersion")
             block["transactions"] = [
                 transaction_json(record, encoding, decimals, newest_version=newest) for record in records
             ]
@@ -134,5 +138,6 @@ class ChainMethods:
 
     def _slots(self, first: int, last: int) -> list[int]:
         """Slots that have a block, at most BLOCKS_PAGE_MAX: none is ever skipped."""
-        first, last = max(first, self._cluster.first_slot), min(last, self._state.slot - 1)
+        first = max(first, self._cluster.first_slot)
+        last = min(last, self._state.slot - 1)
         return list(range(first, min(last + 1, first + BLOCKS_PAGE_MAX)))

@@ -53,7 +53,8 @@ class RpcMethods:
         state: ChainState | None = None,
         submit: Callable[[bytes, bool], str] | None = None,
     ) -> None:
-        self._cluster, self._state = cluster, state or cluster
+        self._cluster = cluster
+        self._state = state or cluster
         self._submit = submit or (lambda raw, preflight: cluster.send(raw, preflight=preflight))
         self._decimals = decimals_of(cluster)
         tokens = TokenMethods(self._state)
@@ -181,7 +182,8 @@ class RpcMethods:
 
     def _signatures_for_address(self, params: Params) -> list[Json]:
         options = params.options(1)
-        before, until = options.get("before"), options.get("until")
+        before = options.get("before")
+        until = options.get("until")
         limit = SIGNATURES_PAGE_MAX if options.get("limit") is None else options["limit"]
         if not isinstance(limit, int) or not 1 <= limit <= SIGNATURES_PAGE_MAX:
             raise RpcFault(INVALID_PARAMS, f"Invalid limit; max {SIGNATURES_PAGE_MAX}")
@@ -202,7 +204,8 @@ class RpcMethods:
     def _transaction(self, params: Params) -> Json | None:
         option = params.at(1, object, {})
         options: dict[str, Any] = option if isinstance(option, dict) else {"encoding": option}
-        encoding, newest = transaction_encoding(options.get("encoding")), options.get("maxSupportedTransactionVersion")
+        encoding = transaction_encoding(options.get("encoding"))
+        newest = options.get("maxSupportedTransactionVersion")
         record = self._state.transaction(params.at(0, str))
         return landed_json(record, encoding, self._decimals, newest_version=newest) if record else None
 
@@ -218,7 +221,8 @@ class RpcMethods:
 
 
 def _faucet(give: Callable[..., str], cluster: LocalChain, params: Params, amounts: int) -> str:
-    address, given = params.address(0), [params.natural(1 + at) for at in range(amounts)]
+    address = params.address(0)
+    given = [params.natural(1 + at) for at in range(amounts)]
     try:
         return give(cluster, address, *given)
     except (LocalError, TransactionRefused) as error:

@@ -27,7 +27,8 @@ class Outbox:
         self._bytes += len(message)
         if len(self._messages) > OUTBOX_MESSAGES_MAX or self._bytes > OUTBOX_MAX_BYTES:
             self._messages.clear()
-            self._bytes, self.overflowed = 0, True
+            self._bytes = 0
+            self.overflowed = True
         self._wake.set()
 
     async def take(self) -> bytes | None:

@@ -49,7 +49,8 @@ class PubSubServer:
         if reason := refusal_reason(headers.get("host", ""), headers.get("origin", "")):
             return await PlainTextResponse(f"{reason}\n", 403)(scope, receive, send)
         if scope["type"] != "websocket":
-            text, upgrade = "this port serves websockets only\n", {"upgrade": "websocket", "connection": "close"}
+            text = "this port serves websockets only\n"
+            upgrade = {"upgrade": "websocket", "connection": "close"}
             return await PlainTextResponse(text, 426, upgrade)(scope, receive, send)
         await receive()
         await send({"type": "websocket.accept"})

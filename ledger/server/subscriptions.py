@@ -87,7 +87,8 @@ class Subscriptions:
         self, topic: Topic, deliver: Callable[[bytes], None], options: dict[str, Any], *, tell_received: bool = False
     ) -> Subscription:
         """Subscribe; RpcFault when the options cannot be read."""
-        form, filters = AccountFormat.of(options), Filters.of(options)
+        form = AccountFormat.of(options)
+        filters = Filters.of(options)
         subscription = Subscription(next(self._numbers), topic, deliver, form, filters, tell_received)
         self._topics.setdefault(topic, {})[subscription.number] = subscription
         if isinstance(topic[1], str) and (record := self.cluster.transaction(topic[1])):

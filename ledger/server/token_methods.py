@@ -27,7 +27,8 @@ class TokenMethods:
     def program_accounts(self, params: Params) -> Any:
         """getProgramAccounts: accounts of a program that pass every filter."""
         options = params.options(1)
-        filters, form = Filters.of(options), AccountFormat.of(options)
+        filters = Filters.of(options)
+        form = AccountFormat.of(options)
         found = [
             (key, account)
             for key, account in self._cluster.program_accounts(params.address(0))
@@ -38,7 +39,9 @@ class TokenMethods:
 
     def accounts_by_owner(self, params: Params) -> Json:
         """getTokenAccountsByOwner: by mint, or all of the token program."""
-        owner, choice, form = params.address(0), params.options(1), AccountFormat.of(params.options(2))
+        owner = params.address(0)
+        choice = params.options(1)
+        form = AccountFormat.of(params.options(2))
         mint = address(choice["mint"]) if "mint" in choice else None
         if mint is None and address(choice.get("programId")) != bytes(TOKEN_PROGRAM):
             return self._with_context([])

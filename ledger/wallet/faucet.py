@@ -36,8 +36,10 @@ async def fund_purse(rpc: FaucetRpc, owner: bytes, micro_cyx: int, lamports: int
 
 async def transfer_tokens(rpc: Rpc, key: KeyPair, mint: bytes, to: bytes, micro_cyx: int, *, reference: str) -> str:
     """Send CYX, creating the receiver's account. `reference` is a memo that keeps equal payments apart."""
-    signer, token = Keypair.from_seed(key.seed), Pubkey.from_bytes(mint)
-    payer, receiver = signer.pubkey(), Pubkey.from_bytes(to)
+    signer = Keypair.from_seed(key.seed)
+    token = Pubkey.from_bytes(mint)
+    payer = signer.pubkey()
+    receiver = Pubkey.from_bytes(to)
     source, destination = (associated_token_address(owner, token) for owner in (payer, receiver))
     instructions = [
         create_associated(payer, receiver, token),

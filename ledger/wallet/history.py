@@ -47,9 +47,13 @@ async def read_history(
     Costs three requests, one for each entry, and one for each further transaction of a contract that an entry
     pays or closes. Raises RemoteError when the server answers nonsense.
     """
-    rpc, mint, program = history.cached, config.mint, history.program
-    owner, key = Pubkey.from_bytes(wallet), Pubkey.from_bytes(program)
-    tokens, purse = associated_token_address(owner, Pubkey.from_bytes(mint)), purse_address(key, wallet)
+    rpc = history.cached
+    mint = config.mint
+    program = history.program
+    owner = Pubkey.from_bytes(wallet)
+    key = Pubkey.from_bytes(program)
+    tokens = associated_token_address(owner, Pubkey.from_bytes(mint))
+    purse = purse_address(key, wallet)
     lists = [
         signatures_and_slots(await rpc.signatures(address, limit=limit, before=before))
         for address in (wallet, bytes(tokens), bytes(purse))

@@ -30,7 +30,8 @@ from ..limits import CONTRACTS_CACHED_MAX, TRANSACTIONS_CACHED_MAX
 CONTRACT_AT = FORMER_CONTRACT_AT | ours.CONTRACT_AT
 _PAYING = (ours.CLAIM, ours.JUDGE, ours.ACCEPT, ours.CLOSE)
 _FORMER_PAYING = (Former.OBJECT, Former.WITHDRAW_CLAIM, Former.FINISH, ours.CONVERT)
-_AMOUNT, _SIGNED_AMOUNT = struct.Struct("<8xQ"), struct.Struct("<8xq")
+_AMOUNT = struct.Struct("<8xQ")
+_SIGNED_AMOUNT = struct.Struct("<8xq")
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +62,8 @@ class ContractHistory:
     """Reads contracts of the past. What it remembers cannot change, and is bounded, so it may be kept for good."""
 
     def __init__(self, rpc: HistoryRpc, program: bytes) -> None:
-        self.rpc, self.program = rpc, program
+        self.rpc = rpc
+        self.program = program
         self._transactions = BoundedDict[str, dict[str, Any]](TRANSACTIONS_CACHED_MAX)
         self._contracts = BoundedDict[bytes, ContractCalls](CONTRACTS_CACHED_MAX)
         self._starts = BoundedDict[bytes, Contract](CONTRACTS_CACHED_MAX)
@@ -103,7 +105,8 @@ async def movements(history: ContractHistory, past: PastTransaction, owner: Node
 
 
 async def _movement(history: ContractHistory, call: ProgramCall, owner: NodeId, config: Config) -> Movement | None:
-    tag, data = call.tag, call.instruction.data
+    tag = call.tag
+    data = call.instruction.data
     if tag in (ours.DEPOSIT, ours.WITHDRAW):
         (amount,) = _AMOUNT.unpack_from(data)
         return Movement(purse=amount if tag == ours.DEPOSIT else -amount)
@@ -129,7 +132,8 @@ async def _movement(history: ContractHistory, call: ProgramCall, owner: NodeId, 
 
 
 def _of_step(step: ReplayedInstruction, owner: NodeId) -> Movement | None:
-    contract, lost = step.contract, step.lost_deposit
+    contract = step.contract
+    lost = step.lost_deposit
     if owner == contract.requester:
         return _refund(contract, contract.terms.price)
     if not step.known:
@@ -161,12 +165,15 @@ def _refund(closed: Contract, locked: int) -> Movement:
 
 def _of_former(former: FormerHistory, owner: NodeId, treasury: NodeId) -> Movement:
     """An instruction about a contract of an earlier release: its conversion, or one that is gone."""
-    bond, penalty, terms = former.bond, former.penalty, former.started.terms
+    bond = former.bond
+    penalty = former.penalty
+    terms = former.started.terms
     if former.finished_slot is None and penalty:
         return Movement(f"paid a penalty of {format_cyx(penalty)} CYX", -penalty, earned=-penalty, lost=penalty)
     if former.finished_slot is None:
         return Movement(f"locked {format_cyx(bond)} CYX for the bond of an objection", -bond, locked=bond)
-    closed, gain = former.closed(treasury), former.payments(treasury)[owner]
+    closed = former.closed(treasury)
+    gain = former.payments(treasury)[owner]
     if owner == closed.requester:
         return _refund(closed, terms.price + bond)
     if former.outcome is FormerOutcome.FINE and owner in (*former.approvers, treasury):

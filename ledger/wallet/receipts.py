@@ -55,7 +55,9 @@ def _check_instalments(found: receipt5.Settled, steps: Sequence[ReplayedInstruct
     """How the contract stands, and how many jurors approved its claims."""
     if not steps:
         raise _forgotten("start")
-    first, last, terms = steps[0].contract, steps[-1].contract, found.contract.terms
+    first = steps[0].contract
+    last = steps[-1].contract
+    terms = found.contract.terms
     assert isinstance(terms, protocol3.Terms)
     if first.worker != found.contract.worker or terms_bytes(first.terms) != terms.packed():
         raise _contradicted("evidence.award", "is not the award that started this contract on the chain")

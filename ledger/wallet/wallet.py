@@ -49,7 +49,8 @@ async def plan_tokens(rpc: Rpc, mint: bytes, sender: bytes, to: bytes, amount: i
     source, target = (bytes(associated_token_address(Pubkey.from_bytes(one), token)) for one in (sender, to))
     wallet, own, destination, there = await rpc.get_accounts([sender, source, to, target])
     check_wallet(to, destination, field="address")
-    theirs, mine = _tokens(there), _tokens(own)
+    theirs = _tokens(there)
+    mine = _tokens(own)
     held = mine.amount if mine is not None and mine.owner == sender else 0
     if amount > held:
         _too_much(f"{format_cyx(amount)} CYX", f"{format_cyx(held)} CYX")
@@ -68,7 +69,8 @@ async def plan_lamports(rpc: Rpc, sender: bytes, to: bytes, amount: int) -> Paym
     _check_amount(amount, sender, to)
     wallet, destination = await rpc.get_accounts([sender, to])
     check_wallet(to, destination, field="address")
-    held, least = wallet.lamports if wallet else 0, await rpc.rent(0)
+    held = wallet.lamports if wallet else 0
+    least = await rpc.rent(0)
     left = held - amount - FEE_LAMPORTS
     if left < 0:
         _too_much(f"{format_sol(amount)} SOL and the fee", f"{format_sol(held)} SOL")
@@ -93,7 +95,8 @@ def check_wallet(address: bytes, account: AccountData | None, *, field: str) -> 
     """LocalError unless `address`, at which `account` was read, can be a person's wallet."""
     owner = account.owner if account else bytes(SYSTEM_PROGRAM)
     if account and owner in (bytes(TOKEN_PROGRAM), bytes(_TOKEN_2022_PROGRAM)):
-        held, minted = read_token_account(account.data[:TOKEN_ACCOUNT_BYTES]), read_mint(account.data)
+        held = read_token_account(account.data[:TOKEN_ACCOUNT_BYTES])
+        minted = read_mint(account.data)
         if held is not None and Pubkey.from_bytes(held.owner).is_on_curve():
             text = f"this is a token account of {base58(held.owner)}"
             raise LocalError(text, field=field, fix="give its owner's address; the token account is derived from it")
@@ -109,7 +112,8 @@ def check_wallet(address: bytes, account: AccountData | None, *, field: str) -> 
 
 async def check_lamports(rpc: Rpc, wallet: AccountData | None, needed: int, purpose: str) -> None:
     """LocalError when a wallet has too little SOL for `purpose`."""
-    held, least = wallet.lamports if wallet else 0, await rpc.rent(0)
+    held = wallet.lamports if wallet else 0
+    least = await rpc.rent(0)
     if held < needed or _sinks(held, held - needed, least):
         text = f"{format_sol(held)} SOL do not cover {format_sol(needed)} SOL for {purpose}"
         fix = f"hold {format_sol(needed + least)} SOL (on the local chain: cyxnode chain airdrop)"

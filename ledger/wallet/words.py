@@ -34,9 +34,11 @@ from ..runtime.addresses import (
 from .movements import CONTRACT_AT
 
 _SILENT = {bytes(program) for program in (COMPUTE_BUDGET_PROGRAM, ED25519_PRECOMPILE, MEMO_PROGRAM)}
-_AMOUNT, _SIGNED_AMOUNT = struct.Struct("<B7xQ"), struct.Struct("<B7xq")
+_AMOUNT = struct.Struct("<B7xQ")
+_SIGNED_AMOUNT = struct.Struct("<B7xq")
 _CHECK_IN = struct.Struct("<B3xII")
-_SYSTEM_TRANSFER, _TRANSFER_LAMPORTS = struct.Struct("<IQ"), 2
+_SYSTEM_TRANSFER = struct.Struct("<IQ")
+_TRANSFER_LAMPORTS = 2
 _TOKEN_AMOUNT = struct.Struct("<BQ")
 
 

@@ -30,7 +30,8 @@ def main(task: str, wanted: str, instructions: str, threads: str, *names: str) -
     import torch
 
     torch.set_num_threads(int(threads))
-    device, precisions = choose_device(cast(DeviceChoice, wanted)), [parse_precision(name) for name in names]
+    device = choose_device(cast(DeviceChoice, wanted))
+    precisions = [parse_precision(name) for name in names]
     if task == "throughput":
         from .throughput import measure
 

@@ -47,13 +47,15 @@ def judge_steps(
     checked: CheckedOrder, worker: torch.device, juror: torch.device, count: int = STEPS
 ) -> tuple[float, str]:
     """Over the first `count` steps: the largest excess, and the reason against the first step that has one."""
-    working, judging = Computation(checked, worker), Computation(checked, juror)
+    working = Computation(checked, worker)
+    judging = Computation(checked, juror)
 
     def with_sides(state: State, step: int) -> Generator[None, None, Computation]:
         yield
         return judging.taking(working.sides(state, step))
 
-    state, worst = working.first, 0.0
+    state = working.first
+    worst = 0.0
     for step in range(count):
         shown = working.gradient(state, step)
         after = {**shown, **working.update(state, shown, step)}
@@ -61,7 +63,8 @@ def judge_steps(
         gradient = attempt_gradient(judging, shown_before, step)
         sides = partial(with_sides, state, step)
         finding = result_of(judge_step(judging, step, shown_before, shown_after, gradient, step, sides))
-        state, worst = after, max(worst, finding.excess)
+        state = after
+        worst = max(worst, finding.excess)
         if finding.unclear or finding.excess > 1:
             return worst, f"step {step}: {finding.reason}"
     return worst, ""

@@ -17,7 +17,11 @@ from ...protocol.order import TrainOrder
 from ...protocol.units import Precision
 from .qlora import capture_qlora
 
-BATCH, STEPS, CLASSES, WIDTH, POSITIONS = 32, 4, 16, 64, 16
+BATCH = 32
+STEPS = 4
+CLASSES = 16
+WIDTH = 64
+POSITIONS = 16
 Blobs = dict[str, bytes | memoryview]
 
 
@@ -30,12 +34,15 @@ class SmallTransformer(nn.Module):
     def __init__(self, *, masked: bool = False) -> None:
         super().__init__()
         self.masked = masked
-        self.embedding, self.norm = nn.Embedding(CLASSES, WIDTH), nn.LayerNorm(WIDTH)
-        self.qkv, self.head = nn.Linear(WIDTH, 3 * WIDTH, bias=False), nn.Linear(WIDTH, CLASSES)
+        self.embedding = nn.Embedding(CLASSES, WIDTH)
+        self.norm = nn.LayerNorm(WIDTH)
+        self.qkv = nn.Linear(WIDTH, 3 * WIDTH, bias=False)
+        self.head = nn.Linear(WIDTH, CLASSES)
         self.feed = nn.Sequential(nn.LayerNorm(WIDTH), nn.Linear(WIDTH, 128), nn.GELU(), nn.Linear(128, WIDTH))
 
     def forward(self, tokens: Tensor) -> Tensor:
-        x, mask = self.embedding(tokens[:, self.masked :]), None
+        x = self.embedding(tokens[:, self.masked :])
+        mask = None
         if self.masked:
             mask = torch.ones(x.shape[1], x.shape[1], dtype=torch.bool).tril()
         query, key, value = self.qkv(self.norm(x)).unflatten(-1, (3, 2, -1)).permute(2, 0, 3, 1, 4).unbind()
@@ -51,7 +58,8 @@ class AttentionPooling(nn.Module):
     def __init__(self) -> None:
         super().__init__()
         self.embedding = nn.Embedding(CLASSES, WIDTH)
-        self.score, self.head = nn.Linear(WIDTH, 1, bias=False), nn.Linear(WIDTH, CLASSES)
+        self.score = nn.Linear(WIDTH, 1, bias=False)
+        self.head = nn.Linear(WIDTH, CLASSES)
 
     def forward(self, tokens: Tensor) -> Tensor:
         x = self.embedding(tokens)
@@ -64,7 +72,8 @@ class Recurrent(nn.Module):
 
     def __init__(self) -> None:
         super().__init__()
-        self.embedding, self.lstm = nn.Embedding(CLASSES, WIDTH), nn.LSTM(WIDTH, WIDTH, batch_first=True)
+        self.embedding = nn.Embedding(CLASSES, WIDTH)
+        self.lstm = nn.LSTM(WIDTH, WIDTH, batch_first=True)
         self.head = nn.Linear(WIDTH, CLASSES)
 
     def forward(self, tokens: Tensor) -> Tensor:

@@ -33,7 +33,9 @@ from .driving import result_of
 
 CPU_SHAPE, GPU_SHAPE = (256, 512), (8_192, 2_048)
 """Rows of a batch, and width of a layer. A GPU's step has 0.8 TFLOP in 60 kernels, so launches do not bound it."""
-LAYERS, TOKENS, ROUNDS = 4, 256, 3
+LAYERS = 4
+TOKENS = 256
+ROUNDS = 3
 
 
 def measure(device: torch.device, precision: Precision) -> int:
@@ -60,7 +62,8 @@ def reference_order(rows: int, width: int, precision: Precision) -> CheckedOrder
 
 
 def _graph(weights: int, rows: int, width: int) -> Graph:
-    nodes, tokens = list[GraphNode](), {"v": weights}
+    nodes = list[GraphNode]()
+    tokens = {"v": weights}
 
     def call(operation: str, *args: Any, shape: tuple[int, ...] = (rows, width)) -> dict[str, int]:
         nodes.append(GraphNode(f"{operation}.default", list(args), {}, None, TensorSpec("float32", shape)))

@@ -17,7 +17,8 @@ from ...protocol.slots import SLOT_MEMORY_MIN_MB
 from .hours import Hours, parse_hours
 
 NODE_MEMORY_MB = 500  # the node itself, and the process that has torch loaded
-MEMORY_MIN_MB, DISK_MIN_MB = NODE_MEMORY_MB + SLOT_MEMORY_MIN_MB, 100
+MEMORY_MIN_MB = NODE_MEMORY_MB + SLOT_MEMORY_MIN_MB
+DISK_MIN_MB = 100
 _UNITS = {"": MICRO, **{name: 1_000**power for power, name in enumerate("KMGT", 1)}}
 _UNITS |= {f"{name}I": 1_024**power for power, name in enumerate("KMGT", 1)}
 

@@ -31,7 +31,10 @@ class RuleEnforcer:
     """`brakes` is None where work runs in no process. `say` tells the owner of each change."""
 
     def __init__(self, node: Node, brakes: Brakes | None, rules: Sequence[Rule], say: Callable[[str], None]) -> None:
-        self._node, self._brakes, self._rules, self._say = node, brakes, rules, say
+        self._node = node
+        self._brakes = brakes
+        self._rules = rules
+        self._say = say
         self._stops: list[list[StopReason]] = [[] for _ in rules]
         self._since_s = dict[str, float]()  # by slot that is stopped
         self._frozen = set[str]()
@@ -67,12 +70,14 @@ class RuleEnforcer:
 
     def _apply(self, *, quiet: bool = False) -> None:
         """Repeated while anything is stopped: a contract may start or resume at any moment."""
-        node, now_s = self._node, trio.current_time()
+        node = self._node
+        now_s = trio.current_time()
         stops = sorted((stop for each in self._stops for stop in each), key=lambda stop: stop.brief)
         names = [slot.name for slot in node.compute.slots]
         first = {name: stop for stop in reversed(stops) for name in names if stop.slot in (None, name)}
         self._since_s = {name: self._since_s.get(name, now_s) for name in first}
-        is_leaving, ending = node.registrar.retired, node.worker.ending_slots()
+        is_leaving = node.registrar.retired
+        ending = node.worker.ending_slots()
         frozen = {
             name
             for name, stop in first.items()

@@ -41,7 +41,8 @@ class StopReason:
 class Rule:
     """A `blocking` rule is checked in a thread."""
 
-    interval_s, blocking = CHECK_S, False
+    interval_s = CHECK_S
+    blocking = False
 
     def check(self, now_s: float) -> list[StopReason]:
         """What must stop now. `now_s` is monotonic."""
@@ -127,7 +128,8 @@ class MemoryRule(Rule):
 
     limit_bytes: int
     read: Callable[[int], int] = family_memory_bytes
-    interval_s, blocking = 1.0, True
+    interval_s = 1.0
+    blocking = True
     _over: bool = False
 
     def check(self, now_s: float) -> list[StopReason]:
@@ -142,7 +144,8 @@ class IdleRule(Rule):
 
     idle_s: float
     look: Callable[[], Usage]
-    interval_s, blocking = IDLE_CHECK_S, True
+    interval_s = IDLE_CHECK_S
+    blocking = True
     _in_use: bool = True
     _used_checks: int = 0
     _used_s: float = math.nan
@@ -150,7 +153,8 @@ class IdleRule(Rule):
     def check(self, now_s: float) -> list[StopReason]:
         cores, gpu = self.look()
         if math.isnan(self._used_s) or cores >= CORES_USED or gpu >= GPU_USED:
-            self._used_checks, self._used_s = self._used_checks + 1, now_s
+            self._used_checks = self._used_checks + 1
+            self._used_s = now_s
             self._in_use |= self._used_checks >= USED_CHECKS
         else:
             self._used_checks = 0

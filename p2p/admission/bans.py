@@ -68,14 +68,16 @@ class Bans:
 
     def add(self, node: NodeId) -> Ban:
         """Ban a peer from now on; one that is banned already stays so."""
-        earlier, now_ms = self._bans.get(node), self.now_ms()
+        earlier = self._bans.get(node)
+        now_ms = self.now_ms()
         if earlier is not None and now_ms < earlier.until_ms:
             return earlier
         times = earlier.times + 1 if earlier is not None and now_ms < earlier.until_ms + BAN_MEMORY_MS else 1
         ban = Ban(node=node, until_ms=now_ms + _length_ms(times), times=min(times, 1_000))
         place = self._places.get(node)
         place = self._free_place() if place is None else place
-        self._bans[node], self._places[node] = ban, place
+        self._bans[node] = ban
+        self._places[node] = place
         self._write(place, ban)
         _log.warning("banned", peer=base58(node), hours=round(_length_ms(times) / 3_600_000, 1), times=times)
         return ban

@@ -62,7 +62,10 @@ class Dht:
         keeps: Callable[[NodeId], bool] = lambda node: False,
         width: int = DHT_BUCKET_SIZE,
     ) -> None:
-        self._raw, self.protocol, self._keeps, self._width = raw, dht_protocol(genesis), keeps, width
+        self._raw = raw
+        self.protocol = dht_protocol(genesis)
+        self._keeps = keeps
+        self._width = width
         self._answered_at_s: dict[NodeId, float] = {}
         host: Any = DhtHost(raw, self.protocol)
         self.table = Table(host, width, keeps=self._is_fresh, serves=self._may_serve, remote_host=raw.remote_host)

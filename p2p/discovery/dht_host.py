@@ -36,7 +36,8 @@ class DhtHost:
     """Just as much of a host as the handlers of the library's DHT use; it asks nobody anything."""
 
     def __init__(self, raw: RawStreams, protocol: str) -> None:
-        self._raw, self._protocol = raw, protocol
+        self._raw = raw
+        self._protocol = protocol
 
     def get_id(self) -> ID:
         """Our name."""
@@ -80,7 +81,8 @@ class ProviderStore:
     """The two methods by which the library's handler uses its provider store."""
 
     def __init__(self, providers: Providers, raw: RawStreams) -> None:
-        self._providers, self._raw = providers, raw
+        self._providers = providers
+        self._raw = raw
 
     def add_provider(self, key: bytes, provider: PeerInfo) -> None:
         """Enter whom the gate has judged to speak for itself."""

@@ -72,7 +72,10 @@ class Gate:
         request_max_bytes: int,
         ban: Callable[[NodeId], None],
     ) -> None:
-        self._judge, self._serve, self._max_bytes, self._ban = judge, serve, request_max_bytes, ban
+        self._judge = judge
+        self._serve = serve
+        self._max_bytes = request_max_bytes
+        self._ban = ban
         self._open: Counter[NodeId] = Counter()
         self._rates: Buckets[NodeId] = Buckets(DISCOVERY_REQUESTS_PER_PEER)
         self._malformed: Counter[NodeId] = Counter()
@@ -164,7 +167,8 @@ class Exchange:
     async def read(self, n: int | None = None) -> bytes:
         """Up to `n` bytes of the request; b'' at its end."""
         count = len(self._unread) if n is None else n
-        part, self._unread = bytes(self._unread[:count]), self._unread[count:]
+        part = bytes(self._unread[:count])
+        self._unread = self._unread[count:]
         return part
 
     async def write(self, data: bytes) -> None:

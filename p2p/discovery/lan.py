@@ -41,7 +41,10 @@ class Lan:
     """Announces `node` at `addresses()` as a `service`, and tells of others, until cancelled."""
 
     def __init__(self, service: str, node: NodeId, addresses: Callable[[], Sequence[str]], heard: Heard) -> None:
-        self._service, self._node, self._addresses, self._heard = service, node, addresses, heard
+        self._service = service
+        self._node = node
+        self._addresses = addresses
+        self._heard = heard
         self.counts: Counter[str] = Counter()
         """Announcements: 'heard', or why they were passed over: 'rate', 'malformed', 'unanswered', 'queue'."""
 
@@ -84,9 +87,13 @@ class _ZeroconfSession(ServiceListener, RecordUpdateListener):
         send: trio.MemorySendChannel[tuple[NodeId, tuple[str, ...]] | None],
         token: trio.lowlevel.TrioToken,
     ) -> None:
-        self._node, self._counts, self._send, self._token = node, counts, send, token
+        self._node = node
+        self._counts = counts
+        self._send = send
+        self._token = token
         self._names: Buckets[NodeId] = Buckets(LAN_NAMES)
-        self._records, self._flooded = 0, False
+        self._records = 0
+        self._flooded = False
         self._zeroconf = Zeroconf()
         name = f"{stringGen(32)}.{service}"
         self._voice = PeerBroadcaster(

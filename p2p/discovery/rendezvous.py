@@ -49,14 +49,17 @@ from .names import namespace_prefix, rendezvous_protocol
 from .providers import subnet_of
 from .raw_streams import RawStreams, dialable_addresses, in_text
 
-_REGISTER, _UNREGISTER, _DISCOVER = Message.REGISTER, Message.UNREGISTER, Message.DISCOVER
+_REGISTER = Message.REGISTER
+_UNREGISTER = Message.UNREGISTER
+_DISCOVER = Message.DISCOVER
 
 
 class RendezvousPoint:
     """Serves one network's registrations from now on."""
 
     def __init__(self, raw: RawStreams, genesis: bytes) -> None:
-        self._raw, self._prefix = raw, namespace_prefix(genesis)
+        self._raw = raw
+        self._prefix = namespace_prefix(genesis)
         self._service = RendezvousService(_Host(raw))  # type: ignore[arg-type]
         self.gate = Gate(self._judge, self._handle, request_max_bytes=RENDEZVOUS_REQUEST_MAX_BYTES, ban=raw.ban)
         raw.accept(rendezvous_protocol(genesis), self.gate.handle)
@@ -196,7 +199,8 @@ class _Host:
     """Just as much of a host as the library's rendezvous uses."""
 
     def __init__(self, raw: RawStreams, protocol: str = "") -> None:
-        self._raw, self._protocol = raw, protocol
+        self._raw = raw
+        self._protocol = protocol
 
     def get_id(self) -> ID:
         return libp2p_id(self._raw.node_id)
@@ -217,7 +221,8 @@ class _Bounded:
     """A stream of which DHT_ANSWER_MAX_BYTES are read at most."""
 
     def __init__(self, stream: NetStream) -> None:
-        self._stream, self._left = stream, DHT_ANSWER_MAX_BYTES
+        self._stream = stream
+        self._left = DHT_ANSWER_MAX_BYTES
 
     async def read(self, n: int | None = None) -> bytes:
         part = await self._stream.read(n)

@@ -57,7 +57,9 @@ class Table(RoutingTable):
             max_peers_per_subnet=DHT_SUBNET_BUCKET_MAX,
             max_peers_per_subnet_table=DHT_SUBNET_TABLE_MAX,
         )
-        self.bucket_size, self._serves, self._remote_host = size, serves, remote_host
+        self.bucket_size = size
+        self._serves = serves
+        self._remote_host = remote_host
         self.buckets = [Bucket(host, size, 0, 2**256, keeps)]
 
     async def add_peer(self, peer_obj: PeerInfo | ID, *, skip_server_mode_check: bool = False) -> bool:

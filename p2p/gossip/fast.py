@@ -53,7 +53,8 @@ class FastRouter(FloodingRouter):
 
     def recipients(self, message: Any, forwarder: ID | None) -> set[ID]:
         """Who gets `message`: everyone in the topic when it is our own (no forwarder), else the mesh."""
-        pubsub, topics = self.pubsub, message.topicIDs
+        pubsub = self.pubsub
+        topics = message.topicIDs
         if pubsub is None:
             return set()
         if forwarder is None:
@@ -100,7 +101,8 @@ class FastPubsub(QuietPubsub):
         if not isinstance(connection, FastYamux) or connection.reader is None:
             await super().continuously_read_stream(stream)
             return
-        peer, open_streams = connection.peer_id, self._inlets.get(connection.peer_id, 0)
+        peer = connection.peer_id
+        open_streams = self._inlets.get(connection.peer_id, 0)
         if self.is_peer_blacklisted(peer):
             raise RemoteError("a banned peer opened a gossip stream")
         if open_streams >= GOSSIP_STREAMS_PER_PEER_MAX:
@@ -129,7 +131,8 @@ class FastPubsub(QuietPubsub):
                 self.handle_subscription(peer, subscription)
 
     def _take(self, peer: ID, message: Any) -> None:
-        topics, name = self.subscribed_topics_receive, message.from_id + message.seqno
+        topics = self.subscribed_topics_receive
+        name = message.from_id + message.seqno
         # [IGNORE] the topic is one that we have joined
         if not any(topic in topics for topic in message.topicIDs):
             return
@@ -212,10 +215,14 @@ class _Inlet:
     peer's window stays shut until it is done. So are control messages, in a bounded queue."""
 
     def __init__(self, pubsub: FastPubsub, connection: FastYamux, reader: FrameReader, stream: Any) -> None:
-        self._pubsub, self._connection, self._reader, self.muxed = pubsub, connection, reader, stream.muxed_stream
+        self._pubsub = pubsub
+        self._connection = connection
+        self._reader = reader
+        self.muxed = stream.muxed_stream
         self._peer = connection.peer_id
         self._rpcs = RpcStream(pubsub.max_inbound_rpc_size)
-        self._behind, self._owed = False, 0
+        self._behind = False
+        self._owed = 0
         self._control: deque[Any] = deque()
         self._error: Exception | None = None
         self.dropped = 0
@@ -234,7 +241,8 @@ class _Inlet:
                 raw = self._rpcs.take()
                 if raw is None:
                     self._behind = False
-                    owed, self._owed = self._owed, 0
+                    owed = self._owed
+                    self._owed = 0
                     self._reader.give_back(self.muxed, owed)
                     return
                 rpc = rpc_pb2.RPC.FromString(raw)
@@ -252,7 +260,9 @@ class _Inlet:
 
     async def serve(self) -> None:
         """Handle control messages until the stream ends; raises what `feed` has met."""
-        stream_id, muxed, router = self.muxed.stream_id, self.muxed, self._pubsub._fast_router
+        stream_id = self.muxed.stream_id
+        muxed = self.muxed
+        router = self._pubsub._fast_router
         while True:
             event = self._connection.stream_events.get(stream_id)
             while self._control:

@@ -45,7 +45,8 @@ class Gossip:
         self._pubsub: QuietPubsub
         if fast:
             fast_router = FastRouter(**_router_parameters())
-            self._router, self._pubsub = fast_router, FastPubsub(host, fast_router)
+            self._router = fast_router
+            self._pubsub = FastPubsub(host, fast_router)
         else:
             self._router = FloodingRouter(**_router_parameters())
             self._pubsub = QuietPubsub(host, self._router, strict_signing=True)
@@ -85,7 +86,8 @@ class Gossip:
     def _validate(self, forwarder: ID, message: Any) -> bool:
         if forwarder == self._own:
             return True
-        author, sender = node_of_bytes(message.from_id), node_of(forwarder)
+        author = node_of_bytes(message.from_id)
+        sender = node_of(forwarder)
         if author is None or sender is None or author == node_of(self._own):
             return False
         if len(message.topicIDs) != 1 or len(message.data) > GOSSIP_MESSAGE_MAX_BYTES:

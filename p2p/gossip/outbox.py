@@ -23,7 +23,8 @@ class GossipOutbox(RpcQueue):
 
     def __init__(self, stream: Any) -> None:
         super().__init__()
-        self._stream, self._muxed = stream, stream.muxed_stream
+        self._stream = stream
+        self._muxed = stream.muxed_stream
         self._connection = stream.muxed_conn if isinstance(stream.muxed_conn, FastYamux) else None
         self._frames: deque[bytes] = deque()
         self._bytes = 0
@@ -75,7 +76,8 @@ class GossipOutbox(RpcQueue):
 
     async def close_with_stream(self) -> None:
         """Close the box when the stream ends: otherwise only the next message would notice, if there is one."""
-        events, stream_id = self._muxed.conn.stream_events, self._muxed.stream_id
+        events = self._muxed.conn.stream_events
+        stream_id = self._muxed.stream_id
         while not (self._closed or self._muxed.closed or self._muxed.reset_received):
             event = events.get(stream_id)
             if event is None:

@@ -46,7 +46,9 @@ class GossipRates:
 
     def admit(self, message: GossipMessage, now_s: float) -> GossipVerdict:
         """ACCEPT when the message may be judged."""
-        authors, author, count = self._of(message.topic), message.author, weight(message.data)
+        authors = self._of(message.topic)
+        author = message.author
+        count = weight(message.data)
         # [REJECT] from an author that hands us far more of its own than it may say
         if author == message.forwarder and not authors.own.take(author, now_s, count):
             return GossipVerdict.REJECT

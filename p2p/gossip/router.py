@@ -68,7 +68,8 @@ class QuietPubsub(Pubsub):
 
     async def _teardown_if_connected(self, peer_id: ID) -> None:
         """Forget a banned peer; the library trips over one that leaves in the same moment."""
-        stream, queue = self.peers.pop(peer_id, None), self.peer_queues.pop(peer_id, None)
+        stream = self.peers.pop(peer_id, None)
+        queue = self.peer_queues.pop(peer_id, None)
         self._forget_all_subscriptions(peer_id)
         self.router.remove_peer(peer_id)
         if queue is not None:

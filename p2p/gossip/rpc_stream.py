@@ -16,7 +16,8 @@ class RpcStream:
 
     def __init__(self, max_bytes: int) -> None:
         self._max_bytes = max_bytes
-        self._pending, self._at = bytearray(), 0
+        self._pending = bytearray()
+        self._at = 0
 
     def __len__(self) -> int:
         """Bytes that were added and not taken."""

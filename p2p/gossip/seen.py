@@ -35,7 +35,8 @@ class SeenIds:
         now = self._clock()
         if len(self._new) >= GOSSIP_SEEN_IDS_MAX // 2 or now - self._turned >= GOSSIP_SEEN_S:
             self._old = self._new if now - self._turned < 2 * GOSSIP_SEEN_S else set()
-            self._new, self._turned = set(), now
+            self._new = set()
+            self._turned = now
         self._new.add(name)
         return is_new
 

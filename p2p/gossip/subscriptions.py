@@ -71,7 +71,8 @@ class TopicSubscriptions:
     def judge(self, message: GossipMessage) -> GossipVerdict:
         """Run the topic's validator; a raising one rejects. IGNORE for a topic that we have not joined, and for what
         is too much of somebody."""
-        validator, now_s = self._topics.get(message.topic), trio.current_time()
+        validator = self._topics.get(message.topic)
+        now_s = trio.current_time()
         if validator is None:
             return GossipVerdict.IGNORE
         verdict = self._rates.admit(message, now_s)

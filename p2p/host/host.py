@@ -60,7 +60,9 @@ def listen_address(host: str, port: int) -> Multiaddr:
 def build_host(key: KeyPair, announce: Sequence[str], *, fast: bool = False) -> tuple[IHost, Swarm]:
     """A host that is not running yet, and its network: what the library's `new_host` builds, from its modules alone.
     `announce` replaces the listening addresses, if given; `fast` gives it the connections of the fast path."""
-    pair, peer, resources = create_new_key_pair(key.seed), libp2p_id(key.node_id), HostResources(_CONNECTIONS_MAX)
+    pair = create_new_key_pair(key.seed)
+    peer = libp2p_id(key.node_id)
+    resources = HostResources(_CONNECTIONS_MAX)
     noise = NoiseTransport(pair, noise_privkey=create_noise_key_pair().private_key)
     upgrader = TransportUpgrader({NOISE_ID: noise}, {TProtocol(YAMUX_ID): Yamux})
     if fast:

@@ -47,7 +47,10 @@ class FrameReader:
     def __init__(
         self, connection: Muxer, session: Any, socket: trio.socket.SocketType, decrypt: Callable[[bytes], bytes]
     ) -> None:
-        self._connection, self._session, self._socket, self._decrypt = connection, session, socket, decrypt
+        self._connection = connection
+        self._session = session
+        self._socket = socket
+        self._decrypt = decrypt
         self._cipher = bytearray()
         self._plain = bytearray(session._drain(None))
         self._body = 0
@@ -114,7 +117,9 @@ class FrameReader:
 
     def _take_frames(self) -> None:
         """Handle whole plain frames, as far as they go; `_foreign` says that one for the library comes next."""
-        buffer, at, streams = self._plain, 0, self._connection.streams
+        buffer = self._plain
+        at = 0
+        streams = self._connection.streams
         while len(buffer) - at >= HEADER.size:
             _, kind, flags, stream_id, length = HEADER.unpack_from(buffer, at)
             body = at + HEADER.size
@@ -136,7 +141,8 @@ class FrameReader:
             self._deadline = math.inf
 
     def _deliver(self, stream: Any, data: bytes) -> None:
-        connection, stream_id = self._connection, stream.stream_id
+        connection = self._connection
+        stream_id = stream.stream_id
         try:
             stream.recv_window -= len(data)
         except MuxedStreamError:  # the patch `window_overrun`: the stream is broken, its reader must notice
@@ -154,7 +160,8 @@ class FrameReader:
         """Open the window again for `count` bytes that a sink has handled, half a window at a time."""
         stream._pending_recv_release += count
         if stream._pending_recv_release * 2 >= stream.target_recv_window:
-            increment, stream._pending_recv_release = stream._pending_recv_release, 0
+            increment = stream._pending_recv_release
+            stream._pending_recv_release = 0
             stream.recv_window += increment
             self._connection.send_now(HEADER.pack(0, yamux.TYPE_WINDOW_UPDATE, 0, stream.stream_id, increment))
 
@@ -176,7 +183,8 @@ class FrameReader:
             unfinished = len(self._cipher) + len(self._plain) + self._body
             raise IncompleteReadError("the peer has closed the connection", HEADER.size, unfinished)
         self._heard_at_s = trio.current_time()
-        cipher, at = self._cipher, 0
+        cipher = self._cipher
+        at = 0
         cipher += received
         while len(cipher) - at > 2:
             end = at + 2 + (cipher[at] << 8 | cipher[at + 1])

@@ -39,7 +39,9 @@ class FrameWriter:
         socket: trio.socket.SocketType,
         spawn: Callable[[Callable[[], Awaitable[None]]], None],
     ) -> None:
-        self._encrypt, self._socket, self._spawn = encrypt, socket, spawn
+        self._encrypt = encrypt
+        self._socket = socket
+        self._spawn = spawn
         self._unsent = b""
         self._frames: deque[bytes] = deque()
         self._frame_bytes = 0
@@ -111,7 +113,8 @@ class FrameWriter:
                 self._break()
 
     def _coalesced(self) -> bytes:
-        taken, size = [], 0
+        taken = []
+        size = 0
         while self._frames and size < _COALESCED_BYTES:
             frame = self._frames.popleft()
             size += len(frame)
@@ -121,7 +124,8 @@ class FrameWriter:
 
     def _break(self) -> None:
         self._broken = True
-        self._unsent, self._frame_bytes = b"", 0
+        self._unsent = b""
+        self._frame_bytes = 0
         self._frames.clear()
         self._wake()
 

@@ -64,7 +64,8 @@ class Link(Generic[N]):
         self._network = network
         self.ends = {first.node_id: first, second.node_id: second}
         self._far = {first.node_id: second, second.node_id: first}
-        self.dialled_by, self.alive = first.node_id, True
+        self.dialled_by = first.node_id
+        self.alive = True
         self._streams: list[MemoryStream] = []
         self._last_arrival = dict.fromkeys(self.ends, 0.0)
 
@@ -113,14 +114,17 @@ class MemoryNetwork(Generic[N]):
     `grain_s`, so that what arrives at about the same time costs one wake-up; 0 leaves them as they are."""
 
     def __init__(self, rng: Random, *, latency: Latency | None = None, loss: float = 0.0, grain_s: float = 0.0) -> None:
-        self.loss, self._grain_s = loss, grain_s
+        self.loss = loss
+        self._grain_s = grain_s
         self.traffic: Traffic = _untold
         self.uplinks: dict[NodeId, int] = {}
         """Bytes a second that all streams of a node share; other nodes have no limit."""
         self._sent_at: dict[NodeId, float] = {}
-        self._rng, self._latency = rng, latency or constant_latency(0.001)
+        self._rng = rng
+        self._latency = latency or constant_latency(0.001)
         self._queue: list[tuple[float, int, Callable[[], None]]] = []
-        self._sequence, self._wake = count(), trio.Event()
+        self._sequence = count()
+        self._wake = trio.Event()
         self._numbers: dict[NodeId, int] = {}
         self._nodes: dict[NodeId, N] = {}
         self._groups: dict[NodeId, int] = {}

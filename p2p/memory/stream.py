@@ -25,7 +25,8 @@ class MemoryStream(Ends):
 
     def __init__(self, peer: NodeId, post: Post, meter: Callable[[bytes], None]) -> None:
         super().__init__(peer)
-        self._post, self._meter = post, meter
+        self._post = post
+        self._meter = meter
         self._other: MemoryStream
         self._arrived: deque[bytes | None] = deque()
         self._unread_bytes = 0

@@ -55,11 +55,15 @@ class MemoryTransport:
     """A node on a MemoryNetwork while `run()` is open."""
 
     def __init__(self, network: MemoryNetwork[MemoryTransport], node_id: NodeId) -> None:
-        self._network, self._node_id = network, node_id
+        self._network = network
+        self._node_id = node_id
         self.address: PeerAddress = network.address_of(node_id)
-        self._book, self._inbound = AddressBook(), Inbound()
-        self._subscriptions, self._misbehaviour = TopicSubscriptions(), Misbehaviour()
-        self._connection_limits, self._bans = ConnectionLimits(), Bans(now_ms=lambda: round(1000 * trio.current_time()))
+        self._book = AddressBook()
+        self._inbound = Inbound()
+        self._subscriptions = TopicSubscriptions()
+        self._misbehaviour = Misbehaviour()
+        self._connection_limits = ConnectionLimits()
+        self._bans = Bans(now_ms=lambda: round(1000 * trio.current_time()))
         self._links: dict[NodeId, Link[MemoryTransport]] = {}
         self._picks: dict[str, frozenset[NodeId]] = {}
         self._meshes: dict[str, _Ears] = {}
@@ -254,7 +258,8 @@ class MemoryTransport:
         """The GOSSIP_DEGREE neighbours that we graft: those next to us in an order of the topic's own."""
         picks = self._picks.get(topic)
         if picks is None:
-            me, salt = int.from_bytes(self._node_id, "big"), int.from_bytes(sha256(topic.encode()).digest(), "big")
+            me = int.from_bytes(self._node_id, "big")
+            salt = int.from_bytes(sha256(topic.encode()).digest(), "big")
             nodes = [node for node, _, _ in self._ears(topic)]
             nodes.sort(key=lambda node: (int.from_bytes(node, "big") ^ me) * salt % (2**127 - 1))
             picks = self._picks[topic] = frozenset(nodes[:GOSSIP_DEGREE])
@@ -264,14 +269,18 @@ class MemoryTransport:
         """Those that we forward to: either end has grafted the other."""
         mesh = self._meshes.get(topic)
         if mesh is None:
-            me, picked = self._node_id, self._picked(topic)
+            me = self._node_id
+            picked = self._picked(topic)
             mesh = tuple(ear for ear in self._ears(topic) if ear[0] in picked or me in ear[1]._picked(topic))
             self._meshes[topic] = mesh
         return mesh
 
     def _spread(self, flood: _Flood, ears: _Ears) -> None:
         """Send to whoever would not have it sooner."""
-        me, now, network, arrivals = self._node_id, trio.current_time(), self._network, flood.arrivals
+        me = self._node_id
+        now = trio.current_time()
+        network = self._network
+        arrivals = flood.arrivals
         for node, far, link in ears:
             earlier = arrivals.get(node)
             if (earlier is not None and earlier <= now) or node == flood.author or network.lost():

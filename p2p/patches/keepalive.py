@@ -51,9 +51,11 @@ class SilenceTimer:
 
     def look(self, now_s: float, heard_at_s: float) -> KeepaliveAction:
         """What follows from the last byte having come at `heard_at_s`."""
-        passed_s, self.looked_at_s = now_s - self.looked_at_s, now_s
+        passed_s = now_s - self.looked_at_s
+        self.looked_at_s = now_s
         if heard_at_s > self.heard_at_s:
-            self.heard_at_s, self.silent_s = heard_at_s, 0.0
+            self.heard_at_s = heard_at_s
+            self.silent_s = 0.0
             return KeepaliveAction.NOTHING
         self.silent_s += min(passed_s, PULSE_INTERVAL_S)
         return KeepaliveAction.HANG_UP if self.silent_s >= CONNECTION_SILENCE_MAX_S else KeepaliveAction.ASK

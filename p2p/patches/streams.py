@@ -106,7 +106,8 @@ def patient_writes(patches: Patches) -> None:
     async def patient_write(self: Any, data: bytes) -> None:
         # Two writers of one stream (gossip has them) must not mix the frames of their messages.
         async with self.__dict__.setdefault("_write_order", trio.Lock()):
-            view, sent = memoryview(data), 0
+            view = memoryview(data)
+            sent = 0
             while sent < len(view):
                 if self.send_closed or self.closed or self.conn.event_shutting_down.is_set():
                     raise MuxedStreamError("the stream is closed for sending")
@@ -144,7 +145,8 @@ def fewer_updates(patches: Patches) -> None:
         self._pending_recv_release += bytes_read
         if self._pending_recv_release * 2 < self.target_recv_window:
             return
-        increment, self._pending_recv_release = self._pending_recv_release, 0
+        increment = self._pending_recv_release
+        self._pending_recv_release = 0
         self.recv_window += increment
         increment += self._apply_autotune_epoch(len(self.conn.stream_buffers.get(self.stream_id, b"")))
         with trio.CancelScope(shield=True):  # bounded by whole_write
@@ -192,7 +194,8 @@ def forget_unread(patches: Patches) -> None:
 
 async def forget(stream: Any) -> None:
     """Pass over whatever still comes on a muxed stream; what was sent on it arrives."""
-    connection, name = stream.conn, stream.stream_id
+    connection = stream.conn
+    name = stream.stream_id
     with trio.CancelScope(shield=True, deadline=trio.current_time() + SHUTDOWN_TIMEOUT_S):
         async with connection.streams_lock:
             if connection.streams.get(name) is stream:

@@ -65,9 +65,11 @@ class DialBack:
     """Answers such requests while `willing` says so: a node that others cannot reach may see the world wrongly."""
 
     def __init__(self, network: Swarm, willing: Callable[[], bool]) -> None:
-        self._network, self._willing = network, willing
+        self._network = network
+        self._willing = willing
         self._under_way = 0
-        self._hosts, self._total = Buckets[NodeId](DIAL_BACKS_PER_HOST), Buckets[NodeId](DIAL_BACKS)
+        self._hosts = Buckets[NodeId](DIAL_BACKS_PER_HOST)
+        self._total = Buckets[NodeId](DIAL_BACKS)
         self.served: Counter[str] = Counter()
         """Requests by result: reached, silent, refused."""
 

@@ -38,7 +38,9 @@ class Dialler:
     of them that were dialled from `source_port`, so that what they see of it can be compared."""
 
     def __init__(self, network: Swarm, circuits: Circuits, me: NodeId) -> None:
-        self._network, self._circuits, self.me = network, circuits, me
+        self._network = network
+        self._circuits = circuits
+        self.me = me
         self.book = AddressBook()
         self.named: OrderedDict[NodeId, PeerAddress] = OrderedDict()
         self.source_port = free_port()
@@ -52,7 +54,8 @@ class Dialler:
 
         A node for which a person gave other addresses, as an invite does, is reached at whichever of them answers.
         """
-        node, began_s = target.node, trio.current_time()
+        node = target.node
+        began_s = trio.current_time()
         if named:
             self._given.learn(node, [str(target)])
         async with self._turn(node):
@@ -94,8 +97,11 @@ class Dialler:
     async def _race(self, node: NodeId, *, from_source: bool = False) -> None:
         """The next address begins when one has failed, or DIAL_STAGGER_S after the last. What is learnt of the node
         meanwhile takes part."""
-        networks, causes, tried = own_networks(), dict[PeerAddress, str](), set[PeerAddress]()
-        turn, won = trio.Event(), False
+        networks = own_networks()
+        causes = dict[PeerAddress, str]()
+        tried = set[PeerAddress]()
+        turn = trio.Event()
+        won = False
 
         async def attempt(address: PeerAddress) -> None:
             nonlocal won

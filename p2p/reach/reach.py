@@ -59,8 +59,13 @@ class Reach:
         is_relay: bool,
         jitter: Callable[[], float] = _CHANCE.random,
     ) -> None:
-        self._dialler, self._circuits, self._network = dialler, circuits, network
-        self._ask, self._direct, self._speaks, self._is_relay = ask, direct, speaks, is_relay
+        self._dialler = dialler
+        self._circuits = circuits
+        self._network = network
+        self._ask = ask
+        self._direct = direct
+        self._speaks = speaks
+        self._is_relay = is_relay
         self._jitter = jitter
         self._known = Reachability()
         self._refused_until_s: dict[NodeId, float] = {}
@@ -94,7 +99,8 @@ class Reach:
 
     def places(self) -> OwnAddresses:
         """Where a peer that talks to us through a relay may meet us."""
-        known, parsed = self._known, self._parsed()
+        known = self._known
+        parsed = self._parsed()
         opened: list[tuple[str, int]] = []
         if known.leaning() is ReachVerdict.REACHABLE:
             opened = [(host, one.port) for host in known.seen_as() for one in parsed]
@@ -142,7 +148,8 @@ class Reach:
             if (answer := await self._asked(node, address)) is not None:
                 answers.append(answer)
 
-        able, now_s = self._askable(), trio.current_time()
+        able = self._askable()
+        now_s = trio.current_time()
         async with trio.open_nursery() as nursery:
             for node in able[:REACH_ASKED_MAX]:
                 nursery.start_soon(ask, node)

@@ -51,7 +51,8 @@ class Reaching:
         *,
         relay: bool,
     ) -> None:
-        self._host, self._requests = host, requests
+        self._host = host
+        self._requests = requests
         self._network = cast(Swarm, host.get_network())
         self.circuits = Circuits(self._network, self._open_raw, self._called)
         self.dialler = Dialler(self._network, self.circuits, me)
@@ -78,7 +79,8 @@ class Reaching:
 
     def figures(self) -> ReachFigures:
         """What goes on here, in numbers."""
-        relay, upgrade = self._relay, self._upgrade
+        relay = self._relay
+        upgrade = self._upgrade
         return ReachFigures(
             report=self.reach.report,
             called_back=dict(self._dial_back.served),

@@ -78,7 +78,10 @@ class Upgrade:
     def __init__(
         self, network: Swarm, ask: Ask, places: Callable[[], OwnAddresses], busy: Callable[[Any], int]
     ) -> None:
-        self._network, self._ask, self._places, self._busy = network, ask, places, busy
+        self._network = network
+        self._ask = ask
+        self._places = places
+        self._busy = busy
         self._under_way: set[NodeId] = set()
         self._crossing: set[NodeId] = set()
         self.done = 0

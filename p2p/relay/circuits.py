@@ -78,7 +78,9 @@ class Circuits:
     """Both ends' part of one node. `open_raw` opens streams to relays, `on_call` is told who has called through one."""
 
     def __init__(self, network: Swarm, open_raw: OpenRaw, on_call: Callable[[NodeId], None]) -> None:
-        self._network, self._open_raw, self._on_call = network, open_raw, on_call
+        self._network = network
+        self._open_raw = open_raw
+        self._on_call = on_call
         self._reserved_until_s: dict[NodeId, float] = {}
         self._inbound = 0
 

@@ -44,11 +44,14 @@ class Relay:
     """Serves HOP streams. `granted` and `refused` count by kind and by cause; `bytes` is what circuits carried."""
 
     def __init__(self, network: Swarm, open_stop: OpenStop) -> None:
-        self._network, self._open_stop = network, open_stop
-        self._quota, self._rates = RelayQuota(), Buckets[NodeId](RELAY_STREAMS)
+        self._network = network
+        self._open_stop = open_stop
+        self._quota = RelayQuota()
+        self._rates = Buckets[NodeId](RELAY_STREAMS)
         self.granted: Counter[str] = Counter()
         self.refused: Counter[str] = Counter()
-        self.bytes, self._pending = 0, 0
+        self.bytes = 0
+        self._pending = 0
 
     @property
     def reservations(self) -> int:
@@ -77,7 +80,8 @@ class Relay:
         try:
             cause, status = await self._served(peer, stream)
         except CyxError as error:
-            cause, status = "malformed" if isinstance(error, RemoteError) else "broken", Status.MALFORMED_MESSAGE
+            cause = "malformed" if isinstance(error, RemoteError) else "broken"
+            status = Status.MALFORMED_MESSAGE
         if cause:
             self.refused[cause] += 1
             _log.info("relay_refused", peer=base58(peer), cause=cause)
@@ -183,7 +187,8 @@ class Relay:
         while data := await source.read(RELAY_CHUNK_BYTES):
             carried += len(data)
             if carried >= RELAY_IN_USE_BYTES:
-                carried, idle.deadline = 0, trio.current_time() + RELAY_CIRCUIT_S
+                carried = 0
+                idle.deadline = trio.current_time() + RELAY_CIRCUIT_S
             self.bytes += len(data)
             delay_s = self._quota.delay_s(len(data), trio.current_time())
             if delay_s:

@@ -18,7 +18,8 @@ from ..limits.reach import RELAY_MESSAGE_MAX_BYTES, RELAY_MESSAGE_TIMEOUT_S
 from ..peer_id import node_of_bytes, peer_id_bytes
 from ..streams.muxed import MuxedStream
 
-HOP, STOP = "/libp2p/circuit/relay/0.2.0/hop", "/libp2p/circuit/relay/0.2.0/stop"
+HOP = "/libp2p/circuit/relay/0.2.0/hop"
+STOP = "/libp2p/circuit/relay/0.2.0/stop"
 _LENGTH_BYTES_MAX = 2
 _M = TypeVar("_M", bound=Message)
 

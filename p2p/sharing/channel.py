@@ -33,7 +33,9 @@ class Channel:
     """One connection between two processes of the same user. When it is broken, its methods raise PeerUnreachable."""
 
     def __init__(self, stream: trio.SocketStream) -> None:
-        self._stream, self._buffer, self._sending = stream, bytearray(), trio.Lock()
+        self._stream = stream
+        self._buffer = bytearray()
+        self._sending = trio.Lock()
 
     def __enter__(self) -> Channel:
         return self
@@ -63,7 +65,8 @@ class Channel:
             if not data:
                 raise PeerUnreachable(_LOST)
             self._buffer += data
-        body, self._buffer = self._buffer[_LENGTH_BYTES:end], self._buffer[end:]
+        body = self._buffer[_LENGTH_BYTES:end]
+        self._buffer = self._buffer[end:]
         try:
             message: Message = _DECODER.decode(body)
         except msgspec.DecodeError as error:
@@ -91,7 +94,9 @@ class ChannelStream:
     """The port Stream in a guest. The host relays its frames to the peer."""
 
     def __init__(self, channel: Channel, peer: NodeId, first: bytes | None = None) -> None:
-        self._channel, self.peer, self._first = channel, peer, first
+        self._channel = channel
+        self.peer = peer
+        self._first = first
         self._sent_end = self._received_end = False
 
     async def send(self, frame: bytes) -> None:
@@ -101,7 +106,8 @@ class ChannelStream:
 
     async def receive(self) -> bytes | None:
         if self._first is not None:
-            first, self._first = self._first, None
+            first = self._first
+            self._first = None
             return first
         if not self._received_end:
             try:

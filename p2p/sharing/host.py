@@ -186,8 +186,12 @@ class _ReplayedStream:
     """A stream whose first frame was read to route it."""
 
     def __init__(self, stream: Stream, first: bytes) -> None:
-        self._stream, self._unread, self.peer = stream, [first], stream.peer
-        self.send, self.close, self.reset = stream.send, stream.close, stream.reset
+        self._stream = stream
+        self._unread = [first]
+        self.peer = stream.peer
+        self.send = stream.send
+        self.close = stream.close
+        self.reset = stream.reset
 
     async def receive(self) -> bytes | None:
         return self._unread.pop() if self._unread else await self._stream.receive()

@@ -55,12 +55,16 @@ class SharedTransport:
     """`build` makes a libp2p transport on a port (0: any). `validate` judges gossip that only guests listen to."""
 
     def __init__(self, sharing: Sharing, build: Callable[[int], Libp2pTransport], validate: GossipValidator) -> None:
-        self._folder, self._lock, self._build, self._validate = sharing.folder, sharing.lock, build, validate
+        self._folder = sharing.folder
+        self._lock = sharing.lock
+        self._build = build
+        self._validate = validate
         self.jobs: Jobs = tuple
         """The jobs that this process follows. Messages that name one of them come here."""
         self._guest = Guest(self._folder / HOST_SOCKET, f"{sharing.name}.sock", sharing.identity, lambda: self.jobs())
         self._host: Host | None = None
-        self._hosting, self._stop = trio.Event(), trio.Event()
+        self._hosting = trio.Event()
+        self._stop = trio.Event()
         self._handlers: dict[str, RequestHandler] = {}
         self._stream_handlers: dict[str, StreamHandler] = {}
         self._tasks: trio.Nursery
@@ -96,7 +100,8 @@ class SharedTransport:
             raise failure
 
     async def _keep_running(self, task_status: TaskStatus[None]) -> None:
-        lock, started = self._lock, False
+        lock = self._lock
+        started = False
         deadline = trio.current_time() + ATTACH_TIMEOUT_S
 
         def ready() -> None:
@@ -224,7 +229,8 @@ class SharedTransport:
     @asynccontextmanager
     async def subscribe(self, topic: str, validator: GossipValidator) -> AsyncIterator[None]:
         """The subscription moves to each new host."""
-        scope, joined = trio.CancelScope(), trio.Event()
+        scope = trio.CancelScope()
+        joined = trio.Event()
         self._tasks.start_soon(self._stay_subscribed, topic, validator, joined, scope)
         try:
             await joined.wait()

@@ -56,7 +56,8 @@ class FolderStorage:
     """Files in a folder of their own. `others` lists the folders of other programs of the same identity."""
 
     def __init__(self, path: Path, others: Callable[[], Iterable[Path]] = tuple) -> None:
-        self._path, self._others = path, others
+        self._path = path
+        self._others = others
         with _told():
             path.mkdir(parents=True, exist_ok=True)
 
@@ -99,7 +100,8 @@ class FolderStorage:
             try:
                 while data:
                     written = write_at(descriptor, data, start)
-                    data, start = data[written:], start + written
+                    data = data[written:]
+                    start = start + written
             finally:
                 os.close(descriptor)
 

@@ -23,7 +23,8 @@ def size_of(source: Source) -> int:
 
 def chunks_of(source: Source) -> Iterator[bytes]:
     """The source cut anew; an empty one is one empty chunk."""
-    waiting, any_yet = bytearray(), False
+    waiting = bytearray()
+    any_yet = False
     for piece in _pieces(source):
         waiting += piece
         while len(waiting) >= CHUNK_BYTES:

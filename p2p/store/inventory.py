@@ -14,14 +14,18 @@ from .backends import BlobStorage
 from .stored_blob import END, StoredBlob, length_of
 
 _log = structlog.get_logger()
-PART, NEW, _LINK = ".part", ".new", ".link"
+PART = ".part"
+NEW = ".new"
+_LINK = ".link"
 
 
 class BlobInventory:
     """The blobs of a storage, as found there at the start. `quota_bytes` bounds everything in it."""
 
     def __init__(self, storage: BlobStorage, quota_bytes: int, clock: Clock) -> None:
-        self._storage, self._quota, self._clock = storage, quota_bytes, clock
+        self._storage = storage
+        self._quota = quota_bytes
+        self._clock = clock
         self.blobs: dict[str, StoredBlob] = {}
         self.pending_bytes = 0
         """Bytes in the storage that belong to no blob yet."""
@@ -41,7 +45,8 @@ class BlobInventory:
 
     def find(self, name: str, length: int) -> None:
         """Record the blob in an array of the storage. An unfinished array is removed."""
-        cid, part = name.removesuffix(PART), name.endswith(PART)
+        cid = name.removesuffix(PART)
+        part = name.endswith(PART)
         if is_cid(cid) and length >= END.size:
             until_ms, spare_ms, size = END.unpack(self._storage.read(name, length - END.size, END.size))
             if size <= STORED_MAX_BYTES and length_of(size) == length:
@@ -70,7 +75,8 @@ class BlobInventory:
 
     def _free(self) -> int:
         """Bytes that quota and disk leave; below 0 when more is promised than there is."""
-        used, owed = self.pending_bytes, 0
+        used = self.pending_bytes
+        owed = 0
         for held in self.blobs.values():
             promised = min(held.owed, held.promised)
             used += held.bytes - held.owed + promised
@@ -125,7 +131,8 @@ class BlobInventory:
                 self.drop(cid)
                 free = self._free() + promised
         if count > free:
-            there, kept = min(self._quota, self._storage.free_bytes()) / MICRO, DISK_SPARE_BYTES / MICRO
+            there = min(self._quota, self._storage.free_bytes()) / MICRO
+            kept = DISK_SPARE_BYTES / MICRO
             said = (
                 f"{self._storage}: {count / MICRO:.1f} MB do not fit: {there:.0f} MB are free, and {kept:.0f} MB are "
                 "reserved"

@@ -45,7 +45,8 @@ class BlobStore:
     """The port Store over a `BlobStorage`. `quota_bytes` bounds everything in it."""
 
     def __init__(self, storage: BlobStorage, quota_bytes: int, clock: Clock) -> None:
-        self._storage, self._clock = storage, clock
+        self._storage = storage
+        self._clock = clock
         self._inventory = BlobInventory(storage, quota_bytes, clock)
         self._held = self._inventory.blobs
         self._numbers = count()
@@ -182,7 +183,8 @@ class BlobStore:
     async def spool(self, size: int, fill: Callable[[Callable[[bytes], None]], Awaitable[None]]) -> memoryview:
         """It counts towards the quota for as long as the view exists."""
         self._inventory.make_room(size)
-        name, written = f"{next(self._numbers)}{NEW}", 0
+        name = f"{next(self._numbers)}{NEW}"
+        written = 0
 
         def write(chunk: bytes) -> None:
             nonlocal written

@@ -13,7 +13,8 @@ class Ends:
     """Of a `Stream` (see ports): whether we have sent our end, received the peer's, or it broke before."""
 
     def __init__(self, peer: NodeId) -> None:
-        self._peer, self._sending = peer, trio.Lock()
+        self._peer = peer
+        self._sending = trio.Lock()
         self._sent_end = self._received_end = self._broken = False
 
     @property

@@ -45,7 +45,8 @@ class FramedStream(Ends):
 
     def __init__(self, peer: NodeId, raw: ByteStream) -> None:
         super().__init__(peer)
-        self._raw, self._cutter = raw, FrameCutter()
+        self._raw = raw
+        self._cutter = FrameCutter()
 
     @property
     def broken(self) -> bool:

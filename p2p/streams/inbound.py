@@ -69,7 +69,8 @@ class Inbound:
 
     async def handle(self, protocol: str, stream: Stream) -> None:
         """Serve one inbound stream to its end; raises nothing but cancellation."""
-        handler, cause = self._handlers.get(protocol), self._refusal(protocol, stream.peer)
+        handler = self._handlers.get(protocol)
+        cause = self._refusal(protocol, stream.peer)
         if handler is None or cause:
             self.refused[cause] += 1
             _log.warning("stream_refused", peer=base58(stream.peer), protocol=protocol, cause=cause)

@@ -42,7 +42,9 @@ def capable_jurors(roll: JurorRegistry, slot: int, memory_mb: int, *parties: Nod
 def jury(slot_hash: bytes, contract: Contract, roll: JurorRegistry) -> tuple[NodeId, ...]:
     """The jurors of the open claim: the capable keys with the lowest lots, in that order. Empty if they are fewer than
     the least jury."""
-    claim, terms, lots = contract.claim, contract.terms, dict[NodeId, int]()
+    claim = contract.claim
+    terms = contract.terms
+    lots = dict[NodeId, int]()
     assert claim is not None
     number = int.from_bytes(sha256(slot_hash + contract.job).digest()[:8], "little")
     for index, place in enumerate(roll.places[: claim.roll_length]):

@@ -76,7 +76,8 @@ def envelope_message(genesis: bytes, kind: str, body: bytes, version: int = PROT
 
 def seal(key: KeyPair, genesis: bytes, message: msgspec.Struct) -> bytes:
     """Sign `message` for the network named by `genesis` (32 bytes)."""
-    kind, body = kind_of(message), codec.encode(message)
+    kind = kind_of(message)
+    body = codec.encode(message)
     signature = key.sign(envelope_message(genesis, kind, body))
     return codec.encode(Envelope(PROTOCOL_VERSION, kind, key.node_id, body, signature))
 

@@ -86,7 +86,8 @@ def check_gossip(
 ) -> tuple[GossipVerdict, tuple[Signed[msgspec.Struct], ...], str]:
     """Judge a message of a topic that carries `kinds`: the verdict, the opened envelopes when it is ACCEPT, and
     otherwise the reason. All its records are good, or none is believed."""
-    late, opened = "", list[Signed[msgspec.Struct]]()
+    late = ""
+    opened = list[Signed[msgspec.Struct]]()
     try:
         for record in unpack(data):
             signed = opener(record, genesis)

@@ -137,7 +137,8 @@ def size_of(announce: Announce) -> JobSize:
 def terms_of(announce: Announce, bid: Bid, slot: int) -> Terms:
     """What the buyer signs when it awards `bid` in `slot`. Answers are paid by their weighed tokens. A conversation
     has no claims, so it has no jurors either."""
-    size, slot_ms = size_of(announce), announce.slot_ms or SLOT_MS
+    size = size_of(announce)
+    slot_ms = announce.slot_ms or SLOT_MS
     units = min(max(1, announce.tokens), limits.UNITS_MAX) if announce.kind == "infer" else announce.units
     work_ms = max(0, bid.work_ms - bid.upload_ms)
     count = size.instalments(work_ms, bid.upload_ms, announce.instalment_s)
@@ -203,7 +204,9 @@ class AwardAudit:
 def audit(raw: bytes, genesis: bytes, program: bytes) -> AwardAudit:
     """Open an award and all that is in it; RemoteError when it would let nobody start."""
     signed = open_as(raw, genesis, Award, max_bytes=GOSSIP_MESSAGE_MAX_BYTES)
-    award, requester, worker = signed.message, signed.sender, NodeId(signed.message.worker)
+    award = signed.message
+    requester = signed.sender
+    worker = NodeId(signed.message.worker)
     announce = open_as(award.announce, genesis, Announce)
     job = job_id(requester, announce.message.number)
     if announce.sender != requester or award.job != job:

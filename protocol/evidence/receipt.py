@@ -54,7 +54,8 @@ def format_of(receipt: dict[str, Any]) -> ReceiptFormat:
         fix = "update cyxnode" if version > max(FORMATS) else "fetch the file again"
         text = f"is {version}, and this cyxnode verifies versions {receipt1.VERSION} to {max(FORMATS)}"
         if is_version_1(receipt):
-            text, fix = "is 1: a committee settled this job, without a contract", "use cyxnode receipt verify"
+            text = "is 1: a committee settled this job, without a contract"
+            fix = "use cyxnode receipt verify"
         raise LocalError(text, field="receipt.version", fix=fix)
     return FORMATS[version]
 
@@ -129,8 +130,10 @@ def guarantee_of(found: Settled) -> str:
 
 
 def _findings(receipt: dict[str, Any], found: Settled) -> list[str]:
-    contract, award = found.contract, found.award
-    jurors, bids = contract.right or contract.decided, len(award.ranking)
+    contract = found.contract
+    award = found.award
+    jurors = contract.right or contract.decided
+    bids = len(award.ranking)
     lines = [
         f"the buyer's signature and {len(receipt['digests'])} field digests",
         f"job id follows from buyer and job number {contract.terms.number}: {receipt['job']}",
@@ -165,7 +168,8 @@ def _findings(receipt: dict[str, Any], found: Settled) -> list[str]:
 
 
 def _stage_findings(receipt: dict[str, Any]) -> list[str]:
-    lines, total = [], receipt["total"]
+    lines = []
+    total = receipt["total"]
     for number, stage in enumerate(receipt["stages"], 1):
         units = f"units {stage['first_unit'] + 1} to {stage['first_unit'] + stage['units']['paid']}"
         began = "started from the final checkpoint of the previous stage" if number > 1 else "started the job"

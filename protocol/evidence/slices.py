@@ -46,14 +46,16 @@ def decode_slices(request: bytes, size: int) -> Indices:
 def open_slices(part: bytes | memoryview, request: bytes, values: Words | None = None) -> Generator[None, None, bytes]:
     """The opening of the requested slices. Without the chaining `values` of all slices it takes one pass over the part,
     and yields between pieces of it."""
-    view, indices = memoryview(part), decode_slices(request, len(part))
+    view = memoryview(part)
+    indices = decode_slices(request, len(part))
     chosen = [view[index * SLICE_BYTES : (index + 1) * SLICE_BYTES] for index in indices.tolist()]
     siblings = []
     if len(indices) < slices_in(len(view)):
         level = values if values is not None else (yield from _all_values(view))
         while len(level) > 1:
             siblings.append(level[_siblings(indices, len(level))].astype("<u4").tobytes())
-            level, indices = parents(level), np.unique(indices // 2)
+            level = parents(level)
+            indices = np.unique(indices // 2)
     return b"".join([_SIZE.pack(len(view)), *chosen, *siblings])
 
 
@@ -73,9 +75,11 @@ def check_slices(opening: bytes | memoryview, request: bytes, part_hash: bytes) 
     (size,) = _SIZE.unpack_from(opening)
     if slices_in(size) > 2**32:
         raise RemoteError(f"no part has {size} bytes")
-    indices, count = decode_slices(request, size), slices_in(size)
+    indices = decode_slices(request, size)
+    count = slices_in(size)
     length = len(indices) * SLICE_BYTES - (-size % SLICE_BYTES if count - 1 in indices[-1:] else 0)
-    data, proof = memoryview(opening)[_SIZE.size :][:length], memoryview(opening)[_SIZE.size + length :]
+    data = memoryview(opening)[_SIZE.size :][:length]
+    proof = memoryview(opening)[_SIZE.size + length :]
     if len(data) < length or len(proof) % _VALUE_BYTES:
         raise RemoteError("the Merkle opening is truncated")
     if len(indices) == count and not proof:
@@ -95,8 +99,10 @@ def _root(values: Words, indices: Indices, count: int, proof: Words) -> bytes:
         if len(proof) < len(needed):
             raise RemoteError("the proof of the slices is too short")
         values = np.concatenate([values, proof[: len(needed)]])[np.argsort(np.concatenate([indices, needed]))]
-        values, proof = parents(values, root=count == 2), proof[len(needed) :]
-        indices, count = np.unique(indices // 2), (count + 1) // 2
+        values = parents(values, root=count == 2)
+        proof = proof[len(needed) :]
+        indices = np.unique(indices // 2)
+        count = (count + 1) // 2
     if len(proof):
         raise RemoteError("the proof of the slices is too long")
     return values.astype("<u4").tobytes()

@@ -14,9 +14,13 @@ from ..limits.verification import SLICE_BYTES
 Words = NDArray[np.uint32]
 Indices = NDArray[np.int64]
 
-_CHUNK_BYTES, _BLOCK_BYTES = 1_024, 64
+_CHUNK_BYTES = 1_024
+_BLOCK_BYTES = 64
 _CHUNKS_PER_SLICE = SLICE_BYTES // _CHUNK_BYTES
-_CHUNK_START, _CHUNK_END, _PARENT, _ROOT = 1, 2, 4, 8
+_CHUNK_START = 1
+_CHUNK_END = 2
+_PARENT = 4
+_ROOT = 8
 _BATCH_SLICES = 1_024  # the working set stays in a CPU's second-level cache
 _IV = np.array(
     [0x6A09E667, 0xBB67AE85, 0x3C6EF372, 0xA54FF53A, 0x510E527F, 0x9B05688C, 0x1F83D9AB, 0x5BE0CD19], np.uint32
@@ -30,7 +34,8 @@ def slice_values(data: bytes | memoryview, indices: Indices) -> Words:
 
     Only the last slice may be short. The input must have more than one slice, since none of these values is a root.
     """
-    view, whole = memoryview(data), len(data) // SLICE_BYTES
+    view = memoryview(data)
+    whole = len(data) // SLICE_BYTES
     values = np.empty((len(indices), 8), np.uint32)
     for first in range(0, whole, _BATCH_SLICES):
         end = min(whole, first + _BATCH_SLICES)
@@ -73,15 +78,25 @@ def _chunks(data: memoryview, counters: Indices) -> Words:
 
 def _compress(values: Words, message: Words, counters: Indices, length: int, flags: int) -> Words:
     """The compression function, with one column for each input: 8 rows of `values` and 16 of `message`."""
-    a, b, c = values[:4].copy(), values[4:].copy(), np.repeat(_IV[:4], len(counters), axis=1)
+    a = values[:4].copy()
+    b = values[4:].copy()
+    c = np.repeat(_IV[:4], len(counters), axis=1)
     d = np.empty_like(a)
-    d[0], d[1], d[2], d[3] = counters & 0xFFFFFFFF, counters >> 32, length, flags
-    order, spare = list(range(16)), np.empty_like(a)
+    d[0] = counters & 0xFFFFFFFF
+    d[1] = counters >> 32
+    d[2] = length
+    d[3] = flags
+    order = list(range(16))
+    spare = np.empty_like(a)
     for _ in range(7):
         _mix(a, b, c, d, message[order[0:8:2]], message[order[1:8:2]], spare)
-        b, c, d = b[_BY_ONE], c[_BY_TWO], d[_BY_THREE]
+        b = b[_BY_ONE]
+        c = c[_BY_TWO]
+        d = d[_BY_THREE]
         _mix(a, b, c, d, message[order[8::2]], message[order[9::2]], spare)
-        b, c, d = b[_BY_THREE], c[_BY_TWO], d[_BY_ONE]
+        b = b[_BY_THREE]
+        c = c[_BY_TWO]
+        d = d[_BY_ONE]
         order = [order[place] for place in _PERMUTATION]
     return np.concatenate([a ^ c, b ^ d])
 

@@ -13,7 +13,8 @@ assert DIALOGUE_MAX_BYTES + 64 * TURNS_MAX < FRAME_MAX_BYTES, "a long dialogue w
 PREDICT_MAX = 4_096  # tokens that one prompt may ask for
 TOP_K_MAX = 256
 TEMPERATURE_MICRO_MAX = 2 * MICRO
-PENALTY_MICRO_MAX, REPETITION_MICRO_MAX = 2 * MICRO, 2 * MICRO
+PENALTY_MICRO_MAX = 2 * MICRO
+REPETITION_MICRO_MAX = 2 * MICRO
 LIKELIEST_MAX = 20  # tokens that are told beside the chosen one, with their probabilities
 TOKEN_TEXT_MAX_BYTES = 256
 FORM_MAX_BYTES = 32 * 1024  # of the JSON schema that an answer has to keep to

@@ -8,7 +8,8 @@ LOSSES_MAX = 2**15  # that a claim shows; of a longer training evenly spread one
 INSTALMENT_LOSSES_MAX = 1_024  # the same where a job has several claims, since its history carries them all
 WORK_REPORT_MAX_BYTES = 1_024  # of the figures in a claim: 16 metrics with names of 40 characters fit
 GPU_SAMPLE_S = 1.0  # between two readings of the GPU utilisation for them
-_EVALUATION_BYTES, _CID_BYTES = 8 + 9 * METRICS_MAX, 64
+_EVALUATION_BYTES = 8 + 9 * METRICS_MAX
+_CID_BYTES = 64
 CLAIM_MAX_BYTES = 4 * LOSSES_MAX + EVALUATIONS_MAX * _EVALUATION_BYTES + SAVED_MAX * _CID_BYTES + 4_096
 assert CLAIM_MAX_BYTES + 4_096 < FRAME_MAX_BYTES, "a claim would fit no frame"
 HISTORY_MAX_BYTES = 16 * 1024**2  # of all earlier claims of a contract, with their approvals

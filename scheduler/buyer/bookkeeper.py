@@ -76,7 +76,8 @@ class Bookkeeper:
 
     def see(self, contract: Contract) -> None:
         """How a contract stands on the chain."""
-        record, terms = self._record(contract.job), contract.terms
+        record = self._record(contract.job)
+        terms = contract.terms
         known = record.contract if record is not None else None
         if known is None or contract.closed or contract.paid_units >= known.paid_units:
             self._change(
@@ -107,7 +108,8 @@ class Bookkeeper:
     async def release(self, closed: Contract) -> None:
         """Take the rent of a closed contract back, once its result is safe. Its account is gone afterwards."""
         self.see(closed)
-        is_converted, number = not closed.started_slot, number_of(self.journal, closed.job)
+        is_converted = not closed.started_slot
+        number = number_of(self.journal, closed.job)
         if await self._send(Release(closed.job)) and is_converted and number:  # the fee comes back with the rent
             write_fee(self.journal, number, f"prepaid/{base58(closed.job)}", -limits.RELEASE_LAMPORTS)
 
@@ -145,12 +147,15 @@ class Bookkeeper:
     async def settle_abandoned(self) -> list[Contract]:
         """Give notice to workers that are gone, close what may be closed, and release the closed contracts whose
         results are no longer needed. Returns the buyer's contracts that stay open."""
-        purse, waits = await self.ledger.purse(self.ledger.signer), (await self.ledger.config()).waits
+        purse = await self.ledger.purse(self.ledger.signer)
+        waits = (await self.ledger.config()).waits
         if purse is None or not purse.newest_number:  # it has never bought anything
             return []
-        slot, still_open = await self.ledger.slot(), []
+        slot = await self.ledger.slot()
+        still_open = []
         for listed in [one for one in await self.ledger.contracts(purse.owner) if one.requester == purse.owner]:
-            contract, closable = listed, closable_from(listed, waits)
+            contract = listed
+            closable = closable_from(listed, waits)
             is_due = not contract.closed and slot >= (closable or abandoned_from(contract, waits))
             if is_due and await self._send(Close(contract.job) if closable else Notice(contract.job)):
                 contract = await self.ledger.contract(contract.job) or contract
@@ -170,7 +175,8 @@ class Bookkeeper:
         return (slot - _last_change(closed)) * self.ledger.slot_ms > 1_000 * RESULTS_KEPT_S
 
     async def _send(self, instruction: Notice | Close | Release) -> bool:
-        job, name = instruction.job, type(instruction).__name__.lower()
+        job = instruction.job
+        name = type(instruction).__name__.lower()
         try:
             signature = await self.ledger.submit(instruction)
         except ChainRejected as error:  # another program of the wallet was quicker, or the worker has just claimed
@@ -222,7 +228,8 @@ class Bookkeeper:
         return min(limits.ACCOUNTS_LOOK_S, max(limits.ACCOUNTS_AGAIN_S, slots * self.ledger.slot_ms / 1_000 + 1))
 
     async def _read(self, record: ContractRecord) -> None:
-        ledger, job = self.ledger, JobId(record.job)
+        ledger = self.ledger
+        job = JobId(record.job)
         # The purse first: an endpoint that lags behind the start shows no contract either.
         used = _is_used(await ledger.purse(NodeId(record.requester or ledger.signer)), record.number)
         if used is False:
@@ -244,7 +251,8 @@ class Bookkeeper:
     def _review(self, told: JobLog) -> None:
         """Stop asking about a job by ourselves once nothing is open. The history may lag, so it gets some time."""
         told.read_costs()
-        account, number = told.account, told.number
+        account = told.account
+        number = told.number
         if any(one.status in UNDECIDED for one in account.contracts):
             return
         last_ms = max([told.last_ms, *(one.gone_ms for one in account.contracts)])

@@ -185,7 +185,8 @@ class Conversation:
         raise TransientError(f"the worker timed out: no data for {ANSWER_SILENT_S:.0f} s")
 
     async def _drop(self) -> None:
-        stream, self._stream = self._stream, None
+        stream = self._stream
+        self._stream = None
         if stream is not None:
             with trio.CancelScope(shield=True):
                 await stream.reset()

@@ -40,7 +40,8 @@ class Funds:
             self._for_sale[number] = quote.cost_limit
             try:
                 total = self._reserve()
-                balance, rent = total.micro_cyx, total.sales * CONTRACT_LAMPORTS
+                balance = total.micro_cyx
+                rent = total.sales * CONTRACT_LAMPORTS
                 transaction = await fill_purse(
                     self.ledger, "budget", "budget and fees can total", balance=balance, rent=rent, faucet=self.faucet
                 )
@@ -58,8 +59,10 @@ class Funds:
         with suppress(TransientError):  # what is not known to have ended counts in full
             await self.books.update(told.number)
         told.read_costs()
-        account, limits = told.account, told.limits
-        allowance, likely = account.allowance(limits, rest.fee), likely_price(rest, account)
+        account = told.account
+        limits = told.limits
+        allowance = account.allowance(limits, rest.fee)
+        likely = likely_price(rest, account)
         if not allowance.price:
             raise exhausted(account, limits, allowance, likely)
         if allowance.price < likely:  # a cheap node may still take it

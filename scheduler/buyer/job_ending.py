@@ -83,7 +83,8 @@ class JobEnding:
 
     def _keep_for_summary(self, work: PaidWork, receipt: dict[str, Any] | None) -> None:
         """The last claim, and who has approved any instalment. Their signatures are in the receipt."""
-        told, named = self.record.told, (receipt or {}).get("verified_by", ())
+        told = self.record.told
+        named = (receipt or {}).get("verified_by", ())
         if "claim" not in told.evidence:
             self.record.tell(Kept("claim", work.claims[-1].file))
         for juror in sorted({*work.contract.signers, *(parse_id(one, field="juror") for one in named)}):

@@ -88,9 +88,11 @@ class JobRun:
         """Go on with a job that was detached or broken off, through all that is left of it."""
         record = self.record
         record.take_up(told)
-        told, plan = record.told, read_plan(record.journal, record.told.number)
+        told = record.told
+        plan = read_plan(record.journal, record.told.number)
         if plan is not None:
-            self._plan, record.metrics = plan, plan.request.metrics
+            self._plan = plan
+            record.metrics = plan.request.metrics
             self._patience = _patience_of(plan.request)
         if told.job is None or (plan is not None and plan.after == told.job):
             return await self._lead(None)
@@ -173,7 +175,8 @@ class JobRun:
 
     async def _go_past(self, closed: Contract, outcome: Unfinished) -> str:
         """Make the plan that of the rest; returns why the job ends here instead, if it does."""
-        plan, work = self._plan, outcome.work
+        plan = self._plan
+        work = outcome.work
         self.funds.books.see(closed)
         if plan is None:
             return outcome.cause
@@ -221,7 +224,9 @@ class JobRun:
         if self._plan is None:
             raise _CannotGoOn("no worker had started it, or its records are gone")
         bought: Purchase | Unsold = Unsold("cancelled")
-        quote, pause_s, paid = self._plan.quote, 0.0, self._ending.receipts.before(self._plan.request.order.before)
+        quote = self._plan.quote
+        pause_s = 0.0
+        paid = self._ending.receipts.before(self._plan.request.order.before)
         for _ in range(math.ceil(limits.REST_OFFERED_S / limits.REST_AGAIN_S) if paid else 1):
             with trio.CancelScope() as self._waiting:
                 if not self._seller.cancelled:
@@ -238,7 +243,8 @@ class JobRun:
 
     async def _afford(self, rest: Quote) -> Quote:
         """With its data and the price that the budget leaves, and with that much in the purse."""
-        store, blobs = self._store, dict(rest.request.blobs)
+        store = self._store
+        blobs = dict(rest.request.blobs)
         for cid in rest.request.order.blobs:
             if cid not in blobs:
                 if (blob := await store.view(cid)) is None:
@@ -344,7 +350,8 @@ class _CannotGoOn(Exception):
 def after_leaving(sellers: Sellers, closed: Contract, outcome: Unfinished) -> Sellers:
     """Whom a job buys from after a worker has left it unfinished. That worker ranks last, since it may only have been
     paused. It is excluded once a claim of its has failed, or it has delivered nothing a second time."""
-    worker, has_delivered = frozenset({closed.worker}), outcome.work is not None and bool(outcome.work.state)
+    worker = frozenset({closed.worker})
+    has_delivered = outcome.work is not None and bool(outcome.work.state)
     was_silent = bool(closed.notice_slot)
     if (outcome.has_failed_claim and not was_silent) or (closed.worker in sellers.last and not has_delivered):
         return replace(sellers, but=sellers.but | worker, proven_first=True)

@@ -58,9 +58,11 @@ class JobSeller:
 
     async def sell(self, quote: Quote) -> Sold | Unsold:
         """Under a number of its own: each counts once."""
-        party, data = self.sales.party, self.purchases.records.data
+        party = self.sales.party
+        data = self.purchases.records.data
         number = await self.sales.next_number()
-        encoded, job = encode_order(quote.request.order), job_id(party.me, number)
+        encoded = encode_order(quote.request.order)
+        job = job_id(party.me, number)
         self.record.tell(Named(genesis=party.wire.genesis, program=party.ledger.program, job=job))
         announce = quote.announce(number, job, self.purchases.chain.config.waits.judging)
         sellers = quote.request.terms.sellers

@@ -121,11 +121,15 @@ class JuryFinder:
         """None where there is nothing to choose: for a conversation, and with the usual least jury."""
         if request.kind == "converse" or (self.network_min >= JURORS_MIN and not request.terms.min_jurors):
             return None
-        ledger, least = self.party.ledger, self.least(request)
-        slot, roll = await ledger.slot(), await ledger.roll(request.pool)
+        ledger = self.party.ledger
+        least = self.least(request)
+        slot = await ledger.slot()
+        roll = await ledger.roll(request.pool)
         capable = capable_jurors(roll, slot + 1, request.juror_memory_mb, self.party.me)
-        asked, online = set(self.presence.exchange.rotated(sorted(capable))[:JURORS_ASKED_MAX]), set[NodeId]()
-        now_s, fetch_mb = trio.current_time(), request.billed_size.fetch_mb(1)
+        asked = set(self.presence.exchange.rotated(sorted(capable))[:JURORS_ASKED_MAX])
+        online = set[NodeId]()
+        now_s = trio.current_time()
+        fetch_mb = request.billed_size.fetch_mb(1)
         self._silent_until_s = {node: end_s for node, end_s in self._silent_until_s.items() if end_s > now_s}
         silent = asked - self._silent_until_s.keys()
 

@@ -57,7 +57,8 @@ def read_plan(journal: Journal, number: int) -> JobPlan | None:
     """None for a job that has ended, or that an earlier release placed. Raises DamagedRecord."""
     if not (value := journal.get(_key(number))):
         return None
-    what, types = "the journal's record of a job's remaining work", dict[str, Any]()
+    what = "the journal's record of a job's remaining work"
+    types = dict[str, Any]()
     for kind in (Quote, JobRequest, OrderSize, JobTerms):
         types |= get_type_hints(kind, include_extras=True)
     record = stored.decode(value, _PlanRecord, what)

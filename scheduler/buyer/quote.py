@@ -55,7 +55,8 @@ class Quote:
     @property
     def cost_limit(self) -> int:
         """The most that the next contract may cost: the highest price, with the fees of a slow worker's instalments."""
-        request, terms = self.request, self.request.terms
+        request = self.request
+        terms = self.request.terms
         usual = LARGE_POOL_MIN_MFLOP_PER_S if is_large(request.pool) else REFERENCE_MFLOP_PER_S
         slow_ms = 2 * request.held_ms(self.slowest_mflop_per_s or usual, terms.device)
         cost = request.cost_of(self.price_limit, request.billed_size.instalments(slow_ms, 0, terms.instalment_s))
@@ -64,7 +65,9 @@ class Quote:
     def announce(self, number: int, job: JobId, judging_slots: int) -> Announce:
         """For the sale of its next contract, which fills in repetition, date and addresses."""
         request = self.request
-        order, size, terms = request.order, request.size, request.terms
+        order = request.order
+        size = request.size
+        terms = request.terms
         return Announce(
             number=number, repetition=0, sent_at_ms=0, kind=request.kind, pool=request.pool,
             spec_hash=order_hash(encode_order(order)), units=request.units, work_mflop=size.work_mflop,
@@ -80,6 +83,7 @@ class Quote:
 
     def going_on(self, leaf: int, state: str, blob: bytes | memoryview, reference: int | UnsetType = UNSET) -> Quote:
         """See `JobRequest.going_on`. The prices shrink with the units."""
-        rest, units = self.request.going_on(leaf, state, blob, reference), self.request.units
+        rest = self.request.going_on(leaf, state, blob, reference)
+        units = self.request.units
         limit, price = (MicroCyx(amount * rest.units // units) for amount in (self.price_limit, self.going_price))
         return replace(self, request=rest, price_limit=limit, going_price=price)

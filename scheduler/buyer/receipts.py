@@ -51,7 +51,8 @@ class ReceiptLog:
         """The claims of the stored contracts up to this unit, of a training that this release has ordered."""
         paid = []
         for stage in map(_opened, self.before(unit)):
-            found, order = stage.found, decode_order(stage.order)
+            found = stage.found
+            order = decode_order(stage.order)
             assert isinstance(found, receipt5.Settled) and isinstance(order, TrainOrder)
             evidence = (one.evidence for one in found.instalments)
             claims = [ApprovedClaim(one.file, one.number, tuple(starmap(Approval, one.approvals))) for one in evidence]
@@ -84,7 +85,8 @@ class ReceiptLog:
         return None if result is None else (result, self._chained(stored, own))
 
     def _proven(self, work: PaidWork) -> ProvenStage | None:
-        network, told = _network(self.chain), self.record.told
+        network = _network(self.chain)
+        told = self.record.told
         award = told.evidence.get("award", b"")
         try:
             if format_for(Evidence(award)) is not NEWEST:
@@ -111,7 +113,9 @@ class ReceiptLog:
 def answer_receipt(told: JobLog, chain: ContractWatcher, answered: bytes, at_ms: int) -> Receipt:
     """The receipt of one answer in a conversation, from the worker's `Answered`, which the buyer accepted at this Unix
     time. It is the same whenever it is made. Raises RemoteError."""
-    network, kept, key = _network(chain), told.evidence, chain.party.wire.key
+    network = _network(chain)
+    kept = told.evidence
+    key = chain.party.wire.key
     evidence = Evidence(kept.get("award", b""), order=kept.get("order", b""), answered=answered)
     writer = format_for(evidence)
     units = writer.open_envelope(answered, network.genesis, Answered).message.units
@@ -142,7 +146,8 @@ def _claim_evidence(
 ) -> ClaimEvidence:
     """Keeps only the approvals that count, so that a worker cannot spoil the receipt by adding others. The chain names
     the `signers` of the last claim."""
-    message, parties = receipt5.approval(network, award, claim.number, claim.file), (award.requester, award.worker)
+    message = receipt5.approval(network, award, claim.number, claim.file)
+    parties = (award.requester, award.worker)
     valid = {
         one.juror: one.signature
         for one in claim.approvals
@@ -155,9 +160,12 @@ def _claim_evidence(
 
 def _former_stage(work: PaidWork, told: JobLog, network: Network, key: KeyPair) -> ProvenStage:
     """A contract from before release 0.4.0. The chain no longer has its draw and fault, so the opinions tell them."""
-    stored, approvals = work.stored, dict[bytes, bytes]()
+    stored = work.stored
+    approvals = dict[bytes, bytes]()
     file = work.claims[-1].file if work.claims else told.evidence.get("claim", b"")
-    evidence, draw, fault = Evidence(told.evidence["award"], file), 0, stored.fault
+    evidence = Evidence(told.evidence["award"], file)
+    draw = 0
+    fault = stored.fault
     for raw in (*work.former_opinions, *told.opinions.values()):
         for faulty in (False, True):
             with suppress(RemoteError):
@@ -166,14 +174,16 @@ def _former_stage(work: PaidWork, told: JobLog, network: Network, key: KeyPair) 
                 right = VERSION_4.settle(network, one, draw=opinion.message.draw, fault=faulty).contract.right
                 if right and opinion.sender in work.contract.signers and opinion.message.draw >= draw:
                     approvals = (approvals if opinion.message.draw == draw else {}) | {opinion.sender: raw}
-                    draw, fault = opinion.message.draw, faulty
+                    draw = opinion.message.draw
+                    fault = faulty
     if not approvals and not stored.accepted:
         raise RemoteError("no juror's approval of the claim is available")
     evidence = replace(evidence, opinions=tuple(raw for _, raw in sorted(approvals.items())))
     writer = format_for(evidence)
     found = writer.settle(network, evidence, draw=draw, fault=fault)
     found = writer.accept(found, key, work.contract.paid_units) if stored.accepted else found
-    stage, last = ProvenStage(found, work.order, stored.first_proof), stored.last_state
+    stage = ProvenStage(found, work.order, stored.first_proof)
+    last = stored.last_state
     return stage if last is None else replace(stage, last_leaf=state_hash(last.hashes), last_proof=last.proof)
 
 
@@ -200,7 +210,8 @@ def _staged(stages: list[ProvenStage], own: Receipt, key: KeyPair) -> Receipt:
     """A job that has only contracts of earlier releases gets the receipt that release 0.3.0 wrote. Raises RemoteError
     when the contracts do not follow from one another."""
     for index, stage in enumerate(stages):
-        claim, first = stage.found.claim, stages[index - 1].last_leaf if index else b""
+        claim = stage.found.claim
+        first = stages[index - 1].last_leaf if index else b""
         if claim is None or not is_leaf(claim.root, claim.charged + 1, 0, first, stage.first_proof):
             stages[index] = replace(stage, first_proof=())  # a worker must not spoil the receipt with a false proof
     if isinstance(stages[-1].found, receipt5.Settled):

@@ -53,7 +53,9 @@ class EarlyStopping:
         if "loss" in news.validation and moment > self._heard:
             self._heard, loss = moment, news.validation["loss"]
             if loss < self.best:
-                self.best, self.best_epoch, self._without = loss, news.epoch, 0
+                self.best = loss
+                self.best_epoch = news.epoch
+                self._without = 0
             else:
                 self._without += 1
         return self._without >= self.epochs
@@ -86,10 +88,13 @@ class JobRecorder:
 
     def place(self, quote: Quote, results: str) -> None:
         """The order is accepted here: its log begins."""
-        request, limits = quote.request, quote.limits
-        self.told, self.metrics = begin_job_log(self.journal), request.metrics
+        request = quote.request
+        limits = quote.limits
+        self.told = begin_job_log(self.journal)
+        self.metrics = request.metrics
         self.programs.follow(self.told.number)
-        what, process = clipped(request.what), os.getpid()
+        what = clipped(request.what)
+        process = os.getpid()
         placed = Placed(
             kind=request.kind, what=what, price_limit=quote.price_limit, results=results, process=process,
             budget=limits.budget, max_cost=limits.max_cost, adapter=request.adapter, name=clipped(request.terms.name),
@@ -112,7 +117,8 @@ class JobRecorder:
     def tell(self, fact: JobEvent) -> None:
         """The next fact. LocalError when the disk refuses one without which the job cannot go on."""
         self._write_progress()
-        now_ms, needed = self.clock.unix_ms(), self.told.needs(fact)
+        now_ms = self.clock.unix_ms()
+        needed = self.told.needs(fact)
         stage, detail = stage_of(fact)
         # Successive claims may have the same jury.
         if stage not in ("", "seated") and not needed and self.told.details.get(stage) == detail:
@@ -151,7 +157,8 @@ class JobRecorder:
     def fill_curve(self, first_step: int, claims: Iterable[ClaimFile]) -> None:
         """Add the losses of those paid instalments of which no progress was heard, as when the buyer was away."""
         self._write_progress()
-        metrics, curve = self._so_far, self._so_far.curve
+        metrics = self._so_far
+        curve = self._so_far.curve
         for claim in claims:
             # the last report of an instalment may come long after its work
             validation = {one[0]: one[1] for one in claim.evaluations if 0 < one[0] - first_step <= claim.units}
@@ -176,7 +183,8 @@ class JobRecorder:
         for step, micro in saved.evaluations.items():
             self.show_evaluation(step, self._named(micro))
         if saved.missing:
-            steps, cause = ", ".join(map(str, saved.missing)), next(iter(saved.missing.values()))
+            steps = ", ".join(map(str, saved.missing))
+            cause = next(iter(saved.missing.values()))
             self.trouble(f"{len(saved.missing)} checkpoints are missing ({cause}), of the steps {steps}")
         if saved.order.result and (unknown := len({*saved.checkpoints, saved.last_step} - saved.evaluations.keys())):
             self.trouble(
@@ -195,7 +203,8 @@ class JobRecorder:
         self.tell(structs.replace(last, metrics=metrics))
 
     def _write_progress(self) -> None:
-        worked, self._unwritten = self._unwritten, None
+        worked = self._unwritten
+        self._unwritten = None
         if worked is not None:
             self._worked_ms = self.clock.unix_ms()
             self.tell(worked)
@@ -206,10 +215,13 @@ class JobRecorder:
         return self._gathered or (TrainingMetrics() if self.told.worked is None else self.told.worked[1].metrics)
 
     def _measured(self, news: Progress, moment: Moment) -> Measured:
-        batch, held_out = self._named(moment.batch_micro), self._named(moment.validation_micro)
-        step_s, rate = news.step_time_us / MICRO, moment.learning_rate_nano / 1e9
+        batch = self._named(moment.batch_micro)
+        held_out = self._named(moment.validation_micro)
+        step_s = news.step_time_us / MICRO
+        rate = moment.learning_rate_nano / 1e9
         self._gathered = self._so_far.after(news, moment, self.metrics)
-        share, means = moment.progress_ppm / MICRO, self._named(moment.epoch_micro or ())
+        share = moment.progress_ppm / MICRO
+        means = self._named(moment.epoch_micro or ())
         named = self._gathered.named(ended=share == 1 and bool(means))
         return Measured(share, moment.step, moment.epoch, batch, held_out, step_s, rate, means, named)
 
@@ -222,7 +234,8 @@ class JobRecorder:
             self.stage(*last)
         kind = self.told.placed.kind if self.told.placed is not None else "train"
         self.told.read_costs()
-        told, metrics = self.told, self._so_far.named(ended=True)
+        told = self.told
+        metrics = self._so_far.named(ended=True)
         return JobResult(
             told.name, kind, told.phase, told.shortcoming, money=told.account.money, training_metrics=metrics
         )

@@ -211,8 +211,10 @@ class JobRequest:
 
     def times_ms(self, offer: Capability) -> tuple[int, int]:
         """What a node should take to download and compute all of it, and to upload one result."""
-        state_mb, saved_mb = in_mb(self.size.state_bytes), in_mb(self.saved_bytes)
-        uplink, judged = 1_000 * offer.uplink_kb_per_s, bool(self.terms.min_jury)
+        state_mb = in_mb(self.size.state_bytes)
+        saved_mb = in_mb(self.saved_bytes)
+        uplink = 1_000 * offer.uplink_kb_per_s
+        judged = bool(self.terms.min_jury)
         upload_ms = 1_000 * upload_s(self.kind, state_mb, uplink, saved_mb=saved_mb, judged=judged)
         return self.held_ms(offer.throughput(self.order.precision), offer.device), upload_ms
 

@@ -102,7 +102,8 @@ class BuyerService:
     @asynccontextmanager
     async def converse(self, request: JobRequest) -> AsyncIterator[Conversation]:
         """A conversation, open while the context is. Raises the same, and LocalError when nobody sells it."""
-        order, chain = request.order, self.purchases.chain
+        order = request.order
+        chain = self.purchases.chain
         assert isinstance(order, ConversationOrder)
         with self.running(_keep_nothing) as run:
             quote = await self.priced(request)
@@ -265,10 +266,12 @@ class BuyerService:
             return None
         again = self.quoted(Quote(request, MicroCyx(0), jury=quote.jury), but=cheap)
         if isinstance(request.order, ProgramOrder):
-            held_ms, rate = request.held_ms(REFERENCE_MFLOP_PER_S, "cpu"), REFERENCE_MICRO_PER_S
+            held_ms = request.held_ms(REFERENCE_MFLOP_PER_S, "cpu")
+            rate = REFERENCE_MICRO_PER_S
             is_unable = any(unsold.reasons.get(node) in QUEUEING | CHANGING for node in cheap)
             if is_unable and held_ms > 1_000 * CPU_PRICED_MAX_S:
-                held_ms, rate = request.held_ms(REFERENCE_GPU_MFLOP_PER_S, "cuda"), REFERENCE_GPU_MICRO_PER_S
+                held_ms = request.held_ms(REFERENCE_GPU_MFLOP_PER_S, "cuda")
+                rate = REFERENCE_GPU_MICRO_PER_S
             most = PRICES_APART * request.order.ranks * rate * held_ms // 1_000
         else:
             most = PRICES_APART * REFERENCE_MICRO_PER_S * max(1, request.size.work_mflop // REFERENCE_MFLOP_PER_S)
@@ -321,7 +324,8 @@ class BuyerService:
         is_program = isinstance(request.order, ProgramOrder)
         if quote.price_limit and (quote.going_price or not is_program):
             return quote
-        exchange, execution_class = self.presence.exchange, FLOAT32 if is_program else b""
+        exchange = self.presence.exchange
+        execution_class = FLOAT32 if is_program else b""
         for look in range(PRICE_LOOKS):
             # Who sells nothing hears of others only now and then, and takes most for dead.
             if not self.prices(request) or not exchange.is_fresh(execution_class):
@@ -345,8 +349,10 @@ class BuyerService:
     async def _has_unseen_nodes(self, request: JobRequest) -> bool:
         """Whether the chain shows a jury with enough memory in the job's pool, and among it nodes that we have not
         heard of. A buyer knows only a sample of a large network, so those are left to answer the announce."""
-        ledger, alive = self.party.ledger, self.presence.alive()
-        slot, roll = await ledger.slot(), await ledger.roll(request.pool)
+        ledger = self.party.ledger
+        alive = self.presence.alive()
+        slot = await ledger.slot()
+        roll = await ledger.roll(request.pool)
         able = {place.key for place in roll.places if place.until >= slot and place.memory_mb >= request.size.memory_mb}
         return len(able) >= self.juries.least(request) and not able <= alive.keys()
 
@@ -356,7 +362,8 @@ async def open_requester(
     ports: Ports, bootstrap: tuple[str, ...], observe: Callable[[News], None], min_jury: int = JURORS_MIN
 ) -> AsyncIterator[BuyerService]:
     """`min_jury` is the network's least jury."""
-    runs, books = list[JobRun](), Bookkeeper(ports.ledger, ports.journal, ports.clock)
+    runs = list[JobRun]()
+    books = Bookkeeper(ports.ledger, ports.journal, ports.clock)
 
     def tell(job: JobId, news: JobEvent | Progress) -> None:
         contained(books.hear, job, news)
@@ -365,17 +372,21 @@ async def open_requester(
 
     async with plain_nursery() as nursery:
         records = await ports.open_contracts(nursery, tell)
-        chain, party = records.chain, records.chain.party
+        chain = records.chain
+        party = records.chain.party
         chain.released = books.closed_contract
-        kept, roll = KnownPeers(party.journal, ports.clock, party.wire.genesis), partial(registered_nodes, party.ledger)
+        kept = KnownPeers(party.journal, ports.clock, party.wire.genesis)
+        roll = partial(registered_nodes, party.ledger)
         presence = PresenceService(party.wire, party.randomness, bootstrap, None, roll, kept)
         await nursery.start(presence.run)
-        purchases, sales = Purchases(chain, records), Sales(party, MarketTopics(party), chain.send)
+        purchases = Purchases(chain, records)
+        sales = Sales(party, MarketTopics(party), chain.send)
         records.data.on_sent = sales.see_upload
         presence.connections.seeking = sales.is_unanswered
         for service in (records.data, records, purchases, sales):
             service.start()
         nursery.start_soon(supervised, NO_JOB, books.run)
-        funds, juries = Funds(party.ledger, books, party.programs, ports.faucet), JuryFinder(party, presence, min_jury)
+        funds = Funds(party.ledger, books, party.programs, ports.faucet)
+        juries = JuryFinder(party, presence, min_jury)
         yield BuyerService(party, presence, purchases, sales, observe, funds, juries, runs)
         nursery.cancel_scope.cancel()

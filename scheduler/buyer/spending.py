@@ -15,7 +15,8 @@ from .quote import Quote
 def within_limits(quote: Quote) -> Quote:
     """With the budget of the whole job, and a first price limit that keeps to `max_cost`."""
     times = DEFAULT_BUDGET_PRICES if quote.default_budget and quote.request.kind != "converse" else 1
-    budget, max_cost = quote.job_budget or min(AMOUNT_MAX, times * quote.price_limit), quote.request.terms.max_cost
+    budget = quote.job_budget or min(AMOUNT_MAX, times * quote.price_limit)
+    max_cost = quote.request.terms.max_cost
     highest = min(quote.price_limit, highest_price(max_cost, quote.fee)) if max_cost else quote.price_limit
     return replace(quote, job_budget=budget, price_limit=MicroCyx(highest), cost_left=max_cost)
 

@@ -28,9 +28,11 @@ async def fill_purse(
     """Have so much in our purse; what it lacks comes out of the wallet of the same key, which a `faucet` refills.
     Returns the transaction, or nothing if there was enough. LocalError when the wallet does not have it: `field` names
     whose fault that is."""
-    purse, wallet = await ledger.purse(ledger.signer), await ledger.wallet(ledger.signer)
+    purse = await ledger.purse(ledger.signer)
+    wallet = await ledger.wallet(ledger.signer)
     held, staked, lamports = (0, 0, 0) if purse is None else (purse.balance, purse.stake, purse.lamports)
-    stake, rent = max(0, stake - staked), max(0, rent - lamports)
+    stake = max(0, stake - staked)
+    rent = max(0, rent - lamports)
     needed = balance + stake
     if needed <= held and not stake and not rent:
         return ""

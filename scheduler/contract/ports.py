@@ -49,7 +49,8 @@ class Ports:
 
 async def registered_nodes(ledger: Ledger, pool: bytes) -> tuple[frozenset[NodeId], int]:
     """Which nodes are in a pool's juror registry, and how many of them for CELL_LINGER_S at least."""
-    roll, slot = await ledger.roll(pool), await ledger.slot()
+    roll = await ledger.roll(pool)
+    slot = await ledger.slot()
     present = [place for place in roll.places if place.until >= slot]
     settled = slot - round(1_000 * CELL_LINGER_S / ledger.slot_ms)
     return frozenset(place.key for place in present), sum(place.since <= settled for place in present)

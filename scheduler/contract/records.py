@@ -189,7 +189,8 @@ class ContractStore:
     def drop_superseded(self, job: JobId, *wanted: bytes) -> None:
         """Delete all claims, with their blobs, but those with these digests and those that continue them. A blob
         stays if another recent contract needs it: equal work gives equal blobs, and a checkpoint can start a job."""
-        record, kept = self.of(job), list[HeldClaim]()
+        record = self.of(job)
+        kept = list[HeldClaim]()
         for one in record.claims:
             if one.digest in wanted or (one.claim.previous or NO_DIGEST) in wanted:
                 kept.append(one)
@@ -200,7 +201,8 @@ class ContractStore:
                 self.data.store.drop(cid)
 
     def _keep(self, job: JobId, record: StoredContract) -> None:
-        until_ms, store = max(record.until_ms, self.kept_until_ms()), self.data.store
+        until_ms = max(record.until_ms, self.kept_until_ms())
+        store = self.data.store
         self.chain.party.journal.put(PREFIX + job, stored.encode(replace(record, until_ms=until_ms)))
         self._needed[job] = record.needed_blobs
         for cid in self._needed[job]:
@@ -209,7 +211,8 @@ class ContractStore:
 
     def prune(self) -> None:
         """Have expired records removed in the background, once an hour at most."""
-        party, now_ms = self.chain.party, self.chain.party.wire.clock.unix_ms()
+        party = self.chain.party
+        now_ms = self.chain.party.wire.clock.unix_ms()
         with suppress(LocalError):  # a full disk
             if retention.is_due(party.journal, now_ms):
                 has_expired = partial(self._has_expired, now_ms)

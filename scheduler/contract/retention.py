@@ -14,7 +14,8 @@ from ...protocol.errors import DamagedRecord
 from ...protocol.ports.machine import Journal
 from ...protocol.units import JobId
 
-RECORDS, LAST_PRUNED = b"case/", b"pruned-at"
+RECORDS = b"case/"
+LAST_PRUNED = b"pruned-at"
 FORMER_OPINIONS = b"juror/", b"pruning/"  # by which a juror of an earlier release avoided signing twice
 PRUNE_INTERVAL_MS = 3_600_000
 log = structlog.get_logger()

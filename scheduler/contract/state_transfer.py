@@ -61,7 +61,8 @@ def serve_states(wire: Wire, protocol: str, may: May) -> None:
 async def show(wire: Wire, stream: Stream, may: May, places: PeerLimiter) -> None:
     """Answer the one request of a stream."""
     asked = await wire.receive(stream, ShowRequest, within_s=limits.REQUEST_TIMEOUT_S, max_bytes=limits.FRAME_MAX_BYTES)
-    message, absent = asked.message, wire.seal(Shown(size=ABSENT, parts=(), proof=()))
+    message = asked.message
+    absent = wire.seal(Shown(size=ABSENT, parts=(), proof=()))
     find = await may(asked.sender, JobId(message.job))
     if find is None:
         await stream.send(absent)
@@ -104,7 +105,8 @@ async def fetch_state(
     The caller bounds the time. Raises RemoteError when what is shown is not the claim's, and LocalError when our disk
     has no room for it.
     """
-    stream, parts = await wire.transport.open_stream(node, protocol), dict[Part, Buffer]()
+    stream = await wire.transport.open_stream(node, protocol)
+    parts = dict[Part, Buffer]()
     try:
         await stream.send(wire.seal(asked))
         for part in map(Part, asked.parts):

@@ -16,7 +16,8 @@ from ...protocol.loss_curve import LOSS_MAX, LossCurve, MetricPoint, extended
 from ...protocol.messages.deal import Moment, Progress
 
 STANDARD = "loss", "accuracy"  # the metrics that have a batch_, an epoch_ and a final_ name
-LEARNING_RATE, STEP_TIME = "learning rate", "step time, ms"
+LEARNING_RATE = "learning rate"
+STEP_TIME = "step time, ms"
 SCALES = {LEARNING_RATE: 10**9, STEP_TIME: 1_000}  # of these two curves; all others have 10^6
 
 

@@ -59,8 +59,11 @@ class MeteredResponse:
     little-endian) are empty from a model server that only tells text. `vectors` are float32, little-endian."""
 
     def __init__(self, task: InferTask, hear: Hear = lambda _: None, weigh: Weigh = lambda _: None) -> None:
-        self._task, self._hear, self._weigh = task, hear, weigh
-        self._told, self._weighed = "", 0
+        self._task = task
+        self._hear = hear
+        self._weigh = weigh
+        self._told = ""
+        self._weighed = 0
         self.outcome: Outcome = "failed"  # until it has ended
         self.prompt_tokens = self.generated_tokens = self.units = 0
         self.signed = b""  # the worker's Answered in its envelope, once that has come
@@ -68,13 +71,18 @@ class MeteredResponse:
 
     def again(self) -> None:
         """It comes from its beginning."""
-        self.text, self.tokens, self._pieces, self._odds = "", b"", 0, 0
+        self.text = ""
+        self.tokens = b""
+        self._pieces = 0
+        self._odds = 0
         self.vectors: tuple[bytes, ...] = ()
 
     def end(self, said: Answered, units: int) -> None:
         """It is whole, and has cost so much."""
-        self.prompt_tokens, self.generated_tokens = said.prompt_tokens, said.generated_tokens
-        self.outcome, self.units = said.outcome, units
+        self.prompt_tokens = said.prompt_tokens
+        self.generated_tokens = said.generated_tokens
+        self.outcome = said.outcome
+        self.units = units
 
     def reply(self) -> Reply:
         """To have another node judge it. Raises LocalError where nobody can: without tokens, or when it was stopped."""
@@ -130,7 +138,10 @@ def digest_of(text: str, vectors: Iterable[bytes]) -> bytes:
 def overcharged(usage: UsageMeter, prompt: Prompt, heard: MeteredResponse, answered: Answered) -> str:
     """Why the buyer must not sign for an answer, or ''. A model server that has nothing to say counts the end of its
     answer, and tells no token."""
-    read, written, came, vectors = answered.prompt_tokens, answered.generated_tokens, heard.count, len(heard.vectors)
+    read = answered.prompt_tokens
+    written = answered.generated_tokens
+    came = heard.count
+    vectors = len(heard.vectors)
     if answered.outcome in FREE:
         return "" if answered.units == usage.units else "the worker charged for a response that was not delivered"
     if (answered.outcome == "judged") != bool(prompt.reply):

@@ -134,8 +134,12 @@ class FollowedContract:
         self, chain: ContractWatcher, contract: Contract,
         on_change: Callable[[Contract, Contract], None] = lambda old, new: None,
     ) -> None:  # fmt: skip
-        self.contract, self._chain, self._on_change = contract, chain, on_change
-        self._changed, self._hinted, self._reading = trio.Event(), trio.Event(), trio.Lock()
+        self.contract = contract
+        self._chain = chain
+        self._on_change = on_change
+        self._changed = trio.Event()
+        self._hinted = trio.Event()
+        self._reading = trio.Lock()
 
     async def run(self) -> None:
         """Poll until the contract is closed, less and less often unless there is a hint. Raises ChainReset."""
@@ -155,7 +159,8 @@ class FollowedContract:
     async def refresh(self) -> Contract:
         """Read it now. An account that is gone was closed and released, or finished by an earlier release."""
         async with self._reading:
-            chain, old = self._chain, self.contract
+            chain = self._chain
+            old = self.contract
             new = old if old.closed else await chain.read(old.job)
             if new is None and old.requester == chain.party.me:
                 new = await chain.ask(chain.party.ledger.former_contract, old.job, job=old.job)

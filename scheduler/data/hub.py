@@ -42,7 +42,8 @@ class HubFetcher:
             for _ in range(READS_MAX):
                 if store.size(store.resolve(file.cid)) is None:
                     await self._fetch(file, store, peers)
-                cid, now_ms = store.resolve(file.cid), clock.unix_ms()
+                cid = store.resolve(file.cid)
+                now_ms = clock.unix_ms()
                 if (size := store.size(cid)) != file.size:
                     raise HubFailed(f"{file} has {size} bytes, but the order declares {file.size}")
                 store.keep(cid, now_ms + round(1_000 * FETCHED_KEPT_S))

@@ -15,7 +15,8 @@ class PeerLimiter:
     """`each` for one peer, `most` in all."""
 
     def __init__(self, each: int, most: float = float("inf")) -> None:
-        self._each, self._most = each, most
+        self._each = each
+        self._most = most
         self._taken: Counter[NodeId] = Counter()
         self._left = trio.Event()
 

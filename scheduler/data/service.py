@@ -86,7 +86,8 @@ class DataService:
     async def serve(self, stream: Stream) -> None:
         frame = await self._heard(stream, REQUEST_TIMEOUT_S)
         asked = codec.decode(frame or b"", DataRequest, max_bytes=_REQUEST_BYTES)
-        until, entitled = trio.current_time() + limits.PLACE_WAIT_S, None
+        until = trio.current_time() + limits.PLACE_WAIT_S
+        entitled = None
         with trio.move_on_at(until):
             entitled = await self._entitled(asked, stream.peer)
         if entitled is False:
@@ -241,7 +242,8 @@ async def ask_order(wire: Wire, job: JobId, spec_hash: bytes, sources: Sequence[
     """The encoded order, from the first source that gives the right one: to who shows an award, or is a party or juror
     of the contract. Raises what the last one answered."""
     failure: Exception = Refusal("no peer is known to have the order")
-    protocol, asked = ORDER if award else JUDGED_ORDER, OrderRequest(job=job, award=award)
+    protocol = ORDER if award else JUDGED_ORDER
+    asked = OrderRequest(job=job, award=award)
     for source in sources:
         try:
             answer = await wire.ask(source, protocol, asked, OrderAnswer)
@@ -278,7 +280,8 @@ async def gather_order(
     `holders` are asked for hub files that no hub gives. These come last, after `on_hub` was called: they cost the buyer
     nothing, so it has to deliver its own part first.
     """
-    order, blobs = decode_order(encoded), dict[str, Blob]()
+    order = decode_order(encoded)
+    blobs = dict[str, Blob]()
     if order.hub_bytes > most:
         raise RemoteError(
             f"the order references {order.hub_bytes} bytes on a hub, but only {most} were announced in total"

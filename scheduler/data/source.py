@@ -73,7 +73,8 @@ class _Failed(Exception):
     """What was wrong with a source, this time."""
 
     def __init__(self, cause: FetchCause, detail: str = "") -> None:
-        self.cause, self.detail = cause, detail
+        self.cause = cause
+        self.detail = detail
         super().__init__(detail)
 
 
@@ -103,7 +104,8 @@ class Arrival:
                 self.stored = cid_of_leaves(leaves, size) if self.unverified else self.cid
                 chunks = None if self.wanted is None else len(self.wanted)
                 place = self.store.bring(self.stored, size, leaves, until_ms=self.until_ms, chunks=chunks)
-                self.missing, self.size = await self.stack.enter_async_context(place), size
+                self.missing = await self.stack.enter_async_context(place)
+                self.size = size
                 self.begun = True
                 self.collect()
 
@@ -145,7 +147,8 @@ class BlobSource:
         if slow_source.get() == self.node:
             self.least_bytes_per_s = UPLOAD_LEAST_BYTES_PER_S
         elif (buyer := buyer_source.get()) is not None and buyer[0] == self.node:
-            self.least_bytes_per_s, self.is_last_resort = buyer[1], True
+            self.least_bytes_per_s = buyer[1]
+            self.is_last_resort = True
 
     @property
     def given_up(self) -> bool:
@@ -168,7 +171,8 @@ class BlobSource:
         except _Failed as failed:
             # A broken line is forgiven to who brought us further.
             self._failures = 1 if self._came >= RANGE_CHUNKS else self._failures + 1
-            self._came, self.trouble = 0, (failed.cause, failed.detail)
+            self._came = 0
+            self.trouble = (failed.cause, failed.detail)
 
     async def _draw(self, stream: Stream, arrival: Arrival) -> None:
         begun = arrival.begun
@@ -233,7 +237,8 @@ class BlobSource:
     async def _leaves(self, stream: Stream, arrival: Arrival, size: int) -> bytes:
         if size > arrival.most_bytes:
             raise _Failed(FetchCause.TOO_LARGE, f"{size} bytes, but {arrival.most_bytes} were agreed")
-        leaves, length = bytearray(), LEAF_BYTES * chunks_in(size)
+        leaves = bytearray()
+        length = LEAF_BYTES * chunks_in(size)
         while len(leaves) < length:
             frame = await self._frame(stream)
             if not 0 < len(frame) <= length - len(leaves):

@@ -41,8 +41,12 @@ class ClaimStates:
 
     def __init__(self, wire: Wire, store: Store, contract: Contract, claim: ClaimFile, fellows_s: float) -> None:
         assert contract.claim is not None
-        self._wire, self._store, self._contract, self._claim = wire, store, contract, claim
-        self._jury, self._fellows_s = contract.claim.jury, fellows_s
+        self._wire = wire
+        self._store = store
+        self._contract = contract
+        self._claim = claim
+        self._jury = contract.claim.jury
+        self._fellows_s = fellows_s
         self._kept: dict[Key, ShownState] = {}
         self._download: _Download | None = None
         self.shared = claim.result_bytes >= PASSED_ON_FROM_BYTES
@@ -80,7 +84,8 @@ class ClaimStates:
     async def _fetch(self, asked: ShowRequest, download: _Download) -> ShownState | None:
         # Whole weights are nearly all of the bytes. Activation masks have no proof, so they come from the worker.
         if Part.WEIGHTS.value in asked.parts and Part.SIDES.value not in asked.parts and not asked.slices:
-            found, ends_s = None, trio.current_time() + self._fellows_s
+            found = None
+            ends_s = trio.current_time() + self._fellows_s
             with trio.move_on_at(ends_s):
                 for fellow in tuple(self._fellows):
                     found = found or await self._ask(SHOW_AGAIN, fellow, asked, tries=1)
@@ -91,7 +96,8 @@ class ClaimStates:
         return await self._ask(SHOW, self._contract.worker, asked, tries=SHOW_TRIES)
 
     async def _ask(self, protocol: str, node: NodeId, asked: ShowRequest, tries: int) -> ShownState | None:
-        names, most = {"job": base58(self._contract.job), "peer": base58(node)}, state_most_bytes(self._contract.terms)
+        names = {"job": base58(self._contract.job), "peer": base58(node)}
+        most = state_most_bytes(self._contract.terms)
         for _ in range(tries):
             try:
                 return await fetch_state(self._wire, self._store, node, protocol, asked, self._claim, most)

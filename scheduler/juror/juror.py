@@ -62,7 +62,8 @@ class Juror:
     async def _summoned(self, stream: Stream) -> None:
         wire = self.chain.party.wire
         signed = await wire.receive(stream, Summons, within_s=REQUEST_TIMEOUT_S)
-        summons, contract = signed.message, await self._drawn(signed.message, signed.sender)
+        summons = signed.message
+        contract = await self._drawn(signed.message, signed.sender)
         if (opinion := self._known_opinion(contract, summons)) is None:
             verification = self._verification(contract, summons)
             while not verification.done.is_set():
@@ -91,7 +92,9 @@ class Juror:
 
     def _known_opinion(self, contract: Contract, summons: Summons) -> Opinion | None:
         """The answer, if it takes no further verification."""
-        job, number, terms = contract.job, summons.number, contract.terms
+        job = contract.job
+        number = summons.number
+        terms = contract.terms
         if terms.fee < min_fee(terms):
             reason = f"the fee is below the {format_cyx(min_fee(terms))} CYX that the terms call for"
             return Opinion(job=job, number=number, status="invalid", reason=reason)

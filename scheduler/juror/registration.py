@@ -77,7 +77,8 @@ class JurorRegistrar:
 
     async def _read(self, pool: bytes) -> tuple[JurorRegistry, int, Registration | None]:
         """The registry, the slot, and our registration if it counts for later claims."""
-        roll, slot = await self.chain.ask(self.chain.party.ledger.roll, pool), await self.chain.slot()
+        roll = await self.chain.ask(self.chain.party.ledger.roll, pool)
+        slot = await self.chain.slot()
         return (
             roll,
             slot,
@@ -95,7 +96,8 @@ class JurorRegistrar:
         with scope:
             while True:
                 roll, slot, place = await self._read(pool)
-                able_mb, resting = self.memory_mb(pool), self._resting
+                able_mb = self.memory_mb(pool)
+                resting = self._resting
                 memory_mb = 0 if resting and is_dispensable(self.chain.party.me, roll, slot, able_mb) else able_mb
                 slots_left = place.until - slot - half if place is not None and memory_mb else half
                 pause_s = slots_left * self.chain.slot_s

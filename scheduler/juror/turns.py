@@ -23,8 +23,10 @@ class ComputingTurns:
     """
 
     def __init__(self, places: trio.CapacityLimiter, paid_s: float) -> None:
-        self._places, self._left_s = places, paid_s
-        self._turn, self._waited_s = trio.CancelScope(), 0.0
+        self._places = places
+        self._left_s = paid_s
+        self._turn = trio.CancelScope()
+        self._waited_s = 0.0
         self._downloads: trio.Nursery | None = None
         self._pending: trio.Event | None = None
 
@@ -33,7 +35,8 @@ class ComputingTurns:
         found: T | None = None
         async with plain_nursery() as self._downloads:
             while True:
-                self._pending, self._waited_s = None, 0.0
+                self._pending = None
+                self._waited_s = 0.0
                 async with self._places:
                     with trio.move_on_after(max(0.0, self._left_s)) as self._turn:
                         found = await compute()
@@ -46,7 +49,10 @@ class ComputingTurns:
     async def download(self, fetch: Callable[[], Awaitable[T]]) -> T:
         """For the computation to call. `fetch` must keep what it gets, since it may be called again."""
         assert self._downloads is not None
-        turn, arrived, outcome, errors = self._turn, trio.Event(), list[T](), list[CyxError]()
+        turn = self._turn
+        arrived = trio.Event()
+        outcome = list[T]()
+        errors = list[CyxError]()
 
         async def in_background() -> None:
             try:
@@ -56,7 +62,9 @@ class ComputingTurns:
             arrived.set()
 
         await trio.lowlevel.checkpoint_if_cancelled()
-        self._left_s, turn.deadline, self._pending = turn.deadline - trio.current_time(), math.inf, arrived
+        self._left_s = turn.deadline - trio.current_time()
+        turn.deadline = math.inf
+        self._pending = arrived
         self._downloads.start_soon(in_background)
         while not arrived.is_set():
             if self._waited_s >= WAITING_WITH_PLACE_S and self._places.statistics().tasks_waiting:
@@ -65,7 +73,8 @@ class ComputingTurns:
             with trio.move_on_after(WAITING_WITH_PLACE_S):
                 await arrived.wait()
             self._waited_s += trio.current_time() - began_s
-        turn.deadline, self._pending = trio.current_time() + self._left_s, None
+        turn.deadline = trio.current_time() + self._left_s
+        self._pending = None
         if errors:
             raise errors[0]
         return outcome[0]

@@ -72,7 +72,8 @@ class Verification:
 
     async def run(self) -> None:
         """Sets `opinion`. Raises nothing but defects."""
-        terms, chain = self.contract.terms, self.records.chain
+        terms = self.contract.terms
+        chain = self.records.chain
         judging_s = terms.judging_slots * chain.slot_s
         most_s = min(VERIFICATION_MOST_S, 2 * judging_s)
         finding = Finding(ClaimStatus.UNAVAILABLE, f"timeout: the claim was not provided within {most_s:.0f} s")
@@ -96,8 +97,11 @@ class Verification:
         )  # fmt: skip
 
     async def _verify(self, judging_s: float) -> Finding:
-        contract, data, wire = self.contract, self.records.data, self.records.chain.party.wire
-        terms, parties = contract.terms, (contract.worker, contract.requester)
+        contract = self.contract
+        data = self.records.data
+        wire = self.records.chain.party.wire
+        terms = contract.terms
+        parties = (contract.worker, contract.requester)
         turns = ComputingTurns(self.places, max_judging_s(terms.fee, self.rate_micro_per_s))
         claim, instalment = await self._read_instalment()
         if instalment.hub_bytes > HUB_BYTES_PER_MEMORY_BYTE * terms.memory_mb * MICRO:
@@ -129,7 +133,9 @@ class Verification:
 
     async def _read_instalment(self) -> tuple[ClaimFile, instalments.ClaimedOrder]:
         """The claim, and the order that follows from the contract's and the paid claims."""
-        contract, chain, history = self.contract, self.records.chain, self.summons.history
+        contract = self.contract
+        chain = self.records.chain
+        history = self.summons.history
         sources = contract.worker, contract.requester
         encoded = await ask_order(chain.party.wire, self.job, contract.terms.spec_hash, sources)
         blob: Buffer = b""
@@ -156,7 +162,8 @@ class Verification:
         return claim, instalment
 
     def _check_amounts(self, claim: ClaimFile, instalment: instalments.ClaimedOrder, result: Buffer) -> None:
-        contract, fault = self.contract, claim.fault is not UNSET
+        contract = self.contract
+        fault = claim.fault is not UNSET
         if not 1 <= claim.units <= instalment.units - fault or len(result) != claim.result_bytes:
             raise _Invalid("the claim does not fit the order or its own result")
         if instalments.needs_state(instalment, claim.units, fault=fault) != (claim.state is not UNSET):
@@ -177,7 +184,8 @@ class Verification:
         assert self.states is not None
         if (last := await self.states.get(claim.units, (Part.BUFFERS,))) is None:
             return Finding(ClaimStatus.UNAVAILABLE, "the last checkpoint was not provided")
-        ends, view = (0, *accumulate(valid.state_sizes)), memoryview(state)
+        ends = (0, *accumulate(valid.state_sizes))
+        view = memoryview(state)
         if len(valid.state_sizes) != len(STATE) or ends[-1] != len(view):
             raise _Invalid("the delivered checkpoint has the wrong size")
         for (start, end), wanted in zip(pairwise(ends), last.hashes.state, strict=True):
@@ -192,7 +200,8 @@ class Verification:
         sizes = tuple(size for part, size in zip(STATE, valid.state_sizes, strict=False) if part in SAVED_PARTS)
         if len(leaves) * sum(sizes) > most_bytes:
             raise _Invalid("its checkpoints are larger than the fee pays for")
-        data, worker = self.records.data, (self.contract.worker,)
+        data = self.records.data
+        worker = (self.contract.worker,)
         for leaf, cid in zip(leaves, claim.saved, strict=True):
             blob = await data.view(cid, worker, job=self.job, most_bytes=sum(sizes) + HEAD_MAX_BYTES)
             data.store.keep(cid, data.wire.clock.unix_ms() + round(1_000 * VERIFICATION_MOST_S))
@@ -204,7 +213,9 @@ class Verification:
 
     def _approve(self, finding: Finding) -> bytes:
         """The result is held before anybody sees the signature. Raises LocalError."""
-        contract, claim, chain = self.contract, self._open, self.records.chain
+        contract = self.contract
+        claim = self._open
+        chain = self.records.chain
         message = approval_message(*chain.network, contract, claim.number, claim.units, claim.digest)
         approval = Approval(chain.party.me, chain.party.wire.key.sign(message))
         self.records.open(self.job, contract.requester, contract.worker)

@@ -36,7 +36,8 @@ class Connections:
 
     async def keep_connected(self) -> None:
         self._recall()
-        pause_s, asked_at_s = LONELY_S, -math.inf
+        pause_s = LONELY_S
+        asked_at_s = -math.inf
         while True:
             interval_s = limits.SPLIT_HEAL_S if self.presence.split.troubled else limits.EXCHANGE_INTERVAL_S
             due = trio.current_time() - asked_at_s >= self.presence.jittered(interval_s)
@@ -78,7 +79,8 @@ class Connections:
 
     def _strangers(self) -> list[NodeId]:
         """Connected nodes of our class that never answered us: they dialled us, and are not kept for our next life."""
-        kept, near = self.presence.kept, self.presence.wire.transport.connected() & self.kin()
+        kept = self.presence.kept
+        near = self.presence.wire.transport.connected() & self.kin()
         return sorted(near - kept.keys())[: limits.PEERS_WANTED] if kept is not None else []
 
     def _recall(self) -> None:
@@ -92,8 +94,10 @@ class Connections:
     async def _round(self, due: bool) -> None:
         """Ask the bootstrap nodes or one peer, dial what is missing, and leave the bootstrap nodes to others. When it
         is `due`, also those of the list that were not reached before: they may know another part of the network."""
-        transport, exchange = self.presence.wire.transport, self.exchange
-        troubled, own = self.presence.split.troubled, self.presence.cell.execution_class
+        transport = self.presence.wire.transport
+        exchange = self.exchange
+        troubled = self.presence.split.troubled
+        own = self.presence.cell.execution_class
         await exchange.join_bootstrap_nodes(every=due)
         near = transport.connected()
         asked = sorted(exchange.bootstrap_nodes & near) or exchange.rotated(sorted(near))[:1]
@@ -116,8 +120,10 @@ class Connections:
     def _across(self) -> list[NodeId]:
         """Who may be on the other side of a split: strangers, the missing, old acquaintances that nobody speaks of. One
         connection across is enough: gossip flows over it, and everybody looks for one."""
-        presence, transport = self.presence, self.presence.wire.transport
-        split, kept = presence.split, presence.kept.latest() if presence.kept is not None else []
+        presence = self.presence
+        transport = self.presence.wire.transport
+        split = presence.split
+        kept = presence.kept.latest() if presence.kept is not None else []
         for peer in kept:
             transport.learn(NodeId(peer.node), peer.addresses)
         cold = [NodeId(peer.node) for peer in kept if split.alarm and peer.node not in presence.state.members]
@@ -130,11 +136,14 @@ class Connections:
         The parties of a job come from all cells of a class. Those of the node's cell, which follows from its name, know
         where it is, also after it moved; and bootstrap nodes.
         """
-        now_s, exchange, shards = trio.current_time(), self.exchange, self.presence.cell.shards
+        now_s = trio.current_time()
+        exchange = self.exchange
+        shards = self.presence.cell.shards
         if now_s - self._sought_at_s.get(node, -math.inf) < limits.LOCATE_AGAIN_S:
             return
         self._sought_at_s[node] = now_s
-        known, connected = exchange.knows(node), self.presence.wire.transport.connected()
+        known = exchange.knows(node)
+        connected = self.presence.wire.transport.connected()
         mates = sorted(one for one in self.kin() - {node} if shard_of(one, shards) == shard_of(node, shards))
         asked = sorted(exchange.rotated(mates), key=lambda one: one not in connected)[: limits.LOCATE_ASKED_MAX]
         with trio.move_on_after(limits.PROBE_TIMEOUT_S):

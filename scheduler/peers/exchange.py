@@ -49,7 +49,8 @@ class PeerExchange:
 
     async def answer(self, peer: NodeId, payload: bytes) -> bytes:
         """Whom we know, for a peer that asks."""
-        wire, presence = self.presence.wire, self.presence
+        wire = self.presence.wire
+        presence = self.presence
         try:
             asked = open_as(payload, wire.genesis, PeersRequest).message
         except VersionMismatch as mismatch:
@@ -77,7 +78,8 @@ class PeerExchange:
         """Ask `peer` whom it knows, first of the class `about`, and believe what is signed. Whether it has answered."""
         wire = self.presence.wire
         # Bootstrap nodes hear no gossip: by `beat` they tell the halves of a split of each other (docs/adr/0015).
-        record, beat = self.presence.fresh_record(), self.presence.own_heartbeat
+        record = self.presence.fresh_record()
+        beat = self.presence.own_heartbeat
         request = PeersRequest(capability=record, heartbeat=beat, execution_class=about, wanted=wanted)
         try:
             answer: Signed[PeersAnswer] = await wire.ask(peer, PEERS, request, PeersAnswer, within_s=within_s)
@@ -107,7 +109,8 @@ class PeerExchange:
     def _report_version(self, peer: NodeId, theirs: int) -> None:
         tell = log.info
         if self._may_warn:
-            tell, self._warned_at_s = log.warning, trio.current_time()
+            tell = log.warning
+            self._warned_at_s = trio.current_time()
         versions = {"theirs": theirs, "ours": PROTOCOL_VERSION}
         tell("peer speaks another protocol version", peer=base58(peer), **versions, fix=upgrade_advice(theirs))
 
@@ -136,7 +139,8 @@ class PeerExchange:
 
     def _opened(self, peer: NodeId, answer: PeersAnswer) -> dict[NodeId, Told]:
         """The records of an answer that we do not have byte for byte, by author."""
-        wire, members = self.presence.wire, self.presence.state.members
+        wire = self.presence.wire
+        members = self.presence.state.members
         known = {raw for member in members.values() for raw in (member.capability_raw, member.heartbeat_raw)}
         told: dict[NodeId, Told] = {}
         for raw, silent_ms in zip(answer.records, answer.silent_ms, strict=True):
@@ -151,7 +155,8 @@ class PeerExchange:
     def _believe(self, peer: NodeId, told: dict[NodeId, Told]) -> None:
         """Who is in our sight is heard, as old as its records are; of others the addresses are kept."""
         for node, records in told.items():
-            offer, met = self._offer(node, records), node == peer
+            offer = self._offer(node, records)
+            met = node == peer
             if offer is None or node == self.presence.wire.me:
                 continue
             if self.presence.in_sight(node, offer.execution_class):
@@ -165,7 +170,8 @@ class PeerExchange:
     async def survey(self, execution_class: bytes = b"") -> None:
         """Ask live nodes of a class, which hear all of their cell, who is there; if few are known, bootstrap nodes."""
         # Not by joining their topic for a moment: who leaves one is kept out of its mesh for a while (docs/adr/0008).
-        connected, alive = self.presence.wire.transport.connected(), self.presence.alive(execution_class)
+        connected = self.presence.wire.transport.connected()
+        alive = self.presence.alive(execution_class)
         # Who has heard nobody for a while takes all for dead. Those that it is connected to know better.
         order = self.rotated(sorted(alive.keys() | (connected - self.bootstrap_nodes)))
         asked = sorted(order, key=lambda node: (node not in alive, node not in connected))[:SURVEY_NODES]

@@ -42,7 +42,9 @@ class KnownPeers(dict[NodeId, KnownPeer]):
 
     def __init__(self, journal: Journal, clock: Clock, genesis: bytes = b"") -> None:
         super().__init__()
-        self.journal, self.clock, self.genesis = journal, clock, genesis
+        self.journal = journal
+        self.clock = clock
+        self.genesis = genesis
         for key, value in list(journal.items(PREFIX)):
             try:
                 peer = stored.decode(value, KnownPeer, "a known peer")
@@ -61,7 +63,8 @@ class KnownPeers(dict[NodeId, KnownPeer]):
 
     def met(self, node: NodeId, addresses: tuple[str, ...], execution_class: bytes) -> None:
         """`node` has answered us just now. The disk is written when something changed, else seldom."""
-        now_ms, known = self.clock.unix_ms(), self.get(node)
+        now_ms = self.clock.unix_ms()
+        known = self.get(node)
         if known is not None:
             same = (known.addresses, known.execution_class, known.genesis) == (addresses, execution_class, self.genesis)
             if same and now_ms - known.seen_at_ms < limits.PEERS_WRITE_MS:

@@ -75,7 +75,8 @@ class PresenceService(Sight):
                 await self.changed.wait()  # whoever has come may die before the others: it was silent already
             late_ms = self.wire.clock.monotonic_ms() - now_ms - max(TICK_S * 1000, left_ms)
             # Who has stood still has not heard anybody: all silence of that time is our own.
-            ours, now_ms = late_ms > OVERSLEPT_MS, self.wire.clock.monotonic_ms()
+            ours = late_ms > OVERSLEPT_MS
+            now_ms = self.wire.clock.monotonic_ms()
             if died := self.state.pass_time(now_ms):
                 for node in died:
                     self.split.lose([node], now_ms, ours=ours)
@@ -84,7 +85,8 @@ class PresenceService(Sight):
     async def _keep_cell(self, nursery: trio.Nursery, task_status: Any) -> None:
         """Be in the cell that the chain's count of our class says, and for a while in those that it was cut from: nodes
         notice at different times that their class has grown, and still hear one another meanwhile."""
-        cell, lately = Cell(self._make_record().execution_class), list[Cell]()
+        cell = Cell(self._make_record().execution_class)
+        lately = list[Cell]()
         while True:
             try:
                 if self.registered is not None:
@@ -148,14 +150,16 @@ class PresenceService(Sight):
         """A heartbeat now and then; when the record is due, it goes along in the same message."""
         await self.announce_capability()
         # What was said before there were connections nobody has heard, nor whoever came a moment later than we.
-        soon, due_s = iter(limits.NEWCOMER_PAUSES_S), 0.0
+        soon = iter(limits.NEWCOMER_PAUSES_S)
+        due_s = 0.0
         while True:
             pause_s = next(soon, None)
             await trio.sleep(self.jittered(pause_s or HEARTBEAT_INTERVAL_MS / 1000))
             records = [self._make_heartbeat()]
             if pause_s or trio.current_time() >= due_s:
                 self._make_record()
-                records, due_s = [self.own_record, *records], self._record_due_s()
+                records = [self.own_record, *records]
+                due_s = self._record_due_s()
             await self._say(*records)
 
     def _record_due_s(self) -> float:
@@ -164,7 +168,9 @@ class PresenceService(Sight):
         return trio.current_time() + (factor * CAPABILITY_INTERVAL_MS - HEARTBEAT_INTERVAL_MS / 2) / 1000
 
     def _make_heartbeat(self) -> bytes:
-        before, members, now_ms = self.split.alarm, len(self.state.members), self.wire.clock.monotonic_ms()
+        before = self.split.alarm
+        members = len(self.state.members)
+        now_ms = self.wire.clock.monotonic_ms()
         self.split.review(now_ms)
         if self.split.alarm and not before:
             log.warning("possible network partition", cause=self.split.alarm, members=members)

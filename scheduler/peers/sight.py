@@ -122,7 +122,8 @@ class Sight:
         the node itself, which is `met` and hence not old, whatever its record."""
         if node == self.wire.me or not isinstance(message, Heartbeat | Capability):
             return
-        now_ms, delay_ms = self.wire.clock.monotonic_ms(), self.wire.clock.unix_ms() - message.sent_at_ms
+        now_ms = self.wire.clock.monotonic_ms()
+        delay_ms = self.wire.clock.unix_ms() - message.sent_at_ms
         # of a stranger's clock nobody knows more
         known = self.state.members.get(node) or Member(0, lag_ms=CLOCK_TRUST_MS)
         if isinstance(message, Capability):

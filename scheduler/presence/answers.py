@@ -23,7 +23,8 @@ def whom_to_tell(
     """Those asked for by name, then the class in full, the asker's cell first, then some of the others, where `rotated`
     lets a list begin anywhere. Who offers something and names no class has peers enough, and only shows that it
     lives."""
-    name, chosen = asked.execution_class, [NodeId(raw) for raw in asked.wanted]
+    name = asked.execution_class
+    chosen = [NodeId(raw) for raw in asked.wanted]
     if name:
         kin = [n for n, m in members.items() if m.capability is not None and m.capability.execution_class == name]
         # Cells are cut by place: next to the asker's are those of its cell, however many cells there are.
@@ -52,7 +53,8 @@ def other_life(asker: Member | None, heartbeat: Heartbeat | None, now_ms: int) -
 def packed(own: Iterable[bytes], told: Iterable[Member], now_ms: int) -> tuple[tuple[bytes, ...], tuple[int, ...]]:
     """Our own records and theirs, as many as fit, and for how long the author of each has been silent."""
     records = [raw for raw in own if raw]
-    silent_ms, size = [0] * len(records), sum(map(len, records))
+    silent_ms = [0] * len(records)
+    size = sum(map(len, records))
     for member in told:
         pair = [raw for raw in (member.capability_raw, member.heartbeat_raw) if raw]
         size += sum(map(len, pair))

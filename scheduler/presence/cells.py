@@ -72,7 +72,8 @@ def coarser(cell: Cell, registered_before: int = 0) -> list[Cell]:
 
 def missing(me: NodeId, kin: Set[NodeId], connected: Set[NodeId], cell: Cell) -> list[NodeId]:
     """Whom to dial, so that there are enough connections to our cell, and beyond it."""
-    mates, wanted = {node for node in kin if cell.holds(node)}, list[NodeId]()
+    mates = {node for node in kin if cell.holds(node)}
+    wanted = list[NodeId]()
     of_cell = PEERS_OF_CELL if cell.shards > 1 else PEERS_WANTED
     for nodes, most in ((mates, of_cell), (kin - mates, PEERS_WANTED - PEERS_OF_CELL)):
         lacking = min(most, len(nodes)) - len(nodes & connected)

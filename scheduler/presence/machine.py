@@ -79,14 +79,17 @@ class Presence:
             if now_ms - spoke_at_ms >= self.forget_after_ms or not self._has_room(node):
                 return False
             known = self.members[node] = Member(spoke_at_ms)
-        known.seen_at_ms, known.lag_ms = max(known.seen_at_ms, spoke_at_ms), lag_ms
+        known.seen_at_ms = max(known.seen_at_ms, spoke_at_ms)
+        known.lag_ms = lag_ms
         known.dead = now_ms - known.seen_at_ms >= DEAD_AFTER_MS
         if isinstance(record, Capability):
-            known.capability, known.capability_raw = record, raw
+            known.capability = record
+            known.capability_raw = raw
         else:
             if known.heartbeat is not None and known.heartbeat.since_ms != record.since_ms:
                 known.other = now_ms, known.heartbeat_raw
-            known.heartbeat, known.heartbeat_raw = record, raw
+            known.heartbeat = record
+            known.heartbeat_raw = raw
         return known.counts and not counted
 
     def _has_room(self, node: NodeId) -> bool:
@@ -103,7 +106,9 @@ class Presence:
         known = self.members.get(node)
         if known is None:
             return False
-        counted, known.seen_at_ms, known.dead = known.counts, now_ms, False
+        counted = known.counts
+        known.seen_at_ms = now_ms
+        known.dead = False
         return known.counts and not counted
 
     def keep(self, in_sight: Callable[[NodeId], bool]) -> None:

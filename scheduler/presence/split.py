@@ -114,7 +114,8 @@ class Split:
     def review(self, now_ms: int) -> None:
         """Raise or clear the alarm; about once in HEARTBEAT_INTERVAL_MS."""
         self.lose([node for node, at in self.voices.items() if now_ms - at >= DEAD_AFTER_MS], now_ms)
-        recent_ms, window_ms = now_ms - limits.SPLIT_EVIDENCE_MS, now_ms - limits.SPLIT_LOSS_WINDOW_MS
+        recent_ms = now_ms - limits.SPLIT_EVIDENCE_MS
+        window_ms = now_ms - limits.SPLIT_LOSS_WINDOW_MS
         self.opinions = {node: one for node, one in self.opinions.items() if one.heard_at_ms > recent_ms}
         self.fallen = {node: at for node, at in self.fallen.items() if at > window_ms}
         self._count_the_missing(now_ms)
@@ -133,7 +134,8 @@ class Split:
         fallen = self.fallen.keys() - self.voices.keys()
         self.missing -= self.voices.keys()
         if len(fallen) >= limits.SPLIT_LOSS_MIN and self._are_many(fallen):
-            self.missing, self._missed_ms = self.missing | fallen, now_ms
+            self.missing = self.missing | fallen
+            self._missed_ms = now_ms
         elif now_ms - self._missed_ms >= limits.SPLIT_LOSS_FORGOTTEN_MS or not self._are_many(self.missing):
             self.missing = set()
 
@@ -152,7 +154,8 @@ class Split:
         )
 
     def _lost(self) -> str:
-        whole, window_s = len(self.missing) + len(self.voices), limits.SPLIT_LOSS_WINDOW_MS // 1000
+        whole = len(self.missing) + len(self.voices)
+        window_s = limits.SPLIT_LOSS_WINDOW_MS // 1000
         said = (
             f"{len(self.missing)} of {whole} nodes in this gossip shard stopped sending heartbeats within {window_s} s"
         )

@@ -41,7 +41,8 @@ RETRY_LAST_S = 1.0
 PEERS_PATIENCE_S = 1.0
 """A peer exchange that has failed after longer is not tried again; one over a connection that had just ended is."""
 
-PEERS, DATA = "/cyx/1/peers", "/cyx/1/data"
+PEERS = "/cyx/1/peers"
+DATA = "/cyx/1/data"
 
 log = structlog.get_logger()
 
@@ -104,7 +105,9 @@ class Wire:
     async def deliver(self, node: NodeId, protocol: str, raw: bytes, *, within_s: float = REQUEST_TIMEOUT_S) -> bytes:
         """Hand an envelope to a peer, trying again while it is unreachable or not ready. Whoever cannot be reached the
         second time, when it was not a connection that had just ended, is looked for once."""
-        deadline, pause_s, failures = trio.current_time() + within_s, RETRY_FIRST_S, 0
+        deadline = trio.current_time() + within_s
+        pause_s = RETRY_FIRST_S
+        failures = 0
         while True:
             left = deadline - trio.current_time()
             try:

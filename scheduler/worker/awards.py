@@ -116,8 +116,10 @@ class AwardHandler:
 
     def _hear_award(self, signed: Signed[Award]) -> None:
         """Only if a bid of ours is in it; once for each job, and once more for each renewed bid."""
-        party, award = self.bidder.party, signed.message
-        job, genesis = JobId(award.job), party.wire.genesis
+        party = self.bidder.party
+        award = signed.message
+        job = JobId(award.job)
+        genesis = party.wire.genesis
         own = next((raw for raw in award.bids if bytes(party.me) in raw), b"")
         bid = open_as(own, genesis, Bid, max_bytes=BID_MAX_BYTES)
         attempt = job, bid.message.starts_in_ms
@@ -131,7 +133,9 @@ class AwardHandler:
         party.nursery.start_soon(supervised, job, self._take, audited)
 
     async def _take(self, award: AwardAudit) -> None:
-        bidder, buyer, ignored = self.bidder, award.requester, self.bidder.ignored[award.announce.kind]
+        bidder = self.bidder
+        buyer = award.requester
+        ignored = self.bidder.ignored[award.announce.kind]
         began_ms = bidder.now_ms()
         try:
             if not bidder.take_award(award):
@@ -250,7 +254,9 @@ class AwardHandler:
 
     async def _bind(self, award: AwardAudit) -> Contract:
         """Start on the chain. What a server answers may be late or lost: the contract itself decides."""
-        party, job, transaction = self.bidder.party, award.job, ""
+        party = self.bidder.party
+        job = award.job
+        transaction = ""
         try:
             transaction = await party.ledger.submit(Start(award.requester, award.terms, award.award.signature))
         except ChainRejected as error:
@@ -278,7 +284,9 @@ class AwardHandler:
 async def fetch(wire: Wire, data: DataService, award: AwardAudit) -> Order:
     """The order and all blobs that it names, within the time that a buyer may take of ours, and no more bytes than were
     announced."""
-    job, announce, sources = award.job, award.announce, (award.requester,)
+    job = award.job
+    announce = award.announce
+    sources = (award.requester,)
     most_s = (fetch_ms(announce, award.bid) + slow_upload_ms(announce)) / 1_000
     as_before = buyer_source.set((award.requester, least_upload_bytes_per_s(announce, award.bid)))
     on_hub = trio.Event()

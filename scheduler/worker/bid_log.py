@@ -49,14 +49,16 @@ class BidLog:
 
     def awarded(self, signed: Signed[Award], me: NodeId, genesis: bytes) -> None:
         """Only the buyer of a job that we bid for is believed, and its award costs us one signature check."""
-        award, job = signed.message, JobId(signed.message.job)
+        award = signed.message
+        job = JobId(signed.message.job)
         known = self.latest.get(job)
         if known is None or known.buyer != signed.sender:
             return
         if award.worker == me and known.outcome in ("bid", "outbid"):
             self._put(job, replace(known, outcome="won", winning_price=known.price))
         elif known.outcome == "bid":
-            price, raw = 0, next((raw for raw in award.bids if bytes(award.worker) in raw), b"")
+            price = 0
+            raw = next((raw for raw in award.bids if bytes(award.worker) in raw), b"")
             with suppress(RemoteError):
                 bid = open_as(raw, genesis, Bid, max_bytes=BID_MAX_BYTES)
                 price = bid.message.price if (bid.sender, bid.message.job) == (award.worker, job) else 0

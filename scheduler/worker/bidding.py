@@ -140,7 +140,8 @@ class Bidder:
     def _groups(self, pool: bytes, count: int = 1) -> list[Group]:
         """The slots that a job could have: free ones first, among them the fastest. Models run on the first slot, so
         other jobs take that last."""
-        slots, precision = self.compute.slots, precision_of(pool)
+        slots = self.compute.slots
+        precision = precision_of(pool)
         if precision is None:
             return [(main_slot(slots),)]
         able = [slot for slot in slots if not slot.failure and pool in self._pools_of(slot)]
@@ -154,7 +155,8 @@ class Bidder:
 
     def group_of(self, job: JobId) -> Group:
         """The slots that a job has leased, as far as they are still there."""
-        slots, lease = self.compute.slots, self.holders.get(job)
+        slots = self.compute.slots
+        lease = self.holders.get(job)
         return tuple(slot for slot in slots if lease is not None and slot.name in lease.slots) or (main_slot(slots),)
 
     def take(self, job: JobId, kind: str, pool: bytes) -> bool:
@@ -165,7 +167,8 @@ class Bidder:
 
     def take_award(self, award: AwardAudit) -> bool:
         """Lease the fastest free slots that fit an awarded job, and reserve its disk space and its stake."""
-        announce, terms = award.announce, award.terms
+        announce = award.announce
+        terms = award.terms
 
         def misfit(group: Group) -> tuple[bool, bool, bool]:
             offer = self.offer(announce.pool, group)
@@ -192,7 +195,8 @@ class Bidder:
 
     def leave(self, job: JobId, units: int = 0) -> None:
         """So many of its units are done, and another job may come."""
-        group, lease = self.group_of(job), self.holders.pop(job, None)
+        group = self.group_of(job)
+        lease = self.holders.pop(job, None)
         if lease is not None and lease.announce is not None and len(lease.slots) == 1:
             self.pace_of(group[0]).show(lease.announce, units, self.now_ms() - lease.began_ms)
 
@@ -219,7 +223,8 @@ class Bidder:
 
     def hear(self, announce: Signed[Announce]) -> None:
         """Answer it in the background, unless we have just bid or are at too many others."""
-        job, party = job_id(announce.sender, announce.message.number), self.party
+        job = job_id(announce.sender, announce.message.number)
+        party = self.party
         known = self.heard.setdefault(job, _Heard(self.now_ms()))
         # A buyer that begins with a late repetition would have the whole pool answer it at once.
         heard_s = (self.now_ms() - known.first_ms) / 1_000
@@ -236,7 +241,8 @@ class Bidder:
             self._answering.discard(job)
 
     async def _say(self, job: JobId, signed: Signed[Announce], known: _Heard, repetition: int) -> None:
-        party, announce = self.party, signed.message
+        party = self.party
+        announce = signed.message
         _, roll = await self._roll(announce.pool, REGISTRY_FRESH_S)
         if not asked(job, party.me, repetition, len(roll.places)):
             return
@@ -257,7 +263,8 @@ class Bidder:
         elif known.refused or known.again:  # whoever has bid would seem to decline an award
             return
         else:
-            known.refused, cause = True, said.hint
+            known.refused = True
+            cause = said.hint
             fix = decline_text(Reason(said.reason).name, cause).owner.format(name="NAME")
             told = log.warning if said.reason in OPERATORS or said.hint.startswith(STAKE_LIMITS) else log.info
             told("no bid", job=base58(job), peer=base58(signed.sender), cause=cause, fix=fix)
@@ -284,7 +291,8 @@ class Bidder:
         purse = await self._purse(buyer)
         if purse is None:
             return None
-        own, ignored_s = await self._purse(self.party.me), self.ignored[announce.kind].left_s(buyer, self.now_ms())
+        own = await self._purse(self.party.me)
+        ignored_s = self.ignored[announce.kind].left_s(buyer, self.now_ms())
         for fresh_s in REGISTRY_FRESH_S, limits.LOOK_AGAIN_S:  # somebody may have checked in by now
             jurors = partial(self._count_jurors, *await self._roll(announce.pool, fresh_s), buyer, announce)
             free_in_s = max(0, self.free_at_ms - self.party.wire.clock.unix_ms()) // 1_000

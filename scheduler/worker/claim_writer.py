@@ -27,7 +27,8 @@ from .runner import Instalment, InstalmentRunner
 
 def note_evaluation(records: ContractStore, instalment: Instalment, event: BatchDone) -> None:
     """Keep it for the claim, on disk: a restarted worker does not evaluate again what lies before its checkpoint."""
-    order, step = instalment.order, event.step
+    order = instalment.order
+    step = event.step
     if isinstance(order, TrainOrder) and order.eval_steps and event.validation_micro and step <= order.steps:
         known = records.of(instalment.job).evaluations
         earlier = (one for one in known if order.first_step < one[0] < step and one[0] % order.eval_steps == 0)
@@ -40,8 +41,12 @@ async def write_claim(
     done: WorkDone, report: WorkReport,
 ) -> HeldClaim:  # fmt: skip
     """Raises LocalError when the disk is full, and ExecutionFailed when the device fails."""
-    job, order, chain, store = instalment.job, instalment.order, records.chain, records.data.store
-    result, encoded = await store.put(done.result, until_ms=records.kept_until_ms()), codec.encode(report)
+    job = instalment.job
+    order = instalment.order
+    chain = records.chain
+    store = records.data.store
+    result = await store.put(done.result, until_ms=records.kept_until_ms())
+    encoded = codec.encode(report)
     signature = chain.party.wire.key.sign(report_statement(chain.config.genesis, job, result, encoded))
 
     evaluations = tuple(one for one in records.of(job).evaluations if 0 < one[0] - order.before <= done.units)

@@ -44,9 +44,15 @@ class ClaimSender:
         self, records: ContractStore, runner: InstalmentRunner, followed: FollowedContract, progress: ProgressReporter,
         order: ClaimedOrder, is_live: IsLive, free_stake: FreeStake, *, audit: bool,
     ) -> None:  # fmt: skip
-        self._chain, self._records, self._runner = records.chain, records, runner
-        self._followed, self._progress, self._order = followed, progress, order
-        self._is_live, self._free_stake, self._audit = is_live, free_stake, audit
+        self._chain = records.chain
+        self._records = records
+        self._runner = runner
+        self._followed = followed
+        self._progress = progress
+        self._order = order
+        self._is_live = is_live
+        self._free_stake = free_stake
+        self._audit = audit
         self.evidence: ClaimEvidence | None = None  # of the claim that jurors may look at
         self.suspended = False  # the node shuts down: no further claim is made
         self.opinions: tuple[bytes, ...] = ()  # of the last claim that failed
@@ -80,7 +86,10 @@ class ClaimSender:
 
     async def send(self, instalment: Instalment, held: HeldClaim) -> None:
         """Send a claim as soon as it can succeed. It replaces any open one."""
-        chain, number, units, told = self._chain, self.contract.claims + 1, held.claim.charged, ""
+        chain = self._chain
+        number = self.contract.claims + 1
+        units = held.claim.charged
+        told = ""
         self.evidence = None
         if not self.contract.terms.min_jury:
             self._records.hold(self.job, replace(held, number=number))
@@ -114,7 +123,8 @@ class ClaimSender:
         failed, if it has."""
         if not await self._seat():
             return "no jury could be seated in time"
-        contract, claim = self.contract, self.contract.claim
+        contract = self.contract
+        claim = self.contract.claim
         assert claim is not None
         held = self.held(claim.digest)
         is_last = is_last_claim(self._order, instalment.done, held.claim)
@@ -150,7 +160,8 @@ class ClaimSender:
                 await trio.sleep(left_s if isinstance(error, LocalError) else min(pause_s, left_s))
 
     async def _judging_left_s(self) -> float:
-        slot, claim = await self._chain.slot(self.job), self.contract.claim
+        slot = await self._chain.slot(self.job)
+        claim = self.contract.claim
         ends = 0 if claim is None else claim.slot + self.contract.terms.judging_slots
         return max(0, ends - slot) * self._chain.slot_s
 

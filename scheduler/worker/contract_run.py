@@ -49,8 +49,12 @@ class ContractRun:
         self, records: ContractStore, runner: InstalmentRunner, contract: Contract, is_live: IsLive,
         computed: Callable[[int], None], free_stake: FreeStake, *, audit: bool = False, starts_small: bool = False,
     ) -> None:  # fmt: skip
-        self._chain, self._records, self.runner = records.chain, records, runner
-        self._computed, self._audit, self._starts_small = computed, audit, starts_small
+        self._chain = records.chain
+        self._records = records
+        self.runner = runner
+        self._computed = computed
+        self._audit = audit
+        self._starts_small = starts_small
         self._first_units = contract.terms.instalment
         self._order = instalments.claimed_order(decode_order(records.of(contract.job).order))
         self.followed = FollowedContract(self._chain, contract, self._changed)
@@ -146,7 +150,8 @@ class ContractRun:
 
     def _tidy_up(self) -> HeldClaim | None:
         """Delete what the last paid claim has made needless, and return that claim."""
-        contract, store = self.contract, self._records.data.store
+        contract = self.contract
+        store = self._records.data.store
         if contract.claim is None:
             discard_drawn_states(self._chain.party.journal, store, self.job)
         self.runner.compute.discard_checkpoints(
@@ -161,7 +166,8 @@ class ContractRun:
 
     def _instalment(self, done: int, previous: HeldClaim | None) -> Instalment:
         order = instalments.instalment_order(self._order, done, None if previous is None else previous.claim)
-        terms, units = self.contract.terms, self._first_units
+        terms = self.contract.terms
+        units = self._first_units
         if previous is not None:
             grown = next_claim_units(terms, previous.claim.units, self._chain.config)
             units = grown if self._starts_small and terms.min_jury else terms.instalment
@@ -190,14 +196,16 @@ class ContractRun:
             if reason := self._is_ending(paid):
                 raise GiveUp(reason)
             held = await self._compute(instalment, paid)
-        terms, claim = self.contract.terms, held.claim
+        terms = self.contract.terms
+        claim = held.claim
         if claim.charged < break_even_units(terms) and not self._is_last(instalment.done, held):
             price = format_cyx(claim_price(terms, instalment.done, claim.charged))
             raise GiveUp(f"{self._stop_reason or claim.ended}; {price} CYX of finished work would not pay its jurors")
         return held
 
     async def _compute(self, instalment: Instalment, previous: HeldClaim | None) -> HeldClaim:
-        terms, meter = self.contract.terms, WorkMeter(self.runner.slots)
+        terms = self.contract.terms
+        meter = WorkMeter(self.runner.slots)
 
         async def emit(event: BatchDone) -> None:
             note_evaluation(self._records, instalment, event)
@@ -245,7 +253,8 @@ class ContractRun:
         """Jurors and buyer get the earlier claims with it."""
         if paid is None or held.history:
             return held
-        store, previous = self._records.data.store, paid.claim.previous or NO_DIGEST
+        store = self._records.data.store
+        previous = paid.claim.previous or NO_DIGEST
         earlier = instalments.read_history((paid.history and await store.view(paid.history)) or b"", previous)
         approvals = tuple(one for one in paid.approvals if one.juror in self.contract.signers)
         history = instalments.encode_history((*earlier, replace(paid, approvals=approvals).approved))

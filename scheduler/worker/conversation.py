@@ -82,7 +82,8 @@ class ServedConversation:
         """Return when it is over, or nobody waits for its buyer any more. Meanwhile a buyer that pays
         nothing keeps nobody out."""
         while not self.over.is_set():
-            due_s, now_s = self._moved_s + self._patience_s, trio.current_time()
+            due_s = self._moved_s + self._patience_s
+            now_s = trio.current_time()
             if now_s >= due_s or (self.leaving and self.growing is None):
                 return
             if now_s < self._moved_s + limits.PLACE_HELD_S:
@@ -106,7 +107,8 @@ class ServedConversation:
 
     async def attend(self, stream: Stream) -> None:
         """Serve one stream of the buyer, until it says goodbye."""
-        wire, turn = self.chain.party.wire, trio.Semaphore(1)
+        wire = self.chain.party.wire
+        turn = trio.Semaphore(1)
         async with plain_nursery() as nursery:
             nursery.start_soon(self._hang_up, stream, nursery.cancel_scope)
             while not self.over.is_set() and (frame := await stream.receive()) is not None:
@@ -141,7 +143,8 @@ class ServedConversation:
             self.end()
         elif said.units != self.usage.units or not self.signature:
             if said.units != self.usage.units:
-                self.usage, self.growing = self.usage.signed(said.units), None
+                self.usage = self.usage.signed(said.units)
+                self.growing = None
             self.signature = said.signature
             self._move()
             self.keep()
@@ -158,7 +161,8 @@ class ServedConversation:
         """The answer to a prompt, begun now unless it was before. One that is not taken has ended at once."""
         if self.growing is not None and self.growing.prompt.number == prompt.number:
             return self.growing
-        growing, pool = PendingResponse(self.usage, self._salted(prompt)), model_pool(self.usage.order.model)
+        growing = PendingResponse(self.usage, self._salted(prompt))
+        pool = model_pool(self.usage.order.model)
         if reason := self._against_prompt(prompt):
             growing.end("failed", reason=reason)
         elif self.bidder is not None and not self.bidder.take(self.contract.job, "converse", pool):
@@ -212,7 +216,8 @@ class ServedConversation:
 
     async def settle(self, followed: FollowedContract) -> None:
         """Be paid for what is signed, and close. A process that ends before this is done continues it at its start."""
-        job, units = self.contract.job, self.usage.units
+        job = self.contract.job
+        units = self.usage.units
         accept: list[Instruction] = [Accept(job, units, self.signature)] if units > followed.contract.paid_units else []
         await followed.commit(*accept, Close(job), done=lambda contract: False)
         self.chain.party.journal.put(_SOLD + job, b"")

@@ -34,7 +34,11 @@ class ClaimEvidence:
         held: HeldClaim,
         claim: OpenClaim,
     ) -> None:
-        self._records, self._runner, self._instalment, self._held, self._open = records, runner, instalment, held, claim
+        self._records = records
+        self._runner = runner
+        self._instalment = instalment
+        self._held = held
+        self._open = claim
         self._claim = held.claim
         self.drawn = drawn_units(claim.seed, instalment.job, self._claim.units)
         self._parts = drawn_parts(self.drawn, self._claim.units) if isinstance(instalment.order, TrainOrder) else []
@@ -42,7 +46,8 @@ class ClaimEvidence:
         self._probes: Sequence[bytes] | None = held.probes if self.was_shown else None
         self._probing = trio.Lock()
         self.is_lost = False  # the device has failed before the states were copied
-        self._shows, self._next_show_s = Counter[NodeId](), dict[NodeId, float]()
+        self._shows = Counter[NodeId]()
+        self._next_show_s = dict[NodeId, float]()
 
     @property
     def was_shown(self) -> bool:
@@ -53,10 +58,8 @@ class ClaimEvidence:
         """In the order of the jury; none if the device cannot give them."""
         async with self._probing:
             if self._probes is None:
-                keys, unit = (
-                    [probe_key(self._open.seed, self._open.digest, one) for one in self._open.jury],
-                    self.drawn[0],
-                )
+                keys = [probe_key(self._open.seed, self._open.digest, one) for one in self._open.jury]
+                unit = self.drawn[0]
                 self._probes = ()
                 with suppress(ExecutionFailed, LocalError):
                     self._probes = await self._runner.ask(

@@ -58,7 +58,9 @@ class OfferSource:
 
     def offer(self, pool: bytes, group: Group) -> Offer:
         """What some slots sell in a pool."""
-        slot, precision, hubs = group[0], precision_of(pool), self.data.hub.hubs
+        slot = group[0]
+        precision = precision_of(pool)
+        hubs = self.data.hub.hubs
         offers = self.bidder.compute.offers() if self.serves_models else ()
         model = next((one for one in offers if model_pool(one.model) == pool), None)
         return Offer(
@@ -73,7 +75,8 @@ class OfferSource:
 
     def capability(self, sequence: int, now_ms: int) -> Capability:
         """The record that other nodes and buyers see."""
-        bidder, compute = self.bidder, self.bidder.compute
+        bidder = self.bidder
+        compute = self.bidder.compute
         working = (slot for slot in compute.slots if not slot.failure)
         slot = max(working, key=lambda slot: bidder.pace_of(slot).mflop_per_s, default=main_slot(compute.slots))
         pace = bidder.pace_of(slot)

@@ -29,11 +29,14 @@ async def wait_for_overrun(
     runs, `evaluated_units` are the steps whose price includes it, and it may take OVERRUN_TIMES as long as they do.
     The price of an order that `has_long_steps` includes them, so it may fall behind by one such step more.
     """
-    behind_s, stalled_s, done = 0.0, 0.0, 0
+    behind_s = 0.0
+    stalled_s = 0.0
+    done = 0
     longest_s = LONG_STEP_UNITS * unit_s + LONG_STEP_MFLOP / REFERENCE_MFLOP_PER_S if has_long_steps else unit_s
     while behind_s <= OVERRUN_LEAST_S + OVERRUN_TIMES * longest_s:
         await trio.sleep(OVERRUN_CHECK_S)
-        before, done = done, reached()
+        before = done
+        done = reached()
         stalled_s = stalled_s + OVERRUN_CHECK_S if done == before else 0.0
         if 0 < stalled_s <= OVERRUN_TIMES * unit_s * evaluated_units():
             continue

@@ -60,7 +60,8 @@ class ProgressReporter:
 
     def emit(self, event: BatchDone) -> None:
         """The work has got this far."""
-        units, step = self.order.before + self.order.units, _told(event.step)
+        units = self.order.before + self.order.units
+        step = _told(event.step)
         if self._now is NOTHING:  # later than the first step where it goes on from a checkpoint
             log.info("first progress", job=base58(self.contract.job), step=step)
         now = self._now = Moment(
@@ -100,10 +101,12 @@ class ProgressReporter:
             nursery.start_soon(self._tell_changes)
 
     async def _tell_watchers(self) -> None:
-        wire, job = self.chain.party.wire, self.contract.job
+        wire = self.chain.party.wire
+        job = self.contract.job
         while True:
             await trio.sleep(STATUS_DIGEST_INTERVAL_MS / 1_000)
-            evaluation, self._evaluation = self._evaluation, None
+            evaluation = self._evaluation
+            self._evaluation = None
             missed = () if evaluation is None or evaluation.step >= self._now.step else (evaluation,)
             await wire.publish(job_topic(job), self._progress(*missed, self._now))
 
@@ -121,8 +124,10 @@ class ProgressReporter:
 
     async def _tell_progress(self) -> None:
         """The next report says it all again."""
-        wire, buyer = self.chain.party.wire, self.contract.requester
-        ended, now = tuple(self._ended), self._now
+        wire = self.chain.party.wire
+        buyer = self.contract.requester
+        ended = tuple(self._ended)
+        now = self._now
         moments = ended if ended and ended[-1].step == now.step else (*ended, now)
         raw = wire.seal(progress := self._progress(*moments))
         self.chain.tell(self.contract.job, progress)
@@ -146,7 +151,8 @@ class ProgressReporter:
 
     async def explain(self, reason: str, opinions: tuple[bytes, ...]) -> None:
         """Tell the buyer why the contract waits or is about to be closed, with the jurors' signed opinions."""
-        wire, update = self.chain.party.wire, Update(self.contract.job, shortened(reason), opinions)
+        wire = self.chain.party.wire
+        update = Update(self.contract.job, shortened(reason), opinions)
         with suppress(CyxError):  # a worker may give up before its buyer has seen it start
             await wire.deliver(self.contract.requester, UPDATE, wire.seal(update), within_s=REPORT_S)
 

@@ -48,7 +48,8 @@ class QuorumTracker:
 
     def signers(self, now_s: float) -> tuple[NodeId, ...]:
         """The approvals to submit, or nobody yet. Wrong probes count only when no other juror can be expected."""
-        approved, needed = self.answered("approved"), self.needed
+        approved = self.answered("approved")
+        needed = self.needed
         if len(approved) < needed and not self.awaited(now_s):
             approved += self.answered("wrong probe")
         return approved[:needed] if len(approved) >= needed else ()
@@ -72,7 +73,9 @@ class QuorumTracker:
     def hear(self, juror: NodeId, answer: Answer | None, now_s: float) -> None:
         """None: it has no verdict, or cannot be reached."""
         asked = self._asked[juror]
-        asked.is_over, asked.seen_s, asked.answer = True, now_s, answer
+        asked.is_over = True
+        asked.seen_s = now_s
+        asked.answer = answer
 
     def forget_absences(self) -> None:
         """Ask all jurors without a verdict again now."""

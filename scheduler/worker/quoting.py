@@ -73,7 +73,9 @@ class Unfit(CyxError):
     """An award that we leave. `blamed`: the buyer has deceived or starved us."""
 
     def __init__(self, reason: Reason, hint: str, *, blamed: bool = False) -> None:
-        self.reason, self.hint, self.blamed = reason, shortened(hint, HINT_MAX_CHARS), blamed
+        self.reason = reason
+        self.hint = shortened(hint, HINT_MAX_CHARS)
+        self.blamed = blamed
         super().__init__(hint)
 
 
@@ -102,15 +104,21 @@ def quote(job: JobId, announce: Announce, offer: Offer, now: Situation) -> Bid |
 
 
 def _upload_ms(announce: Announce, offer: Offer, *, split: bool) -> int:
-    kind, uplink, saved_mb = announce.kind, offer.uplink_bytes_per_s, announce.saved_mb or 0
+    kind = announce.kind
+    uplink = offer.uplink_bytes_per_s
+    saved_mb = announce.saved_mb or 0
     judged = bool(announce.min_jury)
     return 1_000 * footprint.upload_s(kind, announce.state_mb, uplink, split=split, saved_mb=saved_mb, judged=judged)
 
 
 def _against(announce: Announce, offer: Offer, now: Situation, bid: Bid) -> tuple[Reason, str] | None:
     """The first reason not to bid, with what the buyer could do about it."""
-    terms, price, work_ms, upload_s = terms_of(announce, bid, 0), bid.price, bid.work_ms, bid.upload_ms // 1_000
-    jurors, needed = now.count_jurors(terms), max(terms.min_jury, now.judges_least)
+    terms = terms_of(announce, bid, 0)
+    price = bid.price
+    work_ms = bid.work_ms
+    upload_s = bid.upload_ms // 1_000
+    jurors = now.count_jurors(terms)
+    needed = max(terms.min_jury, now.judges_least)
     missing = max(needed - jurors.live, jurors.lacking(terms.quorum))
     memory = "GPU memory" if offer.device == "cuda" else "memory"
     deposit = largest_deposit(terms, now.config)

@@ -14,8 +14,10 @@ from .jurors import IsLive, count_jurors
 
 async def why_no_jury(chain: ContractWatcher, contract: Contract, is_live: IsLive) -> str:
     """Why a claim made now would probably fail; empty if it would not."""
-    job, terms = contract.job, contract.terms
-    roll, slot = await chain.ask(chain.party.ledger.roll, terms.pool, job=job), await chain.slot(job)
+    job = contract.job
+    terms = contract.terms
+    roll = await chain.ask(chain.party.ledger.roll, terms.pool, job=job)
+    slot = await chain.slot(job)
     count = count_jurors(roll, slot, terms, is_live, contract.requester, contract.worker)
     return "" if count.can_approve(terms) else f"{count}, and a jury needs {terms.min_jury}"
 
@@ -25,7 +27,10 @@ async def funding(
 ) -> tuple[list[Instruction], str]:
     """What must precede a claim in its transaction, or why the node cannot pay for it. Earnings make up for deposits
     that were lost."""
-    ledger, me, job, terms = chain.party.ledger, chain.party.me, contract.job, contract.terms
+    ledger = chain.party.ledger
+    me = chain.party.me
+    job = contract.job
+    terms = contract.terms
     if (await chain.ask(ledger.wallet, me, job=job)).lamports < CLAIM_LAMPORTS:
         return [], f"the wallet has too little SOL for the transactions (fix: send SOL to {base58(me)})"
     purse = await chain.ask(ledger.purse, me, job=job)

@@ -143,7 +143,9 @@ class InstalmentRunner:
         again: Callable[[], bool] = lambda: True, *, waits: bool = False,
     ) -> WorkDone:  # fmt: skip
         """A lost machine counts as no try. With `waits`, a slot that can use the checkpoints has time to appear."""
-        tries, moves, began_s = 1, 0, trio.current_time()
+        tries = 1
+        moves = 0
+        began_s = trio.current_time()
         if self.held is not None and self.held.job != instalment.checkpoints:
             await self._close()
         while True:
@@ -154,11 +156,13 @@ class InstalmentRunner:
                     self.held = await open_session(self.nursery, self.compute, order)
                 self._root = b""
                 done = await action(self.held.session)
-                self._root, self.is_moving = done.root, False
+                self._root = done.root
+                self.is_moving = False
                 return done
             except SlotLost:
                 await self._close()
-                self.is_moving, moves = True, moves + 1
+                self.is_moving = True
+                moves = moves + 1
                 if moves > MOVES_MAX:
                     raise
                 if waits and not await self._wait_for_slot(trio.current_time() - began_s):
@@ -185,7 +189,9 @@ class InstalmentRunner:
             await trio.sleep(PROGRESS_LEAST_S)
 
     async def _close(self) -> None:
-        held, self.held, self._root = self.held, None, b""
+        held = self.held
+        self.held = None
+        self._root = b""
         if held is not None:
             with trio.CancelScope(shield=True):
                 await held.close()

@@ -37,7 +37,10 @@ class SignatureCollector:
         probes: Callable[[], Awaitable[Sequence[bytes]]], *, asks_all: bool = False,
     ) -> None:  # fmt: skip
         assert contract.claim is not None
-        self._chain, self._contract, self._claim, self._probes = chain, contract, contract.claim, probes
+        self._chain = chain
+        self._contract = contract
+        self._claim = contract.claim
+        self._probes = probes
         self._summons = Summons(contract.job, contract.claim.number, held.file, held.history or UNSET)
         # Until one of a majority approves, the others could not replace it: they would only share our uplink.
         slow_s = contract.terms.judging_slots * chain.slot_s
@@ -52,7 +55,9 @@ class SignatureCollector:
         """A majority's approvals; none if too many refuse, or if a last round after `is_time_over` brings none. An
         audit hears every juror once, and returns none. Jurors try a claim only a few times, so nobody is asked unless
         the worker `can_show` its states."""
-        tracker, signers, is_last_round = self._tracker, tuple[NodeId, ...](), False
+        tracker = self._tracker
+        signers = tuple[NodeId, ...]()
+        is_last_round = False
         async with plain_nursery() as nursery:
             while True:
                 self._changed, now_s = trio.Event(), trio.current_time()
@@ -100,7 +105,8 @@ class SignatureCollector:
         return probe_matches(expected.get(juror, b""), opinion.probe)
 
     async def _ask(self, juror: NodeId) -> Signed[Opinion]:
-        wire, claim = self._chain.party.wire, self._claim
+        wire = self._chain.party.wire
+        claim = self._claim
         try:
             stream = await wire.transport.open_stream(juror, SUMMONS)
         except CyxError:

@@ -155,7 +155,9 @@ class Worker:
     def _place(self, job: JobId) -> Placement:
         """Where a contract's next session runs. Its record keeps the fingerprint and the number of its slots. Where no
         slot reproduces that fingerprint, the instalment starts over on other hardware."""
-        record, lease, slots = self.records.of(job), self.leases.held.get(job), self.compute.slots
+        record = self.records.of(job)
+        lease = self.leases.held.get(job)
+        slots = self.compute.slots
         count = max(record.slot_count, len(lease.slots) if lease else 1)
         placement = self.leases.place(job, slots, record.fingerprint, count)
         slot = next((slot for slot in slots if slot.name in placement.slots), main_slot(slots))

@@ -45,7 +45,9 @@ def other_key(peer: Peer, number: int = 0) -> KeyPair:
 
 async def buy_from_oneself(world: World, peer: Peer) -> None:
     """Give one's own node a record: a contract between two keys of one owner, claimed and paid within seconds."""
-    friend, network, ledger = other_key(peer), (world.cluster.genesis_hash, LOCAL_PROGRAM_ID), world.ledger(peer.key)
+    friend = other_key(peer)
+    network = (world.cluster.genesis_hash, LOCAL_PROGRAM_ID)
+    ledger = world.ledger(peer.key)
     peer.friends.append(friend.node_id)
     fund_purse(world.cluster, friend.node_id, 3 * TRADE_MICRO, LAMPORTS)
     for number in (1, 2, 3):
@@ -55,7 +57,8 @@ async def buy_from_oneself(world: World, peer: Peer) -> None:
             last_slot=await ledger.slot() + 150, work_price=MicroCyx(TRADE_MICRO), work_slots=1, judged_mflop=0,
             fetch_mb=0,
         )  # fmt: skip
-        job, award = job_id(friend.node_id, number), award_message(*network, friend.node_id, peer.node_id, terms)
+        job = job_id(friend.node_id, number)
+        award = award_message(*network, friend.node_id, peer.node_id, terms)
         await ledger.submit(Start(friend.node_id, terms, friend.sign(award)))
         await _try(ledger, Claim(job, 1, 1, sha256(job).digest()))
         await _try(ledger, Close(job))
@@ -155,7 +158,9 @@ async def _gossip(world: World, peer: Peer, message: Announce | Bid, key: KeyPai
 
 def flood_bids(world: World, peer: Peer) -> Callable[[GossipMessage], None]:
     """Answer each announce with the lowest bids of SYBILS keys that have no stake, and a record that is none."""
-    keys, seen, genesis = [other_key(peer, at) for at in range(SYBILS)], set[bytes](), world.cluster.genesis_hash
+    keys = [other_key(peer, at) for at in range(SYBILS)]
+    seen = set[bytes]()
+    genesis = world.cluster.genesis_hash
 
     async def flood(job: bytes) -> None:
         for key in keys:

@@ -72,7 +72,8 @@ class MuteLedger:
     """Sends everything but some instructions."""
 
     def __init__(self, inner: Ledger, mute: tuple[type[Instruction], ...]) -> None:
-        self._inner, self._mute = inner, mute
+        self._inner = inner
+        self._mute = mute
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._inner, name)

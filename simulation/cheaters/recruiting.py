@@ -121,7 +121,8 @@ def drawn(plan: Plan, count: int, *, buys: bool) -> dict[int, str]:
     if not names:
         return {}
     rng = Random(f"{plan.seed}/cheaters/{buys}")
-    chosen, first = sorted(rng.sample(range(count), min(count, round(count * plan.cheaters)))), rng.randrange(99)
+    chosen = sorted(rng.sample(range(count), min(count, round(count * plan.cheaters))))
+    first = rng.randrange(99)
     return {one: names[(first + at) % len(names)] for at, one in enumerate(chosen)}
 
 
@@ -134,7 +135,8 @@ def recruit(world: World) -> None:
 
 def corrupt(world: World, peer: Peer, name: str) -> None:
     """Before the peer's first life."""
-    cheat, buyers = CHEATS[name], frozenset(one.node_id for one in world.requesters)
+    cheat = CHEATS[name]
+    buyers = frozenset(one.node_id for one in world.requesters)
     overhear = cheat.ears(world, peer) if cheat.ears is not None else lambda message: None
 
     def dress(ports: Ports) -> Ports:
@@ -143,7 +145,8 @@ def corrupt(world: World, peer: Peer, name: str) -> None:
         return cheat.ports(replace(ports, transport=transport, ledger=ledger))
 
     peer.cheat, peer.pads, peer.dress, peer.edit_request = name, cheat.pads, dress, cheat.order or peer.edit_request
-    peer.compute.lies, peer.compute.says = cheat.lies, cheat.says
+    peer.compute.lies = cheat.lies
+    peer.compute.says = cheat.says
     peer.compute.is_ally = partial(_is_claimed_by, world, name) if cheat.colludes else None
     peer.act = partial(cheat.act, world, peer) if cheat.act is not None else None
 

@@ -40,7 +40,8 @@ def spread(values: Sequence[float]) -> dict[str, float | int | None]:
 def gini(amounts: Sequence[float]) -> float:
     """Inequality from 0 (all equal) to nearly 1 (one has all); losses count as nothing earned."""
     ordered = sorted(max(0.0, amount) for amount in amounts)
-    total, count = sum(ordered), len(ordered)
+    total = sum(ordered)
+    count = len(ordered)
     if total <= 0:
         return 0.0
     weighted = sum(rank * amount for rank, amount in enumerate(ordered, 1))
@@ -50,7 +51,8 @@ def gini(amounts: Sequence[float]) -> float:
 def report_of(run: SimulationRun) -> Report:
     """All of a run."""
     jobs = [_job(record) for record in sorted(run.jobs, key=lambda one: one.number)]
-    messages, volume = sum(node.messages for node in run.nodes), sum(node.volume for node in run.nodes)
+    messages = sum(node.messages for node in run.nodes)
+    volume = sum(node.volume for node in run.nodes)
     return {
         "seed": run.plan.seed,
         "trace_hash": run.trace.digest(),

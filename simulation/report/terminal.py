@@ -58,7 +58,8 @@ def show_sweep(console: Console, totals: Report) -> None:
 
 def _list_violations(console: Console, violations: list[dict[str, Any]]) -> None:
     for violation in violations:
-        number, at_s = violation["number"], violation["at_s"]
+        number = violation["number"]
+        at_s = violation["at_s"]
         when = "" if at_s is None else f" at {at_s:.3f} s"
         invariant = INVARIANTS.get(number, "")
         console.print(

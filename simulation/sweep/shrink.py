@@ -117,7 +117,8 @@ def _drop_happenings(plan: Plan, fails: Fails) -> Plan:
         for chunk in _chunks(schedule(plan), size):
             candidate = smaller(plan, drop=(*plan.drop, *(happening.number for happening in chunk)))
             if fails(candidate):
-                plan, dropped = candidate, True
+                plan = candidate
+                dropped = True
         size = size if dropped and size == 1 and schedule(plan) else size // 2
     return smaller(plan, drop=tuple(sorted(plan.drop)))
 

@@ -81,7 +81,8 @@ def sweep(
         result.reports.append({name: report.get(name, 0) for name in KEPT})
         observe(plan, report)
         if report["invariants_violated"]:
-            failing, result.failed = plan, report
+            failing = plan
+            result.failed = report
             break
     if failing is None or result.failed is None:
         return result
@@ -103,7 +104,8 @@ def sweep(
 
 def totals(result: Sweep) -> Report:
     """A sweep as JSON: sums over its seeds, and the failure."""
-    failed, shrunk = result.failed, result.shrunk
+    failed = result.failed
+    shrunk = result.shrunk
     profits = summed(report["totals"] for report in result.reports if report["totals"])
     return {
         "seeds": len(result.reports),

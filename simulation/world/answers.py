@@ -60,11 +60,13 @@ class SimulatedSession:
     async def generate(self, emit: Callable[[TokensGenerated], Awaitable[None]]) -> tuple[Generated, ...]:
         answers = []
         for index, prompt in enumerate(self.task.prompts):
-            tokens, read = _answer(prompt), len(prompt)
+            tokens = _answer(prompt)
+            read = len(prompt)
             if self.model.pads and index == len(self.task.prompts) - 1:
                 read += min(PREDICT_MAX, max_billable_tokens(self.task))
             for at in range(0, len(tokens), PIECE_TOKENS):
-                piece, last = tokens[at : at + PIECE_TOKENS], at + PIECE_TOKENS >= len(tokens)
+                piece = tokens[at : at + PIECE_TOKENS]
+                last = at + PIECE_TOKENS >= len(tokens)
                 self.model.machine.worked_s += len(piece) / TOKENS_PER_S
                 await trio.sleep(len(piece) / TOKENS_PER_S)
                 await emit(TokensGenerated(index, at, piece, "", last, read, "end" if last else None))
@@ -72,10 +74,8 @@ class SimulatedSession:
         return tuple(answers)
 
     async def check(self, generated: Generated) -> InferenceCheck:
-        seconds, prompt = (
-            len(generated.tokens) / TOKENS_PER_S / PREFILL_SAVES,
-            self.task.prompts[generated.prompt_index],
-        )
+        seconds = len(generated.tokens) / TOKENS_PER_S / PREFILL_SAVES
+        prompt = self.task.prompts[generated.prompt_index]
         self.model.machine.judged_s += seconds
         await trio.sleep(seconds)
         ok = (tuple(generated.tokens), generated.prompt_tokens) == (_answer(prompt), len(prompt))
@@ -111,7 +111,9 @@ class AnsweringCompute:
     """The port Compute of a simulated machine that also serves the model."""
 
     def __init__(self, model: SimulatedModel) -> None:
-        self._machine, self._model, self._answers = model.machine, model, AnswerCompute(model)
+        self._machine = model.machine
+        self._model = model
+        self._answers = AnswerCompute(model)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._machine, name)

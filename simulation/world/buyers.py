@@ -79,7 +79,8 @@ class SimulatedBuyer:
             self.current, before = record, self._used()
             try:
                 request = await limited_request(self.world.plan, record.number, service, self._request(record.number))
-                record.limits, record.units = Quote.of(request).limits, request.units if request.kind == "train" else 0
+                record.limits = Quote.of(request).limits
+                record.units = request.units if request.kind == "train" else 0
                 if interruption := None if self.peer.cheat else interruption_of(self.world.plan, record.number):
                     self.world.trace.event("job", f"{record.number} {interruption.kind} after {interruption.moment}")
                     record.result = await InterruptedJob(self.world, self.peer, self._observe, interruption).run(
@@ -103,7 +104,8 @@ class SimulatedBuyer:
 def simulated_request(plan: Plan, number: int) -> JobRequest:
     """A training for simulated machines that follows from the seed and its number: `job_steps` of MFLOP_PER_STEP,
     or a real model for as long: 20 to 120 seconds on the hardware that it is meant for."""
-    rng, steps = Random(f"{plan.seed}/job/{number}"), job_steps(plan, number)
+    rng = Random(f"{plan.seed}/job/{number}")
+    steps = job_steps(plan, number)
     if Random(f"{plan.seed}/real/{number}").random() < plan.real_jobs:
         on_gpu = plan.gpu_nodes > JURORS_MIN and rng.random() < plan.gpus
         workload = rng.choice([*(GPU_WORKLOADS if on_gpu else CPU_WORKLOADS).values()])

@@ -40,7 +40,9 @@ def interruption_of(plan: Plan, number: int) -> PlannedInterruption | None:
     rng = Random(f"{plan.seed}/interruption/{number}")
     if rng.random() >= plan.interruptions:
         return None
-    kind, moment, after_s = rng.choice(KINDS), rng.choice(MOMENTS), rng.choice((0.0, rng.uniform(0, 30)))
+    kind = rng.choice(KINDS)
+    moment = rng.choice(MOMENTS)
+    after_s = rng.choice((0.0, rng.uniform(0, 30)))
     if kind.startswith("worker"):
         return PlannedInterruption(
             kind, "started", rng.uniform(1, 30), rng.uniform(5, 60 if kind == "worker restarts" else 240)
@@ -103,7 +105,9 @@ class InterruptedJob:
 
     async def _lead(self, work: Work, interruption: PlannedInterruption | None) -> JobResult | CyxError | None:
         """In the buyer's own process, so that it sleeps and dies with that; None when that is to be killed now."""
-        service, done, outcomes = self.buyer.service, trio.Event(), list[JobResult | CyxError]()
+        service = self.buyer.service
+        done = trio.Event()
+        outcomes = list[JobResult | CyxError]()
         assert service is not None
 
         async def lead(run: JobRun) -> None:
@@ -148,7 +152,8 @@ class InterruptedJob:
         """Ends early if the peer is killed meanwhile: its tasks have to unwind before its next life."""
         self.world.trace.event("pause", peer.name)
         self.world.network.stall(peer.node_id, seconds)
-        life, until_s = peer.scope, trio.current_time() + seconds
+        life = peer.scope
+        until_s = trio.current_time() + seconds
         with suspended(nursery.parent_task):
             while trio.current_time() < until_s and life is not None and not life.cancel_called:  # noqa: ASYNC110
                 await trio.sleep(min(0.5, until_s - trio.current_time()))

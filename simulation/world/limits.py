@@ -21,5 +21,6 @@ async def limited_request(plan: Plan, number: int, service: BuyerService, reques
     if not (budget or max_cost) or (plan.faults == "none" and not plan.cheaters):
         return request
     quoted = await service.priced(request)
-    price, cost = quoted.going_price, median_low(service.costs(request) or [0])
+    price = quoted.going_price
+    cost = median_low(service.costs(request) or [0])
     return request.with_terms(budget=MicroCyx(round(budget * price)), max_cost=round(max_cost * cost))

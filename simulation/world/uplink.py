@@ -21,7 +21,9 @@ class UplinkTransport:
     """The time is spent here and not in the session, since a worker also shows states from its disk."""
 
     def __init__(self, inner: Transport, compute: WorldCompute, node: Callable[[], Node | None]) -> None:
-        self._inner, self._compute, self._node = inner, compute, node
+        self._inner = inner
+        self._compute = compute
+        self._node = node
         self._results_sent = set[bytes]()  # by the digest of the claim
 
     def __getattr__(self, name: str) -> Any:
@@ -42,7 +44,8 @@ class UplinkTransport:
         """Of one request. The buyer's result shares the line with a claim's first one."""
         node = self._node()
         for run in node.worker.runs.values() if node is not None else ():
-            claim, workload = run.contract.claim, self._compute.workloads.get(run.job)
+            claim = run.contract.claim
+            workload = self._compute.workloads.get(run.job)
             if claim is not None and workload is not None and juror in claim.jury:
                 result_mb = 0.0 if claim.digest in self._results_sent else workload.weights_mb
                 self._results_sent.add(claim.digest)

@@ -56,7 +56,8 @@ JUDGES_LEAST = 3
 WAITS = Waits(notice=150, judging=450)
 """1 and 3 minutes instead of 10 and 30: waiting costs a simulation as much as working."""
 REAL_WAITS = Waits(notice=375, judging=1_125)  # a quarter of the real ones, where jobs have real sizes
-START_ATTEMPTS_MAX, START_AGAIN_S = 20, 5.0
+START_ATTEMPTS_MAX = 20
+START_AGAIN_S = 5.0
 GRAIN_S = 0.002  # arrivals happen at multiples of it: a tick of virtual time serves all nodes at once
 
 
@@ -111,7 +112,8 @@ class World:
     def new_peer(self, name: str, machine: Machine | None = None, *, micro_cyx: int = 0) -> Peer:
         """A funded identity at a place that follows from the seed; with a machine, one that sells."""
         key = KeyPair(sha256(f"{self.plan.seed}/{name}".encode()).digest())
-        where, made = place(self.plan, name), machine or Machine(0, 1, 1)
+        where = place(self.plan, name)
+        made = machine or Machine(0, 1, 1)
         airdrop(self.cluster, key.node_id, LAMPORTS)
         if micro_cyx:
             fund_purse(self.cluster, key.node_id, micro_cyx, LAMPORTS)
@@ -119,7 +121,8 @@ class World:
             self.rpc.endpoint.finalize()
         self.geography.region[key.node_id] = where.region
         self.geography.slow[key.node_id] = where.slow
-        clock, hardware = VirtualClock(where.skew_ms), _hardware(made)
+        clock = VirtualClock(where.skew_ms)
+        hardware = _hardware(made)
         unit_s = hardware.step_s(MFLOP_PER_STEP)
         settings = NodeSettings(
             bootstrap=self.bootstrap, region=where.region, rate_micro_per_s=made.rate, mflop_per_s=made.mflop_per_s,
@@ -128,7 +131,8 @@ class World:
         judge_s = (0 if made.gpu else 0.5) + 8 * unit_s  # a GPU juror's process starts on a CPU core
         compute = WorldCompute(unit_s=unit_s, judge_s=judge_s, memory_mb=made.memory_mb, hardware=hardware)
         compute.times_uploads = not self.plan.real_jobs
-        store, hub = memory_store(made.disk_mb * MICRO, clock), SimulatedHub(bytes_per_s=made.downlink_bytes_per_s)
+        store = memory_store(made.disk_mb * MICRO, clock)
+        hub = SimulatedHub(bytes_per_s=made.downlink_bytes_per_s)
         return Peer(name, key, where.region, clock, store, settings, compute, hub)
 
     def ledger(self, key: KeyPair) -> LedgerClient:
@@ -249,7 +253,8 @@ async def open_world(plan: Plan) -> AsyncIterator[World]:
     """A chain, a network and a bootstrap node; peers are added by the caller."""
     cluster = LocalChain(Random(f"{plan.seed}/world").randbytes, now_unix_s=START_S)
     rpc = await found_chain(plan, cluster, waits_of(plan))
-    profile, trace = PROFILES[plan.faults], Trace()
+    profile = PROFILES[plan.faults]
+    trace = Trace()
     geography = Geography(jitter=profile.jitter)
     network: MemoryNetwork[MemoryTransport] = MemoryNetwork(
         Random(f"{plan.seed}/network"), latency=geography.latency, loss=profile.loss, grain_s=GRAIN_S

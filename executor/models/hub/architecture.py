@@ -137,7 +137,8 @@ class Architecture(Shape, frozen=True):
         if self.rope.kind != "llama3":
             return {}
         waves = 2 * pi * self.theta ** (np.arange(0, self.head, 2) / self.head)
-        low, high = self.rope.low_freq_factor, self.rope.high_freq_factor
+        low = self.rope.low_freq_factor
+        high = self.rope.high_freq_factor
         share = np.clip(((self.rope.original_max_position_embeddings or 8_192) / waves - low) / (high - low), 0, 1)
         return {ROPE_FREQUENCIES: (1 / ((1 - share) / (self.rope.factor or 1.0) + share)).astype(np.float32)}
 

@@ -19,7 +19,8 @@ from .folder import Count, Shape, read_text
 POOLING = {"pooling_mode_cls_token": PoolingType.CLS, "pooling_mode_mean_tokens": PoolingType.MEAN}
 """How one vector is made of those of all tokens, and llama.cpp's name of that."""
 PLACE = "1_Pooling"  # where a folder says that
-POSITIONS, TYPES = "position_embd.weight", "token_types.weight"
+POSITIONS = "position_embd.weight"
+TYPES = "token_types.weight"
 
 
 class EncoderShape(Shape, frozen=True):

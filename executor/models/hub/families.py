@@ -18,7 +18,9 @@ from .architecture import ROPE_FREQUENCIES, Architecture, Array, Rope, unsupport
 from .encoder import EncoderShape, read_encoder
 from .folder import Count, read_text
 
-_SLIDING, _FULL, _LINEAR = "sliding_attention", "full_attention", "linear_attention"
+_SLIDING = "sliding_attention"
+_FULL = "full_attention"
+_LINEAR = "linear_attention"
 
 
 class Ministral3(Architecture, frozen=True):
@@ -304,7 +306,8 @@ class Gemma4(_Gemma, frozen=True):
         return {f"blk.{block}.attn_q.weight": (size, self.hidden_size) for block, size in enumerate(sizes)}
 
     def describe_layers(self, writer: GGUFWriter) -> None:
-        (head, kv_heads), own = self._full, self.num_hidden_layers - self.num_kv_shared_layers
+        (head, kv_heads) = self._full
+        own = self.num_hidden_layers - self.num_kv_shared_layers
         wide = [self.use_double_wide_mlp and block >= own for block in range(self.num_hidden_layers)]
         writer.add_feed_forward_length([self.intermediate_size * (1 + one) for one in wide])
         writer.add_head_count(self.num_attention_heads)
@@ -352,7 +355,8 @@ _ENCODERS = ("bert", "xlm-roberta")
 
 def read_architecture(folder: Path) -> Architecture | EncoderShape:
     """Of the model in a folder. Raises LocalError, field 'from', for what cannot be converted."""
-    name, config = read_text(folder, "config.json", _Named).model_type, read_text(folder, "config.json", dict[str, Any])
+    name = read_text(folder, "config.json", _Named).model_type
+    config = read_text(folder, "config.json", dict[str, Any])
     if name in _ENCODERS:
         return read_encoder(folder)
     if config.get("quantization_config") is not None:

@@ -23,7 +23,8 @@ from .folder import read_text
 _REST = r"| ?[^\s\p{L}\p{N}]+[\r\n]*|\s*[\r\n]+|\s+(?!\S)|\s+"
 _WORDS = r"(?i:'s|'t|'re|'ve|'m|'ll|'d)|[^\r\n\p{L}\p{N}]?\p{L}+"
 _ENDINGS = r"(?i:'s|'t|'re|'ve|'m|'ll|'d)"
-_UPPER, _LOWER = r"[^\r\n\p{L}\p{N}]?[\p{Lu}\p{Lt}\p{Lm}\p{Lo}\p{M}]", r"[\p{Ll}\p{Lm}\p{Lo}\p{M}]"
+_UPPER = r"[^\r\n\p{L}\p{N}]?[\p{Lu}\p{Lt}\p{Lm}\p{Lo}\p{M}]"
+_LOWER = r"[\p{Ll}\p{Lm}\p{Lo}\p{M}]"
 _CASED = f"{_UPPER}*{_LOWER}+", f"{_UPPER}+{_LOWER}*"
 _REST_WITH_SLASHES = _REST.replace(r"+[\r\n]*", r"+[\r\n/]*")
 _REST_WITH_MARKS = _REST.replace(r"\p{L}", r"\p{L}\p{M}")
@@ -169,7 +170,8 @@ def _scores(model: _Merging, names: dict[int, str], size: int) -> list[float]:
 
 def _begins_with_space(tokenizer: _Tokenizer) -> bool:
     """Whether a text gets a blank before its first word."""
-    written, split = tokenizer.normalizer, tokenizer.pre_tokenizer
+    written = tokenizer.normalizer
+    split = tokenizer.pre_tokenizer
     prepended = written is not None and any(one.type == "Prepend" for one in [written, *written.normalizers])
     return prepended or (split is not None and split.prepend_scheme in ("first", "always"))
 

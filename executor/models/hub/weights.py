@@ -69,7 +69,8 @@ def _sources(folder: Path, architecture: Architecture | EncoderShape) -> dict[st
     """Of each tensor, by llama.cpp's name."""
     kind = next(one for one, name in MODEL_ARCH_NAMES.items() if name == architecture.NAME)
     names = get_tensor_name_map(kind, architecture.num_hidden_layers)
-    found, experts = {}, dict[str, dict[int, tuple[Path, str]]]()
+    found = {}
+    experts = dict[str, dict[int, tuple[Path, str]]]()
     for path, name, shape in _stored(folder):
         if name.endswith(_UNUSED) or _NOT_TEXT.match(name):
             continue

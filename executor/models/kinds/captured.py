@@ -81,7 +81,8 @@ class TorchLoaded:
     """Bytes of one model. The runner is held until it is freed."""
 
     def __init__(self, runner: TorchRunner, files: ModelFiles) -> None:
-        self._runner, self._files = runner, files
+        self._runner = runner
+        self._files = files
 
     def prepare(self) -> None:
         """Start the worker that will be needed."""

@@ -23,7 +23,9 @@ class ServerLoaded:
 
     def __init__(self, registered: RegisteredModel, open_backend: Open, execution_class: bytes | None) -> None:
         """`execution_class` is the one that was offered, if that depends on the server's version."""
-        self._registered, self._open, self._class = registered, open_backend, execution_class
+        self._registered = registered
+        self._open = open_backend
+        self._class = execution_class
 
     def prepare(self) -> None:
         """The server has it."""

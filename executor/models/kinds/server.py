@@ -53,11 +53,9 @@ class ServerSource:
 
     async def look(self, registered: RegisteredModel) -> AvailableModel:
         """The server answers, and has a model of this name, which reads dialogues as it did when it was added."""
-        name, server, digest = (
-            registered.record.server_model,
-            registered.record.server,
-            registered.record.manifest.digest,
-        )
+        name = registered.record.server_model
+        server = registered.record.server
+        digest = registered.record.manifest.digest
         async with open_server(server, silence_max_s=MODEL_LOOK_PATIENCE_S) as backend:
             if name not in await backend.models():
                 raise ExecutionFailed(f"the model server at {server} no longer has {name}")

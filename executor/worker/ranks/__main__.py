@@ -67,7 +67,8 @@ def main(arguments: list[str]) -> None:
 
 def _fork_ranks(size: int) -> tuple[int, list[RankLink]]:
     """Returns in every rank: its number and, in rank 0, the links to the others."""
-    leader, links = os.getpid(), list[RankLink]()
+    leader = os.getpid()
+    links = list[RankLink]()
     for rank in range(1, size):
         ours, theirs = socket.socketpair()
         if (child := os.fork()) == 0:

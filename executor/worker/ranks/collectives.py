@@ -30,7 +30,9 @@ class RankGroup:
     """One rank's membership in the process group. All ranks must create it, and make the same calls in order."""
 
     def __init__(self, rank: int, size: int, device: torch.device) -> None:
-        self.rank, self.size, self._chunk = rank, size, CHUNK_NUMBERS[device.type]
+        self.rank = rank
+        self.size = size
+        self._chunk = CHUNK_NUMBERS[device.type]
         store = dist.TCPStore(ADDRESS, PORT, size, rank == 0, timedelta(seconds=WORKER_START_MAX_S))  # type: ignore[attr-defined]
         # The node ends a session that is silent. A timeout here would also end one that the node has paused.
         never = timedelta(seconds=WORKER_TIME_MAX_S)
@@ -48,7 +50,8 @@ class RankGroup:
 
     def add_up(self, own: Tensor) -> None:
         """Add the sum of all later ranks to the flat tensor `own`, and pass it on. On rank 0 it becomes the total."""
-        chunks, sends = torch.split(own, self._chunk), []
+        chunks = torch.split(own, self._chunk)
+        sends = []
         received = torch.empty_like(chunks[0]) if self.rank + 1 < self.size else None
         for chunk in chunks:
             if received is not None:
@@ -62,7 +65,8 @@ class RankGroup:
 
 def model_tensors(layout: Layout, state: State) -> tuple[Tensor, Tensor]:
     """All that another rank needs of a state: the flat weights, and the bytes of the buffers."""
-    weights, buffers = layout.join(state, Part.WEIGHTS), [state[name] for name in _buffer_names(layout, state)]
+    weights = layout.join(state, Part.WEIGHTS)
+    buffers = [state[name] for name in _buffer_names(layout, state)]
     return weights, joined_bytes(buffers) if buffers else weights.new_empty(0)
 
 

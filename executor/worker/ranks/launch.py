@@ -57,7 +57,8 @@ async def rank_worker(slots: Sequence[WorkerSettings]) -> AsyncIterator[WorkerPi
 
 
 async def _start(slots: Sequence[WorkerSettings], *, all_gpus: bool) -> WorkerPipe:
-    settings, chosen = slots[0], slots[0].arithmetic
+    settings = slots[0]
+    chosen = slots[0].arithmetic
     arguments = [str(len(slots)), settings.device, str(settings.memory_bytes), chosen.instructions, str(chosen.threads)]
     arguments += settings.sandbox_options
     on_gpu = settings.device != "cpu"

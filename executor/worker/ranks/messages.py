@@ -56,7 +56,10 @@ class RankLink:
     """Rank 0's end of the socket pair to another rank. Raises DeviceFailed when that rank has failed or is gone."""
 
     def __init__(self, rank: int, pid: int, control: socket.socket) -> None:
-        self.rank, self.pid, self._control, self._replies = rank, pid, control, control.makefile("rb")
+        self.rank = rank
+        self.pid = pid
+        self._control = control
+        self._replies = control.makefile("rb")
 
     def give(self, files: Sequence[int]) -> None:
         """Hand over the order's files, before the first command."""

@@ -11,7 +11,8 @@ import struct
 from ....protocol.errors import ExecutionFailed
 from ..namespaces import enter_network_namespace
 
-ADDRESS, PORT = "127.0.0.1", 29500
+ADDRESS = "127.0.0.1"
+PORT = 29500
 ENVIRONMENT = {
     "GLOO_SOCKET_IFNAME": "lo",
     "NCCL_SOCKET_IFNAME": "lo",
@@ -21,7 +22,8 @@ ENVIRONMENT = {
     "TORCH_NCCL_DUMP_ON_TIMEOUT": "0",
     "TORCH_CPP_LOG_LEVEL": "ERROR",  # the last line of standard error is reported as the cause of a failure
 }
-_SET_INTERFACE_FLAGS, _UP = 0x8914, 1
+_SET_INTERFACE_FLAGS = 0x8914
+_UP = 1
 
 
 def isolate_network(*, in_bubblewrap: bool) -> None:

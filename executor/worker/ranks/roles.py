@@ -24,7 +24,9 @@ class LeadingRank:
     """Rank 0: the `OtherRanks` of its computation."""
 
     def __init__(self, computation: Computation, group: RankGroup, links: Sequence[RankLink]) -> None:
-        self._computation, self._group, self._links = computation, group, links
+        self._computation = computation
+        self._group = group
+        self._links = links
         self._validations = 0
         self._in_exchange = False
 
@@ -70,7 +72,8 @@ class FollowingRank:
     """Any other rank. It holds the weights, its activations and its gradients."""
 
     def __init__(self, computation: Computation, group: RankGroup) -> None:
-        self._computation, self._group = computation, group
+        self._computation = computation
+        self._group = group
         first = computation.new_first()
         self._tensors = model_tensors(computation.layout, first)
         self._state = model_views(computation.layout, first, *self._tensors)

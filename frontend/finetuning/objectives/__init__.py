@@ -27,7 +27,8 @@ class ObjectiveChoice:
         names = columns_of(record.value).keys()
         objective = next((one for one in OBJECTIVES.values() if one.columns & names), SFT)
         if self._objective is None:
-            self._objective, self._chosen_by = objective, record.place
+            self._objective = objective
+            self._chosen_by = record.place
         if objective is not self._objective:
             problem = f" is for {objective.title}, and {self._chosen_by} is for {self._objective.title}"
             raise ConversationError(problem, "train with one objective at a time")

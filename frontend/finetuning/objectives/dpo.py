@@ -125,7 +125,8 @@ def _split(columns: dict[str, Any]) -> tuple[dict[str, Any], list[Any]]:
     name = next((name for name in _PROMPT_COLUMNS if columns.get(name) not in (None, "", [])), None)
     if chosen is not None and rejected is not None and not all(map(_begins_with_answer, (chosen, rejected))):
         shared = min(_common_start(chosen, rejected), len(chosen) - 1, len(rejected) - 1)
-        prompt, answers = chosen[:shared], [chosen[shared:], rejected[shared:]]
+        prompt = chosen[:shared]
+        answers = [chosen[shared:], rejected[shared:]]
         if not shared or not all(map(_begins_with_answer, answers)):
             raise ConversationError(": its two conversations differ before the answer", "give both the same prompt")
         given = as_messages(columns.pop("prompt", None))  # a text only repeats the question, as in UltraFeedback
@@ -139,7 +140,8 @@ def _split(columns: dict[str, Any]) -> tuple[dict[str, Any], list[Any]]:
     elif all(isinstance(answer, str) for answer in answers) and chosen is None:
         shared = min(_common_start(*answers), *(max(len(one) - 1, 0) for one in answers))
         shared -= answers[0][:shared].endswith(" ") and answers[0][shared] != answers[1][shared : shared + 1]
-        prompt, answers = answers[0][:shared], [answer[shared:] for answer in answers]
+        prompt = answers[0][:shared]
+        answers = [answer[shared:] for answer in answers]
     else:
         raise ConversationError(" has no prompt", _FORM)
     # beside a prompt, a column of messages repeats the chosen conversation

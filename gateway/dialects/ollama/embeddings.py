@@ -39,8 +39,10 @@ EMBED_ONE = Body(EmbeddingsFields, harmless=HARMLESS)
 
 async def embed(market: Market, answer: Answer, request: Request) -> EmbeddingsApp:
     """Create embeddings (Ollama API)."""
-    asked, began_ns = await EMBED.read(request), time.monotonic_ns()
-    texts, model = texts_of(asked.input, "input", cut=asked.truncate), await market.find(asked.model, vectors=True)
+    asked = await EMBED.read(request)
+    began_ns = time.monotonic_ns()
+    texts = texts_of(asked.input, "input", cut=asked.truncate)
+    model = await market.find(asked.model, vectors=True)
     fits(model, asked.dimensions)
 
     def write(vectors: Sequence[bytes], tokens: int) -> object:
@@ -55,7 +57,8 @@ async def embed(market: Market, answer: Answer, request: Request) -> EmbeddingsA
 async def embed_one(market: Market, answer: Answer, request: Request) -> EmbeddingsApp:
     """Create the embedding of one text (legacy Ollama API)."""
     asked = await EMBED_ONE.read(request)
-    texts, model = texts_of(asked.prompt, "prompt"), await market.find(asked.model, vectors=True)
+    texts = texts_of(asked.prompt, "prompt")
+    model = await market.find(asked.model, vectors=True)
     return EmbeddingsApp(answer, asked.model, model, texts, lambda vectors, _: {"embedding": _numbers(*vectors)})
 
 

@@ -51,7 +51,8 @@ async def show(market: Market, request: Request) -> Response:
     if not (name := asked.model or asked.name):
         raise LocalError("is missing", field="model", fix="give a model name")
     served = await market.find(name)
-    card, kind = _card(served), served.offer.kind
+    card = _card(served)
+    kind = served.offer.kind
     about = {"general.architecture": kind, f"{kind}.context_length": served.context}
     if served.dimensions:
         about[f"{kind}.embedding_length"] = served.dimensions
@@ -75,7 +76,8 @@ def _card(served: ModelProviders) -> dict[str, object]:
         "parameter_size": "",
         "quantization_level": offer.quantisation,
     }
-    name, digest = served.name, served.model.hex()
+    name = served.name
+    digest = served.model.hex()
     return {"name": name, "model": name, "modified_at": _now(), "size": 0, "digest": digest, "details": details}
 
 

@@ -138,7 +138,8 @@ async def chat(answer: Answer, request: Request) -> ReplyApp:
 
 
 def _tools(asked: ChatFields) -> Tools:
-    functions, only = list[Tool](), ""
+    functions = list[Tool]()
+    only = ""
     for index, tool in enumerate(asked.tools or ()):
         if tool.type != "function":
             raise unsupported_tool(tool.type, f"tools[{index}]")
@@ -175,7 +176,8 @@ class ChatScript:
         message: dict[str, Any] = {"role": "assistant", "content": said.text, "refusal": None}
         if said.calls:
             message |= {"content": said.text or None, "tool_calls": [_call(call) for call in said.calls]}
-        odds, reason = _weighed(beside(said)), finish_reason(said)
+        odds = _weighed(beside(said))
+        reason = finish_reason(said)
         choice = {"index": self.index, "message": message, "logprobs": odds, "finish_reason": reason}
         return self._frame("chat.completion", [choice], usage=usage_of(said))
 

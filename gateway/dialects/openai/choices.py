@@ -56,5 +56,6 @@ def finish_reason(said: CompletedResponse) -> str:
 
 def usage_of(*answers: CompletedResponse) -> dict[str, int]:
     """Tokens that were paid for."""
-    read, wrote = sum(said.prompt_tokens for said in answers), sum(said.generated_tokens for said in answers)
+    read = sum(said.prompt_tokens for said in answers)
+    wrote = sum(said.generated_tokens for said in answers)
     return {"prompt_tokens": read, "completion_tokens": wrote, "total_tokens": read + wrote}

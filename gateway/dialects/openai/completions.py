@@ -60,8 +60,10 @@ async def complete(answer: Answer, request: Request) -> ReplyApp:
         raise LocalError(
             "are available only for output tokens, not for the prompt", field="logprobs", fix="leave echo out"
         )
-    sampling, odds = asked.sampling, wanted(asked.logprobs is not None, asked.logprobs)
-    tokens, stop = tokens_of(asked.max_tokens), stop_words(asked.stop)
+    sampling = asked.sampling
+    odds = wanted(asked.logprobs is not None, asked.logprobs)
+    tokens = tokens_of(asked.max_tokens)
+    stop = stop_words(asked.stop)
     first = CompletionScript(asked.model, ChoiceStream(count, asked.stream_options.include_usage))
     voices = list[Voice]()
     for prompt in prompts:

@@ -32,7 +32,8 @@ EMBEDDING = Body(EmbeddingFields, harmless={"user"})
 async def embed(market: Market, answer: Answer, request: Request) -> EmbeddingsApp:
     """Create embeddings (OpenAI API)."""
     asked = await EMBEDDING.read(request)
-    texts, model = texts_of(asked.input, "input"), await market.find(asked.model, vectors=True)
+    texts = texts_of(asked.input, "input")
+    model = await market.find(asked.model, vectors=True)
     fits(model, asked.dimensions)
     return EmbeddingsApp(answer, asked.model, model, texts, partial(_written, asked))
 

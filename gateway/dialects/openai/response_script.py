@@ -41,7 +41,8 @@ class ResponseScript:
     def whole(self, said: CompletedResponse) -> object:
         """The object itself."""
         cut = said.ended == "length"
-        read, wrote = said.prompt_tokens, said.generated_tokens
+        read = said.prompt_tokens
+        wrote = said.generated_tokens
         usage = {
             "input_tokens": read,
             "input_tokens_details": {"cached_tokens": 0},
@@ -91,8 +92,11 @@ class ResponseScript:
         return event(error_body(error), "error")
 
     def _call(self, call: ResponseToolCall, index: int) -> bytes:
-        item, place = self.tools.item_of(call), {"output_index": index}
-        said, begun, growing = {"item_id": item["id"], **place}, item | {"status": "in_progress"}, b""
+        item = self.tools.item_of(call)
+        place = {"output_index": index}
+        said = {"item_id": item["id"], **place}
+        begun = item | {"status": "in_progress"}
+        growing = b""
         key, kind = _GROWING.get(item["type"], ("", ""))
         added = self._event("response.output_item.added", **place, item=begun | ({key: ""} if key else {}))
         if key:

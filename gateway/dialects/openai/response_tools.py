@@ -43,7 +43,9 @@ class ResponseTools:
             if tool.get("type") != "namespace":
                 self._add(tool, "", "", f"{where}[{index}]")
                 continue
-            name, members, about = tool.get("name"), tool.get("tools"), str(tool.get("description") or "")
+            name = tool.get("name")
+            members = tool.get("tools")
+            about = str(tool.get("description") or "")
             if not (isinstance(name, str) and isinstance(members, list) and all(type(one) is dict for one in members)):
                 raise LocalError("is not a namespace", field=f"{where}[{index}]", fix="give its name and its tools")
             for place, member in enumerate(members):
@@ -57,7 +59,8 @@ class ResponseTools:
             raise unsupported_tool(kind, where)
         name = kind if kind == "tool_search" else tool.get("name")
         parameters = _FREE_TEXT if kind == "custom" else tool.get("parameters")
-        description, form = tool.get("description"), tool.get("format")
+        description = tool.get("description")
+        form = tool.get("format")
         if not (isinstance(name, str) and isinstance(description, str | None) and isinstance(parameters, dict | None)):
             fix = "give a name, a description as text, and parameters as a JSON schema"
             raise LocalError(f"is not a valid {kind} tool", field=where, fix=fix)
@@ -77,7 +80,8 @@ class ResponseTools:
 
     def item_of(self, call: ResponseToolCall) -> dict[str, Any]:
         """The output item of a call."""
-        offered, head = self._by_shown[call.name], {"id": f"fc_{call.id}", "status": "completed", "call_id": call.id}
+        offered = self._by_shown[call.name]
+        head = {"id": f"fc_{call.id}", "status": "completed", "call_id": call.id}
         if offered.kind == "tool_search":
             return {**head, "type": "tool_search_call", "execution": "client", "arguments": call.arguments}
         head |= {"name": offered.name} | ({"namespace": offered.namespace} if offered.namespace else {})

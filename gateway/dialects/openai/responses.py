@@ -159,12 +159,14 @@ RESPONSE = Body(ResponseFields, NEUTRAL, HARMLESS)
 
 
 def _tools(asked: ResponseFields, offered: ResponseTools) -> Tools:
-    functions, only = offered.functions, ""
+    functions = offered.functions
+    only = ""
     match asked.tool_choice:
         case str() as choice:
             pass
         case ResponseToolChoice(type="" | "function" | "custom", name=name) if name:
-            choice, only = "required", offered.shown_name(name)
+            choice = "required"
+            only = offered.shown_name(name)
         case ResponseToolChoice(type="allowed_tools", mode=choice, tools=allowed):
             names = [offered.shown_name(str(one.get("name")), str(one.get("namespace") or "")) for one in allowed]
             functions = allowed_tools(functions, names)

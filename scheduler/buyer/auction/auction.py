@@ -30,8 +30,10 @@ from ...contract.events import Declined, Reached, clipped
 from .bids import LOOK_AGAIN_MS, READ_PATIENCE_MS, BidBook, BidEntry
 from .declines import patience_s, why_unsold
 
-ANNOUNCE_MS, UNSOLD_MS = int(1_000 * limits.ANNOUNCE_INTERVAL_S), int(1_000 * limits.UNSOLD_AFTER_S)
-WINDOW_MS, SILENT_MS = int(1_000 * limits.BIDS_WINDOW_S), int(1_000 * limits.SILENT_WINNER_S)
+ANNOUNCE_MS = int(1_000 * limits.ANNOUNCE_INTERVAL_S)
+UNSOLD_MS = int(1_000 * limits.UNSOLD_AFTER_S)
+WINDOW_MS = int(1_000 * limits.BIDS_WINDOW_S)
+SILENT_MS = int(1_000 * limits.SILENT_WINNER_S)
 NUMBER_SPENT_LOOKS = 3
 """In a row that show our number used and no contract: our own `cancel_awards` has landed unconfirmed."""
 
@@ -156,7 +158,8 @@ class Auction:
 
     def hear_no_bid(self, node: NodeId, said: NoBid) -> None:
         """Why nobody bids; or a winner leaves."""
-        reason, bidder = Reason(said.reason).name, self.bidders.bids.get(node)
+        reason = Reason(said.reason).name
+        bidder = self.bidders.bids.get(node)
         if node in self.declines or node in self.asked or len(self.declines) < limits.BIDS_HEARD_MAX:
             self.declines[node] = said
         if bidder is None or not bidder.due_ms:
@@ -173,7 +176,9 @@ class Auction:
         if one is not None and one.due_ms and not one.asked and (one.idle or not one.over):  # better late than never
             one.due_ms = now_ms + trial_ms(self.bidders.announce, one.bid.message)
             one.latest_ms = one.due_ms + slow_upload_ms(self.bidders.announce)
-            one.asked, one.over, one.idle = True, False, False
+            one.asked = True
+            one.over = False
+            one.idle = False
 
     def see_upload(self, node: NodeId, now_ms: int) -> None:
         """A winner has taken a chunk of the data. The time that our line needs counts neither against it, nor as time
@@ -181,7 +186,8 @@ class Auction:
         one = self.bidders.bids.get(node)
         if one is not None and one.asked and not one.over:
             due_ms = min(one.latest_ms, now_ms + trial_ms(self.bidders.announce, one.bid.message))
-            self.opened_ms, one.due_ms = min(now_ms, self.opened_ms + due_ms - one.due_ms), due_ms
+            self.opened_ms = min(now_ms, self.opened_ms + due_ms - one.due_ms)
+            one.due_ms = due_ms
 
     def see_purse(self, node: NodeId, purse: Purse | None, now_ms: int) -> None:
         """None: the chain shows no purse, or does not answer."""
@@ -214,7 +220,8 @@ class Auction:
         """All that is due by now, and nothing after the end."""
         if self.outcome is None:
             self._go_on(now_ms)
-            effects, self._effects = self._effects, []
+            effects = self._effects
+            self._effects = []
             return effects
         return []
 
@@ -224,7 +231,8 @@ class Auction:
         for one in self.awarded:
             if not one.over and now_ms >= one.due_ms:
                 why = "it fetched the order but did not start" if one.asked else "it did not fetch the order"
-                self.waited, one.idle = self.waited + 1, True
+                self.waited = self.waited + 1
+                one.idle = True
                 self._pass_over(one, why, PASSED_OVER)
         if not self.cancelled and not self.voiding:
             self._look_and_award(now_ms)
@@ -233,7 +241,8 @@ class Auction:
         if not self.cancelled and not self.voiding and now_ms < self._gives_up_ms():
             if now_ms >= self.announced_ms + ANNOUNCE_MS:
                 self._effects.append(PublishAnnounce(self.announced))
-                self.announced, self.announced_ms = self.announced + 1, now_ms
+                self.announced = self.announced + 1
+                self.announced_ms = now_ms
         elif not self.awarded or self.slot > self.last_slot + limits.VOID_SLOTS:
             self.voided()
         elif not self.voiding:
@@ -242,7 +251,8 @@ class Auction:
 
     def _gives_up_ms(self) -> int:
         """A bid that cannot win now may do so later: its node is ignored for a while, or its stake is in use."""
-        bids, excluded = self.bidders.bids, self.bidders.sellers.but
+        bids = self.bidders.bids
+        excluded = self.bidders.sellers.but
         if self.unheard or any((not one.due_ms or one.idle) and node not in excluded for node, one in bids.items()):
             return self.opened_ms + UNSOLD_MS
         declines = self.declines | dict.fromkeys(excluded & bids.keys(), NoBid(self.bidders.job, Reason.ORDER, ""))
@@ -260,7 +270,8 @@ class Auction:
             place = self.bidders.best(now_ms)
             if place is None:
                 break
-            winner, award = self.bidders.ranking[place], self._award(place)
+            winner = self.bidders.ranking[place]
+            award = self._award(place)
             winner.due_ms = now_ms + SILENT_MS
             self.awarded.append(winner)
             self.last_slot = max(self.last_slot, award.terms.last_slot)
@@ -268,8 +279,10 @@ class Auction:
 
     def _award(self, place: int) -> PublishAward:
         """With the bids around it: BIDS_COUNTED_MAX of those that rank best, or the last ones before it."""
-        ranking, first = self.bidders.ranking, max(0, place + 1 - limits.BIDS_COUNTED_MAX)
-        bid, counted = ranking[place].bid, tuple(one.bid for one in ranking[first : first + limits.BIDS_COUNTED_MAX])
+        ranking = self.bidders.ranking
+        first = max(0, place + 1 - limits.BIDS_COUNTED_MAX)
+        bid = ranking[place].bid
+        counted = tuple(one.bid for one in ranking[first : first + limits.BIDS_COUNTED_MAX])
         terms = terms_of(self.bidders.announce, bid.message, self.slot)
         sellers = self.bidders.sellers
         left = "chosen by the buyer" if sellers.only or sellers.has_preference else "the best remaining"
@@ -279,7 +292,8 @@ class Auction:
         return PublishAward(bid.sender, place - first, terms, counted, why)
 
     def _pass_over(self, one: BidEntry, why: str, reason: str) -> None:
-        one.over, self.passed = True, why
+        one.over = True
+        self.passed = why
         self._note(one.bid.sender, reason)
         code = reason if reason in Reason.__members__ else ""
         self._effects.append(Declined(one.bid.sender, PASSED_OVER, clipped(why), code))
@@ -291,7 +305,8 @@ class Auction:
 
     def _end(self, why: str) -> None:
         """With the reasons of all who said something, were passed over, or did not count."""
-        bids, sellers = self.bidders.bids, self.bidders.sellers
+        bids = self.bidders.bids
+        sellers = self.bidders.sellers
         doubted = {
             node: f"whose bid does not count: {one.against}"
             for node, one in bids.items()

@@ -21,7 +21,8 @@ from ....protocol.messages.trade import Announce, Bid
 from ....protocol.units import JobId, NodeId
 from .sellers import ANYBODY, Sellers
 
-READ_PATIENCE_MS, LOOK_AGAIN_MS = int(1_000 * limits.SILENT_WINNER_S), int(1_000 * limits.LOOK_AGAIN_S)
+READ_PATIENCE_MS = int(1_000 * limits.SILENT_WINNER_S)
+LOOK_AGAIN_MS = int(1_000 * limits.LOOK_AGAIN_S)
 
 
 @dataclass(slots=True, eq=False)

@@ -21,7 +21,8 @@ HINT_LEAST_CHARS = 40
 def patience_s(declines: Mapping[NodeId, NoBid], asked: frozenset[NodeId]) -> float:
     """`asked` are the registered nodes that the first announce asks. Keys cost nothing, so only those nodes can shorten
     the wait; anyone can keep it at its full length."""
-    reasons, answered = {said.reason for said in declines.values()}, len(asked & declines.keys())
+    reasons = {said.reason for said in declines.values()}
+    answered = len(asked & declines.keys())
     if not answered or reasons & QUEUEING:
         return UNSOLD_AFTER_S
     return DECLINED_FOR_NOW_AFTER_S if reasons & CHANGING or 2 * answered < len(asked) else DECLINED_AFTER_S
@@ -30,7 +31,8 @@ def patience_s(declines: Mapping[NodeId, NoBid], asked: frozenset[NodeId]) -> fl
 def why_unsold(why: str, reasons: Mapping[NodeId, str], declines: Mapping[NodeId, NoBid], *, cancelled: bool) -> str:
     """`why`, with the nodes counted by cause, one node's words for the most frequent causes, and a fix.
     `reasons` are names of a Reason, PASSED_OVER, or words that can follow a count."""
-    counts, examples = Counter[str](), dict[str, tuple[DeclineText, str]]()
+    counts = Counter[str]()
+    examples = dict[str, tuple[DeclineText, str]]()
     for node, reason in reasons.items():
         label = reason
         if reason in Reason.__members__ or reason == PASSED_OVER:

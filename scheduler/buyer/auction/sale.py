@@ -80,7 +80,8 @@ class Sales:
         return number
 
     async def _hand_out(self, request: Signed[OrderRequest]) -> OrderAnswer:
-        job, node = JobId(request.message.job), request.sender
+        job = JobId(request.message.job)
+        node = request.sender
         sale = self.sales.get(job)
         if sale is None:
             raise Refusal("this node is not offering this order, or no longer", peer=node)
@@ -138,12 +139,15 @@ class Sale:
 
     async def run(self) -> Sold | Unsold:
         """Until somebody has started, or nobody can any more. The purse covers the job."""
-        pool, ignored = self.announce.pool, self.sales.ignored
-        slot, roll = await self.party.ledger.slot(), await self.party.ledger.roll(pool)
+        pool = self.announce.pool
+        ignored = self.sales.ignored
+        slot = await self.party.ledger.slot()
+        roll = await self.party.ledger.roll(pool)
         config = await self.party.ledger.config()
         if (slot_ms := self.party.ledger.slot_ms) < SLOT_MS:
             self.announce = replace(self.announce, slot_ms=slot_ms)
-        first, bidders = first_asked(self.job, roll, slot), BidBook(self.job, self.announce, config, self.sellers)
+        first = first_asked(self.job, roll, slot)
+        bidders = BidBook(self.job, self.announce, config, self.sellers)
         buyer = self._buyer = Auction(bidders, slot, self._now_ms(), asked=first - {self.party.me})
         self.sales.sales[self.job] = self
         try:
@@ -249,7 +253,8 @@ class Sale:
 
     async def _publish_announce(self, repetition: int) -> None:
         wire = self.party.wire
-        now_ms, addresses = wire.clock.unix_ms(), wire.transport.addresses()
+        now_ms = wire.clock.unix_ms()
+        addresses = wire.transport.addresses()
         again = replace(self.announce, repetition=min(255, repetition), sent_at_ms=now_ms, addresses=addresses)
         self._announced = wire.seal(again)
         await wire.post(trade_topic(again.pool), self._announced)
@@ -276,7 +281,8 @@ class Sale:
         self._changed.set()
 
     async def _publish_award(self, award: PublishAward) -> None:
-        wire, terms = self.party.wire, award.terms
+        wire = self.party.wire
+        terms = award.terms
         message = award_message(wire.genesis, self.party.ledger.program, wire.me, award.worker, terms)
         said = Award(
             job=self.job, announce=self._announced, worker=award.worker, turn=award.turn, last_slot=terms.last_slot,

@@ -195,7 +195,8 @@ def _total(amounts: Iterable[int | None]) -> int | None:
 
 def _bounds(record: ContractRecord) -> tuple[int, int]:
     """The most that a contract pays for its work, and the most that it costs."""
-    contract, settled = record.contract, record.settlement
+    contract = record.contract
+    settled = record.settlement
     if settled is not None:
         return settled.cost if settled.price is None else settled.price, settled.cost
     if contract is None:
@@ -206,10 +207,13 @@ def _bounds(record: ContractRecord) -> tuple[int, int]:
 
 
 def _money(record: ContractRecord) -> Money:
-    contract, settled = record.contract, record.settlement
-    name, worker = base58(record.job), base58(record.worker) if record.worker else ""
+    contract = record.contract
+    settled = record.settlement
+    name = base58(record.job)
+    worker = base58(record.worker) if record.worker else ""
     if settled is not None:
-        line, cost = ContractMoney(name, worker, settled.ending, settled.cost, 0, settled.cost), settled.cost
+        line = ContractMoney(name, worker, settled.ending, settled.cost, 0, settled.cost)
+        cost = settled.cost
         if settled.price is None:
             return Money.of_sum(cost, line)
         parts = settled.price, settled.fees, settled.bond, settled.returned

@@ -17,8 +17,11 @@ from ....protocol.contract.accounts import Contract
 from ....protocol.errors import DamagedRecord
 from ....protocol.ports.machine import Journal
 
-COSTS, PENDING, ENDPOINT = b"cost/", b"cost-pending/", b"cost-endpoint"
-CONTRACT, TRANSACTION = b"c", b"t"
+COSTS = b"cost/"
+PENDING = b"cost-pending/"
+ENDPOINT = b"cost-endpoint"
+CONTRACT = b"c"
+TRANSACTION = b"t"
 NUMBER_BYTES = 8
 
 Status = Literal["offered", "unsold", "open", "ended", "unknown"]
@@ -85,9 +88,11 @@ class CostRecords:
 
 
 def read_costs(journal: Journal, number: int) -> CostRecords:
-    found, prefix = CostRecords(), _prefix(number)
+    found = CostRecords()
+    prefix = _prefix(number)
     for key, value in journal.items(prefix):
-        kind, name = key[len(prefix) : len(prefix) + 1], key[len(prefix) + 1 :]
+        kind = key[len(prefix) : len(prefix) + 1]
+        name = key[len(prefix) + 1 :]
         try:
             if kind == CONTRACT:
                 found.contracts[name] = stored.decode(value, ContractRecord, "the cost of a contract")

@@ -148,7 +148,9 @@ class OldJob:
         except DamagedRecord:
             self.damaged += 1
             return
-        fact, at_ms, stage = record.fact, record.at_ms, _STAGES.get(type(record.fact))
+        fact = record.fact
+        at_ms = record.at_ms
+        stage = _STAGES.get(type(record.fact))
         self.last_ms = max(self.last_ms, at_ms)
         match fact:
             case Placed():
@@ -217,7 +219,8 @@ class JobEvidence:
     notes: list[str] = field(default_factory=list)
 
     def __post_init__(self) -> None:
-        job, funded = self.job, self.job.funded
+        job = self.job
+        funded = self.job.funded
         if funded is None or not job.members:
             return
         announce = self._open("announce", lambda raw: open_envelope(raw, funded.genesis, JobAnnounce).message)
@@ -225,13 +228,17 @@ class JobEvidence:
             return
         committee = self.committee = Committee(funded.genesis, announce, funded.open_slot, job.members)
         if award := self._open("certificate", committee.award):
-            self.award, self.worker, self.price = award, award.winner, award.price
+            self.award = award
+            self.worker = award.winner
+            self.price = award.price
             if handover := self._open("handover", lambda raw: committee.handover(award, raw)):
-                self.worker, self.price = handover.successor, handover.price
+                self.worker = handover.successor
+                self.price = handover.price
         outcome = self._open("outcome", lambda raw: open_envelope(raw, funded.genesis, Outcome).message)
         if outcome := outcome or job.landed:
             try:
-                self.verified_by, self.outcome = committee.settled_by(outcome), outcome
+                self.verified_by = committee.settled_by(outcome)
+                self.outcome = outcome
             except RemoteError as error:
                 self.notes.append(f"the settlement is invalid: {error}")
         claim = self._open("claim", committee.claim)
@@ -249,7 +256,8 @@ class JobEvidence:
     @property
     def cost(self) -> int | None:
         """In micro-CYX; None while an escrow may have paid something that the journal does not show."""
-        job, funded = self.job, self.job.funded
+        job = self.job
+        funded = self.job.funded
         outcome = self.outcome or job.landed
         if outcome and funded is not None and funded.units_total:
             return fee_split(outcome.price, outcome.units, funded.units_total, 0, 0)["amount"]

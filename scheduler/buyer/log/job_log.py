@@ -40,8 +40,11 @@ from .archived import ARCHIVED, ArchivedJob
 from .costs import ContractRecord, CostRecords, Settlement, forget_costs, read_costs
 from .phases import ALL_DONE, FINAL, PAID_UNVERIFIED, JobPhase, phase_after
 
-RECORDS, BY_ID, LAST = b"job/", b"job-id/", b"jobs"
-NUMBER_BYTES, PLACE_BYTES = 8, 4
+RECORDS = b"job/"
+BY_ID = b"job-id/"
+LAST = b"jobs"
+NUMBER_BYTES = 8
+PLACE_BYTES = 4
 DRAFT = "draft-"
 
 
@@ -160,10 +163,14 @@ class JobLog:
         self.notes += isinstance(fact, Troubled | Declined)
         match fact:
             case Placed():
-                self.placed, self.since_ms = fact, at_ms
+                self.placed = fact
+                self.since_ms = at_ms
             case Named():
                 self.jobs.append(fact)
-                self.bound, self.evidence, self.opinions, self.details = None, {}, {}, {}
+                self.bound = None
+                self.evidence = {}
+                self.opinions = {}
+                self.details = {}
             case Bound():
                 self.bound = fact
             case Troubled():
@@ -186,14 +193,18 @@ class JobLog:
             self.stages.setdefault(stage, at_ms)
             self.details[stage] = detail
         if (phase := phase_after(self.phase, stage)) is not None:
-            self.phase, self.since_ms, self.cause = phase, at_ms, detail
+            self.phase = phase
+            self.since_ms = at_ms
+            self.cause = detail
             self.moves.append((self.place, at_ms, phase, detail))
         if self.jobs:
             self._follow_contract(self.jobs[-1].job, fact)
 
     def add_archived(self, archived: ArchivedJob) -> None:
-        self.archived, self.phase = archived, archived.phase
-        self.since_ms, self.cause = archived.since_ms, archived.cause
+        self.archived = archived
+        self.phase = archived.phase
+        self.since_ms = archived.since_ms
+        self.cause = archived.cause
         for job in (named.job for named in self.jobs):
             if archived.cost is None:
                 self._by_facts[job] = ContractRecord(job=job, status="unknown")
@@ -251,9 +262,11 @@ def numbers_kept(journal: Journal) -> range:
 
 def read_job_log(journal: Journal, number: int) -> JobLog | None:
     """One job log; None when there is none, or when it was emptied. Damaged records are counted and passed over."""
-    log, found = JobLog(journal, number), False
+    log = JobLog(journal, number)
+    found = False
     for key, value in journal.items(_prefix(number)):
-        found, place = True, int.from_bytes(key[-PLACE_BYTES:], "big")
+        found = True
+        place = int.from_bytes(key[-PLACE_BYTES:], "big")
         try:
             record = stored.decode(value, Record, "a record of a job")
             log.add(record.at_ms, record.fact, place)

@@ -15,7 +15,8 @@ class AwakeClock:
     """Right only while `run` is running."""
 
     def __init__(self, clock: Clock) -> None:
-        self._clock, self._since_s = clock, trio.current_time()
+        self._clock = clock
+        self._since_s = trio.current_time()
         self._ticked = self._since_s, clock.unix_ms() / 1_000
         self.interruptions = 0
 
@@ -43,6 +44,7 @@ class AwakeClock:
             await trio.sleep(left_s)
 
     def _tick(self) -> None:
-        before, self._ticked = self._ticked, (trio.current_time(), self._clock.unix_ms() / 1_000)
+        before = self._ticked
+        self._ticked = (trio.current_time(), self._clock.unix_ms() / 1_000)
         if max(now - then for now, then in zip(self._ticked, before, strict=True)) > ALIVE_INTERVAL_S + SUSPENDED_S:
             self.interrupt()

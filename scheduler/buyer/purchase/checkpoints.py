@@ -77,9 +77,12 @@ def holders(contract: Contract) -> tuple[NodeId, ...]:
 async def fetch_paid_work(records: ContractStore, contract: Contract) -> PaidWork:
     """Of a contract that has a paid claim and a record. Raises TransientError, RemoteError, or LocalError when the disk
     is full."""
-    job, data, most = contract.job, records.data, state_most_bytes(contract.terms)
+    job = contract.job
+    data = records.data
+    most = state_most_bytes(contract.terms)
     held, earlier = await _fetch_claim(records, contract)
-    claim, order = held.claim, instalments.claimed_order(decode_order(records.of(job).order))
+    claim = held.claim
+    order = instalments.claimed_order(decode_order(records.of(job).order))
     result = await data.view(claim.result, holders(contract), job=job, most_bytes=min(claim.result_bytes, most))
     if len(result) != claim.result_bytes:
         raise RemoteError(f"the result has {len(result)} bytes, but the claim declares {claim.result_bytes}")
@@ -98,8 +101,11 @@ async def fetch_paid_work(records: ContractStore, contract: Contract) -> PaidWor
 
 async def _fetch_claim(records: ContractStore, contract: Contract) -> tuple[HeldClaim, tuple[ApprovedClaim, ...]]:
     """The last paid claim and those before it. Holders are asked until the receipt has every signer's approval."""
-    job, wire, cause = contract.job, records.chain.party.wire, "nobody holds it"
-    held, earlier = records.of(job).find(contract.result), None
+    job = contract.job
+    wire = records.chain.party.wire
+    cause = "nobody holds it"
+    held = records.of(job).find(contract.result)
+    earlier = None
     if held is not None:
         try:
             earlier = await _fetch_history(records, contract, held)

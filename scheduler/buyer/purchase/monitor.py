@@ -49,19 +49,24 @@ class WorkerMonitor:
         """Until cancelled. `complain` is called again and again while the worker is silent or late, and told whether
         it is online. By default a longer job allows a longer silence. Only half an instalment of paid units counts as
         progress."""
-        terms, slot_s, began_s = read().terms, self.chain.slot_s, trio.current_time()
+        terms = read().terms
+        slot_s = self.chain.slot_s
+        began_s = trio.current_time()
         share_s = min(terms.work_slots * slot_s / limits.SILENT_SHARE, limits.SILENT_MOST_S)
         silent_s = silent_s or max(limits.WORKER_SILENT_S, share_s)
         working_slots = limits.LATE_TIMES * instalment_slots(terms) + self.chain.config.waits.notice
-        mark, marked_s = read(), began_s
+        mark = read()
+        marked_s = began_s
         while True:
             await trio.sleep(limits.ALIVE_INTERVAL_S)
             contract = read()
             if 2 * (contract.paid_units - mark.paid_units) >= terms.instalment:
-                mark, marked_s = contract, trio.current_time()
+                mark = contract
+                marked_s = trio.current_time()
             if trio.current_time() - self._heard_s <= limits.REDIAL_S or await self.redial() or await self.is_online():
                 claims = min(limits.FAILED_CLAIMS_MAX, contract.claims - mark.claims + (mark.claim is not None))
-                late_s, now_s = (working_slots + claims * terms.judging_slots) * slot_s, trio.current_time()
+                late_s = (working_slots + claims * terms.judging_slots) * slot_s
+                now_s = trio.current_time()
                 watched_s = min(self.awake.awake_s, now_s - began_s)
                 if min(watched_s, now_s - self._heard_s) > silent_s:
                     complain(f"the worker timed out: no message for {silent_s:.0f} s", False)

@@ -80,7 +80,10 @@ class Purchase:
     """`opinions` are those of the jurors of the last claim that failed, as far as its worker has passed them on."""
 
     def __init__(self, records: ContractStore, contract: Contract, save: Save, rules: JobRules) -> None:
-        self._chain, self._records, self._save, self._rules = records.chain, records, save, rules
+        self._chain = records.chain
+        self._records = records
+        self._save = save
+        self._rules = rules
         self._kind = decode_order(records.of(contract.job).order).kind
         self.followed = FollowedContract(self._chain, contract, self._changed)
         self.monitor = WorkerMonitor(
@@ -93,7 +96,9 @@ class Purchase:
         self.ended = trio.Event()  # the contract is closed
         self.opinions: dict[NodeId, Opinion] = {}
         self.scope = trio.CancelScope()
-        self._cause, self._said, self._complaint = "", "", ""
+        self._cause = ""
+        self._said = ""
+        self._complaint = ""
         self._may_replace = rules.has_other_worker
         self._jury: tuple[NodeId, ...] = contract.claim.jury if contract.claim is not None else ()
 
@@ -160,13 +165,16 @@ class Purchase:
             self.concluded.set()
 
     def _changed(self, old: Contract, new: Contract) -> None:
-        chain, job, claim = self._chain, self.job, new.claim
+        chain = self._chain
+        job = self.job
+        claim = new.claim
         self._records.update(job, contract=new)
         if new.result != old.result:
             jurors = "1 juror" if len(new.signers) == 1 else f"{len(new.signers)} jurors"
             said = f"{jurors} approved the claim" if new.signers else PAID_UNVERIFIED
             chain.reached(job, "carried", f"{said}: {units_text(self._kind, new.paid_units, new.terms)}")
-            self._said, self.opinions = "", {}
+            self._said = ""
+            self.opinions = {}
         if claim is not None and new.claims != old.claims:
             chain.reached(job, "claimed", units_text(self._kind, new.paid_units + claim.units, new.terms))
         if claim is not None and claim.jury and claim != old.claim:
@@ -238,7 +246,8 @@ class Purchase:
 
     async def _fetch(self, digest: bytes) -> PaidWork | None:
         """None when a later claim is paid first. For as long as the contract is open, its worker is there to ask."""
-        told, sought_from_s = "", trio.current_time()
+        told = ""
+        sought_from_s = trio.current_time()
         for pause_s in backoff(limits.FETCH_AGAIN_S):
             if (contract := self.contract).result != digest:
                 break
@@ -256,7 +265,8 @@ class Purchase:
         return None
 
     async def _why_no_result(self, cause: str) -> CyxError:
-        contract, days = self.contract, limits.RESULTS_KEPT_S // 86_400
+        contract = self.contract
+        days = limits.RESULTS_KEPT_S // 86_400
         age_s = (await self._chain.slot(self.job) - contract.paid_slot) * self._chain.slot_s
         if contract.paid_slot and age_s > limits.RESULTS_KEPT_S:
             return ResultLost(f"the paid result is lost: nodes keep a result for {days} days ({cause})")

@@ -45,7 +45,8 @@ class Purchases:
 
     def keep(self, contract: Contract) -> None:
         """Have a record of a contract that an order of ours has become."""
-        job, order = contract.job, self.chain.party.journal.get(FOR_SALE + contract.job)
+        job = contract.job
+        order = self.chain.party.journal.get(FOR_SALE + contract.job)
         fields = {"order": order} if order else {}
         self.records.open(job, contract.requester, contract.worker, contract=contract, closed=False, **fields)
         self.offer(job, b"")
@@ -72,7 +73,8 @@ class Purchases:
 
     async def _started(self, job: JobId, award: bytes) -> Contract | None:
         """The award may be of an earlier protocol version."""
-        chain, ledger = self.chain, self.chain.party.ledger
+        chain = self.chain
+        ledger = self.chain.party.ledger
         terms = NEWEST.rules_of(award).audit(award, *chain.network).terms if award else None
         while True:
             slot = await chain.slot(job)  # first, so that what is not there afterwards was not there by this slot

@@ -63,7 +63,8 @@ class SavedStates:
 async def prefetch_saved(data: DataService, contract: PaidClaims, known: set[int], keep: KeepCheckpoint | None) -> None:
     """While the job goes on, since holders may leave. `known` has the steps of earlier calls, and gets the new ones.
     `gather_saved` asks again for what is missing."""
-    job, order = contract.job, contract.order
+    job = contract.job
+    order = contract.order
     for first, claim, holders in contract.instalments():
         with suppress(CyxError):
             for step, cid in zip(order.saved_steps(first, claim.units), claim.saved, strict=False):
@@ -78,11 +79,15 @@ async def prefetch_saved(data: DataService, contract: PaidClaims, known: set[int
 
 async def gather_saved(data: DataService, contracts: Sequence[PaidClaims]) -> SavedStates:
     """Of all contracts of a job. A checkpoint that nobody gives is reported, and never costs the result."""
-    evaluations, checkpoints, missing = dict[int, tuple[int, ...]](), dict[int, Blob](), dict[int, str]()
-    last_step, program = 0, None
+    evaluations = dict[int, tuple[int, ...]]()
+    checkpoints = dict[int, Blob]()
+    missing = dict[int, str]()
+    last_step = 0
+    program = None
     for contract in contracts:
         for first, claim, holders in contract.instalments():
-            last_step, cause = first + claim.units, ""
+            last_step = first + claim.units
+            cause = ""
             evaluations |= {one[0]: one[1:] for one in claim.evaluations if first < one[0] <= last_step}
             for step, cid in zip(contract.order.saved_steps(first, claim.units), claim.saved, strict=False):
                 try:
@@ -111,7 +116,8 @@ async def _bring(data: DataService, job: JobId, cid: str, holders: Sequence[Node
 
 async def _checked(data: DataService, cid: str, claim: ClaimFile, leaf: int) -> Blob:
     """Where it lies, so that a job's checkpoints take neither memory nor open files."""
-    view, blob = await data.store.view(cid), await data.store.lend(cid)
+    view = await data.store.view(cid)
+    blob = await data.store.lend(cid)
     if view is None or blob is None:
         raise TransientError("it is damaged on this machine's disk")
     await check_saved_blob(view, claim, leaf)
