@@ -285,8 +285,9 @@ async def test_a_silent_worker_that_nobody_could_replace_is_waited_for(autojump_
         only = Sellers(only=frozenset({laptop.world.peers[0].node_id}))
         laptop.submit(wish(SHORT).with_terms(replace_after_s=30, sellers=only))
         await laptop.reaches("started")
-        await laptop.suspend_worker(120)
+        await laptop.suspend_worker(70)  # with its 30 s of work, less than the 120 s after which a worker is late
         await assert_bought_once(laptop, SHORT)
+        assert len(laptop.heard("started")) == 1
         assert "no other worker could take the job" in laptop.heard("waiting for worker")[0]
 
 
