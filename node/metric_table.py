@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Literal
 
-from .first_release_metrics import ROWS as FIRST_RELEASE_ROWS
+from .legacy.metrics import ROWS as FIRST_RELEASE_ROWS
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,7 +20,7 @@ from ..protocol.errors import CyxError
 from ..protocol.units import NodeId
 from ..scheduler.node import Node
 from ..scheduler.peers.service import PresenceService
-from .first_release_metrics import first_release_samples
+from .legacy.metrics import first_release_samples
 from .machine import Samples
 from .metric_table import METRICS as METRICS
 from .metric_table import RENAMED

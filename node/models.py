@@ -10,12 +10,12 @@ import psutil
 import structlog
 import trio
 
-from ..compat.models import migrate_models
 from ..executor.models.kinds.table import BACKENDS
 from ..executor.models.registry import ModelRegistry, open_registry
 from ..executor.worker.runner import ProcessRunner
 from ..executor.worker.sandbox import SandboxChoice
 from ..protocol.limits.shared import MICRO
+from .legacy.models import migrate_models
 
 MODELS_MEMORY_PPM = 250_000  # of the machine's memory for loaded models, unless the operator says otherwise
 _log = structlog.get_logger()

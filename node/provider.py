@@ -15,7 +15,6 @@ from ..client.network.following import AddressFollower
 from ..client.profile import program_id
 from ..client.seeds import seeds
 from ..common.options import filled_from
-from ..compat.wallet import affordable_stake
 from ..executor.compute import NodeCompute
 from ..executor.device.determinism import CpuSettings
 from ..executor.device.sensors import Sensors
@@ -36,6 +35,7 @@ from .config import ProviderConfig
 from .decoys import DecoyCompute, is_marked
 from .hub import allowed_hubs
 from .lan import wants_lan
+from .legacy.wallet import affordable_stake
 from .models import memory_budget, open_models
 from .monitor import open_monitor
 from .owner.enforcer import RuleEnforcer

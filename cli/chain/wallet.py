@@ -62,7 +62,7 @@ def balance(address: str | None, profile: Profile, as_json: bool) -> None:
                 bought = [one for one in contracts if one.requester == whose and not one.closed]
             node = None
             if as_json and purse is not None:
-                from ...compat.wallet import node_json
+                from ...node.legacy.wallet import node_json
 
                 node = await node_json(opened.rpc, await opened.ledger.config(), purse, profile.home)
             earnings = await own_earnings(profile.identity()[1], opened, purse) if given is None else None

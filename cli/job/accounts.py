@@ -64,7 +64,7 @@ def updated_job_index(
             return
         rpc = rpc or current_rpc(book.folder.parent, last_endpoint(book.journal))
     if archived := [told for told in behind if told.archived is not None]:
-        from ...compat.unfinished_jobs import conclude_jobs
+        from ...client.legacy.unfinished_jobs import conclude_jobs
 
         if fault := trio.run(conclude_jobs, book.folder, rpc or DEFAULT_RPC, archived):
             click.echo(f"jobs of release 0.1.0 are shown as it left them: {plain(fault)}", err=True)

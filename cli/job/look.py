@@ -112,7 +112,7 @@ def explain(job_id: str, home: Path, name: str, as_json: bool, rpc: str, program
     chain = _left_to_chain(told, running, rpc, program)
     now_ms = now_unix_ms()
     if told.archived is not None:
-        from ...compat import jobs
+        from ...client.legacy import jobs
 
         one = jobs.explain(told)
     else:
@@ -145,7 +145,7 @@ def trace(job_id: str, home: Path, name: str, as_json: bool) -> None:
     steps = phase_spans(told, now_ms)
     way = parts(told, now_ms)
     if told.archived is not None:
-        from ...compat import jobs
+        from ...client.legacy import jobs
 
         told, steps, way = jobs.trace(told)
     if as_json:
@@ -170,7 +170,7 @@ def audit(job_id: str, home: Path, name: str, as_json: bool) -> None:
         loaded = load_receipt(read_receipt(Path(job_id)))
         verify_receipt(loaded)
         if is_version_1(loaded):
-            from ...compat import receipts
+            from ...client.legacy import receipts
 
             return _show_first_release_audit(receipts.audit(loaded), as_json)
         one = open_receipt(loaded).award
@@ -178,7 +178,7 @@ def audit(job_id: str, home: Path, name: str, as_json: bool) -> None:
         with open_job_index(home, name) as book:
             told = book.find(job_id)
         if told.archived is not None:
-            from ...compat import jobs
+            from ...client.legacy import jobs
 
             return _show_first_release_audit(jobs.audit(told), as_json)
         if "award" not in told.evidence:
@@ -194,6 +194,6 @@ def audit(job_id: str, home: Path, name: str, as_json: bool) -> None:
 
 
 def _show_first_release_audit(audited: dict[str, Any], as_json: bool) -> None:
-    from ...compat.jobs import audit_lines
+    from ...client.legacy.jobs import audit_lines
 
     click.echo(json.dumps(audited) if as_json else "\n".join(audit_lines(audited)))

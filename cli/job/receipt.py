@@ -66,7 +66,7 @@ def verify(file: Path, rpc: str | None, on_chain: bool, home: Path, program: str
     if rpc is not None:
         checked += trio.run(_compare, loaded, rpc, program)
     if is_version_1(loaded):
-        from ...compat.receipts import GUARANTEE
+        from ...client.legacy.receipts import GUARANTEE
 
         precision = "float32"
         guarantee = GUARANTEE
@@ -89,7 +89,7 @@ async def _compare(loaded: dict[str, Any], rpc: str, program: str | None) -> lis
 
     async with open_wallet(rpc, program, KeyPair.generate()) as reader:
         if is_version_1(loaded):
-            from ...compat import receipts
+            from ...client.legacy import receipts
 
             return await receipts.check_on_chain(loaded, reader.rpc, reader.ledger.program)
         return [

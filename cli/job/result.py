@@ -59,8 +59,8 @@ def result(job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool,
     state = told.phase.value
     ended = None
     if told.archived is not None:
-        from ...compat.jobs import old_job
-        from ...compat.unfinished_jobs import recover_files
+        from ...client.legacy.jobs import old_job
+        from ...client.legacy.unfinished_jobs import recover_files
 
         if told.phase is JobPhase.SETTLED and len(files) < 2:
             reason = recover_files(told, profile.identity()[0], home, folder) or reason

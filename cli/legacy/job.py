@@ -66,9 +66,9 @@ async def _reclaim(profile: Profile) -> dict[str, str]:
 
 
 async def _conclude_old_jobs(profile: Profile) -> dict[str, str]:
+    from ...client.legacy.jobs import old_job
+    from ...client.legacy.unfinished_jobs import conclude_jobs
     from ...client.requester.job_index import open_job_index
-    from ...compat.jobs import old_job
-    from ...compat.unfinished_jobs import conclude_jobs
 
     if not (profile.identity()[1] / "journal").exists():
         return {}

@@ -8,8 +8,8 @@ from typing import Any
 import click
 
 from ...client.local.models import registry_folders
-from ...compat.models import read_migrated
 from ...executor.models.record import find_registered
+from ...node.legacy.models import read_migrated
 from ...protocol.errors import LocalError
 from ...protocol.units import format_cyx, parse_cyx
 from .extending import Callback, Json, add_keys, add_option, is_given, make_optional, subcommand, warn, wrap

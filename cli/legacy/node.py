@@ -12,8 +12,8 @@ import trio
 from ...client.network.funding import FAUCET_MICRO_CYX
 from ...client.profile import Profile, identity_folder
 from ...client.programs import ProgramFiles
-from ...compat import node_choices
-from ...compat.wallet import node_json
+from ...node.legacy import node_choices
+from ...node.legacy.wallet import node_json
 from ...protocol.contract.draw import JURORS_MIN
 from ...protocol.contract.statements import FLOAT32
 from ...protocol.errors import CyxError, LocalError

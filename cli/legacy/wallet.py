@@ -14,7 +14,7 @@ import trio
 
 from ...client.profile import Profile, identity_folder
 from ...common.text import utc_text
-from ...compat.node_choices import change_choices, read_choices
+from ...node.legacy.node_choices import change_choices, read_choices
 from ...protocol.contract.instructions import Instruction, Stake, Withdraw
 from ...protocol.errors import CyxError, LocalError
 from ...protocol.stored import FIRST_RELEASE
@@ -40,7 +40,7 @@ def extend_wallet(group: click.Command) -> None:
 
 
 async def _read_node(wallet: WalletSession, profile: Profile) -> Json | None:
-    from ...compat.wallet import node_json
+    from ...node.legacy.wallet import node_json
 
     purse = await wallet.ledger.purse(wallet.key.node_id)
     return None if purse is None else await node_json(wallet.rpc, await wallet.ledger.config(), purse, profile.home)

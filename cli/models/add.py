@@ -167,7 +167,7 @@ def parse_price(text: str) -> int:
 
 
 def _check_free(folder: Path, model: str) -> None:
-    from ...compat.models import read_migrated
+    from ...node.legacy.models import read_migrated
 
     if any(one.record.manifest.name == model for one in read_migrated([folder])[0]):
         fix = "choose another name, or: cyxnode models price, cyxnode models remove"

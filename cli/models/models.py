@@ -10,8 +10,8 @@ import msgspec
 
 from ...client.local.models import registry_folders
 from ...common.text import aligned, plain
-from ...compat.models import read_migrated
 from ...executor.models.record import RegisteredModel, UnreadableRecord, find_registered, remove_record, write_record
+from ...node.legacy.models import read_migrated
 from ...protocol.units import format_cyx
 from .add import add, parse_price, place_options
 from .text import facts, missing, price_text, size_text, speed_text, where

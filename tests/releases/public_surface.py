@@ -18,11 +18,11 @@ import trio
 
 import cyxnode
 from cyxnode.cli.main import cli
-from cyxnode.cli.node.metrics import METRICS
 from cyxnode.client.jobs.aliases import SYNONYMS
 from cyxnode.dashboard.status import Status
 from cyxnode.dashboard.web import dashboard_routes
 from cyxnode.gateway.app import gateway
+from cyxnode.node.metric_table import METRICS
 
 Parameter = inspect.Parameter
 PUBLIC_DUNDERS = {f"__{name}__" for name in ("enter", "exit", "aenter", "aexit", "iter", "aiter", "call", "getitem")}

@@ -17,7 +17,6 @@ from archives import DATA_ONLY
 from cyxnode.client.profile import load_key
 from cyxnode.client.requester.job_index import open_job_index
 from cyxnode.client.requester.summary import summarise
-from cyxnode.compat.models import read_migrated
 from cyxnode.executor.models.record import NOT_CONVERTED, read_registry, remove_record
 from cyxnode.ledger import journal_migration
 from cyxnode.ledger.client.first_program import LOCAL_PROGRAM
@@ -34,6 +33,7 @@ from cyxnode.ledger.leveldb_files import read_records
 from cyxnode.ledger.local.chain import LocalChain
 from cyxnode.ledger.runtime.addresses import LOCAL_MINT, TOKEN_PROGRAM, local_keypair
 from cyxnode.ledger.server.direct import DirectRpc
+from cyxnode.node.legacy.models import read_migrated
 from cyxnode.node.models import open_models
 from cyxnode.protocol import stored
 from cyxnode.protocol.contract.instructions import Deposit, Stake, Withdraw

@@ -17,7 +17,7 @@ import commands
 from archives import DATA_ONLY
 from cyxnode.cli.legacy.sim import CHEATS as OLD_CHEATS
 from cyxnode.cli.submit.cancelling import JOB_TIMEOUT_S, cancelling
-from cyxnode.node.first_release_metrics import ROWS
+from cyxnode.node.legacy.metrics import ROWS
 from cyxnode.simulation.cheaters.recruiting import CHEATS
 from releases.stored_home import unpack
 

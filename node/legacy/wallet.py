@@ -7,12 +7,12 @@ from typing import Any
 
 import structlog
 
-from ..ledger.client import first_program
-from ..ledger.client.rpc import Rpc
-from ..protocol.contract.accounts import Config, Purse
-from ..protocol.limits.shared import MICRO
-from ..protocol.ports.ledger import Ledger
-from ..protocol.units import base58, format_cyx
+from ...ledger.client import first_program
+from ...ledger.client.rpc import Rpc
+from ...protocol.contract.accounts import Config, Purse
+from ...protocol.limits.shared import MICRO
+from ...protocol.ports.ledger import Ledger
+from ...protocol.units import base58, format_cyx
 from .node_choices import NodeChoices, read_choices
 
 _REPUTATION_HALF = 10 * MICRO

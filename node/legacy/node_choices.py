@@ -6,9 +6,9 @@ from pathlib import Path
 
 import msgspec
 
-from ..common.files import write_atomically
-from ..protocol.errors import LocalError
-from ..protocol.units import base58
+from ...common.files import write_atomically
+from ...protocol.errors import LocalError
+from ...protocol.units import base58
 
 FOLDER = ".nodes"  # in the home; no identity can have this name
 

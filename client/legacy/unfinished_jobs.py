@@ -14,22 +14,22 @@ from typing import Any
 import msgspec
 import trio
 
-from ..client.limits import ACCOUNTS_READ_S
-from ..common.files import write_atomically
-from ..ledger.client import first_program
-from ..ledger.client.http import open_http_rpc
-from ..ledger.client.rpc import HistoryRpc
-from ..ledger.identity_journal import open_buyer_journal, read_journal
-from ..ledger.journal_migration import archived_record
-from ..protocol import stored
-from ..protocol.envelope.identity import KeyPair
-from ..protocol.errors import CyxError, LocalError
-from ..protocol.evidence.frozen import receipt1
-from ..protocol.evidence.frozen.committee1 import OK, seal_outcome, token_units
-from ..protocol.stored import FIRST_RELEASE
-from ..protocol.units import base58, format_cyx
-from ..scheduler.buyer.log.first_release import STATE_AFTER_VERDICT, Concluded, JobEvidence, Kept, Moved, OldJob
-from ..scheduler.buyer.log.job_log import JobLog, archive_key
+from ...common.files import write_atomically
+from ...ledger.client import first_program
+from ...ledger.client.http import open_http_rpc
+from ...ledger.client.rpc import HistoryRpc
+from ...ledger.identity_journal import open_buyer_journal, read_journal
+from ...ledger.journal_migration import archived_record
+from ...protocol import stored
+from ...protocol.envelope.identity import KeyPair
+from ...protocol.errors import CyxError, LocalError
+from ...protocol.evidence.frozen import receipt1
+from ...protocol.evidence.frozen.committee1 import OK, seal_outcome, token_units
+from ...protocol.stored import FIRST_RELEASE
+from ...protocol.units import base58, format_cyx
+from ...scheduler.buyer.log.first_release import STATE_AFTER_VERDICT, Concluded, JobEvidence, Kept, Moved, OldJob
+from ...scheduler.buyer.log.job_log import JobLog, archive_key
+from ..limits import ACCOUNTS_READ_S
 from .jobs import old_job
 
 _UPGRADE = f"it was open during the upgrade from release {FIRST_RELEASE}"

@@ -14,8 +14,8 @@ from pathlib import Path
 
 import msgspec
 
-from ..common.files import write_atomically
-from ..executor.models.record import (
+from ...common.files import write_atomically
+from ...executor.models.record import (
     NOT_CONVERTED,
     ModelRecord,
     RegisteredModel,
@@ -25,11 +25,11 @@ from ..executor.models.record import (
     short_id,
     write_record,
 )
-from ..executor.text.model import ModelManifest, model_id
-from ..protocol.causes import cause_of, cause_of_exit
-from ..protocol.envelope.cid import cid_of
-from ..protocol.errors import LocalError
-from ..protocol.stored import FIRST_RELEASE
+from ...executor.text.model import ModelManifest, model_id
+from ...protocol.causes import cause_of, cause_of_exit
+from ...protocol.envelope.cid import cid_of
+from ...protocol.errors import LocalError
+from ...protocol.stored import FIRST_RELEASE
 
 CAPTURE_TIMEOUT_S = 600
 
@@ -103,7 +103,7 @@ def _converted(manifest: ModelManifest, graph: Path, weights: Path) -> tuple[byt
 
 
 if __name__ == "__main__":
-    from ..frontend.jobs.text_model import capture_graph
+    from ...frontend.jobs.text_model import capture_graph
 
     try:
         sys.stdout.buffer.write(capture_graph(Path(sys.argv[1]), Path(sys.argv[2])))

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from ..scheduler.contract.events import PAID, REFUNDED
+from ...scheduler.contract.events import PAID, REFUNDED
 
 if TYPE_CHECKING:
-    from ..scheduler.node import Node
-    from .machine import Samples
+    from ...scheduler.node import Node
+    from ..machine import Samples
 
 ROWS = (
     ("jobs_open", "Open contracts of this node, plus the claims that it is verifying."),

@@ -5,14 +5,14 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from ..client.requester.explanation import Explanation
-from ..client.requester.summary import JobPart, PhaseSpan
-from ..protocol.errors import LocalError
-from ..protocol.evidence.frozen.committee1 import CertifiedAward, JobAnnounce
-from ..protocol.stored import FIRST_RELEASE
-from ..protocol.units import base58, format_cyx
-from ..scheduler.buyer.log.first_release import JobEvidence, OldJob
-from ..scheduler.buyer.log.job_log import JobLog
+from ...protocol.errors import LocalError
+from ...protocol.evidence.frozen.committee1 import CertifiedAward, JobAnnounce
+from ...protocol.stored import FIRST_RELEASE
+from ...protocol.units import base58, format_cyx
+from ...scheduler.buyer.log.first_release import JobEvidence, OldJob
+from ...scheduler.buyer.log.job_log import JobLog
+from ..requester.explanation import Explanation
+from ..requester.summary import JobPart, PhaseSpan
 
 _PARTS = {
     "queue": "submitted", "funding": "named", "auction": "funded", "work": "awarded", "verification": "claimed",

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from ..ledger.client import first_program
-from ..ledger.client.rpc import HistoryRpc
-from ..ledger.contracts.layout import LOCAL_PROGRAM_ID
-from ..protocol.errors import LocalError
-from ..protocol.evidence.frozen.receipt1 import prove
-from ..protocol.stored import FIRST_RELEASE
+from ...ledger.client import first_program
+from ...ledger.client.rpc import HistoryRpc
+from ...ledger.contracts.layout import LOCAL_PROGRAM_ID
+from ...protocol.errors import LocalError
+from ...protocol.evidence.frozen.receipt1 import prove
+from ...protocol.stored import FIRST_RELEASE
 from .jobs import audit_json
 
 GUARANTEE = (
