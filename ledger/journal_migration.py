@@ -17,10 +17,10 @@ from ..protocol.errors import DamagedRecord
 from ..protocol.stored import FIRST_RELEASE
 from ..protocol.units import format_cyx
 from ..scheduler.buyer.log.archived import ArchivedJob
-from ..scheduler.buyer.log.first_release import JobEvidence, OldJob
 from ..scheduler.buyer.log.job_log import NUMBER_BYTES, PLACE_BYTES, RECORDS, archive_key
 from ..scheduler.buyer.log.phases import FINAL, JobPhase
 from ..scheduler.contract import events as facts
+from ..scheduler.legacy.first_release import JobEvidence, OldJob
 from ..scheduler.peers import known
 from .contracts.layout import FIRST_LOCAL_PROGRAM_ID
 

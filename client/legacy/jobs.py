@@ -9,8 +9,8 @@ from ...protocol.errors import LocalError
 from ...protocol.evidence.frozen.committee1 import CertifiedAward, JobAnnounce
 from ...protocol.stored import FIRST_RELEASE
 from ...protocol.units import base58, format_cyx
-from ...scheduler.buyer.log.first_release import JobEvidence, OldJob
 from ...scheduler.buyer.log.job_log import JobLog
+from ...scheduler.legacy.first_release import JobEvidence, OldJob
 from ..requester.explanation import Explanation
 from ..requester.summary import JobPart, PhaseSpan
 

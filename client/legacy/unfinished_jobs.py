@@ -27,8 +27,8 @@ from ...protocol.evidence.frozen import receipt1
 from ...protocol.evidence.frozen.committee1 import OK, seal_outcome, token_units
 from ...protocol.stored import FIRST_RELEASE
 from ...protocol.units import base58, format_cyx
-from ...scheduler.buyer.log.first_release import STATE_AFTER_VERDICT, Concluded, JobEvidence, Kept, Moved, OldJob
 from ...scheduler.buyer.log.job_log import JobLog, archive_key
+from ...scheduler.legacy.first_release import STATE_AFTER_VERDICT, Concluded, JobEvidence, Kept, Moved, OldJob
 from ..limits import ACCOUNTS_READ_S
 from .jobs import old_job
 

@@ -11,10 +11,10 @@ from ...protocol.limits.deal import CLAIM_MAX_BYTES
 from ...protocol.messages.deal import ClaimFile
 from ...protocol.units import base58
 from ...scheduler.buyer.log.account import Money
-from ...scheduler.buyer.log.first_release import JobEvidence, OldJob
 from ...scheduler.buyer.log.job_log import JobLog
 from ...scheduler.buyer.log.phases import JobPhase
 from ...scheduler.contract.decline_text import counted, decline_text
+from ...scheduler.legacy.first_release import JobEvidence, OldJob
 
 ID_SHOWN = 10  # characters of an id that are shown where space is short: enough to find the job by
 PARTS = (("purse", "submitted"), ("sale", "named"), ("work", "started"), ("judging", "claimed"), ("payment", "carried"))

@@ -8,9 +8,9 @@ from typing import TypeVar
 
 import msgspec
 
-from ....protocol import stored
-from ....protocol.errors import DamagedRecord, RemoteError
-from ....protocol.evidence.frozen.committee1 import (
+from ...protocol import stored
+from ...protocol.errors import DamagedRecord, RemoteError
+from ...protocol.evidence.frozen.committee1 import (
     OK,
     CertifiedAward,
     Committee,
@@ -20,8 +20,8 @@ from ....protocol.evidence.frozen.committee1 import (
     claim_hash,
     open_envelope,
 )
-from ....protocol.evidence.frozen.receipt1 import fee_split
-from ....protocol.units import Bytes32, JobKind
+from ...protocol.evidence.frozen.receipt1 import fee_split
+from ...protocol.units import Bytes32, JobKind
 
 T = TypeVar("T")
 FINAL_STATES = frozenset({"settled", "unsold", "failed", "fraud", "cancelled", "expired"})

@@ -1,0 +1,1 @@
+"""Readers for the records that older releases stored in a journal."""
