@@ -18,9 +18,9 @@ import trio
 
 import cyxnode
 from cyxnode.cli.main import cli
-from cyxnode.client.jobs.aliases import SYNONYMS
 from cyxnode.dashboard.status import Status
 from cyxnode.dashboard.web import dashboard_routes
+from cyxnode.frontend.jobs.aliases import SYNONYMS
 from cyxnode.gateway.app import gateway
 from cyxnode.node.metric_table import METRICS
 
