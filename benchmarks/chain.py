@@ -27,8 +27,8 @@ from solders.pubkey import Pubkey
 from cyxnode.client.local.processes import open_child
 from cyxnode.ledger.client.http import open_http_rpc
 from cyxnode.ledger.client.sender import sign
-from cyxnode.ledger.client.token import transfer_tokens
 from cyxnode.ledger.runtime.addresses import associated_token_address
+from cyxnode.ledger.runtime.token import transfer_tokens
 
 THROUGHPUT_MIN_PER_S = 300
 LATENCY_P99_MAX_MS = 50

@@ -30,7 +30,7 @@ _SIGNS_OF_DAMAGE = ("No such file", "Corruption", "missing", "Invalid argument")
 
 
 def _migrate_first_release(records: Records) -> Mapping[bytes, bytes | None]:
-    from .journal_migration import migrate_first_release  # it loads Solana's libraries and the scheduler
+    from .legacy.journal_migration import migrate_first_release  # it loads Solana's libraries and the scheduler
 
     return migrate_first_release(records)
 

@@ -16,12 +16,12 @@ from ..protocol.contract.accounts import Waits
 from ..protocol.errors import LocalError, first_error
 from ..protocol.units import base58
 from .contracts.layout import FIRST_LOCAL_PROGRAM_ID, LOCAL_PROGRAM_ID, config_address
-from .deployment.first_release import migrate_chain
 from .deployment.genesis import ensure_genesis
 from .deployment.waits import rescale_waits
 from .endpoint.behavior import EndpointBehavior
 from .endpoint.endpoint import PublicEndpoint
 from .endpoint.subscriptions import LeveledSubscriptions
+from .legacy.chain_migration import migrate_chain
 from .local.chain import LocalChain
 from .local.group_commit import GroupCommit
 from .runtime.addresses import LOCAL_MINT

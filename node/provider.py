@@ -24,7 +24,7 @@ from ..executor.models.registry import ModelRegistry
 from ..executor.worker.capacity import default_memory_bytes
 from ..executor.worker.sandbox_layers import LAYER_RISKS
 from ..ledger.client.policy import SendPolicy
-from ..ledger.journal_migration import FIRST_RELEASE_KEY
+from ..ledger.legacy.journal_migration import FIRST_RELEASE_KEY
 from ..p2p.upnp import PortForwarding
 from ..protocol.errors import LocalError
 from ..protocol.limits.shared import MICRO

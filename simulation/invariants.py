@@ -12,7 +12,6 @@ from dataclasses import dataclass, field, replace
 import trio
 from solders.pubkey import Pubkey
 
-from ..ledger.client.token import read_token_account
 from ..ledger.contracts.layout import (
     CONTRACT_BYTES,
     CONTRACT_TAG,
@@ -24,6 +23,7 @@ from ..ledger.contracts.layout import (
     vault_address,
 )
 from ..ledger.local.history import TransactionRecord
+from ..ledger.runtime.token import read_token_account
 from ..protocol.contract.accounts import Config, Contract, Purse
 from ..protocol.contract.statements import acceptance_message
 from ..protocol.units import JobId, NodeId, base58

@@ -13,9 +13,9 @@ from solders.pubkey import Pubkey
 
 from contract_world import CYX, HOUR, MEMORY_MB, POOL, PROGRAM, World, signs
 from cyxnode.ledger.contracts import layout
-from cyxnode.ledger.contracts.former import FORMER_TERMS
-from cyxnode.ledger.contracts.former import FormerInstruction as Old
 from cyxnode.ledger.contracts.instructions import SEAT, initialise
+from cyxnode.ledger.legacy.former import FORMER_TERMS
+from cyxnode.ledger.legacy.former import FormerInstruction as Old
 from cyxnode.ledger.runtime.addresses import INSTRUCTIONS_SYSVAR, SLOT_HASHES_SYSVAR, SYSTEM_PROGRAM
 from cyxnode.ledger.runtime.parts import meta
 from cyxnode.ledger.runtime.precompile import SignedMessage, ed25519

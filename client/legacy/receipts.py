@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from ...ledger.client import first_program
 from ...ledger.client.rpc import HistoryRpc
 from ...ledger.contracts.layout import LOCAL_PROGRAM_ID
+from ...ledger.legacy import first_program
 from ...protocol.errors import LocalError
 from ...protocol.evidence.frozen.receipt1 import prove
 from ...protocol.stored import FIRST_RELEASE
+from .escrow_history import read_history
 from .jobs import audit_json
 
 GUARANTEE = (
@@ -35,7 +36,7 @@ async def check_on_chain(receipt: dict[str, Any], rpc: HistoryRpc, program: byte
         raise LocalError("is another program than --program", field="receipt.network.program", fix="give --program")
     if await rpc.genesis_hash() != committee.genesis:
         raise LocalError("is another network than that of --rpc", field="receipt.network.genesis", fix="give its --rpc")
-    history = await first_program.read_history(rpc, job.program, job.job)
+    history = await read_history(rpc, job.program, job.job)
     if history.opened is None or history.seated is None or history.outcome is None:
         fix = "ask a server that keeps older transactions"
         raise LocalError("the server does not know all transactions of this job", field="receipt.transactions", fix=fix)

@@ -15,11 +15,11 @@ import msgspec
 import trio
 
 from ...common.files import write_atomically
-from ...ledger.client import first_program
 from ...ledger.client.http import open_http_rpc
 from ...ledger.client.rpc import HistoryRpc
 from ...ledger.identity_journal import open_buyer_journal, read_journal
-from ...ledger.journal_migration import archived_record
+from ...ledger.legacy import first_program
+from ...ledger.legacy.journal_migration import archived_record
 from ...protocol import stored
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import CyxError, LocalError
@@ -30,6 +30,7 @@ from ...protocol.units import base58, format_cyx
 from ...scheduler.buyer.log.job_log import JobLog, archive_key
 from ...scheduler.legacy.first_release import STATE_AFTER_VERDICT, Concluded, JobEvidence, Kept, Moved, OldJob
 from ..limits import ACCOUNTS_READ_S
+from .escrow_history import read_history
 from .jobs import old_job
 
 _UPGRADE = f"it was open during the upgrade from release {FIRST_RELEASE}"
@@ -80,7 +81,7 @@ async def _conclude(rpc: HistoryRpc, job: OldJob, home: Path) -> str:
     program = job.funded.program if job.funded is not None else first_program.LOCAL_PROGRAM
     if await rpc.get_account(program) is None or (job.funded and await rpc.genesis_hash() != job.funded.genesis):
         return f"the endpoint is not of the network on which release {FIRST_RELEASE} placed the job"
-    history = await first_program.read_history(rpc, program, job.job)
+    history = await read_history(rpc, program, job.job)
     outcome = history.outcome
     budget = f"{format_cyx(job.budget)} CYX"
     if await rpc.get_account(bytes(first_program.address(program, b"job", job.job))) is not None:

@@ -7,24 +7,10 @@ from dataclasses import dataclass, field
 from ...protocol.units import NodeId
 from ..limits import CONTRACT_PAGES_MAX, SIGNATURES_PAGE_MAX
 from ..runtime.addresses import ED25519_PRECOMPILE
+from ..runtime.calls import ProgramCall
 from ..runtime.precompile import statements_in
-from .past_transaction import PastInstruction, PastTransaction, read_transaction, signatures_and_slots
+from .past_transaction import PastTransaction, read_transaction, signatures_and_slots
 from .rpc import HistoryRpc
-
-
-@dataclass(frozen=True, slots=True)
-class ProgramCall:
-    """One instruction of the program. `signers` are the keys whose signatures the precompile checked for it."""
-
-    transaction: str
-    index: int
-    slot: int
-    instruction: PastInstruction
-    signers: tuple[NodeId, ...]
-
-    @property
-    def tag(self) -> int:
-        return self.instruction.data[0]
 
 
 def calls_in(past: PastTransaction, program: bytes) -> list[ProgramCall]:

@@ -31,7 +31,6 @@ from ...protocol.limits.shared import SLOT_MS_UNMEASURED
 from ...protocol.ports.machine import Journal
 from ...protocol.units import JobId, MicroCyx, NodeId, base58
 from ..contracts.errors import ERRORS, PLACE_TAKEN
-from ..contracts.former import is_former
 from ..contracts.instructions import InstructionEncoder, choose_place
 from ..contracts.layout import (
     CONTRACT_BYTES,
@@ -48,6 +47,8 @@ from ..contracts.layout import (
     purse_address,
     registry_address,
 )
+from ..legacy import former_history
+from ..legacy.former import is_former
 from ..limits import (
     BLOCKHASHES_MAX,
     CATCH_UP_TIMEOUT_S,
@@ -66,14 +67,13 @@ from ..runtime.addresses import (
     associated_token_address,
 )
 from ..runtime.sysvars import find_slot_hash
-from . import former_history
+from ..runtime.token import read_token_account
 from .chain_memory import ChainMemory
 from .contract_calls import ContractCalls
 from .finality import wait_until_final
 from .past_transaction import read_transaction
 from .rpc import AccountData, HistoryRpc, RpcBehind, TransactionFault
 from .sender import send_and_confirm
-from .token import read_token_account
 from .transaction import cause_text, instruction_error
 
 log = structlog.get_logger()

@@ -15,21 +15,9 @@ from solders.transaction import VersionedTransaction
 
 from ...protocol.errors import CyxError, RemoteError
 from ...protocol.units import parse_id
+from ..runtime.calls import PastInstruction
 from .rpc import HistoryRpc
 from .transaction import parse_transaction
-
-
-@dataclass(frozen=True, slots=True)
-class PastInstruction:
-    """One instruction, its accounts resolved to addresses."""
-
-    program: bytes
-    accounts: tuple[bytes, ...]
-    data: bytes
-
-    def account(self, index: int) -> bytes:
-        """The address of a role; empty when a failed transaction left it out."""
-        return self.accounts[index] if index < len(self.accounts) else b""
 
 
 @dataclass(frozen=True, slots=True)

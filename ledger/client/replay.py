@@ -15,8 +15,8 @@ from ...protocol.errors import RemoteError
 from ...protocol.units import MicroCyx, NodeId
 from ..contracts import instructions as ours
 from ..contracts.layout import decode_terms
-from . import former_history
-from .contract_calls import ProgramCall
+from ..legacy import former_history
+from ..runtime.calls import ProgramCall
 
 TERMS_AT = 4  # in the data of `start`
 CLAIM_DATA = struct.Struct("<8xII32s")

@@ -10,8 +10,8 @@ from ...protocol.contract.accounts import Config
 from ...protocol.limits.job import RELEASE_LAMPORTS
 from ..client.rpc import Rpc, TransactionFault
 from ..client.sender import send_and_confirm
-from ..contracts.former import convert, is_former
 from ..contracts.layout import CONTRACT_BYTES, CONTRACT_TAG, LAYOUT_VERSION
+from ..legacy.former import convert, is_former
 
 
 async def convert_contracts(rpc: Rpc, payer: Keypair, program: Pubkey, config: Config) -> int:

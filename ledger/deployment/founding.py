@@ -18,13 +18,13 @@ from ...protocol.limits.shared import MICRO
 from ...protocol.units import MicroCyx, NodeId, base58
 from ..client.rpc import Rpc, TransactionFault
 from ..client.sender import LAMPORTS_PER_SIGNATURE, send_and_confirm
-from ..client.token import CYX_DECIMALS, TOKEN_ACCOUNT_BYTES, read_mint
 from ..client.transaction import instruction_error
 from ..contracts.errors import ERRORS
 from ..contracts.instructions import initialise
 from ..contracts.layout import CONFIG_BYTES, LOCAL_PROGRAM_ID, PROGRAM_PATH, PURSE_BYTES, config_address, decode_config
 from ..local.chain import LocalChain
 from ..runtime.addresses import LOCAL_MINT, TOKEN_PROGRAM, local_keypair
+from ..runtime.token import CYX_DECIMALS, TOKEN_ACCOUNT_BYTES, read_mint
 from ..server.direct import DirectRpc
 from .conversion import convert_contracts
 from .deploy import buffer_key, deploy_program, program_data, upgrade_program

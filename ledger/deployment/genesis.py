@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from ...protocol.contract.accounts import Waits
 from ..client.sender import send_and_confirm
-from ..client.token import MINT_BYTES, create_mint
 from ..local.chain import LocalChain
 from ..runtime.addresses import LOCAL_MINT, local_keypair
+from ..runtime.token import MINT_BYTES, create_mint
 from ..server.direct import DirectRpc
 from .founding import found_local
 

@@ -8,9 +8,9 @@ from solders.instruction import Instruction
 from solders.pubkey import Pubkey
 from solders.system_program import TransferParams, transfer
 
-from ..client.token import mint_to
 from ..runtime.addresses import MEMO_PROGRAM, associated_token_address
 from ..runtime.parts import create_associated
+from ..runtime.token import mint_to
 
 
 def grant_instructions(

@@ -12,10 +12,10 @@ from typing import Any
 
 from solders.account import Account
 
-from ..client.token import read_mint, read_token_account
 from ..limits import ACCOUNT_FILTERS_MAX
 from ..local.state import ChainState
 from ..runtime.addresses import TOKEN_PROGRAM
+from ..runtime.token import read_mint, read_token_account
 from .params import INVALID_PARAMS, RpcFault, base58_bytes
 from .values import ENCODINGS, Decimals, account_json
 

@@ -10,10 +10,10 @@ from typing import Any
 from solders.account import Account
 
 from ...protocol.units import base58
-from ..client.token import CYX_DECIMALS, TokenAccount, read_mint, read_token_account
 from ..limits import BASE58_DATA_MAX_BYTES
 from ..local.history import TransactionRecord
 from ..runtime.addresses import TOKEN_PROGRAM
+from ..runtime.token import CYX_DECIMALS, TokenAccount, read_mint, read_token_account
 from .params import INVALID_REQUEST, RpcFault
 
 Json = dict[str, Any]

@@ -30,10 +30,10 @@ from solders.transaction_metadata import FailedTransactionMetadata, SimulatedTra
 from ...protocol.errors import LocalError
 from ...protocol.limits.shared import CLOCK_SKEW_MS, SLOT_HASHES_MAX
 from ..client.policy import Level
-from ..client.token import read_token_account
 from ..client.transaction import TransactionRefused, parse_transaction, transaction_addresses
 from ..limits import BLOCKHASHES_MAX, TRANSACTION_MAX_BYTES
 from ..runtime.addresses import SYSTEM_PROGRAM, TOKEN_PROGRAM, local_keypair
+from ..runtime.token import read_token_account
 from .history import Balances, TokenBalance, TransactionHistory, TransactionRecord, record_of
 from .store import ChainStore
 

@@ -8,13 +8,13 @@ from typing import Any
 from solders.account import Account
 from solders.pubkey import Pubkey
 
-from ..client.token import TokenAccount, read_mint, read_token_account
 from ..json_encoding.accounts import AccountFormat, Filters, decimals_of
 from ..json_encoding.params import INVALID_PARAMS, Params, RpcFault, address
 from ..json_encoding.values import Json, token_amount
 from ..limits import LARGEST_ACCOUNTS_MAX
 from ..local.state import ChainState
 from ..runtime.addresses import TOKEN_PROGRAM
+from ..runtime.token import TokenAccount, read_mint, read_token_account
 
 
 class TokenMethods:

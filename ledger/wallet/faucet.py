@@ -12,11 +12,11 @@ from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import ChainRejected, ChainUnreachable, TransactionUnknown
 from ..client.rpc import FaucetRpc, Rpc
 from ..client.sender import send_and_confirm
-from ..client.token import transfer_tokens as transfer_instruction
 from ..client.transaction import cause_text
 from ..limits import CONFIRM_POLL_MAX_S, CONFIRM_POLL_S, CONFIRM_TIMEOUT_S
 from ..runtime.addresses import MEMO_PROGRAM, associated_token_address
 from ..runtime.parts import create_associated
+from ..runtime.token import transfer_tokens as transfer_instruction
 
 
 async def request_airdrop(rpc: FaucetRpc, address: bytes, lamports: int) -> str:

@@ -15,17 +15,18 @@ from solders.pubkey import Pubkey
 from ...protocol.bounded_dict import BoundedDict
 from ...protocol.contract.accounts import Config, Contract
 from ...protocol.units import NodeId, format_cyx
-from ..client import former_history
-from ..client.contract_calls import ContractCalls, ProgramCall, calls_in
-from ..client.former_history import FINE_FEES, FormerHistory, FormerOutcome
+from ..client.contract_calls import ContractCalls, calls_in
 from ..client.past_transaction import PastTransaction
 from ..client.replay import ReplayedInstruction, replay, started_by
 from ..client.rpc import HistoryRpc
 from ..contracts import instructions as ours
-from ..contracts.former import FORMER_CONTRACT_AT
-from ..contracts.former import FormerInstruction as Former
 from ..contracts.layout import purse_address
+from ..legacy import former_history
+from ..legacy.former import FORMER_CONTRACT_AT
+from ..legacy.former import FormerInstruction as Former
+from ..legacy.former_history import FINE_FEES, FormerHistory, FormerOutcome
 from ..limits import CONTRACTS_CACHED_MAX, TRANSACTIONS_CACHED_MAX
+from ..runtime.calls import ProgramCall
 
 CONTRACT_AT = FORMER_CONTRACT_AT | ours.CONTRACT_AT
 _PAYING = (ours.CLAIM, ours.JUDGE, ours.ACCEPT, ours.CLOSE)

@@ -15,12 +15,13 @@ from ...protocol.errors import LocalError
 from ...protocol.evidence.frozen import protocol3, receipt2, receipt5
 from ...protocol.evidence.receipt import open_receipt
 from ...protocol.units import base58
-from ..client import former_history
-from ..client.contract_calls import ContractCalls, ProgramCall
+from ..client.contract_calls import ContractCalls
 from ..client.ledger import LedgerClient
 from ..client.replay import ReplayedInstruction, replay
 from ..client.rpc import HistoryRpc
 from ..contracts.layout import contract_address
+from ..legacy import former_history
+from ..runtime.calls import ProgramCall
 
 _OPEN = "was started and is open: its worker is paid when it ends"
 

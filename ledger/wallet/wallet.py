@@ -15,8 +15,8 @@ from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import LocalError
 from ...protocol.units import base58, format_cyx, format_sol
 from ..client.rpc import AccountData, Rpc
-from ..client.token import TOKEN_ACCOUNT_BYTES, TokenAccount, read_mint, read_token_account
 from ..runtime.addresses import SYSTEM_PROGRAM, TOKEN_PROGRAM, associated_token_address
+from ..runtime.token import TOKEN_ACCOUNT_BYTES, TokenAccount, read_mint, read_token_account
 from .faucet import transfer_lamports, transfer_tokens
 
 FEE_LAMPORTS = 5_000  # base fee of a transaction with one signature; a priority fee may come on top

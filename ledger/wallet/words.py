@@ -14,16 +14,15 @@ from solders.compute_budget import ID as COMPUTE_BUDGET_PROGRAM
 
 from ...protocol.contract.statements import job_id
 from ...protocol.units import JobId, NodeId, base58, format_cyx, format_sol
-from ..client import first_program, former_history
-from ..client.past_transaction import PastInstruction, PastTransaction
+from ..client.past_transaction import PastTransaction
 from ..client.replay import ACCEPT_DATA, CLAIM_DATA, TERMS_AT
-from ..client.token import MINT_TO, TRANSFER, TRANSFER_CHECKED
 from ..client.transaction import cause_text, instruction_error
 from ..contracts import instructions as ours
 from ..contracts.errors import ERRORS
-from ..contracts.former import FORMER_CONTRACT_AT
-from ..contracts.former import FormerInstruction as Former
 from ..contracts.layout import FIRST_LOCAL_PROGRAM_ID, decode_terms
+from ..legacy import first_program, former_history
+from ..legacy.former import FORMER_CONTRACT_AT
+from ..legacy.former import FormerInstruction as Former
 from ..runtime.addresses import (
     ASSOCIATED_TOKEN_PROGRAM,
     ED25519_PRECOMPILE,
@@ -31,6 +30,8 @@ from ..runtime.addresses import (
     SYSTEM_PROGRAM,
     TOKEN_PROGRAM,
 )
+from ..runtime.calls import PastInstruction
+from ..runtime.token import MINT_TO, TRANSFER, TRANSFER_CHECKED
 from .movements import CONTRACT_AT
 
 _SILENT = {bytes(program) for program in (COMPUTE_BUDGET_PROGRAM, ED25519_PRECOMPILE, MEMO_PROGRAM)}

@@ -7,8 +7,8 @@ from typing import Any
 
 import structlog
 
-from ...ledger.client import first_program
 from ...ledger.client.rpc import Rpc
+from ...ledger.legacy import first_program
 from ...protocol.contract.accounts import Config, Purse
 from ...protocol.limits.shared import MICRO
 from ...protocol.ports.ledger import Ledger

@@ -11,7 +11,7 @@ from solders.pubkey import Pubkey
 
 from contract_world import CLAIM_DEPOSIT, CYX, HOUR, MEMORY_MB, POOL, PROGRAM, refused, signs
 from cyxnode.ledger.contracts import layout
-from cyxnode.ledger.contracts.former import FormerState, as_closed, convert, decode_former, is_former
+from cyxnode.ledger.legacy.former import FormerState, as_closed, convert, decode_former, is_former
 from cyxnode.protocol.contract import instructions as ix
 from cyxnode.protocol.errors import RemoteError
 from former_world import DIGEST, FALSE, OVERLOOKED, RIGHT

@@ -15,8 +15,8 @@ from solders.pubkey import Pubkey
 
 from contract_world import POOL, PROGRAM, World
 from cyxnode.ledger.contracts import errors, instructions, layout
-from cyxnode.ledger.contracts.former import convert
 from cyxnode.ledger.contracts.instructions import initialise
+from cyxnode.ledger.legacy.former import convert
 from cyxnode.ledger.runtime.addresses import program_data_address
 from cyxnode.protocol.contract import instructions as ix
 from cyxnode.protocol.units import Lamports, MicroCyx

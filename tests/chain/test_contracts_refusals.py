@@ -9,7 +9,7 @@ from solders.instruction import Instruction
 
 from contract_world import POOL, PROGRAM, Rejected, World, refused
 from cyxnode.ledger.contracts.errors import ERRORS
-from cyxnode.ledger.contracts.former import FormerInstruction
+from cyxnode.ledger.legacy.former import FormerInstruction
 from cyxnode.protocol.contract import instructions as ix
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.units import Lamports, MicroCyx

@@ -15,7 +15,8 @@ import pytest
 from solders.pubkey import Pubkey
 
 from contract_world import POOL, PROGRAM, World
-from cyxnode.ledger.contracts import errors, former, instructions, layout
+from cyxnode.ledger.contracts import errors, instructions, layout
+from cyxnode.ledger.legacy import former
 from cyxnode.protocol.contract import draw
 from cyxnode.protocol.contract.accounts import Waits
 from cyxnode.protocol.contract.statements import Statement, terms_bytes

@@ -18,11 +18,11 @@ from cyxnode.cli.chain.chain import QUICK
 from cyxnode.cli.network.deploying import deployment_plan
 from cyxnode.cli.network.state import NetworkFolder
 from cyxnode.ledger.client.ledger import LedgerClient
-from cyxnode.ledger.contracts.former import is_former
 from cyxnode.ledger.contracts.layout import CONTRACT_TAG, LOCAL_PROGRAM_ID, PURSE_TAG, purse_address
 from cyxnode.ledger.deployment.founding import program_elf
 from cyxnode.ledger.deployment.genesis import ensure_genesis
 from cyxnode.ledger.deployment.network import DeploymentPlan, deploy_network
+from cyxnode.ledger.legacy.former import is_former
 from cyxnode.ledger.local.chain import LocalChain
 from cyxnode.ledger.private.chain import open_private_chain
 from cyxnode.ledger.private.quotas import MemberLimits

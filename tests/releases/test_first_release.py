@@ -18,20 +18,20 @@ from cyxnode.client.profile import load_key
 from cyxnode.client.requester.job_index import open_job_index
 from cyxnode.client.requester.summary import summarise
 from cyxnode.executor.models.record import NOT_CONVERTED, read_registry, remove_record
-from cyxnode.ledger import journal_migration
-from cyxnode.ledger.client.first_program import LOCAL_PROGRAM
 from cyxnode.ledger.client.ledger import LedgerClient
-from cyxnode.ledger.client.token import read_token_account
 from cyxnode.ledger.contracts.layout import LOCAL_PROGRAM_ID
-from cyxnode.ledger.deployment.first_release import migrate_chain
 from cyxnode.ledger.deployment.founding import program_elf
 from cyxnode.ledger.deployment.genesis import ensure_genesis
 from cyxnode.ledger.deployment.network import DeploymentPlan, deploy_network
 from cyxnode.ledger.identity_journal import open_node_journal
 from cyxnode.ledger.journal import LevelJournal
+from cyxnode.ledger.legacy import journal_migration
+from cyxnode.ledger.legacy.chain_migration import migrate_chain
+from cyxnode.ledger.legacy.first_program import LOCAL_PROGRAM
 from cyxnode.ledger.leveldb_files import read_records
 from cyxnode.ledger.local.chain import LocalChain
 from cyxnode.ledger.runtime.addresses import LOCAL_MINT, TOKEN_PROGRAM, local_keypair
+from cyxnode.ledger.runtime.token import read_token_account
 from cyxnode.ledger.server.direct import DirectRpc
 from cyxnode.node.legacy.models import read_migrated
 from cyxnode.node.models import open_models

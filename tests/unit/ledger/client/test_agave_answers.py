@@ -14,10 +14,10 @@ from cyxnode.ledger.client.json_rpc import JsonRpc
 from cyxnode.ledger.client.past_transaction import read_transaction, signatures_and_slots
 from cyxnode.ledger.client.replay import started_by
 from cyxnode.ledger.client.rpc import Blockhash, RpcBehind, TransactionFault, TransactionStatus
-from cyxnode.ledger.client.token import read_mint, read_token_account
 from cyxnode.ledger.client.transport import HttpResponse
-from cyxnode.ledger.contracts.former import FormerState, decode_former
 from cyxnode.ledger.contracts.layout import CONTRACT_BYTES, CONTRACT_TAG, POOL_AT
+from cyxnode.ledger.legacy.former import FormerState, decode_former
+from cyxnode.ledger.runtime.token import read_mint, read_token_account
 from cyxnode.protocol.errors import RpcRefused
 from cyxnode.protocol.units import base58, parse_id
 

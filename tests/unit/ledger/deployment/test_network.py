@@ -10,12 +10,12 @@ from solders.instruction import AccountMeta, Instruction
 
 from cyxnode.ledger.client.ledger import LedgerClient
 from cyxnode.ledger.client.sender import send_and_confirm
-from cyxnode.ledger.client.token import MINT_BYTES, create_mint, read_mint
 from cyxnode.ledger.deployment.deploy import close_program
 from cyxnode.ledger.deployment.founding import program_elf
 from cyxnode.ledger.deployment.network import DeploymentPlan, NetworkTerms, deploy_network
 from cyxnode.ledger.local.faucet import airdrop
 from cyxnode.ledger.runtime.addresses import TOKEN_PROGRAM
+from cyxnode.ledger.runtime.token import MINT_BYTES, create_mint, read_mint
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import ChainUnreachable, LocalError
 from endpoint_world import connect, public_chain

@@ -9,11 +9,11 @@ from solders.account import Account
 from solders.pubkey import Pubkey
 
 from cyxnode.ledger.client.ledger import LedgerClient
-from cyxnode.ledger.client.token import TOKEN_ACCOUNT_BYTES
 from cyxnode.ledger.contracts.layout import LOCAL_PROGRAM_ID, config_address, vault_address
 from cyxnode.ledger.deployment.genesis import ensure_genesis
 from cyxnode.ledger.local.chain import LocalChain
 from cyxnode.ledger.runtime.addresses import LOCAL_MINT, SYSTEM_PROGRAM, associated_token_address
+from cyxnode.ledger.runtime.token import TOKEN_ACCOUNT_BYTES
 from cyxnode.ledger.server.direct import DirectRpc
 from cyxnode.ledger.wallet.faucet import request_airdrop, request_tokens
 from cyxnode.ledger.wallet.wallet import FEE_LAMPORTS, Payment, pay, plan_lamports, plan_tokens

@@ -11,9 +11,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 from solders.pubkey import Pubkey
 
-from cyxnode.ledger.client.past_transaction import PastInstruction, PastTransaction, decode_transaction
+from cyxnode.ledger.client.past_transaction import PastTransaction, decode_transaction
 from cyxnode.ledger.contracts.instructions import CONVERT, InstructionEncoder
 from cyxnode.ledger.contracts.layout import contract_address, purse_address
+from cyxnode.ledger.runtime.calls import PastInstruction
 from cyxnode.ledger.server.methods import RpcMethods
 from cyxnode.ledger.wallet.history import merged
 from cyxnode.ledger.wallet.words import WalletView, failure, words

@@ -18,9 +18,8 @@ from ...protocol.contract.money import worker_pay
 from ...protocol.contract.statements import job_id
 from ...protocol.errors import RemoteError
 from ...protocol.units import MicroCyx, NodeId
-from ..runtime.parts import meta
-from .instructions import CONVERT
-from .layout import (
+from ..contracts.instructions import CONVERT
+from ..contracts.layout import (
     CONTRACT_BYTES,
     CONTRACT_TAG,
     LAYOUT_VERSION,
@@ -30,6 +29,7 @@ from .layout import (
     first_keys,
     purse_address,
 )
+from ..runtime.parts import meta
 
 FORMER_PREFIX = bytes([CONTRACT_TAG, LAYOUT_VERSION])
 """The first bytes of a former contract, for a memcmp filter at offset 0."""

@@ -12,17 +12,17 @@ from collections import defaultdict
 from collections.abc import Iterable
 from contextlib import suppress
 
-from ..protocol import stored
-from ..protocol.errors import DamagedRecord
-from ..protocol.stored import FIRST_RELEASE
-from ..protocol.units import format_cyx
-from ..scheduler.buyer.log.archived import ArchivedJob
-from ..scheduler.buyer.log.job_log import NUMBER_BYTES, PLACE_BYTES, RECORDS, archive_key
-from ..scheduler.buyer.log.phases import FINAL, JobPhase
-from ..scheduler.contract import events as facts
-from ..scheduler.legacy.first_release import JobEvidence, OldJob
-from ..scheduler.peers import known
-from .contracts.layout import FIRST_LOCAL_PROGRAM_ID
+from ...protocol import stored
+from ...protocol.errors import DamagedRecord
+from ...protocol.stored import FIRST_RELEASE
+from ...protocol.units import format_cyx
+from ...scheduler.buyer.log.archived import ArchivedJob
+from ...scheduler.buyer.log.job_log import NUMBER_BYTES, PLACE_BYTES, RECORDS, archive_key
+from ...scheduler.buyer.log.phases import FINAL, JobPhase
+from ...scheduler.contract import events as facts
+from ...scheduler.legacy.first_release import JobEvidence, OldJob
+from ...scheduler.peers import known
+from ..contracts.layout import FIRST_LOCAL_PROGRAM_ID
 
 FIRST_RELEASE_KEY = b"first-release"  # set in a journal that release 0.1.0 has written
 _FIRST_RELEASE_KEYS = re.compile(rb"peers/\d{5}\Z|kept/|nonce/|open/|run/|signed/")

@@ -9,21 +9,22 @@ no more money, and the migration does not run twice. Everything is one atomic wr
 from __future__ import annotations
 
 import struct
+from collections.abc import Sequence
 from dataclasses import dataclass, field
+from typing import Protocol
 
 import structlog
 from solders.account import Account
+from solders.keypair import Keypair
 from solders.pubkey import Pubkey
 
 from ...protocol.errors import LocalError
 from ...protocol.stored import FIRST_RELEASE
-from ..client import first_program
-from ..client.first_program import LOCAL_PROGRAM, ConfigAccount, JobAccount, NodeAccount
-from ..client.token import TOKEN_ACCOUNT_BYTES
 from ..contracts import layout
-from ..local.chain import LocalChain
-from ..local.store import ChainStore
 from ..runtime.addresses import LOCAL_MINT, TOKEN_PROGRAM, associated_token_address
+from ..runtime.token import TOKEN_ACCOUNT_BYTES
+from . import first_program
+from .first_program import LOCAL_PROGRAM, ConfigAccount, JobAccount, NodeAccount
 
 _TOKEN_AMOUNT_AT = 64
 _TOKEN_STATE_AT = 108
@@ -33,7 +34,23 @@ _STAKE_VAULT = first_program.address(LOCAL_PROGRAM, b"stake_vault")
 _log = structlog.get_logger()
 
 
-def migrate_chain(cluster: LocalChain, store: ChainStore) -> None:
+class _Chain(Protocol):
+    """The part of `LocalChain` that the migration reads."""
+
+    faucet: Keypair
+
+    def account(self, address: bytes, /) -> Account | None: ...
+    def program_accounts(self, program: bytes, /) -> Sequence[tuple[Pubkey, Account]]: ...
+    def rent(self, size: int, /) -> int: ...
+
+
+class _Store(Protocol):
+    """The part of `ChainStore` that the migration writes to."""
+
+    def replace_accounts(self, accounts: dict[Pubkey, Account | None], /, *, backup: bytes) -> None: ...
+
+
+def migrate_chain(cluster: _Chain, store: _Store) -> None:
     """For a chain that has the Config of both programs. Only its store is changed, so load the chain again."""
     accounts = _PendingAccounts(cluster)
     config_address = first_program.address(LOCAL_PROGRAM, b"config")
@@ -84,7 +101,7 @@ def _move_node(accounts: _PendingAccounts, config: ConfigAccount, address: Pubke
 class _PendingAccounts:
     """Changes that are not written yet. Each one moves tokens or lamports, so both supplies stay the same."""
 
-    cluster: LocalChain
+    cluster: _Chain
     changed: dict[Pubkey, Account | None] = field(default_factory=dict)
 
     def get(self, address: Pubkey) -> Account | None:

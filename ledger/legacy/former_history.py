@@ -17,12 +17,11 @@ from ...protocol.contract.accounts import NO_DIGEST, Contract
 from ...protocol.contract.statements import job_id
 from ...protocol.errors import RemoteError
 from ...protocol.units import MicroCyx, NodeId
-from ..contracts.former import FORMER_FEES, FORMER_QUORUM, FORMER_TERMS, decode_former_terms
-from ..contracts.former import FormerInstruction as Former
 from ..contracts.instructions import CONVERT, SEAT
 from ..contracts.layout import purse_address
-from .contract_calls import ProgramCall
-from .past_transaction import PastInstruction
+from ..runtime.calls import PastInstruction, ProgramCall
+from .former import FORMER_FEES, FORMER_QUORUM, FORMER_TERMS, decode_former_terms
+from .former import FormerInstruction as Former
 
 FINE_FEES = 200  # the most that a juror was fined
 _RIGHT = 2

@@ -1,0 +1,1 @@
+"""Reads and migrates the Solana accounts, transactions and journals of earlier releases."""
