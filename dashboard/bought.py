@@ -17,7 +17,7 @@ from ..protocol.limits.shared import MICRO
 from ..protocol.ports.machine import Journal
 from ..scheduler.buyer.log.costs import last_endpoint
 from ..scheduler.buyer.log.job_log import JobLog, numbers_kept, read_job_log
-from ..scheduler.buyer.log.phases import PAID_UNVERIFIED, JobPhase
+from ..scheduler.buyer.log.phases import JobPhase
 from ..scheduler.worker.throughput import PACE
 from .status import JobRow, Spending
 
@@ -149,8 +149,8 @@ def _is_final(told: JobLog) -> bool:
 
 def _events(told: JobLog) -> tuple[tuple[int, str], ...]:
     moves = (
-        (at_ms, _status(phase.value, verified=not cause.startswith(PAID_UNVERIFIED)), cause)
-        for _, at_ms, phase, cause in told.moves[-12:]
+        (at_ms, _status(phase.value, verified=place not in told.unverified_places), cause)
+        for place, at_ms, phase, cause in told.moves[-12:]
     )
     return tuple((at_ms, f"{status}: {cause}" if cause else status) for at_ms, status, cause in moves)
 

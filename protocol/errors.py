@@ -68,6 +68,23 @@ class Refusal(RemoteError):
     """A peer, or the chain, answered no. A request handler raises it to send the text to the asker."""
 
 
+class NotReady(Refusal):
+    """A refusal of a request that came too early. The same request may succeed shortly."""
+
+    WIRE_CODE = "not yet: "
+    """The prefix that marks this refusal on the wire. It is part of the protocol and must never be reworded."""
+
+    def __init__(self, message: str, *, peer: bytes = b"") -> None:
+        super().__init__(self.WIRE_CODE + message, peer=peer)
+
+
+def decode_refusal(text: str, *, peer: bytes = b"") -> Refusal:
+    """Return the error that a refusal's wire form, `str(refusal)`, stands for."""
+    if text.startswith(NotReady.WIRE_CODE):
+        return NotReady(text.removeprefix(NotReady.WIRE_CODE), peer=peer)
+    return Refusal(text, peer=peer)
+
+
 class VersionMismatch(Refusal):
     """A peer speaks another protocol version. It has done nothing wrong and is not penalised."""
 

@@ -58,7 +58,7 @@ SETTLED = (
     Sent("accept", "7" * 88),
     Reached("signed", "64 units"),
     Paid("paid", 1_428_000),
-    Reached("completed", "accepted and paid"),
+    Reached("completed", "accepted and paid", complete=True),
 )
 STATES: dict[str, tuple[JobEvent, ...]] = {
     "draft": (PLACED,),

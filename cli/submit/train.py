@@ -233,7 +233,7 @@ def submit_training(
             return train_team(options, training, record)
         diary = ProgressTracker(lambda share, text: None, record, warns=False)
         result = show_job(options, request, view := JobView(), diary.hear)
-        if not result.is_there and (other := upload_instead(request, result.reason)):
+        if not result.is_there and (other := upload_instead(request, result.unsold_reasons)):
             result = show_job(options, other, view := JobView(), diary.hear)
         result = finish(result, measure=training.measure)
         diary.conclude(result, prepared.order.steps)

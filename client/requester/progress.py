@@ -141,7 +141,7 @@ class JobProgress:
         detail = stage.detail
         if stage.name in ("claimed", "carried", "checkpoint"):
             detail = detail.replace(" units", f" {self.units}")
-        return stage_label(stage.name, detail), detail
+        return stage_label(stage.name, unverified=stage.unverified), detail
 
     def _activity(self, now_s: float) -> str:
         activity = ACTIVITIES[self.stage]

@@ -47,6 +47,8 @@ class Result:
     best_step: int | None = None  # with `best`: the step whose checkpoint `weights` is
     training_loss: Mapping[str, float] = field(default_factory=dict)
     """The first step's loss as `before`, and the mean of the last `after_steps` steps as `after`."""
+    unsold_reasons: tuple[str, ...] = ()
+    """If no node took the job, the codes with which nodes declined it, such as "PRICE" or "GATED"."""
 
     def __post_init__(self) -> None:
         if self.cost_micro_cyx and self.money == Money():  # made by a program that does not know `money`
@@ -85,7 +87,7 @@ def read_result(told: JobLog, files: Mapping[str, str], *, exact: bool = True) -
     metrics = {} if told.worked is None else told.worked[1].metrics.named(ended=True)
     result = Result(
         told.name, told.phase.value, why, told.cost, blobs.get("weights"), tuple(answers), receipt,
-        blobs.get("outputs"), told.account.money, files, metrics,
+        blobs.get("outputs"), told.account.money, files, metrics, unsold_reasons=told.unsold_reasons,
     )  # fmt: skip
     if "weights" not in files:
         return result

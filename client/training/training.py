@@ -63,10 +63,11 @@ class Training:
         return result, jobs
 
     def _run_one(self, client: Client, diary: ProgressTracker) -> Result:
+        job = client.submit(self.request, wait=False)
         try:
-            return follow(client, client.submit(self.request, wait=False), diary)
-        except ExecutionFailed as error:
-            if (other := upload_instead(self.request, str(error))) is None:
+            return follow(client, job, diary)
+        except ExecutionFailed:
+            if (other := upload_instead(self.request, client.result(job).unsold_reasons)) is None:
                 raise
         return follow(client, client.submit(other, wait=False), diary)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Collection
 from dataclasses import replace
 
 import numpy as np
@@ -22,18 +23,17 @@ from ...protocol.envelope.cid import cid_of
 from ...protocol.messages.trade import Reason
 from ...protocol.order import TrainOrder
 from ...scheduler.buyer.request import JobRequest
-from ...scheduler.contract.decline_text import DECLINES
 from .hub_weights import check_upload_size, verified_file
 
 
-def needs_upload(request: JobRequest, reason: str) -> bool:
-    """Whether the job found no worker, for this `reason`, and some node declined only for its lack of access."""
-    return bool(request.order.gated_files) and DECLINES[Reason.GATED].label in reason
+def needs_upload(request: JobRequest, unsold_reasons: Collection[str]) -> bool:
+    """Return whether the job found no worker, and some node declined it for lack of access to its gated model."""
+    return bool(request.order.gated_files) and Reason.GATED.name in unsold_reasons
 
 
-def upload_instead(request: JobRequest, reason: str) -> JobRequest | None:
-    """What to submit after a job that brought nothing for this `reason`, if anything."""
-    return with_weights_uploaded(request) if needs_upload(request, reason) else None
+def upload_instead(request: JobRequest, unsold_reasons: Collection[str]) -> JobRequest | None:
+    """Return the request to submit after a job without a result, or None if uploading would not help."""
+    return with_weights_uploaded(request) if needs_upload(request, unsold_reasons) else None
 
 
 def with_weights_uploaded(request: JobRequest) -> JobRequest:

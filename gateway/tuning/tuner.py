@@ -264,7 +264,7 @@ def _plan(folder: Path) -> str:
 
 def _event(news: News) -> Event:
     if not isinstance(news, Measured):
-        label = stage_label(news.name, news.detail)
+        label = stage_label(news.name, unverified=news.unverified)
         detail = news.detail.replace(" units", " steps")
         return Event(created_at=news.at_ms // 1_000, message=f"{label}: {detail}" if detail else label)
     data = {f"train_{name}": value for name, value in news.batch.items()}

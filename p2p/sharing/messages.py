@@ -4,7 +4,15 @@ from __future__ import annotations
 
 import msgspec
 
-from ...protocol.errors import CyxError, LocalError, PeerUnreachable, Refusal, RemoteError, TransientError
+from ...protocol.errors import (
+    CyxError,
+    LocalError,
+    PeerUnreachable,
+    Refusal,
+    RemoteError,
+    TransientError,
+    decode_refusal,
+)
 from ...protocol.units import NodeId
 
 VERSION = 1
@@ -106,6 +114,8 @@ class HostFailure(msgspec.Struct, frozen=True):
 
     def error(self) -> CyxError:
         kind = _ERRORS[self.kind]
+        if kind is Refusal:
+            return decode_refusal(self.text, peer=self.peer)
         return kind(self.text, peer=self.peer) if issubclass(kind, RemoteError) else kind(self.text)
 
 

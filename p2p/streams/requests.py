@@ -13,7 +13,7 @@ import structlog
 import trio
 
 from ...protocol.causes import shortened
-from ...protocol.errors import CyxError, LocalError, PeerUnreachable, Refusal
+from ...protocol.errors import CyxError, LocalError, PeerUnreachable, Refusal, decode_refusal
 from ...protocol.limits.shared import FRAME_MAX_BYTES, REQUEST_TIMEOUT_S, RESPONSE_MAX_BYTES
 from ...protocol.ports.transport import RequestHandler, Stream
 from ...protocol.units import NodeId, base58
@@ -52,7 +52,7 @@ async def ask(
         if status == _Status.OK:
             return answer
         text = shortened(answer.decode(errors="replace")) if status == _Status.REFUSED else _INTERNAL_TEXT
-        raise Refusal(text, peer=node)
+        raise decode_refusal(text, peer=node)
     raise PeerUnreachable(f"{base58(node)} did not answer {protocol} within {timeout_s:g} s")
 
 

@@ -15,10 +15,9 @@ from ...protocol.limits.job import ENDED_WITHIN_S
 from ...protocol.limits.shared import STATE_MAX_BYTES
 from ...protocol.order import AnyOrder, TrainOrder, decode_order
 from ...protocol.units import Buffer, parse_id
-from ..contract.events import Kept
+from ..contract.events import Kept, Reached, clipped
 from ..contract.instalments import read_claim
 from .funds import Funds
-from .log.phases import ALL_DONE
 from .plan import JobPlan, end_plan
 from .purchase.checkpoints import PaidWork, Save
 from .purchase.purchase import Purchase
@@ -58,9 +57,10 @@ class JobEnding:
             record.trouble("the result is saved and paid; the worker has not closed the contract yet")
         self.fill_curve(work)
         saved = await self._gather_saved(decode_order(work.order), work.paid_claims)
-        ended = record.result(
-            "cancelled" if self.is_cancelled() else "completed", self.why_learnt() or work.claim.ended or ALL_DONE
-        )
+        shortcoming = self.why_learnt() or work.claim.ended
+        stage = "cancelled" if self.is_cancelled() else "completed"
+        record.tell(Reached(stage, clipped(shortcoming or "accepted and paid"), complete=not shortcoming))
+        ended = record.result()
         end_plan(record.journal, record.told.number)
         ended = _bringing(ended, work.result, self.receipts.receipt(work), saved)
         self._keep_for_summary(work, ended.receipt)

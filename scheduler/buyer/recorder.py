@@ -132,7 +132,7 @@ class JobRecorder:
         self.told.add(now_ms, fact)
         if stage:
             log.info("stage", job=self.told.name, stage=stage, detail=detail)
-            self.observe(Stage(stage, now_ms, detail))
+            self.observe(Stage(stage, now_ms, detail, unverified=isinstance(fact, Reached) and fact.unverified))
 
     def stage(self, name: str, detail: str = "") -> None:
         self.tell(Reached(name, clipped(detail)))

@@ -244,6 +244,7 @@ class Stage:
     name: str
     at_ms: int
     detail: str
+    unverified: bool = field(default=False, kw_only=True)  # for the stage "carried": the claim was paid without a jury
 
 
 @dataclass(frozen=True, slots=True)

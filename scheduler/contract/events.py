@@ -63,6 +63,8 @@ class Reached(Fact, frozen=True, tag="reached"):
 
     stage: Word
     detail: Text = ""
+    unverified: bool = False  # for the stage "carried": the claim was paid without a jury
+    complete: bool = False  # for the last stage: the job delivered everything that was ordered
 
 
 class Troubled(Fact, frozen=True, tag="troubled"):

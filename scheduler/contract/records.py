@@ -21,7 +21,7 @@ from ...protocol import stored
 from ...protocol.bounded_dict import BoundedDict
 from ...protocol.contract.accounts import NO_DIGEST, Contract
 from ...protocol.envelope.envelope import Signed
-from ...protocol.errors import LocalError, Refusal
+from ...protocol.errors import LocalError, NotReady, Refusal
 from ...protocol.hub import GATED
 from ...protocol.limits.deal import CONTRACTS_KNOWN_MAX, RESULTS_KEPT_S
 from ...protocol.messages.deal import (
@@ -39,7 +39,6 @@ from ...protocol.units import JobId, NodeId, base58
 from ..data.service import DataService
 from ..wire.protocols import CLAIM_FILE, JUDGED_ORDER
 from ..wire.supervision import supervised
-from ..wire.wire import NOT_YET
 from . import retention
 from .instalments import digest_of, read_claim
 from .watcher import NO_JOB, ContractWatcher
@@ -280,7 +279,7 @@ class ContractStore:
         job = JobId(signed.message.job)
         record = self.get(job)
         if record is None or not record.order or not await self._admits(job, record, signed.sender):
-            raise Refusal(f"{NOT_YET}only the worker and the selected jurors may fetch the order")
+            raise NotReady("only the worker and the selected jurors may fetch the order")
         return OrderAnswer(order=record.order)
 
     async def _give_claim(self, signed: Signed[ClaimRequest]) -> Claimed:
@@ -290,7 +289,7 @@ class ContractStore:
         if record is None or held is None:
             raise Refusal("this node holds no such claim", peer=signed.sender)
         if not await self._may_have(job, record, held, signed.sender):
-            raise Refusal(f"{NOT_YET}the chain does not show that the claim is paid", peer=signed.sender)
+            raise NotReady("the chain does not show that the claim is paid", peer=signed.sender)
         return Claimed(job=job, claim=held.approved, history=held.history or UNSET, former_opinions=record.opinions)
 
 

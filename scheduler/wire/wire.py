@@ -1,6 +1,6 @@
 """Signed messages over a transport: the one place where services seal, open, publish, ask and deliver.
 
-A handler sees only opened envelopes of the kind that it asked for. A refusal that begins with NOT_YET means that the
+A handler sees only opened envelopes of the kind that it asked for. A NotReady refusal means that the
 asker is early: `deliver` and `ask` try again within their time limit, so that parties that are a hop apart in what they
 have seen do not miss one another.
 """
@@ -21,7 +21,7 @@ from ...protocol.bounded_dict import BoundedDict
 from ...protocol.envelope.envelope import Opener, Signed, open_any, open_as, seal
 from ...protocol.envelope.gossip import bundles, check_gossip
 from ...protocol.envelope.identity import KeyPair
-from ...protocol.errors import PeerUnreachable, Refusal, RemoteError
+from ...protocol.errors import NotReady, PeerUnreachable, Refusal, RemoteError
 from ...protocol.limits.shared import (
     GOSSIP_RECORDS_KNOWN_MAX,
     REQUEST_TIMEOUT_S,
@@ -35,7 +35,6 @@ from ...protocol.units import NodeId, base58
 from .supervision import contained
 
 M = TypeVar("M", bound=msgspec.Struct)
-NOT_YET = "not yet: "
 RETRY_FIRST_S = 0.05
 RETRY_LAST_S = 1.0
 PEERS_PATIENCE_S = 1.0
@@ -113,7 +112,7 @@ class Wire:
             try:
                 return await self.transport.request(node, protocol, raw, timeout_s=max(0.05, left))
             except (Refusal, PeerUnreachable) as error:
-                early = isinstance(error, PeerUnreachable) or str(error).startswith(NOT_YET)
+                early = isinstance(error, PeerUnreachable | NotReady)
                 if protocol == PEERS and deadline - trio.current_time() < within_s - PEERS_PATIENCE_S:
                     early = False  # nobody is waited for who may be gone: exchanges come again
                 if not early or trio.current_time() + pause_s >= deadline:

@@ -14,7 +14,7 @@ from msgspec import UNSET
 from ...protocol.causes import shortened
 from ...protocol.contract.accounts import Contract
 from ...protocol.envelope.gossip import job_topic
-from ...protocol.errors import CyxError, Refusal, TransientError
+from ...protocol.errors import CyxError, NotReady, Refusal, TransientError
 from ...protocol.limits.compute import LEARNING_RATE_NANO_MAX
 from ...protocol.limits.deal import ALIVE_INTERVAL_S, MOMENTS_MAX, PROGRESS_LEAST_S, REPORT_S
 from ...protocol.limits.shared import MICRO, STATUS_DIGEST_INTERVAL_MS
@@ -28,7 +28,6 @@ from ..contract.instalments import ClaimedOrder
 from ..contract.watcher import ContractWatcher, log
 from ..wire.protocols import PROGRESS, UPDATE
 from ..wire.supervision import plain_nursery
-from ..wire.wire import NOT_YET
 
 NOTHING = Moment(progress_ppm=0, step=0, epoch=0, batch_micro=(), validation_micro=(), learning_rate_nano=0)
 
@@ -174,5 +173,5 @@ class ProgressReporter:
         try:
             await wire.transport.request(self.contract.requester, UPDATE, wire.seal(update), timeout_s=REPORT_S)
         except CyxError as error:
-            if not isinstance(error, Refusal) or str(error).startswith(NOT_YET):
+            if not isinstance(error, Refusal) or isinstance(error, NotReady):
                 raise TransientError(str(error)) from None

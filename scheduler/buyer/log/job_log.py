@@ -35,10 +35,11 @@ from ...contract.events import (
     Worked,
     stage_of,
 )
+from ...legacy.stage_flags import STORED_COMPLETE, with_stage_flags
 from .account import JobAccount, Limits
 from .archived import ARCHIVED, ArchivedJob
 from .costs import ContractRecord, CostRecords, Settlement, forget_costs, read_costs
-from .phases import ALL_DONE, FINAL, PAID_UNVERIFIED, JobPhase, phase_after
+from .phases import FINAL, JobPhase, phase_after
 
 RECORDS = b"job/"
 BY_ID = b"job-id/"
@@ -65,6 +66,9 @@ class JobLog:
     cause: str = ""
     moves: list[tuple[int, int, JobPhase, str]] = field(default_factory=list)
     """Each phase: place of its record, when, which, and why."""
+    unverified_places: set[int] = field(default_factory=set)
+    """The places of the `moves` in which a claim was paid without a jury."""
+    complete: bool = False  # the job has ended and delivered everything that was ordered
     stages: dict[str, int] = field(default_factory=dict)
     details: dict[str, str] = field(default_factory=dict)  # the latest of each stage under its present name
     bound: Bound | None = None
@@ -78,18 +82,26 @@ class JobLog:
     notes: int = 0
     costs: CostRecords = field(default_factory=CostRecords)  # as of the last `read_costs`
     archived: ArchivedJob | None = None
+    _decline_codes: set[str] = field(default_factory=set)
     _by_facts: dict[bytes, ContractRecord] = field(default_factory=dict)
     """What the facts say of each contract. It stands in where an earlier release kept no record of the cost."""
 
     @property
     def shortcoming(self) -> str:
         """Why a job that has ended brought less than was ordered; empty when it did not."""
-        return "" if self.cause == ALL_DONE else self.cause
+        return "" if self.complete else self.cause
 
     @property
     def unverified(self) -> bool:
         """Whether an instalment was paid without a jury."""
-        return any(cause.startswith(PAID_UNVERIFIED) for _, _, _, cause in self.moves)
+        return bool(self.unverified_places)
+
+    @property
+    def unsold_reasons(self) -> tuple[str, ...]:
+        """The codes with which nodes declined the job, if it ended unsold."""
+        if self.phase is not JobPhase.UNSOLD:
+            return ()
+        return tuple(sorted({_code(decline) for decline in self.declines.values()}))
 
     @property
     def cost(self) -> int | None:
@@ -149,13 +161,17 @@ class JobLog:
     def write(self, at_ms: int, fact: JobEvent) -> None:
         """Append a record, or write over the last progress. Of what may come again and again JOB_LOG_NOTES_MAX are
         kept, and the reader can tell. LocalError when the disk is full."""
-        if isinstance(fact, Troubled | Declined) and self.shortened:
+        if isinstance(fact, Troubled | Declined) and self.shortened and not self._has_new_code(fact):
             return
         if isinstance(fact, Named):
             self.journal.note(BY_ID + fact.job, self.number.to_bytes(NUMBER_BYTES, "big"))
         place = 0 if isinstance(fact, Worked) else self.place + 1
         write = self.journal.put if self.needs(fact) else self.journal.note
         write(_prefix(self.number) + place.to_bytes(PLACE_BYTES, "big"), stored.encode(Record(at_ms, fact)))
+
+    def _has_new_code(self, event: JobEvent) -> bool:
+        """Return whether this is the first decline with its code, which `unsold_reasons` must not miss."""
+        return isinstance(event, Declined) and _code(event) not in self._decline_codes
 
     def add(self, at_ms: int, fact: JobEvent, place: int | None = None) -> None:
         self.place = max(self.place, place if place is not None else self.place + (not isinstance(fact, Worked)))
@@ -178,6 +194,7 @@ class JobLog:
                 return
             case Declined():
                 self.declines[fact.node] = fact
+                self._decline_codes.add(_code(fact))
             case Kept(what="opinion"):
                 self.opinions[fact.by] = fact.raw
             case Kept():
@@ -197,6 +214,10 @@ class JobLog:
             self.since_ms = at_ms
             self.cause = detail
             self.moves.append((self.place, at_ms, phase, detail))
+            if isinstance(fact, Reached):
+                self.complete = fact.complete
+                if fact.unverified:
+                    self.unverified_places.add(self.place)
         if self.jobs:
             self._follow_contract(self.jobs[-1].job, fact)
 
@@ -205,6 +226,7 @@ class JobLog:
         self.phase = archived.phase
         self.since_ms = archived.since_ms
         self.cause = archived.cause
+        self.complete = archived.cause == STORED_COMPLETE
         for job in (named.job for named in self.jobs):
             if archived.cost is None:
                 self._by_facts[job] = ContractRecord(job=job, status="unknown")
@@ -269,7 +291,7 @@ def read_job_log(journal: Journal, number: int) -> JobLog | None:
         place = int.from_bytes(key[-PLACE_BYTES:], "big")
         try:
             record = stored.decode(value, Record, "a record of a job")
-            log.add(record.at_ms, record.fact, place)
+            log.add(record.at_ms, with_stage_flags(record.fact), place)
         except DamagedRecord:
             log.damaged += 1
             log.place = max(log.place, place)
@@ -309,6 +331,10 @@ def numbers_named(journal: Journal, prefix: str) -> dict[str, int]:
 
 def archive_key(number: int) -> bytes:
     return ARCHIVED + number.to_bytes(NUMBER_BYTES, "big")
+
+
+def _code(decline: Declined) -> str:
+    return decline.code or decline.reason
 
 
 def _number(value: bytes | None) -> int:

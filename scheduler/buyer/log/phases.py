@@ -19,8 +19,6 @@ class JobPhase(Enum):
     CANCELLED = "cancelled"
 
 
-ALL_DONE = "accepted and paid"  # why a job has ended that has brought all that was ordered
-PAID_UNVERIFIED = "the claim was paid unverified"  # how such a "carried" stage begins in stored job logs
 _LOOKING = {JobPhase.QUEUED, JobPhase.AWARDED}
 _BOUND = {JobPhase.RUNNING, JobPhase.CLAIMED, JobPhase.CARRIED, JobPhase.OBJECTED}
 _OPEN = {JobPhase.DRAFT} | _LOOKING | _BOUND
@@ -52,9 +50,9 @@ _LABELS = {
 """What is shown for stages whose stored names are not standard terms."""
 
 
-def stage_label(stage: str, detail: str) -> str:
+def stage_label(stage: str, *, unverified: bool) -> str:
     """What a stage is called for a person."""
-    return "paid" if detail.startswith(PAID_UNVERIFIED) else _LABELS.get(stage, stage)
+    return "paid" if unverified else _LABELS.get(stage, stage)
 
 
 def phase_after(phase: JobPhase, stage: str) -> JobPhase | None:

@@ -26,11 +26,10 @@ from ....protocol.limits.job import ENDED_WITHIN_S, REST_AGAIN_S
 from ....protocol.messages.deal import Opinion, Update
 from ....protocol.order import decode_order
 from ....protocol.units import JobId, NodeId, base58
-from ...contract.events import ending
+from ...contract.events import Reached, ending
 from ...contract.records import ContractStore
 from ...contract.watcher import FollowedContract, backoff
 from ...wire.supervision import plain_nursery
-from ..log.phases import PAID_UNVERIFIED
 from .awake import AwakeClock
 from .checkpoints import PaidWork, ResultLost, ResultUnavailable, Save, fetch_paid_work, holders
 from .monitor import WorkerMonitor
@@ -171,8 +170,9 @@ class Purchase:
         self._records.update(job, contract=new)
         if new.result != old.result:
             jurors = "1 juror" if len(new.signers) == 1 else f"{len(new.signers)} jurors"
-            said = f"{jurors} approved the claim" if new.signers else PAID_UNVERIFIED
-            chain.reached(job, "carried", f"{said}: {units_text(self._kind, new.paid_units, new.terms)}")
+            said = f"{jurors} approved the claim" if new.signers else "the claim was paid unverified"
+            detail = f"{said}: {units_text(self._kind, new.paid_units, new.terms)}"
+            chain.tell(job, Reached("carried", detail, unverified=not new.signers))
             self._said = ""
             self.opinions = {}
         if claim is not None and new.claims != old.claims:

@@ -8,7 +8,7 @@ import trio
 
 from ....protocol.contract.accounts import Contract
 from ....protocol.envelope.envelope import Signed
-from ....protocol.errors import Refusal
+from ....protocol.errors import NotReady, Refusal
 from ....protocol.evidence.receipt import NEWEST
 from ....protocol.limits.deal import CONTRACT_READ_S
 from ....protocol.limits.trade import VOID_SLOTS
@@ -19,7 +19,6 @@ from ...contract.records import ContractStore
 from ...contract.watcher import ContractWatcher
 from ...wire.protocols import PROGRESS, UPDATE
 from ...wire.supervision import supervised
-from ...wire.wire import NOT_YET
 from .checkpoints import Save
 from .purchase import JobRules, Purchase
 
@@ -104,7 +103,7 @@ class Purchases:
     def _of_worker(self, signed: Signed[Message], job: bytes) -> Purchase:
         purchase = self.running.get(JobId(job))
         if purchase is None and self.chain.party.journal.get(FOR_SALE + job):
-            raise Refusal(f"{NOT_YET}this node has not seen the contract start", peer=signed.sender)
+            raise NotReady("this node has not seen the contract start", peer=signed.sender)
         if purchase is None or purchase.contract.worker != signed.sender:
             raise Refusal("the sender is not the worker of this contract", peer=signed.sender)
         return purchase

@@ -21,7 +21,6 @@ from cyxnode.executor.device.gpus import GpuReading
 from cyxnode.ledger.identity_journal import open_buyer_journal
 from cyxnode.protocol.slots import SlotStatus
 from cyxnode.scheduler.buyer.log.job_log import begin_job_log
-from cyxnode.scheduler.buyer.log.phases import PAID_UNVERIFIED
 from cyxnode.scheduler.contract.events import Bound, Kept, Named, Placed, Reached
 
 HOSTILE = "\x1b[2J\x9b<img src=x>[red]"
@@ -109,14 +108,19 @@ def test_a_gpu_slot_gets_the_sensors_of_its_own_gpu(monkeypatch):
     assert "0" not in gpus_by_id(gpus, ["GPU-a", "GPU-b"]), "CUDA may number them otherwise"
 
 
-@pytest.mark.parametrize(("cause", "status"), [(PAID_UNVERIFIED, "paid"), ("2 jurors approved the claim", "verified")])
+@pytest.mark.parametrize(("cause", "status"), [("any wording", "paid"), ("2 jurors approved the claim", "verified")])
 def test_only_a_claim_that_jurors_approved_is_called_verified(tmp_path, cause, status):
     journal = open_buyer_journal(tmp_path / "journal")
     told, job = begin_job_log(journal), bytes(32)
     placed = Placed(kind="train", what="training", price_limit=1, results="")
     announced = placed, Named(genesis=job, program=job, job=job), Reached("announced", "")
     votes = [Kept(what="opinion", by=job, raw=b"vote")] * (status == "verified")
-    for fact in (*announced, Bound(worker=job, price=1, deadline_ms=0), *votes, Reached("carried", cause)):
+    for fact in (
+        *announced,
+        Bound(worker=job, price=1, deadline_ms=0),
+        *votes,
+        Reached("carried", cause, unverified=not votes),
+    ):
         told.write(1, fact)
         told.add(1, fact)
     jobs = BoughtJobs(tmp_path)

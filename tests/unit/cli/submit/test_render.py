@@ -14,7 +14,6 @@ from rich.console import Console
 from cyxnode.cli.submit.prices import show_estimate
 from cyxnode.cli.submit.render import JobView, show_waterfall, waterfall
 from cyxnode.client.requester.estimate import NO_PROVIDER, Estimate
-from cyxnode.scheduler.buyer.log.phases import PAID_UNVERIFIED
 from cyxnode.scheduler.buyer.request import Measured, Stage
 from cyxnode.scheduler.buyer.terms import JobTerms
 
@@ -38,8 +37,8 @@ def test_later_instalments_are_one_bar() -> None:
 
 async def test_an_unverified_claim_is_not_called_approved() -> None:
     view = JobView(Console(file=(text := io.StringIO()), width=200))
-    for detail in (PAID_UNVERIFIED, "2 jurors approved the claim"):
-        view.observe(Stage("carried", 0, detail))
+    for unverified in (True, False):
+        view.observe(Stage("carried", 0, "any wording", unverified=unverified))
     assert [line.split()[2] for line in text.getvalue().splitlines()] == ["paid", "approved"]
 
 

@@ -267,8 +267,8 @@ def test_a_gated_model_is_uploaded_in_its_stored_type_and_trains_alike(hub, monk
     hub.gated["me/plain"] = "granted"
     monkeypatch.setenv("HF_TOKEN", "granted")
     wish = prepare_request(job_of(shapes()))
-    assert needs_upload(wish, "no node bid (2 nodes short of memory, 1 node without access to the gated model)")
-    assert not needs_upload(wish, "no node bid (3 nodes too expensive)")
+    assert needs_upload(wish, ("GATED", "MEMORY"))
+    assert not needs_upload(wish, ("PRICE",))
     uploaded = with_weights_uploaded(wish)
     assert "no node with access to me/plain took the job: downloading its 1" in capsys.readouterr().err
     assert not uploaded.order.hub_files and not uploaded.access_key

@@ -1,0 +1,20 @@
+"""Derives the flags of a stage from its text, which is all that releases up to 0.4.0 stored."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from ..contract.events import JobEvent, Reached
+
+# These are the texts in users' journals. They stay as they are when today's messages are reworded.
+STORED_COMPLETE = "accepted and paid"
+_STORED_UNVERIFIED_PREFIX = "the claim was paid unverified"
+
+
+def with_stage_flags(event: JobEvent) -> JobEvent:
+    """Return a stored event with the flags that its text implies."""
+    if isinstance(event, Reached) and event.detail == STORED_COMPLETE:
+        return replace(event, complete=True)
+    if isinstance(event, Reached) and event.detail.startswith(_STORED_UNVERIFIED_PREFIX):
+        return replace(event, unverified=True)
+    return event

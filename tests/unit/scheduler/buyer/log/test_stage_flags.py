@@ -1,0 +1,39 @@
+"""A job's outcome is read from fields, so the wording of its messages does not matter."""
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+
+from chronicles import CARRIED, CLAIMED, QUEUED, TROUBLED, told, write
+from cyxnode.client.requester.result import read_result
+from cyxnode.ledger.journal import MemoryJournal
+from cyxnode.protocol.limits.job import JOB_LOG_NOTES_MAX
+from cyxnode.scheduler.buyer.log.job_log import RECORDS, read_job_log
+from cyxnode.scheduler.contract.events import Declined, Reached
+
+
+@pytest.mark.parametrize("flag", [True, False])
+def test_flags_decide_whatever_the_wording(flag):
+    assert told((*CLAIMED, Reached("carried", "reworded", unverified=flag))).unverified == flag
+    assert told((*CARRIED, Reached("completed", "reworded", complete=flag))).shortcoming == ("" if flag else "reworded")
+
+
+def test_records_without_flags_are_read_as_before():
+    journal = MemoryJournal()
+    payment = Reached("carried", "the claim was paid unverified: 64 of 64 units")
+    number = write(journal, (*CLAIMED, payment, Reached("completed", "accepted and paid")))
+    for key, value in list(journal.items(RECORDS))[-2:]:
+        record = msgspec.msgpack.decode(value)
+        del record["fact"]["unverified"], record["fact"]["complete"]
+        journal.put(key, msgspec.msgpack.encode(record))
+    job_log = read_job_log(journal, number)
+    assert job_log.ended and job_log.unverified and not job_log.shortcoming
+
+
+@pytest.mark.parametrize("notes", [0, JOB_LOG_NOTES_MAX])
+@pytest.mark.parametrize(("reason", "code"), [("GATED", ""), ("PASSED OVER", "GATED")])
+@pytest.mark.parametrize(("stage", "expected"), [("unsold", ("BUSY", "GATED", "PRICE")), ("cancelled", ())])
+def test_only_an_unsold_job_lists_its_decline_codes(notes, reason, code, stage, expected):
+    events = (*QUEUED, *[TROUBLED] * notes, Declined(bytes(32), reason, "reworded", code), Reached(stage, "reworded"))
+    assert read_result(told(events), {}).unsold_reasons == expected
