@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import math
 from collections import deque
 from contextlib import ExitStack
 from unittest.mock import patch
@@ -19,7 +20,9 @@ from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.trainer import Trainer
 from cyxnode.executor.training.trial import try_training
 from cyxnode.protocol.errors import DeviceFailed
-from cyxnode.protocol.tree import STATE, Part, PartHashes, ShownState
+from cyxnode.protocol.evidence.slices import open_slices
+from cyxnode.protocol.tree import STATE, Part, PartHashes, ShownState, part_hash
+from training_orders import result_of
 
 GPU = torch.device("cuda", 0)
 STEPS = 4  # so that the worker captures a CUDA graph
@@ -35,11 +38,28 @@ def trial(compute):
 
 
 def juror(compute):
-    """Judges a whole step that it doubts to the end, and so makes each kind of run at least once."""
-    compare, attempt, runs, shown = rule._compare, Computation.attempt, [], None
+    """Judge a step from whole states, whatever their size."""
+    _judge_with_doubt(compute, sliced_from_bytes=math.inf)
+
+
+def sampling_juror(compute):
+    """Judge a step from sampled slices, and then from whole states, as a juror does when the sample does not pass."""
+    queries = _judge_with_doubt(compute, sliced_from_bytes=0)
+    assert any(query.slices for query in queries), "the juror asked for no slices"
+
+
+def _judge_with_doubt(compute, sliced_from_bytes):
+    """Judge a step that fails every comparison, so that each kind of recomputation runs. Return the juror's queries."""
+    compare = rule._compare
+    attempt = Computation.attempt
+    runs = []
+    queries = []
+    shown = None
     with ExitStack() as stack:
         for replaced in (
             patch.object(ShownState, "check"),  # without numbers there are no hashes
+            patch("cyxnode.executor.judging.juror.SLICED_FROM_BYTES", sliced_from_bytes),
+            patch.object(PartHashes, "of", lambda _, part: part_hash(_zeros(compute, part))),
             patch.object(Computation, "attempt", lambda *args: runs.append(None) or attempt(*args)),
             patch.object(rule, "_compare", lambda *args: compare(*args) and StepFinding(2.0)),
             patch.object(bf16_tolerance._RoundingError, "excess", lambda _, found: np.full_like(found, 2.0)),
@@ -49,15 +69,27 @@ def juror(compute):
         judging = judge_units(compute, ClaimedSteps(compute.order, bytes(32), STEPS, ""), [2], seed=0)
         try:
             while True:
-                ask = judging.send(shown)
-                shown = ask and _zeros(compute, ask.parts)
-        except StopIteration:
-            assert len(runs) >= 5, "it has stopped early"
+                query = judging.send(shown)
+                shown = None
+                if query:
+                    queries.append(query)
+                    shown = _show_zeros(compute, query)
+        except StopIteration as stop:
+            passes = 1 + any(query.slices for query in queries)
+            assert len(runs) >= 5 * passes, f"the juror stopped after {len(runs)} recomputations: {stop.value}"
+    return queries
 
 
-def _zeros(compute, parts):
-    size = {part: compute.layout.part_bytes(part if part in STATE else Part.WEIGHTS) for part in parts}
-    data = {part: msgspec.msgpack.encode([]) if part is Part.SIDES else bytes(size[part]) for part in parts}
+def _zeros(compute, part):
+    if part is Part.SIDES:
+        return msgspec.msgpack.encode([])
+    return bytes(compute.layout.part_bytes(part if part in STATE else Part.WEIGHTS))
+
+
+def _show_zeros(compute, query):
+    data = {part: _zeros(compute, part) for part in query.parts}
+    if query.slices:
+        data = {part: result_of(open_slices(zeros, query.slices)) for part, zeros in data.items()}
     return ShownState(data, PartHashes(*[bytes(32)] * 4), ())
 
 

@@ -60,12 +60,12 @@ def measure() -> dict[str, object]:
     configure_environment()
     pin_torch()
     from cyxnode.executor.steps.order import memory_bytes
-    from vram_peaks import juror, peaks, trial, worker
+    from vram_peaks import juror, peaks, sampling_juror, trial, worker
 
     jobs: dict[str, dict[str, float]] = {}
     for name, checked in orders():
         announced = memory_bytes(checked)
-        found = {role.__name__: peaks(checked, role, announced) for role in (worker, trial, juror)}
+        found = {role.__name__: peaks(checked, role, announced) for role in (worker, trial, juror, sampling_juror)}
         sizes = {"announced": announced, **{role: reserved for role, (reserved, _) in found.items()}}
         sizes |= dict(zip(("peak", "allocated"), map(max, *found.values()), strict=True))
         jobs[name] = {f"{key}_gb": round(size / 1e9, 2) for key, size in sizes.items()}

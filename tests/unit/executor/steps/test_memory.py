@@ -18,7 +18,7 @@ from cyxnode.executor.device.determinism import configure_environment, pin_torch
 configure_environment()
 pin_torch()
 from finetuning_parts.shapes import MODELS, lora_order
-from vram_peaks import juror, peaks, trial, worker
+from vram_peaks import juror, peaks, sampling_juror, trial, worker
 
 from cyxnode.executor.steps.order import memory_bytes
 
@@ -26,7 +26,7 @@ config = MODELS["Llama 3.2 1B"]
 config.num_hidden_layers = 3
 checked = lora_order(config, 1, 4_096, "bf16", "nf4")
 announced = memory_bytes(checked)
-print(json.dumps([announced, *(peaks(checked, role, announced) for role in (worker, trial, juror))]))
+print(json.dumps([announced, *(peaks(checked, role, announced) for role in (worker, trial, juror, sampling_juror))]))
 """
 
 
