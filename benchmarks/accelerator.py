@@ -19,6 +19,7 @@ from pathlib import Path
 from unittest.mock import patch
 
 import torch
+from reporting.store import store_result
 from workloads import models
 from workloads.loops import order_for, plain_loop
 
@@ -107,6 +108,7 @@ def main() -> int:
             figures[label] = measure(name, precision, device)
             if not options.json:
                 print(label, *(f"{key} {value}" for key, value in figures[label].items()), sep="  ", flush=True)
+    store_result("accelerator", figures)
     if options.json:
         print(json.dumps(figures, indent=2))
     return int(not all(map(within_limits, figures.values())))

@@ -26,6 +26,7 @@ from typing import Any, TextIO
 import torch
 from architectures import attention, layers, losses, oddities
 from architectures.catalogue import ARCHITECTURES, CHANGED, Maker
+from reporting.store import store_result
 from torch import Tensor, nn
 
 from cyxnode.executor.program.calls import GraphRunner
@@ -149,6 +150,7 @@ def main() -> int:
             _show(outcome, sys.stderr if arguments.json else sys.stdout)
     covered = [one for one in outcomes if one.result in ("as it is", "changed")]
     passed = len(covered) >= COVERED_MIN * len(outcomes)
+    store_result("coverage", _report(outcomes, passed), only=arguments.only)
     if arguments.json:
         print(json.dumps(_report(outcomes, passed), indent=1))
     else:

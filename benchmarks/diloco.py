@@ -16,6 +16,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import torch
+from reporting.store import store_result
 from torch import nn
 
 import cyxnode
@@ -59,6 +60,7 @@ def main() -> int:
             job = job_of(name)
             found[name] = {"one_node": accuracy(job), "four_nodes": accuracy(job, nodes=NODES)}
             print(name, found[name], file=sys.stderr if arguments.json else sys.stdout, flush=True)
+    store_result("diloco", found)
     if arguments.json:
         print(json.dumps(found, indent=1))
     within = [name for name, one in found.items() if one["one_node"] - one["four_nodes"] <= GAP_MAX]

@@ -18,6 +18,7 @@ from typing import Any
 
 import numpy as np
 import torch
+from reporting.store import changed_options, store_result
 from torch import Tensor, nn
 
 from cyxnode.executor.device.determinism import pin_torch
@@ -112,6 +113,7 @@ def main() -> int:
             found[name] = measure(make, options.pixels)
             if not options.json:
                 print(f"{name:12} " + "  ".join(f"{key} {value:.2g}" for key, value in found[name].items()), flush=True)
+    store_result("edges", found, **changed_options(parser, options, "pixels"))
     if options.json:
         print(json.dumps(found, indent=1))
     return int(any(one["settled"] > NOISE_MAX for one in found.values()))

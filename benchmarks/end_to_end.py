@@ -15,6 +15,8 @@ from contextlib import redirect_stdout
 from importlib import import_module
 from pathlib import Path
 
+from reporting.store import store_result
+
 PARTS = ("whole_job", "real_steps", "claim_cost", "large_data", "roofline")
 LIMITS = {
     "job_of_trl": 2.5,
@@ -40,6 +42,7 @@ def main() -> int:
         for part in options.only:
             figures |= import_module(f"finetuning_parts.{part}").measure()
     figures = {name: round(value, 3) for name, value in figures.items()}
+    store_result("end_to_end", figures)
     if options.json:
         print(json.dumps(figures, indent=2))
     else:

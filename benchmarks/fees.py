@@ -23,6 +23,7 @@ from dataclasses import replace
 import structlog
 import trio
 import trio.testing
+from reporting.store import changed_options, store_result
 
 from cyxnode.protocol.contract.pools import PROGRAM_POOLS
 from cyxnode.protocol.limits.shared import MICRO
@@ -107,6 +108,7 @@ def main() -> int:
     if unknown := set(options.names) - STEP_MS.keys():
         parser.error(f"unknown jobs: {', '.join(sorted(unknown))}")
     found = measure_all(options.names or STEP_MS, options.minutes, options.gpus)
+    store_result("fees", found, **changed_options(parser, options, "minutes", "gpus"))
     if options.json:
         print(json.dumps(found))
     for name, one in {} if options.json else found.items():

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from finetuning_parts import memory, tokens, trl_time
+from reporting.store import store_result
 
 HERE = Path(__file__).parent
 LIMITS = {
@@ -71,6 +72,7 @@ def main() -> int:
     figures = {key: value for name in options.only for key, value in PARTS[name]().items()}
     if options.cards:
         figures["cards"] = memory.cards()
+    store_result("finetuning", figures)
     if options.json:
         print(json.dumps(figures, indent=2))
     else:

@@ -19,6 +19,7 @@ from typing import Any
 import httpx
 import psutil
 import trio
+from reporting.store import store_result
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
 
@@ -165,6 +166,7 @@ def main() -> int:
     found["load_average_1min"] = psutil.getloadavg()[0]
     missed = [name for name, bound in MOST.items() if found[name] > bound]
     missed += [name for name, bound in LEAST.items() if found[name] < bound]
+    store_result("gateway", found)
     if options.json:
         print(json.dumps(found, indent=1))
     else:

@@ -29,6 +29,8 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 
+from reporting.store import store_result
+
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
 
 from commands import LOGGED, job_file, ready_line, started, until
@@ -165,6 +167,7 @@ def main() -> int:
         with ExitStack() as stack:
             found = figures[name](Group(folder, stack))
         print(json.dumps({"figure": name, **found, "load_average_1min": round(os.getloadavg()[0], 1)}, indent=1))
+        store_result("groups", {name: found})
         met &= found["met"]
         if found["met"] and not options.keep:
             shutil.rmtree(folder)

@@ -23,6 +23,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, TypeVar
 
+from reporting.store import store_result
+
 sys.path.append(str(Path(__file__).parents[1] / "tests"))
 
 import numpy as np
@@ -310,6 +312,7 @@ def main() -> int:
         os.execve(sys.executable, [sys.executable, *sys.argv], {**os.environ, **ENVIRONMENT})
     figures = trio.run(measure, options.trials, options.repetitions, options.sandbox)
     figures["misses"] = misses(figures)
+    store_result("inference", figures)
     print(json.dumps(figures, indent=2, ensure_ascii=False) if options.json else readable(figures))
     return int(bool(figures["misses"]))
 

@@ -26,6 +26,7 @@ import torch
 from calibration.families import FAMILIES
 from calibration.jobs import CPU, Job, Plan, batch_judge, cheated_outputs, load_predictions, outcome_of
 from calibration.workers import JUROR, MACHINES
+from reporting.store import store_result
 
 from cyxnode.executor.device.determinism import pin_torch
 from cyxnode.executor.judging import bf16_tolerance
@@ -170,6 +171,7 @@ def main() -> int:
         **found,
         "passed": not slashed and not paid,
     }
+    store_result(f"precision_{arguments.jobs}", report, only=arguments.only)
     if arguments.json:
         print(json.dumps(report, indent=1))
     else:

@@ -17,6 +17,7 @@ from collections.abc import Sequence
 from typing import Any
 
 import trio
+from reporting.store import store_result
 
 from cyxnode.ledger.client.ledger import LedgerClient
 from cyxnode.ledger.client.policy import SendPolicy
@@ -144,8 +145,10 @@ async def measure() -> dict[str, Any]:
 def main() -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--json", action="store_true")
+    options = parser.parse_args()
     found = trio.run(measure)
-    if parser.parse_args().json:
+    store_result("program", found)
+    if options.json:
         print(json.dumps(found, indent=1))
     else:
         print("| transaction | bytes | compute units | lamports |\n|---|---|---|---|")

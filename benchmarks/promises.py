@@ -26,6 +26,7 @@ from statistics import mean, stdev
 from typing import Any
 
 import fees
+from reporting.store import store_result
 
 from cyxnode.simulation.cheaters.recruiting import CHEATS, drawn
 from cyxnode.simulation.plan import TOKEN_CHEATS, JurorVanishes, Plan, schedule
@@ -145,6 +146,7 @@ def main() -> int:
         found[name] |= {"cpu_seconds": round(sum(spent_s))} if spent_s else {}
         if not options.json:
             print(name, *(f"  {key}: {value}" for key, value in found[name].items()), sep="\n", flush=True)
+    store_result("promises", found, cheat=options.cheat, job=options.job)
     if options.json:
         print(json.dumps(found))
     return int(not all(one["met"] for one in found.values()))

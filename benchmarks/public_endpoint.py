@@ -24,7 +24,7 @@ from typing import Any
 
 import httpx2
 import trio
-from first_job import costs
+from reporting.store import changed_options, store_result
 from solders.pubkey import Pubkey
 
 from cyxnode.cli.demo.examples import example_order
@@ -52,6 +52,14 @@ def say(line: str) -> None:
     print(line, file=sys.stderr, flush=True)
 
 
+def job_overhead(timeline_ms: dict[str, int]) -> dict[str, int]:
+    """Return the time from announcement to payment without the trial and the work, or nothing for an unpaid job."""
+    if not {"announced", "awarded", "started", "claimed", "paid"} <= timeline_ms.keys():
+        return {}
+    computing_ms = timeline_ms["claimed"] - timeline_ms["awarded"]
+    return {"overhead_ms": timeline_ms["paid"] - timeline_ms["announced"] - computing_ms}
+
+
 async def submit(network: DemoNetwork, buyer: str, jobs: list[Job], count: int) -> None:
     """Run `count` jobs of one buyer, one after another, and add their outcomes to `jobs`."""
     command = [sys.executable, "-m", "cyxnode.cli.main", "submit", "train", str(example_order()), "--json"]
@@ -60,7 +68,7 @@ async def submit(network: DemoNetwork, buyer: str, jobs: list[Job], count: int) 
         with (network.home / f"{buyer}.log").open("ab") as log:
             ended = await trio.run_process(command, capture_stdout=True, stderr=log, check=False)
         job = json.loads(ended.stdout) if ended.stdout.strip() else {"status": f"exit code {ended.returncode}"}
-        jobs.append(job | costs(job.get("timeline_ms", {})))
+        jobs.append(job | job_overhead(job.get("timeline_ms", {})))
         say(f"{buyer:10} {job['status']:10} overhead {jobs[-1].get('overhead_ms', '-')} ms")
 
 
@@ -160,6 +168,7 @@ def main() -> int:
     configure_logs("error", "console")
     home = Path(tempfile.mkdtemp(prefix="cyxnode-bench-"))
     found = trio.run(measure, home, options)
+    store_result("public_endpoint", found, **changed_options(parser, options, "endpoint", "nodes", "at_once"))
     print(json.dumps(found, indent=1))
     if found["paid_exactly_once"] == options.jobs and not found["http_429"]:
         shutil.rmtree(home)

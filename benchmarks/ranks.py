@@ -25,6 +25,7 @@ from functools import partial
 
 import torch
 import trio
+from reporting.store import changed_options, store_result
 from torch import distributed as dist
 from torch.multiprocessing.spawn import spawn
 from torch.nn.parallel import DistributedDataParallel
@@ -172,6 +173,7 @@ def main() -> int:
     options = parser.parse_args()
     configure_environment()  # the plain loop's processes inherit a worker's threads, instruction set and allocator
     figures = trio.run(measure, options)
+    store_result("ranks", figures, **changed_options(parser, options, "device", "ranks", "short"))
     if options.json:
         print(json.dumps({**figures, "limit": LIMIT, "load_average_1min": os.getloadavg()[0]}, indent=2))
     return int(any(one["ratio"] < LIMIT for one in figures.values()))

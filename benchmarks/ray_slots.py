@@ -21,6 +21,7 @@ from pathlib import Path
 from statistics import median
 
 import trio
+from reporting.store import store_result
 from torch import nn
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
@@ -110,9 +111,11 @@ def main() -> int:
             world.start_head()
             world.start_machine(2)
             return subprocess.run([*world.prefix, sys.executable, *sys.argv, "--inside"]).returncode
+    sys.argv.remove("--inside")  # The stored command must be the one that a user types.
     configure_logs("warning", "console")
     with tempfile.TemporaryDirectory() as folder:
         found = trio.run(compare, Path(folder), options.seconds, options.data_mb, options.rounds)
+    store_result("ray_slots", found)
     summary = f"seconds per job: {found['seconds']}\nthrough Ray: {found['ratio']} times the throughput of a local slot"
     print(json.dumps(found) if options.json else f"{summary} (target {RATIO_MIN})")
     return int(found["ratio"] < RATIO_MIN)

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any
 
 import torch
+from reporting.store import store_result
 from torch import nn
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
@@ -188,6 +189,7 @@ def main() -> int:
         figures[name] = parts[name]()
         for case, value in () if options.json else figures[name].items():
             print(f"{name:9} {case:44} {value}", flush=True)
+    store_result("slices", figures)
     if options.json:
         print(json.dumps(figures, indent=1))
     missed = figures.get("download", {}).get("adamw", 0) > DOWNLOAD_LIMIT

@@ -29,6 +29,7 @@ import torch
 from calibration.families import FAMILIES
 from calibration.jobs import CPU, Job, Plan, outcome_of, result_of
 from calibration.workers import JUROR, MACHINES, Quantized, Winograd
+from reporting.store import store_result
 
 from cyxnode.executor.device.determinism import pin_torch
 from cyxnode.executor.device.gradients import count_active, gradients_of
@@ -178,6 +179,7 @@ def main() -> int:
     passed = not slashed and not any("passed" in row for row in found["cheats"].values())
     cpu_s = round(time.process_time() + sum(os.times()[2:4]))
     report = {"torch": torch.__version__, "cpu_s": cpu_s, "limits": limits, **found, "passed": passed}
+    store_result(f"step_limits_{arguments.jobs}", report, only=arguments.only)
     print(json.dumps(report, indent=1) if arguments.json else "\n".join(f"{key}: {one}" for key, one in report.items()))
     return 0 if passed else 1
 

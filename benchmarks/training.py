@@ -23,6 +23,7 @@ from functools import partial
 from typing import NamedTuple
 
 import torch
+from reporting.store import changed_options, store_result
 from workloads import models
 from workloads.loops import order_for, plain_loop
 
@@ -127,6 +128,7 @@ def main() -> int:
             exceeded |= cases[name].limited and threads == 1 and figures[label]["ratio"] > limit
             if not options.json:
                 print(label, *(f"{key} {value}" for key, value in figures[label].items()), sep="  ", flush=True)
+    store_result("training", figures, **changed_options(parser, options, "device"))
     if options.json:
         print(json.dumps({**figures, "limit": limit, "load_average_1min": os.getloadavg()[0]}, indent=2))
     return int(exceeded)

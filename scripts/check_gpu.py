@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import os
 import sys
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -28,7 +29,8 @@ ROOT = Path(__file__).resolve().parents[1]
 async def benchmark(script: str, device: str) -> tuple[bool, str]:
     """Runs a script that compares the executor with plain PyTorch."""
     command = [sys.executable, str(ROOT / "benchmarks" / script), "--device", device, "--json"]
-    process = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False)
+    environment = os.environ | {"BENCHMARK_RESULTS": str(ROOT / "build" / "results")}
+    process = await trio.run_process(command, env=environment, capture_stdout=True, capture_stderr=True, check=False)
     if not process.stdout.strip():
         return False, process.stderr.decode(errors="replace").strip().rpartition("\n")[2]
     return process.returncode == 0, f"`{json.dumps(json.loads(process.stdout))}`"

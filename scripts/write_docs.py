@@ -1,6 +1,7 @@
-"""Rewrites the parts of the documents that follow from the code: `python scripts/write_docs.py`, or `--check`.
+"""Regenerates the parts of the documentation that follow from the code or from stored benchmark results.
 
-A part stands between `<!-- generated: NAME -->` and `<!-- end: NAME -->`. A unit test fails when one is out of step.
+Run `python scripts/write_docs.py`, or add `--check` to change nothing. A generated part stands between `<!-- generated:
+NAME -->` and `<!-- end: NAME -->`, and a unit test fails when it is out of date.
 """
 
 from __future__ import annotations
@@ -14,6 +15,9 @@ import api_reference
 import cli_reference
 import message_tables
 
+sys.path.append(str(Path(__file__).resolve().parents[1] / "benchmarks"))
+from reporting import tables
+
 ROOT = Path(__file__).resolve().parent.parent
 WRITERS: dict[str, Callable[[], str]] = {
     "messages": message_tables.message_list,
@@ -21,25 +25,26 @@ WRITERS: dict[str, Callable[[], str]] = {
     "exit codes": cli_reference.exit_codes,
     "metrics": cli_reference.metrics_table,
     "python api": api_reference.api_reference,
+    **tables.WRITERS,
 }
 _PART = re.compile(r"(<!-- generated: (?P<name>[a-z ]+) -->\n).*?(<!-- end: (?P=name) -->)", re.DOTALL)
 
 
 def documents() -> list[Path]:
-    """Every document of the project."""
+    """Return the paths of the README, the changelog and all pages of the manual."""
     return [ROOT / "README.md", ROOT / "CHANGELOG.md", *sorted((ROOT / "docs").rglob("*.md"))]
 
 
 def rewritten(text: str) -> str:
-    """A document with its generated parts made anew."""
+    """Return a document's text with its generated parts brought up to date."""
     return _PART.sub(lambda part: f"{part[1]}{WRITERS[part['name']]()}\n{part[3]}", text)
 
 
 def main(arguments: list[str]) -> int:
-    """1 when `--check` finds a part that is out of step."""
+    """Update the documents. With `--check`, only return 1 if a document is out of date."""
     stale = [path for path in documents() if path.exists() and rewritten(path.read_text()) != path.read_text()]
     for path in stale:
-        sys.stdout.write(f"{'out of step' if '--check' in arguments else 'written'}: {path.relative_to(ROOT)}\n")
+        sys.stdout.write(f"{'out of date' if '--check' in arguments else 'written'}: {path.relative_to(ROOT)}\n")
         if "--check" not in arguments:
             path.write_text(rewritten(path.read_text()))
     return 1 if stale and "--check" in arguments else 0

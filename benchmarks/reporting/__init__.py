@@ -1,0 +1,1 @@
+"""Stores the results of the benchmarks, and turns them into the tables of the documentation."""

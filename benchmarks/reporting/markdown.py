@@ -1,0 +1,97 @@
+"""Renders stored results as Markdown tables, and marks each figure that misses its target."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from .store import RESULTS, read_result
+
+NOT_MEASURED = "not measured"
+
+
+class Count(NamedTuple):
+    """A number of cases among all that were tried. A target applies to the number of cases."""
+
+    cases: int
+    total: int
+
+
+@dataclass(frozen=True)
+class Figure:
+    """One row of a table: where its value is stored, how it is printed, and its target."""
+
+    label: str
+    result: str
+    """The name of the result file, without `.json`."""
+    path: str
+    """The keys that lead to the value, separated by slashes. An empty path selects the whole result."""
+    template: str = "{:.2f}"
+    derive: Callable[[Any], float | Count] | None = None
+    """Computes the figure from the value at `path`, if the figure itself is not stored."""
+    at_most: float | None = None
+    at_least: float | None = None
+
+    def read(self, folder: Path) -> float | Count | None:
+        """Return the figure, or None if its part of the benchmark has not run."""
+        value: Any = read_result(folder / f"{self.result}.json")
+        keys = self.path.split("/") if self.path else []
+        if not value or (keys and keys[0] not in value):
+            return None
+        for key in keys:
+            value = value[key]
+        return self.derive(value) if self.derive else value
+
+    def format(self, number: float) -> str:
+        return self.template.format(number).replace("%", " %")
+
+    def target_cell(self) -> str:
+        if self.at_most == 0:
+            return "0"
+        if self.at_most is not None:
+            return f"≤ {self.format(self.at_most)}"
+        if self.at_least is not None:
+            return f"≥ {self.format(self.at_least)}"
+        return ""
+
+    def measured_cell(self, folder: Path) -> str:
+        value = self.read(folder)
+        if value is None:
+            return NOT_MEASURED
+        if isinstance(value, Count):
+            number: float = value.cases
+            text = f"{value.cases:,} of {value.total:,}"
+        else:
+            number = value
+            text = self.format(value)
+        is_low_enough = self.at_most is None or number <= self.at_most
+        is_high_enough = self.at_least is None or number >= self.at_least
+        return text if is_low_enough and is_high_enough else f"**{text} (missed)**"
+
+
+def figure_table(figures: Iterable[Figure], folder: Path = RESULTS) -> str:
+    """Return a table with the target and the stored value of each figure."""
+    rows = [(figure.label, figure.target_cell(), figure.measured_cell(folder)) for figure in figures]
+    return _table(("Figure", "Target", "Measured"), rows)
+
+
+def run_tables(results: Iterable[str], folder: Path = RESULTS) -> str:
+    """Return the runs behind the named results, in one table for each machine."""
+    rows_by_machine: dict[str, list[Sequence[str]]] = {}
+    for name in sorted(set(results)):
+        for run in read_result(folder / f"{name}.json").get("runs", []):
+            link = f"[`{run['command']}`](../benchmarks/results/{name}.json)"
+            row = (link, run["commit"][:8], run["date"], str(run["load_average"]))
+            rows = rows_by_machine.setdefault(run["machine"], [])
+            if row not in rows:
+                rows.append(row)
+    header = ("Command and result", "Commit", "Date", "Load average")
+    return "\n\n".join(f"On {machine}:\n\n{_table(header, rows)}" for machine, rows in rows_by_machine.items())
+
+
+def _table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
+    lines = [f"| {' | '.join(cells)} |" for cells in (header, *rows)]
+    lines.insert(1, "|---" * len(header) + "|")
+    return "\n".join(lines)
