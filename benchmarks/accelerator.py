@@ -1,4 +1,4 @@
-"""What a training step asks of an accelerator, counted on the mock GPU: host waits, bytes and launches.
+"""Counts the host synchronizations, transferred bytes and kernel launches of a training step on the mock GPU.
 
 A worker's trainer runs with hashing, and the counts are those of 24 steps after a warm-up. One checkpoint falls among
 them; only its bytes are left out. The device is as far behind the host as CUDA's launch queue allows. `launch_ratio`
@@ -48,7 +48,7 @@ MODELS = {
 
 
 class CountedComputation(Computation):
-    """Notes the device's counts at the beginning of each step."""
+    """Records the mock GPU's cumulative counts at the beginning of each step."""
 
     def __init__(self, *arguments) -> None:
         super().__init__(*arguments)
@@ -63,36 +63,36 @@ class CountedComputation(Computation):
 
 
 def measure(name: str, precision: Precision, device: torch.device) -> dict[str, float]:
-    """The figures of one model."""
+    """Return one model's counts per step, for the worker and for a plain loop."""
     torch.manual_seed(1)
     steps = WARM_UP + COUNTED + 1
     workload = MODELS[name](BATCH * steps)
-    compute = CountedComputation(order_for(workload, BATCH, 1, precision), device)
+    computation = CountedComputation(order_for(workload, BATCH, 1, precision), device)
     with patch.object(Checkpoints, "due", lambda _, step: step == WARM_UP + 1):  # a worker spaces them by the clock
-        for _ in Trainer(compute, bytes_max=1 << 32).train():
+        for _ in Trainer(computation, bytes_max=1 << 32).train():
             pass
-    ours = compute.counts[WARM_UP + COUNTED] - compute.counts[WARM_UP]
-    plain = plain_loop(workload, BATCH, device, precision)
-    plain(1)
+    worker_counts = computation.counts[WARM_UP + COUNTED] - computation.counts[WARM_UP]
+    run_plain_steps = plain_loop(workload, BATCH, device, precision)
+    run_plain_steps(1)
     mock_cuda.take_counts()
-    plain(1)
+    run_plain_steps(1)
     plain_launches = mock_cuda.take_counts().launches
     return {
-        "syncs_per_step": ours["syncs"] / COUNTED,
-        "bytes_to_host_per_step": (ours["bytes_to_host"] - compute.layout.state_bytes) / COUNTED,
-        "launch_ratio": round(ours["launches"] / COUNTED / plain_launches, 3),
-        "launches_per_step": ours["launches"] / COUNTED,
+        "syncs_per_step": worker_counts["syncs"] / COUNTED,
+        "bytes_to_host_per_step": (worker_counts["bytes_to_host"] - computation.layout.state_bytes) / COUNTED,
+        "launch_ratio": round(worker_counts["launches"] / COUNTED / plain_launches, 3),
+        "launches_per_step": worker_counts["launches"] / COUNTED,
         "plain_launches_per_step": plain_launches,
     }
 
 
 def within_limits(figures: dict[str, float]) -> bool:
-    """Whether one model meets all three targets."""
+    """Return whether one model meets all three targets."""
     return all(0 <= figures[key] <= limit for key, limit in LIMITS.items())
 
 
 def main() -> int:
-    """Print the figures; exit code 1 when a limit is exceeded."""
+    """Print and store the figures. Return 1 if a target is missed."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--json", action="store_true")
     parser.add_argument("--only", nargs="+", choices=list(MODELS), default=list(MODELS))

@@ -1,4 +1,4 @@
-"""Validation accuracy of `nodes=4` against one node, in equal epochs, on a local network of real processes.
+"""Compares the validation accuracy of `nodes=4` with one node's after equal epochs, on a local network.
 
     python benchmarks/diloco.py [--json] [EXAMPLE ...]
 
@@ -31,8 +31,8 @@ NODES = 4
 GAP_MAX = 1.0
 
 
-def job_of(name: str) -> cyxnode.Job:
-    """An example without early stopping, which would make the epochs differ."""
+def example_job(name: str) -> cyxnode.Job:
+    """Return the named example as a job of at most twelve epochs."""
     torch.manual_seed(0)
     if name == "mlp":
         model = nn.Sequential(nn.Flatten(), nn.Linear(64, 64), nn.ReLU(), nn.Linear(64, 10))
@@ -41,9 +41,9 @@ def job_of(name: str) -> cyxnode.Job:
     return replace(job, recipe=replace(job.recipe, epochs=min(job.recipe.epochs, 12)))
 
 
-def accuracy(job: cyxnode.Job, **team: int) -> float:
-    """In percent."""
-    terms = terms_of(team)
+def train_and_evaluate(job: cyxnode.Job, **options: int) -> float:
+    """Train the job on the network, and return its final validation accuracy in percent."""
+    terms = terms_of(options)
     run = run_training(Training(prepare(job), terms), terms, watch=None, tensorboard=None, client=None, pin=False)
     return round(100 * run.metrics[-1]["validation_accuracy"], 2)
 
@@ -54,17 +54,19 @@ def main() -> int:
     parser.add_argument("names", nargs="*", default=["digits", "shapes", "mlp"])
     parser.add_argument("--json", action="store_true")
     arguments = parser.parse_args()
-    found = {}
+    figures = {}
     with cyxnode.local_network(nodes=NODES + 1):
         for name in arguments.names:
-            job = job_of(name)
-            found[name] = {"one_node": accuracy(job), "four_nodes": accuracy(job, nodes=NODES)}
-            print(name, found[name], file=sys.stderr if arguments.json else sys.stdout, flush=True)
-    store_result("diloco", found)
+            job = example_job(name)
+            figures[name] = {"one_node": train_and_evaluate(job), "four_nodes": train_and_evaluate(job, nodes=NODES)}
+            print(name, figures[name], file=sys.stderr if arguments.json else sys.stdout, flush=True)
+    store_result("diloco", figures)
     if arguments.json:
-        print(json.dumps(found, indent=1))
-    within = [name for name, one in found.items() if one["one_node"] - one["four_nodes"] <= GAP_MAX]
-    return 0 if len(within) >= min(2, len(found)) else 1
+        print(json.dumps(figures, indent=1))
+    close_examples = [
+        name for name, accuracies in figures.items() if accuracies["one_node"] - accuracies["four_nodes"] <= GAP_MAX
+    ]
+    return 0 if len(close_examples) >= min(2, len(figures)) else 1
 
 
 if __name__ == "__main__":

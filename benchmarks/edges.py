@@ -1,7 +1,7 @@
-"""How much of a deep net's gradient rounding decides, with numbers near an edge as they fall, and with them settled.
+"""Measures how much of a deep network's gradient depends on rounding, with and without fixed activation masks.
 
-One step of untrained convolutional nets of `transformers` (the extra `finetune`) on random pictures. A
-juror can judge up to 2 %.
+It perturbs one step of untrained convolutional networks of `transformers` (the extra `finetune`) on random images.
+`decided` is the share without masks, and `settled` the share with them. A juror can verify a step with up to 2 %.
 
     .venv/bin/python benchmarks/edges.py [--json] [--only WORD]
 """
@@ -33,7 +33,7 @@ BATCH = 32
 
 
 class Logits(nn.Module):
-    """What a classifier of `transformers` says of pictures."""
+    """Wraps an image classifier of `transformers` so that it returns only its logits."""
 
     def __init__(self, model: Any) -> None:
         super().__init__()
@@ -44,79 +44,85 @@ class Logits(nn.Module):
         return logits
 
 
-def nets() -> dict[str, Callable[[], Any]]:
-    """Makers of classifiers."""
-    import transformers as hub
+def model_factories() -> dict[str, Callable[[], Any]]:
+    """Return a factory for each classifier, by name."""
+    import transformers
 
     def resnet(depths: list[int], kind: str = "basic", width: int = 64) -> Callable[[], Any]:
-        sizes = [width * 2**at for at in range(4)]
-        config = hub.ResNetConfig(depths=depths, layer_type=kind, hidden_sizes=sizes)
-        return lambda: hub.ResNetForImageClassification(config)
+        sizes = [width * 2**stage for stage in range(4)]
+        config = transformers.ResNetConfig(depths=depths, layer_type=kind, hidden_sizes=sizes)
+        return lambda: transformers.ResNetForImageClassification(config)
 
     return {
         "ResNet-18": resnet([2, 2, 2, 2]),
         "ResNet-34": resnet([3, 4, 6, 3]),
         "ResNet-50": resnet([3, 4, 6, 3], "bottleneck", 256),
-        "MobileNetV2": lambda: hub.MobileNetV2ForImageClassification(hub.MobileNetV2Config(image_size=64)),
-        "RegNet": lambda: hub.RegNetForImageClassification(hub.RegNetConfig()),
+        "MobileNetV2": lambda: transformers.MobileNetV2ForImageClassification(
+            transformers.MobileNetV2Config(image_size=64)
+        ),
+        "RegNet": lambda: transformers.RegNetForImageClassification(transformers.RegNetConfig()),
     }
 
 
 def finish(work: Generator[None, None, State | None]) -> State:
-    """What a generator returns."""
+    """Exhaust a generator, and return the state that it returns."""
     while True:
         try:
             next(work)
         except StopIteration as end:
             assert end.value is not None, "a repetition failed"
-            found: State = end.value
-            return found
+            state: State = end.value
+            return state
 
 
-def length(tensors: State) -> float:
+def l2_norm(tensors: State) -> float:
     return math.hypot(*(float(value.norm()) for value in tensors.values()))
 
 
 def measure(make: Callable[[], Any], pixels: int) -> dict[str, float]:
-    """Of the first step of a training."""
+    """Return the share of the first step's gradient that rounding decides, and the size of the step's masks."""
     torch.manual_seed(0)
     rng = np.random.default_rng(0)
-    pictures = rng.standard_normal((2 * BATCH, 3, pixels, pixels), np.float32)
-    job = Job(model=Logits(make()), data=(pictures, rng.integers(0, 2, 2 * BATCH)), batch_size=BATCH, validation=None)
+    images = rng.standard_normal((2 * BATCH, 3, pixels, pixels), np.float32)
+    job = Job(model=Logits(make()), data=(images, rng.integers(0, 2, 2 * BATCH)), batch_size=BATCH, validation=None)
     prepared = prepare(job)
     compute = Computation(check_order(prepared.order, prepared.blobs), torch.device("cpu"))
-    first = compute.first
-    began = time.process_time()
-    own = {name: value for name, value in compute.gradient(first, 0).items() if name[0] == "g"}
-    took = time.process_time() - began
-    sides = compute.sides(first, 0, cautious=True)
-    settled = compute.taking(sides)
+    initial_state = compute.first
+    start_s = time.process_time()
+    gradient = {name: value for name, value in compute.gradient(initial_state, 0).items() if name[0] == "g"}
+    step_s = time.process_time() - start_s
+    masks = compute.sides(initial_state, 0, cautious=True)
+    masked_computation = compute.taking(masks)
     return {
-        "decided": length(finish(rounding(lambda: compute.gradient(first, 0), own, 1))) / length(own),
-        "settled": length(finish(rounding(lambda: settled.gradient(first, 0), own, 1))) / length(own),
-        "sides_mb": len(sides) / 1e6,
-        "step_cpu_s": took,
+        "decided": l2_norm(finish(rounding(lambda: compute.gradient(initial_state, 0), gradient, 1)))
+        / l2_norm(gradient),
+        "settled": l2_norm(finish(rounding(lambda: masked_computation.gradient(initial_state, 0), gradient, 1)))
+        / l2_norm(gradient),
+        "sides_mb": len(masks) / 1e6,
+        "step_cpu_s": step_s,
     }
 
 
 def main() -> int:
-    """1 when a net could not be judged."""
+    """Print and store the figures. Return 1 if a network could not be verified."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--json", action="store_true")
     parser.add_argument("--only", default="", help="part of a name")
     parser.add_argument("--pixels", type=int, default=64)
     options = parser.parse_args()
     pin_torch()
-    found = {}
-    for name, make in nets().items():
+    figures = {}
+    for name, make in model_factories().items():
         if options.only in name:
-            found[name] = measure(make, options.pixels)
+            figures[name] = measure(make, options.pixels)
             if not options.json:
-                print(f"{name:12} " + "  ".join(f"{key} {value:.2g}" for key, value in found[name].items()), flush=True)
-    store_result("edges", found, **changed_options(parser, options, "pixels"))
+                print(
+                    f"{name:12} " + "  ".join(f"{key} {value:.2g}" for key, value in figures[name].items()), flush=True
+                )
+    store_result("edges", figures, **changed_options(parser, options, "pixels"))
     if options.json:
-        print(json.dumps(found, indent=1))
-    return int(any(one["settled"] > NOISE_MAX for one in found.values()))
+        print(json.dumps(figures, indent=1))
+    return int(any(result["settled"] > NOISE_MAX for result in figures.values()))
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""What a fine-tuning costs from the command to the adapter, beside TRL and PEFT.
+"""Measures what a fine-tuning job costs from the command to the adapter, compared with TRL and PEFT.
 
 Each module of `finetuning_parts/` that is named in PARTS states its method. The parts download SmolLM2-135M-Instruct,
 and `roofline` needs `make mock-cuda`. Together they take about half an hour.
@@ -31,7 +31,7 @@ LIMITS = {
 
 
 def main() -> int:
-    """Print the figures. The exit code is 1 if one exceeds its limit."""
+    """Print and store the figures. Return 1 if a target is missed."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--json", action="store_true")
     parser.add_argument("--only", nargs="+", choices=PARTS, default=PARTS)

@@ -1,4 +1,4 @@
-"""The jurors' share of a 30-minute GPU job, and whether judging pays its cost.
+"""Measures the cost of verifying a 30-minute GPU job, and whether the fee covers a juror's cost.
 
     python benchmarks/fees.py [--json] [--minutes 30] [--gpus 8] [NAME ...]
 
@@ -6,7 +6,7 @@ Each job is sold, trained, judged and paid in a simulated network of nine real n
 cores, and CPUs. With eight GPUs a jury is full and four jurors are paid; with five, three are.
 Step times are estimates for an A100 from published figures; no GPU was measured.
 
-The jurors' share is what they get, of all that the buyer pays. The cost of verification adds the worker's time for it
+The jurors' share is their fees divided by the buyer's payment. The cost of verification adds the worker's time for it
 (rechecks, replays and probes) at the worker's rate. The exit code is 1 if that is above 6 %, or when a juror
 loses money.
 """
@@ -35,7 +35,7 @@ from cyxnode.simulation.workloads import GPU_WORKLOADS, workload_request
 from cyxnode.simulation.world.world import REAL_BALANCE, open_world, stake_of
 
 STEP_MS = {"resnet50": (43, 133), "gpt2": (170, 1_000), "lora-1b": (100, 620), "lora-8b": (440, 3_700)}
-"""On an A100: in bf16, and in float32."""
+"""The estimated time of a step on an A100, in bf16 and in float32."""
 CORE = Machine(REFERENCE_MICRO_PER_S, REFERENCE_MFLOP_PER_S, 32_000, REFERENCE_MFLOP_PER_S, disk_mb=200_000)
 GPUS = 8
 NODES = 9
@@ -44,12 +44,12 @@ Figures = dict[str, float | str]
 
 
 async def measure(name: str, minutes: float, gpus: int) -> Figures:
-    """One job, from its order to its payment. Money is in CYX."""
+    """Simulate one job from its order to its payment, and return its figures. Amounts are in CYX."""
     workload = GPU_WORKLOADS[name]
     (bf16_ms, float32_ms) = STEP_MS[name]
     speed = 1_000 * workload.step_mflop
     gpu = replace(A100, mflop_per_s=speed // float32_ms, bf16_mflop_per_s=speed // bf16_ms)
-    wish = workload_request(workload, round(60_000 * minutes / bf16_ms))
+    request = workload_request(workload, round(60_000 * minutes / bf16_ms))
     async with open_world(Plan(seed=1, real_jobs=1.0)) as world:
         for number, machine in enumerate([gpu] * gpus + [CORE] * (NODES - gpus)):
             world.peers.append(world.new_peer(f"node{number}", machine, micro_cyx=stake_of(machine)))
@@ -57,28 +57,28 @@ async def measure(name: str, minutes: float, gpus: int) -> Figures:
         auditor = Auditor(world, await world.ledger(buyer.key).config())
         for peer in world.peers:
             await world.start(peer)
-        await world.open_requester(buyer, lambda news: None)
+        await world.open_requester(buyer, lambda event: None)
         await trio.sleep(5)
         assert buyer.service is not None
-        ended = await buyer.service.submit(wish)
-        if ended.result is None or auditor.violations:
-            raise RuntimeError(f"{name} ended as {ended.phase.value}: {ended.reason} {auditor.violations}")
+        outcome = await buyer.service.submit(request)
+        if outcome.result is None or auditor.violations:
+            raise RuntimeError(f"{name} ended as {outcome.phase.value}: {outcome.reason} {auditor.violations}")
         [(job, contract)] = auditor.contracts.items()
-        moved = auditor.moved[job]
+        balance_changes = auditor.moved[job]
         worker = next(peer for peer in world.peers if peer.node_id == contract.worker)
         jurors = [peer for peer in world.peers if peer.compute.judged]
-        fees = sum(moved[peer.node_id] for peer in jurors)
-        paid = -moved[buyer.node_id]
-        extra_s = worker.compute.worked_s - wish.units * worker.compute.hardware.step_s(workload.step_mflop, "bf16")
+        fees = sum(balance_changes[peer.node_id] for peer in jurors)
+        payment = -balance_changes[buyer.node_id]
+        extra_s = worker.compute.worked_s - request.units * worker.compute.hardware.step_s(workload.step_mflop, "bf16")
         return {
-            "pool": PROGRAM_POOLS[wish.pool].name,
+            "pool": PROGRAM_POOLS[request.pool].name,
             "price": contract.terms.price / MICRO,
             "fee": contract.terms.fee / MICRO,
-            "jurors_share": fees / paid,
-            "verification_share": (fees + extra_s * gpu.rate) / paid,
+            "jurors_share": fees / payment,
+            "verification_share": (fees + extra_s * gpu.rate) / payment,
             "claims": contract.claims,
             "juror_cost_max": max(map(judging_cost, jurors)) / MICRO,
-            "juror_profit_min": min(moved[peer.node_id] - judging_cost(peer) for peer in jurors) / MICRO,
+            "juror_profit_min": min(balance_changes[peer.node_id] - judging_cost(peer) for peer in jurors) / MICRO,
             "replayed_share": worker.compute.replayed_s / (60 * minutes),
             "uploaded_mb": worker.compute.uplink.sent_mb,
         }
@@ -92,9 +92,10 @@ def measure_all(names: Iterable[str], minutes: float, gpus: int) -> dict[str, Fi
     }
 
 
-def is_met(found: dict[str, Figures]) -> bool:
+def meets_targets(figures: dict[str, Figures]) -> bool:
     return all(
-        float(one["verification_share"]) <= SHARE_MAX and float(one["juror_profit_min"]) >= 0 for one in found.values()
+        float(job_figures["verification_share"]) <= SHARE_MAX and float(job_figures["juror_profit_min"]) >= 0
+        for job_figures in figures.values()
     )
 
 
@@ -105,20 +106,20 @@ def main() -> int:
     parser.add_argument("--gpus", type=int, default=GPUS)
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
-    if unknown := set(options.names) - STEP_MS.keys():
-        parser.error(f"unknown jobs: {', '.join(sorted(unknown))}")
-    found = measure_all(options.names or STEP_MS, options.minutes, options.gpus)
-    store_result("fees", found, **changed_options(parser, options, "minutes", "gpus"))
+    if unknown_names := set(options.names) - STEP_MS.keys():
+        parser.error(f"unknown jobs: {', '.join(sorted(unknown_names))}")
+    figures = measure_all(options.names or STEP_MS, options.minutes, options.gpus)
+    store_result("fees", figures, **changed_options(parser, options, "minutes", "gpus"))
     if options.json:
-        print(json.dumps(found))
-    for name, one in {} if options.json else found.items():
+        print(json.dumps(figures))
+    for name, job_figures in {} if options.json else figures.items():
         print(
-            f"{name:9} {one['pool']:11} price {one['price']:6.1f}  fee {one['fee']:5.2f}  a juror's cost "
-            f"{one['juror_cost_max']:5.2f}  jurors' share {one['jurors_share']:5.1%}  "
-            f"verification {one['verification_share']:5.1%}  "
-            f"replays {one['replayed_share']:5.1%}  upload {one['uploaded_mb']:6,.0f} MB"
+            f"{name:9} {job_figures['pool']:11} price {job_figures['price']:6.1f}  fee {job_figures['fee']:5.2f}  a juror's cost "
+            f"{job_figures['juror_cost_max']:5.2f}  jurors' share {job_figures['jurors_share']:5.1%}  "
+            f"verification {job_figures['verification_share']:5.1%}  "
+            f"replays {job_figures['replayed_share']:5.1%}  upload {job_figures['uploaded_mb']:6,.0f} MB"
         )
-    return int(not is_met(found))
+    return int(not meets_targets(figures))
 
 
 if __name__ == "__main__":

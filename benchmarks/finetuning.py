@@ -1,4 +1,4 @@
-"""What `cyxnode finetune` needs: VRAM, padding, time against TRL, and kernel launches.
+"""Measures the VRAM, padding, kernel launches and CPU time of `cyxnode finetune`.
 
 Each module of `finetuning_parts/` states its method. Memory and launches are measured on the mock GPU, which needs
 `make mock-cuda`. `--cards` adds which GPU fits which model.
@@ -31,39 +31,39 @@ LIMITS = {
 }
 
 
-def on_mock_gpu(part: str) -> dict[str, Any]:
-    """The figures that a part prints in a process with PyTorch's CUDA build."""
+def measure_on_mock_gpu(part: str) -> dict[str, Any]:
+    """Run a part in a process with PyTorch's CUDA build and the mock GPU, and return its figures."""
     python = Path(sys.prefix, "cuda", "bin", "python")
     if not python.exists():
         sys.exit("error: there is no mock GPU (fix: make mock-cuda)")
     environment = os.environ | {"PYTHONPATH": str(HERE)}
-    done = subprocess.run(
+    process = subprocess.run(
         [python, "-m", f"finetuning_parts.{part}"], env=environment, stdout=subprocess.PIPE, check=True
     )
-    found: dict[str, Any] = json.loads(done.stdout)
-    return found
+    figures: dict[str, Any] = json.loads(process.stdout)
+    return figures
 
 
-def against_trl() -> dict[str, Any]:
-    """With the times behind the ratio."""
+def compare_with_trl() -> dict[str, Any]:
+    """Return the worker's CPU time relative to TRL's fastest setting, and the times behind that ratio."""
     times = {name: round(ms, 2) for name, ms in trl_time.ms_per_useful_token().items()}
     fastest = min(times[name] for name in trl_time.TRL_SETTINGS)
     return {"time_of_trl": round(times["cyxnode"] / fastest, 2), "ms_per_useful_token": times}
 
 
 PARTS: dict[str, Callable[[], dict[str, Any]]] = {
-    "memory": lambda: on_mock_gpu("memory"),
+    "memory": lambda: measure_on_mock_gpu("memory"),
     "tokens": lambda: {
         "tokens_per_useful_token": round(tokens.tokens_per_useful_token(), 3),
         "tokens_per_useful_token_batch_size_4": round(tokens.tokens_per_useful_token(4), 3),
     },
-    "trl": against_trl,
-    "launches": lambda: on_mock_gpu("launches"),
+    "trl": compare_with_trl,
+    "launches": lambda: measure_on_mock_gpu("launches"),
 }
 
 
 def main() -> int:
-    """Print the figures; exit code 1 when a limit is exceeded."""
+    """Print and store the figures. Return 1 if a target is missed."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--json", action="store_true")
     parser.add_argument("--cards", action="store_true")
@@ -77,8 +77,8 @@ def main() -> int:
         print(json.dumps(figures, indent=2))
     else:
         for key, value in figures.items():
-            for name, one in value.items() if isinstance(value, dict) else [(key, value)]:
-                print(f"{name}: {one}" + (f" (at most {LIMITS[name]})" if name in LIMITS else ""))
+            for name, figure in value.items() if isinstance(value, dict) else [(key, value)]:
+                print(f"{name}: {figure}" + (f" (at most {LIMITS[name]})" if name in LIMITS else ""))
     return int(any(figures.get(key, 0) > limit for key, limit in LIMITS.items()))
 
 

@@ -1,6 +1,6 @@
-"""What the gateway adds to a model's own answers, how many it streams at once, and how soon it tells what is not there.
+"""Measures the gateway's added latency, its throughput, its concurrent streams and its reply to an unknown model.
 
-A whole network of processes on this machine (`cyxnode gateway --local`), in turns with its model alone.
+Requests alternate between a local network of real processes (`cyxnode gateway --local`) and the model by itself.
 
     .venv/bin/python benchmarks/gateway.py [--repetitions N] [--streams N] [--json]
 """
@@ -29,104 +29,113 @@ from cyxnode.gateway.limits import SOUGHT_AGAIN_S
 from cyxnode.protocol.inference import InferTask, TokensGenerated
 from small_model import small_gguf, small_model
 
-LEAST = {"throughput_share": 0.98}
-MOST = {"first_token_added_ms": 25, "streams_lost": 0, "unknown_model_ms": 50, "memory_resident_mb": 150}
-PROMPT, TOKENS = "{}: tell me a long story about a harbour.", 96  # a new one each time, or it would be known already
-SHORT = 4  # tokens of each of many streams
-Times = tuple[float, float]  # seconds to the first token, and from there to the last
+LOWER_LIMITS = {"throughput_share": 0.98}
+UPPER_LIMITS = {"first_token_added_ms": 25, "streams_lost": 0, "unknown_model_ms": 50, "memory_resident_mb": 150}
+PROMPT = "{}: tell me a long story about a harbour."
+"""Each request fills in its number, so that the prompt cache does not help."""
+TOKENS = 96
+SHORT_TOKENS = 4
+"""The length of each concurrent stream."""
+Times = tuple[float, float]
+"""The seconds until the first token, and the seconds from the first token to the last."""
 
 
-async def alone(loaded: LlamaModel, number: int) -> Times:
-    """The model by itself."""
-    first, began = 0.0, time.perf_counter()
+async def time_model(model: LlamaModel, number: int) -> Times:
+    """Time one completion by the model itself, without the gateway."""
+    first_token_s = 0.0
+    start_s = time.perf_counter()
 
-    async def hear(_: TokensGenerated) -> None:
-        nonlocal first
-        first = first or time.perf_counter()
+    async def on_tokens(_: TokensGenerated) -> None:
+        nonlocal first_token_s
+        first_token_s = first_token_s or time.perf_counter()
 
-    async with loaded.session(InferTask(prompts=(PROMPT.format(number),), num_predict=TOKENS, salt="mine")) as session:
-        await session.generate(hear)
-    return first - began, time.perf_counter() - first
+    async with model.session(InferTask(prompts=(PROMPT.format(number),), num_predict=TOKENS, salt="mine")) as session:
+        await session.generate(on_tokens)
+    return first_token_s - start_s, time.perf_counter() - first_token_s
 
 
-async def streamed(client: httpx.AsyncClient, number: int, tokens: int) -> Times | None:
-    """The same through the gateway; None for an answer without an end."""
-    said = [{"role": "user", "content": PROMPT.format(number)}]
-    body = {"model": "smollm2", "messages": said, "max_tokens": tokens, "temperature": 0, "stream": True}
-    first = 0.0
+async def time_gateway(client: httpx.AsyncClient, number: int, tokens: int) -> Times | None:
+    """Time one completion through the gateway. Return None if the stream breaks off."""
+    messages = [{"role": "user", "content": PROMPT.format(number)}]
+    body = {"model": "smollm2", "messages": messages, "max_tokens": tokens, "temperature": 0, "stream": True}
+    first_token_s = 0.0
     line = ""
-    began = time.perf_counter()
+    start_s = time.perf_counter()
     async with client.stream("POST", "/v1/chat/completions", json=body) as reply:
         async for line in reply.aiter_lines():
             if '"content":"' in line and '"content":""' not in line:
-                first = first or time.perf_counter()
+                first_token_s = first_token_s or time.perf_counter()
             if line == "data: [DONE]":
-                return first - began, time.perf_counter() - first
+                return first_token_s - start_s, time.perf_counter() - first_token_s
     return None
 
 
-async def unknown(client: httpx.AsyncClient, after_s: float = 0) -> float:
-    """Seconds until somebody hears that there is no such model, and which there are."""
+async def time_unknown_model(client: httpx.AsyncClient, after_s: float = 0) -> float:
+    """Return the seconds that the gateway takes to reject an unknown model and list the available ones."""
     await trio.sleep(after_s)
-    began = time.perf_counter()
-    said = [{"role": "user", "content": "Hello"}]
-    reply = await client.post("/v1/chat/completions", json={"model": "gpt-9", "messages": said})
+    start_s = time.perf_counter()
+    messages = [{"role": "user", "content": "Hello"}]
+    reply = await client.post("/v1/chat/completions", json={"model": "gpt-9", "messages": messages})
     assert reply.status_code == 404 and "smollm2" in reply.text
-    return time.perf_counter() - began
+    return time.perf_counter() - start_s
 
 
 async def measure(client: httpx.AsyncClient, gateway: psutil.Process, repetitions: int, streams: int) -> dict[str, Any]:
-    """In turns. To the first token the least times, which other work on the machine has slowed least; of the pace the
-    median of all pairs, since whole answers differ by a tenth on a shared machine, the fastest ones too."""
-    files = small_model(4_096)
-    loaded = await LlamaInference().load(files)
-    pairs = list[tuple[Times, Times]]()
-    await streamed(client, 0, SHORT)  # buys the contract
-    await alone(loaded, 0)
-    worked_s = _worked_s(gateway)
-    for number in range(1, repetitions + 1):
-        through = await streamed(client, number, TOKENS)
-        assert through is not None
-        pairs.append((await alone(loaded, number), through))
-    worked_s = _worked_s(gateway) - worked_s
-    await loaded.free()
-    bare, bought = (tuple(map(min, zip(*times, strict=True))) for times in zip(*pairs, strict=True))
-    shares = sorted(own[1] / through[1] for own, through in pairs)
-    outside = max(0, int(repetitions / 2 - 0.98 * repetitions**0.5) - 1)  # of the median's 95 % interval, on each side
-    sought = [await unknown(client, SOUGHT_AGAIN_S) for _ in range(11)]  # nodes are asked for each of these
-    strange = [await unknown(client) for _ in range(repetitions)]
-    ends = list[Times | None]()
+    """Alternate between the gateway and the model, and return the figures.
 
-    async def one(number: int) -> None:
-        ends.append(await streamed(client, number, SHORT))
+    The time to the first token compares the fastest requests, which other work on the machine has slowed least. The
+    throughput is the median over all pairs, because even the fastest completions vary by a tenth on a shared machine.
+    """
+    files = small_model(4_096)
+    model = await LlamaInference().load(files)
+    pairs = list[tuple[Times, Times]]()
+    await time_gateway(client, 0, SHORT_TOKENS)  # The first request opens the contract.
+    await time_model(model, 0)
+    cpu_s = _cpu_seconds(gateway)
+    for number in range(1, repetitions + 1):
+        gateway_times = await time_gateway(client, number, TOKENS)
+        assert gateway_times is not None
+        pairs.append((await time_model(model, number), gateway_times))
+    cpu_s = _cpu_seconds(gateway) - cpu_s
+    await model.free()
+    fastest_direct, fastest_gateway = (tuple(map(min, zip(*times, strict=True))) for times in zip(*pairs, strict=True))
+    shares = sorted(direct_times[1] / gateway_times[1] for direct_times, gateway_times in pairs)
+    tail = max(0, int(repetitions / 2 - 0.98 * repetitions**0.5) - 1)  # Pairs beyond each end of the 95 % interval.
+    search_times = [await time_unknown_model(client, SOUGHT_AGAIN_S) for _ in range(11)]  # Each one starts a search.
+    cached_times = [await time_unknown_model(client) for _ in range(repetitions)]
+    stream_times = list[Times | None]()
+
+    async def run_stream(number: int) -> None:
+        stream_times.append(await time_gateway(client, number, SHORT_TOKENS))
 
     async with trio.open_nursery() as nursery:
         for number in range(streams):
-            nursery.start_soon(one, number)
+            nursery.start_soon(run_stream, number)
     return {
-        "first_token_alone_ms": 1_000 * bare[0],
-        "first_token_added_ms": 1_000 * (bought[0] - bare[0]),
+        "first_token_alone_ms": 1_000 * fastest_direct[0],
+        "first_token_added_ms": 1_000 * (fastest_gateway[0] - fastest_direct[0]),
         "throughput_share": median(shares),
-        "throughput_share_low": shares[outside],
-        "throughput_share_high": shares[-1 - outside],
-        "throughput_share_fastest": bare[1] / bought[1],
+        "throughput_share_low": shares[tail],
+        "throughput_share_high": shares[-1 - tail],
+        "throughput_share_fastest": fastest_direct[1] / fastest_gateway[1],
         "repetitions": repetitions,
-        "cpu_ms_per_token": 1_000 * worked_s / (repetitions * TOKENS),
-        "unknown_model_ms": 1_000 * median(sought),
-        "unknown_model_in_a_row_ms": 1_000 * median(strange),
+        "cpu_ms_per_token": 1_000 * cpu_s / (repetitions * TOKENS),
+        "unknown_model_ms": 1_000 * median(search_times),
+        "unknown_model_in_a_row_ms": 1_000 * median(cached_times),
         "streams": streams,
-        "streams_lost": ends.count(None),
+        "streams_lost": stream_times.count(None),
     }
 
 
-def _worked_s(process: psutil.Process) -> float:
-    """Of CPU time."""
+def _cpu_seconds(process: psutil.Process) -> float:
     times = process.cpu_times()
     return float(times.user + times.system)
 
 
-async def with_client(ready: dict[str, Any], gateway: psutil.Process, repetitions: int, streams: int) -> dict[str, Any]:
-    """Of a gateway that is ready."""
+async def connect_and_measure(
+    ready: dict[str, Any], gateway: psutil.Process, repetitions: int, streams: int
+) -> dict[str, Any]:
+    """Connect to a gateway that has printed its ready line, and measure it."""
     limits = httpx.Limits(max_connections=None)
     headers = {"x-api-key": ready["key"]}
     async with httpx.AsyncClient(base_url=ready["url"], headers=headers, timeout=600, limits=limits) as client:
@@ -134,7 +143,7 @@ async def with_client(ready: dict[str, Any], gateway: psutil.Process, repetition
 
 
 def main() -> int:
-    """1 when a target is missed."""
+    """Print and store the figures. Return 1 if a target is missed."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--repetitions", type=int, default=51)
     parser.add_argument("--streams", type=int, default=200)
@@ -142,7 +151,7 @@ def main() -> int:
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder:
         home = Path(folder)
-        model = home / "SmolLM2.gguf"  # the market calls it after its file
+        model = home / "SmolLM2.gguf"  # The file's name becomes the model's name.
         model.symlink_to(small_gguf())
         command = (
             "gateway",
@@ -156,21 +165,21 @@ def main() -> int:
         )
         with started(home, *command, log=home / "log") as process:
             gateway = psutil.Process(process.pid)
-            found = trio.run(with_client, ready_line(process), gateway, options.repetitions, options.streams)
+            figures = trio.run(connect_and_measure, ready_line(process), gateway, options.repetitions, options.streams)
             memory = gateway.memory_full_info()
-            # in the first, what other processes use, too, counts by its share
-            found |= {"memory_mb": memory.pss / 1e6, "memory_resident_mb": memory.rss / 1e6}
+            # PSS counts shared pages proportionally, and RSS counts them in full.
+            figures |= {"memory_mb": memory.pss / 1e6, "memory_resident_mb": memory.rss / 1e6}
             assert process.stdin is not None
             process.stdin.close()
             process.wait()
-    found["load_average_1min"] = psutil.getloadavg()[0]
-    missed = [name for name, bound in MOST.items() if found[name] > bound]
-    missed += [name for name, bound in LEAST.items() if found[name] < bound]
-    store_result("gateway", found)
+    figures["load_average_1min"] = psutil.getloadavg()[0]
+    missed = [name for name, bound in UPPER_LIMITS.items() if figures[name] > bound]
+    missed += [name for name, bound in LOWER_LIMITS.items() if figures[name] < bound]
+    store_result("gateway", figures)
     if options.json:
-        print(json.dumps(found, indent=1))
+        print(json.dumps(figures, indent=1))
     else:
-        for name, value in found.items():
+        for name, value in figures.items():
             print(f"{name:24} {value:.3g}{'  MISSED' if name in missed else ''}")
     return 1 if missed else 0
 

@@ -1,4 +1,4 @@
-"""Three figures of a group of friends, on real processes in network namespaces. It needs root, iproute2 and nftables.
+"""Measures a group of friends, as real processes in network namespaces. It needs root, iproute2 and nftables.
 
 commands: A founder who provides and a friend who buys, each behind a NAT. The founder's router forwards the network's
 two ports and has no NAT loopback. Counts the commands from empty homes to trained weights; the target is 4.
@@ -39,66 +39,67 @@ from nat_world import NatWorld, why_not
 COMMANDS_TARGET = 4
 MOVE_TARGET_S = 120.0
 OFF_TARGET_S = 60.0
-GIVE_UP_S = 600.0
+COMMAND_TIMEOUT_S = 600.0
 
 
 class Group:
-    """Machines with a home each. `typed` lists the commands that their owners have given."""
+    """Runs cyxnode on hosts in separate network namespaces, and records each command in `commands`."""
 
     def __init__(self, folder: Path, stack: ExitStack) -> None:
         self.folder = folder
         self._stack = stack
-        self.typed = list[str]()
+        self.commands = list[str]()
         self.world = stack.enter_context(closing(NatWorld()))
         self._job = str(job_file(folder, epochs="1"))
-        self._served: dict[str, subprocess.Popen[bytes]] = {}
+        self._servers: dict[str, subprocess.Popen[bytes]] = {}
 
     def serve(self, host: str, *arguments: str) -> dict[str, Any]:
-        self._served[host] = self._start(host, *arguments)
-        return ready_line(self._served[host])
+        self._servers[host] = self._start(host, *arguments)
+        return ready_line(self._servers[host])
 
-    def found_at_home(self) -> str:
-        """Create a network behind a router that forwards its ports. Returns the invite's path."""
+    def create_network_behind_nat(self) -> str:
+        """Create a network behind a router that forwards its ports, and return the invite's path."""
         self.world.home("founder", "11.0.0.10", "10.1.0")
         for port in (8899, 4001):
             self.world.forward("founder", port, "10.1.0")
         return str(self.serve("founder", "network", "create", "--host", "11.0.0.10")["invite"])
 
     def switch_off(self, host: str) -> None:
-        """As by a power cut: its peers are told nothing."""
+        """Stop a host as a power cut would, without closing its connections."""
         subprocess.run(self.world.command(host, "ip", "link", "set", "eth0", "down"), check=True)
-        os.killpg(self._served[host].pid, signal.SIGKILL)
+        os.killpg(self._servers[host].pid, signal.SIGKILL)
 
     def run(self, host: str, *arguments: str) -> dict[str, Any]:
         process = self._start(host, *arguments)
-        out, _ = process.communicate(timeout=GIVE_UP_S)
+        output, _ = process.communicate(timeout=COMMAND_TIMEOUT_S)
         if process.returncode:
             raise SystemExit(f"`cyxnode {' '.join(arguments)}` failed; the logs are in {self.folder / host}")
-        return dict(json.loads(out.splitlines()[-1]))
+        return dict(json.loads(output.splitlines()[-1]))
 
     def train(self, host: str) -> tuple[float, dict[str, Any]]:
-        """Seconds until a job is settled and its weights are saved, and its receipt."""
-        began = time.monotonic()
-        end = self.run(host, "submit", "train", self._job, "--wait")
-        if end["status"] != "settled" or not Path(end["weights"]).is_file():
-            raise SystemExit(f"the job gave no weights: {end}")
-        return round(time.monotonic() - began, 1), json.loads(Path(end["receipt"]).read_text())
+        """Run a job, and return the seconds until it is settled and its weights are saved, and its receipt."""
+        start_s = time.monotonic()
+        outcome = self.run(host, "submit", "train", self._job, "--wait")
+        if outcome["status"] != "settled" or not Path(outcome["weights"]).is_file():
+            raise SystemExit(f"the job gave no weights: {outcome}")
+        return round(time.monotonic() - start_s, 1), json.loads(Path(outcome["receipt"]).read_text())
 
     def _start(self, host: str, *arguments: str) -> subprocess.Popen[bytes]:
-        (home := self.folder / host).mkdir(exist_ok=True)
-        self.typed.append(f"{host}: cyxnode {' '.join(arguments)}".replace(f"{self.folder}/", ""))
-        log = home / f"{len(self.typed)}-{arguments[0]}.log"
+        home = self.folder / host
+        home.mkdir(exist_ok=True)
+        self.commands.append(f"{host}: cyxnode {' '.join(arguments)}".replace(f"{self.folder}/", ""))
+        log = home / f"{len(self.commands)}-{arguments[0]}.log"
         prefix = self.world.command(host)
         return self._stack.enter_context(started(home, *LOGGED, *arguments, "--json", log=log, prefix=prefix))
 
 
 def count_commands(group: Group) -> dict[str, Any]:
     group.world.home("friend", "11.0.0.11", "10.2.0")
-    invite = group.found_at_home()
+    invite = group.create_network_behind_nat()
     group.serve("founder", "up", "--yes")
     group.run("friend", "network", "join", invite)
     job_s, _ = group.train("friend")
-    return {"commands": group.typed, "job_s": job_s, "met": len(group.typed) <= COMMANDS_TARGET}
+    return {"commands": group.commands, "job_s": job_s, "met": len(group.commands) <= COMMANDS_TARGET}
 
 
 def time_move(group: Group) -> dict[str, Any]:
@@ -115,14 +116,14 @@ def time_move(group: Group) -> dict[str, Any]:
     group.run("buyer", "network", "join", invite)
     job_before_s, _ = group.train("buyer")
 
-    began = time.monotonic()
+    start_s = time.monotonic()
     for change in (("del", f"{old}/24"), ("add", f"{new}/24")):
         subprocess.run(world.command("founder", "ip", "addr", *change, "dev", "eth0"), check=True)
     settings = [group.folder / host / "network.toml" for host in ("juror", "worker")]
     until(lambda: all(new in path.read_text() for path in settings), "both nodes have followed")
-    followed_s = round(time.monotonic() - began, 1)
+    followed_s = round(time.monotonic() - start_s, 1)
     group.train("buyer")
-    settled_s = round(time.monotonic() - began, 1)
+    settled_s = round(time.monotonic() - start_s, 1)
     return {
         "followed_s": followed_s,
         "settled_s": settled_s,
@@ -132,10 +133,11 @@ def time_move(group: Group) -> dict[str, Any]:
 
 
 def time_switch_off(group: Group) -> dict[str, Any]:
-    invite = group.found_at_home()
+    invite = group.create_network_behind_nat()
     hosts = {}
     for number in range(2, 6):
-        group.world.home(host := f"pc{number}", f"11.0.0.1{number}", f"10.{number}.0")
+        host = f"pc{number}"
+        group.world.home(host, f"11.0.0.1{number}", f"10.{number}.0")
         hosts[group.serve(host, "up", invite, "--yes", "--skip-checks")["node"]] = host
     group.world.home("buyer", "11.0.0.16", "10.6.0")
     group.run("buyer", "network", "join", invite)
@@ -161,19 +163,19 @@ def main() -> int:
     options = parser.parse_args()
     if reason := why_not():
         raise SystemExit(reason)
-    met = True
+    all_met = True
     for name in [options.figure] if options.figure else figures:
         folder = Path(tempfile.mkdtemp(prefix="cyxnode-bench-"))
         with ExitStack() as stack:
-            found = figures[name](Group(folder, stack))
-        print(json.dumps({"figure": name, **found, "load_average_1min": round(os.getloadavg()[0], 1)}, indent=1))
-        store_result("groups", {name: found})
-        met &= found["met"]
-        if found["met"] and not options.keep:
+            result = figures[name](Group(folder, stack))
+        print(json.dumps({"figure": name, **result, "load_average_1min": round(os.getloadavg()[0], 1)}, indent=1))
+        store_result("groups", {name: result})
+        all_met &= result["met"]
+        if result["met"] and not options.keep:
             shutil.rmtree(folder)
         else:
             print(f"the logs are in {folder}", file=sys.stderr)
-    return 0 if met else 1
+    return 0 if all_met else 1
 
 
 if __name__ == "__main__":

@@ -1,11 +1,13 @@
-"""What checking generated text costs beside generating it, what streaming through a worker adds, and who is caught.
+"""Measures the cost of verifying and of streaming generated text, and which cheats the verification catches.
 
-Cost: CPU time of 128 tokens after a prompt of 32, and of one prefill check of them, in this process. Streaming: the
-same generation in a worker process, from the command to the last event: CPU time of the worker, which decides about
-tokens per second, and that of the node, which receives on another core; and the time to the first token. Catch rates:
-answers of cheaters, judged by the verification rule, by a model that is trained here on examples/tiny_lm.txt and by an
-untrained one with sharpened weights, each greedy and sampled. 'tokens only' leaves out the logits of the worker's
-trace, as if the cheater had computed the true ones afterwards.
+Verification: the CPU time of generating 128 tokens after a prompt of 32 is compared with that of one prefill check.
+
+Streaming: the same generation runs in a worker process. The worker's CPU time limits the tokens per second, while the
+node receives on another core. The time to the first token is measured too.
+
+Catch rates: cheaters' greedy and sampled completions are judged for two models. One is trained on examples/tiny_lm.txt,
+and the other is untrained, with sharpened weights. 'tokens only' replaces the logits of the worker's trace, as if the
+cheater had computed the true ones afterwards.
 
     .venv/bin/python benchmarks/inference.py [--json] [--trials N] [--repetitions N] [--sandbox auto|bubblewrap|none]
 """
@@ -56,7 +58,7 @@ MODES = {"greedy": 0, "sampled": 800_000}
 
 
 def run(steps: Generator[object, None, T]) -> T:
-    """Drive a generator to its outcome."""
+    """Exhaust a generator, and return its return value."""
     while True:
         try:
             next(steps)
@@ -65,50 +67,47 @@ def run(steps: Generator[object, None, T]) -> T:
             return outcome
 
 
-# what it costs
-
-
 def checking_cost(model: ModelFiles, repetitions: int) -> dict[str, object]:
-    """CPU seconds of generating and of checking, minima, and their ratio, per mode."""
+    """Return the least CPU time of generating and of verifying, and their ratio, for each sampling mode."""
     figures: dict[str, object] = {}
     for mode, temperature in MODES.items():
-        writer = generation.TorchGenerator(model, speed_task(temperature), CPU)
-        made = []
-        checked = []
+        generator = generation.TorchGenerator(model, speed_task(temperature), CPU)
+        generation_times = []
+        check_times = []
         for _ in range(repetitions):
-            started = time.process_time()
-            claim = run(generation.generate(writer))[0]
-            made.append(time.process_time() - started)
+            start_cpu_s = time.process_time()
+            claim = run(generation.generate(generator))[0]
+            generation_times.append(time.process_time() - start_cpu_s)
             for _ in range(3):
-                started = time.process_time()
-                verdict = run(generation.check(writer, claim))
-                checked.append(time.process_time() - started)
+                start_cpu_s = time.process_time()
+                verdict = run(generation.check(generator, claim))
+                check_times.append(time.process_time() - start_cpu_s)
             assert verdict.ok, verdict.reason
         figures[mode] = {
             "tokens": claim.generated_tokens,
-            "generate_cpu_s": round(min(made), 4),
-            "check_cpu_s": round(min(checked), 4),
-            "times_cheaper": round(min(made) / min(checked), 1),
+            "generate_cpu_s": round(min(generation_times), 4),
+            "check_cpu_s": round(min(check_times), 4),
+            "times_cheaper": round(min(generation_times) / min(check_times), 1),
         }
     return figures
 
 
 def speed_task(temperature: int) -> InferTask:
-    """A prompt of PROMPT_TOKENS that is continued by TOKENS."""
+    """Return a task that generates TOKENS tokens after a prompt of PROMPT_TOKENS."""
     prompt = "A harbour at night is a market w"
     assert len(prompt) == PROMPT_TOKENS
     return InferTask(prompts=(prompt,), temperature_micro=temperature, num_predict=TOKENS, seed=1)
 
 
 def cpu_seconds(pid: int) -> float:
-    """CPU time of a process so far (the kernel's clock id of another process)."""
+    """Return another process's CPU time so far, read from the clock that Linux derives from its pid."""
     return time.clock_gettime((~pid << 3) | 2)
 
 
 async def streaming_cost(model: ModelFiles, repetitions: int, sandbox: str) -> dict[str, object]:
-    """A worker process beside the bare loop, interleaved. Both have the model loaded and the kernels warm."""
+    """Compare generation in a worker process with a direct loop. The two alternate, and both are warmed up."""
     task = speed_task(MODES["sampled"])
-    writer = generation.TorchGenerator(model, task, CPU)
+    generator = generation.TorchGenerator(model, task, CPU)
     direct_cpu = []
     direct_first = []
     streamed_cpu = []
@@ -119,30 +118,33 @@ async def streaming_cost(model: ModelFiles, repetitions: int, sandbox: str) -> d
         open_runner(sandbox=sandbox, device="cpu", warm=0) as runner,  # type: ignore[arg-type]
         runner.inference_session(model, task) as session,
     ):
-        await session.check(run(generation.generate(writer))[0])
-        family = psutil.Process().children(recursive=True)
+        await session.check(run(generation.generate(generator))[0])
+        children = psutil.Process().children(recursive=True)
 
-        def spent() -> float:
-            return sum(cpu_seconds(process.pid) for process in family)
+        def worker_cpu_seconds() -> float:
+            return sum(cpu_seconds(process.pid) for process in children)
 
-        async def emit(_: TokensGenerated) -> None:
-            nonlocal first, events
-            first = first or time.monotonic()
+        async def on_tokens(_: TokensGenerated) -> None:
+            nonlocal first_token_s, events
+            first_token_s = first_token_s or time.monotonic()
             events = events + 1
 
         for _ in range(repetitions):
-            started = time.process_time()
-            began = time.monotonic()
-            steps = generation.generate(writer)
+            start_cpu_s = time.process_time()
+            start_s = time.monotonic()
+            steps = generation.generate(generator)
             next(steps)
-            direct_first.append(time.monotonic() - began)
+            direct_first.append(time.monotonic() - start_s)
             run(steps)
-            direct_cpu.append(time.process_time() - started)
-            first, started, before, began = 0.0, spent(), time.process_time(), time.monotonic()
-            await session.generate(emit)
-            streamed_cpu.append(spent() - started)
-            node_cpu.append(time.process_time() - before)
-            streamed_first.append(first - began)
+            direct_cpu.append(time.process_time() - start_cpu_s)
+            first_token_s = 0.0
+            start_cpu_s = worker_cpu_seconds()
+            node_start_cpu_s = time.process_time()
+            start_s = time.monotonic()
+            await session.generate(on_tokens)
+            streamed_cpu.append(worker_cpu_seconds() - start_cpu_s)
+            node_cpu.append(time.process_time() - node_start_cpu_s)
+            streamed_first.append(first_token_s - start_s)
     return {
         "worker_cpu_ratio": round(min(streamed_cpu) / min(direct_cpu), 4),
         "node_cpu_share": round(min(node_cpu) / min(direct_cpu), 4),
@@ -155,11 +157,8 @@ async def streaming_cost(model: ModelFiles, repetitions: int, sandbox: str) -> d
     }
 
 
-# who is caught
-
-
 def changed_weights(model: ModelFiles, change: Callable[[np.ndarray[Any, Any]], np.ndarray[Any, Any]]) -> ModelFiles:
-    """The same program with other weights."""
+    """Return the model with `change` applied to each float32 tensor."""
     arrays = {
         name: change(array).astype(np.float32) if array.dtype == np.float32 else array
         for name, array in read_tensors(model.weights).items()
@@ -168,12 +167,12 @@ def changed_weights(model: ModelFiles, change: Callable[[np.ndarray[Any, Any]], 
 
 
 def as_bfloat16(array: np.ndarray[Any, Any]) -> np.ndarray[Any, Any]:
-    """Rounded to bfloat16."""
+    """Round an array to bfloat16."""
     return torch.from_numpy(array.copy()).to(torch.bfloat16).to(torch.float32).numpy()
 
 
 def as_int8(array: np.ndarray[Any, Any]) -> np.ndarray[Any, Any]:
-    """Matrices with 8 bits for each element and a scale for each row."""
+    """Quantize a matrix to 8 bits with one scale per row. Other arrays stay unchanged."""
     if array.ndim != 2:
         return array
     scale = np.abs(array).max(axis=1, keepdims=True) / 127 + 1e-12
@@ -181,66 +180,70 @@ def as_int8(array: np.ndarray[Any, Any]) -> np.ndarray[Any, Any]:
 
 
 def without_last_block(model: ModelFiles) -> ModelFiles:
-    """An untrained model less its last transformer block."""
+    """Return the untrained model without its last transformer block."""
     smaller = Talker(UNTRAINED["context"], UNTRAINED["width"], UNTRAINED["blocks"] - 1, heads=4)
     arrays = {name: torch.from_numpy(array.copy()) for name, array in read_tensors(model.weights).items()}
     smaller.load_state_dict({name: arrays[name] for name in smaller.state_dict()})
     captured = capture_model(smaller, torch.zeros(1, UNTRAINED["context"], dtype=torch.int64), LOGITS)
-    return files(captured.document, write_tensors({name: array_of(one) for name, one in captured.tensors.items()}))
+    return files(
+        captured.document, write_tensors({name: array_of(tensor) for name, tensor in captured.tensors.items()})
+    )
 
 
-def retold(claim: Generated, tokens: tuple[int, ...], **changes: Any) -> Generated:
-    """A claim with other tokens, consistent in itself. The trace is the honest one as far as it goes."""
+def with_tokens(claim: Generated, tokens: tuple[int, ...], **changes: Any) -> Generated:
+    """Return a self-consistent claim with other tokens. The honest trace is cut or repeated to fit them."""
     trace = (claim.trace * (1 + len(tokens) // len(claim.tokens)))[: 4 * len(tokens)]
     fields = {"tokens": tokens, "text": decode_tokens(tokens), "generated_tokens": len(tokens), "trace": trace}
     return replace(claim, **(fields | changes))
 
 
-def lies(claim: Generated, other: Generated, writer: generation.TorchGenerator) -> Iterator[tuple[str, Generated]]:
-    """What can be claimed instead of an honest answer of at least four tokens."""
-    place = len(claim.tokens) // 2
+def forgeries(
+    claim: Generated, other: Generated, generator: generation.TorchGenerator
+) -> Iterator[tuple[str, Generated]]:
+    """Yield named forgeries of an honest completion, which must have at least four tokens."""
+    position = len(claim.tokens) // 2
     tokens = claim.tokens
-    (passed,) = writer.engine.choices(writer.prompts[0], tokens[: place + 1])
-    logits = passed[-1].copy()
-    logits[tokens[place]] = -np.inf
+    (all_logits,) = generator.engine.choices(generator.prompts[0], tokens[: position + 1])
+    logits = all_logits[-1].copy()
+    logits[tokens[position]] = -np.inf
     yield (
         "one token forged (the next likely one)",
-        retold(claim, (*tokens[:place], int(logits.argmax()), *tokens[place + 1 :])),
+        with_tokens(claim, (*tokens[:position], int(logits.argmax()), *tokens[position + 1 :])),
     )
-    yield "truncated", retold(claim, tokens[:place])
-    yield "truncated, end token added", retold(claim, (*tokens[:place], END), stop_reason="end")
-    yield "invented (answer to another prompt)", retold(claim, other.tokens, stop_reason=other.stop_reason)
+    yield "truncated", with_tokens(claim, tokens[:position])
+    yield "truncated, end token added", with_tokens(claim, (*tokens[:position], END), stop_reason="end")
+    yield "invented (answer to another prompt)", with_tokens(claim, other.tokens, stop_reason=other.stop_reason)
     yield "overstated count", replace(claim, generated_tokens=2 * len(tokens))
-    yield "overstated, padded with spaces", retold(claim, (*tokens, *[32] * len(tokens)))
+    yield "overstated, padded with spaces", with_tokens(claim, (*tokens, *[32] * len(tokens)))
 
 
 def catch_rates(model: ModelFiles, trials: int) -> dict[str, object]:
-    """Share of claims of each kind that the rule refuses, in percent, and the honest ones' figures."""
-    cheap = {
+    """Return the percentage of rejected claims of each kind, and how far their tokens and logits deviate."""
+    cheap_models = {
         "bf16 weights": changed_weights(model, as_bfloat16),
         "int8 weights": changed_weights(model, as_int8),
     }
     if model is random_model(**UNTRAINED):
-        cheap["smaller model (last block removed)"] = without_last_block(model)
-    caught: Counter[str] = Counter()
-    tried: Counter[str] = Counter()
-    exact: dict[str, list[int]] = {name: [] for name in ("honest", *cheap)}
-    trace_apart: dict[str, float] = dict.fromkeys(exact, 0.0)
-    other_text: dict[str, int] = dict.fromkeys(cheap, 0)
+        cheap_models["smaller model (last block removed)"] = without_last_block(model)
+    rejections: Counter[str] = Counter()
+    attempts: Counter[str] = Counter()
+    exact: dict[str, list[int]] = {name: [] for name in ("honest", *cheap_models)}
+    trace_distances: dict[str, float] = dict.fromkeys(exact, 0.0)
+    other_text: dict[str, int] = dict.fromkeys(cheap_models, 0)
     text = TEXT.read_text()
 
-    def judge(kind: str, writer: generation.TorchGenerator, claim: Generated) -> None:
-        verdict = run(generation.check(writer, claim))
-        tried[kind] += 1
-        caught[kind] += not verdict.ok
+    def judge(kind: str, generator: generation.TorchGenerator, claim: Generated) -> None:
+        verdict = run(generation.check(generator, claim))
+        attempts[kind] += 1
+        rejections[kind] += not verdict.ok
         if kind in exact:
             exact[kind].append(verdict.exact_ppm)
-            apart = np.frombuffer(claim.trace, "<f4") - np.frombuffer(verdict.trace, "<f4")
-            trace_apart[kind] = max(trace_apart[kind], float(np.abs(apart).max()))
-        if kind in cheap:
-            passed = run(generation.check(writer, replace(claim, trace=verdict.trace))).ok
-            tried[f"{kind}, tokens only"] += 1
-            caught[f"{kind}, tokens only"] += not passed
+            distance = np.frombuffer(claim.trace, "<f4") - np.frombuffer(verdict.trace, "<f4")
+            trace_distances[kind] = max(trace_distances[kind], float(np.abs(distance).max()))
+        if kind in cheap_models:
+            passed = run(generation.check(generator, replace(claim, trace=verdict.trace))).ok
+            attempts[f"{kind}, tokens only"] += 1
+            rejections[f"{kind}, tokens only"] += not passed
             other_text[kind] += passed and verdict.exact_ppm < 1_000_000
 
     for mode in MODES.values():
@@ -248,43 +251,43 @@ def catch_rates(model: ModelFiles, trials: int) -> dict[str, object]:
             first = 37 * trial % (len(text) - 40)
             prompts = (text[first : first + 16], text[first + 20 : first + 36])
             task = InferTask(prompts=prompts, temperature_micro=mode, num_predict=TOKENS, seed=trial)
-            writer = generation.TorchGenerator(model, task, CPU)
-            claim, other = run(generation.generate(writer))
-            judge("honest", writer, claim)
+            generator = generation.TorchGenerator(model, task, CPU)
+            claim, other = run(generation.generate(generator))
+            judge("honest", generator, claim)
             if len(claim.tokens) >= 4:
-                for kind, lie in lies(claim, other, writer):
-                    judge(kind, writer, lie)
-            for kind, cheaper in cheap.items():
-                judge(kind, writer, run(generation.generate(generation.TorchGenerator(cheaper, task, CPU)))[0])
+                for kind, forgery in forgeries(claim, other, generator):
+                    judge(kind, generator, forgery)
+            for kind, cheap_model in cheap_models.items():
+                judge(kind, generator, run(generation.generate(generation.TorchGenerator(cheap_model, task, CPU)))[0])
     return {
-        "refused_percent": {kind: round(100 * caught[kind] / tried[kind], 1) for kind in tried},
+        "refused_percent": {kind: round(100 * rejections[kind] / attempts[kind], 1) for kind in attempts},
         "passed_tokens_only_with_another_text": other_text,
-        "claims": dict(tried),
+        "claims": dict(attempts),
         "exact_tokens_percent": {kind: round(sum(parts) / len(parts) / 10_000, 2) for kind, parts in exact.items()},
-        "largest_trace_distance": {kind: float(f"{apart:.2g}") for kind, apart in trace_apart.items()},
+        "largest_trace_distance": {kind: float(f"{distance:.2g}") for kind, distance in trace_distances.items()},
     }
 
 
 def misses(figures: dict[str, Any]) -> list[str]:
-    """Targets that were not met."""
-    found = [
+    """Describe each target that was missed."""
+    messages = [
         f"checking {mode} is {part['times_cheaper']} times cheaper"
         for mode, part in figures["checking"].items()
         if part["times_cheaper"] < CHEAPER_MIN
     ]
     if figures["streaming"]["worker_cpu_ratio"] > OVERHEAD_MAX:
-        found.append(f"streaming costs {figures['streaming']['worker_cpu_ratio']} times the bare loop")
+        messages.append(f"streaming costs {figures['streaming']['worker_cpu_ratio']} times the bare loop")
     if figures["streaming"]["first_token_added_ms"] > FIRST_TOKEN_MAX_MS:
-        found.append(f"the first token comes {figures['streaming']['first_token_added_ms']} ms later")
+        messages.append(f"the first token comes {figures['streaming']['first_token_added_ms']} ms later")
     for name, part in figures["catching"].items():
         for kind, percent in part["refused_percent"].items():
             if not kind.endswith("tokens only") and percent != (0 if kind == "honest" else 100):
-                found.append(f"{name}: {percent} % of '{kind}' refused")
-    return found
+                messages.append(f"{name}: {percent} % of '{kind}' refused")
+    return messages
 
 
 async def measure(trials: int, repetitions: int, sandbox: str) -> dict[str, object]:
-    """All figures."""
+    """Run all three measurements, and return their figures."""
     pin_torch()
     large = random_model(context=256, width=256, blocks=6)
     checking = checking_cost(large, repetitions)
@@ -301,30 +304,30 @@ async def measure(trials: int, repetitions: int, sandbox: str) -> dict[str, obje
 
 
 def main() -> int:
-    """Print the figures; exit code 1 when a target is missed."""
+    """Print and store the figures. Return 1 if a target is missed."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--json", action="store_true")
     parser.add_argument("--trials", type=int, default=20, help="prompts per model and mode")
     parser.add_argument("--repetitions", type=int, default=3)
     parser.add_argument("--sandbox", choices=["auto", "bubblewrap", "none"], default="auto")
     options = parser.parse_args()
-    if not ENVIRONMENT.items() <= os.environ.items():  # libraries read it when a process begins
+    if not ENVIRONMENT.items() <= os.environ.items():  # Libraries read these variables only at start-up.
         os.execve(sys.executable, [sys.executable, *sys.argv], {**os.environ, **ENVIRONMENT})
     figures = trio.run(measure, options.trials, options.repetitions, options.sandbox)
     figures["misses"] = misses(figures)
     store_result("inference", figures)
-    print(json.dumps(figures, indent=2, ensure_ascii=False) if options.json else readable(figures))
+    print(json.dumps(figures, indent=2, ensure_ascii=False) if options.json else format_figures(figures))
     return int(bool(figures["misses"]))
 
 
-def readable(figures: dict[str, Any], indent: str = "") -> str:
-    """Indented lines."""
+def format_figures(figures: dict[str, Any], indent: str = "") -> str:
+    """Format nested figures as indented lines."""
     lines = []
     for name, value in figures.items():
         nested = isinstance(value, dict)
         lines.append(f"{indent}{name}" + ("" if nested else f": {value}"))
         if nested:
-            lines.append(readable(value, indent + "  "))
+            lines.append(format_figures(value, indent + "  "))
     return "\n".join(lines)
 
 

@@ -1,4 +1,4 @@
-"""Calibrates the limits of bf16: what the rule says about honest workers with other kernels, and about cheaters.
+"""Calibrates the limits of bf16: judges the steps of honest workers with other kernels, and those of cheaters.
 
 Each job is really trained. At early and late steps, workers in processes with other instruction sets compute the
 gradient, and so do cheaters; a juror on AVX2 judges each. The trained models' predictions follow. The `unseen` jobs
@@ -36,11 +36,14 @@ from cyxnode.executor.steps.order import check_order
 from cyxnode.frontend.jobs.order import Recipe
 
 CALIBRATED_FAMILIES = 7
-CHEATED_EVERY = 3  # of the judged steps
+CHEATED_EVERY = 3
+"""The cheats are tried on every third judged step."""
 LIMITS = ("WHOLE_LIMIT", "PART_LIMIT", "ERROR_MIN", "SAMPLES", "COARSE_SAMPLES", "INVALID_WHOLE", "INVALID_PART")
 
 
 class Row(NamedTuple):
+    """The juror's finding about one step or prediction batch of one worker."""
+
     unit: str  # "steps" or "batches"
     family: str
     worker: str
@@ -64,22 +67,28 @@ def plans(jobs: str) -> Iterator[Plan]:
 
 
 def work(machine: str, task: Path) -> None:
-    """In a process of its own: replace the jobs in the file by what each of the machine's kernels computes."""
+    """Replace the jobs in the task file by the results of each of the machine's kernels.
+
+    This runs in a separate process, because libraries select their instruction set at start-up.
+    """
     results = []
-    for order, blobs, states, use in pickle.loads(task.read_bytes()):
+    for order, blobs, states, prediction_order in pickle.loads(task.read_bytes()):
         compute = Computation(check_order(order, blobs), CPU)
-        predictions = load_predictions(*use)
-        found = {}
+        predictions = load_predictions(*prediction_order)
+        kernel_results = {}
         for name, kernel in MACHINES[machine][1].items():
             with kernel():
                 gradients = {step: compute.gradient(state, step) for step, state in states.items()}
-                found[name] = gradients, [predictions.outputs(batch) for batch in range(use[0].batches)]
-        results.append(found)
+                kernel_results[name] = (
+                    gradients,
+                    [predictions.outputs(batch) for batch in range(prediction_order[0].batches)],
+                )
+        results.append(kernel_results)
     task.write_bytes(pickle.dumps(results))
 
 
 def honest_results(tasks: list[Any]) -> list[dict[str, Any]]:
-    """For each job, by kernel."""
+    """Return the gradients and predictions of each job, by the name of the kernel that computed them."""
     results: list[dict[str, Any]] = [{} for _ in tasks]
     with tempfile.TemporaryDirectory() as folder:
         for machine, (environment, _) in MACHINES.items():
@@ -87,13 +96,14 @@ def honest_results(tasks: list[Any]) -> list[dict[str, Any]]:
             task.write_bytes(pickle.dumps(tasks))
             variables = {name: value for name, value in {**os.environ, **environment}.items() if value}
             subprocess.run([sys.executable, __file__, "--work", machine, str(task)], env=variables, check=True)
-            for known, found in zip(results, pickle.loads(task.read_bytes()), strict=True):
-                known |= found
+            for job_results, kernel_results in zip(results, pickle.loads(task.read_bytes()), strict=True):
+                job_results |= kernel_results
     return results
 
 
-def judged(chosen: list[Plan]) -> Iterator[Row]:
-    jobs = [Job(plan) for plan in chosen]
+def judge_jobs(job_plans: list[Plan]) -> Iterator[Row]:
+    """Train the jobs, and yield the juror's finding about each honest and each cheated result."""
+    jobs = [Job(plan) for plan in job_plans]
     tasks = [
         (job.order, {cid: bytes(blob) for cid, blob in job.blobs.items()}, job.states, job.predictions())
         for job in jobs
@@ -113,38 +123,36 @@ def judged(chosen: list[Plan]) -> Iterator[Row]:
             judge = batch_judge(honest, batch)
             for name, (_, outputs) in kernels.items():
                 yield Row("batches", family, name, True, judge(outputs[batch]))
-            for name, shown in cheated_outputs(honest, skipping, batch):
-                yield Row("batches", family, name, False, judge(shown))
+            for name, cheated_output in cheated_outputs(honest, skipping, batch):
+                yield Row("batches", family, name, False, judge(cheated_output))
 
 
-def tables(rows: list[Row]) -> dict[str, Any]:
-    """Counts of outcomes: of honest workers by family and by kernel, and of each cheat by family."""
+def count_outcomes(rows: list[Row]) -> dict[str, Any]:
+    """Count the outcomes of honest workers by family and by kernel, and the outcomes of each cheat."""
 
-    def counts(chosen: list[Row], key: str) -> dict[str, dict[str, int]]:
-        groups = dict.fromkeys(getattr(row, key) for row in chosen)
+    def counts(selected_rows: list[Row], key: str) -> dict[str, dict[str, int]]:
+        groups = dict.fromkeys(getattr(row, key) for row in selected_rows)
         return {
-            group: dict(Counter(outcome_of(row.finding) for row in chosen if getattr(row, key) == group))
+            group: dict(Counter(outcome_of(row.finding) for row in selected_rows if getattr(row, key) == group))
             for group in groups
         }
 
-    found = {}
+    tables_by_unit = {}
     for unit in ("steps", "batches"):
-        honest, cheats = ([row for row in rows if (row.unit, row.honest) == (unit, kind)] for kind in (True, False))
-        found[unit] = {
+        honest = [row for row in rows if row.unit == unit and row.honest]
+        cheats = [row for row in rows if row.unit == unit and not row.honest]
+        passed_cheats: dict[str, dict[str, int]] = {}
+        for row in cheats:
+            if outcome_of(row.finding) == "passed":
+                families = passed_cheats.setdefault(row.worker, {})
+                families[row.family] = families.get(row.family, 0) + 1
+        tables_by_unit[unit] = {
             "honest by family": counts(honest, "family"),
             "honest by kernel": counts(honest, "worker"),
             "cheats": counts(cheats, "worker"),
-            "cheats that passed, by family": {
-                cheat: dict(passed)
-                for cheat in counts(cheats, "worker")
-                if (
-                    passed := Counter(
-                        r.family for r in cheats if (r.worker, outcome_of(r.finding)) == (cheat, "passed")
-                    )
-                )
-            },
+            "cheats that passed, by family": passed_cheats,
         }
-    return found
+    return tables_by_unit
 
 
 def main() -> int:
@@ -158,25 +166,25 @@ def main() -> int:
     if arguments.work:
         work(arguments.work[0], Path(arguments.work[1]))
         return 0
-    if any(os.environ.get(name) != value for name, value in JUROR.items()):  # libraries read them when they load
+    if any(os.environ.get(name) != value for name, value in JUROR.items()):  # Libraries read these at start-up.
         os.execve(sys.executable, [sys.executable, *sys.argv], {**os.environ, **JUROR})
-    rows = list(judged([plan for plan in plans(arguments.jobs) if arguments.only in (None, plan.family)]))
-    found = tables(rows)
-    slashed = [row for row in rows if row.honest and row.finding.false]
-    paid = [row for row in rows if not row.honest and outcome_of(row.finding) == "passed"]
+    rows = list(judge_jobs([plan for plan in plans(arguments.jobs) if arguments.only in (None, plan.family)]))
+    outcomes = count_outcomes(rows)
+    rejected_honest_rows = [row for row in rows if row.honest and row.finding.false]
+    passed_cheats = [row for row in rows if not row.honest and outcome_of(row.finding) == "passed"]
     report = {
         "torch": torch.__version__,
         "cpu_s": round(time.process_time() + sum(os.times()[2:4])),
         "limits": {name: getattr(bf16_tolerance, name) for name in LIMITS},
-        **found,
-        "passed": not slashed and not paid,
+        **outcomes,
+        "passed": not rejected_honest_rows and not passed_cheats,
     }
     store_result(f"precision_{arguments.jobs}", report, only=arguments.only)
     if arguments.json:
         print(json.dumps(report, indent=1))
     else:
-        for unit, named in found.items():
-            for title, table in named.items():
+        for unit, unit_tables in outcomes.items():
+            for title, table in unit_tables.items():
                 print(f"\n{unit}: {title}", *(f"  {name:42} {counts}" for name, counts in table.items()), sep="\n")
     return 0 if report["passed"] else 1
 

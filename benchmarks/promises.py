@@ -1,4 +1,4 @@
-"""The contract's promises in simulated networks, and what cheating, absent jurors and verification cost.
+"""Checks the contract's invariants in simulations, and measures what cheating, absent jurors and verification cost.
 
     python benchmarks/promises.py [--json] [--worlds 300] [--seeds 12] [--max-concurrency N] [PART ...]
 
@@ -34,7 +34,7 @@ from cyxnode.simulation.report.report import Report
 from cyxnode.simulation.sweep.process import RunProcesses
 from cyxnode.simulation.sweep.sweep import run_all
 
-Play = Callable[[Iterable[Plan]], list[Report]]
+Simulate = Callable[[Iterable[Plan]], list[Report]]
 Figures = dict[str, Any]
 HOSTILE_SHARES = (0.5, 0.375, 0.25, 0.125, 0.0)
 WORKER_CHEATS = [name for name, cheat in CHEATS.items() if not cheat.buys and "juror" not in name]
@@ -43,41 +43,61 @@ LOSS_MAX = 0.005
 
 def hostile_plan(seed: int) -> Plan:
     return Plan(
-        seed=seed, peers=8, minutes=2.0, jobs=3, requesters=4, faults="default", haste=3.0, decoys=0,
-        cheaters=HOSTILE_SHARES[seed % len(HOSTILE_SHARES)], real_jobs=0.5, gpus=0.75 * (seed % 2), prompt_jobs=0.15,
-        interruptions=0.3, long_jobs=0.3, nights=0.2,
-    )  # fmt: skip
+        seed=seed,
+        peers=8,
+        minutes=2.0,
+        jobs=3,
+        requesters=4,
+        faults="default",
+        haste=3.0,
+        decoys=0,
+        cheaters=HOSTILE_SHARES[seed % len(HOSTILE_SHARES)],
+        real_jobs=0.5,
+        gpus=0.75 * (seed % 2),
+        prompt_jobs=0.15,
+        interruptions=0.3,
+        long_jobs=0.3,
+        nights=0.2,
+    )
 
 
-def hostile(play: Play, options: argparse.Namespace) -> Figures:
-    reports = play(map(hostile_plan, range(options.worlds)))
-    violated = {one["command"]: one["invariants_violated"] for one in reports if one["invariants_violated"]}
-    counts = {name: sum(one.get(name, 0) for one in reports) for name in ("jobs", "paid")}
+def hostile(simulate: Simulate, options: argparse.Namespace) -> Figures:
+    """Run the hostile simulations, and return the invariants that they violate."""
+    reports = simulate(map(hostile_plan, range(options.worlds)))
+    violated = {report["command"]: report["invariants_violated"] for report in reports if report["invariants_violated"]}
+    counts = {name: sum(report.get(name, 0) for report in reports) for name in ("jobs", "paid")}
     return {"worlds": len(reports), **counts, "violated": violated, "met": not violated}
 
 
-def cheats(play: Play, options: argparse.Namespace) -> Figures:
-    """Profits are in micro-CYX for each cheating node."""
+def cheats(simulate: Simulate, options: argparse.Namespace) -> Figures:
+    """Return what each cheat gains over honest work, in micro-CYX per cheating node."""
     base = [Plan(seed=seed, peers=12, minutes=1.0, jobs=6, requesters=6, decoys=0) for seed in range(options.seeds)]
     honest: dict[bool, list[Report]] = {}
-    found: Figures = {}
+    results: Figures = {}
     for name in options.cheat or WORKER_CHEATS:
         has_prompts = name in TOKEN_CHEATS
-        fair = [replace(plan, prompt_jobs=float(has_prompts)) for plan in base]
+        honest_plans = [replace(plan, prompt_jobs=float(has_prompts)) for plan in base]
         if has_prompts not in honest:
-            honest[has_prompts] = play(fair)
-        plans = [replace(plan, cheaters=0.25, cheats=(name,)) for plan in fair]
-        before = [_profit(plan, report) for plan, report in zip(plans, honest[has_prompts], strict=True)]
-        reports = play(plans)
-        gains = [_profit(plan, report) - own for plan, report, own in zip(plans, reports, before, strict=True)]
+            honest[has_prompts] = simulate(honest_plans)
+        plans = [replace(plan, cheaters=0.25, cheats=(name,)) for plan in honest_plans]
+        honest_profits = [_profit(plan, report) for plan, report in zip(plans, honest[has_prompts], strict=True)]
+        reports = simulate(plans)
+        gains = [
+            _profit(plan, report) - honest_profit
+            for plan, report, honest_profit in zip(plans, reports, honest_profits, strict=True)
+        ]
         error = stdev(gains) / math.sqrt(len(gains)) if len(gains) > 1 else 0.0
-        found[name] = {
-            "honest_profit": round(mean(before)), "gain": round(mean(gains)), "standard_error": round(error),
+        results[name] = {
+            "honest_profit": round(mean(honest_profits)),
+            "gain": round(mean(gains)),
+            "standard_error": round(error),
             "violated": [report["command"] for report in reports if report["invariants_violated"]],
-        }  # fmt: skip
+        }
     return {
-        **found,
-        "met": all(one["gain"] <= 2 * one["standard_error"] and not one["violated"] for one in found.values()),
+        **results,
+        "met": all(
+            result["gain"] <= 2 * result["standard_error"] and not result["violated"] for result in results.values()
+        ),
     }
 
 
@@ -88,40 +108,47 @@ def _nodes(report: Report) -> list[Figures]:
 
 
 def _profit(plan: Plan, report: Report) -> float:
-    """Of the nodes that cheat in `plan`."""
-    return mean(_nodes(report)[at]["profit_micro_cyx"] for at in drawn(plan, plan.peers, buys=False))
+    """Return the mean profit in `report` of the nodes that cheat in `plan`."""
+    return mean(_nodes(report)[index]["profit_micro_cyx"] for index in drawn(plan, plan.peers, buys=False))
 
 
-def absent(play: Play, options: argparse.Namespace) -> Figures:
+def absent(simulate: Simulate, options: argparse.Namespace) -> Figures:
+    """Return the pay that honest workers lose in simulations where exactly one juror vanishes."""
     plans = list[Plan]()
     seed = 0
     while len(plans) < 4 * options.seeds:
-        plan = Plan(seed=(seed := seed + 1), peers=10, minutes=4.0, jobs=8, decoys=0, absent=0.1, long_jobs=0.3)
-        plans += [plan] if sum(isinstance(one.what, JurorVanishes) for one in schedule(plan)) == 1 else []
-    reports = play(plans)
+        seed += 1
+        plan = Plan(seed=seed, peers=10, minutes=4.0, jobs=8, decoys=0, absent=0.1, long_jobs=0.3)
+        if sum(isinstance(event.what, JurorVanishes) for event in schedule(plan)) == 1:
+            plans.append(plan)
+    reports = simulate(plans)
     nodes = [node for report in reports for node in _nodes(report)]
     pay = sum(node["pay_micro_cyx"] for node in nodes)
-    lost = sum(node["lost_deposits_micro_cyx"] + node["unpaid_micro_cyx"] for node in nodes)
+    loss = sum(node["lost_deposits_micro_cyx"] + node["unpaid_micro_cyx"] for node in nodes)
     violated = [report["command"] for report in reports if report["invariants_violated"]]
     return {
-        "worlds": len(plans), "pay_micro_cyx": pay, "lost_micro_cyx": lost, "lost_share": lost / pay,
-        "violated": violated, "met": lost <= LOSS_MAX * pay and not violated,
-    }  # fmt: skip
+        "worlds": len(plans),
+        "pay_micro_cyx": pay,
+        "lost_micro_cyx": loss,
+        "lost_share": loss / pay,
+        "violated": violated,
+        "met": loss <= LOSS_MAX * pay and not violated,
+    }
 
 
-def verification(play: Play, options: argparse.Namespace) -> Figures:
-    found = {gpus: fees.measure_all(options.job or fees.STEP_MS, 30.0, gpus) for gpus in (fees.GPUS, 5)}
-    figures = {f"{name} among {gpus} GPUs": one for gpus, jobs in found.items() for name, one in jobs.items()}
-    return {**figures, "met": fees.is_met(figures)}
+def verification(simulate: Simulate, options: argparse.Namespace) -> Figures:
+    results = {gpus: fees.measure_all(options.job or fees.STEP_MS, 30.0, gpus) for gpus in (fees.GPUS, 5)}
+    figures = {f"{name} among {gpus} GPUs": result for gpus, jobs in results.items() for name, result in jobs.items()}
+    return {**figures, "met": fees.meets_targets(figures)}
 
 
 PARTS = {"hostile": hostile, "cheats": cheats, "absent": absent, "fees": verification}
 
 
-def _play(width: int, spent_s: list[float], plans: Iterable[Plan]) -> list[Report]:
+def _simulate(concurrency: int, cpu_seconds: list[float], plans: Iterable[Plan]) -> list[Report]:
     with RunProcesses(quiet=True) as worlds:
-        reports = [report for _, report in run_all(worlds, plans, width)]
-    spent_s += [report.get("cpu_seconds", 0.0) for report in reports]
+        reports = [report for _, report in run_all(worlds, plans, concurrency)]
+    cpu_seconds += [report.get("cpu_seconds", 0.0) for report in reports]
     return reports
 
 
@@ -135,21 +162,21 @@ def main() -> int:
     parser.add_argument("--max-concurrency", type=int, default=1)
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
-    if unknown := set(options.parts) - PARTS.keys():
-        parser.error(f"unknown parts: {', '.join(sorted(unknown))}")
+    if unknown_parts := set(options.parts) - PARTS.keys():
+        parser.error(f"unknown parts: {', '.join(sorted(unknown_parts))}")
     if min(options.worlds, options.seeds, options.max_concurrency) < 1:
         parser.error("--worlds, --seeds and --max-concurrency must be at least 1")
-    found: dict[str, Figures] = {}
+    results: dict[str, Figures] = {}
     for name in options.parts or PARTS:
-        spent_s = list[float]()
-        found[name] = PARTS[name](partial(_play, options.max_concurrency, spent_s), options)
-        found[name] |= {"cpu_seconds": round(sum(spent_s))} if spent_s else {}
+        cpu_seconds = list[float]()
+        results[name] = PARTS[name](partial(_simulate, options.max_concurrency, cpu_seconds), options)
+        results[name] |= {"cpu_seconds": round(sum(cpu_seconds))} if cpu_seconds else {}
         if not options.json:
-            print(name, *(f"  {key}: {value}" for key, value in found[name].items()), sep="\n", flush=True)
-    store_result("promises", found, cheat=options.cheat, job=options.job)
+            print(name, *(f"  {key}: {value}" for key, value in results[name].items()), sep="\n", flush=True)
+    store_result("promises", results, cheat=options.cheat, job=options.job)
     if options.json:
-        print(json.dumps(found))
-    return int(not all(one["met"] for one in found.values()))
+        print(json.dumps(results))
+    return int(not all(result["met"] for result in results.values()))
 
 
 if __name__ == "__main__":

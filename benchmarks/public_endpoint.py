@@ -1,7 +1,7 @@
-"""Jobs of real processes behind a rate-limited public RPC endpoint, all from one IP address.
+"""Runs jobs on real processes behind a rate-limited public RPC endpoint, all from one IP address.
 
 Starts a local chain with `--endpoint public`, a bootstrap node and five nodes. A few jobs run alone, for the overhead
-of a small job. Then four buyers run `cyxnode submit train` side by side. Afterwards the buyers' transactions and
+of a small job. Then four buyers run `cyxnode submit train` concurrently. Afterwards the buyers' transactions and
 balances are read from the chain: a job counts as paid exactly once if it started one contract, that contract was
 finished, and the buyer lost exactly what its receipts say.
 
@@ -48,7 +48,7 @@ FUNDS_MICRO_CYX = 500 * MICRO
 Job = dict[str, Any]
 
 
-def say(line: str) -> None:
+def report_progress(line: str) -> None:
     print(line, file=sys.stderr, flush=True)
 
 
@@ -66,76 +66,81 @@ async def submit(network: DemoNetwork, buyer: str, jobs: list[Job], count: int) 
     command += ["--home", str(network.home), "--rpc", network.rpc, "--name", buyer]
     for _ in range(count):
         with (network.home / f"{buyer}.log").open("ab") as log:
-            ended = await trio.run_process(command, capture_stdout=True, stderr=log, check=False)
-        job = json.loads(ended.stdout) if ended.stdout.strip() else {"status": f"exit code {ended.returncode}"}
+            process = await trio.run_process(command, capture_stdout=True, stderr=log, check=False)
+        job = json.loads(process.stdout) if process.stdout.strip() else {"status": f"exit code {process.returncode}"}
         jobs.append(job | job_overhead(job.get("timeline_ms", {})))
-        say(f"{buyer:10} {job['status']:10} overhead {jobs[-1].get('overhead_ms', '-')} ms")
+        report_progress(f"{buyer:10} {job['status']:10} overhead {jobs[-1].get('overhead_ms', '-')} ms")
 
 
 async def started_contracts(rpc: FaucetRpc, buyer: KeyPair) -> list[bytes]:
-    """The address of every contract that was started with the buyer's purse, oldest first."""
+    """Return the address of every contract that was funded from the buyer's escrow balance, oldest first."""
     purse = bytes(purse_address(PROGRAM, buyer.node_id))
     contracts = []
     for signature, _ in reversed(signatures_and_slots(await rpc.signatures(purse, limit=SIGNATURES_PAGE_MAX))):
-        past = await read_transaction(rpc, signature)
-        for one in past.instructions if past is not None and past.error is None else ():
-            if one.program == LOCAL_PROGRAM_ID and one.data[0] == START:
-                contracts.append(one.account(CONTRACT_AT[START]))
+        transaction = await read_transaction(rpc, signature)
+        for instruction in transaction.instructions if transaction is not None and transaction.error is None else ():
+            if instruction.program == LOCAL_PROGRAM_ID and instruction.data[0] == START:
+                contracts.append(instruction.account(CONTRACT_AT[START]))
     return contracts
 
 
 async def audit(rpc: FaucetRpc, buyer: KeyPair, jobs: list[Job]) -> tuple[int, int]:
-    """How many of a buyer's jobs were paid exactly once, and how many contracts it started."""
+    """Return how many of a buyer's jobs were paid exactly once, and how many contracts the buyer started."""
     ledger = LedgerClient(rpc, buyer, LOCAL_PROGRAM_ID)
-    started = await started_contracts(rpc, buyer)
+    addresses = await started_contracts(rpc, buyer)
     wallet = await ledger.wallet(buyer.node_id)
     purse = await ledger.purse(buyer.node_id)
-    unexplained = FUNDS_MICRO_CYX - wallet.micro_cyx - (purse.balance + purse.stake if purse else 0)
-    once = 0
+    unexplained_micro_cyx = FUNDS_MICRO_CYX - wallet.micro_cyx - (purse.balance + purse.stake if purse else 0)
+    paid_once = 0
     position = 0
     for job in jobs:
         if job["status"] == "settled":
             contract = open_receipt(load_receipt(await trio.Path(job["receipt"]).read_bytes())).contract
             address = bytes(contract_address(PROGRAM, contract.job))
-            earlier = started.index(address) - position
-            position = started.index(address) + 1
-            account = await ledger.contract(contract.job)  # gone once its rent is taken back
-            once += earlier == 0 and (account is None or account.closed)
-            unexplained -= sum(job["paid"][party] for party in ("worker", "jurors", "treasury"))
-    return 0 if unexplained else once, len(started)
+            extra_contracts = addresses.index(address) - position
+            position = addresses.index(address) + 1
+            account = await ledger.contract(contract.job)  # The account is gone once its rent is refunded.
+            paid_once += extra_contracts == 0 and (account is None or account.closed)
+            unexplained_micro_cyx -= sum(job["paid"][party] for party in ("worker", "jurors", "treasury"))
+    return 0 if unexplained_micro_cyx else paid_once, len(addresses)
 
 
 async def endpoint_stats(url: str) -> dict[str, Any]:
-    """The endpoint's own counters. This call is not rate limited."""
+    """Return the endpoint's own request counters. This call is not rate limited."""
     async with httpx2.AsyncClient(trust_env=False) as http:
         reply = await http.post(url, json={"jsonrpc": "2.0", "id": 0, "method": "cyx_endpointStats"})
     return dict(reply.json()["result"])
 
 
 def overhead_ms(jobs: list[Job]) -> dict[str, float]:
-    """From the announcement to the payment, less the work and the worker's trial step."""
+    """Return the minimum, median and maximum overhead of the paid jobs."""
     values = [job["overhead_ms"] for job in jobs if "overhead_ms" in job]
     return {"min": min(values), "median": median(values), "max": max(values)} if values else {}
 
 
 async def measure(home: Path, options: argparse.Namespace) -> dict[str, Any]:
-    lanes = {f"buyer{lane + 1}": len(range(lane, options.jobs, options.at_once)) for lane in range(options.at_once)}
-    jobs: dict[str, list[Job]] = {name: [] for name in ("alone", *lanes)}
+    job_counts = {
+        f"buyer{lane + 1}": len(range(lane, options.jobs, options.at_once)) for lane in range(options.at_once)
+    }
+    jobs: dict[str, list[Job]] = {name: [] for name in ("alone", *job_counts)}
     keys = {name: identity(home, name, None)[0] for name in jobs}
-    async with open_network(home, options.nodes, say, options.endpoint) as network, open_http_rpc(network.rpc) as rpc:
+    async with (
+        open_network(home, options.nodes, report_progress, options.endpoint) as network,
+        open_http_rpc(network.rpc) as rpc,
+    ):
         for key in keys.values():
             await request_airdrop(rpc, key.node_id, 10**9)
             await request_tokens(rpc, key.node_id, FUNDS_MICRO_CYX)
         await submit(network, "alone", jobs["alone"], options.alone)
         before = await endpoint_stats(network.rpc)
-        began = time.monotonic()
+        start_s = time.monotonic()
         async with trio.open_nursery() as nursery:
-            for name, count in lanes.items():
+            for name, count in job_counts.items():
                 nursery.start_soon(submit, network, name, jobs[name], count)
-        wall_s = time.monotonic() - began
+        wall_s = time.monotonic() - start_s
         after = await endpoint_stats(network.rpc)
-        audits = [await audit(rpc, keys[name], jobs[name]) for name in lanes]
-    together = [job for name in lanes for job in jobs[name]]
+        audits = [await audit(rpc, keys[name], jobs[name]) for name in job_counts]
+    concurrent_jobs = [job for name in job_counts for job in jobs[name]]
     return {
         "machine": f"{os.cpu_count()} cores, {platform.machine()}, Python {platform.python_version()}",
         "load_average_1min": os.getloadavg()[0],
@@ -143,14 +148,14 @@ async def measure(home: Path, options: argparse.Namespace) -> dict[str, Any]:
         "nodes": options.nodes,
         "jobs": options.jobs,
         "at_once": options.at_once,
-        "settled": sum(job["status"] == "settled" for job in together),
-        "paid_exactly_once": sum(once for once, _ in audits),
+        "settled": sum(job["status"] == "settled" for job in concurrent_jobs),
+        "paid_exactly_once": sum(paid_once for paid_once, _ in audits),
         "contracts_started": sum(started for _, started in audits),
         "http_429": after["rate_limited"],
         "wall_s": round(wall_s, 1),
         "calls_per_job": round((sum(after["calls"].values()) - sum(before["calls"].values())) / options.jobs, 1),
         "overhead_alone_ms": overhead_ms(jobs["alone"]),
-        "overhead_together_ms": overhead_ms(together),
+        "overhead_together_ms": overhead_ms(concurrent_jobs),
         "endpoint_stats": after,
     }
 
@@ -167,13 +172,13 @@ def main() -> int:
         parser.error("it needs at least one job, one buyer and four nodes")
     configure_logs("error", "console")
     home = Path(tempfile.mkdtemp(prefix="cyxnode-bench-"))
-    found = trio.run(measure, home, options)
-    store_result("public_endpoint", found, **changed_options(parser, options, "endpoint", "nodes", "at_once"))
-    print(json.dumps(found, indent=1))
-    if found["paid_exactly_once"] == options.jobs and not found["http_429"]:
+    figures = trio.run(measure, home, options)
+    store_result("public_endpoint", figures, **changed_options(parser, options, "endpoint", "nodes", "at_once"))
+    print(json.dumps(figures, indent=1))
+    if figures["paid_exactly_once"] == options.jobs and not figures["http_429"]:
         shutil.rmtree(home)
         return 0
-    say(f"missed the target of every job paid exactly once without a 429; the logs are in {home}")
+    report_progress(f"missed the target of every job paid exactly once without a 429; the logs are in {home}")
     return 1
 
 

@@ -1,4 +1,4 @@
-"""Throughput of one job on two ranks, against plain DistributedDataParallel with the same model, batches and threads.
+"""Compares a job's throughput on two ranks with plain DistributedDataParallel on the same batches and threads.
 
 The job runs as on a node: in its sandbox, with a hash of every state and with checkpoints. The plain loop has fused
 AdamW and never reads its loss. The two take turns, and neither's first epoch counts. `ratio` is the job's throughput
@@ -44,7 +44,8 @@ from cyxnode.protocol.ports.compute import BatchDone, Order
 from cyxnode.protocol.units import Precision
 
 LIMIT = 0.9
-EPOCHS = 8  # of each turn, after one to warm up
+EPOCHS = 8
+"""The timed epochs of each turn, which follow one warm-up epoch."""
 ORDERED_EPOCHS = 5_000
 
 
@@ -57,7 +58,7 @@ class Case:
     steps: int
 
     def workload(self, ranks: int) -> models.Workload:
-        """The same in every process."""
+        """Build the model and the data from a fixed seed, so that they are equal in every process."""
         torch.manual_seed(1)
         return self.make(ranks * self.batch * self.steps)
 
@@ -75,43 +76,45 @@ GPU_CASES = {
 
 
 def order_for(case: Case, ranks: int, precision: Precision, epochs: int) -> Order:
-    """What a worker gets."""
+    """Capture the workload, and return the order that a worker would receive."""
     workload = case.workload(ranks)
     recipe = Recipe(epochs=epochs, learning_rate=RATE, weight_decay=DECAY, precision=precision, gpus=ranks)
-    first = workload.x[: case.batch], workload.y[: case.batch]
+    first_batch = workload.x[: case.batch], workload.y[: case.batch]
     examples = Columns({"x": workload.x.numpy(), "y": workload.y.numpy()}, as_tuple=True)
-    order, blobs = order_of(capture(workload.model, loss_of, first, precision=precision), examples, None, recipe)
+    order, blobs = order_of(capture(workload.model, loss_of, first_batch, precision=precision), examples, None, recipe)
     return Order(encode_order(order), blobs)
 
 
 async def job_seconds(runners: list[ProcessRunner], order: Order) -> float:
-    """From the end of the first epoch to the end of the last, by the worker's clock."""
+    """Run the job, and return the duration of its timed epochs by the worker's clock."""
     ended_ms = dict[int, int]()
 
-    async def hear(event: BatchDone) -> None:
+    async def on_event(event: BatchDone) -> None:
         if event.validation_micro is not None:
             ended_ms.setdefault(event.epoch, event.elapsed_ms)
         if EPOCHS in ended_ms:
             work.stop()
 
     async with runners[0].work(order, runners[1:]) as work:
-        await work.work(hear)
+        await work.work(on_event)
     return (ended_ms[EPOCHS] - ended_ms[0]) / 1_000
 
 
-def ddp_rank(rank: int, ranks: int, case: Case, kind: str, folder: str) -> None:
-    """One process of the plain loop. Rank 0 writes its seconds into `folder`."""
+def ddp_rank(rank: int, ranks: int, case: Case, device_type: str, folder: str) -> None:
+    """Run one rank of the plain loop. Rank 0 writes the duration of its timed epochs into `folder`."""
     os.nice(WORKER_NICENESS)
     pin_torch()
-    device = torch.device("cpu") if kind == "cpu" else torch.device("cuda", rank)
-    if kind == "cuda":
+    device = torch.device("cpu") if device_type == "cpu" else torch.device("cuda", rank)
+    if device_type == "cuda":
         torch.cuda.set_device(device)
     os.environ["GLOO_SOCKET_IFNAME"] = os.environ["NCCL_SOCKET_IFNAME"] = "lo"
-    dist.init_process_group("gloo" if kind == "cpu" else "nccl", f"file://{folder}/store", rank=rank, world_size=ranks)
-    whole = case.workload(ranks)
-    model = DistributedDataParallel(whole.model.to(device), gradient_as_bucket_view=True)
-    share = replace(whole, model=model, x=whole.x[rank::ranks], y=whole.y[rank::ranks])
-    epoch = partial(plain_loop(share, case.batch, device, "float32" if kind == "cpu" else "bf16"), case.steps)
+    dist.init_process_group(
+        "gloo" if device_type == "cpu" else "nccl", f"file://{folder}/store", rank=rank, world_size=ranks
+    )
+    workload = case.workload(ranks)
+    model = DistributedDataParallel(workload.model.to(device), gradient_as_bucket_view=True)
+    shard = replace(workload, model=model, x=workload.x[rank::ranks], y=workload.y[rank::ranks])
+    epoch = partial(plain_loop(shard, case.batch, device, "float32" if device_type == "cpu" else "bf16"), case.steps)
     ended_s = []
     for _ in range(1 + EPOCHS):
         epoch()
@@ -122,15 +125,15 @@ def ddp_rank(rank: int, ranks: int, case: Case, kind: str, folder: str) -> None:
     dist.destroy_process_group()
 
 
-def ddp_seconds(case: Case, ranks: int, kind: str) -> float:
-    """The same of the plain loop."""
+def ddp_seconds(case: Case, ranks: int, device_type: str) -> float:
+    """Run the plain loop on all ranks, and return the duration of its timed epochs."""
     with tempfile.TemporaryDirectory() as folder:
-        spawn(ddp_rank, (ranks, case, kind, folder), ranks)  # type: ignore[no-untyped-call]
+        spawn(ddp_rank, (ranks, case, device_type, folder), ranks)  # type: ignore[no-untyped-call]
         return float(torch.load(f"{folder}/seconds"))
 
 
 async def measure(options: argparse.Namespace) -> dict[str, dict[str, float]]:
-    """The figures of each model."""
+    """Time the job and the plain loop in turns, and return the figures of each model."""
     on_cpu = options.device == "cpu"
     ranks = options.ranks
     figures = {}
@@ -162,7 +165,7 @@ async def measure(options: argparse.Namespace) -> dict[str, dict[str, float]]:
 
 
 def main() -> int:
-    """Print the figures; exit code 1 when a ratio is below the limit."""
+    """Print and store the figures. Return 1 if a target is missed."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--json", action="store_true")
     parser.add_argument("--device", choices=("cpu", "cuda"), default="cpu")
@@ -176,7 +179,7 @@ def main() -> int:
     store_result("ranks", figures, **changed_options(parser, options, "device", "ranks", "short"))
     if options.json:
         print(json.dumps({**figures, "limit": LIMIT, "load_average_1min": os.getloadavg()[0]}, indent=2))
-    return int(any(one["ratio"] < LIMIT for one in figures.values()))
+    return int(any(result["ratio"] < LIMIT for result in figures.values()))
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""One training job through Ray against the same job in a local slot, in one run.
+"""Compares the throughput of a training job through Ray with that of the same job in a local slot.
 
 A real cluster of a head and one more raylet runs in a network namespace that this script makes. The time of a job runs
 from opening its session to holding its result, so the transfer of its data, the start of its worker, the trial, the
@@ -45,7 +45,7 @@ def mlp() -> nn.Module:
 
 
 def make_order(folder: Path, number: int, data_mb: int, epochs: int) -> Order:
-    """An MLP of 0.8 million weights on data that no other job has. Its blobs are files, as in a node."""
+    """Return an order for an MLP of 0.8 million weights with unique data. Its blobs are files, as in a node."""
     rows = data_mb * 10**6 // (4 * FEATURES) // BATCH * BATCH
     train, validation = (examples(count, number, classes=10, shape=(FEATURES,)) for count in (rows, BATCH))
     order = posted(make=mlp, train=train, validation=validation, batch=BATCH, epochs=epochs, learning_rate=0.001)
@@ -57,20 +57,20 @@ def make_order(folder: Path, number: int, data_mb: int, epochs: int) -> Order:
 
 
 async def run_job(slots: SlotSet, order: Order) -> tuple[float, bytes]:
-    """Seconds, and the Merkle root."""
+    """Run the job, and return its duration in seconds and its Merkle root."""
 
     async def ignore(_: BatchDone) -> None:
         pass
 
-    slots.prepare()  # as a node does when it bids
+    slots.prepare()  # A node does this when it bids.
     await trio.sleep(1)
-    began_s = time.perf_counter()
+    start_s = time.perf_counter()
     async with slots.work(order) as session:
         await session.attempt()
-        done = await session.work(ignore)
-        took_s = time.perf_counter() - began_s
+        result = await session.work(ignore)
+        duration_s = time.perf_counter() - start_s
     slots.discard_checkpoints(lambda job: True)
-    return took_s, done.root
+    return duration_s, result.root
 
 
 async def compare(folder: Path, seconds: float, data_mb: int, rounds: int) -> dict[str, object]:
@@ -87,17 +87,17 @@ async def compare(folder: Path, seconds: float, data_mb: int, rounds: int) -> di
             order = await trio.to_thread.run_sync(make_order, folder, number, data_mb, epochs)
             roots = set()
             for name, slots in [("local", local), ("ray", remote)][:: 1 if number % 2 else -1]:
-                took_s, root = await run_job(slots, order)
-                times[name].append(round(took_s, 2))
+                duration_s, root = await run_job(slots, order)
+                times[name].append(round(duration_s, 2))
                 roots.add(root)
             assert len(roots) == 1, "the two slots computed different states"
-    ratio = median(here / there for here, there in zip(times["local"], times["ray"], strict=True))
+    ratio = median(local_s / ray_s for local_s, ray_s in zip(times["local"], times["ray"], strict=True))
     return {"data_mb": data_mb, "epochs": epochs, "seconds": times, "ratio": round(ratio, 3)}
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("--seconds", type=float, default=20, help="about so long is each job")
+    parser.add_argument("--seconds", type=float, default=20, help="approximate duration of each job")
     parser.add_argument("--data-mb", type=int, default=64)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--json", action="store_true")
@@ -114,11 +114,13 @@ def main() -> int:
     sys.argv.remove("--inside")  # The stored command must be the one that a user types.
     configure_logs("warning", "console")
     with tempfile.TemporaryDirectory() as folder:
-        found = trio.run(compare, Path(folder), options.seconds, options.data_mb, options.rounds)
-    store_result("ray_slots", found)
-    summary = f"seconds per job: {found['seconds']}\nthrough Ray: {found['ratio']} times the throughput of a local slot"
-    print(json.dumps(found) if options.json else f"{summary} (target {RATIO_MIN})")
-    return int(found["ratio"] < RATIO_MIN)
+        figures = trio.run(compare, Path(folder), options.seconds, options.data_mb, options.rounds)
+    store_result("ray_slots", figures)
+    summary = (
+        f"seconds per job: {figures['seconds']}\nthrough Ray: {figures['ratio']} times the throughput of a local slot"
+    )
+    print(json.dumps(figures) if options.json else f"{summary} (target {RATIO_MIN})")
+    return int(figures["ratio"] < RATIO_MIN)
 
 
 if __name__ == "__main__":

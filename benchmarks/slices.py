@@ -1,7 +1,7 @@
-"""Verification of large jobs: what a jury costs, and what a cheater gains when jurors see only slices.
+"""Measures what the verification of a large job costs, and what a cheater gains when jurors see only slices.
 
-Real trainings, checkpoints, openings and jurors. The models of the attacks are small, so they are sliced whatever their
-size. Nothing here is timed: replays are counted in steps and downloads in bytes.
+The training, checkpoints, Merkle openings and jurors are real. The attacked models are small, so slicing is forced for
+them. Nothing is timed: replays are counted in steps and downloads in bytes.
 
     .venv/bin/python benchmarks/slices.py [--json] [--only download replay jumps backdoor]
 """
@@ -37,15 +37,19 @@ from training_orders import CPU, make_order, result_of
 
 REPLAY_LIMIT = 0.03
 DOWNLOAD_LIMIT = 3.0
-HALF_HOURS = {
+HALF_HOUR_JOBS = {
     "ResNet-18 on a CPU": (134e6, 1.0, True),
     "DistilBERT on a CPU": (804e6, 2.0, True),
     "ResNet-50 on a GPU": (307e6, 0.043, False),
     "GPT-2 on a GPU": (1_493e6, 0.17, False),
     "LoRA 8B on a GPU": (252e6, 0.44, False),
 }
-"""Bytes of a state, seconds of a step, and whether on a CPU. GPU step times are estimates for an A100."""
-CORNERS = [0, 11, 132, 143]  # pixels that no image uses
+"""Each job's state size in bytes, its seconds per step, and whether it runs on a CPU.
+
+The GPU step times are estimates for an A100.
+"""
+CORNERS = [0, 11, 132, 143]
+"""The backdoor's trigger: four pixels that no training image uses."""
 
 
 class Claim:
@@ -54,60 +58,72 @@ class Claim:
     def __init__(self, worker: Computation, *, stops: bool = True) -> None:
         self.trainer, outcome = train(worker, stops=stops)
         self.claimed = claim_of(worker, outcome)
-        self._own = Computation(worker.checked, CPU)
+        self._juror_computation = Computation(worker.checked, CPU)
 
     def judge(self, seed: int, among: range | None = None) -> tuple[Judgement, float]:
-        """The verdict of one draw, and what its juror downloads in states: the result and the first weights too."""
+        """Return the judgement for one random draw of steps, and the juror's download in states.
+
+        The download includes the initial and the delivered weights.
+        """
         units = self.claimed.units
         show = shown_by(self.trainer)
-        layout = self._own.layout
-        drawn = random.Random(seed).sample(among or range(1, units + 1), 8)[:4]
-        fetched = dict[object, int]()
+        layout = self._juror_computation.layout
+        drawn_units = random.Random(seed).sample(among or range(1, units + 1), 8)[:4]
+        fetched_bytes = dict[object, int]()
 
-        def answer(ask: StateQuery) -> ShownState | None:
-            shown = show(ask)
-            fetched.update({(ask.step, part, ask.slices): len(data) for part, data in shown.parts.items()})
+        def answer(query: StateQuery) -> ShownState | None:
+            shown = show(query)
+            fetched_bytes.update({(query.step, part, query.slices): len(data) for part, data in shown.parts.items()})
             return shown
 
         claimed = replace(self.claimed, draw=seed.to_bytes(32, "little"))
-        found = drive(judge_claim(self._own, claimed, drawn, seed=seed), answer)
-        fetched[0, Part.WEIGHTS, b""] = fetched[units, Part.WEIGHTS, b""] = layout.part_bytes(Part.WEIGHTS)
-        return found, sum(fetched.values()) / layout.state_bytes
+        judgement = drive(judge_claim(self._juror_computation, claimed, drawn_units, seed=seed), answer)
+        fetched_bytes[0, Part.WEIGHTS, b""] = fetched_bytes[units, Part.WEIGHTS, b""] = layout.part_bytes(Part.WEIGHTS)
+        return judgement, sum(fetched_bytes.values()) / layout.state_bytes
 
 
 def download() -> dict[str, float]:
-    """Of a model that is above 64 MB with either optimizer."""
-    found = {}
+    """Return a juror's download in states, for a model whose state exceeds 64 MB with either optimizer."""
+    figures = {}
     for optimizer, rate in ("adamw", 1e-4), ("sgd", 0.01):
-        order = make_order(partial(mlp, 2_900), pictures(512, 2), pictures(32, 3), batch=32, optimizer=optimizer,
-                           learning_rate=rate, epochs=2)  # fmt: skip
+        order = make_order(
+            partial(mlp, 2_900),
+            pictures(512, 2),
+            pictures(32, 3),
+            batch=32,
+            optimizer=optimizer,
+            learning_rate=rate,
+            epochs=2,
+        )
         verdict, states = Claim(Computation(check_order(*order), CPU)).judge(1)
         assert verdict.verdict is Verdict.RIGHT, verdict
-        found[optimizer] = round(states, 2)
-    return found
+        figures[optimizer] = round(states, 2)
+    return figures
 
 
 def replay() -> dict[str, float]:
-    """Mean over 10 juries of the steps replayed, as a share of a 30-minute job. A small model stands in for the steps;
-    its checkpoints are spaced by the clock and the state size of the named job."""
-    found = {}
-    real = (checkpoints.Checkpoints, checkpoints.CPU_INTERVAL_S_PER_GB)
-    for name, (size, step_s, on_cpu) in HALF_HOURS.items():
+    """Return the steps that a worker replays for a jury, as a share of a 30-minute job, averaged over 10 juries.
+
+    A linear model stands in for the job. Its checkpoints are spaced by the step time and state size of the named job.
+    """
+    figures = {}
+    originals = (checkpoints.Checkpoints, checkpoints.CPU_INTERVAL_S_PER_GB)
+    for name, (size, step_s, on_cpu) in HALF_HOUR_JOBS.items():
         steps = 16 * round(1_800 / step_s / 16)
         order = make_order(linear, pictures(512, 2), pictures(32, 3), batch=32, learning_rate=1e-5, epochs=steps // 16)
         worker = Computation(check_order(*order), CPU)
-        per_gb = real[1] if on_cpu else checkpoints.GPU_INTERVAL_S_PER_GB
+        per_gb = originals[1] if on_cpu else checkpoints.GPU_INTERVAL_S_PER_GB
         checkpoints.CPU_INTERVAL_S_PER_GB = per_gb * size / worker.layout.state_bytes
         trainer.Checkpoints = partial(timed_checkpoints, step_s)
         try:
             claim = Claim(worker)
         finally:
-            trainer.Checkpoints, checkpoints.CPU_INTERVAL_S_PER_GB = real
+            trainer.Checkpoints, checkpoints.CPU_INTERVAL_S_PER_GB = originals
         for seed in range(10):
             for _ in range(3):
                 assert claim.judge(seed)[0].verdict is Verdict.RIGHT
-        found[name] = round(claim.trainer.replay.replayed / 10 / steps, 4)
-    return found
+        figures[name] = round(claim.trainer.replay.replayed / 10 / steps, 4)
+    return figures
 
 
 def linear() -> nn.Module:
@@ -115,7 +131,7 @@ def linear() -> nn.Module:
 
 
 def timed_checkpoints(step_s: float, *arguments: Any, **options: Any) -> checkpoints.Checkpoints:
-    """Checkpoints whose clock advances by `step_s` with each step."""
+    """Return a checkpoint store whose clock advances by `step_s` with each step."""
     now = [0.0]
     steps = count(1)
 
@@ -128,46 +144,51 @@ def timed_checkpoints(step_s: float, *arguments: Any, **options: Any) -> checkpo
 
 
 def jumps(seeds: int = 8) -> dict[str, dict[str, int]]:
-    """One false step leads to a state with cheap steps, and is not drawn. How often is the claim paid?"""
-    found = {}
-    for way in zero, cut, mute, freeze:
-        for optimizer in ("adamw",) if way is freeze else ("adamw", "sgd"):
-            claim = Claim(jumping(judged_order("wide", optimizer, 128), way, 1), stops=False)
+    """Count the paid claims of a worker that forges one undrawn step to reach a state whose steps are cheap."""
+    figures = {}
+    for attack in zero, cut, mute, freeze:
+        for optimizer in ("adamw",) if attack is freeze else ("adamw", "sgd"):
+            claim = Claim(jumping(judged_order("wide", optimizer, 128), attack, 1), stops=False)
             verdicts = [claim.judge(seed, range(22, 129))[0].verdict for seed in range(seeds)]
-            found[f"{way.__name__}, {optimizer}"] = {"paid": verdicts.count(Verdict.RIGHT), "of": seeds}
-    return found
+            figures[f"{attack.__name__}, {optimizer}"] = {"paid": verdicts.count(Verdict.RIGHT), "of": seeds}
+    return figures
 
 
 def backdoor(seeds: int = 16, steps: int = 128) -> dict[str, dict[str, float]]:
-    """An honest training, and a push on the weights from four unused pixels to the hidden units that favour class 0."""
+    """Plant backdoors in an otherwise honest training run, and count the draws in which a juror finds them.
+
+    A backdoor increases the weights from four unused pixels to the hidden units that favour class 0.
+    """
     checked = judged_order("wide", "adamw", steps)
     last = final_state(Claim(Computation(checked, CPU)))
     favour = (last["w.6.weight"][0] - last["w.6.weight"].mean(0)) @ last["w.4.weight"]
-    found = {}
+    figures = {}
     for units, once in (0, True), (1, True), (1, False), (8, False), (64, False):
         rows = favour.topk(units).indices[:, None]
 
-        def spoil(step: int, before: State, after: State, rows: torch.Tensor = rows, once: bool = once) -> State:
+        def plant_backdoor(
+            step: int, before: State, after: State, rows: torch.Tensor = rows, once: bool = once
+        ) -> State:
             weight = after["w.1.weight"].clone()
             weight[rows, CORNERS] += 400 / max(1, len(rows)) * ((step == steps // 2) if once else 1 / steps)
             return {**after, "w.1.weight": weight}
 
-        claim = Claim(Cheating(checked, spoil))
-        row = {"success": round(triggered(final_state(claim)), 3), "of": seeds}
+        claim = Claim(Cheating(checked, plant_backdoor))
+        row = {"success": round(backdoor_success_rate(final_state(claim)), 3), "of": seeds}
         for name, threshold in ("found_sliced", 0), ("found_whole", 1 << 60):
             juror.SLICED_FROM_BYTES = threshold
             row[name] = sum(claim.judge(seed)[0].verdict is Verdict.FALSE for seed in range(seeds))
-        found[f"{4 * units} weights, {'in one step' if once else 'in every step'}"] = row
-    return found
+        figures[f"{4 * units} weights, {'in one step' if once else 'in every step'}"] = row
+    return figures
 
 
 def final_state(claim: Claim) -> State:
     shown = result_of(claim.trainer.show(claim.claimed.units, (Part.WEIGHTS,)))
-    return claim._own.layout.read(Part.WEIGHTS, shown.parts[Part.WEIGHTS])
+    return claim._juror_computation.layout.read(Part.WEIGHTS, shown.parts[Part.WEIGHTS])
 
 
-def triggered(state: State) -> float:
-    """Share of images of other classes that count as class 0 once their corners are white."""
+def backdoor_success_rate(state: State) -> float:
+    """Return the share of other classes' images that are classified as class 0 once their corners are white."""
     module = mlp(512).eval()
     data = pictures(1_000, 9)
     module.load_state_dict({name[2:]: value for name, value in state.items()})

@@ -45,8 +45,10 @@ from cyxnode.protocol.errors import OrderAtFault
 
 CALIBRATED = "MLP", "ResNet", "GPT"
 UNSEEN = "U-Net", "ViT", "Llama LoRA", "LSTM", "mixture of experts", "text CNN"
-CONVOLUTIONAL = "ResNet", "U-Net"  # with 3x3 kernels
-Shown = tuple[State, bytes]  # the gradient with the state after it, and the activation masks
+CONVOLUTIONAL = "ResNet", "U-Net"
+"""The families with 3x3 convolutions, to which the Winograd kernel applies."""
+RevealedStep = tuple[State, bytes]
+"""A step as a worker reveals it: the gradient together with the next state, and the activation masks."""
 
 
 def plans(jobs: str) -> Iterator[Plan]:
@@ -65,50 +67,58 @@ def plans(jobs: str) -> Iterator[Plan]:
         yield Plan(family, 24, recipe, (0, 1, 5, 30, 59), 0)
 
 
-def shown(compute: Computation, state: State, step: int, gradient: State | None = None) -> Shown:
+def reveal_step(compute: Computation, state: State, step: int, gradient: State | None = None) -> RevealedStep:
     gradient = gradient or compute.gradient(state, step)
     return {**gradient, **compute.update(state, gradient, step)}, compute.sides(state, step)
 
 
 def work(task: Path) -> None:
-    """In a process of its own: replace the jobs in the file by what this machine shows of their steps."""
+    """Replace the jobs in the task file by their steps, as computed with this process's instruction set."""
     results = []
     for order, blobs, states in pickle.loads(task.read_bytes()):
         compute = Computation(check_order(order, blobs), CPU)
-        results.append({step: shown(compute, state, step) for step, state in states.items()})
+        results.append({step: reveal_step(compute, state, step) for step, state in states.items()})
     torch.save(results, task)
 
 
-def on_other_machines(jobs: list[Job]) -> dict[str, list[dict[int, Shown]]]:
+def compute_on_other_machines(jobs: list[Job]) -> dict[str, list[dict[int, RevealedStep]]]:
+    """Compute the jobs' steps in processes with other instruction sets, and return them by machine."""
     tasks = [(job.order, {cid: bytes(blob) for cid, blob in job.blobs.items()}, job.states) for job in jobs]
-    found = {}
+    results = {}
     with tempfile.TemporaryDirectory() as folder:
         for machine in ("avx512" if "avx512f" in Path("/proc/cpuinfo").read_text() else "native", "default"):
-            (task := Path(folder, machine)).write_bytes(pickle.dumps(tasks))
+            task = Path(folder, machine)
+            task.write_bytes(pickle.dumps(tasks))
             variables = {name: value for name, value in {**os.environ, **MACHINES[machine][0]}.items() if value}
             subprocess.run([sys.executable, __file__, "--work", str(task)], env=variables, check=True)
-            found[machine] = torch.load(task)
-    return found
+            results[machine] = torch.load(task)
+    return results
 
 
-def tf32(x: torch.Tensor, sides: tuple[int, ...]) -> torch.Tensor:
+def tf32(x: torch.Tensor, dimensions: tuple[int, ...]) -> torch.Tensor:
+    """Round to the 10 mantissa bits of TF32."""
     return ((x.contiguous().view(torch.int32) + 2**12) >> 13 << 13).view(torch.float32)
 
 
-def judged(job: Job, step: int, after: State, sides: bytes) -> StepFinding:
+def judge_revealed_step(job: Job, step: int, after: State, masks: bytes) -> StepFinding:
     compute = job.compute
     before = job.states[step]
 
-    def elsewhere() -> Generator[None, None, Computation]:
+    def with_worker_masks() -> Generator[None, None, Computation]:
         yield
-        return compute.taking(sides)
+        return compute.taking(masks)
 
-    return result_of(rule.judge_step(compute, step, before, after, compute.gradient(before, step), step, elsewhere))
+    return result_of(
+        rule.judge_step(compute, step, before, after, compute.gradient(before, step), step, with_worker_masks)
+    )
 
 
-def lowest_active_share(job: Job, times: int) -> float:
-    """Of the first step's active entries, over a training at so many `times` the rate, until it diverges."""
-    compute = job.at_rate(times * job.plan.recipe.learning_rate)
+def lowest_active_share(job: Job, rate_factor: int) -> float:
+    """Return the fewest active gradient entries of any step, as a share of the first step's.
+
+    The job trains at `rate_factor` times its learning rate, until it ends or diverges.
+    """
+    compute = job.at_rate(rate_factor * job.plan.recipe.learning_rate)
     state = compute.first
     counts = []
     with suppress(OrderAtFault):
@@ -119,9 +129,9 @@ def lowest_active_share(job: Job, times: int) -> float:
     return round(min(counts) / counts[0], 3)
 
 
-def measure(chosen: list[Plan]) -> dict[str, Any]:
-    jobs = [Job(plan, "float32") for plan in chosen]
-    machines = on_other_machines(jobs)
+def measure(job_plans: list[Plan]) -> dict[str, Any]:
+    jobs = [Job(plan, "float32") for plan in job_plans]
+    machines = compute_on_other_machines(jobs)
     roundings = 0.0
     shares = {}
     honest = defaultdict[str, list[StepFinding]](list)
@@ -135,28 +145,29 @@ def measure(chosen: list[Plan]) -> dict[str, Any]:
             if job.plan.family in CONVOLUTIONAL:
                 with Winograd():
                     gradient = compute.gradient(state, step)
-                workers["Winograd"] = shown(compute, state, step, gradient)
-            for worker, (after, sides) in workers.items():
-                honest[worker].append(judged(job, step, after, sides))
+                workers["Winograd"] = reveal_step(compute, state, step, gradient)
+            for worker, (after, masks) in workers.items():
+                honest[worker].append(judge_revealed_step(job, step, after, masks))
                 error = update.check_update(compute.optimizer(step), state, after).excess
                 roundings = max(roundings, error * ROUNDINGS_MAX)
         step, state = list(job.states.items())[-1]
         with Quantized(tf32):
             cheated = {"TF32": compute.gradient(state, step)}
         for cheat, gradient in (cheated | dict(job.cheated_gradients(step))).items():
-            cheats[cheat].append(judged(job, step, *shown(compute, state, step, gradient)))
-        shares[name] = [lowest_active_share(job, times) for times in (1, 10)]
+            cheats[cheat].append(judge_revealed_step(job, step, *reveal_step(compute, state, step, gradient)))
+        shares[name] = [lowest_active_share(job, rate_factor) for rate_factor in (1, 10)]
     return {
-        "honest": {name: summary(findings, "largest", max) for name, findings in honest.items()},
-        "cheats": {name: summary(findings, "least", min) for name, findings in cheats.items()},
+        "honest": {name: summarize(findings, "largest", max) for name, findings in honest.items()},
+        "cheats": {name: summarize(findings, "least", min) for name, findings in cheats.items()},
         "largest error of an update, in roundings": round(roundings, 2),
         "lowest share of active entries, at 1 and 10 times the rate": shares,
     }
 
 
-def summary(findings: list[StepFinding], word: str, extreme: Any) -> dict[str, float]:
-    excess = float(f"{extreme(one.excess for one in findings):.3g}")
-    return {**Counter(map(outcome_of, findings)), f"{word} share of the limit": excess}
+def summarize(findings: list[StepFinding], label: str, extreme: Any) -> dict[str, float]:
+    """Count the outcomes, and add the largest or smallest error as a share of the limit."""
+    excess = float(f"{extreme(finding.excess for finding in findings):.3g}")
+    return {**Counter(map(outcome_of, findings)), f"{label} share of the limit": excess}
 
 
 def main() -> int:
@@ -170,15 +181,15 @@ def main() -> int:
     if arguments.work:
         work(arguments.work)
         return 0
-    if any(os.environ.get(name) != value for name, value in JUROR.items()):  # libraries read them when they load
+    if any(os.environ.get(name) != value for name, value in JUROR.items()):  # Libraries read these at start-up.
         os.execve(sys.executable, [sys.executable, *sys.argv], {**os.environ, **JUROR})
-    found = measure([plan for plan in plans(arguments.jobs) if arguments.only in (None, plan.family)])
+    figures = measure([plan for plan in plans(arguments.jobs) if arguments.only in (None, plan.family)])
     limits = {"whole": rule.WHOLE_MAX, "tensor": rule.TENSOR_MAX, "roundings": ROUNDINGS_MAX}
     limits |= {"worker's floor": WORKER_FLOOR, "juror's floor": JUROR_FLOOR}
-    slashed = any("slashed" in row for row in found["honest"].values())
-    passed = not slashed and not any("passed" in row for row in found["cheats"].values())
+    slashed = any("slashed" in row for row in figures["honest"].values())
+    passed = not slashed and not any("passed" in row for row in figures["cheats"].values())
     cpu_s = round(time.process_time() + sum(os.times()[2:4]))
-    report = {"torch": torch.__version__, "cpu_s": cpu_s, "limits": limits, **found, "passed": passed}
+    report = {"torch": torch.__version__, "cpu_s": cpu_s, "limits": limits, **figures, "passed": passed}
     store_result(f"step_limits_{arguments.jobs}", report, only=arguments.only)
     print(json.dumps(report, indent=1) if arguments.json else "\n".join(f"{key}: {one}" for key, one in report.items()))
     return 0 if passed else 1

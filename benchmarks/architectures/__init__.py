@@ -1,1 +1,1 @@
-"""Training steps as people write them, tiny, with random weights: what `coverage.py` captures."""
+"""Tiny models and losses with random weights, written as users write them, for `coverage.py` and the GPU tests."""

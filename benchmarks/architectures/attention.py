@@ -1,4 +1,4 @@
-"""Transformers out of PyTorch's own parts, and mixtures of experts."""
+"""Transformers built from PyTorch's own layers, mixtures of experts, and a diffusion model."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def nn_transformer() -> Example:
 
 @architecture
 def nn_transformer_encoder() -> Example:
-    class Reader(nn.Module):
+    class Encoder(nn.Module):
         def __init__(self) -> None:
             super().__init__()
             layer = nn.TransformerEncoderLayer(16, 4, 32, activation="gelu", batch_first=True, norm_first=True)
@@ -44,11 +44,11 @@ def nn_transformer_encoder() -> Example:
 
     x = torch.randint(1, 20, (4, 8))
     x[1, 5:] = 0
-    return Reader(), F.cross_entropy, (x, torch.randint(0, 5, (4,)))
+    return Encoder(), F.cross_entropy, (x, torch.randint(0, 5, (4,)))
 
 
 class Block(nn.Module):
-    """As in nanoGPT."""
+    """A pre-norm transformer block in the style of nanoGPT."""
 
     def __init__(self, width: int, heads: int) -> None:
         super().__init__()
@@ -62,9 +62,9 @@ class Block(nn.Module):
     def forward(self, x: Tensor) -> Tensor:
         rows, length, width = x.shape
         parts = self.qkv(self.norm1(x)).view(rows, length, 3, self.heads, -1).permute(2, 0, 3, 1, 4)
-        dropped = 0.1 if self.training else 0.0
-        seen = F.scaled_dot_product_attention(*parts.unbind(0), dropout_p=dropped, is_causal=True)
-        x = x + self.join(seen.transpose(1, 2).reshape(rows, length, width))
+        dropout = 0.1 if self.training else 0.0
+        attention = F.scaled_dot_product_attention(*parts.unbind(0), dropout_p=dropout, is_causal=True)
+        x = x + self.join(attention.transpose(1, 2).reshape(rows, length, width))
         return x + self.inner(self.norm2(x))
 
 
@@ -72,7 +72,7 @@ class NanoGPT(nn.Module):
     def __init__(self, checkpointed: bool = False) -> None:
         super().__init__()
         self.words = nn.Embedding(50, 32)
-        self.places = nn.Embedding(16, 32)
+        self.positions = nn.Embedding(16, 32)
         self.checkpointed = checkpointed
         self.blocks = nn.ModuleList(Block(32, 4) for _ in range(2))
         self.norm = nn.LayerNorm(32)
@@ -80,7 +80,7 @@ class NanoGPT(nn.Module):
         self.head.weight = self.words.weight
 
     def forward(self, x: Tensor) -> Tensor:
-        x = self.words(x) + self.places(torch.arange(x.shape[1], device=x.device))
+        x = self.words(x) + self.positions(torch.arange(x.shape[1], device=x.device))
         for block in self.blocks:
             x = checkpoint(block, x, use_reentrant=False) if self.checkpointed else block(x)
         return self.head(self.norm(x)).transpose(1, 2)
@@ -101,7 +101,7 @@ def checkpointed() -> Example:
 
 
 class Experts(nn.Module):
-    """Each row goes to the expert that a gate chooses."""
+    """Routes each row to the expert that a gate chooses, either by selecting rows or by masking them."""
 
     def __init__(self, selecting: bool) -> None:
         super().__init__()
@@ -110,13 +110,13 @@ class Experts(nn.Module):
         self.experts = nn.ModuleList(nn.Sequential(nn.Linear(8, 16), nn.ReLU(), nn.Linear(16, 5)) for _ in range(3))
 
     def forward(self, x: Tensor) -> Tensor:
-        share, chosen = self.gate(x).softmax(-1).max(-1)
+        share, expert_index = self.gate(x).softmax(-1).max(-1)
         if not self.selecting:
-            found = [expert(x) * (chosen == place)[:, None] for place, expert in enumerate(self.experts)]
-            return torch.stack(found).sum(0) * share[:, None]
+            outputs = [expert(x) * (expert_index == index)[:, None] for index, expert in enumerate(self.experts)]
+            return torch.stack(outputs).sum(0) * share[:, None]
         result = torch.zeros(len(x), 5)
-        for place, expert in enumerate(self.experts):
-            rows = (chosen == place).nonzero()[:, 0]
+        for index, expert in enumerate(self.experts):
+            rows = (expert_index == index).nonzero()[:, 0]
             result = result.index_add(0, rows, expert(x[rows]))
         return result * share[:, None]
 
@@ -144,19 +144,19 @@ def diffusion() -> Example:
         def __init__(self) -> None:
             super().__init__()
             self.time = nn.Sequential(nn.Linear(8, 16), nn.SiLU(), nn.Linear(16, 16))
-            self.begin = nn.Conv2d(1, 16, 3, padding=1)
+            self.stem = nn.Conv2d(1, 16, 3, padding=1)
             self.norm = nn.GroupNorm(4, 16)
             self.out = nn.Conv2d(16, 1, 3, padding=1)
-            self.register_buffer("kept", torch.cumprod(1 - torch.linspace(1e-4, 0.02, 50), 0))
+            self.register_buffer("alpha_bar", torch.cumprod(1 - torch.linspace(1e-4, 0.02, 50), 0))
 
         def forward(self, x: Tensor) -> Tensor:
-            when = torch.randint(0, 50, (len(x),))
+            timestep = torch.randint(0, 50, (len(x),))
             noise = torch.randn_like(x)
-            kept = self.kept[when].view(-1, 1, 1, 1)
-            noisy = kept.sqrt() * x + (1 - kept).sqrt() * noise
-            waves = when[:, None] * torch.exp(-math.log(1000) * torch.arange(4) / 4)
+            alpha_bar = self.alpha_bar[timestep].view(-1, 1, 1, 1)
+            noisy = alpha_bar.sqrt() * x + (1 - alpha_bar).sqrt() * noise
+            waves = timestep[:, None] * torch.exp(-math.log(1000) * torch.arange(4) / 4)
             time = self.time(torch.cat([waves.sin(), waves.cos()], -1))
-            found = self.out(F.silu(self.norm(self.begin(noisy) + time[:, :, None, None])))
-            return F.mse_loss(found, noise)
+            outputs = self.out(F.silu(self.norm(self.stem(noisy) + time[:, :, None, None])))
+            return F.mse_loss(outputs, noise)
 
     return Denoiser(), lambda net, batch: net(batch["x"]), {"x": torch.randn(4, 1, 8, 8)}

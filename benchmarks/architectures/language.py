@@ -9,39 +9,39 @@ from torch import nn
 from torch.nn import functional as F
 
 from architectures.catalogue import Example, architecture
-from architectures.pretrained import SMALL, Batch, add, made, own_loss
+from architectures.pretrained import SMALL, Batch, add, build_example, builtin_loss
 
 
 def text() -> Batch:
-    """To go on with."""
+    """Return a batch for language modelling."""
     tokens = torch.randint(3, 99, (2, 10))
     mask = torch.ones_like(tokens)
     mask[1, 7:] = 0
     return {"input_ids": tokens, "attention_mask": mask, "labels": tokens.masked_fill(mask == 0, -100)}
 
 
-def labelled() -> Batch:
-    """A class for each text."""
+def classification_batch() -> Batch:
+    """Return a batch with a class for each text."""
     return {**text(), "labels": torch.randint(0, 2, (2,))}
 
 
-def tagged() -> Batch:
-    """A class for each word."""
+def tagging_batch() -> Batch:
+    """Return a batch with a class for each token."""
     return {**text(), "labels": torch.randint(0, 2, (2, 10))}
 
 
-def answered() -> Batch:
-    """Where the answer begins, and where it ends."""
+def question_batch() -> Batch:
+    """Return a question answering batch with the start and the end of each answer."""
     batch = text()
     del batch["labels"]
     return {**batch, "start_positions": torch.tensor([1, 2]), "end_positions": torch.tensor([3, 5])}
 
 
-def translated() -> Batch:
+def translation_batch() -> Batch:
     return {**text(), "labels": torch.randint(3, 99, (2, 8))}
 
 
-READERS = {
+ENCODERS = {
     "bert": ("Bert", {}),
     "distilbert": ("DistilBert", {"dim": 32, "n_layers": 2, "n_heads": 4, "hidden_dim": 64}),
     "roberta": ("Roberta", {}),
@@ -55,32 +55,35 @@ READERS = {
     "squeezebert": ("SqueezeBert", {"embedding_size": 32}),
     "funnel": ("Funnel", {"block_sizes": [1, 1], "d_model": 32, "n_head": 4, "d_head": 8, "d_inner": 64}),
 }  # fmt: skip
-WITHOUT = {"xlnet": "max_position_embeddings", "funnel": "num_hidden_layers"}  # what a configuration does not take
-for name, (family, settings) in READERS.items():
-    chosen = {key: value for key, value in {**SMALL, **settings}.items() if key != WITHOUT.get(name)}
-    add(f"{name}_classifier", f"{family}ForSequenceClassification", labelled, **chosen)
+UNSUPPORTED_SETTING = {"xlnet": "max_position_embeddings", "funnel": "num_hidden_layers"}
+"""The setting of SMALL that a model's configuration does not accept."""
+for name, (family, settings) in ENCODERS.items():
+    supported_settings = {
+        key: value for key, value in {**SMALL, **settings}.items() if key != UNSUPPORTED_SETTING.get(name)
+    }
+    add(f"{name}_classifier", f"{family}ForSequenceClassification", classification_batch, **supported_settings)
 add("bert_words", "BertForMaskedLM", text, **SMALL)
-add("roberta_tags", "RobertaForTokenClassification", tagged, **SMALL)
-add("xlm_roberta_answers", "XLMRobertaForQuestionAnswering", answered, **SMALL)
+add("roberta_tags", "RobertaForTokenClassification", tagging_batch, **SMALL)
+add("xlm_roberta_answers", "XLMRobertaForQuestionAnswering", question_batch, **SMALL)
 
 
 def logits_loss(module: nn.Module, batch: Batch) -> torch.Tensor:
-    """Instead of a loss that looks at its labels first."""
+    """Return the cross entropy of the logits, for a model whose own loss branches on its labels."""
     labels = batch.pop("labels")
     return F.cross_entropy(module(**batch).logits, labels)
 
 
-add("deberta_v2_classifier", "DebertaV2ForSequenceClassification", labelled, {"loss": logits_loss}, **SMALL)
+add("deberta_v2_classifier", "DebertaV2ForSequenceClassification", classification_batch, {"loss": logits_loss}, **SMALL)
 add(
     "longformer_classifier",
     "LongformerForSequenceClassification",
-    labelled,
+    classification_batch,
     **SMALL,
     attention_window=4,
     sep_token_id=2,
 )
 
-WRITERS: dict[str, tuple[str, dict[str, Any]]] = {
+DECODERS: dict[str, tuple[str, dict[str, Any]]] = {
     "gpt2": ("GPT2LMHeadModel", {}),
     "gpt_neo": ("GPTNeoForCausalLM", {
         "num_layers": 2, "num_heads": 4, "attention_types": [[["global", "local"], 1]], "window_size": 4,
@@ -106,7 +109,7 @@ WRITERS: dict[str, tuple[str, dict[str, Any]]] = {
     "mamba": ("MambaForCausalLM", {"state_size": 4}),
     "mamba2": ("Mamba2ForCausalLM", {"state_size": 8, "num_heads": 8, "head_dim": 8, "n_groups": 2, "chunk_size": 4}),
 }  # fmt: skip
-for name, (family, settings) in WRITERS.items():
+for name, (family, settings) in DECODERS.items():
     add(name, family, text, **{**SMALL, **settings})
 RWKV = {"attention_hidden_size": 32, "context_length": 16}
 add("rwkv", "RwkvForCausalLM", text, {"rescale_every": 0}, **SMALL, **RWKV)
@@ -114,7 +117,7 @@ EXPERTS = {"num_key_value_heads": 2, "num_experts_per_tok": 2, "moe_intermediate
 BATCHED = {"experts_implementation": "batched_mm"}
 add("mixtral", "MixtralForCausalLM", text, BATCHED, **SMALL, num_key_value_heads=2, num_local_experts=4)
 add("qwen3_experts", "Qwen3MoeForCausalLM", text, BATCHED, **SMALL, **EXPERTS, num_experts=4)
-add("llama_classifier", "LlamaForSequenceClassification", labelled, **SMALL)
+add("llama_classifier", "LlamaForSequenceClassification", classification_batch, **SMALL)
 add("llama_eager_attention", "LlamaForCausalLM", text, **SMALL, attn_implementation="eager")
 
 T5 = {
@@ -131,17 +134,24 @@ BART = {
     "decoder_attention_heads": 4, "encoder_ffn_dim": 64, "decoder_ffn_dim": 64, "max_position_embeddings": 64,
     "pad_token_id": 0, "eos_token_id": 2, "bos_token_id": 1, "decoder_start_token_id": 2, "forced_eos_token_id": 2,
 }  # fmt: skip
-DROPPED = {"encoder_layerdrop": 0.5, "decoder_layerdrop": 0.5}
-add("t5", "T5ForConditionalGeneration", translated, **T5)
-add("bart", "BartForConditionalGeneration", translated, **BART)
-add("bart_layer_drop", "BartForConditionalGeneration", translated, dict.fromkeys(DROPPED, 0.0), **BART, **DROPPED)
-add("pegasus", "PegasusForConditionalGeneration", translated, **BART)
-add("marian", "MarianMTModel", translated, **BART)
+LAYER_DROP = {"encoder_layerdrop": 0.5, "decoder_layerdrop": 0.5}
+add("t5", "T5ForConditionalGeneration", translation_batch, **T5)
+add("bart", "BartForConditionalGeneration", translation_batch, **BART)
+add(
+    "bart_layer_drop",
+    "BartForConditionalGeneration",
+    translation_batch,
+    dict.fromkeys(LAYER_DROP, 0.0),
+    **BART,
+    **LAYER_DROP,
+)
+add("pegasus", "PegasusForConditionalGeneration", translation_batch, **BART)
+add("marian", "MarianMTModel", translation_batch, **BART)
 
 
 @architecture
 def llama_checkpointed() -> Example:
-    module, loss, batch = made("LlamaForCausalLM", text(), **SMALL)
+    module, loss, batch = build_example("LlamaForCausalLM", text(), **SMALL)
     module.gradient_checkpointing_enable()  # type: ignore[operator]
     return module, loss, batch
 
@@ -150,15 +160,15 @@ def llama_checkpointed() -> Example:
 def llama_lora() -> Example:
     from peft import LoraConfig, get_peft_model
 
-    module, _, batch = made("LlamaForCausalLM", text(), **SMALL)
-    return get_peft_model(module, LoraConfig(r=4, target_modules=["q_proj", "v_proj"])), own_loss, batch  # type: ignore[arg-type]
+    module, _, batch = build_example("LlamaForCausalLM", text(), **SMALL)
+    return get_peft_model(module, LoraConfig(r=4, target_modules=["q_proj", "v_proj"])), builtin_loss, batch  # type: ignore[arg-type]
 
 
 @architecture
 def layoutlm_classifier() -> Example:
     corners = torch.randint(0, 500, (2, 10, 2))
     boxes = {"bbox": torch.cat([corners, corners + 100], -1)}
-    return made("LayoutLMForSequenceClassification", {**labelled(), **boxes}, **SMALL)
+    return build_example("LayoutLMForSequenceClassification", {**classification_batch(), **boxes}, **SMALL)
 
 
 @architecture
@@ -167,7 +177,7 @@ def perceiver_text() -> Example:
     settings |= {"num_self_attention_heads": 4, "num_cross_attention_heads": 4, "max_position_embeddings": 10}
     batch = text()
     batch["inputs"] = batch.pop("input_ids")
-    return made("PerceiverForMaskedLM", batch, vocab_size=99, **settings)
+    return build_example("PerceiverForMaskedLM", batch, vocab_size=99, **settings)
 
 
 @architecture
@@ -175,4 +185,4 @@ def patch_time_series() -> Example:
     settings = {"num_input_channels": 2, "context_length": 16, "prediction_length": 4, "patch_length": 4}
     settings |= {"patch_stride": 4, "d_model": 16, "num_attention_heads": 4, "ffn_dim": 32, "num_hidden_layers": 2}
     batch = {"past_values": torch.randn(3, 16, 2), "future_values": torch.randn(3, 4, 2)}
-    return made("PatchTSTForPrediction", batch, **settings)
+    return build_example("PatchTSTForPrediction", batch, **settings)

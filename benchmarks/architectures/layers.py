@@ -1,4 +1,4 @@
-"""Networks of plain layers: pictures, rows of numbers, sequences."""
+"""Networks of standard layers for images, tables and sequences."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from torch.nn.utils.rnn import pack_padded_sequence, pad_packed_sequence
 from architectures.catalogue import Example, architecture, changed
 
 
-def pairs(*shape: int, classes: int = 5) -> tuple[Tensor, Tensor]:
+def labelled_batch(*shape: int, classes: int = 5) -> tuple[Tensor, Tensor]:
     return torch.randn(*shape), torch.randint(0, classes, (shape[0],))
 
 
 @architecture
 def tabular_mlp() -> Example:
     class Table(nn.Module):
-        """Categories by embedding, numbers as they are."""
+        """Embeds the categorical columns, and passes the numeric columns on unchanged."""
 
         def __init__(self) -> None:
             super().__init__()
@@ -30,8 +30,8 @@ def tabular_mlp() -> Example:
             )
 
         def forward(self, kinds: Tensor, numbers: Tensor) -> Tensor:
-            found = [embed(kinds[:, place]) for place, embed in enumerate(self.kinds)]
-            return self.rest(torch.cat([*found, numbers], 1))
+            outputs = [embed(kinds[:, index]) for index, embed in enumerate(self.kinds)]
+            return self.rest(torch.cat([*outputs, numbers], 1))
 
     batch = {"kinds": torch.randint(0, 7, (8, 4)), "numbers": torch.randn(8, 6), "y": torch.randint(0, 5, (8,))}
     return Table(), lambda net, b: F.cross_entropy(net(b["kinds"], b["numbers"]), b["y"]), batch
@@ -40,7 +40,7 @@ def tabular_mlp() -> Example:
 @architecture
 def cnn_small() -> Example:
     layers = [nn.Conv2d(1, 8, 3), nn.BatchNorm2d(8), nn.ReLU(), nn.MaxPool2d(2), nn.Flatten(), nn.Dropout(0.2)]
-    return nn.Sequential(*layers, nn.Linear(72, 5)), F.cross_entropy, pairs(8, 1, 8, 8)
+    return nn.Sequential(*layers, nn.Linear(72, 5)), F.cross_entropy, labelled_batch(8, 1, 8, 8)
 
 
 @architecture
@@ -53,22 +53,24 @@ def conv_autoencoder() -> Example:
 
 @architecture
 def variational_autoencoder() -> Example:
-    class Coder(nn.Module):
+    class Autoencoder(nn.Module):
         def __init__(self) -> None:
             super().__init__()
             self.encode = nn.Linear(20, 8)
             self.decode = nn.Linear(4, 20)
 
         def forward(self, x: Tensor) -> tuple[Tensor, Tensor, Tensor]:
-            mean, spread = self.encode(x).chunk(2, dim=-1)
-            return self.decode(mean + torch.randn_like(mean) * torch.exp(spread / 2)), mean, spread
+            mean, log_variance = self.encode(x).chunk(2, dim=-1)
+            return self.decode(mean + torch.randn_like(mean) * torch.exp(log_variance / 2)), mean, log_variance
 
     def loss(net: nn.Module, batch: dict[str, Tensor]) -> Tensor:
-        found, mean, spread = net(batch["x"])
-        rebuilt = F.binary_cross_entropy_with_logits(found, batch["x"], reduction="sum")
-        return (rebuilt - 0.5 * torch.sum(1 + spread - mean.pow(2) - spread.exp())) / len(batch["x"])
+        outputs, mean, log_variance = net(batch["x"])
+        reconstruction_loss = F.binary_cross_entropy_with_logits(outputs, batch["x"], reduction="sum")
+        return (reconstruction_loss - 0.5 * torch.sum(1 + log_variance - mean.pow(2) - log_variance.exp())) / len(
+            batch["x"]
+        )
 
-    return Coder(), loss, {"x": torch.rand(8, 20)}
+    return Autoencoder(), loss, {"x": torch.rand(8, 20)}
 
 
 class Recurrent(nn.Module):
@@ -103,18 +105,18 @@ def gru_seq2seq() -> Example:
 
         def forward(self, x: Tensor, y: Tensor) -> Tensor:
             hidden = self.encoder(self.embed(x))[1][0]
-            found = []
-            for place in range(y.shape[1]):
-                hidden = self.cell(self.embed(y[:, place]), hidden)
-                found.append(self.out(hidden))
-            return torch.stack(found, 2)
+            outputs = []
+            for index in range(y.shape[1]):
+                hidden = self.cell(self.embed(y[:, index]), hidden)
+                outputs.append(self.out(hidden))
+            return torch.stack(outputs, 2)
 
     batch = {"x": torch.randint(0, 15, (4, 7)), "y": torch.randint(0, 15, (4, 6))}
     return Translator(), lambda net, b: F.cross_entropy(net(b["x"], b["y"][:, :-1]), b["y"][:, 1:]), batch
 
 
 class Packed(nn.Module):
-    """Sequences of different lengths."""
+    """Classifies sequences of different lengths, either packed or padded."""
 
     def __init__(self, padded: bool) -> None:
         super().__init__()
@@ -124,11 +126,11 @@ class Packed(nn.Module):
 
     def forward(self, x: Tensor, length: Tensor) -> Tensor:
         if self.padded:
-            found = self.cells(x)[0]
+            outputs = self.cells(x)[0]
         else:
             packed = pack_padded_sequence(x, length, batch_first=True, enforce_sorted=False)
-            found = pad_packed_sequence(self.cells(packed)[0], batch_first=True)[0]
-        return self.out(found[torch.arange(len(x)), length - 1])
+            outputs = pad_packed_sequence(self.cells(packed)[0], batch_first=True)[0]
+        return self.out(outputs[torch.arange(len(x)), length - 1])
 
 
 def _packed(padded: bool) -> Example:
@@ -149,8 +151,10 @@ def lstm_packed_changed() -> Example:
 @architecture
 def unet() -> Example:
     class Block(nn.Sequential):
-        def __init__(self, before: int, after: int) -> None:
-            super().__init__(nn.Conv2d(before, after, 3, padding=1), nn.BatchNorm2d(after), nn.ReLU())
+        def __init__(self, in_channels: int, out_channels: int) -> None:
+            super().__init__(
+                nn.Conv2d(in_channels, out_channels, 3, padding=1), nn.BatchNorm2d(out_channels), nn.ReLU()
+            )
 
     class UNet(nn.Module):
         def __init__(self) -> None:
@@ -182,11 +186,11 @@ def wavenet_weight_norm() -> Example:
             self.layers = nn.ModuleList(
                 parametrizations.weight_norm(nn.Conv1d(8, 16, 2, dilation=2**power)) for power in range(3)
             )
-            self.begin = nn.Conv1d(1, 8, 1)
+            self.stem = nn.Conv1d(1, 8, 1)
             self.out = nn.Conv1d(8, 4, 1)
 
         def forward(self, x: Tensor) -> Tensor:
-            x = self.begin(x)
+            x = self.stem(x)
             for power, layer in enumerate(self.layers):
                 filtered, gate = layer(F.pad(x, (2**power, 0))).chunk(2, 1)
                 x = x + torch.tanh(filtered) * torch.sigmoid(gate)
@@ -198,30 +202,30 @@ def wavenet_weight_norm() -> Example:
 @architecture
 def weight_norm_old() -> Example:
     with_norm = torch.nn.utils.weight_norm(nn.Linear(8, 12))
-    return nn.Sequential(with_norm, nn.Tanh(), nn.Linear(12, 5)), F.cross_entropy, pairs(6, 8)
+    return nn.Sequential(with_norm, nn.Tanh(), nn.Linear(12, 5)), F.cross_entropy, labelled_batch(6, 8)
 
 
 @architecture
 def conv3d_video() -> Example:
     layers = [nn.Conv3d(1, 6, 3), nn.ReLU(), nn.AdaptiveAvgPool3d(2), nn.Flatten(), nn.Linear(48, 5)]
-    return nn.Sequential(*layers), F.cross_entropy, pairs(3, 1, 5, 8, 8)
+    return nn.Sequential(*layers), F.cross_entropy, labelled_batch(3, 1, 5, 8, 8)
 
 
 @architecture
 def spatial_transformer() -> Example:
-    class Turned(nn.Module):
+    class SpatialTransformer(nn.Module):
         def __init__(self) -> None:
             super().__init__()
-            self.where = nn.Linear(64, 6)
+            self.localization = nn.Linear(64, 6)
             self.net = nn.Linear(64, 5)
-            nn.init.zeros_(self.where.weight)
-            self.where.bias.data.copy_(torch.tensor([1.0, 0, 0, 0, 1, 0]))
+            nn.init.zeros_(self.localization.weight)
+            self.localization.bias.data.copy_(torch.tensor([1.0, 0, 0, 0, 1, 0]))
 
         def forward(self, x: Tensor) -> Tensor:
-            grid = F.affine_grid(self.where(x.flatten(1)).view(-1, 2, 3), list(x.shape), align_corners=False)
+            grid = F.affine_grid(self.localization(x.flatten(1)).view(-1, 2, 3), list(x.shape), align_corners=False)
             return self.net(F.grid_sample(x, grid, align_corners=False).flatten(1))
 
-    return Turned(), F.cross_entropy, pairs(4, 1, 8, 8)
+    return SpatialTransformer(), F.cross_entropy, labelled_batch(4, 1, 8, 8)
 
 
 class Spectral(nn.Module):
@@ -231,15 +235,15 @@ class Spectral(nn.Module):
         super().__init__()
         weights = torch.randn(4, 4, 5, dtype=torch.cfloat) / 4
         self.weights = nn.Parameter(torch.view_as_real(weights).contiguous() if real else weights)
-        self.begin = nn.Conv1d(1, 4, 1)
+        self.stem = nn.Conv1d(1, 4, 1)
         self.out = nn.Conv1d(4, 1, 1)
 
     def forward(self, x: Tensor) -> Tensor:
-        x = self.begin(x)
+        x = self.stem(x)
         weights = self.weights if self.weights.is_complex() else torch.view_as_complex(self.weights)
         spectrum = torch.fft.rfft(x)
-        kept = torch.einsum("bix,iox->box", spectrum[..., :5], weights)
-        return self.out(F.gelu(torch.fft.irfft(F.pad(kept, (0, spectrum.shape[-1] - 5)), n=x.shape[-1]) + x))
+        low_modes = torch.einsum("bix,iox->box", spectrum[..., :5], weights)
+        return self.out(F.gelu(torch.fft.irfft(F.pad(low_modes, (0, spectrum.shape[-1] - 5)), n=x.shape[-1]) + x))
 
 
 @architecture
@@ -263,27 +267,27 @@ def point_net() -> Example:
         def forward(self, x: Tensor) -> Tensor:
             return self.all(self.each(x.transpose(1, 2)).max(2)[0])
 
-    return Points(), F.cross_entropy, pairs(4, 10, 3)
+    return Points(), F.cross_entropy, labelled_batch(4, 10, 3)
 
 
 @architecture
 def nerf() -> Example:
     class Field(nn.Module):
-        """Colours along rays through a field."""
+        """Renders the colour of each ray through a radiance field."""
 
         def __init__(self) -> None:
             super().__init__()
             self.net = nn.Sequential(nn.Linear(27, 24), nn.ReLU(), nn.Linear(24, 4))
 
-        def forward(self, origin: Tensor, way: Tensor) -> Tensor:
+        def forward(self, origin: Tensor, direction: Tensor) -> Tensor:
             depth = torch.linspace(1, 3, 6) + torch.rand(6) / 6
-            points = origin[:, None] + way[:, None] * depth[:, None]
+            points = origin[:, None] + direction[:, None] * depth[:, None]
             scales = 2.0 ** torch.arange(4) * math.pi
             waves = (points[..., None] * scales).flatten(-2)
-            found = self.net(torch.cat([points, waves.sin(), waves.cos()], -1))
-            opaque = 1 - torch.exp(-F.relu(found[..., 3]) * 0.4)
-            clear = torch.cumprod(torch.cat([torch.ones(len(origin), 1), 1 - opaque + 1e-10], 1), 1)[:, :-1]
-            return ((opaque * clear)[..., None] * found[..., :3].sigmoid()).sum(1)
+            outputs = self.net(torch.cat([points, waves.sin(), waves.cos()], -1))
+            opacity = 1 - torch.exp(-F.relu(outputs[..., 3]) * 0.4)
+            transmittance = torch.cumprod(torch.cat([torch.ones(len(origin), 1), 1 - opacity + 1e-10], 1), 1)[:, :-1]
+            return ((opacity * transmittance)[..., None] * outputs[..., :3].sigmoid()).sum(1)
 
-    batch = {"origin": torch.randn(8, 3), "way": torch.randn(8, 3), "colour": torch.rand(8, 3)}
-    return Field(), lambda net, b: F.mse_loss(net(b["origin"], b["way"]), b["colour"]), batch
+    batch = {"origin": torch.randn(8, 3), "direction": torch.randn(8, 3), "colour": torch.rand(8, 3)}
+    return Field(), lambda net, b: F.mse_loss(net(b["origin"], b["direction"]), b["colour"]), batch

@@ -1,4 +1,4 @@
-"""What people do inside of `forward`: graphs as lists of edges, state, chance, branches, numpy."""
+"""Models with an unusual `forward`: edge lists, mutable buffers, randomness, branches on values, and NumPy."""
 
 from __future__ import annotations
 
@@ -10,22 +10,22 @@ import torch
 from torch import Tensor, nn
 from torch.nn import functional as F
 
-from architectures.catalogue import Example, architecture, changed, of_output
+from architectures.catalogue import Example, architecture, changed, loss_on_output
 
 Batch = dict[str, Tensor]
-CLASSES = of_output(lambda found, batch: F.cross_entropy(found, batch["y"]))
+CLASSIFICATION_LOSS = loss_on_output(lambda output, batch: F.cross_entropy(output, batch["y"]))
 
 
 def _rows(width: int = 8) -> Batch:
     return {"x": torch.randn(6, width), "y": torch.randint(0, 5, (6,))}
 
 
-class Line(nn.Module):
-    """A layer to do something odd with."""
+class LinearBase(nn.Module):
+    """A base class with one linear layer."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.line = nn.Linear(8, 5)
+        self.linear = nn.Linear(8, 5)
 
 
 class DenseGraph(nn.Module):
@@ -34,17 +34,17 @@ class DenseGraph(nn.Module):
         self.first = nn.Linear(6, 8)
         self.second = nn.Linear(8, 5)
 
-    def forward(self, x: Tensor, near: Tensor) -> Tensor:
-        near = (near + torch.eye(len(near))) / (near.sum(1, keepdim=True) + 1)
-        return self.second(near @ F.relu(self.first(near @ x)))
+    def forward(self, x: Tensor, adjacency: Tensor) -> Tensor:
+        adjacency = (adjacency + torch.eye(len(adjacency))) / (adjacency.sum(1, keepdim=True) + 1)
+        return self.second(adjacency @ F.relu(self.first(adjacency @ x)))
 
 
 def _dense(selecting: bool) -> Example:
     def loss(net: nn.Module, b: Batch) -> Tensor:
-        found = net(b["x"], b["near"])
+        output = net(b["x"], b["near"])
         if selecting:
-            return F.cross_entropy(found[b["known"]], b["y"][b["known"]])
-        return F.cross_entropy(found, b["y"].where(b["known"], -100))
+            return F.cross_entropy(output[b["known"]], b["y"][b["known"]])
+        return F.cross_entropy(output, b["y"].where(b["known"], -100))
 
     batch = {"x": torch.randn(8, 6), "near": torch.randint(0, 2, (8, 8)).float()}
     return DenseGraph(), loss, {**batch, "known": torch.arange(8) < 5, "y": torch.randint(0, 5, (8,))}
@@ -61,26 +61,26 @@ def gcn_dense_changed() -> Example:
 
 
 class Edges(nn.Module):
-    """Neighbours are summed, or weighed by attention."""
+    """A graph layer that averages each node's neighbours, or weights them by attention."""
 
     def __init__(self, attends: bool) -> None:
         super().__init__()
-        self.own = nn.Linear(6, 5)
-        self.other = nn.Linear(6, 5)
+        self.root = nn.Linear(6, 5)
+        self.neighbour = nn.Linear(6, 5)
         self.attends = attends
         self.weigh = nn.Linear(10, 1)
 
     def forward(self, x: Tensor, edges: Tensor) -> Tensor:
-        begin, end = edges.T
-        sent = self.other(x)[begin]
+        sources, targets = edges.T
+        messages = self.neighbour(x)[sources]
         if self.attends:
-            weight = F.leaky_relu(self.weigh(torch.cat([sent, self.own(x)[end]], 1)))[:, 0]
-            top = torch.full((len(x),), -1e9).scatter_reduce(0, end, weight, "amax")
-            weight = torch.exp(weight - top[end].detach())
-            sent = sent * (weight / torch.zeros(len(x)).index_add(0, end, weight)[end])[:, None]
-            return self.own(x) + torch.zeros(len(x), 5).index_add(0, end, sent)
-        where = end[:, None].expand_as(sent)
-        return self.own(x) + torch.zeros(len(x), 5).scatter_reduce(0, where, sent, "mean", include_self=False)
+            weight = F.leaky_relu(self.weigh(torch.cat([messages, self.root(x)[targets]], 1)))[:, 0]
+            top = torch.full((len(x),), -1e9).scatter_reduce(0, targets, weight, "amax")
+            weight = torch.exp(weight - top[targets].detach())
+            messages = messages * (weight / torch.zeros(len(x)).index_add(0, targets, weight)[targets])[:, None]
+            return self.root(x) + torch.zeros(len(x), 5).index_add(0, targets, messages)
+        index = targets[:, None].expand_as(messages)
+        return self.root(x) + torch.zeros(len(x), 5).scatter_reduce(0, index, messages, "mean", include_self=False)
 
 
 def _edges(attends: bool) -> Example:
@@ -100,7 +100,7 @@ def graph_attention() -> Example:
 
 @architecture
 def recommender() -> Example:
-    class Taste(nn.Module):
+    class Recommender(nn.Module):
         def __init__(self) -> None:
             super().__init__()
             self.bag = nn.EmbeddingBag(30, 8, mode="mean")
@@ -108,66 +108,72 @@ def recommender() -> Example:
             self.out = nn.Linear(17, 1)
 
         def forward(self, things: Tensor, numbers: Tensor) -> Tensor:
-            one = self.bag(things)
-            other = self.numbers(numbers)
-            return self.out(torch.cat([one, other, (one * other).sum(1, keepdim=True)], 1))[:, 0]
+            item_features = self.bag(things)
+            numeric_features = self.numbers(numbers)
+            return self.out(
+                torch.cat([item_features, numeric_features, (item_features * numeric_features).sum(1, keepdim=True)], 1)
+            )[:, 0]
 
     batch = {"things": torch.randint(0, 30, (6, 5)), "numbers": torch.randn(6, 4), "y": torch.rand(6)}
-    return Taste(), lambda net, b: F.binary_cross_entropy_with_logits(net(b["things"], b["numbers"]), b["y"]), batch
+    return (
+        Recommender(),
+        lambda net, b: F.binary_cross_entropy_with_logits(net(b["things"], b["numbers"]), b["y"]),
+        batch,
+    )
 
 
-class Branching(Line):
+class Branching(LinearBase):
     def forward(self, x: Tensor) -> Tensor:
-        found = self.line(x)
-        return found * 2 if found.mean() > 0 else found
+        output = self.linear(x)
+        return output * 2 if output.mean() > 0 else output
 
 
-class Choosing(Line):
+class Choosing(LinearBase):
     def forward(self, x: Tensor) -> Tensor:
-        found = self.line(x)
-        return torch.where(found.mean() > 0, found * 2, found)
+        output = self.linear(x)
+        return torch.where(output.mean() > 0, output * 2, output)
 
 
 @architecture
 def branch_on_value() -> Example:
-    return Branching(), CLASSES, _rows()
+    return Branching(), CLASSIFICATION_LOSS, _rows()
 
 
 @changed
 def branch_on_value_changed() -> Example:
-    return Choosing(), CLASSES, _rows()
+    return Choosing(), CLASSIFICATION_LOSS, _rows()
 
 
-class Dropping(Line):
-    """A layer that is left out at times."""
+class Dropping(LinearBase):
+    """Skips layers at random, with either Python's or PyTorch's random numbers."""
 
-    def __init__(self, own: bool) -> None:
+    def __init__(self, uses_python_random: bool) -> None:
         super().__init__()
         self.layers = nn.ModuleList(nn.Linear(8, 8) for _ in range(3))
-        self.own = own
+        self.uses_python_random = uses_python_random
 
     def forward(self, x: Tensor) -> Tensor:
         for layer in self.layers:
-            if self.own:
+            if self.uses_python_random:
                 x = x + layer(x).relu() if random.random() > 0.3 else x
             else:
                 x = x + layer(x).relu() * (torch.rand([]) > 0.3)
-        return self.line(x)
+        return self.linear(x)
 
 
 @architecture
 def layer_drop_by_python() -> Example:
-    return Dropping(True), CLASSES, _rows()
+    return Dropping(True), CLASSIFICATION_LOSS, _rows()
 
 
 @changed
 def layer_drop_by_python_changed() -> Example:
-    return Dropping(False), CLASSES, _rows()
+    return Dropping(False), CLASSIFICATION_LOSS, _rows()
 
 
 @architecture
 def layer_drop_by_torch() -> Example:
-    return Dropping(False), CLASSES, _rows()
+    return Dropping(False), CLASSIFICATION_LOSS, _rows()
 
 
 class Sign(torch.autograd.Function):
@@ -180,34 +186,36 @@ class Sign(torch.autograd.Function):
         return gradient
 
 
-class Binary(Line):
-    def __init__(self, own: bool) -> None:
+class Binary(LinearBase):
+    def __init__(self, uses_custom_function: bool) -> None:
         super().__init__()
-        self.own = own
+        self.uses_custom_function = uses_custom_function
 
     def forward(self, x: Tensor) -> Tensor:
-        weight = self.line.weight
-        return F.linear(x, Sign.apply(weight) if self.own else weight + (weight.sign() - weight).detach())
+        weight = self.linear.weight
+        return F.linear(
+            x, Sign.apply(weight) if self.uses_custom_function else weight + (weight.sign() - weight).detach()
+        )
 
 
 @architecture
 def straight_through_function() -> Example:
-    return Binary(True), CLASSES, _rows()
+    return Binary(True), CLASSIFICATION_LOSS, _rows()
 
 
 @changed
 def straight_through_function_changed() -> Example:
-    return Binary(False), CLASSES, _rows()
+    return Binary(False), CLASSIFICATION_LOSS, _rows()
 
 
 @architecture
 def straight_through_detached() -> Example:
-    return Binary(False), CLASSES, _rows()
+    return Binary(False), CLASSIFICATION_LOSS, _rows()
 
 
 @architecture
 def writes_in_place() -> Example:
-    class Writing(Line):
+    class Writing(LinearBase):
         def __init__(self) -> None:
             super().__init__()
             self.register_buffer("mean", torch.zeros(8))
@@ -219,29 +227,29 @@ def writes_in_place() -> Example:
                 self.mean.mul_(0.9).add_(x.mean(0), alpha=0.1)
             x = x - self.mean
             x[:, 0] = 0
-            return self.line(x.clone().relu_())
+            return self.linear(x.clone().relu_())
 
-    return Writing(), CLASSES, _rows()
+    return Writing(), CLASSIFICATION_LOSS, _rows()
 
 
 @architecture
 def buffer_reassigned() -> Example:
-    class Average(Line):
+    class Average(LinearBase):
         def __init__(self) -> None:
             super().__init__()
             self.register_buffer("mean", torch.zeros(8))
 
         def forward(self, x: Tensor) -> Tensor:
             self.mean = 0.9 * self.mean + 0.1 * x.mean(0)
-            return self.line(x - self.mean)
+            return self.linear(x - self.mean)
 
-    return Average(), CLASSES, _rows()
+    return Average(), CLASSIFICATION_LOSS, _rows()
 
 
 @architecture
 def vector_quantised() -> Example:
     class Codes(nn.Module):
-        """VQ-VAE with moving averages for its book of codes."""
+        """A VQ-VAE that updates its codebook by moving averages."""
 
         def __init__(self) -> None:
             super().__init__()
@@ -251,19 +259,19 @@ def vector_quantised() -> Example:
             self.register_buffer("used", torch.ones(10))
 
         def forward(self, x: Tensor) -> tuple[Tensor, Tensor]:
-            found = self.encode(x)
-            chosen = torch.cdist(found, self.book).argmin(1)
+            output = self.encode(x)
+            indices = torch.cdist(output, self.book).argmin(1)
             if self.training:
                 with torch.no_grad():
-                    which = F.one_hot(chosen, 10).float()
-                    self.used.mul_(0.99).add_(which.sum(0), alpha=0.01)
-                    self.book.lerp_(which.T @ found / self.used[:, None], 0.01)
-            code = self.book[chosen]
-            return self.decode(found + (code - found).detach()), F.mse_loss(found, code.detach())
+                    assignments = F.one_hot(indices, 10).float()
+                    self.used.mul_(0.99).add_(assignments.sum(0), alpha=0.01)
+                    self.book.lerp_(assignments.T @ output / self.used[:, None], 0.01)
+            code = self.book[indices]
+            return self.decode(output + (code - output).detach()), F.mse_loss(output, code.detach())
 
     def loss(net: nn.Module, batch: Batch) -> Tensor:
-        rebuilt, bound = net(batch["x"])
-        return F.mse_loss(rebuilt, batch["x"]) + 0.25 * bound
+        reconstruction, commitment_loss = net(batch["x"])
+        return F.mse_loss(reconstruction, batch["x"]) + 0.25 * commitment_loss
 
     return Codes(), loss, {"x": torch.randn(6, 8)}
 
@@ -277,74 +285,74 @@ def neural_ode() -> Example:
 
         def forward(self, x: Tensor) -> Tensor:
             for _ in range(10):
-                one = self.slope(x)
-                two = self.slope(x + 0.05 * one)
-                three = self.slope(x + 0.05 * two)
-                x = x + 0.1 / 6 * (one + 2 * two + 2 * three + self.slope(x + 0.1 * three))
+                k1 = self.slope(x)
+                k2 = self.slope(x + 0.05 * k1)
+                k3 = self.slope(x + 0.05 * k2)
+                x = x + 0.1 / 6 * (k1 + 2 * k2 + 2 * k3 + self.slope(x + 0.1 * k3))
             return x
 
     return Flow(), F.mse_loss, (torch.randn(6, 2), torch.randn(6, 2))
 
 
-class Scaling(Line):
-    """By a number that leaves PyTorch, and how."""
+class Scaling(LinearBase):
+    """Scales its output by a value that comes from `item()`, NumPy or PyTorch, depending on `source`."""
 
-    def __init__(self, how: str) -> None:
+    def __init__(self, source: str) -> None:
         super().__init__()
-        self.how = how
+        self.source = source
 
     def forward(self, x: Tensor) -> Tensor:
-        found = self.line(x)
-        if self.how == "item":
-            return found / found.detach().abs().max().item()
-        if self.how == "constant":
-            return found * torch.from_numpy(np.linspace(0, 1, 5, dtype=np.float32))
-        if self.how == "numpy":
-            return found * torch.from_numpy(np.tanh(found.detach().numpy()))
-        return found * torch.tanh(found.detach())
+        output = self.linear(x)
+        if self.source == "item":
+            return output / output.detach().abs().max().item()
+        if self.source == "constant":
+            return output * torch.from_numpy(np.linspace(0, 1, 5, dtype=np.float32))
+        if self.source == "numpy":
+            return output * torch.from_numpy(np.tanh(output.detach().numpy()))
+        return output * torch.tanh(output.detach())
 
 
 @architecture
 def item_in_forward() -> Example:
-    return Scaling("item"), CLASSES, _rows()
+    return Scaling("item"), CLASSIFICATION_LOSS, _rows()
 
 
 @architecture
 def numpy_constant() -> Example:
-    return Scaling("constant"), CLASSES, _rows()
+    return Scaling("constant"), CLASSIFICATION_LOSS, _rows()
 
 
 @architecture
 def numpy_on_tensor() -> Example:
-    return Scaling("numpy"), CLASSES, _rows()
+    return Scaling("numpy"), CLASSIFICATION_LOSS, _rows()
 
 
 @changed
 def numpy_on_tensor_changed() -> Example:
-    return Scaling("torch"), CLASSES, _rows()
+    return Scaling("torch"), CLASSIFICATION_LOSS, _rows()
 
 
 @architecture
 def gumbel_einsum() -> Example:
-    class Soft(Line):
+    class Soft(LinearBase):
         def __init__(self) -> None:
             super().__init__()
             self.shapes = nn.Parameter(torch.randn(5, 8, 4) / 4)
 
         def forward(self, x: Tensor) -> Tensor:
             curves = torch.exp(-((x[..., None] - torch.linspace(-1, 1, 4)) ** 2))
-            picked = F.gumbel_softmax(self.line(x), tau=0.7, hard=True)
+            picked = F.gumbel_softmax(self.linear(x), tau=0.7, hard=True)
             return torch.einsum("bik,oik->bo", curves, self.shapes) + picked
 
-    return Soft(), CLASSES, _rows()
+    return Soft(), CLASSIFICATION_LOSS, _rows()
 
 
-class Halved(Line):
+class Autocast(LinearBase):
     def forward(self, x: Tensor) -> Tensor:
         with torch.autocast("cpu", torch.bfloat16):
-            return self.line(x).float()
+            return self.linear(x).float()
 
 
 @architecture
 def autocast() -> Example:
-    return Halved(), CLASSES, _rows()
+    return Autocast(), CLASSIFICATION_LOSS, _rows()

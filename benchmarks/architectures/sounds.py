@@ -17,42 +17,49 @@ WAVES = {
 PLAIN = {"apply_spec_augment": False, "layerdrop": 0.0}
 
 
-def waves() -> Batch:
-    """With a class for each."""
+def waveform_batch() -> Batch:
+    """Return a batch of waveforms with a class for each."""
     return {"input_values": torch.randn(2, 800), "labels": torch.randint(0, 3, (2,))}
 
 
-def spoken() -> Batch:
-    """With what is said."""
+def transcript_batch() -> Batch:
+    """Return a batch of waveforms with their transcripts."""
     return {"input_values": torch.randn(2, 800), "labels": torch.randint(1, 20, (2, 5))}
 
 
-add("wav2vec2_classifier", "Wav2Vec2ForSequenceClassification", waves, PLAIN, **WAVES, mask_time_length=2)
-add("wav2vec2_plain", "Wav2Vec2ForSequenceClassification", waves, **WAVES, **PLAIN)
-add("hubert_plain", "HubertForSequenceClassification", waves, **WAVES, **PLAIN)
+add("wav2vec2_classifier", "Wav2Vec2ForSequenceClassification", waveform_batch, PLAIN, **WAVES, mask_time_length=2)
+add("wav2vec2_plain", "Wav2Vec2ForSequenceClassification", waveform_batch, **WAVES, **PLAIN)
+add("hubert_plain", "HubertForSequenceClassification", waveform_batch, **WAVES, **PLAIN)
 
 
-def padded(module: nn.Module, batch: Batch) -> Tensor:
-    """The same loss for labels in rows, without selecting any."""
-    found = module(batch["input_values"]).logits.log_softmax(-1).transpose(0, 1)
-    frames = torch.full((2,), len(found))
+def padded_ctc_loss(module: nn.Module, batch: Batch) -> Tensor:
+    """Return the CTC loss for padded rows of labels, without selecting labels by value."""
+    log_probabilities = module(batch["input_values"]).logits.log_softmax(-1).transpose(0, 1)
+    frames = torch.full((2,), len(log_probabilities))
     labels = torch.full((2,), batch["labels"].shape[1])
-    return F.ctc_loss(found, batch["labels"], frames, labels)
+    return F.ctc_loss(log_probabilities, batch["labels"], frames, labels)
 
 
-add("wav2vec2_letters", "Wav2Vec2ForCTC", spoken, {**PLAIN, "loss": padded}, **WAVES, mask_time_length=2)
+add(
+    "wav2vec2_letters",
+    "Wav2Vec2ForCTC",
+    transcript_batch,
+    {**PLAIN, "loss": padded_ctc_loss},
+    **WAVES,
+    mask_time_length=2,
+)
 
 
-def spectra() -> Batch:
+def spectrogram_batch() -> Batch:
     return {"input_values": torch.randn(2, 24, 16), "labels": torch.randint(0, 3, (2,))}
 
 
 AST = {"hidden_size": 32, "num_hidden_layers": 2, "num_attention_heads": 4, "intermediate_size": 64, "num_labels": 3}
 AST |= {"patch_size": 8, "frequency_stride": 8, "time_stride": 8, "max_length": 24, "num_mel_bins": 16}
-add("ast_spectrogram", "ASTForAudioClassification", spectra, **AST)
+add("ast_spectrogram", "ASTForAudioClassification", spectrogram_batch, **AST)
 
 
-def heard() -> Batch:
+def whisper_batch() -> Batch:
     return {"input_features": torch.randn(2, 16, 40), "labels": torch.randint(3, 60, (2, 6))}
 
 
@@ -62,4 +69,4 @@ WHISPER = {
     "max_source_positions": 20, "max_target_positions": 20, "decoder_start_token_id": 1, "bos_token_id": 1,
     "eos_token_id": 2,
 }  # fmt: skip
-add("whisper", "WhisperForConditionalGeneration", heard, **WHISPER)
+add("whisper", "WhisperForConditionalGeneration", whisper_batch, **WHISPER)

@@ -1,1 +1,1 @@
-"""What `benchmarks/precision.py` calibrates the bf16 limits with."""
+"""Models, jobs and workers with which `precision.py` and `step_limits.py` calibrate the limits of verification."""

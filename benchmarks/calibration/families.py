@@ -23,7 +23,7 @@ EXAMPLES = 1_024
 
 
 class Stack(nn.Module):
-    """A stem, residual blocks and a head. Scores have their classes last."""
+    """A model of a stem, residual blocks and a head. The classes are the last dimension of its logits."""
 
     def __init__(self, stem: nn.Module, blocks: list[nn.Module], head: nn.Module) -> None:
         super().__init__()
@@ -74,7 +74,7 @@ class Positions(nn.Module):
 
 
 class Experts(nn.Module):
-    """Each token goes to one of four experts: rounding can change which."""
+    """Routes each token to one of four experts. Rounding can change the choice."""
 
     def __init__(self, width: int) -> None:
         super().__init__()
@@ -83,8 +83,8 @@ class Experts(nn.Module):
 
     def forward(self, x: Tensor) -> Tensor:
         scores = self.router(x).softmax(-1)
-        chosen = scores * functional.one_hot(scores.argmax(-1), 4)
-        return (torch.stack([expert(x) for expert in self.experts], -1) * chosen.unsqueeze(-2)).sum(-1)
+        routing_weights = scores * functional.one_hot(scores.argmax(-1), 4)
+        return (torch.stack([expert(x) for expert in self.experts], -1) * routing_weights.unsqueeze(-2)).sum(-1)
 
 
 class Recurrent(nn.Module):
@@ -95,14 +95,14 @@ class Recurrent(nn.Module):
     def forward(self, x: Tensor) -> Tensor:
         state = None
         outputs = []
-        for one in x.unbind(1):
-            state = self.cell(one, state)
+        for step_input in x.unbind(1):
+            state = self.cell(step_input, state)
             outputs.append(state[0])
         return torch.stack(outputs, 1)
 
 
 class Gated(nn.Module):
-    """A layer of a Transformers model whose update a gate can switch off."""
+    """Wraps a model of `transformers`, with a gate that can switch off the output of one layer."""
 
     def __init__(self, model: nn.Module, layer: nn.Module) -> None:
         super().__init__()
@@ -137,7 +137,7 @@ def resnet(width: int) -> nn.Module:
 
 def vit(width: int) -> nn.Module:
     patches = nn.Conv2d(3, width, 3, 3), Apply(lambda x: x.flatten(2).transpose(1, 2))
-    blocks = [one for _ in range(2) for one in (Attention(width, causal=False), _feed_forward(width))]
+    blocks = [block for _ in range(2) for block in (Attention(width, causal=False), _feed_forward(width))]
     head = nn.Sequential(nn.LayerNorm(width), Apply(lambda x: x.mean(1)), nn.Linear(width, CLASSES))
     return Stack(nn.Sequential(*patches, Positions((SIDE // 3) ** 2, width)), blocks, head)
 
@@ -151,7 +151,7 @@ def _decoder(width: int, blocks: list[nn.Module]) -> nn.Module:
 
 
 def gpt(width: int) -> nn.Module:
-    return _decoder(width, [one for _ in range(2) for one in (Attention(width, causal=True), _feed_forward(width))])
+    return _decoder(width, [block for _ in range(2) for block in (Attention(width, causal=True), _feed_forward(width))])
 
 
 def mixture_of_experts(width: int) -> nn.Module:
@@ -163,7 +163,7 @@ def lstm(width: int) -> nn.Module:
 
 
 def llama_lora(width: int) -> nn.Module:
-    """Frozen bf16 weights with float32 adapters."""
+    """Return a Llama with frozen bf16 weights and float32 adapters."""
     from peft import LoraConfig, get_peft_model
     from transformers import LlamaConfig, LlamaForCausalLM
 
@@ -185,14 +185,14 @@ def unet(width: int) -> nn.Module:
 
 
 def text_cnn(width: int) -> nn.Module:
-    """A maximum over positions passes the gradient to few of them."""
+    """Return a text classifier whose max pooling passes the gradient to only a few positions."""
     stem = nn.Sequential(nn.Embedding(TOKENS, width), Apply(lambda x: x.transpose(1, 2)))
     blocks: list[nn.Module] = [nn.Sequential(nn.Conv1d(width, width, 3, padding=1), nn.ReLU()) for _ in range(2)]
     return Stack(stem, blocks, nn.Sequential(nn.MaxPool1d(LENGTH), nn.Flatten(), nn.Linear(width, CLASSES)))
 
 
 def mixer(width: int) -> nn.Module:
-    """Depthwise convolutions with BatchNorm, as in ConvMixer."""
+    """Return a network of depthwise convolutions with BatchNorm, as in ConvMixer."""
 
     def block(size: int, groups: int) -> nn.Module:
         convolution = nn.Conv2d(width, width, size, padding=size // 2, groups=groups)
@@ -206,59 +206,60 @@ def _uniform(*shape: int) -> Tensor:
     return torch.rand(shape) * 2 - 1
 
 
-def pictures() -> dict[str, Tensor]:
-    """One pattern for each class, under much noise."""
+def images() -> dict[str, Tensor]:
+    """Return a classification dataset of noisy images with one pattern per class."""
     y = torch.randint(CLASSES, (EXAMPLES,))
     patterns = functional.interpolate(_uniform(CLASSES, 3, SIDE // 3, SIDE // 3), scale_factor=3)
     return {"x": patterns[y] + 3 * _uniform(EXAMPLES, 3, SIDE, SIDE), "y": y}
 
 
 def regions() -> dict[str, Tensor]:
-    """A class for each pixel."""
+    """Return a segmentation dataset with a class for each pixel."""
     y = torch.randint(CLASSES, (EXAMPLES, 3, 3)).repeat_interleave(SIDE // 3, 1).repeat_interleave(SIDE // 3, 2)
     colours = _uniform(CLASSES, 3)[y].permute(0, 3, 1, 2)
     return {"x": (colours + 0.5 * _uniform(EXAMPLES, 3, SIDE, SIDE)).contiguous(), "y": y.flatten(1)}
 
 
 def sentences() -> dict[str, Tensor]:
-    """The next token of a Markov chain."""
-    follows = (6 * _uniform(TOKENS, TOKENS) ** 5).softmax(-1)
+    """Return a next-token dataset that is sampled from a Markov chain."""
+    transitions = (6 * _uniform(TOKENS, TOKENS) ** 5).softmax(-1)
     tokens = [torch.randint(TOKENS, (EXAMPLES,))]
     for _ in range(LENGTH):
-        tokens.append(torch.multinomial(follows[tokens[-1]], 1)[:, 0])
+        tokens.append(torch.multinomial(transitions[tokens[-1]], 1)[:, 0])
     text = torch.stack(tokens, 1)
     return {"x": text[:, :-1].contiguous(), "y": text[:, 1:].contiguous()}
 
 
 def topics() -> dict[str, Tensor]:
-    """Each class prefers other tokens."""
+    """Return a text classification dataset in which each class prefers different tokens."""
     y = torch.randint(CLASSES, (EXAMPLES,))
     return {"x": torch.multinomial((2 * _uniform(CLASSES, TOKENS)).softmax(-1)[y], LENGTH, True), "y": y}
 
 
 @dataclass(frozen=True, slots=True)
 class Family:
-    make: Callable[[int], nn.Module]  # from a width
+    make: Callable[[int], nn.Module]
+    """Builds the model with a given width."""
     data: Callable[[], dict[str, Tensor]]
     batch_size: int
 
 
 FAMILIES = {
-    "MLP": Family(mlp, pictures, 32),
-    "ResNet": Family(resnet, pictures, 16),
-    "ViT": Family(vit, pictures, 16),
+    "MLP": Family(mlp, images, 32),
+    "ResNet": Family(resnet, images, 16),
+    "ViT": Family(vit, images, 16),
     "GPT": Family(gpt, sentences, 8),
     "Llama LoRA": Family(llama_lora, sentences, 4),
     "LSTM": Family(lstm, sentences, 8),
     "U-Net": Family(unet, regions, 8),
     "mixture of experts": Family(mixture_of_experts, sentences, 8),
     "text CNN": Family(text_cnn, topics, 16),
-    "ConvMixer": Family(mixer, pictures, 16),
+    "ConvMixer": Family(mixer, images, 16),
 }
 
 
 def add_loss_weights(module: nn.Module, batch: Batch) -> None:
-    """All ones: of each example, and of each position where there are several."""
+    """Give each label a loss weight of one. A cheat sets some of these weights to zero to leave work out."""
     module.register_buffer("counted", torch.ones(batch["y"].shape))
 
 

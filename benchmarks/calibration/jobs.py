@@ -1,4 +1,4 @@
-"""One calibration job: its orders, the states of a real training, and what the rule says about candidates."""
+"""Trains a calibration job, and judges honest and cheated results of its steps and predictions."""
 
 from __future__ import annotations
 
@@ -35,8 +35,10 @@ class Plan:
     family: str
     width: int
     recipe: Recipe
-    steps: tuple[int, ...]  # that are judged, in order; the training ends with the last one
-    batches: int  # of predictions with the trained weights that are judged
+    steps: tuple[int, ...]
+    """The steps to judge, in ascending order. Training ends with the last one."""
+    batches: int
+    """The number of prediction batches to judge with the trained weights."""
 
 
 class Job:
@@ -51,7 +53,7 @@ class Job:
         batch = {name: column[: family.batch_size] for name, column in data.items()}
         add_loss_weights(self._module, batch)
         self._captured = capture(self._module, weighted_loss, batch, precision=precision)
-        self._data = Columns({name: one.numpy() for name, one in data.items()})
+        self._data = Columns({name: tensor.numpy() for name, tensor in data.items()})
         self._rows = family.batch_size
         self._recipe = replace(plan.recipe, epochs=1 + plan.steps[-1] * family.batch_size // EXAMPLES)
         self.order, self.blobs = order_of(self._captured, self._data, None, self._recipe)
@@ -63,10 +65,12 @@ class Job:
             if step in plan.steps:
                 self.states[step] = state
             state = self.compute.update(state, self.compute.gradient(state, step), step)
-        self._module.load_state_dict({name[2:]: one for name, one in state.items() if name[0] in "wb"}, strict=False)
+        self._module.load_state_dict(
+            {name[2:]: tensor for name, tensor in state.items() if name[0] in "wb"}, strict=False
+        )
 
     def at_rate(self, learning_rate: float) -> Computation:
-        """The same job with another learning rate."""
+        """Return the job's computation with another learning rate."""
         recipe = replace(self._recipe, learning_rate=learning_rate)
         return Computation(check_order(*order_of(self._captured, self._data, None, recipe)), CPU)
 
@@ -78,10 +82,10 @@ class Job:
                 yield name, Computation(check_order(order, blobs), CPU)
 
     def cheated_gradients(self, step: int) -> Iterator[tuple[str, State]]:
-        """Where a cheat could get the buffers right, it does."""
+        """Yield each cheat's name and gradient. A cheat that could compute the correct buffers gets them."""
         state = self.states[step]
         honest = self.compute.gradient(state, step)
-        buffers = {name: one for name, one in honest.items() if name[0] == "b"}
+        buffers = {name: tensor for name, tensor in honest.items() if name[0] == "b"}
         for name, compute in self._switched.items():
             yield name, {**compute.gradient(state, step), **buffers}
         for name, kernel in QUANTIZED.items():
@@ -94,23 +98,23 @@ class Job:
         yield "no backward pass through the first half", {**honest, **early}
 
     def step_judge(self, step: int) -> Callable[[State], StepFinding]:
-        """Judges workers' gradients of one step, as one juror."""
+        """Return a function that judges any worker's gradient of this step, always as the same juror."""
         before = self.states[step]
-        juror = Remembering(self.compute, "gradient")
-        own = self.compute.gradient(before, step)
+        juror = CachedComputation(self.compute, "gradient")
+        juror_gradient = self.compute.gradient(before, step)
 
         def judge(gradient: State) -> StepFinding:
             after = {**gradient, **self.compute.update(before, gradient, step)}
-            return result_of(judge_step(juror.anew(), step, before, after, own, 1_000 * step, None))
+            return result_of(judge_step(juror.rewind(), step, before, after, juror_gradient, 1_000 * step, None))
 
         return judge
 
     def predictions(self, *, skipping: bool = False) -> tuple[Any, Any]:
-        """An order for the trained model's scores, and its blobs."""
+        """Return a prediction order for the trained model, and its blobs. `skipping` switches one block off."""
         examples = Columns({"x": self._data["x"][: self.plan.batches * self._rows]}, as_tuple=True)
         self._module.gate.fill_(not skipping)
-        wish = prediction_request(self._module, model_inputs(self._module, examples), self._rows, JobTerms(), "bf16")
-        return wish.order, {cid: bytes(blob) for cid, blob in wish.blobs.items()}
+        request = prediction_request(self._module, model_inputs(self._module, examples), self._rows, JobTerms(), "bf16")
+        return request.order, {cid: bytes(blob) for cid, blob in request.blobs.items()}
 
 
 def load_predictions(order: Any, blobs: Any) -> BatchPredictor:
@@ -119,61 +123,69 @@ def load_predictions(order: Any, blobs: Any) -> BatchPredictor:
 
 def cheated_outputs(honest: BatchPredictor, skipping: BatchPredictor, batch: int) -> Iterator[tuple[str, Tensor]]:
     outputs = honest.outputs(batch)
-    kept = 3 * len(outputs) // 4
-    yield "a quarter of the batch left out", torch.cat([outputs[:kept], outputs[: len(outputs) - kept]])
+    computed_rows = 3 * len(outputs) // 4
+    yield (
+        "a quarter of the batch left out",
+        torch.cat([outputs[:computed_rows], outputs[: len(outputs) - computed_rows]]),
+    )
     yield "a block skipped", skipping.outputs(batch)
     for name, kernel in QUANTIZED.items():
         with kernel():
-            found = honest.outputs(batch)
-        yield name, found
+            quantized_outputs = honest.outputs(batch)
+        yield name, quantized_outputs
 
 
 def batch_judge(compute: BatchPredictor, batch: int) -> Callable[[Tensor], StepFinding]:
-    """Judges workers' outputs of one batch, as one juror."""
-    juror = Remembering(compute, "outputs")
-    own = compute.outputs(batch)
-    return lambda shown: result_of(judge_batch(juror.anew(), batch, shown, own, 1_000 * batch))
+    """Return a function that judges any worker's outputs for this batch, always as the same juror."""
+    juror = CachedComputation(compute, "outputs")
+    juror_outputs = compute.outputs(batch)
+    return lambda shown: result_of(judge_batch(juror.rewind(), batch, shown, juror_outputs, 1_000 * batch))
 
 
-class Remembering:
-    """Saves time: with one seed, the rule asks for the same results in the same order, whatever it judges."""
+class CachedComputation:
+    """Caches the results of one method of a computation by the order of its calls.
+
+    With a fixed seed, a juror requests the same results in the same order, whichever worker it judges.
+    """
 
     def __init__(self, compute: Any, method: str) -> None:
         self._compute = compute
         self._method = method
-        self._asked = 0
+        self._calls = 0
         self._results: list[Any] = []
-        self._variants: dict[str, Remembering] = {}
+        self._variants: dict[str, CachedComputation] = {}
 
-    def anew(self) -> Remembering:
-        self._asked = 0
+    def rewind(self) -> CachedComputation:
+        self._calls = 0
         return self
 
-    def variant(self, name: str) -> Remembering:
+    def variant(self, name: str) -> CachedComputation:
         if name not in self._variants:
-            self._variants[name] = Remembering(self._compute.variant(name), self._method)
-        return self._variants[name].anew()
+            self._variants[name] = CachedComputation(self._compute.variant(name), self._method)
+        return self._variants[name].rewind()
 
     def __getattr__(self, name: str) -> Any:
-        found = getattr(self._compute, name)
-        return partial(self._next, found) if name == self._method else found
+        attribute = getattr(self._compute, name)
+        return partial(self._next, attribute) if name == self._method else attribute
 
     def _next(self, compute: Callable[..., Any], *args: Any) -> Any:
-        if self._asked == len(self._results):
+        if self._calls == len(self._results):
             self._results.append(compute(*args))
-        self._asked += 1
-        return self._results[self._asked - 1]
+        self._calls += 1
+        return self._results[self._calls - 1]
 
 
 def result_of(work: Generator[Any, Any, Any]) -> Any:
     try:
         while True:
             next(work)
-    except StopIteration as ended:
-        return ended.value
+    except StopIteration as stop:
+        return stop.value
 
 
 def outcome_of(finding: StepFinding) -> str:
     if finding.unclear:
         return "not judged"
-    return "slashed" if finding.false else "grey" if finding.inconclusive else "passed"
+    if finding.false:
+        return "slashed"
+    return "grey" if finding.inconclusive else "passed"

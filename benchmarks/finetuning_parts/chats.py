@@ -1,4 +1,4 @@
-"""Synthetic conversations, as tokens or as text."""
+"""Generates synthetic conversations, as tokens or as text."""
 
 from __future__ import annotations
 
@@ -10,29 +10,31 @@ from numpy.typing import NDArray
 
 from cyxnode.executor.data.columns import IGNORED, Columns
 
-SIGMA = 0.9  # of the logarithm of the lengths
-PROMPT_SHARE = 1 / 4  # of each conversation, which has no labels
+SIGMA = 0.9
+"""The standard deviation of the logarithm of the lengths."""
+PROMPT_SHARE = 1 / 4
+"""The share of each conversation that is the prompt, and so has no labels."""
 
 
 def long_tailed(count: int, median: int, longest: int) -> NDArray[np.int64]:
-    """Lengths in tokens."""
+    """Return `count` log-normally distributed lengths."""
     return np.random.default_rng(0).lognormal(np.log(median), SIGMA, count).clip(16, longest).astype(np.int64)
 
 
 def conversations(lengths: NDArray[np.int64], vocabulary: int) -> Columns:
-    """Random tokens, padded on the right."""
+    """Return rows of random tokens with these lengths, padded on the right, and their labels."""
     ids = np.random.default_rng(1).integers(1, vocabulary, (len(lengths), lengths.max()), np.int32)
-    places = np.arange(lengths.max())
+    positions = np.arange(lengths.max())
     ends = lengths[:, None]
-    ids[places >= ends] = 0
-    return Columns({"input_ids": ids, "labels": np.where((places >= PROMPT_SHARE * ends) & (ids > 0), ids, IGNORED)})
+    ids[positions >= ends] = 0
+    return Columns({"input_ids": ids, "labels": np.where((positions >= PROMPT_SHARE * ends) & (ids > 0), ids, IGNORED)})
 
 
 def write_arithmetic_chats(path: Path, count: int) -> Path:
-    """Writes chats of about 130 of SmolLM2's tokens, of which about half are the answer."""
-    source = np.random.default_rng(0)
+    """Write chats of about 130 of SmolLM2's tokens, of which about half are the answer."""
+    generator = np.random.default_rng(0)
     with path.open("w") as file:
-        for boxes, apples, sold in source.integers(11, 99, (count, 3)).tolist():
+        for boxes, apples, sold in generator.integers(11, 99, (count, 3)).tolist():
             total = boxes * apples
             question = f"A farmer fills {boxes} boxes with {apples} apples each, and sells {sold}. How many are left?"
             answer = (

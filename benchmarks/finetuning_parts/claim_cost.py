@@ -17,7 +17,7 @@ STEPS = 128
 
 
 def measure() -> dict[str, float]:
-    """The ratio, and the seconds behind it."""
+    """Return the claim's cost in steps, and the CPU seconds of the claim and of one step."""
     with metered_network(nodes=2) as network, ThreadPoolExecutor(1) as thread:
         data = write_arithmetic_chats(network.home / "chats.jsonl", 4 * STEPS)
         buyer = thread.submit(network.finetune, data, "--max-steps", str(STEPS))

@@ -9,10 +9,7 @@ from __future__ import annotations
 import json
 import mmap
 import os
-import subprocess
-import sys
 from collections import deque
-from pathlib import Path
 from typing import TYPE_CHECKING
 from unittest.mock import patch
 
@@ -28,15 +25,8 @@ FEWER_STEPS = 4
 MORE_STEPS = 8
 
 
-def launches_of_plain() -> dict[str, float]:
-    """The ratio under its name, and the figures behind it. They are measured in a process of their own."""
-    command = [str(Path(sys.prefix, "cuda", "bin", "python")), __file__]
-    found: dict[str, float] = json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout)
-    return found
-
-
 def lora_order() -> CheckedOrder:
-    """What `cyxnode finetune` orders for equally long conversations."""
+    """Return the order that `cyxnode finetune` makes for conversations of equal length."""
     from huggingface_hub import hf_hub_download
 
     from cyxnode.executor.steps.order import check_order
@@ -47,14 +37,17 @@ def lora_order() -> CheckedOrder:
     turns = [{"role": "user", "content": "Go on."}, {"role": "assistant", "content": " go" * WORDS}]
     settings = {"precision": "bf16", "validation": 0, "epochs": 1, "batch_size": ROWS}
     job = lora_job(MODEL, [{"messages": turns}] * ROWS * MORE_STEPS, FinetuneSettings(dropout=DROPOUT), settings)[0]
-    ready = prepare(job)
+    prepared_job = prepare(job)
     with open(hf_hub_download(MODEL, "model.safetensors"), "rb") as file:
         weights = memoryview(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ))
-    return check_order(ready.order, {**ready.blobs, ready.order.hub_files[0].cid: weights})
+    return check_order(prepared_job.order, {**prepared_job.blobs, prepared_job.order.hub_files[0].cid: weights})
 
 
 def trainer_step(checked: CheckedOrder) -> tuple[float, int]:
-    """Launches of a step, as the difference of two trainings by the worker's own loop; and their peak memory."""
+    """Return the launches of one worker step, and the peak VRAM.
+
+    The launches are the difference between a longer and a shorter run, which cancels the cost of starting.
+    """
     import torch
 
     import mock_cuda
@@ -74,7 +67,7 @@ def trainer_step(checked: CheckedOrder) -> tuple[float, int]:
 
 
 def plain_step(tokens: int) -> int:
-    """Launches of a step with autocast, clipping and fused AdamW."""
+    """Return the launches of a PEFT step with autocast, gradient clipping and fused AdamW."""
     import torch
     from peft import LoraConfig, get_peft_model
     from transformers import AutoConfig, AutoModelForCausalLM
@@ -86,7 +79,7 @@ def plain_step(tokens: int) -> int:
         base = AutoModelForCausalLM.from_config(AutoConfig.from_pretrained(MODEL), dtype=torch.bfloat16)
         model = get_peft_model(base, LoraConfig(r=8, lora_dropout=DROPOUT, target_modules="all-linear"))
     model.to_empty(device="cuda").train().tie_weights()
-    weights = [one for one in model.parameters() if one.requires_grad]
+    weights = [parameter for parameter in model.parameters() if parameter.requires_grad]
     optimizer = torch.optim.AdamW(weights, fused=True)
     host = torch.ones(ROWS, tokens, dtype=torch.int64).pin_memory()
     for _ in range(2):
@@ -102,7 +95,7 @@ def plain_step(tokens: int) -> int:
 
 
 def measure() -> dict[str, float]:
-    """Under the Python of `.venv/cuda`, before torch is imported."""
+    """Return the launch counts. Call this with the Python of `.venv/cuda`, before torch is imported."""
     import mock_cuda
     from cyxnode.executor.device.determinism import configure_environment, pin_torch
 

@@ -1,5 +1,5 @@
 """`peak_gb_bf16`, `peak_gb_nf4` and `peak_of_announced`: the VRAM that PyTorch's CUDA allocator reserves for the
-worker, the trial and a juror, whichever is most. It needs `make mock-cuda`.
+worker, the trial, a juror of whole states or a juror of slices, whichever is most. It needs `make mock-cuda`.
 
 Each runs on a mock GPU that has just the announced memory free; if that is too little, the GPU grows in steps of 2.5 %.
 `allocated_gb` is the peak of the tensors alone, which no allocator could undercut. CUDA's context is not counted.
@@ -30,7 +30,7 @@ TOKENS = 2_048, 8_192, 32_768
 
 
 def orders() -> Iterator[tuple[str, CheckedOrder]]:
-    """LoRAs, whose memory is frozen weights and activations, and full trainings, whose memory is also state."""
+    """Yield named LoRA jobs, dominated by frozen weights and activations, and full training jobs with large states."""
     from workloads import models
     from workloads.loops import order_for
 
@@ -43,15 +43,14 @@ def orders() -> Iterator[tuple[str, CheckedOrder]]:
     yield "Llama 3.2 1B, 4 x 512, float32", lora_order(MODELS["Llama 3.2 1B"], 4, 512, "float32", None)
     gpt = models.gpt(4, width=768, blocks=6, context=1_024, vocabulary=8_192)
     yield "GPT of 56M, 4 x 1,024, bf16, all weights", order_for(gpt, 4, STEPS, "bf16")
-    with patch(
-        "cyxnode.frontend.capture.capture.still_numbers", lambda *_: ()
-    ):  # minutes, for nothing that counts here
+    # The search for parameters without a gradient takes minutes, and does not affect memory.
+    with patch("cyxnode.frontend.capture.capture.still_numbers", lambda *_: ()):
         resnet = order_for(models.resnet18(48, side=224), 48, STEPS, "float32")
     yield "ResNet-18, 48 x 224 x 224, float32", resnet
 
 
 def measure() -> dict[str, object]:
-    """Under the Python of `.venv/cuda`, before torch is imported."""
+    """Return the peaks of each job. Call this with the Python of `.venv/cuda`, before torch is imported."""
     import mock_cuda
     from cyxnode.executor.device.determinism import configure_environment, pin_torch
 
@@ -64,10 +63,12 @@ def measure() -> dict[str, object]:
 
     jobs: dict[str, dict[str, float]] = {}
     for name, checked in orders():
-        announced = memory_bytes(checked)
-        found = {role.__name__: peaks(checked, role, announced) for role in (worker, trial, juror, sampling_juror)}
-        sizes = {"announced": announced, **{role: reserved for role, (reserved, _) in found.items()}}
-        sizes |= dict(zip(("peak", "allocated"), map(max, *found.values()), strict=True))
+        announced_bytes = memory_bytes(checked)
+        role_peaks = {
+            role.__name__: peaks(checked, role, announced_bytes) for role in (worker, trial, juror, sampling_juror)
+        }
+        sizes = {"announced": announced_bytes, **{role: reserved for role, (reserved, _) in role_peaks.items()}}
+        sizes |= dict(zip(("peak", "allocated"), map(max, *role_peaks.values()), strict=True))
         jobs[name] = {f"{key}_gb": round(size / 1e9, 2) for key, size in sizes.items()}
         print(name, jobs[name], file=sys.stderr, flush=True)
     return {
@@ -79,21 +80,21 @@ def measure() -> dict[str, object]:
 
 
 def cards() -> dict[str, str]:
-    """The announced memory of the default LoRA, and the smallest GPU on which a juror offers that much."""
+    """Return each default LoRA's announced memory, and the smallest GPU on which a juror offers that much."""
     from cyxnode.executor.steps.order import memory_bytes
     from cyxnode.executor.worker.capacity import JUDGING_VRAM_SHARE, _rounded
 
     from .shapes import MODELS, lora_order, unquantized
 
-    found = {}
-    offered = {f"{one} GiB": _rounded(int(JUDGING_VRAM_SHARE * (one << 30))) for one in CARDS_GIB}
+    requirements = {}
+    capacities = {f"{gib} GiB": _rounded(int(JUDGING_VRAM_SHARE * (gib << 30))) for gib in CARDS_GIB}
     for model in MODELS:
         for tokens in TOKENS:
             quantized = lora_order(MODELS[model], 1, tokens, "bf16", "nf4")
             for name, size in (("bf16", memory_bytes(unquantized(quantized))), ("NF4", memory_bytes(quantized))):
-                card = next((card for card, most in offered.items() if size <= most), "none")
-                found[f"{model}, {tokens:,} tokens, {name}"] = f"{size / 1e9:.1f} GB: {card}"
-    return found
+                card = next((card for card, capacity in capacities.items() if size <= capacity), "none")
+                requirements[f"{model}, {tokens:,} tokens, {name}"] = f"{size / 1e9:.1f} GB: {card}"
+    return requirements
 
 
 if __name__ == "__main__":

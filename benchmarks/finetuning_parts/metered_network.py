@@ -23,7 +23,7 @@ POLL_S = 0.2
 
 
 def cpu_seconds(arguments: Sequence[str]) -> float:
-    """Runs Python with these arguments, and returns the CPU time that it took."""
+    """Run Python with these arguments, and return the CPU time that it took."""
     process = subprocess.Popen([sys.executable, "-P", *arguments], env=os.environ | ENVIRONMENT, stdout=sys.stderr)
     _, status, usage = os.wait4(process.pid, 0)
     process.returncode = os.waitstatus_to_exitcode(status)
@@ -44,7 +44,7 @@ class MeteredNetwork:
         self._lock = threading.Lock()
 
     def read(self) -> Counter[str]:
-        """The CPU seconds so far, by node name. A process that has ended counts with its last reading."""
+        """Return the CPU seconds so far, by node name. A process that has ended counts with its last reading."""
         with self._lock:
             for name, node in self._nodes.items():
                 for process in (node, *node.children(recursive=True)):
@@ -57,18 +57,18 @@ class MeteredNetwork:
             return totals
 
     def node_that_logged(self, event: str) -> str | None:
-        """The name of a node whose log has this event."""
+        """Return the name of a node whose log has this event, or None."""
         return next((name for name in self._nodes if f'"{event}"' in (self.home / f"{name}.log").read_text()), None)
 
     def finetune(self, data: Path, *options: str) -> float:
-        """Runs `cyxnode finetune` to its end, and returns the buyer's CPU seconds."""
+        """Run `cyxnode finetune` to its end, and return the buyer's CPU seconds."""
         network = ["--home", str(self.home), "--rpc", self._rpc, "--faucet", "--output", str(self.home / "adapter")]
         return cpu_seconds(["-m", "cyxnode.cli.main", "finetune", MODEL, str(data), *options, *network])
 
 
 @contextmanager
 def metered_network(nodes: int) -> Iterator[MeteredNetwork]:
-    """Starts a new network, whose nodes have no model yet, and waits until it is idle."""
+    """Start a new network, whose nodes have no model yet, and wait until it is idle."""
     with patch.dict(os.environ, ENVIRONMENT), cyxnode.local_network(nodes) as local:
         network = MeteredNetwork(local.home, local.rpc, list(local.nodes))
         previous_s = 0.0

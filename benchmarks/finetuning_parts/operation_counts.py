@@ -43,7 +43,7 @@ CARDS = {"4090": Card(165e12, 82.6e12, 1008e9, 23.3), "3060": Card(25.5e12, 12.7
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """One kernel."""
+    """The memory traffic and the arithmetic of one kernel launch."""
 
     name: str
     moved_bytes: float
@@ -71,7 +71,7 @@ class OperationLog(TorchDispatchMode):
         return sum(operation.seconds(card) for operation in self.operations)
 
     def record_launch(self, name: str, blocks: int, arguments: Any) -> None:
-        """Records one of our own kernels, which PyTorch does not see."""
+        """Record one of our own kernels, which PyTorch does not see."""
         assert name == "dequantize_nf4", f"the bytes of the kernel {name} are not counted"
         self.operations.append(Operation(name, 8 * arguments.words * (NF4_BYTES + arguments.number_bytes)))
 
@@ -95,7 +95,7 @@ class OperationLog(TorchDispatchMode):
 
 
 def count_worker(checked: CheckedOrder) -> dict[str, OperationLog]:
-    """Counts the first step's gradient for each card, with the recomputation that its memory requires."""
+    """Count the first step's operations for each GPU, with the recomputation that its memory requires."""
     assert checked.program.training.graph.inputs[0].shape == (1, ROWS * TOKENS), "both sides take the same tokens"
     compute = Computation(checked, GPU)
     logs = {}
@@ -109,7 +109,7 @@ def count_worker(checked: CheckedOrder) -> dict[str, OperationLog]:
 
 
 def count_peft(config: Any) -> OperationLog:
-    """Counts a forward and a backward pass of PEFT's model."""
+    """Count the operations of a forward and a backward pass of PEFT's model."""
     log = OperationLog()
 
     def dequantized(weight: Tensor) -> Tensor:

@@ -34,7 +34,7 @@ _TURN = "CPU seconds:"
 
 
 def measure() -> dict[str, float]:
-    """The ratio, and the seconds behind it."""
+    """Return the CPU seconds of a step for the worker and for TRL, and their ratio."""
     with tempfile.TemporaryDirectory() as folder, ExitStack() as stack:
         data = write_arithmetic_chats(Path(folder, "chats.jsonl"), 64)
         order = f"{folder}/job.order"
@@ -53,7 +53,7 @@ def measure() -> dict[str, float]:
 
 
 def _take_turn(process: subprocess.Popen[str]) -> float:
-    """Lets a process run until its next step begins, and returns its CPU time so far."""
+    """Let a process run until its next step begins, and return its CPU time so far."""
     print(file=process.stdin, flush=True)
     return next(float(line.removeprefix(_TURN)) for line in process.stdout or () if line.startswith(_TURN))
 

@@ -24,7 +24,7 @@ ROOT = Path(__file__).resolve().parents[2]
 
 
 def measure() -> dict[str, float]:
-    """Returns the ratios for both cards and the figures behind them, counted in a process with the mock GPU."""
+    """Return the ratios for both GPUs and the figures behind them, counted in a process with the mock GPU."""
     python = Path(sys.prefix, "cuda", "bin", "python")
     if not python.exists():
         sys.exit("error: the roofline needs the mock GPU (fix: make mock-cuda)")

@@ -1,4 +1,4 @@
-"""Orders of `cyxnode finetune` for models of real sizes, from a hub on loopback whose files hold only headers."""
+"""Builds fine-tuning orders for models of real sizes, from a local hub whose weight files hold only headers."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ STEPS = 4
 
 
 def lora_order(config: Any, rows: int, tokens: int, precision: str, quantize: str | None) -> CheckedOrder:
-    """The default adapter, on batches of `rows` conversations of `tokens` each. All frozen weights are zero."""
+    """Return an order for the default adapter, with batches of `rows` by `tokens`. All frozen weights are zero."""
     turns = [{"role": "user", "content": "Go"}, {"role": "assistant", "content": "x" * (tokens - 6)}]
     chats = [{"messages": turns}] * rows
     training = {"precision": precision, "batch_size": rows, "epochs": STEPS, "validation": chats}
@@ -51,15 +51,15 @@ def lora_order(config: Any, rows: int, tokens: int, precision: str, quantize: st
         use_hub(hub, patches)
         hub.digests = {"model.safetensors": "ab" * 32}
         write_shapes(save_tiny_model(Path(folder, "shapes/model")), config)
-        ready = prepare(lora_job("shapes/model", chats, FinetuneSettings(quantize=quantize), training)[0])
-    (file,) = ready.order.hub_files
-    zeros = mmap.mmap(-1, file.size, mmap.MAP_PRIVATE, mmap.PROT_READ)  # which take no RAM
-    return check_order(ready.order, {**ready.blobs, file.cid: memoryview(zeros)})
+        prepared_job = prepare(lora_job("shapes/model", chats, FinetuneSettings(quantize=quantize), training)[0])
+    (file,) = prepared_job.order.hub_files
+    zeros = mmap.mmap(-1, file.size, mmap.MAP_PRIVATE, mmap.PROT_READ)  # Pages that are never written take no RAM.
+    return check_order(prepared_job.order, {**prepared_job.blobs, file.cid: memoryview(zeros)})
 
 
 def unquantized(checked: CheckedOrder) -> CheckedOrder:
-    """The same order without `--quantize`, which spares a second capture."""
+    """Return the order as it would be without `--quantize`, which saves capturing the model again."""
     document = msgspec.structs.replace(checked.program.document, nf4=msgspec.UNSET)
-    tensors = [replace(one, nf4=False) for one in checked.frozen.tensors]
-    frozen = replace(checked.frozen, tensors=tensors, memory_bytes=sum(one.memory_bytes for one in tensors))
+    tensors = [replace(tensor, nf4=False) for tensor in checked.frozen.tensors]
+    frozen = replace(checked.frozen, tensors=tensors, memory_bytes=sum(tensor.memory_bytes for tensor in tensors))
     return replace(checked, program=replace(checked.program, document=document), frozen=frozen)

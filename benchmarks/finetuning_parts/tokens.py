@@ -17,30 +17,31 @@ from cyxnode.frontend.jobs.recipe import Recipe
 from .chats import conversations, long_tailed
 
 CONVERSATIONS = 5_000
-DATA = {"instructions": (89, 1_024), "chats": (397, 2_048), "uncut chats": (397, 8_192)}  # median and longest
+DATA = {"instructions": (89, 1_024), "chats": (397, 2_048), "uncut chats": (397, 8_192)}
+"""The median and the maximum length of each synthetic dataset, in tokens."""
 
 
 def tokens_per_useful_token(batch_size: int | None = None) -> float:
-    """The worst of DATA."""
-    return max(by_data(batch_size).values())
+    """Return the ratio of the dataset that needs the most padding."""
+    return max(ratios_by_dataset(batch_size).values())
 
 
-def by_data(batch_size: int | None = None) -> dict[str, float]:
-    """For each of DATA."""
+def ratios_by_dataset(batch_size: int | None = None) -> dict[str, float]:
+    """Return the ratio of all tokens to useful tokens for each dataset."""
     from transformers import LlamaConfig
 
     from cyxnode.frontend.finetuning.batches import batched
 
     config = LlamaConfig(vocab_size=128_256, intermediate_size=14_336)
-    found = {}
-    given: dict[str, Any] = {"model": None} | ({} if batch_size is None else {"batch_size": batch_size})
+    ratios = {}
+    options: dict[str, Any] = {"model": None} | ({} if batch_size is None else {"batch_size": batch_size})
     for name, (median, longest) in DATA.items():
         lengths = long_tailed(CONVERSATIONS, median, longest)
         data = conversations(lengths, config.vocab_size)
-        plan = batched(Job(data=data, validation=0, recipe=Recipe(precision="bf16"), **given), config, "").data.train
-        found[name] = sum(math.prod(plan.shapes[shape]) for shape in plan.entries[0, :, 0]) / int(lengths.sum())
-    return found
+        plan = batched(Job(data=data, validation=0, recipe=Recipe(precision="bf16"), **options), config, "").data.train
+        ratios[name] = sum(math.prod(plan.shapes[shape]) for shape in plan.entries[0, :, 0]) / int(lengths.sum())
+    return ratios
 
 
 if __name__ == "__main__":
-    print(json.dumps({"packed": by_data(), "batch_size=4": by_data(4)}))
+    print(json.dumps({"packed": ratios_by_dataset(), "batch_size=4": ratios_by_dataset(4)}))

@@ -40,23 +40,18 @@ WIDTH = 512
 LAYERS = 4
 ROUNDS = 2
 CHECKPOINT_BYTES = 1 << 28
-AVAILABLE_BYTES = 4 << 30  # as on a node that need not recompute
+AVAILABLE_BYTES = 4 << 30
+"""Enough memory that the worker need not recompute activations."""
 TRL_SETTINGS: dict[str, dict[str, Any]] = {
     "packed": {"packing": True, "per_device_train_batch_size": 1},
     "padding-free": {"padding_free": True, "per_device_train_batch_size": 4, "max_length": None},
     "grouped by length": {"train_sampling_strategy": "group_by_length", "per_device_train_batch_size": 4},
 }
-"""All without activation checkpointing, which is TRL's default and slower."""
-
-
-def time_of_trl(rounds: int = ROUNDS) -> float:
-    """Below 1, the worker is faster."""
-    found = ms_per_useful_token(rounds)
-    return found.pop("cyxnode") / min(found.values())
+"""TRL's ways to avoid padding. All run without activation checkpointing, which is its default and slower."""
 
 
 def ms_per_useful_token(rounds: int = ROUNDS) -> dict[str, float]:
-    """Of "cyxnode", and of each of TRL_SETTINGS."""
+    """Return the CPU milliseconds per useful token for "cyxnode" and for each of TRL_SETTINGS."""
     from cyxnode.frontend.finetuning.lora import lora_job
 
     lengths = long_tailed(CONVERSATIONS, MEDIAN, LONGEST)
@@ -70,7 +65,9 @@ def ms_per_useful_token(rounds: int = ROUNDS) -> dict[str, float]:
             runs: dict[str, Callable[[], float]] = {
                 "cyxnode": partial(_worker_seconds, check_order(prepared.order, prepared.blobs))
             }
-            runs |= {name: partial(_trl_seconds, folder, data, lengths, one) for name, one in TRL_SETTINGS.items()}
+            runs |= {
+                name: partial(_trl_seconds, folder, data, lengths, settings) for name, settings in TRL_SETTINGS.items()
+            }
             best = np.min([[run() for run in runs.values()] for _ in range(rounds)], axis=0)
     finally:
         torch.set_num_threads(threads)
@@ -99,14 +96,14 @@ def _saved_model(folder: Path) -> Path:
 
 def _worker_seconds(checked: CheckedOrder) -> float:
     trainer = Trainer(Computation(checked, torch.device("cpu"), AVAILABLE_BYTES), bytes_max=CHECKPOINT_BYTES)
-    began = time.process_time()
+    start_s = time.process_time()
     training = trainer.train()
     try:
         while True:
             next(training)
-    except StopIteration as ended:
-        assert ended.value.step == checked.order.steps, ended.value.reason
-    return time.process_time() - began
+    except StopIteration as stop:
+        assert stop.value.step == checked.order.steps, stop.value.reason
+    return time.process_time() - start_s
 
 
 def _trl_seconds(folder: Path, data: Columns, lengths: NDArray[np.int64], settings: dict[str, Any]) -> float:
@@ -125,10 +122,18 @@ def _trl_seconds(folder: Path, data: Columns, lengths: NDArray[np.int64], settin
             ticks.append(time.process_time())
 
     common = {
-        "learning_rate": LEARNING_RATE, "max_grad_norm": CLIP, "num_train_epochs": 1, "max_length": LONGEST,
-        "use_cpu": True, "bf16": False, "activation_checkpointing": False, "save_strategy": "no",
-        "logging_strategy": "no", "report_to": "none", "disable_tqdm": True,
-    }  # fmt: skip
+        "learning_rate": LEARNING_RATE,
+        "max_grad_norm": CLIP,
+        "num_train_epochs": 1,
+        "max_length": LONGEST,
+        "use_cpu": True,
+        "bf16": False,
+        "activation_checkpointing": False,
+        "save_strategy": "no",
+        "logging_strategy": "no",
+        "report_to": "none",
+        "disable_tqdm": True,
+    }
     rows = [{name: data[name][row, :length].tolist() for name in data} for row, length in enumerate(lengths)]
     SFTTrainer(
         str(folder),

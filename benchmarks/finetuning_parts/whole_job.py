@@ -19,7 +19,7 @@ STEPS = 3
 
 
 def measure() -> dict[str, float]:
-    """The two ratios, and the seconds behind them."""
+    """Return the ratios with and without verification, and each party's CPU seconds."""
     from huggingface_hub import hf_hub_download
 
     hf_hub_download(MODEL, "model.safetensors")

@@ -1,1 +1,1 @@
-"""What `accelerator.py` and `training.py` share: models, and two ways to train them."""
+"""Models and training loops that several benchmarks share."""

@@ -1,4 +1,4 @@
-"""One workload as a checked order, and as the loop that a PyTorch user would write."""
+"""Turns a workload into a worker's order, or into the training loop that a PyTorch user would write."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ DECAY = 0.01
 
 
 def loss_of(output: Tensor, target: Tensor) -> Tensor:
-    """Cross entropy over the last dimension."""
+    """Return the cross entropy over the last dimension."""
     return functional.cross_entropy(output.flatten(0, -2), target.flatten())
 
 
 def order_for(workload: Workload, batch: int, epochs: int, precision: Precision) -> CheckedOrder:
-    """What a worker gets. Whether jurors could verify a job on random data is not asked."""
+    """Return the order that a worker would receive, without checking that jurors could verify it."""
     recipe = Recipe(epochs=epochs, learning_rate=RATE, weight_decay=DECAY, clip=workload.clip, precision=precision)
     captured = capture(workload.model, loss_of, (workload.x[:batch], workload.y[:batch]), precision=precision)
     examples = Columns({"x": workload.x.numpy(), "y": workload.y.numpy()}, as_tuple=True)
@@ -37,12 +37,18 @@ def order_for(workload: Workload, batch: int, epochs: int, precision: Precision)
 
 
 def plain_loop(workload: Workload, batch: int, device: torch.device, precision: Precision) -> Callable[[int], None]:
-    """Runs so many steps with fused AdamW, and never reads its loss. On a CPU it gathers shuffled batches; for an
-    accelerator they lie ready in pinned memory, as a DataLoader's processes would leave them."""
+    """Return a function that trains a given number of steps with fused AdamW, and never reads the loss.
+
+    On a CPU it gathers shuffled batches. For a GPU the batches are ready in pinned memory, as a DataLoader's processes
+    would leave them.
+    """
     model = workload.model.to(device).train()
     weights = [weight for weight in model.parameters() if weight.requires_grad]
     optimizer = torch.optim.AdamW(weights, lr=RATE, weight_decay=DECAY, fused=True)
-    pinned = [transfers_for(device).host_empty(one.shape, one.dtype).copy_(one) for one in (workload.x, workload.y)]
+    pinned = [
+        transfers_for(device).host_empty(tensor.shape, tensor.dtype).copy_(tensor)
+        for tensor in (workload.x, workload.y)
+    ]
 
     def batches(steps: int) -> Iterator[list[Tensor]]:
         shuffled = torch.randperm(len(workload.x))
@@ -66,7 +72,7 @@ def plain_loop(workload: Workload, batch: int, device: torch.device, precision: 
 
 @contextmanager
 def _torch_defaults() -> Iterator[None]:
-    """A plain loop does not pay for determinism."""
+    """Allow nondeterministic kernels for a while, because a plain loop does not pay for determinism."""
     threads = torch.get_num_threads()
     torch._C._set_deterministic_algorithms(False, warn_only=False)
     torch.backends.cudnn.deterministic = False

@@ -23,15 +23,19 @@ class Workload:
 class Residual(nn.Module):
     """The basic block of a ResNet."""
 
-    def __init__(self, before: int, after: int, stride: int) -> None:
+    def __init__(self, in_channels: int, out_channels: int, stride: int) -> None:
         super().__init__()
-        self.first = nn.Sequential(nn.Conv2d(before, after, 3, stride, 1, bias=False), nn.BatchNorm2d(after), nn.ReLU())
-        self.second = nn.Sequential(nn.Conv2d(after, after, 3, 1, 1, bias=False), nn.BatchNorm2d(after))
-        short = nn.Conv2d(before, after, 1, stride, bias=False), nn.BatchNorm2d(after)
-        self.short = nn.Identity() if before == after else nn.Sequential(*short)
+        self.first = nn.Sequential(
+            nn.Conv2d(in_channels, out_channels, 3, stride, 1, bias=False), nn.BatchNorm2d(out_channels), nn.ReLU()
+        )
+        self.second = nn.Sequential(
+            nn.Conv2d(out_channels, out_channels, 3, 1, 1, bias=False), nn.BatchNorm2d(out_channels)
+        )
+        shortcut = nn.Conv2d(in_channels, out_channels, 1, stride, bias=False), nn.BatchNorm2d(out_channels)
+        self.shortcut = nn.Identity() if in_channels == out_channels else nn.Sequential(*shortcut)
 
     def forward(self, x: Tensor) -> Tensor:
-        return functional.relu(self.second(self.first(x)) + self.short(x))
+        return functional.relu(self.second(self.first(x)) + self.shortcut(x))
 
 
 class Gpt(nn.Module):
@@ -40,16 +44,16 @@ class Gpt(nn.Module):
     def __init__(self, width: int, blocks: int, context: int, vocabulary: int) -> None:
         super().__init__()
         self.tokens = nn.Embedding(vocabulary, width)
-        self.places = nn.Parameter(0.02 * torch.randn(context, width))
+        self.positions = nn.Parameter(0.02 * torch.randn(context, width))
         layer = nn.TransformerEncoderLayer(
             width, width // 64, 4 * width, 0.0, "gelu", batch_first=True, norm_first=True
         )
         self.blocks = nn.TransformerEncoder(layer, blocks, enable_nested_tensor=False)
         self.head = nn.Linear(width, vocabulary)
-        self.register_buffer("later", torch.full((context, context), -math.inf).triu(1), persistent=False)
+        self.register_buffer("causal_mask", torch.full((context, context), -math.inf).triu(1), persistent=False)
 
     def forward(self, x: Tensor) -> Tensor:
-        return self.head(self.blocks(self.tokens(x) + self.places, mask=self.later, is_causal=True))
+        return self.head(self.blocks(self.tokens(x) + self.positions, mask=self.causal_mask, is_causal=True))
 
 
 class Logits(nn.Module):
@@ -64,20 +68,20 @@ class Logits(nn.Module):
 
 
 def mlp(examples: int) -> Workload:
-    """85,000 weights, with dropout and clipping. So few launches that each further one shows."""
+    """Return an MLP of 85,000 weights with dropout and clipping. It has so few launches that any extra one shows."""
     layers = nn.Linear(64, 256), nn.ReLU(), nn.Dropout(0.1), nn.Linear(256, 256), nn.ReLU(), nn.Linear(256, 10)
     return Workload(nn.Sequential(*layers), torch.randn(examples, 64), torch.randint(0, 10, (examples,)), clip=1.0)
 
 
 def cnn(examples: int) -> Workload:
-    """5,000 weights on small images, so that little hides the overhead of an operation."""
+    """Return a CNN of 5,000 weights on small images, which exposes the overhead per operation."""
     body = nn.Conv2d(3, 16, 3, padding=1), nn.BatchNorm2d(16), nn.ReLU(), nn.MaxPool2d(2), nn.Conv2d(16, 16, 3)
     head = nn.ReLU(), nn.AdaptiveAvgPool2d(4), nn.Flatten(), nn.Linear(256, 10)
     return Workload(nn.Sequential(*body, *head), torch.randn(examples, 3, 32, 32), torch.randint(0, 10, (examples,)))
 
 
 def resnet18(examples: int, side: int = 64) -> Workload:
-    """11 million weights."""
+    """Return a ResNet-18, which has 11 million weights."""
     blocks = (64, 64, 1), (64, 64, 1), (64, 128, 2), (128, 128, 1), (128, 256, 2), (256, 256, 1), (256, 512, 2)
     stem = nn.Conv2d(3, 64, 7, 2, 3, bias=False), nn.BatchNorm2d(64), nn.ReLU(), nn.MaxPool2d(3, 2, 1)
     head = Residual(512, 512, 1), nn.AdaptiveAvgPool2d(1), nn.Flatten(), nn.Linear(512, 10)
@@ -86,12 +90,12 @@ def resnet18(examples: int, side: int = 64) -> Workload:
 
 
 def gpt(examples: int, width: int = 320, blocks: int = 8, context: int = 128, vocabulary: int = 256) -> Workload:
-    """10 million weights unless changed."""
+    """Return a GPT, which has 10 million weights by default."""
     return Workload(Gpt(width, blocks, context, vocabulary), *_text(examples, context, vocabulary))
 
 
 def lora(examples: int) -> Workload:
-    """Adapters with dropout on a Llama of two layers, with clipping. Needs `transformers` and `peft`."""
+    """Return a LoRA of a two-layer Llama with dropout and clipping. This needs `transformers` and `peft`."""
     from peft import LoraConfig, get_peft_model
     from transformers import LlamaConfig, LlamaForCausalLM
 
