@@ -275,7 +275,8 @@ def main() -> int:
             usage = figures[stage]
             print(f"{stage}: {usage['rss_bytes'] / 1e6:.1f} MB, {usage['fds']} fds, {usage['tasks']} tasks")
         print(
-            f"{figures['connections']} connections in {figures['seconds']} s, {figures['cpu_ms_per_connection']} ms CPU each"
+            f"{figures['connections']} connections in {figures['seconds']} s, "
+            f"{figures['cpu_ms_per_connection']} ms CPU each"
         )
         print(f"figures: {figures['figures']}; failed: {figures['failed']}")
         print("grown: " + ("; ".join(figures["grown"]) or "nothing"))

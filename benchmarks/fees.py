@@ -112,12 +112,12 @@ def main() -> int:
     store_result("fees", figures, **changed_options(parser, options, "minutes", "gpus"))
     if options.json:
         print(json.dumps(figures))
-    for name, job_figures in {} if options.json else figures.items():
+    for name, job in {} if options.json else figures.items():
         print(
-            f"{name:9} {job_figures['pool']:11} price {job_figures['price']:6.1f}  fee {job_figures['fee']:5.2f}  a juror's cost "
-            f"{job_figures['juror_cost_max']:5.2f}  jurors' share {job_figures['jurors_share']:5.1%}  "
-            f"verification {job_figures['verification_share']:5.1%}  "
-            f"replays {job_figures['replayed_share']:5.1%}  upload {job_figures['uploaded_mb']:6,.0f} MB"
+            f"{name:9} {job['pool']:11} price {job['price']:6.1f}  fee {job['fee']:5.2f}  a juror's cost "
+            f"{job['juror_cost_max']:5.2f}  jurors' share {job['jurors_share']:5.1%}  "
+            f"verification {job['verification_share']:5.1%}  "
+            f"replays {job['replayed_share']:5.1%}  upload {job['uploaded_mb']:6,.0f} MB"
         )
     return int(not meets_targets(figures))
 

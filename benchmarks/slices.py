@@ -72,9 +72,9 @@ class Claim:
         fetched_bytes = dict[object, int]()
 
         def answer(query: StateQuery) -> ShownState | None:
-            shown = show(query)
-            fetched_bytes.update({(query.step, part, query.slices): len(data) for part, data in shown.parts.items()})
-            return shown
+            opening = show(query)
+            fetched_bytes.update({(query.step, part, query.slices): len(data) for part, data in opening.parts.items()})
+            return opening
 
         claimed = replace(self.claimed, draw=seed.to_bytes(32, "little"))
         judgement = drive(judge_claim(self._juror_computation, claimed, drawn_units, seed=seed), answer)
@@ -183,8 +183,8 @@ def backdoor(seeds: int = 16, steps: int = 128) -> dict[str, dict[str, float]]:
 
 
 def final_state(claim: Claim) -> State:
-    shown = result_of(claim.trainer.show(claim.claimed.units, (Part.WEIGHTS,)))
-    return claim._juror_computation.layout.read(Part.WEIGHTS, shown.parts[Part.WEIGHTS])
+    opening = result_of(claim.trainer.show(claim.claimed.units, (Part.WEIGHTS,)))
+    return claim._juror_computation.layout.read(Part.WEIGHTS, opening.parts[Part.WEIGHTS])
 
 
 def backdoor_success_rate(state: State) -> float:

@@ -191,7 +191,11 @@ def main() -> int:
     cpu_s = round(time.process_time() + sum(os.times()[2:4]))
     report = {"torch": torch.__version__, "cpu_s": cpu_s, "limits": limits, **figures, "passed": passed}
     store_result(f"step_limits_{arguments.jobs}", report, only=arguments.only)
-    print(json.dumps(report, indent=1) if arguments.json else "\n".join(f"{key}: {one}" for key, one in report.items()))
+    print(
+        json.dumps(report, indent=1)
+        if arguments.json
+        else "\n".join(f"{key}: {figure}" for key, figure in report.items())
+    )
     return 0 if passed else 1
 
 

@@ -9,7 +9,7 @@ from torch import Tensor, nn
 
 
 class Scaled(nn.Module):
-    """Gives numbers of the size of the targets, so that the layers can stay small."""
+    """Rescales its output to the mean and spread of the targets, so that the weights can stay small."""
 
     def __init__(self, targets: Tensor) -> None:
         super().__init__()

@@ -52,7 +52,7 @@ budget = "20 CYX"
 
 
 def mean_loss() -> float:
-    """Of all sentences, without dropout."""
+    """Return the mean loss over all sentences, without dropout."""
     with torch.no_grad():
         return float(model.eval()(**data).loss)
 

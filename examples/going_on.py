@@ -13,8 +13,8 @@ from sklearn.datasets import load_digits  # in the `data` extra
 model.load_state_dict(load_file("digits.safetensors"), strict=False)
 
 torch.manual_seed(1)
-pictures = torch.tensor(load_digits().images[:, None] / 16).float()
-data = pictures + 0.3 * torch.randn_like(pictures), load_digits().target
+images = torch.tensor(load_digits().images[:, None] / 16).float()
+data = images + 0.3 * torch.randn_like(images), load_digits().target
 
 epochs = 3
 learning_rate = 0.0005

@@ -6,17 +6,17 @@ cyxnode submit train examples/lstm.py
 import torch
 from torch import Tensor, nn
 
-KNOWN = 48
-WANTED = 3
+INPUT_HOURS = 48
+FORECAST_HOURS = 3
 
 
 class Forecast(nn.Module):
-    """From hours to the ones that follow."""
+    """Predicts the next hours from the LSTM's last output."""
 
     def __init__(self) -> None:
         super().__init__()
         self.lstm = nn.LSTM(1, 32, batch_first=True)
-        self.last = nn.Linear(32, WANTED)
+        self.last = nn.Linear(32, FORECAST_HOURS)
 
     def forward(self, hours: Tensor) -> Tensor:
         return self.last(self.lstm(hours[..., None])[0][:, -1])
@@ -25,10 +25,10 @@ class Forecast(nn.Module):
 torch.manual_seed(1)
 hours = torch.arange(2000.0)
 tide = torch.sin(hours * 6.283 / 12.42) + 0.5 * torch.sin(hours * 6.283 / 24) + 0.05 * torch.randn(2000)
-windows = tide.unfold(0, KNOWN + WANTED, 1)
+windows = tide.unfold(0, INPUT_HOURS + FORECAST_HOURS, 1)
 
 model = Forecast()
-data = windows[:, :KNOWN], windows[:, KNOWN:]
+data = windows[:, :INPUT_HOURS], windows[:, INPUT_HOURS:]
 metrics = ["mae", "r2"]
 
 epochs = 8

@@ -17,13 +17,13 @@ import cyxnode
 def main(weights: str, folder: str, budget: str = "") -> None:
     model.load_state_dict(load_file(weights), strict=False)
     if budget:
-        bought = cyxnode.predict(model, folder, size=SIDE, budget=budget)
-        print(bought)
-        outputs = bought.outputs
+        predictions = cyxnode.predict(model, folder, size=SIDE, budget=budget)
+        print(predictions)
+        outputs = predictions.outputs
     else:
         outputs = cyxnode.predict(model, folder, size=SIDE)
-    for path, chance in zip(sorted(Path(folder).iterdir()), outputs.softmax(1), strict=True):
-        print(f"{path.name}: {SHAPES[chance.argmax()]} ({100 * chance.max():.0f} %)")
+    for path, probabilities in zip(sorted(Path(folder).iterdir()), outputs.softmax(1), strict=True):
+        print(f"{path.name}: {SHAPES[probabilities.argmax()]} ({100 * probabilities.max():.0f} %)")
 
 
 if __name__ == "__main__":

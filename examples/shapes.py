@@ -11,20 +11,22 @@ SHAPES = ("circle", "square", "triangle")
 SIDE = 24
 
 
-def drawn(shape: int, random: np.random.Generator) -> np.ndarray:
-    """One picture: bytes, colours first."""
+def draw_shape(shape: int, random: np.random.Generator) -> np.ndarray:
+    """Return a noisy image of a shape, as bytes with the channels first."""
     radius = random.uniform(4, 8)
-    middle = random.uniform(radius, SIDE - radius, 2)
-    y, x = np.mgrid[:SIDE, :SIDE] - middle[:, None, None]
+    centre = random.uniform(radius, SIDE - radius, 2)
+    y, x = np.mgrid[:SIDE, :SIDE] - centre[:, None, None]
     triangle = (y < radius / 2) & (2 * np.abs(x) < y + radius)
     inside = (x**2 + y**2 < radius**2, np.maximum(abs(x), abs(y)) < 0.8 * radius, triangle)[shape]
-    front = random.uniform(130, 230, (3, 1, 1))
-    back = random.uniform(20, 100, (3, 1, 1))
-    return (np.where(inside, front, back) + random.normal(0, 8, (3, SIDE, SIDE))).clip(0, 255).astype(np.uint8)
+    foreground = random.uniform(130, 230, (3, 1, 1))
+    background = random.uniform(20, 100, (3, 1, 1))
+    return (
+        (np.where(inside, foreground, background) + random.normal(0, 8, (3, SIDE, SIDE))).clip(0, 255).astype(np.uint8)
+    )
 
 
 class Residual(nn.Module):
-    """Two convolutions, added to what came in; half the side, when there are more channels."""
+    """Two convolutions with a skip connection. A block that adds channels halves the resolution."""
 
     def __init__(self, inputs: int, outputs: int) -> None:
         super().__init__()
@@ -49,7 +51,7 @@ model = nn.Sequential(
 )
 random = np.random.default_rng(1)
 labels = np.arange(1500) % len(SHAPES)
-data = np.stack([drawn(label, random) for label in labels]), labels
+data = np.stack([draw_shape(label, random) for label in labels]), labels
 
 epochs = 6
 learning_rate = 0.003

@@ -17,7 +17,7 @@ VOCABULARY = 257  # bytes, and the end of a text
 
 
 class Block(nn.Module):
-    """Attention that looks back only, and a feed-forward network."""
+    """A transformer block: causal self-attention and a feed-forward network."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -35,7 +35,7 @@ class Block(nn.Module):
 
 
 class TinyLM(nn.Module):
-    """Tokens of a text to the logits of what follows each."""
+    """Returns the logits of the next token at each position."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -52,8 +52,8 @@ class TinyLM(nn.Module):
 
 def loss(model: nn.Module, batch: dict[str, Tensor]) -> dict[str, Tensor]:
     logits = model(batch["x"])
-    right = (logits.argmax(-1) == batch["y"]).float().mean()
-    return {"loss": functional.cross_entropy(logits.flatten(0, 1), batch["y"].flatten()), "accuracy": right}
+    accuracy = (logits.argmax(-1) == batch["y"]).float().mean()
+    return {"loss": functional.cross_entropy(logits.flatten(0, 1), batch["y"].flatten()), "accuracy": accuracy}
 
 
 torch.manual_seed(5)

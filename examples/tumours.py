@@ -9,7 +9,7 @@ from torch import nn
 
 torch.manual_seed(1)
 model = nn.Sequential(
-    nn.BatchNorm1d(30),  # the columns have scales of their own
+    nn.BatchNorm1d(30),  # The features have very different scales.
     nn.Linear(30, 32),
     nn.ReLU(),
     nn.Dropout(0.3),

@@ -28,14 +28,21 @@ WITHOUT_METHODS = {"AsyncClient", "Job", "PredictJob", "Recipe"}
 
 
 def parameters_of(function: Callable[..., Any]) -> list[inspect.Parameter]:
-    """Those that users may give."""
-    found = inspect.signature(function).parameters.values()
-    return [one for one in found if one.name not in ("self", "explicit") and not one.name.startswith("_")]
+    """Return the parameters of a function that users may pass."""
+    parameters = inspect.signature(function).parameters.values()
+    return [
+        parameter
+        for parameter in parameters
+        if parameter.name not in ("self", "explicit") and not parameter.name.startswith("_")
+    ]
 
 
 def _signature(function: Callable[..., Any]) -> str:
-    shown = [one.replace(annotation=one.empty, default=_default(function, one)) for one in parameters_of(function)]
-    return str(inspect.Signature(shown))
+    parameters = [
+        parameter.replace(annotation=parameter.empty, default=_default(function, parameter))
+        for parameter in parameters_of(function)
+    ]
+    return str(inspect.Signature(parameters))
 
 
 class _Call(str):
@@ -45,20 +52,20 @@ class _Call(str):
 
 
 def _default(function: Any, parameter: inspect.Parameter) -> object:
-    """A default that is marked as one, by a subclass of its type, prints as its plain value."""
+    """Return the default to print for a parameter. A dataclass field's factory is printed as a call."""
     field = getattr(function, "__dataclass_fields__", {}).get(parameter.name)
     if field is not None and field.default_factory is not dataclasses.MISSING:
         return _Call(f"{field.default_factory.__name__}()")
     return parameter.default
 
 
-def _summary(thing: object) -> str:
-    return " ".join((inspect.getdoc(thing) or "").partition("\n\n")[0].split())
+def _summary(definition: object) -> str:
+    return " ".join((inspect.getdoc(definition) or "").partition("\n\n")[0].split())
 
 
-def _members(kind: type) -> list[str]:
+def _members(cls: type) -> list[str]:
     lines = []
-    for name, member in inspect.getmembers(kind):
+    for name, member in inspect.getmembers(cls):
         if not name.startswith("_") and (inspect.isfunction(member) or isinstance(member, property)):
             call = "" if isinstance(member, property) else _signature(member)
             lines.append(f"- `{name}{call}`: {_summary(member)}")
@@ -66,26 +73,27 @@ def _members(kind: type) -> list[str]:
 
 
 def _record(name: str) -> str:
-    kind = getattr(cyxnode, name)
-    members = [member for member, value in vars(kind).items() if isinstance(value, property)]
-    return f"- `{name}`: {', '.join(f'`{one}`' for one in (*(f.name for f in dataclasses.fields(kind)), *members))}"
+    cls = getattr(cyxnode, name)
+    members = [member for member, value in vars(cls).items() if isinstance(value, property)]
+    fields = [field.name for field in dataclasses.fields(cls)]
+    return f"- `{name}`: " + ", ".join(f"`{attribute}`" for attribute in (*fields, *members))
 
 
 def api_reference() -> str:
-    """Each public name with its arguments, its summary and its methods."""
+    """Return the reference as Markdown: each public name with its arguments, its summary and its methods."""
     parts = []
     errors = []
     for name in sorted(set(cyxnode.__all__) - set(RECORDS), key=str.lower):
-        thing = getattr(cyxnode, name)
-        if inspect.isclass(thing) and issubclass(thing, Exception):
-            errors.append(f"- `{name}({thing.__base__.__name__})`: {_summary(thing)}")  # type: ignore[union-attr]
+        definition = getattr(cyxnode, name)
+        if inspect.isclass(definition) and issubclass(definition, Exception):
+            errors.append(f"- `{name}({definition.__base__.__name__})`: {_summary(definition)}")  # type: ignore[union-attr]
             continue
         parts += [
             f"### {name}",
-            "" if name in (*RESULTS, "AsyncClient") else f"`{name}{_signature(thing)}`",
-            _summary(thing),
+            "" if name in (*RESULTS, "AsyncClient") else f"`{name}{_signature(definition)}`",
+            _summary(definition),
         ]
-        if inspect.isclass(thing) and name not in WITHOUT_METHODS:
-            parts.append("\n".join(_members(thing)))
+        if inspect.isclass(definition) and name not in WITHOUT_METHODS:
+            parts.append("\n".join(_members(definition)))
     parts += ["### Returned types", "\n".join(map(_record, RECORDS)), "### Errors and warnings", "\n".join(errors)]
     return "\n\n".join(filter(None, parts))

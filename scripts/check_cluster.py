@@ -2,9 +2,9 @@
 
     make test-cluster RPC=http://127.0.0.1:8899 [KEY=funded.json] [ARGS="--keep"]
 
-It creates a mint, buys a training, holds a conversation and has a cheater lose its deposit, through standard Solana
-RPC alone. Afterwards it closes the program and returns the SOL to the payer. Exit code 0: all passed; 1: a step failed;
-2: usage.
+It creates a mint, buys a training job, holds a conversation and has a cheater lose its deposit, through standard Solana
+RPC alone. Afterwards it closes the program and returns the SOL to the payer. The exit code is 0 if all steps passed,
+1 if one failed, and 2 for invalid arguments.
 """
 
 from __future__ import annotations
@@ -54,22 +54,24 @@ class StepResult:
     detail: str
 
 
-def say(line: str) -> None:
-    """Progress, on standard error."""
+def report_progress(line: str) -> None:
+    """Print a line of progress on standard error."""
     print(line, file=sys.stderr, flush=True)
 
 
-async def timed(name: str, step: Callable[[], Awaitable[str]]) -> StepResult:
-    """Run a step. Whatever it raises is its failure, since the SOL has to be returned in any case."""
-    say(f"{name} ...")
-    began = time.monotonic()
+async def run_step(name: str, step: Callable[[], Awaitable[str]]) -> StepResult:
+    """Run and time a step. Any exception becomes a failed result, because the SOL must be returned in any case."""
+    report_progress(f"{name} ...")
+    start_s = time.monotonic()
     try:
-        outcome, detail = "passed", await step()
+        detail = await step()
+        outcome = "passed"
     except Exception as error:
         cause = first_error(error)
-        outcome, detail = "FAILED", str(cause) if isinstance(cause, CyxError) else repr(cause)
-    say(f"{name}: {outcome}: {detail}")
-    return StepResult(name, outcome, time.monotonic() - began, detail)
+        outcome = "FAILED"
+        detail = str(cause) if isinstance(cause, CyxError) else repr(cause)
+    report_progress(f"{name}: {outcome}: {detail}")
+    return StepResult(name, outcome, time.monotonic() - start_s, detail)
 
 
 async def return_funds(run: ClusterRun) -> str:
@@ -90,22 +92,27 @@ async def return_funds(run: ClusterRun) -> str:
 
 
 async def run_steps(run: ClusterRun, results: list[StepResult]) -> None:
-    """The steps in order, up to the first that fails. SIGINT and SIGTERM count as a failure of the running step."""
+    """Run the steps in order until one fails. SIGINT and SIGTERM stop the running step and fail the run."""
     steps = {
-        "Payer": run.fund_payer, "Deployment": run.deploy, "Nodes": run.start_nodes, "Paid training": run.train,
-        "Conversation": run.converse, "Rejected cheat": run.cheat, "Notice": run.give_notice,
-    }  # fmt: skip
+        "Payer": run.fund_payer,
+        "Deployment": run.deploy,
+        "Nodes": run.start_nodes,
+        "Paid training": run.train,
+        "Conversation": run.converse,
+        "Rejected cheat": run.cheat,
+        "Notice": run.give_notice,
+    }
 
     async def stop_at_signal(scope: trio.CancelScope) -> None:
         with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
             await anext(signals)
-            say("interrupted")
+            report_progress("interrupted")
             scope.cancel()
 
     async with run.stack, trio.open_nursery() as nursery:
         nursery.start_soon(stop_at_signal, nursery.cancel_scope)
         for name, step in steps.items():
-            results.append(await timed(name, step))
+            results.append(await run_step(name, step))
             if results[-1].outcome != "passed":
                 break
         nursery.cancel_scope.cancel()
@@ -113,36 +120,39 @@ async def run_steps(run: ClusterRun, results: list[StepResult]) -> None:
 
 
 async def check(arguments: argparse.Namespace) -> int:
-    """One run and its report; returns the exit code."""
+    """Run the test, write its report, and return the exit code."""
     folder: Path = arguments.folder
     async with open_http_rpc(arguments.rpc) as rpc:
         genesis = base58(await rpc.genesis_hash())
         if genesis == MAINNET_GENESIS:
             raise LocalError("this is mainnet, where a run costs real SOL", field="RPC", fix="use devnet or testnet")
         payer_file, home = prepare(folder, arguments.key, arguments.recover)
-        run = ClusterRun(arguments.rpc, rpc, payer_file, home, AsyncExitStack(), say)
+        run = ClusterRun(arguments.rpc, rpc, payer_file, home, AsyncExitStack(), report_progress)
         results = list[StepResult]()
         # The commands must use this run's keys and peers, whatever the user's own settings are.
         for name in [name for name in os.environ if name.startswith("CYXNODE_") and name not in INHERITED_SETTINGS]:
             del os.environ[name]
         os.environ.update(CYXNODE_RPC=arguments.rpc, CYXNODE_PROGRAM=base58(run.key("program").node_id))
         recover = f"make test-cluster RPC=URL KEY={payer_file} ARGS='--recover {home}'"
-        say(f"keys and logs are in {home}\nif this run is killed, get its SOL back with: {recover}")
+        report_progress(f"keys and logs are in {home}\nif this run is killed, get its SOL back with: {recover}")
         if not arguments.recover:
             await run_steps(run, results)
         if not arguments.keep:
-            results.append(await timed("SOL returned", lambda: return_funds(run)))
+            results.append(await run_step("SOL returned", lambda: return_funds(run)))
     text = report(arguments.rpc, genesis, home, results)
     await trio.Path(home / "report.md").write_text(text)
     if not arguments.recover:
         await trio.Path(folder / "report.md").write_text(text)
     print(text)
-    say(f"the report is in {home / 'report.md'}")
+    report_progress(f"the report is in {home / 'report.md'}")
     return 0 if all(result.outcome == "passed" for result in results) else 1
 
 
 def prepare(folder: Path, key: Path | None, recover: Path | None) -> tuple[Path, Path]:
-    """The payer's key file and the run's home. The default payer is kept, so what is left of an airdrop is reused."""
+    """Return the payer's key file and the run's home, creating them if necessary.
+
+    The default payer is kept between runs, so that the rest of an airdrop is reused.
+    """
     folder.mkdir(parents=True, exist_ok=True)
     payer_file = (key.expanduser() if key else folder / "payer.json").absolute()
     if key is None and not payer_file.exists():
@@ -156,7 +166,7 @@ def prepare(folder: Path, key: Path | None, recover: Path | None) -> tuple[Path,
 
 
 def report(url: str, genesis: str, home: Path, results: list[StepResult]) -> str:
-    """The report in Markdown."""
+    """Return the report as Markdown."""
     passed = all(result.outcome == "passed" for result in results)
     lines = [
         f"# Cluster test: {'passed' if passed else 'FAILED'}",
@@ -180,20 +190,20 @@ def main() -> int:
     parser.add_argument("--rpc", default="", help="URL of the cluster's RPC server.")
     parser.add_argument("--key", type=Path, help="Key file that pays, in the format of solana-keygen.")
     parser.add_argument(
-        "--folder", type=Path, default=Path("build/test-cluster"), help="For keys, logs and the report."
+        "--folder", type=Path, default=Path("build/test-cluster"), help="Folder for keys, logs and the report."
     )
     ending = parser.add_mutually_exclusive_group()
     ending.add_argument("--keep", action="store_true", help="Leave the program and the participants' SOL in place.")
     ending.add_argument("--recover", type=Path, metavar="RUN", help="Only return the SOL of the run in this folder.")
     arguments = parser.parse_args()
     if not arguments.rpc:
-        say(USAGE)
+        report_progress(USAGE)
         return 2
     configure_logs("error", "console")
     try:
         return trio.run(check, arguments)
     except CyxError as error:
-        say(f"error: {error}")
+        report_progress(f"error: {error}")
         return 2 if isinstance(error, LocalError) else 1
 
 

@@ -1,4 +1,4 @@
-"""`make gpu`: the checks of `cyxnode doctor --gpu`, and the speed benchmarks that only a clone has.
+"""Implements `make gpu`: runs the checks of `cyxnode doctor --gpu`, and the speed benchmarks that only a clone has.
 
     .venv/bin/python scripts/check_gpu.py [--out build/gpu-report.md] [--no-benchmark] [--device cpu]
 
@@ -27,7 +27,7 @@ ROOT = Path(__file__).resolve().parents[1]
 
 
 async def benchmark(script: str, device: str) -> tuple[bool, str]:
-    """Runs a script that compares the executor with plain PyTorch."""
+    """Run a script that compares the executor with plain PyTorch. Return whether it passed, and its output."""
     command = [sys.executable, str(ROOT / "benchmarks" / script), "--device", device, "--json"]
     environment = os.environ | {"BENCHMARK_RESULTS": str(ROOT / "build" / "results")}
     process = await trio.run_process(command, env=environment, capture_stdout=True, capture_stderr=True, check=False)
@@ -43,7 +43,7 @@ async def benchmarks(examination: GpuExamination) -> None:
 
 
 def main(arguments: list[str]) -> int:
-    """Returns the exit code."""
+    """Run the checks, write the report, and return the exit code."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--device", choices=("cuda", "cpu"), default="cuda")
     parser.add_argument("--out", type=Path, default=ROOT / "build" / "gpu-report.md")

@@ -28,31 +28,39 @@ EXIT_CODES = (
     (DOCTOR_FOUND_FAILURES, "`doctor` found a failure"),
     (130, "Interrupted"),
 )
-NAMED_SETS = (Heading.IDENTITY, Heading.CHAIN, Heading.NETWORK)  # their common options are referred to together
-COMMON_MIN = 8  # commands that have an option of such a set
-BASE_MIN, WITHOUT_MAX = 8, 3  # options that a command must have in common with another to refer to it, and may lack
+NAMED_SETS = (Heading.IDENTITY, Heading.CHAIN, Heading.NETWORK)
+"""The headings whose common options are described once, and then referred to by the heading's name."""
+COMMON_MIN = 8
+"""An option belongs to a named set if at least this many commands have it."""
+BASE_MIN = 8
+"""A command's entry refers to another command only if the two have this many options in common."""
+WITHOUT_MAX = 3
+"""A command may lack this many options of the command that its entry refers to."""
 USUAL_JSON = re.compile(r"Print (one )?JSON( object| line)?( on standard output)?( when ready| at the end| per \w+)?\.")
 JSON_HELP = "Print JSON, one object per line: when a server is ready, when a job ends, or for each item of a list."
-WRITTEN_DEFAULT = re.compile(r"(.*?)\.? +[(\[]default: ([^()]*)[)\]]\.?")  # at the end of a help text
-EVERYWHERE = ("--home", "--json")  # the commands that lack these are listed instead
-Lines = dict[str, str]  # the list item of each option, by its flag
+WRITTEN_DEFAULT = re.compile(r"(.*?)\.? +[(\[]default: ([^()]*)[)\]]\.?")
+"""Matches a help text that ends by stating its default."""
+EVERYWHERE = ("--home", "--json")
+"""Options that nearly all commands have. The reference lists the commands that lack them."""
+Lines = dict[str, str]
+"""The Markdown list item of each option, by its flag."""
 
 
 def commands(command: click.Command = cli, path: str = "cyxnode") -> Iterator[tuple[str, click.Command]]:
-    """Every visible command that does something, with its full name, in the order of the help."""
+    """Yield every visible, runnable command with its full name, in the order of the help."""
     if not isinstance(command, click.Group) or command.invoke_without_command:
         yield path, command
     if not isinstance(command, click.Group):
         return
     context = click.Context(command, info_name=path)
     for name in command.list_commands(context):
-        found = command.get_command(context, name)
-        if found is not None and not found.hidden:
-            yield from commands(found, f"{path} {name}")
+        subcommand = command.get_command(context, name)
+        if subcommand is not None and not subcommand.hidden:
+            yield from commands(subcommand, f"{path} {name}")
 
 
-def _listed(command: click.Command) -> dict[str, tuple[Heading, click.Option]]:
-    """The options that `--help` shows, with their headings, by flag."""
+def _visible_options(command: click.Command) -> dict[str, tuple[Heading, click.Option]]:
+    """Return the options that `--help` shows, with their headings, by flag."""
     return {
         max(option.opts, key=len): (heading, option)
         for heading, options in option_groups(command, click.Context(command)).items()
@@ -62,15 +70,15 @@ def _listed(command: click.Command) -> dict[str, tuple[Heading, click.Option]]:
 
 
 def option_lines(command: click.Command) -> Lines:
-    """The list item of each visible option, by its flag."""
+    """Return the Markdown list item of each visible option, by its flag."""
     lines = {}
-    for flag, (_, option) in _listed(command).items():
+    for flag, (_, option) in _visible_options(command).items():
         usage = "/".join([flag, *option.secondary_opts]) if option.is_flag else f"{flag} {_value(option)}"
         text = JSON_HELP if USUAL_JSON.fullmatch(option.help or "") else option.help or ""
         default = "" if "(default" in text else _default(option)
-        if written := WRITTEN_DEFAULT.fullmatch(text):
-            text = f"{written[1]}."
-            default = written[2]
+        if match := WRITTEN_DEFAULT.fullmatch(text):
+            text = f"{match[1]}."
+            default = match[2]
         lines[flag] = f"- `{usage}`{f' [{default}]' if default else ''}: {text}"
     return lines
 
@@ -88,22 +96,26 @@ def _default(option: click.Option) -> str:
 
 
 def command_reference() -> str:
-    """All commands. An option that several of them have is described once."""
-    found = dict(commands())
-    lines = {path: option_lines(command) for path, command in found.items()}
-    bases = {path: _base(path, lines) for path in found}
-    own = {
-        path: dict(one for one in lines[path].items() if one not in lines.get(bases[path], {}).items())
-        for path in found
+    """Return the reference of all commands. An option that several of them have is described once."""
+    all_commands = dict(commands())
+    lines = {path: option_lines(command) for path, command in all_commands.items()}
+    bases = {path: _base(path, lines) for path in all_commands}
+    own_options = {
+        path: dict(entry for entry in lines[path].items() if entry not in lines.get(bases[path], {}).items())
+        for path in all_commands
     }
-    uses = Counter(item for mine in own.values() for item in mine.items())
+    uses = Counter(item for options in own_options.values() for item in options.items())
     shared = {flag: line for (flag, line), count in reversed(uses.most_common()) if count > 1}
-    headings = {lines[path][flag]: heading for path in found for flag, (heading, _) in _listed(found[path]).items()}
+    headings = {
+        lines[path][flag]: heading
+        for path in all_commands
+        for flag, (heading, _) in _visible_options(all_commands[path]).items()
+    }
     common = [(flag, line) for flag, line in sorted(shared.items()) if uses[flag, line] >= COMMON_MIN]
-    sets = {one.value: {flag: line for flag, line in common if headings[line] is one} for one in NAMED_SETS}
+    sets = {entry.value: {flag: line for flag, line in common if headings[line] is entry} for entry in NAMED_SETS}
     parts = ["## Shared options", "Defaults are in brackets."]
     for flag in EVERYWHERE:
-        lacking = ", ".join(_short(path) for path in found if flag not in lines[path])
+        lacking = ", ".join(_short(path) for path in all_commands if flag not in lines[path])
         parts[-1] += f" All commands take `{flag}`, except {lacking}."
     for name, members in sets.items():
         parts += [f"### {name}", "\n".join(members.values())]
@@ -111,23 +123,27 @@ def command_reference() -> str:
     parts += ["### Others", "\n".join(others), "These go before the command:", "\n".join(option_lines(cli).values())]
     parts.append("## Commands")
     first_use: dict[str, str] = {}
-    for path, command in found.items():
+    for path, command in all_commands.items():
         base = bases[path]
         context = click.Context(command)
-        arguments = " ".join(one.make_metavar(context) for one in command.params if isinstance(one, click.Argument))
-        without = " ".join(flag for flag in lines.get(base, {}) if flag not in lines[path])
+        arguments = " ".join(
+            entry.make_metavar(context) for entry in command.params if isinstance(entry, click.Argument)
+        )
+        missing_flags = " ".join(flag for flag in lines.get(base, {}) if flag not in lines[path])
         text = [
             f"`{arguments}`:" if arguments else "",
             " ".join((command.help or "").partition("\n\n")[0].split()),
-            f"Takes the options of {_short(base)}{f', except `{without}`' if without else ''}." if base else "",
-            _shared_names(own[path], shared, sets),
+            f"Takes the options of {_short(base)}{f', except `{missing_flags}`' if missing_flags else ''}."
+            if base
+            else "",
+            _shared_names(own_options[path], shared, sets),
         ]
-        described = [
+        descriptions = [
             line if first_use.setdefault(line, path) == path else f"- `{flag}`: As in {_short(first_use[line])}."
-            for flag, line in own[path].items()
+            for flag, line in own_options[path].items()
             if shared.get(flag) != line
         ]
-        parts += [f"### {path}", " ".join(filter(None, text)), "\n".join(described)]
+        parts += [f"### {path}", " ".join(filter(None, text)), "\n".join(descriptions)]
     return "\n\n".join(filter(None, parts))
 
 
@@ -135,41 +151,41 @@ def _short(path: str) -> str:
     return f"`{path.removeprefix('cyxnode ')}`"
 
 
-def _shared_names(own: Lines, shared: Lines, sets: dict[str, Lines]) -> str:
-    """A command's shared options: a whole set by its name, and the rest by their flags."""
-    whole = [name for name, members in sets.items() if members.items() <= own.items()]
-    flags = [flag for flag, line in own.items() if shared.get(flag) == line and flag not in EVERYWHERE]
-    rest = " ".join(flag for flag in flags if not any(flag in sets[name] for name in whole))
-    return f"Shared: {', '.join([*whole, *([f'`{rest}`'] if rest else [])])}" if flags else ""
+def _shared_names(own_options: Lines, shared: Lines, sets: dict[str, Lines]) -> str:
+    """Return the line that lists a command's shared options: complete sets by name, and the others by flag."""
+    complete_sets = [name for name, members in sets.items() if members.items() <= own_options.items()]
+    flags = [flag for flag, line in own_options.items() if shared.get(flag) == line and flag not in EVERYWHERE]
+    other_flags = " ".join(flag for flag in flags if not any(flag in sets[name] for name in complete_sets))
+    return f"Shared: {', '.join([*complete_sets, *([f'`{other_flags}`'] if other_flags else [])])}" if flags else ""
 
 
 def _base(path: str, lines: dict[str, Lines]) -> str:
-    """The related command that has the most options in common with `path`, and next to no others; or ""."""
+    """Return the related command whose options `path` shares most and almost completely, or "" if there is none."""
     order = list(lines)
-    mine = lines[path]
+    options = lines[path]
     group = path.split()[1]
     related = {"up": "run", "finetune": "submit"}.get(group, group)
     common = {
-        other: len(theirs.items() & mine.items()) - 2 * len(theirs.keys() - mine.keys())
-        for other, theirs in lines.items()
-        if other.split()[1] == related and len(theirs.keys() - mine.keys()) <= WITHOUT_MAX
-        if (len(theirs), order.index(other)) < (len(mine), order.index(path))  # so that none refers back
+        other: len(other_options.items() & options.items()) - 2 * len(other_options.keys() - options.keys())
+        for other, other_options in lines.items()
+        if other.split()[1] == related and len(other_options.keys() - options.keys()) <= WITHOUT_MAX
+        if (len(other_options), order.index(other)) < (len(options), order.index(path))  # so that none refers back
     }
     return max((other for other in common if common[other] >= BASE_MIN), key=common.__getitem__, default="")
 
 
 def exit_codes() -> str:
-    """The table of exit codes."""
+    """Return the Markdown table of exit codes."""
     return "\n".join(["| Code | Meaning |", "|---|---|", *(f"| {code} | {text} |" for code, text in EXIT_CODES)])
 
 
 def metrics_table() -> str:
-    """Every current metric, with its labels and the name that earlier releases gave it."""
+    """Return a list of the current metrics, with their labels and their names in earlier releases."""
     former = {current: name for name, current in RENAMED.items()}
     lines = []
-    for name, one in CURRENT_METRICS.items():
-        labels = f"{{{','.join(one.labels)}}}" if one.labels else ""
-        lines.append(f"- `{name}{labels}`: {one.help}" + (f" Also `{former[name]}`." if name in former else ""))
+    for name, metric in CURRENT_METRICS.items():
+        labels = f"{{{','.join(metric.labels)}}}" if metric.labels else ""
+        lines.append(f"- `{name}{labels}`: {metric.help}" + (f" Also `{former[name]}`." if name in former else ""))
     return "\n".join(lines)
 
 

@@ -1,4 +1,4 @@
-"""The money of `make test-cluster`: getting SOL for the payer, funding the participants, and returning what is left."""
+"""Funds the payer and the participants of `make test-cluster`, and returns the remaining SOL afterwards."""
 
 from __future__ import annotations
 
@@ -26,41 +26,41 @@ from cyxnode.protocol.units import Lamports, MicroCyx, base58, format_sol
 AIRDROP_LAMPORTS = 10**9
 AIRDROP_MIN_LAMPORTS = 10**8
 AIRDROP_REFUSALS_MAX = 5
-AIRDROP_PAUSE_S = 10.0
+AIRDROP_RETRY_INTERVAL_S = 10.0
 FUNDED_PER_TRANSACTION = 4
 _BURN, _CLOSE_ACCOUNT = 8, 9  # instructions of the SPL Token program
 
 
 def signer(key: KeyPair) -> Keypair:
-    """The same key, as solders wants it."""
+    """Convert a key to the type that solders signs with."""
     return Keypair.from_seed(key.seed)
 
 
 async def lamports_of(rpc: Rpc, address: bytes) -> int:
-    """The SOL balance of an address."""
+    """Return the SOL balance of an address, in lamports."""
     account = await rpc.get_account(address)
     return account.lamports if account else 0
 
 
-async def top_up(rpc: FaucetRpc, address: bytes, needed: int, say: Callable[[str], None]) -> None:
+async def top_up(rpc: FaucetRpc, address: bytes, needed: int, report_progress: Callable[[str], None]) -> None:
     """Ask the faucet until `address` holds `needed` lamports, for half as much after each refusal.
 
-    LocalError after AIRDROP_REFUSALS_MAX refusals.
+    Raises LocalError after AIRDROP_REFUSALS_MAX refusals.
     """
-    asked = AIRDROP_LAMPORTS
+    airdrop_lamports = AIRDROP_LAMPORTS
     refusals = 0
     while (missing := needed - await lamports_of(rpc, address)) > 0:
         try:
-            await request_airdrop(rpc, address, asked)
-            say(f"airdrop of {format_sol(asked)} SOL")
+            await request_airdrop(rpc, address, airdrop_lamports)
+            report_progress(f"airdrop of {format_sol(airdrop_lamports)} SOL")
         except (ChainRejected, ChainUnreachable) as error:
-            asked = max(AIRDROP_MIN_LAMPORTS, asked // 2)
+            airdrop_lamports = max(AIRDROP_MIN_LAMPORTS, airdrop_lamports // 2)
             refusals = refusals + 1
             if refusals == AIRDROP_REFUSALS_MAX:
                 fix = f"send {format_sol(missing)} SOL to {base58(address)} and run again, or pass KEY=FUNDED.json"
                 raise LocalError(f"the faucet gives too little: {error}", field="payer", fix=fix) from error
-            say(f"the faucet refused: {error}")
-            await trio.sleep(AIRDROP_PAUSE_S)
+            report_progress(f"the faucet refused: {error}")
+            await trio.sleep(AIRDROP_RETRY_INTERVAL_S)
 
 
 async def fund(rpc: Rpc, payer: KeyPair, mint: bytes, keys: Iterable[KeyPair], lamports: int, micro_cyx: int) -> None:
@@ -82,7 +82,7 @@ async def fund(rpc: Rpc, payer: KeyPair, mint: bytes, keys: Iterable[KeyPair], l
 
 
 async def end_contracts(rpc: FaucetRpc, program: bytes, workers: Iterable[KeyPair], buyer: KeyPair) -> None:
-    """Close the buyer's contracts with their workers' keys, and return their rent to its purse."""
+    """Close the buyer's contracts with their workers' keys, and return their rent to its escrow balance."""
     ledger = LedgerClient(rpc, buyer, program)
     keys = {key.node_id: key for key in workers}
     if not await lamports_of(rpc, buyer.node_id):  # never funded, or already swept
@@ -94,7 +94,7 @@ async def end_contracts(rpc: FaucetRpc, program: bytes, workers: Iterable[KeyPai
 
 
 async def sweep(rpc: FaucetRpc, payer: KeyPair, program: bytes, mint: bytes, key: KeyPair) -> None:
-    """Return to the payer the SOL of a key's purse, token account and wallet. Its test tokens are burnt."""
+    """Return to the payer the SOL of a key's escrow account, token account and wallet. Its test tokens are burnt."""
     ledger = LedgerClient(rpc, key, program)
     owner = signer(key).pubkey()
     receiver = signer(payer).pubkey()
@@ -105,10 +105,10 @@ async def sweep(rpc: FaucetRpc, payer: KeyPair, program: bytes, mint: bytes, key
         await ledger.submit(Withdraw(MicroCyx(0), Lamports(purse.lamports)))
     wallet, account = await rpc.get_accounts([key.node_id, bytes(tokens)])
     instructions = []
-    if account is not None and (held := read_token_account(account.data)) is not None:
+    if account is not None and (token_account := read_token_account(account.data)) is not None:
         account_meta = meta(tokens, writable=True)
         owner_meta = meta(owner, signer=True)
-        burn = struct.pack("<BQ", _BURN, held.amount)
+        burn = struct.pack("<BQ", _BURN, token_account.amount)
         instructions += [
             Instruction(TOKEN_PROGRAM, burn, [account_meta, meta(token, writable=True), owner_meta]),
             Instruction(

@@ -40,7 +40,7 @@ PARTICIPANT_MICRO_CYX = 1_000 * MICRO
 OTHER_COSTS_LAMPORTS = 50_000_000  # Config, the vault, the mint, token accounts and fees
 NOTICE_PRICE = MicroCyx(3 * MICRO)
 COMMAND_TIMEOUT_S = 900.0
-SETTLED_WITHIN_S = 120.0
+SETTLEMENT_TIMEOUT_S = 120.0
 
 
 class StepFailed(CyxError):
@@ -49,7 +49,7 @@ class StepFailed(CyxError):
 
 @dataclass(frozen=True, slots=True)
 class Holdings:
-    """What a key owns, in micro-CYX. `liquid` is its wallet and its purse's balance together."""
+    """A key's funds in micro-CYX. `liquid` is the sum of its wallet and its escrow balance."""
 
     liquid: int
     stake: int
@@ -57,22 +57,22 @@ class Holdings:
 
 @dataclass(slots=True)
 class ClusterRun:
-    """One run. `home` holds its keys and logs; `stack` its processes."""
+    """One run of the cluster test. `home` holds its keys and logs, and `stack` owns its processes."""
 
     url: str
     rpc: FaucetRpc
     payer_file: Path
     home: Path
     stack: AsyncExitStack
-    say: Callable[[str], None]
+    report_progress: Callable[[str], None]
 
     def key(self, name: str) -> KeyPair:
-        """A participant's key, created on first use."""
+        """Return a participant's key, which is created on first use."""
         return identity(self.home, name, None)[0]
 
     @property
     def ledger(self) -> LedgerClient:
-        """The run's program, for reading."""
+        """A client of the run's program that signs as the payer."""
         return LedgerClient(self.rpc, load_key(self.payer_file), self.key("program").node_id)
 
     async def fund_payer(self) -> str:
@@ -81,7 +81,7 @@ class ClusterRun:
             await self.rpc.rent(len(program_elf())) + (len(NODES) + 1) * PARTICIPANT_LAMPORTS + OTHER_COSTS_LAMPORTS
         )
         payer = load_key(self.payer_file).node_id
-        await top_up(self.rpc, payer, needed, self.say)
+        await top_up(self.rpc, payer, needed, self.report_progress)
         return f"{base58(payer)} holds the {format_sol(needed)} SOL that a run needs"
 
     async def deploy(self) -> str:
@@ -90,13 +90,13 @@ class ClusterRun:
         treasury = self.key(TREASURY)
         keys = ("--payer", str(self.payer_file), "--program-key", str(self.home / "program" / "key.json"))
         terms = ("--create-mint", "--treasury", base58(treasury.node_id))
-        facts = json.loads(await self._command("deploy", "chain", "deploy", *keys, *terms, "--json"))
+        deployment = json.loads(await self._command("deploy", "chain", "deploy", *keys, *terms, "--json"))
         participants = [self.key(name) for name in (*NODES, BUYER)]
         mint = (await self.ledger.config()).mint
         await fund(self.rpc, load_key(self.payer_file), mint, participants, PARTICIPANT_LAMPORTS, PARTICIPANT_MICRO_CYX)
         return (
-            f"program {base58(program.node_id)}, {facts['bytes']} bytes, SHA-256 {facts['verified_sha256']}, "
-            f"mint {facts['mint']}"
+            f"program {base58(program.node_id)}, {deployment['bytes']} bytes, SHA-256 {deployment['verified_sha256']}, "
+            f"mint {deployment['mint']}"
         )
 
     async def start_nodes(self) -> str:
@@ -124,7 +124,7 @@ class ClusterRun:
         async with trio.open_nursery() as nursery:
             for name in NODES:
                 nursery.start_soon(start, name)
-        stakes = [held.stake for name, held in (await self._holdings()).items() if name in NODES]
+        stakes = [holdings.stake for name, holdings in (await self._holdings()).items() if name in NODES]
         _require(stakes == [500 * MICRO] * len(NODES), f"the nodes' stakes are {stakes} micro-CYX")
         return f"{len(NODES)} nodes staked 500 CYX each"
 
@@ -132,17 +132,26 @@ class ClusterRun:
         """Buy the training of a small language model, and compare its receipt with the chain."""
         before = await self._holdings()
         job = str(EXAMPLES / "tiny_lm.py")
-        ended = json.loads(await self._command("train", "submit", "train", job, "--name", BUYER, "--json"))
-        _require(ended["status"] == "settled", f"the job ended as {ended['status']}")
+        outcome = json.loads(await self._command("train", "submit", "train", job, "--name", BUYER, "--json"))
+        _require(outcome["status"] == "settled", f"the job ended as {outcome['status']}")
         await self._command(
-            "verify", "receipt", "verify", ended["receipt"], "--rpc", self.url, "--program", base58(self.ledger.program)
+            "verify",
+            "receipt",
+            "verify",
+            outcome["receipt"],
+            "--rpc",
+            self.url,
+            "--program",
+            base58(self.ledger.program),
         )
-        paid = json.loads(await trio.Path(ended["receipt"]).read_text())["paid"]
-        cost = paid["worker"] + paid["jurors"] + paid["treasury"]
+        payments = json.loads(await trio.Path(outcome["receipt"]).read_text())["paid"]
+        cost = payments["worker"] + payments["jurors"] + payments["treasury"]
         gains, stakes = await self._changes(before)
         _require(gains[BUYER] == -cost, f"the receipt says {cost} micro-CYX, and the buyer paid {-gains[BUYER]}")
-        _require(gains[TREASURY] == paid["treasury"] and not any(stakes.values()), f"gains {gains}, stakes {stakes}")
-        await self._command("model", "models", "add", MODEL, "--torch", job, ended["weights"], "--no-try")
+        _require(
+            gains[TREASURY] == payments["treasury"] and not any(stakes.values()), f"gains {gains}, stakes {stakes}"
+        )
+        await self._command("model", "models", "add", MODEL, "--torch", job, outcome["weights"], "--no-try")
         return f"the buyer paid {format_cyx(cost)} CYX, as its receipt says, and the receipt verifies against the chain"
 
     async def converse(self) -> str:
@@ -160,42 +169,58 @@ class ClusterRun:
         """Have one node train with the wrong learning rate, and see its claim fail."""
         before = await self._holdings()
         job = str(EXAMPLES / "digits.py")
-        said = await self._command("cheat", "treasury", "decoy", job, "--worker", CHEATER, "--name", BUYER)
+        output = await self._command("cheat", "treasury", "decoy", job, "--worker", CHEATER, "--name", BUYER)
         gains, stakes = await self._changes(before)
-        lost = -stakes.pop(CHEATER)
-        _require(lost > 0 and gains[CHEATER] == 0, f"the cheater lost no deposit: {said.strip()}")
-        _require(gains.pop(TREASURY) == lost, f"the treasury did not get the deposit of {lost} micro-CYX")
+        lost_stake = -stakes.pop(CHEATER)
+        _require(lost_stake > 0 and gains[CHEATER] == 0, f"the cheater lost no deposit: {output.strip()}")
+        _require(gains.pop(TREASURY) == lost_stake, f"the treasury did not get the deposit of {lost_stake} micro-CYX")
         _require(not any(stakes.values()) and not any(gains.values()), f"gains {gains}, stakes {stakes}")
-        return f"the cheater's deposit of {format_cyx(lost)} CYX went to the treasury; nobody else gained or lost"
+        return f"the cheater's deposit of {format_cyx(lost_stake)} CYX went to the treasury; nobody else gained or lost"
 
     async def give_notice(self) -> str:
-        """Send what the short jobs above do not: a second instalment, and a notice. The payer is the worker, and the
-        contract asks for no jury."""
-        own = load_key(self.payer_file)
-        key = self.key(BUYER)
+        """Exercise a second instalment and a notice, which the short jobs of the other steps never send.
+
+        The payer acts as the worker, and the contract requires no jury.
+        """
+        worker_key = load_key(self.payer_file)
+        buyer_key = self.key(BUYER)
         worker = self.ledger
-        buyer = LedgerClient(self.rpc, key, self.ledger.program)
+        buyer = LedgerClient(self.rpc, buyer_key, self.ledger.program)
         await worker.submit(ix.Deposit(MicroCyx(0), Lamports(0)))
         await buyer.submit(ix.Deposit(NOTICE_PRICE, Lamports(await self.rpc.rent(2 * CONTRACT_BYTES))))
         config = await buyer.config()
-        before = await buyer.purse(key.node_id)
+        before = await buyer.purse(buyer_key.node_id)
         assert before is not None
         terms = Terms(
-            number=before.newest_number + 1, pool=FLOAT32, spec_hash=bytes(32), price=NOTICE_PRICE, fee=MicroCyx(0),
-            units=3, instalment=1, memory_mb=1, min_jury=0, judging_slots=config.waits.judging,
-            last_slot=await buyer.slot() + 1_000, work_price=NOTICE_PRICE, work_slots=1_000, judged_mflop=0, fetch_mb=0,
-        )  # fmt: skip
-        award = key.sign(award_message(config.genesis, buyer.program, key.node_id, own.node_id, terms))
-        job = job_id(key.node_id, terms.number)
-        await worker.submit(ix.Start(key.node_id, terms, award))
+            number=before.newest_number + 1,
+            pool=FLOAT32,
+            spec_hash=bytes(32),
+            price=NOTICE_PRICE,
+            fee=MicroCyx(0),
+            units=3,
+            instalment=1,
+            memory_mb=1,
+            min_jury=0,
+            judging_slots=config.waits.judging,
+            last_slot=await buyer.slot() + 1_000,
+            work_price=NOTICE_PRICE,
+            work_slots=1_000,
+            judged_mflop=0,
+            fetch_mb=0,
+        )
+        award = buyer_key.sign(
+            award_message(config.genesis, buyer.program, buyer_key.node_id, worker_key.node_id, terms)
+        )
+        job = job_id(buyer_key.node_id, terms.number)
+        await worker.submit(ix.Start(buyer_key.node_id, terms, award))
         await worker.submit(ix.Claim(job, 1, 1, b"1" * 32))
         await buyer.submit(ix.Notice(job))
         await worker.submit(ix.Claim(job, 2, 1, b"2" * 32))
         await worker.submit(ix.Close(job))
-        closed = await buyer.contract(job)
-        _require(closed is not None and closed.closed and closed.paid_units == 2, f"the contract is {closed}")
+        contract = await buyer.contract(job)
+        _require(contract is not None and contract.closed and contract.paid_units == 2, f"the contract is {contract}")
         await buyer.submit(ix.Release(job))
-        after = await buyer.purse(key.node_id)
+        after = await buyer.purse(buyer_key.node_id)
         cost = before.balance - (after.balance if after else 0)
         _require(cost == earned(terms, 2), f"two of three instalments cost {cost} of {NOTICE_PRICE} micro-CYX")
         _require(await buyer.contract(job) is None, "the contract's account was not released")
@@ -203,26 +228,26 @@ class ClusterRun:
 
     async def _holdings(self) -> dict[str, Holdings]:
         ledger = self.ledger
-        found = {}
+        holdings = {}
         await ledger.config()
 
         async def read(name: str) -> None:
             owner = self.key(name).node_id
             wallet = await ledger.wallet(owner)
             purse = await ledger.purse(owner)
-            found[name] = Holdings(wallet.micro_cyx + (purse.balance if purse else 0), purse.stake if purse else 0)
+            holdings[name] = Holdings(wallet.micro_cyx + (purse.balance if purse else 0), purse.stake if purse else 0)
 
         async with trio.open_nursery() as nursery:  # the client merges concurrent reads into one call
             for name in (*NODES, BUYER, TREASURY):
                 nursery.start_soon(read, name)
-        return found
+        return holdings
 
     async def _changes(self, before: dict[str, Holdings]) -> tuple[dict[str, int], dict[str, int]]:
-        """What each participant gained, and how its stake changed, once the step's contracts are closed.
+        """Wait until the step's contracts are closed, and return the changes of each participant's funds and stake.
 
         An open contract holds money, so they are closed when the participants again hold the total of `before`.
         """
-        with trio.move_on_after(SETTLED_WITHIN_S):
+        with trio.move_on_after(SETTLEMENT_TIMEOUT_S):
             while True:
                 after = await self._holdings()
                 gains = {name: after[name].liquid - before[name].liquid for name in after}
@@ -230,23 +255,27 @@ class ClusterRun:
                 if after != before and sum(gains.values()) + sum(stakes.values()) == 0:
                     return gains, stakes
                 await trio.sleep(2)
-        raise StepFailed(f"the chain shows no closed contract after {SETTLED_WITHIN_S:.0f} s")
+        raise StepFailed(f"the chain shows no closed contract after {SETTLEMENT_TIMEOUT_S:.0f} s")
 
     async def _command(self, name: str, *arguments: str, stdin: str = "") -> str:
-        """The standard output of a cyxnode command. Its standard error goes to NAME.log."""
+        """Run a cyxnode command, and return its standard output. Its standard error goes to NAME.log."""
         log = self.home / f"{name}.log"
         command = [sys.executable, "-m", "cyxnode.cli.main", *arguments]
         with log.open("wb") as sink, trio.move_on_after(COMMAND_TIMEOUT_S):
-            ended = await trio.run_process(
-                command, stdin=stdin.encode(), capture_stdout=True, stderr=sink, check=False,
+            process = await trio.run_process(
+                command,
+                stdin=stdin.encode(),
+                capture_stdout=True,
+                stderr=sink,
+                check=False,
                 env={**os.environ, "CYXNODE_HOME": str(self.home)},
-            )  # fmt: skip
-            last = last_error(log)
-            _require(ended.returncode == 0, f"cyxnode {arguments[0]} exited with {ended.returncode}: {last}")
-            return ended.stdout.decode()
+            )
+            error_line = last_error(log)
+            _require(process.returncode == 0, f"cyxnode {arguments[0]} exited with {process.returncode}: {error_line}")
+            return process.stdout.decode()
         raise StepFailed(f"cyxnode {arguments[0]} did not end within {COMMAND_TIMEOUT_S:.0f} s")
 
 
-def _require(condition: bool, otherwise: str) -> None:
+def _require(condition: bool, message: str) -> None:
     if not condition:
-        raise StepFailed(otherwise)
+        raise StepFailed(message)

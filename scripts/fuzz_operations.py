@@ -1,7 +1,7 @@
-"""Calls the operations of programs with odd arguments, each in a process of its own: what crashes must not be known.
+"""Fuzzes each operator that a captured graph may use. An operator that crashes its process must not be allowed.
 
-Arguments are of the types that the table allows: tensors of any type and shape, empty ones too, and numbers beyond
-every limit. The backward pass is tried as well. An error is an answer; a signal, or no end, is not.
+The arguments have the types that the operator table allows: tensors of any dtype and shape, including empty ones, and
+extreme numbers. The backward pass runs too. An exception is acceptable, but a signal or a timeout is a failure.
 
     .venv/bin/python scripts/fuzz_operations.py [--calls 300] [--table FILE] [NAME ...]
 """
@@ -26,36 +26,50 @@ from cyxnode.executor.program.operations import SIZES, Operation, operations, re
 from cyxnode.executor.program.operators import function_of
 
 MEMORY_MAX_BYTES = 4 << 30
-SECONDS_MAX = 60
-_SIDES = (0, 1, 1, 2, 3, 4, 8)
+TIMEOUT_S = 60
+_DIMENSIONS = (0, 1, 1, 2, 3, 4, 8)
 _NUMBERS = (0, 1, 2, 3, -1, -2, 7, 100, 1 << 31, -(1 << 31))
 _TYPES = ("float32",) * 6 + tuple(SIZES)
-_WORDS = ("none", "tanh", "mean", "sum", "amax", "reflect", "constant", "same", "floor", "ij,jk->ik", "ii", "a,a->", "")
+_STRINGS = (
+    "none",
+    "tanh",
+    "mean",
+    "sum",
+    "amax",
+    "reflect",
+    "constant",
+    "same",
+    "floor",
+    "ij,jk->ik",
+    "ii",
+    "a,a->",
+    "",
+)
 
 
-def tensor(dice: random.Random, empty: bool) -> Tensor:
-    """Of float32 as often as not, so that some calls go through."""
-    shape = [dice.choice(_SIDES) or int(not empty) for _ in range(dice.randint(0, 5))]
-    value = (3 * torch.randn(shape)).to(getattr(torch, dice.choice(_TYPES)))
-    return value.requires_grad_(value.dtype == torch.float32 and dice.random() < 0.7)
+def random_tensor(generator: random.Random, allow_empty: bool) -> Tensor:
+    """Return a random tensor. Many are float32, so that some calls succeed."""
+    shape = [generator.choice(_DIMENSIONS) or int(not allow_empty) for _ in range(generator.randint(0, 5))]
+    value = (3 * torch.randn(shape)).to(getattr(torch, generator.choice(_TYPES)))
+    return value.requires_grad_(value.dtype == torch.float32 and generator.random() < 0.7)
 
 
-def argument(kind: str, dice: random.Random, empty: bool) -> Any:
-    """Of a type in the words of the table. `empty`: tensors may have no numbers."""
+def random_argument(kind: str, generator: random.Random, allow_empty: bool) -> Any:
+    """Return a random value for a type code of the operator table. `allow_empty` permits tensors without elements."""
     kind = kind.removesuffix("=")
     if len(kind) > 1:
         if kind[-1] == "?":
-            return None if dice.random() < 0.4 else argument(kind[:-1], dice, empty)
-        return [argument(kind[:-1], dice, empty) for _ in range(dice.randint(0, 4))]
+            return None if generator.random() < 0.4 else random_argument(kind[:-1], generator, allow_empty)
+        return [random_argument(kind[:-1], generator, allow_empty) for _ in range(generator.randint(0, 4))]
     makers: dict[str, Callable[[], Any]] = {
-        "T": lambda: tensor(dice, empty),
-        "i": lambda: dice.choice(_NUMBERS),
-        "f": lambda: dice.choice((0.0, 0.5, 1.0, 1e-5, -1.0, float("inf"), float("nan"))),
-        "n": lambda: dice.choice((0.5, 1, 2, -1, 0, 1 << 31, float("nan"))),
-        "b": lambda: dice.random() < 0.5,
-        "s": lambda: dice.choice(_WORDS),
-        "d": lambda: getattr(torch, dice.choice(tuple(SIZES))),
-        "m": lambda: dice.choice((torch.contiguous_format, torch.preserve_format)),
+        "T": lambda: random_tensor(generator, allow_empty),
+        "i": lambda: generator.choice(_NUMBERS),
+        "f": lambda: generator.choice((0.0, 0.5, 1.0, 1e-5, -1.0, float("inf"), float("nan"))),
+        "n": lambda: generator.choice((0.5, 1, 2, -1, 0, 1 << 31, float("nan"))),
+        "b": lambda: generator.random() < 0.5,
+        "s": lambda: generator.choice(_STRINGS),
+        "d": lambda: getattr(torch, generator.choice(tuple(SIZES))),
+        "m": lambda: generator.choice((torch.contiguous_format, torch.preserve_format)),
         "D": lambda: torch.device("cpu"),
         "G": lambda: None,
     }
@@ -63,37 +77,43 @@ def argument(kind: str, dice: random.Random, empty: bool) -> Any:
 
 
 def attempt(operation: Operation, calls: int) -> int:
-    """How many calls gave a result."""
+    """Call an operator with random arguments, and return how many calls gave a result."""
     function = function_of(operation.name)
-    given = 0
-    empty = operation.family in EMPTY_ALLOWED
+    successes = 0
+    allow_empty = operation.family in EMPTY_ALLOWED
     for seed in range(calls):
-        dice = random.Random(f"{operation.name} {seed}")
+        generator = random.Random(f"{operation.name} {seed}")
         torch.manual_seed(seed)
-        places = operation.places[: dice.randint(operation.needed, len(operation.places))]
-        named = {key: argument(kind, dice, empty) for key, kind in operation.named.items() if dice.random() < 0.5}
+        positional_types = operation.places[: generator.randint(operation.needed, len(operation.places))]
+        keywords = {
+            key: random_argument(kind, generator, allow_empty)
+            for key, kind in operation.named.items()
+            if generator.random() < 0.5
+        }
         try:
-            result = function(*[argument(kind, dice, empty) for kind in places], **named)
-            found = [
-                one for one in (result if isinstance(result, (list, tuple)) else [result]) if isinstance(one, Tensor)
+            result = function(*[random_argument(kind, generator, allow_empty) for kind in positional_types], **keywords)
+            outputs = [
+                output
+                for output in (result if isinstance(result, (list, tuple)) else [result])
+                if isinstance(output, Tensor)
             ]
-            given += 1
-            sum(one.sum() for one in found if one.requires_grad).backward()  # type: ignore[union-attr]
+            successes += 1
+            sum(output.sum() for output in outputs if output.requires_grad).backward()  # type: ignore[union-attr]
         except Exception:
             continue
-    return given
+    return successes
 
 
-def survives(operation: Operation, calls: int) -> str:
-    """What became of the process: "" or the name of its signal."""
+def fuzz_in_child(operation: Operation, calls: int) -> str:
+    """Fuzz an operator in a child process. Return the name of the signal that killed it, a warning, or ""."""
     child = os.fork()
     if child == 0:
         resource.setrlimit(resource.RLIMIT_AS, (MEMORY_MAX_BYTES, MEMORY_MAX_BYTES))
         resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-        signal.alarm(SECONDS_MAX)
+        signal.alarm(TIMEOUT_S)
         os.dup2(os.open(os.devnull, os.O_WRONLY), 2)  # torch warns of thousands of odd arguments
-        given = attempt(operation, calls)
-        os._exit(0 if given else 1)
+        successes = attempt(operation, calls)
+        os._exit(0 if successes else 1)
     _, status = os.waitpid(child, 0)
     if os.WIFSIGNALED(status):
         return signal.Signals(os.WTERMSIG(status)).name
@@ -108,14 +128,14 @@ def main() -> int:
     arguments = parser.parse_args()
     torch.set_num_threads(1)
     table = read_operations(arguments.table) if arguments.table else operations()
-    crashed = 0
+    crashes = 0
     for name in arguments.names or table:
-        ending = survives(table[name], arguments.calls)
-        crashed += ending.startswith("SIG")
-        if ending:
-            print(f"{name}: {ending}", flush=True)
-    print(f"{crashed} crashed")
-    return 1 if crashed else 0
+        outcome = fuzz_in_child(table[name], arguments.calls)
+        crashes += outcome.startswith("SIG")
+        if outcome:
+            print(f"{name}: {outcome}", flush=True)
+    print(f"{crashes} crashed")
+    return 1 if crashes else 0
 
 
 if __name__ == "__main__":

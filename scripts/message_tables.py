@@ -1,6 +1,6 @@
-"""Writes the reference of the wire from the message types: fields in their encoded order.
+"""Writes the wire protocol's reference from the message types, with their fields in encoded order.
 
-TRAVELS says where each kind travels; a kind without an entry fails, so a new message cannot stay undocumented.
+ROUTES says where each message is sent. A message without an entry raises an error, so that it cannot stay undocumented.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from cyxnode.scheduler.wire.protocols import CONVERSATION, ORDER, STARTED
 PRESENCE = "gossip, presence topic"
 POOL = "gossip, topic of a pool"
 JOBS = "gossip, job topic"
-TALK = f"`{CONVERSATION}`"
+CONVERSATION_STREAM = f"`{CONVERSATION}`"
 SUMMONS = f"`{protocols.SUMMONS}`"
-TRAVELS: dict[str, str] = {
+ROUTES: dict[str, str] = {
     "Heartbeat": PRESENCE,
     "Capability": f"{PRESENCE}; inside PeersRequest and PeersAnswer",
     "PeersRequest": f"`{wire.PEERS}`",
@@ -42,13 +42,13 @@ TRAVELS: dict[str, str] = {
     "Opinion": f"{SUMMONS}, last frame; inside Update",
     "ShowRequest": f"`{protocols.SHOW}`, juror to worker, or `{protocols.SHOW_AGAIN}`, to a juror; first frame",
     "Shown": "answer to ShowRequest",
-    "AcceptAnswer": f"{TALK}, buyer to worker",
-    "Prompt": f"{TALK}, buyer to worker",
-    "Stop": f"{TALK}, buyer to worker",
-    "Piece": f"{TALK}, worker to buyer",
-    "Answered": f"{TALK}, worker to buyer",
+    "AcceptAnswer": f"{CONVERSATION_STREAM}, buyer to worker",
+    "Prompt": f"{CONVERSATION_STREAM}, buyer to worker",
+    "Stop": f"{CONVERSATION_STREAM}, buyer to worker",
+    "Piece": f"{CONVERSATION_STREAM}, worker to buyer",
+    "Answered": f"{CONVERSATION_STREAM}, worker to buyer",
 }
-INNER: dict[str, tuple[type[msgspec.Struct], str]] = {
+NESTED_TYPES: dict[str, tuple[type[msgspec.Struct], str]] = {
     "Envelope": (Envelope, "around every message that is not said to travel without one"),
     "TrainOrder": (order.TrainOrder, "encoded, inside OrderAnswer; its sha256 is the spec hash"),
     "PredictOrder": (order.PredictOrder, "encoded, inside OrderAnswer"),
@@ -72,12 +72,12 @@ INNER: dict[str, tuple[type[msgspec.Struct], str]] = {
 }
 
 
-def _row(kind: type[msgspec.Struct], travels: str) -> str:
+def _row(kind: type[msgspec.Struct], route: str) -> str:
     fields = ", ".join(field.encode_name for field in msgspec.structs.fields(kind))
-    return f"- **{kind.__name__}** ({travels}): `{fields}`"
+    return f"- **{kind.__name__}** ({route}): `{fields}`"
 
 
 def message_list() -> str:
-    """Every message with its route and fields, then the types that only occur inside messages."""
-    rows = [_row(kind, TRAVELS[name]) for name, kind in KINDS.items()]
-    return "\n".join(rows + [_row(kind, travels) for kind, travels in INNER.values()])
+    """Return a list of all messages with their routes and fields, followed by the types that are nested in them."""
+    rows = [_row(kind, ROUTES[name]) for name, kind in KINDS.items()]
+    return "\n".join(rows + [_row(kind, route) for kind, route in NESTED_TYPES.values()])

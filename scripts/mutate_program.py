@@ -1,8 +1,8 @@
-"""Try the tests of the program: `python scripts/mutate_program.py [--only TEXT ...] [--out FILE]`.
+"""Mutation-tests the Solana program: `python scripts/mutate_program.py [--only TEXT ...] [--out FILE]`.
 
-Builds every mutant of `program_mutants` and runs the fast tests of tests/chain against it. A mutant that survives is a
-check that nobody would miss: exit 1, unless `EQUIVALENT` says why it is no difference. Takes 15 minutes of two idle
-cores; not part of `make check`.
+It builds every mutant of `program_mutants`, and runs the fast tests of tests/chain against it. A surviving mutant shows
+a gap in the tests. The exit code is then 1, unless `EQUIVALENT` explains why the mutant behaves like the original.
+This takes 15 minutes on two idle cores, and is not part of `make check`.
 """
 
 from __future__ import annotations
@@ -31,9 +31,9 @@ from cyxnode.ledger.program import build as program_build
 
 ROOT = FOLDER.parent.parent
 TESTS = ROOT / "tests" / "chain"
-FIRST = ("test_contracts_money.py", "test_contracts_refusals.py", "test_contracts_accounts.py")
-LEFT_OUT = tuple(f"test_contracts_{name}.py" for name in ("sources", "mutants", "sizes", "idl", "model"))
-"""They look at sources, run mutants themselves, measure, or are played before."""
+FIRST_TESTS = ("test_contracts_money.py", "test_contracts_refusals.py", "test_contracts_accounts.py")
+EXCLUDED_TESTS = tuple(f"test_contracts_{name}.py" for name in ("sources", "mutants", "sizes", "idl", "model"))
+"""Tests that read the sources, run mutants themselves, measure costs, or repeat the initial model check."""
 SHORT_GAME = "a short game"
 SHORT_SEED = 3
 SHORT_TURNS = 120
@@ -42,27 +42,29 @@ SURVIVED = "SURVIVED"
 
 
 @dataclass(frozen=True, slots=True)
-class Fate:
-    """`killer` is the first test that failed, or NOT_BUILT or SURVIVED."""
+class MutantOutcome:
+    """The outcome for one mutant. `killer` is the first test that failed, or NOT_BUILT or SURVIVED."""
 
     mutant: Mutant
     killer: str
 
     @property
-    def excuse(self) -> str | None:
+    def equivalence(self) -> str | None:
         return EQUIVALENT.get(self.mutant.name) if self.killer == SURVIVED else None
 
 
 def test_files() -> list[str]:
-    """Tests of the program, those that kill most first."""
-    rest = sorted(path.name for path in TESTS.glob("test_contracts_*.py") if path.name not in (*FIRST, *LEFT_OUT))
-    return [str(TESTS / name) for name in (*FIRST, *rest)]
+    """Return the program's test files, beginning with those that kill the most mutants."""
+    rest = sorted(
+        path.name for path in TESTS.glob("test_contracts_*.py") if path.name not in (*FIRST_TESTS, *EXCLUDED_TESTS)
+    )
+    return [str(TESTS / name) for name in (*FIRST_TESTS, *rest)]
 
 
 def build_mutant(mutant: Mutant) -> bytes | None:
-    """Its ELF; None when it does not compile."""
-    with tempfile.TemporaryDirectory() as place:
-        copy = Path(place) / "program"
+    """Return the mutant's ELF file, or None if it does not compile."""
+    with tempfile.TemporaryDirectory() as folder:
+        copy = Path(folder) / "program"
         shutil.copytree(FOLDER, copy, ignore=shutil.ignore_patterns("__pycache__", "*.so"))
         (copy / mutant.file).write_text(mutant.text)
         try:
@@ -72,26 +74,29 @@ def build_mutant(mutant: Mutant) -> bytes | None:
 
 
 def _run(program: Path, arguments: list[str]) -> str:
-    """The first test that fails against `program`, or SURVIVED."""
-    notes = FirstFailure()
+    """Return the name of the first test that fails against `program`, or SURVIVED."""
+    first_failure = FirstFailure()
     options = ["-x", "-q", "-p", "no:cacheprovider", "--tb=no", f"--program={program}"]
-    with redirect_stdout(StringIO()) as said:
-        code = pytest.main([*options, *arguments], plugins=[notes])
+    with redirect_stdout(StringIO()) as output:
+        code = pytest.main([*options, *arguments], plugins=[first_failure])
     if code == pytest.ExitCode.OK:
         return SURVIVED
-    if not notes.name:
-        raise SystemExit(f"the tests did not run:\n{said.getvalue()}")
-    return notes.name
+    if not first_failure.name:
+        raise SystemExit(f"the tests did not run:\n{output.getvalue()}")
+    return first_failure.name
 
 
-def _loses(program: Path) -> bool:
-    """Whether the short game is lost: it kills many mutants, and needs no pytest for that."""
+def _fails_model_check(program: Path) -> bool:
+    """Return whether the program departs from the contract model in a short random run.
+
+    This kills many mutants without the cost of starting pytest.
+    """
     layout.PROGRAM_PATH = program
     twins = importlib.import_module("contract_model.twins")
     try:
         twins.play(SHORT_SEED, SHORT_TURNS)
         return False
-    except Exception:  # a mutant may write accounts that nobody can decode: whatever happens, it was noticed
+    except Exception:  # A mutant may write undecodable accounts, so any error counts as a kill.
         return True
 
 
@@ -105,27 +110,32 @@ class FirstFailure:
             self.name = report.nodeid.rpartition("/")[2].partition("[")[0]
 
 
-def judge(mutant: Mutant, tests: Sequence[str] = ()) -> Fate:
-    """Build a mutant and look for a test that notices, in these files of tests/chain only if there are any.
+def check_mutant(mutant: Mutant, tests: Sequence[str] = ()) -> MutantOutcome:
+    """Build a mutant, and find a test that kills it.
 
-    Call it in a process of its own: pytest loads the tests once and forgets nothing.
+    If `tests` names files of tests/chain, only those run. Call this in a new process, because pytest keeps the modules
+    that it has loaded.
     """
-    built = build_mutant(mutant)
-    if built is None:
-        return Fate(mutant, NOT_BUILT)
-    with tempfile.TemporaryDirectory() as place:
-        program = Path(place) / "contracts.so"
-        program.write_bytes(built)
-        if not tests and _loses(program):
-            return Fate(mutant, SHORT_GAME)
-        own = TESTS / f"test_contracts_{Path(mutant.file).stem}.py"  # if the source has one, it is tried first
-        files = [str(TESTS / name) for name in tests] or sorted(test_files(), key=lambda name: name != str(own))
+    elf = build_mutant(mutant)
+    if elf is None:
+        return MutantOutcome(mutant, NOT_BUILT)
+    with tempfile.TemporaryDirectory() as folder:
+        program = Path(folder) / "contracts.so"
+        program.write_bytes(elf)
+        if not tests and _fails_model_check(program):
+            return MutantOutcome(mutant, SHORT_GAME)
+        matching_file = (
+            TESTS / f"test_contracts_{Path(mutant.file).stem}.py"
+        )  # if the source has one, it is tried first
+        files = [str(TESTS / name) for name in tests] or sorted(
+            test_files(), key=lambda name: name != str(matching_file)
+        )
         killer = _run(program, [*files, "-m", "not slow"])
-    return Fate(mutant, killer)
+    return MutantOutcome(mutant, killer)
 
 
-def judged(chosen: Iterable[Mutant], workers: int, tests: Sequence[str]) -> Iterator[Fate]:
-    """The fate of each, in order. Forked processes start with everything imported, which saves most of the time."""
+def check_mutants(selection: Iterable[Mutant], workers: int, tests: Sequence[str]) -> Iterator[MutantOutcome]:
+    """Yield each mutant's outcome in order. Forked processes inherit all imports, which saves most of the time."""
     os.environ["CI"] = "1"
     if "-Werror" in program_build.FLAGS:  # a check left out may leave a parameter unused
         program_build.FLAGS.remove("-Werror")
@@ -134,39 +144,39 @@ def judged(chosen: Iterable[Mutant], workers: int, tests: Sequence[str]) -> Iter
     with redirect_stdout(StringIO()):
         pytest.main(["--collect-only", "-q", "-p", "no:cacheprovider", *test_files()])
     with Pool(workers, maxtasksperchild=1, context=get_context("fork")) as pool:
-        yield from pool.imap(partial(judge, tests=tests), chosen, chunksize=1)
+        yield from pool.imap(partial(check_mutant, tests=tests), selection, chunksize=1)
 
 
-def row(fate: Fate) -> str:
-    """One line of the table."""
-    said = f"{fate.killer}: {fate.excuse}" if fate.excuse else fate.killer
-    return f"{fate.mutant.file}:{fate.mutant.line} | {fate.mutant.name.partition(': ')[2]} | {said}"
+def row(outcome: MutantOutcome) -> str:
+    """Format an outcome as one line of the table."""
+    verdict = f"{outcome.killer}: {outcome.equivalence}" if outcome.equivalence else outcome.killer
+    return f"{outcome.mutant.file}:{outcome.mutant.line} | {outcome.mutant.name.partition(': ')[2]} | {verdict}"
 
 
 def main() -> int:
-    """1 when a mutant survived that is not excused."""
+    """Test the selected mutants. Return 1 if one survives that is not listed as equivalent."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--only", nargs="+", default=[""], help="mutants whose name contains one of these")
     parser.add_argument("--tests", nargs="*", default=[], help="files of tests/chain to try, instead of all")
     parser.add_argument("--out", type=Path, help="write the table to this file, too")
     parser.add_argument("--workers", type=int, default=os.cpu_count() or 1)
     options = parser.parse_args()
-    chosen = [mutant for mutant in mutants() if any(part in mutant.name for part in options.only)]
-    fates: list[Fate] = []
-    for fate in judged(chosen, options.workers, options.tests):
-        fates.append(fate)
-        print(row(fate), flush=True)
-    bad = [fate for fate in fates if fate.killer == SURVIVED and not fate.excuse]
-    built = [fate for fate in fates if fate.killer != NOT_BUILT]
-    killed = sum(fate.killer != SURVIVED for fate in built)
+    selection = [mutant for mutant in mutants() if any(part in mutant.name for part in options.only)]
+    outcomes: list[MutantOutcome] = []
+    for outcome in check_mutants(selection, options.workers, options.tests):
+        outcomes.append(outcome)
+        print(row(outcome), flush=True)
+    survivors = [outcome for outcome in outcomes if outcome.killer == SURVIVED and not outcome.equivalence]
+    built = [outcome for outcome in outcomes if outcome.killer != NOT_BUILT]
+    killed = sum(outcome.killer != SURVIVED for outcome in built)
     summary = (
-        f"{len(built)} mutants, {killed} killed, {len(built) - killed - len(bad)} equivalent, {len(bad)} survived "
-        f"({len(fates) - len(built)} more do not build)"
+        f"{len(built)} mutants, {killed} killed, {len(built) - killed - len(survivors)} equivalent, "
+        f"{len(survivors)} survived ({len(outcomes) - len(built)} more do not build)"
     )
     print(summary)
     if options.out:
         options.out.write_text("\n".join([summary, *map(row, built)]) + "\n")
-    return 1 if bad else 0
+    return 1 if survivors else 0
 
 
 if __name__ == "__main__":

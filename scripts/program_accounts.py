@@ -1,10 +1,10 @@
-"""Which accounts each instruction of the program takes, in order: the one table of the IDL.
+"""Lists the accounts that each instruction of the Solana program takes, in order, for the IDL.
 
-A name, then `s` if it signs, `w` if it is written. What `MORE` names follows: as many accounts as the contract says. A
-test compares the table with what the production encoders send.
+Each entry is a name, followed by `s` if the account signs and `w` if it is writable. A test compares the table with
+what the production encoders send.
 """
 
-_DEAL = ["contract w", "config", "worker_purse w", "treasury_purse w"]
+_PAYMENT_ACCOUNTS = ["contract w", "config", "worker_purse w", "treasury_purse w"]
 
 ACCOUNTS: dict[str, list[str]] = {
     "initialise": [
@@ -19,19 +19,19 @@ ACCOUNTS: dict[str, list[str]] = {
         "worker sw", "contract w", "requester_purse w", "worker_purse w", "config", "instructions_sysvar",
         "system_program",
     ],
-    "claim": ["worker sw", *_DEAL, "roll"],
+    "claim": ["worker sw", *_PAYMENT_ACCOUNTS, "roll"],
     "seat": ["contract w", "roll", "slot_hashes"],
-    "judge": ["worker sw", *_DEAL, "instructions_sysvar"],
-    "accept": ["worker sw", *_DEAL, "instructions_sysvar"],
+    "judge": ["worker sw", *_PAYMENT_ACCOUNTS, "instructions_sysvar"],
+    "accept": ["worker sw", *_PAYMENT_ACCOUNTS, "instructions_sysvar"],
     "notice": ["requester sw", "contract w"],
-    "close": ["party sw", *_DEAL, "requester_purse w"],
+    "close": ["party sw", *_PAYMENT_ACCOUNTS, "requester_purse w"],
     "release": ["requester sw", "contract w", "requester_purse w"],
     "cancel_awards": ["owner sw", "purse w"],
     "convert": ["contract w", "config", "requester_purse w", "worker_purse w", "treasury_purse w"],
 }  # fmt: skip
 
-MORE: dict[str, tuple[str, bool]] = {
+REMAINING_ACCOUNTS: dict[str, tuple[str, bool]] = {
     "judge": ("the purse of each juror who signed, in the order of the signatures", True),
     "convert": ("if the contract is approved, the purse of each juror who approved it", True),
 }
-"""Further accounts and whether they are written."""
+"""For instructions with a variable number of further accounts: their description, and whether they are writable."""

@@ -1,4 +1,4 @@
-"""Mutants of the program: each is its source with one check, one statement or one number changed.
+"""Generates mutants of the Solana program: copies of its source with one check, one statement or one number changed.
 
 The C sources keep one form (one statement a line, REQUIRE and TRY around every check), so text is enough to find them.
 """
@@ -33,7 +33,11 @@ _COMMENT = re.compile(r"/\*.*?(\*/|$)")
 
 @dataclass(frozen=True, slots=True)
 class Mutant:
-    """`name` says what was changed without a line number, so that it outlives other changes; `text` is the new file."""
+    """A source file with one change.
+
+    `name` describes the change without a line number, so that it survives other edits. `text` is the whole changed
+    file.
+    """
 
     file: str
     line: int
@@ -41,57 +45,62 @@ class Mutant:
     text: str
 
 
-def _balanced(text: str, start: int) -> int:
-    """Where the bracket that opens at `start` is closed, plus one."""
+def _end_of_parentheses(text: str, start: int) -> int:
+    """Return the index after the parenthesis that closes the one at `start`."""
     depth = 0
-    for at in range(start, len(text)):
-        depth += (text[at] == "(") - (text[at] == ")")
+    for index in range(start, len(text)):
+        depth += (text[index] == "(") - (text[index] == ")")
         if depth == 0:
-            return at + 1
+            return index + 1
     raise ValueError("unbalanced")
 
 
-def _parts(condition: str) -> list[str]:
-    """The operands of && or || at the top of a condition."""
+def _operands(condition: str) -> list[str]:
+    """Return the top-level operands of && or || in a condition."""
     depth = 0
     parts = []
     last = 0
-    for at, letter in enumerate(condition):
+    for index, letter in enumerate(condition):
         depth += (letter == "(") - (letter == ")")
-        if depth == 0 and condition[at : at + 4] in (" && ", " || "):
-            parts.append(condition[last:at])
-            last = at + 4
+        if depth == 0 and condition[index : index + 4] in (" && ", " || "):
+            parts.append(condition[last:index])
+            last = index + 4
     return [*parts, condition[last:]] if parts else []
 
 
-def _checks(text: str) -> Iterator[tuple[int, int, str, str]]:
-    """(from, to, what it becomes, name): a REQUIRE left out, or one of its operands; a TRY whose error is ignored."""
-    for found in _CALL.finditer(text):
-        end = _balanced(text, found.end() - 1)
-        inside = text[found.end() : end - 1]
-        if text[: found.start()].rsplit("\n", 1)[-1].startswith("#"):
+def _check_edits(text: str) -> Iterator[tuple[int, int, str, str]]:
+    """Yield (start, end, replacement, name) for edits that drop a REQUIRE or one operand, or ignore a TRY's error."""
+    for match in _CALL.finditer(text):
+        end = _end_of_parentheses(text, match.end() - 1)
+        arguments = text[match.end() : end - 1]
+        if text[: match.start()].rsplit("\n", 1)[-1].startswith("#"):
             continue
-        flat = re.sub(r"\s+", " ", inside)
-        if found[1] == "TRY":
-            yield found.start(), end, f"(void)({inside})", f"ignore {flat}"
+        flat = re.sub(r"\s+", " ", arguments)
+        if match[1] == "TRY":
+            yield match.start(), end, f"(void)({arguments})", f"ignore {flat}"
             continue
-        yield found.start(), end, "(void)0", f"no REQUIRE({flat})"
-        condition, _, error = inside.rpartition(",")
-        parts = _parts(condition)
-        for at, part in enumerate(parts):
-            left = [*parts[:at], *parts[at + 1 :]]
-            joint = " && " if " && " in condition else " || "
-            yield found.start(), end, f"REQUIRE({joint.join(left)},{error})", f"no {part.strip()} in REQUIRE({flat})"
+        yield match.start(), end, "(void)0", f"no REQUIRE({flat})"
+        condition, _, error = arguments.rpartition(",")
+        parts = _operands(condition)
+        for index, part in enumerate(parts):
+            other_operands = [*parts[:index], *parts[index + 1 :]]
+            operator = " && " if " && " in condition else " || "
+            yield (
+                match.start(),
+                end,
+                f"REQUIRE({operator.join(other_operands)},{error})",
+                f"no {part.strip()} in REQUIRE({flat})",
+            )
 
 
-def _lines(text: str) -> Iterator[tuple[int, int, str, str]]:
-    """Statements left out, comparisons and signs turned, constants one more or one less."""
-    at = 0
+def _line_edits(text: str) -> Iterator[tuple[int, int, str, str]]:
+    """Yield the edits that drop a statement, change a comparison or a sign, or move a constant by one."""
+    index = 0
     for line in text.split("\n"):
-        code = _COMMENT.sub(lambda found: " " * len(found[0]), line)
+        code = _COMMENT.sub(lambda match: " " * len(match[0]), line)
         flat = re.sub(r"\s+", " ", code.strip())
-        start = at
-        at = at + len(line) + 1
+        start = index
+        index = index + len(line) + 1
         define = _DEFINE.match(line)
         if define:
             for change in ("+ 1", "- 1"):
@@ -101,25 +110,25 @@ def _lines(text: str) -> Iterator[tuple[int, int, str, str]]:
             continue
         if _STATEMENT.match(code) and not _DECLARATION.match(code) and code.count("(") == code.count(")"):
             yield start, start + len(line), "", f"no {flat}"
-        for pattern, others in ((_COMPARISON, _FLIPPED), (_ARITHMETIC, _OTHER_SIGN)):
+        for pattern, replacements in ((_COMPARISON, _FLIPPED), (_ARITHMETIC, _OTHER_SIGN)):
             if pattern is _ARITHMETIC and re.search(r"(call_data|->data|p|data|message) [-+] ", code):
-                continue  # a place in bytes: wrong by much, not by one
-            for found in pattern.finditer(code):
-                sign = others[found[1]]
-                yield start + found.start(1), start + found.end(1), sign, f"{sign} for {found[1]} in {flat}"
-        for found in re.finditer(r"(?<=[ (])2 \* ", code):
-            yield start + found.start(), start + found.end(), "", f"once, not twice, in {flat}"
+                continue  # Another sign in a byte offset is a gross error, not a subtle one.
+            for match in pattern.finditer(code):
+                sign = replacements[match[1]]
+                yield start + match.start(1), start + match.end(1), sign, f"{sign} for {match[1]} in {flat}"
+        for match in re.finditer(r"(?<=[ (])2 \* ", code):
+            yield start + match.start(), start + match.end(), "", f"once, not twice, in {flat}"
 
 
 def mutants() -> list[Mutant]:
-    """All of them, in the order in which the sources are read. Names are unique."""
-    made: dict[str, Mutant] = {}
+    """Return all mutants in the order of the sources. Their names are unique."""
+    mutants_by_name: dict[str, Mutant] = {}
     for file in SOURCES:
         text = (FOLDER / file).read_text()
-        for start, end, new, what in [*_checks(text), *_lines(text)]:
+        for start, end, replacement, description in [*_check_edits(text), *_line_edits(text)]:
             line = text.count("\n", 0, start) + 1
-            name = f"{file}: {what}"
-            while name in made:
+            name = f"{file}: {description}"
+            while name in mutants_by_name:
                 name += " (again)"
-            made[name] = Mutant(file, line, name, text[:start] + new + text[end:])
-    return list(made.values())
+            mutants_by_name[name] = Mutant(file, line, name, text[:start] + replacement + text[end:])
+    return list(mutants_by_name.values())

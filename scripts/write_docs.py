@@ -1,7 +1,7 @@
 """Regenerates the parts of the documentation that follow from the code or from stored benchmark results.
 
-Run `python scripts/write_docs.py`, or add `--check` to change nothing. A generated part stands between `<!-- generated:
-NAME -->` and `<!-- end: NAME -->`, and a unit test fails when it is out of date.
+A generated part stands between `<!-- generated: NAME -->` and `<!-- end: NAME -->`, and a unit test fails when it is
+out of date. Run `python scripts/write_docs.py`, or add `--check` to change nothing.
 """
 
 from __future__ import annotations

@@ -68,13 +68,13 @@ class Edges(nn.Module):
         self.root = nn.Linear(6, 5)
         self.neighbour = nn.Linear(6, 5)
         self.attends = attends
-        self.weigh = nn.Linear(10, 1)
+        self.attention = nn.Linear(10, 1)
 
     def forward(self, x: Tensor, edges: Tensor) -> Tensor:
         sources, targets = edges.T
         messages = self.neighbour(x)[sources]
         if self.attends:
-            weight = F.leaky_relu(self.weigh(torch.cat([messages, self.root(x)[targets]], 1)))[:, 0]
+            weight = F.leaky_relu(self.attention(torch.cat([messages, self.root(x)[targets]], 1)))[:, 0]
             top = torch.full((len(x),), -1e9).scatter_reduce(0, targets, weight, "amax")
             weight = torch.exp(weight - top[targets].detach())
             messages = messages * (weight / torch.zeros(len(x)).index_add(0, targets, weight)[targets])[:, None]

@@ -139,7 +139,9 @@ def batch_judge(compute: BatchPredictor, batch: int) -> Callable[[Tensor], StepF
     """Return a function that judges any worker's outputs for this batch, always as the same juror."""
     juror = CachedComputation(compute, "outputs")
     juror_outputs = compute.outputs(batch)
-    return lambda shown: result_of(judge_batch(juror.rewind(), batch, shown, juror_outputs, 1_000 * batch))
+    return lambda worker_outputs: result_of(
+        judge_batch(juror.rewind(), batch, worker_outputs, juror_outputs, 1_000 * batch)
+    )
 
 
 class CachedComputation:

@@ -92,11 +92,11 @@ def test_the_account_table_is_what_the_encoder_sends() -> None:
         table = [entry.partition(" ")[::2] for entry in entries]
         assert sent[name].data[0] == getattr(instructions, name.upper())
         metas, more = sent[name].accounts[: len(table)], sent[name].accounts[len(table) :]
-        assert bool(more) == (name in program_accounts.MORE)
+        assert bool(more) == (name in program_accounts.REMAINING_ACCOUNTS)
         for meta, (account, flags) in zip(metas, table, strict=True):
             assert (meta.is_signer, meta.is_writable) == ("s" in flags, "w" in flags), f"{name}: {account}"
             assert account not in places or meta.pubkey == places[account], f"{name}: {account}"
-        assert all(meta.is_writable == program_accounts.MORE[name][1] for meta in more)
+        assert all(meta.is_writable == program_accounts.REMAINING_ACCOUNTS[name][1] for meta in more)
 
 
 def test_the_lock_file_names_no_registry() -> None:
