@@ -25,7 +25,7 @@ PYTEST = PYTHONHASHSEED=0 nice -n 19 $(BIN)/python -m pytest -n $(JOBS) --dist l
 # The files that use a marker. Collecting all files takes each process half a minute.
 marked = $(sort $(shell grep -rl --include='test_*.py' 'mark\.$(1)' tests))
 
-# Networks of processes are played here: each would compile everything anew.
+# Tests start many processes, and without cached bytecode each would compile every module again.
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help setup setup-tests demo test test-long test-gpu mock-cuda test-cluster check static formatted linted typed layered program-rebuilt format bench gpu sim-soak program \
@@ -67,7 +67,7 @@ $(FINETUNE_READY): $(RUNTIME_READY)
 	$(ADD_EXTRAS) finetune
 	@touch $@
 
-# What only tests want: llama.cpp, transformers, references, a real small model from the hub (tests that need it are
+# Only tests need these: llama.cpp, transformers, references, a real small model from the hub (tests that need it are
 # skipped where there is none).
 $(MODELS_READY): $(READY)
 	$(ADD_EXTRAS) finetune,llama,references,tensorboard,wandb
@@ -146,11 +146,12 @@ gpu: $(FINETUNE_READY)
 SOAK ?= --faults default --fault-rate 3 --cheaters 25%
 sim-soak: setup-tests
 	$(PYTEST) -m soak $(ARGS) $(call marked,soak)
+	$(PYTEST) -m 'not long' --task-seed $(shell date +%s) $(shell grep -rl --include='test_*.py' autojump_clock tests)
 	$(MAKE) test-gpu ARGS="-m 'gpu and long'"
 	@$(BIN)/cyxnode sim sweep --seeds 1000000 --from $$(($$(date +%s) * 1000)) $(SOAK)
 
-# TARGETS=operations calls each operation of programs instead, as `tests/fuzz/operations_run.py` says.
-# Each decoder for so long; a crash is written to build/fuzz/ and ends the run.
+# TARGETS=operations fuzzes the operators of captured graphs instead; see `tests/fuzz/operations_run.py`.
+# Each decoder is fuzzed for FUZZ_SECONDS. A crash, which is written to build/fuzz/, or a fuzzer that cannot start fails the run.
 FUZZ_SECONDS ?= 30
 TARGETS ?= message envelope bundle frames frame_reader gossip answer question blob seeds dns address receipt order proof program tensors accounts \
 	transaction rpc_answer
@@ -159,8 +160,9 @@ fuzz: $(READY)
 		$(ADD_EXTRAS) fuzz
 	@set -e; mkdir -p build/fuzz; for target in $(TARGETS); do echo "== $$target"; \
 		if [ $$target = operations ]; then PYTHONPATH=tests $(BIN)/python tests/fuzz/operations_run.py; continue; fi; \
-		$(BIN)/python tests/fuzz/atheris_run.py $$target $(FUZZ_SECONDS) 2>&1 | grep -E 'stat::|crash|Error' || true; \
-		if ls build/fuzz/$$target.crash-* build/fuzz/$$target.timeout-* >/dev/null 2>&1; then exit 1; fi; done
+		log=build/fuzz/$$target.log; \
+		$(BIN)/python tests/fuzz/atheris_run.py $$target $(FUZZ_SECONDS) >$$log 2>&1 && grep 'stat::' $$log \
+			|| { tail -n 40 $$log; echo "error: fuzzing $$target failed; see $$log" >&2; exit 1; }; done
 	$(BIN)/python scripts/fuzz_operations.py
 
 program: $(READY)
