@@ -41,35 +41,57 @@ def run_on_idle_clock(test, clock, instruments):
     return trio.run(test, clock=clock or IdleClock(), instruments=instruments)
 
 
+def pytest_addoption(parser):
+    parser.addoption("--task-seed", type=int, default=0, help="seed of the order in which trio runs ready tasks")
+
+
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(items):
     for item in items:
         if item.path.parent == REAL_SOCKETS and item.get_closest_marker("trio"):
-            item.add_marker(pytest.mark.trio(run=run_on_idle_clock))
+            # pytest-trio obeys the first marker that names a runner, and has added one of its own.
+            item.add_marker(pytest.mark.trio(run=run_on_idle_clock), append=False)
 
 
-@pytest.fixture(autouse=True)
-def threads_take_no_virtual_time(request, monkeypatch):
-    """A clock that jumps whenever all tasks wait would jump past a thread that writes a file, by however many timeouts
-    the machine is slow. So it stands still until the product's threads are done."""
-    if "autojump_clock" not in request.fixturenames:
-        return
-    run_sync, running = trio.to_thread.run_sync, []
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item):
+    """Seed the order of trio's tasks, so that a test in virtual time does the same on every run."""
+    trio._core._run._r.seed(item.config.getoption("--task-seed"))
 
-    async def with_the_clock_stopped(clock, *arguments, **named):
-        running.append(running[0] if running else clock.autojump_threshold)
+
+pytest_runtest_call = pytest_runtest_setup  # a shared fixture advances the generator only for its first test
+
+
+@pytest.fixture(autouse=True, scope="session")
+def threads_take_no_virtual_time():
+    """Stop a mock clock while a thread of the product, or a file operation, is running.
+
+    The clock jumps whenever all tasks wait. It would otherwise skip more timeouts the slower the machine is.
+    """
+    run_sync = trio.to_thread.run_sync
+    thresholds = []  # the clock's own threshold, once for each running thread
+
+    async def run_with_stopped_clock(clock, *arguments, **options):
+        thresholds.append(thresholds[0] if thresholds else clock.autojump_threshold)
         clock.autojump_threshold = math.inf
         try:
-            return await run_sync(*arguments, **named)
+            return await run_sync(*arguments, **options)
         finally:
-            threshold = running.pop()
-            if not running:
+            threshold = thresholds.pop()
+            if not thresholds:
                 clock.autojump_threshold = threshold
 
-    def run_in_thread(*arguments, **named):
-        clock, caller = trio.lowlevel.current_clock(), sys._getframe(1).f_globals["__name__"]
-        if isinstance(clock, MockClock) and caller.startswith("cyxnode.") and not named.get("abandon_on_cancel"):
-            return with_the_clock_stopped(clock, *arguments, **named)
-        return run_sync(*arguments, **named)
+    async def run_for_caller(caller, *arguments, **options):
+        clock = trio.lowlevel.current_clock()
+        is_awaited = caller.startswith(("cyxnode.", "trio._path")) and not options.get("abandon_on_cancel")
+        if isinstance(clock, MockClock) and is_awaited:
+            return await run_with_stopped_clock(clock, *arguments, **options)
+        return await run_sync(*arguments, **options)
 
-    monkeypatch.setattr(trio.to_thread, "run_sync", run_in_thread)
+    def run_in_thread(*arguments, **options):
+        return run_for_caller(sys._getframe(1).f_globals["__name__"], *arguments, **options)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(trio.to_thread, "run_sync", run_in_thread)
+        patch.setattr(trio._path, "run_sync", run_in_thread)
+        yield

@@ -1,8 +1,10 @@
 """The clocks of `clocks.py` hide a slow machine, and nothing else."""
 
+import random
 import time
 
 import trio
+from trio.testing import MockClock
 
 from clocks import IdleClock
 from cyxnode.dashboard import earnings
@@ -26,3 +28,17 @@ async def test_virtual_time_waits_for_a_thread_of_the_product(autojump_clock):
         await trio.lowlevel.checkpoint()
     await trio.sleep(3_600)
     assert trio.current_time() == 3_600
+
+
+def test_virtual_time_waits_for_file_operations_on_any_mock_clock(tmp_path):
+    async def main():
+        with trio.fail_after(1):
+            await trio.Path(tmp_path / "file").write_bytes(bytes(10**7))
+            await trio.lowlevel.checkpoint()
+        return trio.current_time()
+
+    assert trio.run(main, clock=MockClock(autojump_threshold=0)) == 0
+
+
+def test_the_order_of_tasks_follows_from_the_seed(request):
+    assert trio._core._run._r.getstate() == random.Random(request.config.getoption("--task-seed")).getstate()
